@@ -157,6 +157,29 @@ def check_help(name, share, zsh):
         print("not run: no man is here to find the manual page")
 
 
+def anchors(page):
+    """Returns the names by which links reach the headings of a page."""
+    headings = re.findall(r"^#+ (.*)$", read(page), re.MULTILINE)
+    return {re.sub(r"[^\w -]", "", heading.lower()).replace(" ", "-") for heading in headings}
+
+
+def check_manual(name, share):
+    """Looks for every page of the manual, and follows each link of the packed pages to its file and its heading."""
+    folder = os.path.join(share, "doc", "etchd")
+    expected = set(os.listdir(os.path.join(servers.ROOT, "docs"))) - {"contributing.md"}
+    missing = sorted(page for page in expected if not os.path.isfile(os.path.join(folder, "docs", page)))
+    if missing:
+        raise RuntimeError(f"{name}: the manual lacks {missing}")
+    for page in glob.glob(f"{folder}/**/*.md", recursive=True):
+        for link in re.findall(r"\]\((?!https?:)([^)\s]+)\)", read(page)):
+            path, _, heading = link.partition("#")
+            target = os.path.realpath(os.path.join(os.path.dirname(page), path) if path else page)
+            packed = target.startswith(os.path.realpath(share) + os.sep) and os.path.exists(target)
+            if not packed or (heading and heading not in anchors(target)):
+                raise RuntimeError(f"{name}: the link to {link} in {os.path.relpath(page, folder)} leads nowhere")
+    print(f"{name}: has the manual", flush=True)
+
+
 def check_tarball(tarball, root):
     prefix = os.path.join(root, "usr", "local")
     os.makedirs(prefix)
@@ -167,6 +190,7 @@ def check_tarball(tarball, root):
         raise RuntimeError("the server has no names of functions, or has debug information")
     add_libraries(server, root)
     check_help("tarball", os.path.join(prefix, "share"), "site-functions")
+    check_manual("tarball", os.path.join(prefix, "share"))
     check_unit("tarball", root, "/usr/local")
 
 
@@ -181,11 +205,15 @@ def check_package(package, root):
         run("dpkg", f"--root={root}", "--force-script-chrootless", f"--log={root}/log", "--install", package)
         if shutil.which("systemd-sysusers") and "etchd:" not in read(root, "etc", "passwd"):
             raise RuntimeError("the Debian package has made no user")
+        state = os.path.join(root, "var", "lib", "etchd")
+        if shutil.which("systemd-tmpfiles") and not (os.path.isdir(state) and os.stat(state).st_uid):
+            raise RuntimeError("the Debian package has made no folder for the data that belongs to its user")
     else:
         run("dpkg-deb", "-x", package, root)
     add_libraries(os.path.join(root, "usr", "bin", "etchd"), root)
     run(os.path.join(root, "usr", "bin", "etchd-bench"), "--version")
     check_help("Debian package", os.path.join(root, "usr", "share"), "vendor-completions")
+    check_manual("Debian package", os.path.join(root, "usr", "share"))
     check_unit("Debian package", root, "/usr")
 
 
