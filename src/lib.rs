@@ -25,11 +25,11 @@ pub mod testing;
 
 pub use edge::heap::Heap;
 
-/// Runs the program that the arguments request: an import, an inspection, a recovery, a change of settings, help for shells, or
-/// the server. The first argument is the name of the program. `commit` names the source that the program is built from. Returns
+/// Runs the program that the arguments request: an import, an inspection, a recovery, a change of settings, a view of the load, help
+/// for shells, or the server. The first argument is the name of the program. `commit` names the source that the program is built from. Returns
 /// the exit code.
 pub fn run(arguments: Vec<std::ffi::OsString>, commit: &'static str) -> i32 {
-    use edge::{import, inspect, manual, rescue, server, set, signals};
+    use edge::{import, inspect, manual, rescue, server, set, signals, top};
     // This comes before anything that may take long, such as an import.
     signals::end_at_once();
     match () {
@@ -37,6 +37,7 @@ pub fn run(arguments: Vec<std::ffi::OsString>, commit: &'static str) -> i32 {
         () if inspect::is_asked(&arguments) => inspect::run(&arguments),
         () if rescue::is_asked(&arguments) => rescue::run(&arguments),
         () if set::is_asked(&arguments) => set::run(&arguments),
+        () if top::is_asked(&arguments) => top::run(&arguments),
         () if manual::is_asked(&arguments) => manual::run(&arguments),
         () => server::run(arguments, commit, server::serve),
     }

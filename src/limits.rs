@@ -79,6 +79,8 @@ pub mod response {
     /// Bytes of a stored message up to which it is copied into a response. Larger ones are sent from where
     /// they are stored. Sending a separate piece costs about as much as copying this many bytes.
     pub const RECORD_COPIED_BYTES_MAX: usize = 4_096;
+    /// Bytes that are enough for the header of a response and for a few numbers.
+    pub const SMALL_BYTES: usize = 72;
     /// Records of a range that are answered in one piece. A longer answer is made part by part, as the client
     /// takes it.
     pub const WHOLE_RECORDS_MAX: usize = 64;
@@ -276,6 +278,62 @@ pub mod slice {
     pub const WATCH_UNITS: u32 = 1_000;
 }
 
+/// The shares that clients get where requests wait (`pure::front::shares`).
+pub mod shares {
+    /// Units for the requests of one client in a turn, while several clients are active. They take about 100 us.
+    pub const TURN_UNITS: u32 = 256;
+    /// Requests that a client may have outstanding for each credit that is still free, and bytes for each free byte. A client
+    /// that is alone thus gets seven eighths of the credits, and there are always some for another one.
+    pub const CREDITS_FOR_EACH_FREE_ONE: usize = 7;
+    /// Proposals that a client may always have under way on a member while others write, too.
+    pub const WINDOW_PROPOSALS_MIN: usize = 64;
+    /// Bytes of those proposals. The last one may exceed them.
+    pub const WINDOW_BYTES_MIN: usize = 256 << 10;
+    /// A client may have one proposal under way for each time of this length that the quickest recent write took. That is
+    /// about twice the CPU time of a put.
+    pub const PROPOSAL_NANOSECONDS: u64 = 8_000;
+    /// The time for each byte of those proposals, which is that of a disk with 200 MB/s.
+    pub const BYTE_NANOSECONDS: u64 = 5;
+    /// Keepalives, health checks and other urgent events that a connection may pass at a time when its client has no share left.
+    pub const URGENT_EVENTS_MAX: u32 = 64;
+    /// Bytes of the message of such an event.
+    pub const URGENT_BYTES_MAX: usize = 1_024;
+    /// Long reads get one unit of work for so many that requests have taken.
+    pub const REQUEST_UNITS_FOR_EACH_READ_UNIT: u32 = 8;
+    /// Turns in a row in which long reads may give way to requests and to long sends.
+    pub const TURNS_WITHOUT_READS_MAX: u32 = 3;
+    /// Milliseconds from which on a late turn or a slow log write counts as a time in which keepalives were not heard.
+    pub const DEAF_MILLISECONDS_MIN: u64 = 200;
+    /// Milliseconds that leases get beyond a late turn, in which the keepalives that wait in sockets are read.
+    pub const CATCH_UP_MILLISECONDS: u64 = 100;
+}
+
+/// Bounds on the figures about clients and prefixes (`pure::usage`).
+pub mod usage {
+    /// Milliseconds between two reports of a busy core to the member's board.
+    pub const REPORT_MILLISECONDS: u64 = 250;
+    /// Samples of each kind that a shard aims at for each report. With fewer requests, all are counted.
+    pub const SAMPLES_PER_REPORT: u64 = 64;
+    /// Clients that are kept for each measure and period, and as many prefixes.
+    pub const NAMES_KEPT: usize = 32;
+    /// Clients and prefixes that `/metrics` shows for each measure.
+    pub const NAMES_IN_METRICS: usize = 5;
+    /// Levels of a key that are counted.
+    pub const LEVELS_MAX: usize = 4;
+    /// Bytes of a prefix or of the name of a user. Longer prefixes are not counted, and longer names are cut.
+    pub const NAME_BYTES_MAX: usize = 256;
+    /// Bytes of a key in the access log.
+    pub const LOGGED_KEY_BYTES_MAX: usize = 512;
+    /// Prefixes that a walk for sizes keeps for each of its four numbers.
+    pub const SIZE_ROWS_MAX: usize = 256;
+    /// Prefixes that the log names when the quota is reached.
+    pub const LARGEST_LOGGED: usize = 5;
+    /// Seconds for which a client counts as active after its last request.
+    pub const COMPETITION_SECONDS: u64 = 10;
+    /// Nanoseconds of a core's time that one unit of a client's work is charged with at most.
+    pub const UNIT_NANOSECONDS_MAX: u64 = 4_000;
+}
+
 /// Bounds on watches.
 pub mod watch {
     /// Watches on one stream. A further one is created and cancelled at once.
@@ -370,6 +428,8 @@ pub mod log {
     /// Milliseconds for which the server retries to lock the data directory. A killed process holds the lock
     /// for about 40 ms more.
     pub const LOCK_RETRY_MILLISECONDS: u64 = 3_000;
+    /// Milliseconds for which programs that only read the directory retry, before they say that a server runs with it.
+    pub const SHARED_LOCK_RETRY_MILLISECONDS: u64 = 500;
     /// Times that a write is repeated because it was interrupted or cancelled. After that it has failed, and the
     /// server stops.
     pub const INTERRUPTIONS_MAX: u32 = 100;
@@ -466,11 +526,6 @@ pub mod files {
     /// Bytes of a segment that a start reads at a time. They have to stay in the processor's cache until they are
     /// checked.
     pub const READ_BYTES: usize = 256 << 10;
-    /// Bytes of records from which on a start loads them into huge pages. For fewer, the unused rests of these
-    /// pages would be a large part of the memory.
-    pub const HUGE_LOAD_BYTES_MIN: u64 = 32 << 20;
-    /// Bytes of addresses that a thread maps at a time for that. Larger segments get a mapping of their own.
-    pub const LOAD_REGION_BYTES: usize = 128 << 20;
     /// Bytes of the log after which the next checkpoint is made. A start replays at most about twice as many.
     pub const CHECKPOINT_LOG_BYTES: u64 = 32 << 20;
 }
@@ -524,7 +579,7 @@ pub mod tls {
 /// Bounds on the connections and buffers of one shard.
 pub mod shard {
     /// Receive buffers that are lent to the kernel.
-    pub const RECEIVE_BUFFERS: u16 = 512;
+    pub const RECEIVE_BUFFERS: u16 = 256;
     /// Bytes of each receive buffer.
     pub const RECEIVE_BUFFER_BYTES: usize = 16 * 1024;
     /// Bytes of freed blocks that the thread of a core keeps for its next requests. A turn with all its credits in use frees
@@ -532,6 +587,9 @@ pub mod shard {
     pub const FREE_BYTES_MAX: usize = 2 << 20;
     /// Bytes of the largest block that is kept in this way.
     pub const FREE_BLOCK_BYTES_MAX: usize = 4 * 1024;
+    /// Bytes from which on the system's allocator maps a block by itself. It keeps twice as many free bytes at the end of each
+    /// heap. The largest request fits into a smaller block.
+    pub const MAPPED_BLOCK_BYTES_MIN: i32 = 2 << 20;
     /// Nanoseconds of the time slice that the threads of the cores request from the scheduler, the shortest
     /// that it grants. With it, a core that wakes up does not have to wait for programs that compute
     /// for long.
@@ -699,6 +757,11 @@ pub mod mvcc {
     pub const PAGE_KEY_BYTES_MAX: usize = 4 << 10;
     /// Bytes of a segment of records in memory. A larger record gets a segment of its own size.
     pub const SEGMENT_BYTES: usize = 1 << 20;
+    /// Bytes of the store from which on it grows in huge pages. For fewer, the unused rests of these pages would be a large
+    /// part of the memory.
+    pub const HUGE_PAGES_FROM_BYTES: usize = 16 << 20;
+    /// Bytes of addresses that a thread maps at a time for that. Larger segments get a mapping of their own.
+    pub const REGION_BYTES: usize = 128 << 20;
     /// Percentage of dead bytes above which a sealed segment is rewritten.
     pub const SEGMENT_DEAD_PERCENT: u64 = 50;
 }

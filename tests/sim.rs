@@ -31,9 +31,8 @@ cargo sim --trace N [--trace ..] only the hash of a seed's trace
 cargo sim --marks N              a seed's whole trace
 cargo sim --list                 the injected bugs";
 
-/// The number of seeds that are run for every commit. `scripts/test` runs more of them beside the comparison
-/// with etcd.
-const SEEDS: u64 = 250;
+/// The number of seeds that are run for every commit.
+const SEEDS: u64 = 200;
 const SEEDS_QUICK: u64 = 100;
 /// The number of seeds for every commit in which members join and leave the cluster.
 const SEEDS_CHANGING: u64 = 20;

@@ -10,6 +10,7 @@ use serde_derive::Serialize;
 use crate::report::{Loop, Report};
 use crate::run::{News, Target, run};
 use crate::scenario::Scenario;
+use crate::system;
 
 /// Fewer rounds say nothing about their spread.
 pub const ROUNDS_MIN: u32 = 3;
@@ -46,12 +47,14 @@ pub struct Line {
     pub between: [f64; 2],
     /// True if 1 is outside of the bounds.
     pub is_different: bool,
+    /// True if the user has ended the comparison early, so that it has fewer rounds than were asked for.
+    pub interrupted: bool,
 }
 
-/// Runs a scenario against each server in turn, in so many rounds.
+/// Runs a scenario against each server in turn, in so many rounds. After an interrupt the whole rounds count.
 ///
 /// # Errors
-/// Says which run was not possible, and why.
+/// Says which run was not possible, and why, or that an interrupt has left too few rounds.
 pub fn compare(
     scenario: &Scenario,
     text: &str,
@@ -62,16 +65,27 @@ pub fn compare(
 ) -> Result<Vec<Line>, String> {
     let mut scenario = scenario.clone();
     let mut measured: Vec<Vec<Vec<(String, f64)>>> = vec![Vec::new(); contenders.len()];
-    for round in 0..rounds {
+    let mut whole = 0;
+    'rounds: for round in 0..rounds {
         for (contender, rounds) in contenders.iter().zip(&mut measured) {
-            let report = run(&scenario, text, &contender.target, news)
-                .map_err(|why| format!("{}: {why}", contender.name))?;
+            let report = run(&scenario, text, &contender.target, news);
+            if system::is_interrupted() {
+                break 'rounds;
+            }
+            let report = report.map_err(|why| format!("{}: {why}", contender.name))?;
             look(round, &contender.name, &report);
             rounds.push(quantities(&report));
         }
         // They are there from now on.
         scenario.keys.values_mut().for_each(|keys| keys.fill = false);
+        whole += 1;
     }
+    if whole < ROUNDS_MIN {
+        return Err(format!(
+            "interrupted after {whole} of the {ROUNDS_MIN} rounds that a comparison needs at least"
+        ));
+    }
+    measured.iter_mut().for_each(|rounds| rounds.truncate(whole as usize));
     let mut lines = Vec::new();
     for (name, _) in &measured[0][0] {
         let values = |rounds: &[Vec<(String, f64)>]| -> Option<Vec<f64>> {
@@ -85,9 +99,10 @@ pub fn compare(
             rounds.iter().map(value).collect()
         };
         let Some(first) = values(&measured[0]) else { continue };
-        for (contender, rounds) in contenders.iter().zip(&measured).skip(1) {
-            if let Some(own) = values(rounds) {
-                lines.extend(line(name, &contender.name, &first, &own));
+        for (contender, own) in contenders.iter().zip(&measured).skip(1) {
+            if let Some(own) = values(own) {
+                let line = line(name, &contender.name, &first, &own);
+                lines.extend(line.map(|line| Line { interrupted: whole < rounds, ..line }));
             }
         }
     }
@@ -172,6 +187,7 @@ fn line(quantity: &str, server: &str, first: &[f64], own: &[f64]) -> Option<Line
         ratio: ratio.mean,
         between: ratio.between?,
         is_different: ratio.is_different(),
+        interrupted: false,
     })
 }
 

@@ -4,16 +4,13 @@
 //! Not here: the tool's own needs (`threads`).
 
 use std::collections::{BTreeMap, HashMap};
-use std::io::{Read, Write};
-use std::net::{IpAddr, TcpStream, UdpSocket};
-use std::time::Duration;
+use std::net::{IpAddr, UdpSocket};
 
-use crate::control::Endpoint;
+use crate::control::{Access, Endpoint};
+use crate::metrics;
 
 /// The state of a socket that listens, in `/proc/net/tcp`.
 const LISTENS: &str = "0A";
-/// The time for a server's metrics.
-const METRICS_TIMEOUT: Duration = Duration::from_secs(2);
 /// The metric that counts the syncs of the log.
 const SYNCS: &str = "etcd_disk_wal_fsync_duration_seconds_count ";
 
@@ -49,10 +46,10 @@ pub struct Difference {
 
 impl Sample {
     /// Looks at processes.
-    pub fn take(members: &Members) -> Sample {
+    pub fn take(members: &Members, access: &Access) -> Sample {
         let sample = members.0.iter().filter_map(|(pid, endpoint)| {
             let used = used(*pid)?;
-            Some((*pid, Used { syncs: syncs(endpoint), ..used }))
+            Some((*pid, Used { syncs: syncs(endpoint, access), ..used }))
         });
         Sample(sample.collect())
     }
@@ -158,18 +155,9 @@ fn number_after(text: &str, name: &str) -> Option<u64> {
     text.split_once(name)?.1.split_whitespace().next()?.parse().ok()
 }
 
-/// The syncs that a server's metrics count. Those of an encrypted endpoint are not read.
-fn syncs(endpoint: &Endpoint) -> Option<u64> {
-    if endpoint.is_secure {
-        return None;
-    }
-    let mut socket = TcpStream::connect_timeout(&endpoint.address, METRICS_TIMEOUT).ok()?;
-    socket.set_read_timeout(Some(METRICS_TIMEOUT)).ok()?;
-    write!(socket, "GET /metrics HTTP/1.1\r\nHost: {}\r\nConnection: close\r\n\r\n", endpoint.authority)
-        .ok()?;
-    let mut text = Vec::new();
-    socket.read_to_end(&mut text).ok()?;
-    number_after(&String::from_utf8_lossy(&text), &format!("\n{SYNCS}"))
+/// The syncs that a server's metrics count.
+fn syncs(endpoint: &Endpoint, access: &Access) -> Option<u64> {
+    number_after(&metrics::read(endpoint, access).ok()?, &format!("\n{SYNCS}"))
 }
 
 #[cfg(test)]
@@ -180,7 +168,7 @@ mod tests {
     fn the_process_behind_an_endpoint() {
         let listener = std::net::TcpListener::bind("127.0.0.1:0").expect("a free port");
         let address = listener.local_addr().expect("it has one");
-        let endpoint = Endpoint { authority: address.to_string(), address, is_secure: true };
+        let endpoint = Endpoint { authority: address.to_string(), address, is_secure: true, source: None };
         let pids = || Members::find(std::slice::from_ref(&endpoint)).0.into_keys().collect::<Vec<_>>();
         assert_eq!(pids(), [std::process::id()]);
         let own = used(std::process::id()).expect("it is there");

@@ -263,7 +263,9 @@ impl Server {
                 Effect::Report(_) => {}
                 Effect::Publish(view) => self.view = *view,
                 Effect::Retire(garbage) => drop(garbage),
-                Effect::Reply(reply) => self.front.handle_reply(reply, &self.view),
+                Effect::Replies(replies) => {
+                    self.front.handle_replies(replies.into_iter().map(|reply| (reply, &self.view)));
+                }
                 Effect::Send(_)
                 | Effect::SendSnapshot(_)
                 | Effect::Restore(_)

@@ -13,7 +13,7 @@
 //! | `wire` | gRPC over HTTP/2 with many calls at once, and JSON over HTTP/1.1 for the gateway |
 //! | `checks` | whether acknowledged writes are there at the end, and whether reads were right |
 //! | `timeline` | commands that run while requests are sent |
-//! | `cost`, `disk` | what the servers' processes need, and how fast the disk is by itself |
+//! | `cost`, `metrics`, `disk` | what the servers' processes need, what they count, and how fast the disk is by itself |
 //! | `search`, `compare` | many runs: the highest rate that keeps a promise, and servers side by side |
 //! | `suite` | starts servers itself, and measures a fixed set of figures of each |
 //! | `stub` | a server whose answers take a known time, with which the tool checks itself |
@@ -32,6 +32,7 @@ pub mod cost;
 pub mod disk;
 pub mod in_process;
 pub mod load;
+pub mod metrics;
 pub mod report;
 pub mod run;
 pub mod scenario;

@@ -11,10 +11,12 @@ use crate::cost::{Difference, Members, Sample};
 use crate::load::order::{Baseline, Faults};
 use crate::load::plan::{self, Share};
 use crate::load::{Nanos, Record, Role, Tick, Values, Window};
+use crate::report::escape::printable;
+use crate::report::table::number;
 use crate::report::{
     Cost, Distribution, Environment, FORMAT, Loop, Report, Requests, Server, Watches, disturbances, rounded,
 };
-use crate::scenario::{Keys, Pace, Scenario};
+use crate::scenario::{Fault, Keys, Pace, Scenario};
 use crate::threads::{self, Clock, Done, Orders};
 use crate::timeline::{self, Ran};
 use crate::wire::{Headers, Protocol, gateway};
@@ -31,6 +33,8 @@ const RETRY: Duration = Duration::from_millis(100);
 pub const BUSY_MAX: f64 = 0.9;
 /// Requests that leave later than this, in microseconds at p50, are the tool's fault.
 const DEPARTURE_MAX: f64 = 1_000.0;
+/// Why an interrupt has left no result.
+const TOO_EARLY: &str = "interrupted before anything was measured";
 
 /// What is needed beside the scenario.
 #[derive(Clone)]
@@ -45,10 +49,12 @@ pub struct Target {
 
 /// What an onlooker hears of a run.
 pub enum News {
+    /// The servers are asked for their versions, or for the keys that they have.
+    Connecting,
     /// Keys with this prefix are put.
     Filling(String),
-    /// The loads begin. These are their names.
-    Begins(Vec<String>),
+    /// The loads begin. These are their names, and the time for which they last.
+    Begins(Vec<String>, Duration),
     /// An interval is over.
     Tick(Tick),
     /// Keys are read, to see whether all writes are there.
@@ -66,13 +72,26 @@ struct Run<'a> {
     shares: Vec<Share>,
     /// The token of the user.
     token: Option<String>,
+    is_interrupted: fn() -> bool,
 }
 
-/// Runs a scenario. `text` is what it was read from.
+/// Runs a scenario. `text` is what it was read from. An interrupt ends the loads, and the report covers the time up to it.
 ///
 /// # Errors
 /// Says which endpoint can't be used, or why the run could not begin.
 pub fn run(scenario: &Scenario, text: &str, target: &Target, news: &Sender<News>) -> Result<Report, String> {
+    run_until(scenario, text, target, news, crate::system::is_interrupted)
+}
+
+fn run_until(
+    scenario: &Scenario,
+    text: &str,
+    target: &Target,
+    news: &Sender<News>,
+    is_interrupted: fn() -> bool,
+) -> Result<Report, String> {
+    // Nobody may look on.
+    drop(news.send(News::Connecting));
     // Each endpoint is tried, so that one which can't be reached is named.
     let (mut servers, mut token, mut members) = (Vec::new(), None, target.endpoints.clone());
     for endpoint in &target.endpoints {
@@ -88,17 +107,27 @@ pub fn run(scenario: &Scenario, text: &str, target: &Target, news: &Sender<News>
     let seed = began.as_nanos() as u64 ^ u64::from(std::process::id()) << 48;
     let threads = target.threads.min(scenario.connections);
     let shares = (0..threads).map(|thread| Share { thread, threads, run: seed }).collect();
-    let run = Run { scenario, target, clock: Clock::new(), shares, token };
+    let run = Run { scenario, target, clock: Clock::new(), shares, token, is_interrupted };
     for keys in scenario.keys.values().filter(|keys| keys.fill) {
-        // Nobody may look on.
         drop(news.send(News::Filling(keys.prefix.clone())));
         run.fill(keys)?;
     }
+    drop(news.send(News::Connecting));
     let before = run.read_before()?;
-    let measured = scenario.duration.0 - scenario.warmup.0;
-    let interval = (measured / INTERVALS_MAX).max(Duration::from_secs(1));
-    drop(news.send(News::Begins(plan::loads(scenario).into_iter().map(|load| load.name).collect())));
+    let planned = scenario.duration.0 - scenario.warmup.0;
+    let interval = (planned / INTERVALS_MAX).max(Duration::from_secs(1));
+    let plans = plan::loads(scenario);
+    drop(news.send(News::Begins(plans.iter().map(|load| load.name.clone()).collect(), scenario.duration.0)));
     let (mut done, story) = run.measure(&before, &members, interval, news)?;
+    let Window { begin, end, .. } = story.window;
+    // Threads that sleep notice an interrupt later, and send nothing meanwhile.
+    let due_until = done.iter().map(|done| done.due_until).min().unwrap_or(end);
+    if due_until <= begin {
+        return Err(TOO_EARLY.to_owned());
+    }
+    let (faults, ran): (Vec<Fault>, Vec<Ran>) = (scenario.fault.iter().cloned().zip(story.ran))
+        .filter_map(|(fault, ran)| Some((fault, ran?)))
+        .unzip();
     let environment = Environment {
         tool: format!("etchd-bench {}", env!("CARGO_PKG_VERSION")),
         began: began.as_secs(),
@@ -111,13 +140,14 @@ pub fn run(scenario: &Scenario, text: &str, target: &Target, news: &Sender<News>
     };
     drop(news.send(News::Checking));
     let logs = checks::merge(done.iter_mut().flat_map(|done| done.worker.take_logs()));
+    done.iter_mut().for_each(|done| done.worker.count_unread(done.end, &logs));
     let (mut after, mut verdict) = (Keyspace::new(), Verdict::default());
     // What clients felt is worth knowing also if no server is left.
     let checked = run.check(logs, &before, &mut after, &mut verdict);
+    let are_ends_checked = scenario.watch.is_empty() || are_answered(&done);
     let (loads, watches) = collect(done, &after);
-    let plans = plan::loads(scenario);
     let records: Vec<(&str, &Record)> = plans.iter().map(|load| load.name.as_str()).zip(&loads).collect();
-    let seconds = measured.as_secs_f64();
+    let seconds = (due_until - begin).div_ceil(1_000) as f64 / 1e6;
     let answered = loads.iter().map(|record| record.latency.len() - record.unanswered).sum();
     let mut report = Report {
         format: FORMAT,
@@ -126,12 +156,13 @@ pub fn run(scenario: &Scenario, text: &str, target: &Target, news: &Sender<News>
         servers,
         environment,
         seconds,
+        interrupted: due_until < end || ran.len() < scenario.fault.len(),
         interval_seconds: interval.as_secs_f64(),
         requests: plans.iter().zip(&loads).map(|(load, record)| requests(load, record, seconds)).collect(),
         watches: Vec::new(),
         verdict,
         cost: story.used.and_then(|used| cost_of(used, answered)),
-        disturbances: disturbances(&scenario.fault, &story.ran, &story.window, &records),
+        disturbances: disturbances(&faults, &ran, &story.window, &records),
         disk: None,
         warnings: Vec::new(),
     };
@@ -139,7 +170,8 @@ pub fn run(scenario: &Scenario, text: &str, target: &Target, news: &Sender<News>
         report.watches.push(Watches {
             name: watch.name.clone().unwrap_or_else(|| "watch".to_owned()),
             watchers: watch.watchers,
-            per_second: record.latency.len() as f64 / seconds,
+            per_second: (record.latency.len() - record.unanswered) as f64 / seconds,
+            unread: record.unanswered,
             delay: Distribution::from(&record.latency),
             series: record.series.iter().map(Distribution::from).collect(),
             faults: *faults,
@@ -147,11 +179,18 @@ pub fn run(scenario: &Scenario, text: &str, target: &Target, news: &Sender<News>
         });
     }
     report.warnings = warnings(&report);
+    if report.interrupted {
+        report.warnings.insert(0, interruption(seconds, planned, scenario.fault.len() - ran.len()));
+    }
     if let Err(why) = checked {
-        let why = why.escape_debug();
+        let why = printable(&why);
         report
             .warnings
             .push(format!("writes and missing events are not checked, because of this at the end: {why}"));
+    } else if !are_ends_checked {
+        report
+            .warnings
+            .push("the last events are not checked, because requests had no answer at the end".to_owned());
     }
     Ok(report)
 }
@@ -160,7 +199,7 @@ pub fn run(scenario: &Scenario, text: &str, target: &Target, news: &Sender<News>
 struct Story {
     window: Window,
     used: Option<Difference>,
-    ran: Vec<Ran>,
+    ran: Vec<Option<Ran>>,
     commands: Vec<String>,
 }
 
@@ -197,6 +236,7 @@ impl Run<'_> {
                 interval,
                 grace: GRACE,
                 stops_at_loss: false,
+                is_interrupted: self.is_interrupted,
                 begun,
             },
             heard,
@@ -210,7 +250,12 @@ impl Run<'_> {
             plan::filler(keys, *share, self.links(*share, roles, |endpoint| self.headers(endpoint)))
         });
         let (orders, _) = self.orders(Duration::ZERO, FILL_TIME, FILL_TIME);
+        // Nobody needs the last answers of a fill that is interrupted.
+        let orders = Orders { grace: Duration::ZERO, ..orders };
         let done = threads::run(workers.collect(), self.clock, &orders, &channel().0)?;
+        if (self.is_interrupted)() {
+            return Err(TOO_EARLY.to_owned());
+        }
         let (loads, _) = collect(done, &Keyspace::new());
         let failed = loads.iter().flat_map(|record| &record.errors).next();
         failed.map_or(Ok(()), |(why, count)| {
@@ -251,13 +296,14 @@ impl Run<'_> {
                     interval: nanos(interval),
                 };
                 // The servers may take their time to tell their metrics, so no command waits for that.
-                let ran = scope.spawn(move || timeline::run(fault, begin, window.end, self.clock));
-                timeline::wait_until(window.begin, self.clock);
-                let at_begin = Sample::take(&processes);
+                let ran = scope
+                    .spawn(move || timeline::run(fault, begin, window.end, self.clock, self.is_interrupted));
+                timeline::wait_until(window.begin, self.clock, self.is_interrupted);
+                let at_begin = Sample::take(&processes, &self.target.access);
                 Some((window, at_begin, ran.join().expect("the timeline's thread panicked")))
             });
             let done = threads::run(workers.collect(), self.clock, &orders, &ticks);
-            let at_end = Sample::take(&Members::find(members));
+            let at_end = Sample::take(&Members::find(members), &self.target.access);
             drop((ticks, orders));
             let done = done?;
             let (window, at_begin, ran) =
@@ -266,13 +312,15 @@ impl Run<'_> {
         })
     }
 
-    /// Connects to the first server that can be used. After a fault some may be gone.
+    /// Connects to the first server that answers. After a fault some may be gone, or frozen.
     fn control(&self) -> Result<Control, String> {
         let mut last = "no endpoint is given".to_owned();
-        let mut endpoints = self.target.endpoints.iter();
-        endpoints
-            .find_map(|one| Control::open(one, &self.target.access).map_err(|why| last = why).ok())
-            .ok_or(last)
+        let open = |endpoint| {
+            let mut control = Control::open(endpoint, &self.target.access)?;
+            // The kernel accepts connections for a frozen server, and a read of keys would wait a minute for it.
+            control.version().map(|_| control)
+        };
+        self.target.endpoints.iter().find_map(|one| open(one).map_err(|why| last = why).ok()).ok_or(last)
     }
 
     /// Reads the versions of all keys that are watched or written.
@@ -320,7 +368,9 @@ impl Run<'_> {
                     })
                 });
                 match result {
-                    Err(_) if self.clock.now() < latest => std::thread::sleep(RETRY),
+                    Err(_) if self.clock.now() < latest && !(self.is_interrupted)() => {
+                        std::thread::sleep(RETRY)
+                    }
                     result => break result?,
                 }
             };
@@ -345,8 +395,15 @@ fn cost_of(used: Difference, requests: u64) -> Option<Cost> {
     })
 }
 
+/// True if no thread has given up waiting for answers.
+fn are_answered(done: &[Done]) -> bool {
+    done.iter().all(|done| done.worker.is_done(done.end, 0))
+}
+
 /// Adds what the threads have recorded. `after` has the keys at the end.
 fn collect(done: Vec<Done>, after: &Keyspace) -> (Vec<Record>, Vec<(Record, Faults)>) {
+    // A write without an answer may have been made after the watchers had ended, so its event is not missing.
+    let after = if are_answered(&done) { after } else { &Keyspace::new() };
     let mut outcomes = done.into_iter().map(|done| done.worker.finish(done.end, after));
     let first = outcomes.next().expect("there is a thread");
     let (mut loads, mut watches) = (first.loads, first.watches);
@@ -402,6 +459,17 @@ fn requests(load: &plan::Load<'_>, record: &Record, seconds: f64) -> Requests {
     }
 }
 
+/// Says how much of an interrupted run has taken place. A command that is left out may be the one that ends a fault.
+fn interruption(seconds: f64, planned: Duration, left_out: usize) -> String {
+    let commands =
+        if left_out > 0 { format!(", and {left_out} of its commands did not run") } else { String::new() };
+    format!(
+        "the run was interrupted after {} of {} s{commands}",
+        number(seconds),
+        number(planned.as_secs_f64())
+    )
+}
+
 /// Says what the server did wrong, which commands failed, and where the tool itself was the limit.
 fn warnings(report: &Report) -> Vec<String> {
     let mut warnings = Vec::new();
@@ -434,10 +502,7 @@ fn warnings(report: &Report) -> Vec<String> {
 
 #[cfg(test)]
 mod tests {
-    use rustls::ServerConfig;
-    use rustls::crypto::aws_lc_rs;
-    use rustls::pki_types::pem::PemObject;
-    use rustls::pki_types::{CertificateDer, PrivateKeyDer};
+    use std::sync::atomic::{AtomicBool, Ordering};
 
     use super::*;
     use crate::control::{ClientSettings, Login};
@@ -507,20 +572,58 @@ mod tests {
         assert!(report.is_correct(), "a server that can't be asked is not blamed");
     }
 
+    #[test]
+    fn an_interrupt_leaves_the_result_so_far() {
+        static IS_INTERRUPTED: AtomicBool = AtomicBool::new(false);
+        let server = listen(Stub::new(0, &[], None));
+        let endpoints = vec![server.endpoint.parse().expect("an address")];
+        let target = Target { endpoints, access: Access::default(), threads: 2 };
+        let text = "duration = '20s'\n[keys.a]\nprefix = '/a/'\ncount = 1\n[[put]]\nkeys = 'a'\nrate = 100\n\
+                    [[watch]]\nkeys = 'a'\nwatchers = 1\n[[fault]]\nat = '19s'\nrun = 'exit 1'\n[[fault]]\nat = 0\nrun = 'true'\n";
+        let (scenario, (news, heard)) = (Scenario::parse(text).expect("it is right"), channel());
+        std::thread::spawn(move || {
+            heard.iter().find(|news| matches!(news, News::Tick(_)));
+            IS_INTERRUPTED.store(true, Ordering::Relaxed);
+        });
+        let run = || run_until(&scenario, text, &target, &news, || IS_INTERRUPTED.load(Ordering::Relaxed));
+        let report = run().expect("a second was measured");
+        assert!(report.interrupted && (1.0..15.0).contains(&report.seconds), "{}", report.seconds);
+        let (put, warning) = (&report.requests[0], &report.warnings[0]);
+        assert!(put.unanswered == 0 && (99.0..150.0).contains(&put.per_second), "{put:?}");
+        assert!(report.is_correct() && report.verdict.writes == put.latency.count(), "{:?}", report.verdict);
+        assert!(warning.ends_with(" of 20 s, and 1 of its commands did not run"), "{warning}");
+        assert_eq!(report.disturbances.iter().map(|one| &one.command).collect::<Vec<_>>(), ["true"]);
+        assert_eq!(run().err().as_deref(), Some(TOO_EARLY));
+    }
+
+    /// The key has a new version at the end, of which the watcher has not heard.
+    #[test]
+    fn the_event_of_a_write_without_an_answer_is_not_missing() {
+        let scenario = Scenario::parse(TEXT).expect("it is right");
+        let keys = |versions: &[(u64, i64)]| {
+            let baseline = Baseline { revision: 1, versions: versions.iter().copied().collect() };
+            Keyspace::from([("/a/".into(), Arc::new(baseline))])
+        };
+        let missing = [false, true].map(|has_sent| {
+            let links = vec![(Headers::new("stub:2379", false, None), Role::Shared)];
+            let mut worker =
+                plan::worker(&scenario, Share { thread: 0, threads: 1, run: 7 }, links, &keys(&[]));
+            if has_sent {
+                worker.start(0, Window { begin: 0, end: 1, interval: 1 });
+                worker.turn(0);
+            }
+            let done = Done { worker, due_until: 1, end: 1, busy: 0.0, is_uring: false };
+            collect(vec![done], &keys(&[(0, 1)])).1[0].1.missing
+        });
+        assert_eq!(missing, [5, 0]);
+    }
+
     /// A user, encrypted connections, some of them new ones or slow, and a command.
     #[test]
     fn everything_over_tls() {
         let certificates =
             Certificates::new(&std::env::temp_dir(), certificates::Keys::P256).expect("they can be written");
-        let certificate = CertificateDer::from_pem_file(certificates.file("server.pem")).expect("is one");
-        let key = PrivateKeyDer::from_pem_file(certificates.file("server.key")).expect("is one");
-        let config = ServerConfig::builder_with_provider(Arc::new(aws_lc_rs::default_provider()))
-            .with_safe_default_protocol_versions()
-            .expect("versions")
-            .with_no_client_auth()
-            .with_single_cert(vec![certificate], key)
-            .expect("they belong together");
-        let server = listen_secure(Stub::new(1_000_000, &[], None), Arc::new(config));
+        let server = listen_secure(Stub::new(1_000_000, &[], None), certificates.server_config());
         let endpoints = vec![format!("https://{}", server.endpoint).parse().expect("an address")];
         let access = |authorities| {
             let security = ClientSettings { authorities: Some(authorities), ..ClientSettings::default() };
@@ -530,7 +633,7 @@ mod tests {
         let target = |access| Target { endpoints: endpoints.clone(), access, threads: 1 };
         let text = "duration = '2s'\nconnections = 2\n[keys.a]\nprefix = '/a/'\ncount = 10\nvalue_size = '2KiB'\n\
                     [[put]]\nkeys = 'a'\nrate = 100\n[[connect]]\nkeys = 'a'\nrate = 50\n[[watch]]\nkeys = 'a'\n\
-                    watchers = 1\nslow = '1KiB'\n[[fault]]\nat = '500ms'\nrun = 'exit 7'\nlasts = 0\n";
+                    watchers = 1\nslow = '1KiB'\n[[fault]]\nat = '500ms'\nrun = \"exit '7'\"\nlasts = 0\n";
         let why =
             run_text(text, target(access(certificates.file("root.pem")))).expect_err("nobody trusts it");
         assert!(why.contains("certificate"), "{why}");
@@ -540,7 +643,8 @@ mod tests {
         assert!(put.errors.is_empty() && connect.errors.is_empty() && report.verdict.is_clean());
         // A kibibyte a second is half an event.
         let slow = &report.watches[0];
-        assert!(slow.delay.count() < 50, "{} events", slow.delay.count());
+        assert!(slow.delay.count() == 200 && slow.unread > 150, "{} of {}", slow.unread, slow.delay.count());
+        assert!(slow.delay.at(1.0) > 1.5e6, "the first unread event has waited for most of the run");
         assert_eq!((slow.faults, slow.errors.len()), (Faults::default(), 0));
         let disturbance = &report.disturbances[0];
         assert_eq!(disturbance.result, "exit status: 7");
@@ -549,7 +653,7 @@ mod tests {
         assert_eq!([before, during, after].map(|phase| phase.latency.count()).iter().sum::<u64>(), 200);
         // The stub is a thread of this process.
         assert_eq!(report.cost.as_ref().map(|cost| cost.processes), Some(1));
-        assert!(table(&report).contains(" s: exit 7 "));
+        assert!(table(&report).contains(" s: exit '7' "));
         assert!(report.warnings.iter().any(|warning| warning.ends_with("did not succeed: exit status: 7")));
     }
 }

@@ -64,7 +64,7 @@ pub struct Step {
 /// Searches for the highest rate of the promise's load. The other loads stay as they are. `look` sees each run.
 ///
 /// # Errors
-/// Says why a run was not possible, or that the tool was the limit.
+/// Says why a run was not possible, that it was interrupted, or that the tool was the limit.
 pub fn search(
     scenario: &Scenario,
     text: &str,
@@ -81,6 +81,9 @@ pub fn search(
     let mut measure = |rate: f64| -> Result<Step, String> {
         *scenario.rate_mut(&promise.load).expect("it was there") = Some(rate);
         let report = run(&scenario, text, target, news)?;
+        if report.interrupted {
+            return Err("interrupted".to_owned());
+        }
         // They are there from now on.
         scenario.keys.values_mut().for_each(|keys| keys.fill = false);
         let step = judge(&report, promise, rate)?;

@@ -6,10 +6,14 @@ use std::io;
 use std::os::fd::RawFd;
 use std::os::unix::process::CommandExt;
 use std::process::Command;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-static IS_INTERRUPTED: AtomicBool = AtomicBool::new(false);
+/// Signals within so many milliseconds are one interrupt. `timeout` sends its signal to the program and to its group.
+const SAME_INTERRUPT_MS: u64 = 200;
+
+/// The millisecond of the first interrupt, or 0.
+static INTERRUPTED_AT: AtomicU64 = AtomicU64::new(0);
 
 fn seconds(clock: libc::clockid_t) -> Option<f64> {
     let mut time = libc::timespec { tv_sec: 0, tv_nsec: 0 };
@@ -41,6 +45,33 @@ pub fn end_with_this_thread(command: &mut Command) {
     };
     // SAFETY: the closure makes one system call, and neither allocates nor locks.
     unsafe { command.pre_exec(ask) };
+}
+
+/// Lets the calling thread, and those that it starts, give way to all others.
+///
+/// # Errors
+/// The kernel refuses it.
+pub fn give_way() -> io::Result<()> {
+    // SAFETY: the call takes no pointers. Linux keeps a priority for each thread.
+    let result = unsafe { libc::setpriority(libc::PRIO_PROCESS, 0, 19) };
+    if result == 0 { Ok(()) } else { Err(io::Error::last_os_error()) }
+}
+
+/// Asks for the shortest time slice for this thread. A thread that wakes is then less often left waiting behind one that
+/// computes. Kernels before Linux 6.12 ignore the request.
+///
+/// # Errors
+/// The kernel refuses it.
+pub fn wake_promptly() -> io::Result<()> {
+    const KEEP_POLICY: u64 = 0x08;
+    // SAFETY: the structure has only numbers, and the call takes no pointers.
+    let (mut attributes, nice): (libc::sched_attr, _) =
+        unsafe { (std::mem::zeroed(), libc::getpriority(libc::PRIO_PROCESS, 0)) };
+    attributes.size = size_of::<libc::sched_attr>() as u32;
+    (attributes.sched_flags, attributes.sched_nice, attributes.sched_runtime) = (KEEP_POLICY, nice, 100_000);
+    // SAFETY: the kernel reads `attributes`, which contains its own size.
+    let result = unsafe { libc::syscall(libc::SYS_sched_setattr, 0, &raw const attributes, 0) };
+    if result == 0 { Ok(()) } else { Err(io::Error::last_os_error()) }
 }
 
 /// Waits until one of the files can be read, but no longer than this time. Says for each whether it can.
@@ -78,23 +109,31 @@ pub fn allow_many_files() {
     }
 }
 
-/// From now on the first SIGINT or SIGTERM only makes [`is_interrupted`] true, so that files can be removed. The second one
-/// ends the process.
+/// From now on the first SIGINT or SIGTERM only makes [`is_interrupted`] true, so that the result so far can be given
+/// and files can be removed. The second one ends the process.
 pub fn note_interrupts() {
-    extern "C" fn note(_: libc::c_int) {
-        IS_INTERRUPTED.store(true, Ordering::Relaxed);
+    extern "C" fn note(signal: libc::c_int) {
+        let now = (seconds(libc::CLOCK_MONOTONIC).unwrap_or_default() * 1e3) as u64 + 1;
+        let first = INTERRUPTED_AT.compare_exchange(0, now, Ordering::Relaxed, Ordering::Relaxed);
+        if first.is_err_and(|first| now > first + SAME_INTERRUPT_MS) {
+            // SAFETY: both calls take no pointers, and a handler may make them.
+            unsafe {
+                libc::signal(signal, libc::SIG_DFL);
+                libc::raise(signal);
+            }
+        }
     }
     // SAFETY: all fields may be zero.
     let mut action: libc::sigaction = unsafe { std::mem::zeroed() };
     action.sa_sigaction = note as extern "C" fn(libc::c_int) as usize;
-    action.sa_flags = libc::SA_RESETHAND | libc::SA_RESTART;
+    action.sa_flags = libc::SA_RESTART;
     for signal in [libc::SIGINT, libc::SIGTERM] {
-        // SAFETY: the action is valid for the call, and its handler only stores to an atomic.
+        // SAFETY: the action is valid for the call, and its handler neither allocates nor locks.
         unsafe { libc::sigaction(signal, &raw const action, std::ptr::null_mut()) };
     }
 }
 
 /// True if the user wants the tool to stop.
 pub fn is_interrupted() -> bool {
-    IS_INTERRUPTED.load(Ordering::Relaxed)
+    INTERRUPTED_AT.load(Ordering::Relaxed) != 0
 }

@@ -12,6 +12,8 @@ use crate::threads::Clock;
 
 /// The time for which a command may go on after the end of the run.
 const PATIENCE: Duration = Duration::from_secs(60);
+/// How often a wait looks whether the run is interrupted.
+const SLEEP_MAX: Duration = Duration::from_millis(100);
 /// How often a command is asked whether it is over.
 const LOOK: Duration = Duration::from_millis(2);
 
@@ -26,20 +28,34 @@ pub struct Ran {
     pub result: String,
 }
 
-/// Waits until the clock shows this time.
-pub fn wait_until(time: Nanos, clock: Clock) {
-    std::thread::sleep(Duration::from_nanos(time.saturating_sub(clock.now())));
+/// Waits until the clock shows this time. Gives false if the run is interrupted before.
+pub fn wait_until(time: Nanos, clock: Clock, is_interrupted: fn() -> bool) -> bool {
+    while !is_interrupted() {
+        match time.saturating_sub(clock.now()) {
+            0 => return true,
+            rest => std::thread::sleep(Duration::from_nanos(rest).min(SLEEP_MAX)),
+        }
+    }
+    false
 }
 
-/// Runs each command at its time after `begin`, and waits for all of them. `end` is the end of the run.
-pub fn run(faults: &[Fault], begin: Nanos, end: Nanos, clock: Clock) -> Vec<Ran> {
+/// Runs each command at its time after `begin`, and waits for all of them. `end` is the end of the run. After an interrupt
+/// no command is started, which gives `None`, and none is waited for.
+pub fn run(
+    faults: &[Fault],
+    begin: Nanos,
+    end: Nanos,
+    clock: Clock,
+    is_interrupted: fn() -> bool,
+) -> Vec<Option<Ran>> {
+    let is_awaited = move || clock.now() < end + PATIENCE.as_nanos() as Nanos && !is_interrupted();
     std::thread::scope(|scope| {
         let threads: Vec<_> = faults
             .iter()
             .map(|fault| {
                 scope.spawn(move || {
-                    wait_until(begin + fault.at.0.as_nanos() as Nanos, clock);
-                    run_one(&fault.run, end + PATIENCE.as_nanos() as Nanos, clock)
+                    wait_until(begin + fault.at.0.as_nanos() as Nanos, clock, is_interrupted)
+                        .then(|| run_one(&fault.run, is_awaited, clock))
                 })
             })
             .collect();
@@ -47,7 +63,7 @@ pub fn run(faults: &[Fault], begin: Nanos, end: Nanos, clock: Clock) -> Vec<Ran>
     })
 }
 
-fn run_one(command: &str, latest: Nanos, clock: Clock) -> Ran {
+fn run_one(command: &str, is_awaited: impl Fn() -> bool, clock: Clock) -> Ran {
     let began = clock.now();
     // The table is on stdout, so what the command prints goes where the progress is.
     let child = Command::new("/bin/sh")
@@ -58,17 +74,17 @@ fn run_one(command: &str, latest: Nanos, clock: Clock) -> Ran {
         .stderr(Stdio::inherit())
         .spawn();
     let result = match child {
-        Ok(child) => wait(child, latest, clock),
+        Ok(child) => wait(child, is_awaited),
         Err(error) => format!("not started: {error}"),
     };
     Ran { began, ended: clock.now(), result }
 }
 
-fn wait(mut child: Child, latest: Nanos, clock: Clock) -> String {
+fn wait(mut child: Child, is_awaited: impl Fn() -> bool) -> String {
     loop {
         match child.try_wait() {
             Ok(Some(status)) => return status.to_string(),
-            Ok(None) if clock.now() < latest => std::thread::sleep(LOOK),
+            Ok(None) if is_awaited() => std::thread::sleep(LOOK),
             Ok(None) => return "still running".to_owned(),
             Err(error) => return error.to_string(),
         }
@@ -93,7 +109,7 @@ mod tests {
             fault(20, "exit 3"),
         ];
         let clock = Clock::new();
-        let ran = run(&faults, 0, 0, clock);
+        let ran: Vec<Ran> = run(&faults, 0, 0, clock, || false).into_iter().flatten().collect();
         assert_eq!([&ran[0].result, &ran[1].result], ["exit status: 0", "exit status: 3"]);
         assert!(ran[0].began >= 60_000_000 && ran[1].began >= 20_000_000);
         assert!(ran[0].ended - ran[0].began >= 50_000_000);

@@ -4,12 +4,14 @@
 //! freed blocks of each size for a thread, and merges and splits all others. Its tunable for that number is read only from
 //! the environment with which a process begins.
 //!
-//! Every block comes from the system's allocator with the size of its class, so any thread may keep it or give it back.
+//! Every small block comes from the system's allocator with the size of its class, so any thread may keep it or give it back.
+//! The blocks of the index come from the memory of the store instead.
 
 use std::alloc::{GlobalAlloc, Layout, System};
 use std::cell::Cell;
-use std::ptr::null_mut;
+use std::ptr::{NonNull, null_mut};
 
+use crate::edge::pages;
 use crate::limits::shard::{FREE_BLOCK_BYTES_MAX, FREE_BYTES_MAX};
 
 /// Bytes between the sizes of two classes, and the alignment of every block.
@@ -20,6 +22,9 @@ const HEADER_BYTES: usize = 8;
 const CLASSES: usize = FREE_BLOCK_BYTES_MAX / STEP + 1;
 /// Blocks that are given back at once when the lists are full.
 const EVICTED_BLOCKS: usize = 64;
+/// The index allocates its nodes in blocks of this alignment. All but its first few blocks have more than this many bytes.
+const NODES_ALIGNMENT: usize = 64;
+const NODES_BYTES_MIN: usize = 256 * 1024;
 
 /// The allocator.
 pub struct Heap;
@@ -69,6 +74,17 @@ pub(crate) fn empty_free_lists() {
 fn class_of(layout: Layout) -> Option<usize> {
     let is_kept = layout.size() <= FREE_BLOCK_BYTES_MAX && layout.align() <= STEP;
     is_kept.then(|| (layout.size() + STEP - HEADER_BYTES - 1) / STEP)
+}
+
+/// True for a block of nodes of the index. It lives long and is read at random, like the rest of the store.
+#[inline]
+fn is_for_nodes(layout: Layout) -> bool {
+    layout.align() == NODES_ALIGNMENT && layout.size() >= NODES_BYTES_MIN
+}
+
+#[cold]
+fn map(layout: Layout) -> *mut u8 {
+    pages::map(layout.size()).map_or(null_mut(), NonNull::as_ptr)
 }
 
 #[inline]
@@ -132,11 +148,15 @@ impl Lists {
     }
 }
 
-// SAFETY: every block comes from the system's allocator with the layout `outer(layout)`, which is at least as large and as
-// aligned as `layout`, and goes back with the same one. A block is in at most one list, and only while nobody uses it.
+// SAFETY: a block of nodes is a mapping of zeros that begins with a page. Every other block comes from the system's allocator
+// with the layout `outer(layout)`, which is at least as large and as aligned as `layout`, and goes back with the same one. A
+// block is in at most one list, and only while nobody uses it.
 unsafe impl GlobalAlloc for Heap {
     #[inline]
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
+        if is_for_nodes(layout) {
+            return map(layout);
+        }
         let kept = class_of(layout).and_then(|class| LISTS.with(|lists| lists.take(class)));
         // SAFETY: the caller promises that the layout is not empty.
         kept.unwrap_or_else(|| unsafe { System.alloc(outer(layout)) })
@@ -147,12 +167,18 @@ unsafe impl GlobalAlloc for Heap {
         match class_of(layout) {
             // SAFETY: the caller promises that the block was allocated with this layout, and is not used any more.
             Some(class) => LISTS.with(|lists| unsafe { lists.keep(class, block) }),
+            None if is_for_nodes(layout) => {
+                pages::unmap(NonNull::new(block).expect("it was allocated"), layout.size())
+            }
             // SAFETY: the caller promises the same here.
             None => unsafe { System.dealloc(block, layout) },
         }
     }
 
     unsafe fn alloc_zeroed(&self, layout: Layout) -> *mut u8 {
+        if is_for_nodes(layout) {
+            return map(layout);
+        }
         // SAFETY: the caller promises that the layout is not empty.
         unsafe { System.alloc_zeroed(outer(layout)) }
     }
@@ -161,6 +187,7 @@ unsafe impl GlobalAlloc for Heap {
         // SAFETY: the caller promises that the size is valid for this alignment.
         let wanted = unsafe { Layout::from_size_align_unchecked(size, layout.align()) };
         match (class_of(layout), class_of(wanted)) {
+            _ if is_for_nodes(layout) || is_for_nodes(wanted) => {}
             // SAFETY: the system's allocator knows the block by this layout.
             (None, None) => return unsafe { System.realloc(block, layout, size) },
             (before, after) if before == after => return block,
@@ -251,6 +278,14 @@ mod tests {
             }
             live.into_iter().for_each(Filled::free);
         });
+    }
+
+    #[test]
+    fn blocks_of_nodes_are_mapped_and_can_change_their_size() {
+        let block = Filled::new(NODES_BYTES_MIN - 1, NODES_ALIGNMENT, 5).resize(NODES_BYTES_MIN);
+        let block = block.resize(2 * NODES_BYTES_MIN + 1);
+        assert!(block.0.addr().is_multiple_of(crate::edge::system::page_bytes()));
+        block.resize(100).free();
     }
 
     #[test]

@@ -333,6 +333,9 @@ pub trait Io: SocketIo + LogIo + FileIo + CredentialIo {
     /// Returns the time at which the last [`Io::wait`] returned.
     fn now(&self) -> Monotonic;
 
+    /// Returns the CPU time that the loop's thread has used.
+    fn cpu_time(&self) -> Duration;
+
     /// Returns the wall clock time in seconds since 1970.
     fn unix_seconds(&self) -> u64;
 
@@ -400,8 +403,8 @@ impl fmt::Display for SetupError {
                  io_uring_setup, io_uring_enter and io_uring_register (Docker: --security-opt seccomp=...)"
             ),
             SetupError::Absent => formatter.write_str(
-                "this kernel or sandbox has no io_uring (ENOSYS): run on Linux 6.1 or later, outside of sandboxes \
-                 that hide it",
+                "this kernel or sandbox has no io_uring (ENOSYS): run on Linux 6.1 or later, and in a container \
+                 with a seccomp profile that allows io_uring (podman: --security-opt seccomp=...)",
             ),
             SetupError::Memory(error) => write!(
                 formatter,

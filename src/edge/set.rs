@@ -5,15 +5,10 @@
 //! Not here: who may change settings (`pure::front::admission`), and what a change does (`pure::node`).
 
 use std::ffi::OsString;
-use std::fmt::Write as _;
-use std::path::PathBuf;
 use std::time::Duration;
 
 use crate::edge::config::arguments::from_arguments;
-use crate::edge::config::commands;
-use crate::edge::config::values::parse_duration;
-use crate::edge::grpc_client::{Access, Connection, Login, OpenError};
-use crate::edge::tls;
+use crate::edge::remote::{self, Arguments, OwnFlags, Servers};
 use crate::pure::api::codec::{decode, encode};
 use crate::pure::api::requests::SettingsMessage;
 
@@ -22,7 +17,7 @@ const CHANGE: &str = "/etchdpb.Settings/Change";
 
 /// The settings that can be changed, and how their values are shown.
 type Show = fn(&SettingsMessage) -> String;
-const SETTINGS: [(&str, Show); 6] = [
+const SETTINGS: [(&str, Show); 11] = [
     ("log-level", |settings| settings.log_level.clone()),
     ("quota-backend-bytes", |settings| settings.quota_bytes.to_string()),
     ("warning-apply-duration", |settings| duration(settings.slow_apply)),
@@ -35,10 +30,14 @@ const SETTINGS: [(&str, Show); 6] = [
         SettingsMessage { compaction_period: ..=0, .. } => "0".to_owned(),
         SettingsMessage { compaction_period, .. } => duration(*compaction_period),
     }),
+    ("client-max-requests-per-second", |settings| settings.client_requests.max(0).to_string()),
+    ("client-max-watches", |settings| settings.client_watches.max(0).to_string()),
+    ("client-max-bytes", |settings| settings.client_bytes.max(0).to_string()),
+    ("access-log-sample", |settings| settings.access_log_sample.max(0).to_string()),
+    ("access-log-keys", |settings| settings.access_log_keys.clone()),
 ];
 
-const VALUES: [&str; 7] = ["endpoints", "user", "password", "cacert", "cert", "key", "command-timeout"];
-const SKIP_VERIFY: &str = "insecure-skip-tls-verify";
+const FLAGS: OwnFlags = OwnFlags { values: &[], switches: &[], timeout: Duration::from_secs(5) };
 
 /// Returns true if a program's arguments ask for a change of settings.
 pub fn is_asked(arguments: &[OsString]) -> bool {
@@ -48,127 +47,23 @@ pub fn is_asked(arguments: &[OsString]) -> bool {
 /// Runs the program and returns the exit code: 0 if all servers have answered, 1 if one has not, and 2 if the arguments are
 /// wrong. The first two arguments are the program's name and the word `set`.
 pub fn run(arguments: &[OsString]) -> i32 {
-    let arguments: Option<Vec<&str>> = arguments.iter().skip(2).map(|argument| argument.to_str()).collect();
-    let variable = |name: &str| std::env::var(name).ok();
-    let request = arguments.ok_or_else(|| "an argument is not UTF-8".to_owned());
-    let request = match request.and_then(|arguments| Request::parse(&arguments, &variable)) {
-        Ok(Some(request)) => request,
-        Ok(None) => {
-            print!("{}", commands::help(NAME));
-            return 0;
-        }
-        Err(text) => {
-            eprintln!("etchd set: {text}; etchd set --help tells more");
-            return 2;
-        }
-    };
-    let tls = match tls::Client::new(&request.access.security) {
-        Ok(tls) => tls,
-        Err(error) => {
-            eprintln!("etchd set: {error}");
-            return 2;
-        }
-    };
-    let mut code = 0;
-    for endpoint in &request.endpoints {
-        match request.send(&tls, endpoint) {
-            Ok(settings) => print!("{}", show(endpoint, &settings)),
+    let read =
+        |arguments: &Arguments| change(&arguments.words.iter().map(String::as_str).collect::<Vec<_>>());
+    remote::run(NAME, arguments, &FLAGS, read, |change, servers| {
+        let each = |endpoint: &String| match send(&servers, endpoint, &change) {
+            Ok(settings) => remote::print(&show(endpoint, &settings)),
             Err(error) => {
                 eprintln!("{endpoint}: {error}");
-                code = 1;
+                1
             }
-        }
-    }
-    code
+        };
+        servers.endpoints.iter().map(each).fold(0, i32::max)
+    })
 }
 
-/// What the arguments ask for.
-#[derive(Debug)]
-struct Request {
-    endpoints: Vec<String>,
-    access: Access,
-    change: SettingsMessage,
-}
-
-impl Request {
-    /// Reads the arguments after the word `set`, and the variables of etcdctl. Returns `None` if only help is wanted.
-    fn parse(
-        arguments: &[&str],
-        variable: &dyn Fn(&str) -> Option<String>,
-    ) -> Result<Option<Request>, String> {
-        let (mut settings, mut flags, mut trusts_all) = (Vec::new(), Vec::new(), None);
-        let mut rest = arguments.iter();
-        while let Some(argument) = rest.next() {
-            let Some(flag) = argument.strip_prefix("--") else {
-                settings.push(*argument);
-                continue;
-            };
-            let (name, value) =
-                flag.split_once('=').map_or((flag, None), |(name, value)| (name, Some(value)));
-            if name == "help" {
-                return Ok(None);
-            }
-            if name == SKIP_VERIFY {
-                trusts_all = Some(value.unwrap_or("true"));
-                continue;
-            }
-            if !VALUES.contains(&name) {
-                return Err(format!("unknown flag --{name}"));
-            }
-            let value =
-                value.or_else(|| rest.next().copied()).ok_or_else(|| format!("--{name} needs a value"))?;
-            flags.push((name, value));
-        }
-        let flag = |name: &str| {
-            let given = flags.iter().rev().find(|(given, _)| *given == name);
-            let of_etcdctl = || variable(&format!("ETCDCTL_{}", name.to_uppercase().replace('-', "_")));
-            given.map(|(_, value)| (*value).to_owned()).or_else(of_etcdctl).unwrap_or_default()
-        };
-        let trusts_all = match trusts_all.map_or_else(|| flag(SKIP_VERIFY), str::to_owned).as_str() {
-            "true" => true,
-            "" | "false" => false,
-            other => return Err(format!("invalid value {other:?} for --{SKIP_VERIFY}: true or false")),
-        };
-        let path = |name| PathBuf::from(flag(name));
-        let security = tls::ClientSettings {
-            identity: [path("cert"), path("key")],
-            authorities: Some(path("cacert")).filter(|path| !path.as_os_str().is_empty()),
-            trusts_all,
-        };
-        let (user, password) = (flag("user"), flag("password"));
-        let (user, password) = match user.split_once(':').filter(|_| password.is_empty()) {
-            Some((user, password)) => (user.to_owned(), password.to_owned()),
-            None => (user, password),
-        };
-        let timeout = match flag("command-timeout").as_str() {
-            "" => Duration::from_secs(5),
-            text => parse_duration(text)
-                .ok()
-                .and_then(|nanoseconds| u64::try_from(nanoseconds).ok())
-                .filter(|nanoseconds| *nanoseconds > 0)
-                .map(Duration::from_nanos)
-                .ok_or_else(|| format!("--command-timeout: {text:?} is no time such as 5s"))?,
-        };
-        let endpoints = match flag("endpoints") {
-            none if none.is_empty() => vec!["127.0.0.1:2379".to_owned()],
-            list => list.split(',').map(|endpoint| endpoint.trim().to_owned()).collect(),
-        };
-        let access = Access {
-            dial_timeout: timeout,
-            request_timeout: timeout,
-            login: (!user.is_empty()).then_some(Login { user, password }),
-            is_secure: security != tls::ClientSettings::default(),
-            security,
-        };
-        Ok(Some(Request { endpoints, access, change: change(&settings)? }))
-    }
-
-    fn send(&self, tls: &tls::Client, endpoint: &str) -> Result<SettingsMessage, String> {
-        let mut connection = Connection::open(&self.access, tls, endpoint)
-            .map_err(|(OpenError::LoginRefused(why) | OpenError::Failed(why))| why)?;
-        let answer = connection.call(CHANGE, &encode(&self.change))?.map_err(|refusal| refusal.text)?;
-        decode(&answer.into()).map_err(|error| format!("the answer can't be read: {error}"))
-    }
+fn send(servers: &Servers, endpoint: &str, change: &SettingsMessage) -> Result<SettingsMessage, String> {
+    let answer = servers.connect(endpoint)?.call(CHANGE, &encode(change))?.map_err(|refusal| refusal.text)?;
+    decode(&answer.into()).map_err(|error| format!("the answer can't be read: {error}"))
 }
 
 /// Reads settings such as `log-level=debug` as the flags of a server, so that values and errors are the same.
@@ -177,7 +72,7 @@ fn change(settings: &[&str]) -> Result<SettingsMessage, String> {
     for setting in settings {
         let name = setting.split_once('=').map_or(*setting, |(name, _)| name);
         if !SETTINGS.iter().any(|(known, _)| *known == name) {
-            return Err(format!("{name:?} can't be changed while a server runs"));
+            return Err(format!("{name:?} is no setting that can be changed while a server runs"));
         }
         if name == *setting {
             return Err(format!("{name} needs a value: {name}=..."));
@@ -188,13 +83,19 @@ fn change(settings: &[&str]) -> Result<SettingsMessage, String> {
     let config = from_arguments(&flags)?;
     let mut all = SettingsMessage::from(&config.settings());
     let has = |name: &str| names.contains(&name);
-    if !has("log-level") {
-        all.log_level.clear();
+    for (name, text) in [("log-level", &mut all.log_level), ("access-log-keys", &mut all.access_log_keys)] {
+        if !has(name) {
+            text.clear();
+        }
     }
     for (name, number) in [
         ("quota-backend-bytes", &mut all.quota_bytes),
         ("warning-apply-duration", &mut all.slow_apply),
         ("warning-unary-request-duration", &mut all.slow_request),
+        ("client-max-requests-per-second", &mut all.client_requests),
+        ("client-max-watches", &mut all.client_watches),
+        ("client-max-bytes", &mut all.client_bytes),
+        ("access-log-sample", &mut all.access_log_sample),
     ] {
         if !has(name) {
             *number = 0;
@@ -211,11 +112,12 @@ fn change(settings: &[&str]) -> Result<SettingsMessage, String> {
 
 /// All settings of a server, one on each line.
 fn show(endpoint: &str, settings: &SettingsMessage) -> String {
-    let mut lines = String::new();
-    for (name, value) in SETTINGS {
-        writeln!(lines, "{endpoint} {name}={}", value(settings)).expect("a String takes everything");
-    }
-    lines
+    words(settings).map(|word| format!("{endpoint} {word}\n")).concat()
+}
+
+/// All settings in the form in which this program takes them.
+pub(crate) fn words(settings: &SettingsMessage) -> [String; SETTINGS.len()] {
+    SETTINGS.map(|(name, value)| format!("{name}={}", value(settings)))
 }
 
 /// A duration in the form in which flags take it.
@@ -230,26 +132,26 @@ fn duration(nanoseconds: i64) -> String {
 mod tests {
     use super::*;
 
-    fn parse(line: &str) -> Result<Option<Request>, String> {
-        let variable = |name: &str| (name == "ETCDCTL_ENDPOINTS").then(|| "a:1, b:2".to_owned());
-        Request::parse(&line.split_whitespace().collect::<Vec<_>>(), &variable)
+    fn parse(line: &str) -> Result<SettingsMessage, String> {
+        change(&line.split_whitespace().collect::<Vec<_>>())
     }
 
-    fn request(line: &str) -> Request {
-        parse(line).expect("it is right").expect("it is no call for help")
+    fn request(line: &str) -> SettingsMessage {
+        parse(line).expect("it is right")
     }
 
     #[test]
     fn only_what_is_named_changes() {
-        let asked = request("log-level=debug quota-backend-bytes=-1 --user=root:x");
-        let expected =
-            SettingsMessage { log_level: "debug".into(), quota_bytes: -1, ..SettingsMessage::default() };
-        assert_eq!(asked.change, expected);
-        assert_eq!(asked.endpoints, ["a:1", "b:2"]);
-        assert_eq!(asked.access.login, Some(Login { user: "root".into(), password: "x".into() }));
-        assert_eq!(request("--endpoints c:3").change, SettingsMessage::default());
+        let expected = SettingsMessage {
+            log_level: "debug".into(),
+            quota_bytes: -1,
+            client_watches: -1,
+            ..SettingsMessage::default()
+        };
+        assert_eq!(request("log-level=debug quota-backend-bytes=-1 client-max-watches=0"), expected);
+        assert_eq!(request(""), SettingsMessage::default());
         let compaction = |line: &str| {
-            let SettingsMessage { compaction_period, compaction_revisions, .. } = request(line).change;
+            let SettingsMessage { compaction_period, compaction_revisions, .. } = request(line);
             (compaction_period, compaction_revisions)
         };
         let hour = 3_600_000_000_000;
@@ -260,23 +162,20 @@ mod tests {
 
     #[test]
     fn the_help_page_has_all_settings_and_flags() {
-        let page = commands::help(NAME);
-        let flags = VALUES.iter().chain([&SKIP_VERIFY]).map(|name| format!("\n  --{name}"));
-        for word in flags.chain(SETTINGS.iter().map(|(name, _)| format!("\n  {name}="))) {
-            assert!(page.contains(&word), "{word}");
+        remote::check_help(NAME, &FLAGS);
+        let page = crate::edge::config::commands::help(NAME);
+        for (name, _) in SETTINGS {
+            assert!(page.contains(&format!("\n  {name}=")), "{name}");
         }
     }
 
     #[test]
     fn errors_name_the_argument() {
         for (line, text) in [
-            ("name=x", "\"name\" can't be changed while a server runs"),
+            ("name=x", "\"name\" is no setting that can be changed while a server runs"),
             ("log-level", "log-level needs a value: log-level=..."),
             ("log-level=loud", "unrecognized level: \"loud\""),
             ("auto-compaction-mode=revision", "auto-compaction-mode needs auto-compaction-retention with it"),
-            ("--endpoint x", "unknown flag --endpoint"),
-            ("--endpoints", "--endpoints needs a value"),
-            ("--command-timeout 5", "--command-timeout: \"5\" is no time such as 5s"),
         ] {
             let error = parse(line).expect_err(line);
             assert!(error.contains(text), "{line}: {error}");
@@ -287,11 +186,12 @@ mod tests {
     fn all_settings_are_shown_as_flags_take_them() {
         let all = request(
             "log-level=warn quota-backend-bytes=9 warning-apply-duration=1s warning-unary-request-duration=1500ms \
-             auto-compaction-retention=8h",
+             auto-compaction-retention=8h client-max-requests-per-second=1 client-max-watches=0 client-max-bytes=3 \
+             access-log-sample=4 access-log-keys=whole",
         );
-        let shown = show("a:1", &all.change);
+        let shown = show("a:1", &all);
         let values: Vec<&str> = shown.lines().filter_map(|line| line.strip_prefix("a:1 ")).collect();
         assert_eq!(values.len(), SETTINGS.len());
-        assert_eq!(change(&values), Ok(all.change));
+        assert_eq!(change(&values), Ok(all));
     }
 }

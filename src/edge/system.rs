@@ -104,6 +104,31 @@ pub(crate) fn prefer_huge_pages<T>(memory: &mut [T]) {
     unsafe { libc::madvise(whole, bytes - skipped, libc::MADV_HUGEPAGE) };
 }
 
+/// Lets the kernel give memory to mapped pages in one call, which is cheaper than a fault for each of them. Kernels before
+/// 5.14 refuse that, and the faults happen as always.
+pub(crate) fn populate(start: NonNull<u8>, bytes: usize) {
+    // SAFETY: the call changes no content.
+    unsafe { libc::madvise(start.as_ptr().cast(), bytes, libc::MADV_POPULATE_WRITE) };
+}
+
+/// Returns the CPU time that the calling thread has used.
+pub(crate) fn thread_cpu_time() -> std::time::Duration {
+    let mut time = libc::timespec { tv_sec: 0, tv_nsec: 0 };
+    // SAFETY: the kernel writes one timespec into `time`, and leaves it at zero if it fails.
+    unsafe { libc::clock_gettime(libc::CLOCK_THREAD_CPUTIME_ID, &raw mut time) };
+    std::time::Duration::new(time.tv_sec.unsigned_abs(), time.tv_nsec as u32)
+}
+
+/// Fixes the size from which on the allocator maps a block by itself. Otherwise glibc raises it with each large block that is
+/// freed, and then keeps up to 64 MiB for each thread that [`return_freed_memory`] does not reach.
+pub(crate) fn map_blocks_from(bytes: i32) {
+    #[cfg(target_env = "gnu")]
+    for (setting, value) in [(libc::M_MMAP_THRESHOLD, bytes), (libc::M_TRIM_THRESHOLD, 2 * bytes)] {
+        // SAFETY: the call takes no pointers, and takes the allocator's own lock.
+        unsafe { libc::mallopt(setting, value) };
+    }
+}
+
 /// Returns freed memory to the system that the allocator would otherwise keep.
 pub(crate) fn return_freed_memory() {
     #[cfg(target_env = "gnu")]

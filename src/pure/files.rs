@@ -72,6 +72,8 @@ pub type Encode = Box<dyn FnOnce() -> Vec<u8> + Send>;
 pub enum Content {
     /// The memory of a segment, as it is now.
     Image(Arc<AppendBuf>),
+    /// The memory of a segment that will probably not outlive the next compaction. Its file is not worth a place in the page cache.
+    ShortLived(Arc<AppendBuf>),
     /// Bytes that are made only when the file is written.
     Encoded(Encode),
 }
@@ -80,7 +82,7 @@ impl Content {
     /// Passes the bytes to `write`.
     pub fn with_bytes<T>(self, write: impl FnOnce(&[u8]) -> T) -> T {
         match self {
-            Content::Image(image) => write(image.bytes()),
+            Content::Image(image) | Content::ShortLived(image) => write(image.bytes()),
             Content::Encoded(encode) => write(&encode()),
         }
     }
@@ -89,7 +91,7 @@ impl Content {
 impl fmt::Debug for Content {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Content::Image(image) => write!(formatter, "{} bytes", image.len()),
+            Content::Image(image) | Content::ShortLived(image) => write!(formatter, "{} bytes", image.len()),
             Content::Encoded(_) => formatter.write_str("bytes to be made"),
         }
     }

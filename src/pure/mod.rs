@@ -25,6 +25,7 @@ pub mod raft;
 pub mod revfile;
 pub mod session;
 pub mod types;
+pub mod usage;
 pub mod wal;
 pub mod watch;
 pub mod wire;

@@ -12,13 +12,22 @@ use std::alloc::{Layout, alloc_zeroed, dealloc, handle_alloc_error};
 use std::ptr::NonNull;
 use std::sync::{Arc, OnceLock};
 
+use super::prefetch;
 use super::sync::{AtomicPtr, AtomicUsize, Lives, Ordering, owned};
+
+/// Bytes by which the prefetch of a buffer is ahead of its writer.
+const PREFETCH_DISTANCE: usize = 1_024;
+/// Bytes of a short-lived buffer that are populated at a time. They are whole pages on all processors that we know.
+const POPULATED_BYTES: usize = 64 * 1024;
 
 /// Allocates and frees memory in whole pages, for buffers that are laid out like files.
 #[derive(Clone, Copy, Debug)]
 pub struct PageSource {
     map: fn(usize) -> Option<NonNull<u8>>,
     unmap: fn(NonNull<u8>, usize),
+    shorten: fn(NonNull<u8>, usize, usize) -> usize,
+    map_short_lived: fn(usize) -> Option<NonNull<u8>>,
+    populate: fn(NonNull<u8>, usize),
     is_heap: bool,
 }
 
@@ -27,7 +36,9 @@ impl PageSource {
     pub const PAGE_BYTES: usize = 4_096;
 
     /// Memory of the allocator, for short-lived buffers and for tests.
-    pub const HEAP: PageSource = PageSource { map: heap_pages, unmap: free_heap_pages, is_heap: true };
+    // SAFETY: the functions allocate zeros that are aligned to pages, and free them with the same layout.
+    pub const HEAP: PageSource =
+        PageSource { is_heap: true, ..unsafe { PageSource::new(heap_pages, free_heap_pages) } };
 
     /// Memory from other functions.
     ///
@@ -38,7 +49,36 @@ impl PageSource {
         map: fn(usize) -> Option<NonNull<u8>>,
         unmap: fn(NonNull<u8>, usize),
     ) -> PageSource {
-        PageSource { map, unmap, is_heap: false }
+        PageSource {
+            map,
+            unmap,
+            shorten: keep_all,
+            map_short_lived: map,
+            populate: |_, _| {},
+            is_heap: false,
+        }
+    }
+
+    /// Lets a buffer give back the memory that it has not used when its writer ends.
+    ///
+    /// # Safety
+    /// `shorten(start, bytes, used)` keeps at least the first `used` of the `bytes` bytes valid. It returns the number with which
+    /// `unmap` has to be called.
+    pub const unsafe fn with_shorten(self, shorten: fn(NonNull<u8>, usize, usize) -> usize) -> PageSource {
+        PageSource { shorten, ..self }
+    }
+
+    /// Gives the buffers of [`Appender::short_lived`] other memory. `populate(start, bytes)` is told which part of it will be
+    /// written next.
+    ///
+    /// # Safety
+    /// `map` keeps the promises of [`PageSource::new`] together with the other functions. `populate` changes no byte.
+    pub const unsafe fn with_short_lived(
+        self,
+        map: fn(usize) -> Option<NonNull<u8>>,
+        populate: fn(NonNull<u8>, usize),
+    ) -> PageSource {
+        PageSource { map_short_lived: map, populate, ..self }
     }
 
     /// True for the allocator's memory.
@@ -55,6 +95,10 @@ impl PageSource {
     pub(super) fn unmap(self, start: NonNull<u8>, bytes: usize) {
         (self.unmap)(start, bytes);
     }
+}
+
+fn keep_all(_start: NonNull<u8>, bytes: usize, _used: usize) -> usize {
+    bytes
 }
 
 fn page_layout(bytes: usize) -> Layout {
@@ -78,6 +122,8 @@ fn free_heap_pages(start: NonNull<u8>, bytes: usize) {
 pub struct AppendBuf {
     start: NonNull<u8>,
     capacity: usize,
+    /// The bytes that are left of the capacity after the writer has ended.
+    kept: OnceLock<usize>,
     len: AtomicUsize,
     source: PageSource,
     lives: Lives,
@@ -113,11 +159,16 @@ impl AppendBuf {
     pub fn capacity(&self) -> usize {
         self.capacity
     }
+
+    /// The bytes of memory that the buffer has from its source.
+    pub fn mapped_bytes(&self) -> usize {
+        self.kept.get().copied().unwrap_or(self.capacity)
+    }
 }
 
 impl Drop for AppendBuf {
     fn drop(&mut self) {
-        (self.source.unmap)(self.start, self.capacity);
+        (self.source.unmap)(self.start, self.mapped_bytes());
     }
 }
 
@@ -126,6 +177,15 @@ impl Drop for AppendBuf {
 pub struct Appender {
     buffer: Arc<AppendBuf>,
     len: usize,
+    /// The bytes at the front that need not be populated any more.
+    populated: usize,
+}
+
+impl Drop for Appender {
+    fn drop(&mut self) {
+        let AppendBuf { start, capacity, kept, source, .. } = &*self.buffer;
+        kept.get_or_init(|| (source.shorten)(*start, *capacity, self.len));
+    }
 }
 
 impl Appender {
@@ -133,8 +193,25 @@ impl Appender {
     pub fn new(capacity: usize, source: PageSource) -> Appender {
         let Some(start) = (source.map)(capacity) else { handle_alloc_error(page_layout(capacity)) };
         let lives = Lives::new(capacity);
-        let buffer = AppendBuf { start, capacity, len: AtomicUsize::new(0), source, lives };
-        Appender { buffer: Arc::new(buffer), len: 0 }
+        let buffer =
+            AppendBuf { start, capacity, kept: OnceLock::new(), len: AtomicUsize::new(0), source, lives };
+        Appender { buffer: Arc::new(buffer), len: 0, populated: capacity }
+    }
+
+    /// Creates such a buffer for content that is rarely read before it is freed.
+    pub fn short_lived(capacity: usize, source: PageSource) -> Appender {
+        let mut appender = Appender::new(capacity, PageSource { map: source.map_short_lived, ..source });
+        appender.populated = 0;
+        appender
+    }
+
+    /// Lets the source prepare the memory up to `end`, which is at most the capacity, and some more.
+    #[cold]
+    fn populate(&mut self, end: usize) {
+        let end = end.next_multiple_of(POPULATED_BYTES).min(self.buffer.capacity);
+        // SAFETY: `populated <= capacity`, so the result is inside of the allocation or one past its end.
+        (self.buffer.source.populate)(unsafe { self.buffer.start.add(self.populated) }, end - self.populated);
+        self.populated = end;
     }
 
     /// The buffer, for readers.
@@ -153,6 +230,9 @@ impl Appender {
         let total: usize = parts.iter().map(|part| part.len()).sum();
         assert!(total <= self.room(), "the caller has looked at the room");
         let offset = self.len;
+        if offset + total > self.populated {
+            self.populate(offset + total);
+        }
         for part in parts {
             self.buffer.lives.change(self.len, part.len());
             // SAFETY: `self.len <= capacity`, so the result is inside of the allocation or one past
@@ -165,6 +245,11 @@ impl Appender {
             self.len += part.len();
         }
         self.buffer.len.store(self.len, Ordering::Release);
+        // The next atomic operation of this thread would wait until writes to cold memory have ended.
+        prefetch::lines(
+            self.buffer.start.as_ptr().wrapping_add(offset + PREFETCH_DISTANCE),
+            total.min(PREFETCH_DISTANCE),
+        );
         offset
     }
 

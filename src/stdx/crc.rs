@@ -2,43 +2,84 @@
 //!
 //! The crate `crc32c` is made for long inputs. It needs some 150 instructions for each call before its first fast step.
 
-/// Bytes of a part above which the crate is faster, because it computes three sums at once.
-#[cfg(target_arch = "x86_64")]
-const SHORT_BYTES_MAX: usize = 1_024;
-
 /// Continues the checksum `crc` over the parts, as `crc32c::crc32c_append` would for each of them. A new one begins with 0.
 #[inline]
 pub fn append(crc: u32, parts: &[&[u8]]) -> u32 {
     #[cfg(target_arch = "x86_64")]
-    if std::arch::is_x86_feature_detected!("sse4.2") {
+    if std::arch::is_x86_feature_detected!("sse4.2") && std::arch::is_x86_feature_detected!("pclmulqdq") {
         // SAFETY: the processor has the instructions.
-        return unsafe { append_by_instruction(crc, parts) };
+        return unsafe { x86_64::append(crc, parts) };
     }
     parts.iter().fold(crc, |crc, part| crc32c::crc32c_append(crc, part))
 }
 
 #[cfg(target_arch = "x86_64")]
-#[target_feature(enable = "sse4.2")]
-fn append_by_instruction(crc: u32, parts: &[&[u8]]) -> u32 {
-    use std::arch::x86_64::{_mm_crc32_u8, _mm_crc32_u64};
+mod x86_64 {
+    use std::arch::x86_64::{
+        _mm_clmulepi64_si128, _mm_crc32_u8, _mm_crc32_u16, _mm_crc32_u32, _mm_crc32_u64, _mm_cvtsi64_si128,
+        _mm_cvtsi128_si64,
+    };
 
-    let mut state = !crc;
-    for part in parts {
-        if part.len() > SHORT_BYTES_MAX {
-            state = !crc32c::crc32c_append(!state, part);
-            continue;
+    /// Bytes of a part above which the crate is faster.
+    const SHORT_BYTES_MAX: usize = 1_024;
+    /// Words of a part from which on three sums are worth the cost of joining them.
+    const THIRDS_WORDS_MIN: usize = 15;
+    /// The polynomial of CRC-32C, with the highest power in the lowest bit.
+    const POLYNOMIAL: u32 = 0x82f6_3b78;
+
+    /// The factor at the place `n - 1` moves a sum past `n` words. It is x^(64 n - 33) modulo the polynomial.
+    const FACTORS: [u32; SHORT_BYTES_MAX / 8] = {
+        let (mut factors, mut power, mut step) = ([0; SHORT_BYTES_MAX / 8], 1, 0);
+        while step < 64 * factors.len() {
+            if step % 64 == 0 {
+                factors[step / 64] = power;
+            }
+            (power, step) = ((power >> 1) ^ (POLYNOMIAL * (power & 1)), step + 1);
         }
-        let (words, rest) = part.as_chunks();
-        let mut wide = u64::from(state);
-        for word in words {
-            wide = _mm_crc32_u64(wide, u64::from_le_bytes(*word));
+        factors
+    };
+
+    #[target_feature(enable = "sse4.2,pclmulqdq")]
+    pub(super) fn append(crc: u32, parts: &[&[u8]]) -> u32 {
+        let add = |sum, word: &[u8; 8]| _mm_crc32_u64(sum, u64::from_le_bytes(*word));
+        let mut state = !crc;
+        for part in parts {
+            if part.len() > SHORT_BYTES_MAX {
+                state = !crc32c::crc32c_append(!state, part);
+                continue;
+            }
+            let ((mut words, mut rest), mut sum) = (part.as_chunks(), u64::from(state));
+            if words.len() >= THIRDS_WORDS_MIN {
+                // A step has to wait three cycles for the one before it, so three sums take as long as one.
+                let third = words.len() / 3;
+                let (first, second, last) = (&words[..third], &words[third..2 * third], &words[2 * third..]);
+                let steps = first.iter().zip(second).zip(last);
+                let (a, b, c) =
+                    steps.fold((sum, 0, 0), |(a, b, c), ((x, y), z)| (add(a, x), add(b, y), add(c, z)));
+                sum = _mm_crc32_u64(0, moved(a, 2 * third) ^ moved(b, third)) ^ c;
+                words = &last[third..];
+            }
+            state = words.iter().fold(sum, add) as u32;
+            if let Some((bytes, after)) = rest.split_first_chunk() {
+                (state, rest) = (_mm_crc32_u32(state, u32::from_le_bytes(*bytes)), after);
+            }
+            if let Some((bytes, after)) = rest.split_first_chunk() {
+                (state, rest) = (_mm_crc32_u16(state, u16::from_le_bytes(*bytes)), after);
+            }
+            if let Some(byte) = rest.first() {
+                state = _mm_crc32_u8(state, *byte);
+            }
         }
-        state = wide as u32;
-        for byte in rest {
-            state = _mm_crc32_u8(state, *byte);
-        }
+        !state
     }
-    !state
+
+    /// The word whose checksum is what `sum` becomes after so many words of zeros.
+    #[target_feature(enable = "pclmulqdq")]
+    fn moved(sum: u64, words: usize) -> u64 {
+        let [sum, factor] = [sum.cast_signed(), i64::from(FACTORS[words - 1])];
+        _mm_cvtsi128_si64(_mm_clmulepi64_si128::<0>(_mm_cvtsi64_si128(sum), _mm_cvtsi64_si128(factor)))
+            .cast_unsigned()
+    }
 }
 
 #[cfg(test)]
@@ -49,7 +90,7 @@ mod tests {
     fn parts_have_the_checksum_of_the_whole() {
         assert_eq!(append(0, &[b"1234", b"", b"56789"]), 0xe306_9283, "the check value of CRC-32C");
         let bytes: Vec<u8> = (0..2_500_u32).map(|at| (at * 31 + at / 256) as u8).collect();
-        for length in (0..40).chain(1_020..1_035).chain([2_500]) {
+        for length in (0..1_035).chain([2_500]) {
             for cut in [0, length / 3, length] {
                 let (front, back) = bytes[..length].split_at(cut);
                 assert_eq!(

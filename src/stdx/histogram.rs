@@ -38,10 +38,16 @@ impl Histogram {
 
     /// Counts a value. A value that equals a bound belongs to the bucket that ends there.
     pub fn observe(&mut self, value: f64) {
+        self.observe_many(value, 1);
+    }
+
+    /// Counts a value so many times.
+    #[inline]
+    pub fn observe_many(&mut self, value: f64, times: u64) {
         // Most values are in the first few buckets.
         let bucket = self.bounds.iter().take_while(|bound| **bound < value).count();
-        self.counts[bucket] += 1;
-        self.sum += value;
+        self.counts[bucket] += times;
+        self.sum += value * times as f64;
     }
 
     /// Counts a duration, in seconds.

@@ -16,12 +16,15 @@ use std::ptr::{self, NonNull};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use super::append::PageSource;
+use super::prefetch;
 
 /// Bytes of a block. Each block may need a memory mapping of its own, and a process may have only some ten
 /// thousand.
 const BLOCK_BYTES: usize = 512 * 1024;
 /// Objects lie at multiples of this many bytes.
-const STEP: usize = 16;
+const STEP: usize = 8;
+/// Bytes between a new object and the memory that is prefetched for a later one.
+const PREFETCH_DISTANCE: usize = 512;
 /// Objects with more bytes than this get their memory from the allocator.
 const SIZE_MAX: usize = 1_024;
 
@@ -55,7 +58,7 @@ struct Size {
 unsafe impl Send for Size {}
 
 /// The header of a block. The places for objects follow it.
-#[repr(C, align(16))]
+#[repr(C)]
 struct Block {
     /// One reference of the `Arc`, so that the lock lives as long as the block.
     shared: *const Shared,
@@ -99,6 +102,8 @@ impl Pool {
             return (NonNull::new(memory).unwrap_or_else(|| handle_alloc_error(layout)), 0);
         };
         let (memory, place) = take(pages, layout.size().next_multiple_of(STEP));
+        // Most places follow each other, and the next lock would wait until the writes to a cold one have ended.
+        prefetch::lines(memory.as_ptr().wrapping_add(PREFETCH_DISTANCE), layout.size());
         // SAFETY: the place belongs to this object alone, and has at least this many bytes.
         unsafe { memory.write_bytes(0, layout.size()) };
         (memory, place)
@@ -198,7 +203,7 @@ impl Pool {
 /// # Safety
 /// The memory consists of zeros, fits the layout, and belongs to the caller until it is passed to [`Pool::free`].
 pub unsafe trait Allocate {
-    /// Allocates memory for an object of this layout, whose alignment is at most 16.
+    /// Allocates memory for an object of this layout, whose alignment is at most 8.
     fn alloc(&self, layout: Layout) -> (NonNull<u8>, Place);
 }
 
@@ -392,7 +397,7 @@ mod tests {
         assert!((8..=10).contains(&full), "{full} blocks for 4 MB");
         for (n, thing) in things.into_iter().enumerate() {
             thing.free();
-            let left = (40_000 - n) * 112 / BLOCK_BYTES;
+            let left = (40_000 - n) * 104 / BLOCK_BYTES;
             assert!(blocks() <= left + 2, "{} blocks after {n}", blocks());
         }
         assert_eq!(blocks(), 1, "one is kept for what comes next");

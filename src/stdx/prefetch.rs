@@ -1,4 +1,6 @@
 //! Asks the processor to load memory that will be read soon, without waiting for it.
+//!
+//! No address has to be valid. The functions do nothing on other processors than x86-64 and aarch64.
 
 /// Bytes of a cache line.
 const LINE_BYTES: usize = 64;
@@ -9,21 +11,42 @@ pub fn whole<T>(value: &T) {
     lines(value, size_of::<T>());
 }
 
-/// Prefetches the lines at every 64th byte of `bytes` from `start` on. The address need not be valid. It does nothing on other
-/// processors than x86-64 and aarch64.
+/// Prefetches the lines at every 64th byte of `bytes` from `start` on.
 #[inline]
 pub fn lines<T>(start: *const T, bytes: usize) {
-    for offset in (0..bytes).step_by(LINE_BYTES) {
-        let _address = start.wrapping_byte_add(offset);
-        #[cfg(target_arch = "x86_64")]
-        // SAFETY: every x86-64 processor has the instruction, which changes nothing and never faults.
-        unsafe {
-            std::arch::x86_64::_mm_prefetch::<{ std::arch::x86_64::_MM_HINT_T0 }>(_address.cast());
+    (0..bytes).step_by(LINE_BYTES).for_each(|offset| line::<false>(start.wrapping_byte_add(offset).cast()));
+}
+
+/// Prefetches such lines only as far as the second level of the cache, which can wait for more of them at once.
+#[inline]
+pub fn far_lines<T>(start: *const T, bytes: usize) {
+    (0..bytes).step_by(LINE_BYTES).for_each(|offset| line::<true>(start.wrapping_byte_add(offset).cast()));
+}
+
+#[inline]
+fn line<const IS_FAR: bool>(_address: *const i8) {
+    #[cfg(target_arch = "x86_64")]
+    {
+        use std::arch::x86_64::{_MM_HINT_T0, _MM_HINT_T1, _mm_prefetch};
+        match IS_FAR {
+            // SAFETY: every x86-64 processor has the instruction, which changes nothing and never faults.
+            false => unsafe { _mm_prefetch::<_MM_HINT_T0>(_address) },
+            // SAFETY: the same holds for this level.
+            true => unsafe { _mm_prefetch::<_MM_HINT_T1>(_address) },
         }
-        #[cfg(target_arch = "aarch64")]
-        // SAFETY: the instruction changes nothing and never faults.
-        unsafe {
-            std::arch::asm!("prfm pldl1keep, [{}]", in(reg) _address, options(nostack, readonly, preserves_flags));
+    }
+    #[cfg(target_arch = "aarch64")]
+    {
+        use std::arch::asm;
+        match IS_FAR {
+            // SAFETY: the instruction changes nothing and never faults.
+            false => unsafe {
+                asm!("prfm pldl1keep, [{}]", in(reg) _address, options(nostack, readonly, preserves_flags))
+            },
+            // SAFETY: the same holds for this level.
+            true => unsafe {
+                asm!("prfm pldl2keep, [{}]", in(reg) _address, options(nostack, readonly, preserves_flags))
+            },
         }
     }
 }

@@ -1,5 +1,7 @@
 //! A slab whose handles contain a generation, so that an old handle of a reused slot finds nothing.
 
+use super::prefetch;
+
 /// A handle for a value in a [`Slab`]: the slot and its generation. It can be converted to a number of
 /// 64 bits.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
@@ -48,6 +50,9 @@ impl<T> Slab<T> {
     /// Stores a value and returns its handle.
     pub fn insert(&mut self, value: T) -> Key {
         if let Some(slot) = self.free.pop() {
+            if let Some(next) = self.free.last() {
+                prefetch::whole(&self.slots[*next as usize]);
+            }
             let entry = &mut self.slots[slot as usize];
             entry.1 = Some(value);
             return Key { slot, generation: entry.0 };

@@ -63,6 +63,25 @@ impl<K: Ord + Clone, Q: Queue> Turns<K, Q> {
     }
 }
 
+impl<K: Ord + Copy, T> Turns<K, VecDeque<T>> {
+    /// Takes the next value of the first owner that `may_go` accepts. The owners before it keep their turns.
+    pub fn pop_of(&mut self, may_go: impl Fn(K) -> bool) -> Option<T> {
+        let owner = self.order.remove(self.order.iter().position(|owner| may_go(*owner))?)?;
+        self.order.push_front(owner);
+        self.pop()
+    }
+
+    /// The owners that have values waiting.
+    pub fn owners(&self) -> impl Iterator<Item = K> {
+        self.order.iter().copied()
+    }
+
+    /// All values, owner by owner.
+    pub fn values(&self) -> impl Iterator<Item = &T> {
+        self.order.iter().flat_map(|owner| &self.queues[owner])
+    }
+}
+
 impl<K: Ord + Clone, Q: Queue> Queue for Turns<K, Q> {
     type Item = Q::Item;
 

@@ -284,6 +284,8 @@ pub struct GroundTruth {
     pub seen: Vec<Seen>,
     /// The sum of the times for which the process was stalled from outside.
     pub stalled: Time,
+    /// The sum of the times in which a member could not hear keepalives, because it or its disk stood still.
+    pub unheard: Time,
     /// Until shortly before this time, a disk was full or stuck, or a cluster had faults.
     pub disturbed_until: Time,
     /// When the last fault ended.
@@ -316,6 +318,8 @@ pub struct GroundTruth {
     pub sent_states: Vec<SentRaftState>,
     /// Hashes of the history that members have computed.
     pub hashes: BTreeSet<HistoryHash>,
+    /// If all clients but the first are greedy: the longest time that the first one may wait for an answer.
+    pub modest_wait_max: Option<Time>,
     /// The client with restricted permissions, if the run has one.
     pub guest: Option<Guest>,
 }

@@ -31,11 +31,12 @@ pub enum InjectedBug {
     M25,
     M26,
     M27,
+    M28,
 }
 
 impl InjectedBug {
     /// All injected bugs, in the order of their numbers.
-    pub const ALL: [InjectedBug; 27] = [
+    pub const ALL: [InjectedBug; 28] = [
         InjectedBug::M1,
         InjectedBug::M2,
         InjectedBug::M3,
@@ -63,9 +64,10 @@ impl InjectedBug {
         InjectedBug::M25,
         InjectedBug::M26,
         InjectedBug::M27,
+        InjectedBug::M28,
     ];
 
-    /// The name by which a run selects this bug, `M1` to `M27`.
+    /// The name by which a run selects this bug, `M1` to `M28`.
     pub fn name(self) -> &'static str {
         self.row().0
     }
@@ -128,6 +130,7 @@ impl InjectedBug {
             InjectedBug::M25 => ("M25", "C10", "after a start the revision is that of the newest key"),
             InjectedBug::M26 => ("M26", "C13", "answers are made although nobody reads them"),
             InjectedBug::M27 => ("M27", "C6", "the state that another member is sent lacks the leases"),
+            InjectedBug::M28 => ("M28", "C12", "each connection gets the share of a whole client"),
         }
     }
 }

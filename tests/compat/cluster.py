@@ -681,14 +681,15 @@ def quota(server):
         cluster.members[1].extra.append("--quota-backend-bytes=2000000")
         with cluster:
             writer, narrow = cluster.members[:2]
-            alarm = f"memberID:{narrow.number()}  alarm:NOSPACE"
+            # The number of spaces between the words depends on the build of etcdctl.
+            alarm = [f"memberID:{narrow.number()}", "alarm:NOSPACE"]
             put = lambda: cluster.ctl("put", "key", text="x" * 50_000, endpoints=[writer], check=False)  # noqa: E731
             cluster.until("a write that is refused", lambda: not put())
-            yield cluster.ctl("alarm", "list").strip() == alarm
+            yield cluster.ctl("alarm", "list").split() == alarm
             cluster.ctl("alarm", "disarm")
             yield cluster.ctl("alarm", "list")
             put()
-            cluster.until("the alarm", lambda: cluster.ctl("alarm", "list").strip() == alarm)
+            cluster.until("the alarm", lambda: cluster.ctl("alarm", "list").split() == alarm)
 
     found = [list(seen(binary)) for binary in (servers.ETCD, server)]
     assert found[0] == found[1] == [True, ""], found

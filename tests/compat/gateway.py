@@ -215,6 +215,9 @@ class Client:
 
     def decoded(self, line):
         """Returns the JSON of a line. The errors of etcd get the fields that they had until 3.5, as those of etchd have."""
+        if self.is_etcd:
+            # At a deadline, it is chance whether etcd's gateway or its server ends the stream.
+            line = line.replace(b"stream terminated by RST_STREAM with error code: CANCEL", b"context deadline exceeded")
         try:
             value = json.loads(line)
         except ValueError:

@@ -36,10 +36,20 @@ def is_etcd(binary):
     return os.path.basename(binary) == "etcd"
 
 
+RESERVED = []
+
+
 def free_port():
-    with socket.socket() as s:
-        s.bind(("127.0.0.1", 0))
-        return s.getsockname()[1]
+    """Reserves a port until this program ends.
+
+    The kernel gives the port of a bound socket to no connection and to nobody who asks for any port. A server can still
+    listen there, because this socket does not listen and both set SO_REUSEADDR.
+    """
+    holder = socket.socket()
+    holder.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+    holder.bind(("127.0.0.1", 0))
+    RESERVED.append(holder)
+    return holder.getsockname()[1]
 
 
 def die_with_parent():

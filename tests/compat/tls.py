@@ -286,8 +286,11 @@ def mistaken(run):
                     except TimeoutError:
                         answers.append("hangs")
             run.compare(f"{name} at a port with TLS", *answers)
-        log = open_text(os.path.join(etchd.folder, "log"))
-        run.count("a line about it in the log", "first record does not look like a TLS handshake" in log, log)
+        # Another thread writes the log, a moment later.
+        line, until = "first record does not look like a TLS handshake", time.monotonic() + 30
+        while line not in (log := open_text(os.path.join(etchd.folder, "log"))) and time.monotonic() < until:
+            time.sleep(0.05)
+        run.count("a line about it in the log", line in log, log)
         answers = []
         for server in (etcd, etchd):
             secure, server.address = server.address, server.endpoint

@@ -3,7 +3,7 @@
 use std::collections::VecDeque;
 use std::path::{Path, PathBuf};
 
-use etchd::limits::files::HUGE_LOAD_BYTES_MIN;
+use etchd::limits::mvcc::HUGE_PAGES_FROM_BYTES;
 use etchd::pure::api::requests::{CompactionRequest, RangeRequest};
 
 use super::client::{Client, Event, compaction, everything, nested, path, put, revision};
@@ -97,7 +97,7 @@ fn a_large_checkpoint_is_loaded_whole_and_its_memory_comes_back() {
     let mut client = server.connect();
     let revisions = [0, 1, 2].map(|round| overwrite(&mut client, round));
     let old_bytes = (2 * KEYS * VALUE_BYTES) as u64;
-    assert!(old_bytes > HUGE_LOAD_BYTES_MIN);
+    assert!(old_bytes > HUGE_PAGES_FROM_BYTES as u64);
     client.unary(path::DEFRAGMENT, &CompactionRequest::default()).expect("a checkpoint is made");
     let list = |client: &mut Client, revision| {
         let answer =

@@ -32,7 +32,7 @@ use etchd::pure::wire::client::Client;
 use etchd::pure::wire::dns;
 use etchd::pure::wire::grpc::gzip;
 use etchd::pure::wire::grpc::message::Assembler;
-use etchd::pure::wire::hpack::{Decoder, FieldSink, Outline};
+use etchd::pure::wire::hpack::{Decoder, FieldSink};
 use etchd::pure::wire::protobuf;
 use etchd::stdx::append::PageSource;
 use etchd::stdx::time::Monotonic;
@@ -263,8 +263,8 @@ pub fn hpack(input: &[u8]) {
         let decoded = decoder.decode(block, &mut sum);
         assert!(sum.0 <= etchd::limits::http2::HEADER_LIST_BYTES_MAX, "a list keeps its bound");
         assert!(decoder.table_bytes() <= etchd::limits::http2::HPACK_TABLE_BYTES_MAX, "so does the table");
-        let mut outline = Outline::default();
-        let outlined = passing.outline(block, VARYING, &mut outline);
+        let outlined = passing.outline(block, VARYING);
+        let outline = passing.last_outline();
         if decoded.is_err() {
             assert!(
                 outlined.is_none() || outline.words() != last.0,

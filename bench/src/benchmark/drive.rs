@@ -109,6 +109,7 @@ impl Driver {
             interval: PROGRESS,
             grace: Duration::ZERO,
             stops_at_loss: false,
+            is_interrupted: || false,
             begun,
         };
         let (ticks, heard) = channel::<crate::load::Tick>();

@@ -5,6 +5,7 @@ use std::fmt::Write;
 
 use super::go;
 use super::samples::{Sample, Samples};
+use crate::report::escape::printable;
 
 /// The percentiles of the report.
 const PERCENTILES: [f64; 8] = [10.0, 25.0, 50.0, 75.0, 90.0, 95.0, 99.0, 99.9];
@@ -88,7 +89,7 @@ impl Result {
         if !self.errors.is_empty() {
             add(format_args!("\nError distribution:\n"));
             for (error, count) in &self.errors {
-                add(format_args!("  [{count}]\t{}\n", error.escape_debug()));
+                add(format_args!("  [{count}]\t{}\n", printable(error)));
             }
         }
         text

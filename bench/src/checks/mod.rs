@@ -24,6 +24,8 @@ pub use written::{Found, Written};
 const SAMPLED_KEYS: u64 = 16;
 /// Reads and writes that one load remembers on one thread. Later ones are not checked.
 const SEEN_MAX: usize = 1 << 18;
+/// Puts that one load remembers on one thread for slow watchers. Later ones count only if they are read.
+const EVENTS_MAX: usize = 1 << 22;
 /// Violations that are told in words.
 const EXAMPLES_MAX: usize = 10;
 
@@ -71,6 +73,17 @@ pub struct Hold {
     pub to: Nanos,
 }
 
+/// An acknowledged put, of which watchers have to hear.
+#[derive(Clone, Copy, Debug)]
+pub struct Event {
+    /// The number of the key.
+    pub key: u64,
+    /// The revision of the put.
+    pub revision: i64,
+    /// When the put was due.
+    pub due: Nanos,
+}
+
 /// What loads have written and seen of the keys with one prefix.
 #[derive(Default)]
 pub struct Log {
@@ -85,6 +98,9 @@ pub struct Log {
     written: HashMap<u64, Written, RandomState>,
     seen: Vec<Seen>,
     holds: Vec<Hold>,
+    /// True if slow watchers may leave events of these keys unread.
+    keeps_events: bool,
+    events: Vec<Event>,
 }
 
 impl Log {
@@ -96,6 +112,23 @@ impl Log {
         Log { prefix: keys.prefix.clone(), stride, is_stamped, value_bytes, ..Log::default() }
     }
 
+    /// Lets the log remember each put, or not.
+    pub fn keeping_events(self, keeps_events: bool) -> Log {
+        Log { keeps_events, ..self }
+    }
+
+    /// The puts that it remembers, in no order.
+    pub fn events(&self) -> &[Event] {
+        &self.events
+    }
+
+    /// Notes a put for watchers alone. Nobody looks for it at the end.
+    pub fn event(&mut self, event: Event) {
+        if self.keeps_events && self.events.len() < EVENTS_MAX {
+            self.events.push(event);
+        }
+    }
+
     /// True if each read and write of a key is remembered.
     pub fn is_sampled(&self, key: u64) -> bool {
         key.is_multiple_of(self.stride) && self.seen.len() < SEEN_MAX
@@ -104,6 +137,7 @@ impl Log {
     /// Notes a put that was acknowledged at this revision.
     pub fn put(&mut self, key: u64, times: Times, revision: i64) {
         self.written.entry(key).or_default().add(Written { count: 1, revision, stamp: times.due });
+        self.event(Event { key, revision, due: times.due });
         if self.is_sampled(key) {
             let stamp = if self.is_stamped { times.due } else { 0 };
             self.seen.push(Seen::new(key, times, revision, stamp, true));
@@ -135,6 +169,7 @@ impl Log {
         }
         self.seen.extend(other.seen);
         self.holds.extend(other.holds);
+        self.events.extend(other.events);
     }
 }
 

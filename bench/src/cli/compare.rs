@@ -4,8 +4,11 @@ use std::path::PathBuf;
 
 use clap::{Arg, ArgAction, ArgMatches, Command, value_parser};
 
-use super::run::{read_scenario, scenario_options, target_of, target_options, with_progress};
+use super::files;
+use super::progress::{Shown, with_progress};
+use super::run::{read_scenario, scenario_options, target_of, target_options};
 use crate::compare::{Contender, ROUNDS_MIN, compare};
+use crate::report::names;
 use crate::report::table::number;
 
 /// The options.
@@ -42,7 +45,7 @@ pub fn command() -> Command {
 /// Compares, and prints the table.
 ///
 /// # Errors
-/// Says what is wrong with the scenario or a server.
+/// Says what is wrong with the scenario or a server, or that the comparison was interrupted.
 pub fn main(arguments: &ArgMatches) -> Result<(), String> {
     let (scenario, text) = read_scenario(arguments)?;
     let mut contenders = Vec::new();
@@ -53,11 +56,14 @@ pub fn main(arguments: &ArgMatches) -> Result<(), String> {
         let target = target_of(endpoints.split(','), arguments)?;
         contenders.push(Contender { name: name.to_owned(), target });
     }
+    names::check("servers", contenders.iter().map(|one| one.name.as_str()))?;
     if contenders.len() < 2 {
         return Err("a comparison needs two `--server` or more".to_owned());
     }
+    files::check(arguments, &["json"])?;
     let rounds = *arguments.get_one::<u32>("rounds").expect("it has a default");
-    let lines = with_progress(true, |news| {
+    crate::system::note_interrupts();
+    let lines = with_progress(Shown::Waits, |news| {
         compare(&scenario, &text, &contenders, rounds, news, |round, name, report| {
             eprintln!("round {} of {rounds}: {name}", round + 1);
             report.warnings.iter().for_each(|warning| eprintln!("  warning: {warning}"));
@@ -84,5 +90,5 @@ pub fn main(arguments: &ArgMatches) -> Result<(), String> {
         let json = serde_json::to_string_pretty(&lines).expect("lines have only texts as keys") + "\n";
         std::fs::write(file, json).map_err(|error| format!("{}: {error}", file.display()))?;
     }
-    Ok(())
+    if lines.iter().any(|line| line.interrupted) { Err(super::INTERRUPTED.to_owned()) } else { Ok(()) }
 }

@@ -6,6 +6,8 @@
 
 mod benchmark;
 mod compare;
+mod files;
+mod progress;
 mod run;
 mod search;
 mod stub;
@@ -14,6 +16,9 @@ mod suite;
 use std::process::ExitCode;
 
 use clap::{ArgMatches, Command};
+
+/// The last words of a subcommand that has given only a part of its result. Scripts must not take that for a success.
+const INTERRUPTED: &str = "interrupted, so the result is not whole";
 
 /// A subcommand: its options, and what it does with their values.
 type Subcommand = (Command, fn(&ArgMatches) -> Result<(), String>);

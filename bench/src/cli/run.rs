@@ -1,15 +1,16 @@
 //! `etchd-bench run`.
 
 use std::path::PathBuf;
-use std::sync::mpsc::{Receiver, Sender, channel};
 
 use clap::{Arg, ArgAction, ArgMatches, Command, value_parser};
 use hdrhistogram::Histogram;
 
+use super::files;
+use super::progress::{Shown, with_progress};
 use crate::control::{Access, ClientSettings, Endpoint, Login};
 use crate::disk;
 use crate::report::{Disk, Distribution, Report, hdrlog, html, table};
-use crate::run::{News, Target, run};
+use crate::run::{Target, run};
 use crate::scenario::Scenario;
 
 /// The options.
@@ -139,10 +140,12 @@ pub fn threads(arguments: &ArgMatches) -> u32 {
 /// Runs the scenario, prints the table and writes the file.
 ///
 /// # Errors
-/// Says what is wrong with the scenario, an endpoint or a file, or that the server was wrong.
+/// Says what is wrong with the scenario, an endpoint or a file, that the server was wrong, or that the run was
+/// interrupted.
 pub fn main(arguments: &ArgMatches) -> Result<(), String> {
     let (scenario, text) = read_scenario(arguments)?;
     let target = target(arguments)?;
+    files::check(arguments, &["html", "json", "hdr"])?;
     let file = |name: &str| arguments.get_one::<PathBuf>(name);
     let mut syncs = Histogram::new_with_max(60_000_000_000, 3).expect("the bounds are valid");
     let mut measure_disk = || match file("disk") {
@@ -152,7 +155,9 @@ pub fn main(arguments: &ArgMatches) -> Result<(), String> {
         None => Ok(()),
     };
     measure_disk()?;
-    let mut report = with_progress(arguments.get_flag("quiet"), |news| run(&scenario, &text, &target, news))?;
+    crate::system::note_interrupts();
+    let shown = if arguments.get_flag("quiet") { Shown::Nothing } else { Shown::All };
+    let mut report = with_progress(shown, |news| run(&scenario, &text, &target, news))?;
     measure_disk()?;
     report.disk = file("disk")
         .map(|folder| Disk { folder: folder.display().to_string(), syncs: Distribution::from(&syncs) });
@@ -166,37 +171,8 @@ pub fn main(arguments: &ArgMatches) -> Result<(), String> {
     save("html", html::html)?;
     save("json", Report::to_json)?;
     save("hdr", hdrlog::log)?;
-    if report.is_correct() { Ok(()) } else { Err("the server has broken a promise of etcd's API".to_owned()) }
-}
-
-/// Does some work while its progress is printed.
-pub fn with_progress<R>(is_quiet: bool, work: impl FnOnce(&Sender<News>) -> R) -> R {
-    let (news, heard) = channel();
-    std::thread::scope(|scope| {
-        scope.spawn(move || show(heard, is_quiet));
-        let result = work(&news);
-        drop(news);
-        result
-    })
-}
-
-/// Prints the progress to stderr, one line for each interval.
-fn show(news: Receiver<News>, is_quiet: bool) {
-    let mut names = Vec::new();
-    for news in news {
-        match news {
-            _ if is_quiet => {}
-            News::Filling(prefix) => eprintln!("filling {}*", prefix.escape_debug()),
-            News::Begins(loads) => names = loads,
-            News::Checking => eprintln!("reading back what was written"),
-            News::Tick(tick) => {
-                let loads = names.iter().zip(&tick.latencies).map(|(name, times)| {
-                    let p99 = table::time(times.value_at_quantile(0.99) as f64 / 1e3);
-                    format!("{name} {} p99 {p99}", table::number(times.len() as f64))
-                });
-                let loads = loads.collect::<Vec<_>>().join("   ");
-                eprintln!("{:4}  {loads}   waiting {}", tick.interval + 1, tick.in_flight);
-            }
-        }
+    if !report.is_correct() {
+        return Err("the server has broken a promise of etcd's API".to_owned());
     }
+    if report.interrupted { Err(super::INTERRUPTED.to_owned()) } else { Ok(()) }
 }

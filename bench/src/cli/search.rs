@@ -2,9 +2,11 @@
 
 use clap::{Arg, ArgMatches, Command, value_parser};
 
-use super::run::{read_scenario, scenario_options, target, target_options, with_progress};
+use super::progress::{Shown, with_progress};
+use super::run::{read_scenario, scenario_options, target, target_options};
 use crate::report::table::{number, time};
 use crate::search::{Promise, search};
+use crate::system;
 
 /// The options.
 pub fn command() -> Command {
@@ -25,13 +27,20 @@ pub fn command() -> Command {
 /// Searches, and prints each run and the result.
 ///
 /// # Errors
-/// Says what is wrong with the scenario or an endpoint, or that the tool was the limit.
+/// Says what is wrong with the scenario or an endpoint, that the tool was the limit, or that the search was
+/// interrupted.
 pub fn main(arguments: &ArgMatches) -> Result<(), String> {
     let (scenario, text) = read_scenario(arguments)?;
     let promise = arguments.get_one::<Promise>("promise").expect("it is required");
     let target = target(arguments)?;
-    let found = with_progress(true, |news| {
+    system::note_interrupts();
+    let mut kept: Option<f64> = None;
+    let found = with_progress(Shown::Waits, |news| {
         search(&scenario, &text, &target, promise, news, |step| {
+            if step.is_kept {
+                // After a rate that was kept, the search tries only higher ones.
+                kept = Some(step.rate);
+            }
             let verdict = if step.is_kept { "kept" } else { "broken" };
             println!(
                 "{:>12} a second: {} {verdict}, {:.2} % failed",
@@ -40,8 +49,14 @@ pub fn main(arguments: &ArgMatches) -> Result<(), String> {
                 step.failed * 100.0
             );
         })
-    })?;
-    match found {
+    });
+    if found.is_err() && system::is_interrupted() {
+        if let Some(rate) = kept {
+            println!("highest rate so far: {} a second", number(rate));
+        }
+        return Err(super::INTERRUPTED.to_owned());
+    }
+    match found? {
         Some(rate) => println!("highest rate: {} a second", number(rate)),
         None => println!("the promise is not kept at any rate"),
     }

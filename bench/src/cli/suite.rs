@@ -5,7 +5,10 @@ use std::time::Duration;
 
 use clap::{Arg, ArgAction, ArgMatches, Command, value_parser};
 
+use super::files;
 use super::run::{target_options, threads};
+use crate::report::escape::printable;
+use crate::report::names;
 use crate::report::table::number;
 use crate::scenario::Span;
 use crate::suite::catalog::{GROUPS, Selection, When};
@@ -66,7 +69,7 @@ fn program(text: &str) -> Result<Program, String> {
         Some((name, command)) if is_name(name) && !command.trim().is_empty() => {
             Ok(Program { name: name.to_owned(), command: command.trim().to_owned() })
         }
-        _ => Err(format!("`{}` is no server, such as `two='etchd --shards 2'`", text.escape_debug())),
+        _ => Err(format!("`{}` is no server, such as `two='etchd --shards 2'`", printable(text))),
     }
 }
 
@@ -82,7 +85,7 @@ fn list(keys: u64) {
             let note = if measurement.when == When::Asked { " (only if asked for)" } else { "" };
             for row in measurement.rows {
                 println!(
-                    "{:<24} {}{note}",
+                    "{:<26} {}{note}",
                     row.name,
                     row.meaning.replace("{keys}", &number((group.keys)(keys) as f64))
                 );
@@ -99,13 +102,13 @@ fn pairs(count: usize) -> impl Iterator<Item = (usize, usize)> {
 fn print_line(name: &str, values: impl Iterator<Item = String>, gains: impl Iterator<Item = String>) {
     let values: String = values.map(|value| format!(" {value:>12}")).collect();
     let gains: String = gains.map(|gain| format!("  {gain:<28}")).collect();
-    println!("{name:<24}{values} {}", gains.trim_end());
+    println!("{name:<26}{values} {}", gains.trim_end());
 }
 
 fn print_figure(figure: &Figure) {
     let (name, count) = (figure.row.name, figure.values.len());
     match &figure.error {
-        Some(why) => println!("{name:<24} failed: {why}"),
+        Some(why) => println!("{name:<26} failed: {why}"),
         None => {
             let gains = pairs(count).map(|(server, other)| figure.verdict(server, other));
             print_line(name, (0..count).map(|server| figure.value(server)), gains);
@@ -120,7 +123,7 @@ fn read(file: &Path) -> Result<String, String> {
 /// Measures, prints each row as soon as it is known, and writes the files.
 ///
 /// # Errors
-/// Says what is wrong with an option, a server or a file, or that rows have failed.
+/// Says what is wrong with an option, a server or a file, that rows have failed, or that the run was interrupted.
 pub fn main(arguments: &ArgMatches) -> Result<(), String> {
     let settings = Settings {
         rounds: *arguments.get_one("rounds").expect("it has a default"),
@@ -136,16 +139,13 @@ pub fn main(arguments: &ArgMatches) -> Result<(), String> {
     let words = |name: &str| arguments.get_many::<String>(name).into_iter().flatten();
     let selection = Selection::new(words("rows").cloned().collect())?;
     let programs = words("server").map(|text| program(text)).collect::<Result<Vec<_>, _>>()?;
+    names::check("servers", programs.iter().map(|one| one.name.as_str()))?;
     // What would fail at the end fails now.
     let file = |name: &str| arguments.get_one::<PathBuf>(name);
     if let Some(file) = file("headlines") {
         page::around_marks(&read(file)?).map_err(|why| format!("{}: {why}", file.display()))?;
     }
-    for file in ["json", "markdown", "svg"].into_iter().filter_map(file) {
-        if file.is_dir() || !Path::new(".").join(file).parent().is_some_and(Path::is_dir) {
-            return Err(format!("{} is no file in a folder that exists", file.display()));
-        }
-    }
+    files::check(arguments, &["json", "markdown", "svg", "headlines"])?;
     let mut servers = Vec::new();
     for one in &programs {
         let command = without_folder(&one.command).to_owned();
@@ -160,11 +160,29 @@ pub fn main(arguments: &ArgMatches) -> Result<(), String> {
     let gains =
         pairs(programs.len()).map(|(server, other)| format!("gain of {} over {}", name(server), name(other)));
     print_line("", programs.iter().map(|one| one.name.clone()), gains);
-    let figures = suite::run(&programs, &selection, &settings, print_figure)?;
+    let mut figures = Vec::new();
+    let ran = suite::run(&programs, &selection, &settings, |figure| {
+        print_figure(&figure);
+        figures.push(figure);
+    });
+    let interrupted = ran.is_err() && system::is_interrupted() && !figures.is_empty();
+    if !interrupted {
+        ran?;
+    }
     let Settings { rounds, keys, time, threads, .. } = settings;
-    let results = Results { machine, servers, rounds, keys, seconds: time.as_secs_f64(), threads, figures };
+    let results = Results {
+        machine,
+        servers,
+        rounds,
+        keys,
+        seconds: time.as_secs_f64(),
+        threads,
+        interrupted,
+        figures,
+    };
     save(&results, arguments)?;
     match results.figures.iter().filter(|figure| figure.error.is_some()).count() {
+        _ if interrupted => Err(super::INTERRUPTED.to_owned()),
         0 => Ok(()),
         count => Err(format!("{count} of {} rows have failed", results.figures.len())),
     }
@@ -179,6 +197,10 @@ fn save(results: &Results, arguments: &ArgMatches) -> Result<(), String> {
         None => Ok(()),
     };
     write("json", &|_| Ok(serde_json::to_string_pretty(results).expect("only texts are keys") + "\n"))?;
+    if results.interrupted {
+        // These are published, and a part of the rows must not replace all of them.
+        return Ok(());
+    }
     write("svg", &|_| Ok(picture::picture(results)))?;
     write("markdown", &|own| {
         // The page shows the picture if that lies in its folder, or below it.

@@ -190,6 +190,11 @@ impl Worker {
         self.state.loads.iter_mut().for_each(|load| load.source.pace.start(begin, window.end));
     }
 
+    /// Ends the loads earlier than was planned. What was due before is still sent.
+    pub fn end_at(&mut self, end: Nanos) {
+        self.state.loads.iter_mut().for_each(|load| load.source.pace.end_at(end));
+    }
+
     /// Begins what is due. Gives the time at which the next request is due; `None` if it depends on an answer, or if there
     /// is none.
     pub fn turn(&mut self, now: Nanos) -> Option<Nanos> {
@@ -360,6 +365,11 @@ impl Worker {
         self.state.loads.iter_mut().filter_map(|load| load.source.kind.log()).collect()
     }
 
+    /// Counts the events that slow watchers have not read at the end. `logs` are those of all threads, by prefix.
+    pub fn count_unread(&mut self, now: Nanos, logs: &BTreeMap<String, Log>) {
+        self.state.watchers.count_unread(&self.state.window, now, logs);
+    }
+
     /// Ends the run and gives what was recorded. `ends` has the keys at the end, by their prefix.
     pub fn finish(mut self, now: Nanos, ends: &BTreeMap<Arc<str>, Arc<Baseline>>) -> Outcome {
         let window = self.state.window;
@@ -374,7 +384,7 @@ impl Worker {
                 && let Some(due) = load.source.pace.due().filter(|due| *due <= now)
             {
                 load.source.pace.begin();
-                load.record.never_answered(&window, due, now);
+                load.record.never_answered(&window, due, now, 1);
             }
         }
         Outcome {
@@ -410,7 +420,7 @@ impl Receiver<Purpose> for State {
         };
         let running = &mut self.loads[load];
         if self.is_over {
-            return running.record.never_answered(&self.window, due, self.now);
+            return running.record.never_answered(&self.window, due, self.now, 1);
         }
         if let Err(refusal) = &result {
             running.source.kind.refused(note, refusal);

@@ -81,6 +81,11 @@ impl Pace {
         }
     }
 
+    /// Lets nothing be due from an earlier time on than was planned.
+    pub fn end_at(&mut self, end: Nanos) {
+        self.end = self.end.min(end);
+    }
+
     /// The time at which the next request is due; `None` if it depends on an answer, or if there is none.
     pub fn due(&self) -> Option<Nanos> {
         let due = match &self.how {

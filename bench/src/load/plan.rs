@@ -45,7 +45,7 @@ impl Share {
 }
 
 /// Makes the requests of a load for one thread.
-type Make<'a> = Box<dyn Fn(Share, Picker) -> Box<dyn Kind> + 'a>;
+type Make<'a> = Box<dyn Fn(Share, Picker, Log) -> Box<dyn Kind> + 'a>;
 
 /// One load of a scenario.
 pub struct Load<'a> {
@@ -78,11 +78,19 @@ pub fn loads(scenario: &Scenario) -> Vec<Load<'_>> {
     };
     for put in &scenario.put {
         let keys = scenario.keys[&put.keys].clone();
-        add("put", &put.common(), Box::new(move |share, picker| Box::new(puts(&keys, picker, share))));
+        add(
+            "put",
+            &put.common(),
+            Box::new(move |share, picker, log| Box::new(puts(&keys, picker, share, log))),
+        );
     }
     for get in &scenario.get {
-        let (keys, is_serializable) = (scenario.keys[&get.keys].clone(), get.serializable);
-        add("get", &get.common(), Box::new(move |share, picker| gets(&keys, picker, share, is_serializable)));
+        let is_serializable = get.serializable;
+        add(
+            "get",
+            &get.common(),
+            Box::new(move |share, picker, log| gets(picker, share, log, is_serializable)),
+        );
     }
     for range in &scenario.range {
         let (limit, is_serializable) = (range.limit, range.serializable);
@@ -92,49 +100,55 @@ pub fn loads(scenario: &Scenario) -> Vec<Load<'_>> {
             _ => Reads::Some,
         };
         let make: Make<'static> =
-            Box::new(move |_, picker| Box::new(Range::new(picker, limit, reads, is_serializable)));
+            Box::new(move |_, picker, _| Box::new(Range::new(picker, limit, reads, is_serializable)));
         add("range", &range.common(), make);
     }
     for txn in &scenario.txn {
         let (keys, gets, puts) = (scenario.keys[&txn.keys].clone(), txn.gets, txn.puts);
-        let make: Make<'static> =
-            Box::new(move |share, picker| Box::new(Txn::new(self::puts(&keys, picker, share), gets, puts)));
+        let make: Make<'static> = Box::new(move |share, picker, log| {
+            Box::new(Txn::new(self::puts(&keys, picker, share, log), gets, puts))
+        });
         add("txn", &txn.common(), make);
     }
     for update in &scenario.update {
         let keys = scenario.keys[&update.keys].clone();
-        let make: Make<'static> =
-            Box::new(move |share, picker| Box::new(Update::new(puts(&keys, picker, share), share.run)));
+        let make: Make<'static> = Box::new(move |share, picker, log| {
+            Box::new(Update::new(puts(&keys, picker, share, log), share.run))
+        });
         add("update", &update.common(), make);
     }
     for lease in &scenario.lease {
         let (keys, ttl, is_kept) =
             (scenario.keys[&lease.keys].clone(), lease.ttl.0.as_secs(), lease.keep_alive);
-        let make: Make<'static> =
-            Box::new(move |share, picker| Box::new(Lease::new(puts(&keys, picker, share), ttl, is_kept)));
+        let make: Make<'static> = Box::new(move |share, picker, log| {
+            Box::new(Lease::new(puts(&keys, picker, share, log), ttl, is_kept))
+        });
         add("lease", &lease.common(), make);
     }
     for lock in &scenario.lock {
         let (keys, ttl) = (scenario.keys[&lock.keys].clone(), lock.ttl.0.as_secs());
         let make: Make<'static> =
-            Box::new(move |share, picker| Box::new(Lock::new(puts(&keys, picker, share), ttl)));
+            Box::new(move |share, picker, log| Box::new(Lock::new(puts(&keys, picker, share, log), ttl)));
         add("lock", &lock.common(), make);
     }
     for connect in &scenario.connect {
-        let keys = scenario.keys[&connect.keys].clone();
-        add("connect", &connect.common(), Box::new(move |share, picker| gets(&keys, picker, share, false)));
+        add(
+            "connect",
+            &connect.common(),
+            Box::new(move |share, picker, log| gets(picker, share, log, false)),
+        );
     }
     loads.iter_mut().for_each(|load| load.is_fresh = load.request == "connect");
     loads
 }
 
-fn puts(keys: &Keys, picker: Picker, share: Share) -> Put {
+fn puts(keys: &Keys, picker: Picker, share: Share, log: Log) -> Put {
     let value_bytes = keys.value_size.0;
-    Put { picker, values: Values::new(share.run, value_bytes), value_bytes, log: Log::new(keys) }
+    Put { picker, values: Values::new(share.run, value_bytes), value_bytes, log }
 }
 
-fn gets(keys: &Keys, picker: Picker, share: Share, is_serializable: bool) -> Box<dyn Kind> {
-    Box::new(Get { picker, run: share.run, is_serializable, log: Log::new(keys) })
+fn gets(picker: Picker, share: Share, log: Log, is_serializable: bool) -> Box<dyn Kind> {
+    Box::new(Get { picker, run: share.run, is_serializable, log })
 }
 
 /// What the connections of a thread are for. Those for many requests are the first ones.
@@ -177,7 +191,10 @@ pub fn worker(
                 Pace::open(turn * interval, f64::from(share.threads) * interval)
             }
         };
-        let kind = (load.make)(share, share.picker(load.keys, load.pick, at));
+        let mut slow = scenario.watch.iter().filter(|watch| watch.slow.is_some());
+        let is_read_slowly = slow.any(|watch| scenario.keys[&watch.keys].prefix == load.keys.prefix);
+        let log = Log::new(load.keys).keeping_events(is_read_slowly);
+        let kind = (load.make)(share, share.picker(load.keys, load.pick, at), log);
         Source { kind, pace, is_fresh: load.is_fresh }
     });
     let mut watchers = Watchers::new(share.run, scenario.watch.len());
@@ -213,7 +230,7 @@ pub fn filler(keys: &Keys, share: Share, links: Vec<(Headers, Role)>) -> Worker 
         for _ in 0..first {
             picker.pick();
         }
-        let fill = Fill { put: self::puts(keys, picker, share), puts: puts as usize };
+        let fill = Fill { put: self::puts(keys, picker, share, Log::new(keys)), puts: puts as usize };
         let concurrency = FILL_CONCURRENCY;
         let pace = Pace::closed(concurrency).at_most(transactions);
         Source { kind: Box::new(fill), pace, is_fresh: false }

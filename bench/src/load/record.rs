@@ -37,7 +37,7 @@ pub struct Record {
     pub failures: Vec<u64>,
     /// How many requests ended with each error.
     pub errors: BTreeMap<String, u64>,
-    /// Requests that had no answer at the end. Their latencies count up to the end.
+    /// Requests that had no answer at the end, or events that slow watchers had not read. Their times count up to the end.
     pub unanswered: u64,
 }
 
@@ -59,15 +59,22 @@ impl Default for Record {
 impl Record {
     /// Notes an answer, if its request counts.
     pub fn answered(&mut self, window: &Window, due: Nanos, now: Nanos) {
+        self.add_times(window, due, now, 1);
+    }
+
+    #[inline]
+    fn add_times(&mut self, window: &Window, due: Nanos, now: Nanos, count: u32) {
         let Some(since) = due.checked_sub(window.begin) else { return };
         let latency = now.saturating_sub(due);
-        self.latency.saturating_record(latency);
+        self.latency.saturating_record_n(latency, count.into());
         let interval = (since / window.interval) as usize;
         while self.series.len() <= interval {
             self.series.push(Histogram::new(2).expect("two digits are valid"));
         }
         // Unlike `saturating_record`, this lets the histogram grow.
-        self.series[interval].record(latency.min(TIME_MAX)).expect("it grows up to the longest time");
+        self.series[interval]
+            .record_n(latency.min(TIME_MAX), count)
+            .expect("it grows up to the longest time");
     }
 
     /// Notes that a request has left, if it counts.
@@ -89,11 +96,11 @@ impl Record {
         *self.errors.entry(if is_known { text } else { "other errors".to_owned() }).or_default() += 1;
     }
 
-    /// Notes a request that has no answer at the end, if it counts.
-    pub fn never_answered(&mut self, window: &Window, due: Nanos, now: Nanos) {
-        if due >= window.begin {
-            self.unanswered += 1;
-            self.answered(window, due, now);
+    /// Notes so many requests that have no answer at the end, or events that are unread, if they count.
+    pub fn never_answered(&mut self, window: &Window, due: Nanos, now: Nanos, count: u32) {
+        if due >= window.begin && count > 0 {
+            self.unanswered += u64::from(count);
+            self.add_times(window, due, now, count);
         }
     }
 

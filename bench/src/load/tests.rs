@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use super::order::{Baseline, Faults, Versions};
-use super::plan::{Share, worker};
+use super::plan::{Share, roles, worker};
 use super::{Nanos, Outcome, Role, Values, Window};
 use crate::checks::{Verdict, merge};
 use crate::scenario::Scenario;
@@ -13,6 +13,8 @@ use crate::wire::Headers;
 
 const MS: Nanos = 1_000_000;
 const SECOND: Nanos = 1_000 * MS;
+/// Slow watchers read all events until this time, and none from then on.
+const SLOW_READ: Nanos = 500 * MS;
 /// The keys of all scenarios here.
 const KEYS: &str = "[keys.a]\nprefix = '/a/'\ncount = 3\nvalue_size = 20\n";
 
@@ -31,12 +33,13 @@ fn simulate_in_steps(text: &str, duration: Nanos, mut stub: Stub, step: Nanos) -
     let scenario =
         Scenario::parse(&format!("duration = '1h'\nconnections = 3\n{KEYS}{text}")).expect("it is right");
     let share = Share { thread: 0, threads: 1, run: 7 };
-    let headers = (0..3).map(|_| (Headers::new("stub:2379", false, None), Role::Shared)).collect();
+    let roles = roles(&scenario, share);
+    let headers = roles.iter().map(|role| (Headers::new("stub:2379", false, None), *role)).collect();
     let prefix: Arc<str> = "/a/".into();
     let baseline = Baseline { revision: 1, versions: Versions::default() };
     let mut worker =
         worker(&scenario, share, headers, &BTreeMap::from([(prefix.clone(), Arc::new(baseline))]));
-    (0..3).for_each(|_| stub.accept());
+    roles.iter().for_each(|_| stub.accept());
     worker.create_watchers();
     let (mut now, mut begin) = (0, None);
     loop {
@@ -55,7 +58,10 @@ fn simulate_in_steps(text: &str, duration: Nanos, mut stub: Stub, step: Nanos) -
                 worker.handle_sent(link, now);
                 are_moved = true;
             }
-            for link in 0..3 {
+            for (link, role) in roles.iter().enumerate() {
+                if matches!(role, Role::Slow(_)) && now >= SLOW_READ {
+                    continue;
+                }
                 let output = stub.output(link);
                 are_moved |= !output.is_empty();
                 worker.handle_bytes(link, &output, None, now).expect("the stub keeps the rules");
@@ -73,7 +79,9 @@ fn simulate_in_steps(text: &str, duration: Nanos, mut stub: Stub, step: Nanos) -
             next => {
                 let (last, versions) = (next.map_or(now, |_| end), stub.versions("/a/"));
                 let mut verdict = Verdict::default();
-                for mut log in merge(worker.take_logs()).into_values() {
+                let logs = merge(worker.take_logs());
+                worker.count_unread(last, &logs);
+                for mut log in logs.into_values() {
                     log.judge(&mut verdict);
                     let values = Values::new(share.run, 256);
                     stub.for_each_key(&log.prefix.clone(), |found| {
@@ -150,7 +158,8 @@ fn a_server_that_stops_answering() {
 #[test]
 fn requests_of_many_calls_and_watchers() {
     let text = "[[put]]\nkeys = 'a'\nrate = 100\npick = 'sequential'\n[[range]]\nkeys = 'a'\nrate = 10\npages = true\n\
-                limit = 1\n[[watch]]\nkeys = 'a'\nwatchers = 4\n[[watch]]\nkeys = 'a'\nwatchers = 3\none_key = true\n";
+                limit = 1\n[[watch]]\nkeys = 'a'\nwatchers = 4\n[[watch]]\nkeys = 'a'\nwatchers = 3\none_key = true\n\
+                name = 'one'\n";
     let outcome = simulate(text, 3 * SECOND, Stub::new(2 * MS, &[], None));
     // Three keys are three pages.
     assert!(outcome.loads[1].latency.equivalent(outcome.loads[1].latency.value_at_quantile(0.9), 6 * MS));
@@ -161,6 +170,22 @@ fn requests_of_many_calls_and_watchers() {
         all.0.latency.equivalent(all.0.latency.min(), 2 * MS)
             && all.0.latency.equivalent(all.0.latency.max(), 2 * MS)
     );
+}
+
+/// Of 100 puts, the last 50 are never read. The run ends with the last answer, 490 ms after the first of these.
+#[test]
+fn events_that_slow_watchers_leave_unread_count_up_to_the_end() {
+    for (load, calls) in [("put", 1), ("lease", 2)] {
+        let text = format!(
+            "[[{load}]]\nkeys = 'a'\nrate = 100\npick = 'sequential'\n[[watch]]\nkeys = 'a'\nwatchers = 2\nslow = 1\n\
+             [[watch]]\nname = 'one'\nkeys = 'a'\nwatchers = 1\none_key = true\nslow = 1\n"
+        );
+        let outcome = simulate(&text, SECOND, Stub::new(2 * MS, &[], None));
+        let counts = outcome.watches.iter().map(|(record, _)| (record.latency.len(), record.unanswered));
+        assert_eq!(counts.collect::<Vec<_>>(), [(200, 100), (34, 17)], "{load}");
+        let delays = &outcome.watches[0].0.latency;
+        assert!(delays.equivalent(delays.max(), (490 + 2 * calls) * MS), "{load}: {}", delays.max());
+    }
 }
 
 #[test]

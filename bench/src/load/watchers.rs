@@ -11,6 +11,7 @@ use super::order::{Baseline, Faults, Order};
 use super::record::{Record, Window};
 use super::stamp::due_of;
 use super::{Nanos, Refusal, UNAVAILABLE};
+use crate::checks::Log;
 
 /// The time after which a watcher tries again.
 const RETRY: Nanos = 50_000_000;
@@ -136,6 +137,26 @@ impl Watchers {
             self.retries.push((now + RETRY, watcher));
         }
         self.records[self.watchers[watcher].group].failed(window, now, refusal.text);
+    }
+
+    /// Counts the events that slow watchers have not read, with the time up to `now`. Without them the result would lack
+    /// the longest delays.
+    pub fn count_unread(&mut self, window: &Window, now: Nanos, logs: &BTreeMap<String, Log>) {
+        for (group, record) in self.records.iter_mut().enumerate() {
+            let slow = || self.watchers.iter().filter(|watcher| watcher.is_slow && watcher.group == group);
+            let Some(log) = slow().next().and_then(|watcher| logs.get(&*watcher.prefix)) else { continue };
+            // The revisions that the watchers of each key need next, and those of the watchers of all keys.
+            let mut next: BTreeMap<Option<u64>, Vec<i64>> = BTreeMap::new();
+            slow()
+                .for_each(|watcher| next.entry(watcher.key).or_default().push(watcher.order.next_revision()));
+            next.values_mut().for_each(|revisions| revisions.sort_unstable());
+            for event in log.events() {
+                if let Some(revisions) = next.get(&Some(event.key)).or_else(|| next.get(&None)) {
+                    let behind = revisions.partition_point(|next| *next <= event.revision);
+                    record.never_answered(window, event.due, now, behind as u32);
+                }
+            }
+        }
     }
 
     /// Compares what the watchers have seen with the versions at the end, which are by prefix. Gives the faults of

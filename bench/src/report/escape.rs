@@ -1,4 +1,4 @@
-//! Text from users and servers on a page.
+//! Text from users and servers, on a page or in a terminal.
 
 use std::fmt::Write;
 
@@ -26,6 +26,17 @@ pub fn escape(text: &str) -> String {
     html
 }
 
+/// Makes a text that a terminal shows in one line and does not obey. Quotes and backslashes stay as they are, so that a
+/// command can be copied.
+pub fn printable(text: &str) -> String {
+    const KEPT: [char; 3] = ['\'', '"', '\\'];
+    let parts = text.split_inclusive(KEPT).map(|part| {
+        let (rest, kept) = part.split_at(part.trim_end_matches(KEPT).len());
+        format!("{}{kept}", rest.escape_debug())
+    });
+    parts.collect()
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -34,5 +45,12 @@ mod tests {
     fn nothing_is_obeyed() {
         assert_eq!(escape("<a href='x\"'>&amp;"), "&lt;a href=&#39;x&quot;&#39;&gt;&amp;amp;");
         assert_eq!(escape("a\u{1b}[2J\n\u{202e}ü"), "a\\u{1b}[2J\n\\u{202e}ü");
+    }
+
+    #[test]
+    fn a_terminal_gets_commands_as_they_were_typed() {
+        let command = r#"kill -9 "$(pgrep -f 'etcd\b')" # ü"#;
+        assert_eq!(printable(command), command);
+        assert_eq!(printable("'a\u{1b}[2J\n\u{202e}"), "'a\\u{1b}[2J\\n\\u{202e}");
     }
 }

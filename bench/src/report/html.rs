@@ -260,6 +260,11 @@ fn faults(report: &Report) -> String {
     }
     for watch in &report.watches {
         let Faults { missing, repeated, disordered } = watch.faults;
+        add(
+            &watch.name,
+            watch.unread,
+            "events were not read by the end, and count with the time up to it".to_owned(),
+        );
         add(&watch.name, missing, "events never came".to_owned());
         add(&watch.name, repeated, "events came again".to_owned());
         add(&watch.name, disordered, "events came in the wrong order".to_owned());
@@ -365,6 +370,7 @@ mod tests {
             "2023-11-14 22:13 UTC",
             "<td>99.0 ms</td>",
             "events never came",
+            "events were not read",
             "at p50 and",
             "requests were never",
         ] {

@@ -10,6 +10,7 @@ mod disturbances;
 pub mod escape;
 pub mod hdrlog;
 pub mod html;
+pub mod names;
 #[cfg(test)]
 mod sample;
 pub mod table;
@@ -42,6 +43,9 @@ pub struct Report {
     pub environment: Environment,
     /// Seconds for which requests were due, without the warm-up.
     pub seconds: f64,
+    /// True if the user has ended the run early. `seconds` is then less than the scenario says.
+    #[serde(default)]
+    pub interrupted: bool,
     /// Seconds of one interval of each `series`.
     pub interval_seconds: f64,
     /// The loads of requests, in the order of the scenario's kinds.
@@ -166,8 +170,11 @@ pub struct Watches {
     pub name: String,
     /// The number of watchers.
     pub watchers: u32,
-    /// Events a second, of all watchers together.
+    /// Events that were read in a second, of all watchers together.
     pub per_second: f64,
+    /// Events that slow watchers had not read at the end. They count in `delay` with the time up to the end.
+    #[serde(default)]
+    pub unread: u64,
     /// From the time at which a write was due to the arrival of its event at a watcher.
     pub delay: Distribution,
     /// The delays by the interval in which the write was due.

@@ -34,6 +34,7 @@ pub fn report() -> Report {
             commands: vec![EVIL.to_owned()],
         },
         seconds: 1.5,
+        interrupted: false,
         interval_seconds: 1.0,
         requests: vec![Requests {
             name: EVIL.to_owned(),
@@ -51,6 +52,7 @@ pub fn report() -> Report {
             name: "all events, late".to_owned(),
             watchers: 2,
             per_second: 10.0,
+            unread: 4,
             delay: times(10),
             series: vec![times(10), times(0)],
             faults: Faults { missing: 7, ..Faults::default() },

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::fmt::Write;
 
+use super::escape::printable;
 use super::{Cost, Distribution, Disturbance, Faults, Loop, Report};
 
 const QUANTILES: [(&str, f64); 5] =
@@ -27,6 +28,12 @@ pub fn table(report: &Report) -> String {
     for watch in &report.watches {
         let name = format!("{} (delay at {} watchers)", watch.name, watch.watchers);
         lines.push(row(&name, &number(watch.per_second), times(&watch.delay)));
+        if watch.unread > 0 {
+            let unread = number(watch.unread as f64);
+            lines.push(format!(
+                "  {unread} events were not read by the end, and count with the time up to it"
+            ));
+        }
         let Faults { missing, repeated, disordered } = watch.faults;
         if watch.faults != Faults::default() {
             lines.push(format!(
@@ -56,7 +63,7 @@ pub fn table(report: &Report) -> String {
     if verdict.shared_locks > 0 {
         lines.push(format!("{} times two clients held the same lock", verdict.shared_locks));
     }
-    lines.extend(verdict.examples.iter().map(|text| format!("  {}", text.escape_debug())));
+    lines.extend(verdict.examples.iter().map(|text| format!("  {}", printable(text))));
     lines.extend(report.warnings.iter().map(|warning| format!("warning: {warning}")));
     lines.join("\n") + "\n"
 }
@@ -81,7 +88,7 @@ fn disturbance(one: &Disturbance, lines: &mut Vec<String>) {
     lines.push(format!(
         "at {:.1} s: {}   ({}, took {})",
         one.began,
-        one.command.escape_debug(),
+        printable(&one.command),
         one.result,
         time(one.took * 1e6)
     ));
@@ -100,7 +107,7 @@ fn disturbance(one: &Disturbance, lines: &mut Vec<String>) {
 
 fn errors(errors: &BTreeMap<String, u64>, lines: &mut Vec<String>) {
     // Texts come from the server, and may have bytes that a terminal obeys.
-    lines.extend(errors.iter().map(|(text, count)| format!("  {count} x {}", text.escape_debug())));
+    lines.extend(errors.iter().map(|(text, count)| format!("  {count} x {}", printable(text))));
 }
 
 fn row(name: &str, rate: &str, cells: [String; 5]) -> String {
@@ -126,10 +133,11 @@ pub fn time(microseconds: f64) -> String {
     format!("{value:.digits$} {unit}")
 }
 
-/// A rate with at least three digits, and thousands apart.
+/// A rate with at least three digits that count, and thousands apart. Zeros at the end of a fraction are left out.
 pub fn number(value: f64) -> String {
     if value < 100.0 {
-        return format!("{:.1}", value).trim_end_matches(".0").to_owned();
+        let places = (2.0 - value.abs().log10().floor()).clamp(1.0, 9.0) as usize;
+        return format!("{value:.places$}").trim_end_matches('0').trim_end_matches('.').to_owned();
     }
     let digits = format!("{value:.0}");
     let mut text = String::new();
@@ -151,6 +159,10 @@ mod tests {
         assert_eq!(
             [0.5, 7.0, 999.4, 1_000.0, 1_234_567.0].map(number),
             ["0.5", "7", "999", "1,000", "1,234,567"]
+        );
+        assert_eq!(
+            [0.0, 1e-6, 0.05, 0.1 + 0.2, 1.25, 10.0, 12.34, 99.99].map(number),
+            ["0", "0.000001", "0.05", "0.3", "1.25", "10", "12.3", "100"]
         );
         assert_eq!(
             [1.234, 56.78, 999.0, 1_500.0, 2e6].map(time),

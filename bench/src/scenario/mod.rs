@@ -361,9 +361,9 @@ impl Scenario {
             .chain(self.lease.iter().map(|load| ("lease", load.common())))
             .chain(self.lock.iter().map(|load| ("lock", load.common())))
             .chain(self.connect.iter().map(|load| ("connect", load.common())));
-        let mut are_there = false;
+        let mut names = Vec::new();
         for (kind, common) in loads {
-            are_there = true;
+            names.push(common.name.unwrap_or(kind));
             self.keys_of(kind, common.keys)?;
             if common.pace.is_none() {
                 return Err(format!(
@@ -374,13 +374,18 @@ impl Scenario {
                 ));
             }
         }
-        if !are_there {
+        if names.is_empty() {
             return Err("the scenario has no requests: add [[put]], [[get]] or [[range]]".into());
         }
+        names.extend(self.watch.iter().map(|watch| watch.name.as_deref().unwrap_or("watch")));
+        crate::report::names::check("loads or groups of watchers", names)?;
         self.check_loads()?;
         self.check_faults()?;
         for watch in &self.watch {
             let keys = self.keys_of("watch", &watch.keys)?;
+            if watch.watchers == 0 {
+                return Err("`watchers` of [[watch]] has to be at least 1".into());
+            }
             if keys.value_size.0 < crate::load::STAMP_BYTES {
                 return Err(format!(
                     "[keys.{}] is watched, so `value_size` has to be at least {}: values tell when they were due",
@@ -524,6 +529,11 @@ mod tests {
         assert!(refusal(&format!("{lease}[[put]]\nkeys = 'a'\nrate = 1\n")).contains("by another load"));
         assert!(refusal(&format!("{lease}ttl = '10ms'\n")).contains("at least 1 second"));
         assert!(refusal(&format!("{lease}[[fault]]\nat = 2\nrun = 'x'\n")).contains("before the end"));
+        assert!(refusal(&format!("{lease}[[watch]]\nkeys = 'a'\nwatchers = 0\n")).contains("`watchers` of"));
+        assert!(refusal(&format!("{lease}{lease}")).contains("are called `lease`"));
+        assert!(refusal(&format!("{lease}name = ''\n")).contains("an empty name"));
+        let watch = "[[watch]]\nkeys = 'a'\nwatchers = 1\n";
+        assert!(refusal(&format!("{lease}name = 'watch'\n{watch}")).contains("are called `watch`"));
         assert!(refusal("[[txn]]\nkeys = 'a'\nrate = 1\nputs = 11\n").contains("more `puts`"));
         assert!(refusal("[[txn]]\nkeys = 'a'\nrate = 1\nputs = 0\n").contains("1 to 128"));
         assert!(refusal("[[put]]\nkeys = 'b'\nrate = 1\n").contains("the keys `b`, but only `a`"));

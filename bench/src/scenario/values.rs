@@ -15,12 +15,18 @@ pub struct Size(pub usize);
 
 const TIMES: [(&str, f64); 6] =
     [("us", 1e-6), ("ms", 1e-3), ("s", 1.0), ("m", 60.0), ("h", 3_600.0), ("", 1.0)];
-const SIZES: [(&str, f64); 8] = [
+/// gRPC carries no message of 2 GiB, and the tool holds several copies of a value.
+const SIZE_MAX: f64 = 1_073_741_824.0;
+const SIZES: [(&str, f64); 12] = [
     ("KiB", 1_024.0),
     ("MiB", 1_048_576.0),
+    ("GiB", 1_073_741_824.0),
+    ("TiB", 1_099_511_627_776.0),
     ("KB", 1e3),
     ("kB", 1e3),
     ("MB", 1e6),
+    ("GB", 1e9),
+    ("TB", 1e12),
     ("k", 1_024.0),
     ("B", 1.0),
     ("", 1.0),
@@ -49,10 +55,11 @@ impl std::str::FromStr for Size {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Size, String> {
-        let bytes = read(text, &SIZES).filter(|bytes| *bytes < 1e12);
-        bytes
-            .map(|bytes| Size(bytes as usize))
-            .ok_or_else(|| format!("`{text}` is no size, such as `256` or `4KiB`"))
+        match read(text, &SIZES) {
+            Some(bytes @ ..=SIZE_MAX) => Ok(Size(bytes as usize)),
+            Some(_) => Err(format!("`{text}` is too large: a size can be 1GiB at most")),
+            None => Err(format!("`{text}` is no size, such as `256` or `4KiB`")),
+        }
     }
 }
 
@@ -108,6 +115,10 @@ mod tests {
         }
         for (text, bytes) in [("4KiB", 4_096), ("1MB", 1_000_000), ("256", 256), ("2k", 2_048)] {
             assert_eq!(text.parse(), Ok(Size(bytes)));
+        }
+        assert_eq!("1GiB".parse(), Ok(Size(1 << 30)));
+        for (text, why) in [("100GiB", "is too large"), ("2000MB", "is too large"), ("1 ton", "is no size")] {
+            assert!(text.parse::<Size>().is_err_and(|said| said.contains(why)), "{text}");
         }
         for text in ["", "s", "5 days", "-1s", "1.2.3s"] {
             assert!(text.parse::<Span>().is_err(), "{text}");

@@ -3,8 +3,9 @@
 use serde_derive::Serialize;
 
 use super::certificates::Keys;
-use super::measure::{Subject, Values, beside, clients, loads, store};
+use super::measure::{Subject, Values, beside, clients, greedy, loads, store};
 use super::servers::Security;
+use crate::report::escape::printable;
 
 /// What the values of a row are.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
@@ -133,6 +134,10 @@ pub const GROUPS: &[Group] = &[
                 "put-new-cpu", Microseconds, "CPU of a put of a new key";
                 "put-new-rate", PerSecond, "puts of new keys";
             }
+            store::defragmented, Asked {
+                "defragmented-memory", Bytes, "memory a key, after a compaction and a defragmentation";
+                "defragmented-files", Bytes, "files a key, after these";
+            }
         },
         ..ONE_KEY
     },
@@ -161,7 +166,14 @@ pub const GROUPS: &[Group] = &[
             beside::put_beside_lists, EachRound {
                 "beside-lists-put", Multiple, "put p99 beside 16 clients that list a tenth of the keys";
             }
+            beside::nice_lists, Asked {
+                "beside-nice-lists-get", Multiple, "get p99 beside such clients at nice 19, which leaves the server's part";
+                "beside-nice-lists-put", Multiple, "put p99 beside such clients at nice 19";
+            }
             beside::snapshot, EachRound { "beside-snapshot", Multiple, "put p99 while a snapshot is sent"; }
+            beside::other_snapshot, Asked {
+                "beside-other-snapshot", Multiple, "put p99 while another server on the machine sends such a snapshot";
+            }
             beside::compaction, Asked {
                 "beside-compaction", Multiple, "put p99 during a compaction of {keys} versions";
             }
@@ -180,8 +192,25 @@ pub const GROUPS: &[Group] = &[
             beside::stalled_watchers, EachRound {
                 "beside-stalled-watchers", Multiple, "put p50 beside 1,000 watchers of the key that read nothing";
             }
+            beside::stalled_connections, Asked {
+                "beside-stalled-connections", Multiple, "put p50 beside 1,000 such watchers with a connection each";
+            }
             beside::other_watchers, Asked {
                 "beside-other-watchers", Multiple, "CPU of a put beside watchers of other keys, twice as many as --keys";
+            }
+        },
+        ..ONE_KEY
+    },
+    Group {
+        title: "Greedy clients",
+        measurements: measurements! {
+            greedy::writers, Asked {
+                "greedy-writers", Multiple, "puts of two writers at nice 19 with 1,024 under way each, for a put of one with 256";
+            }
+            greedy::neighbours, Asked {
+                "greedy-get", Multiple, "get p99 beside a lister of 2,000 B for each of --keys, a writer and a churn of watches, all at nice 19";
+                "greedy-keepalive", Multiple, "keepalive p99 beside them";
+                "greedy-put", Multiple, "put p99 beside them";
             }
         },
         ..ONE_KEY
@@ -262,7 +291,7 @@ impl Selection {
     pub fn new(words: Vec<String>) -> Result<Selection, String> {
         let rows = || GROUPS.iter().flat_map(|group| group.measurements).flat_map(|one| one.rows);
         match words.iter().find(|word| !rows().any(|row| selects(word, row))) {
-            Some(word) => Err(format!("no row is called `{}`; --list shows all rows", word.escape_debug())),
+            Some(word) => Err(format!("no row is called `{}`; --list shows all rows", printable(word))),
             None => Ok(Selection(words)),
         }
     }

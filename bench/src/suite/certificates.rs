@@ -61,3 +61,22 @@ fn files(keys: Keys) -> Result<Vec<(String, String)>, rcgen::Error> {
     }
     Ok(files)
 }
+
+#[cfg(test)]
+impl Certificates {
+    /// The settings of a server that shows its certificate, and asks for none.
+    pub fn server_config(&self) -> std::sync::Arc<rustls::ServerConfig> {
+        use rustls::pki_types::pem::PemObject;
+        use rustls::pki_types::{CertificateDer, PrivateKeyDer};
+
+        let certificate = CertificateDer::from_pem_file(self.file("server.pem")).expect("it was written");
+        let key = PrivateKeyDer::from_pem_file(self.file("server.key")).expect("it was written");
+        let config =
+            rustls::ServerConfig::builder_with_provider(rustls::crypto::aws_lc_rs::default_provider().into())
+                .with_safe_default_protocol_versions()
+                .expect("the provider has them")
+                .with_no_client_auth()
+                .with_single_cert(vec![certificate], key);
+        config.expect("they belong together").into()
+    }
+}

@@ -14,6 +14,7 @@ use crate::cost::{Difference, Sample};
 use crate::load::kinds::{Call, Kind, Times};
 use crate::load::plan::Share;
 use crate::load::{Nanos, Pace, Role, Source, Watchers, Worker};
+use crate::report::escape::printable;
 use crate::run::Target;
 use crate::threads::{self, Clock, Orders};
 use crate::wire::Headers;
@@ -180,6 +181,7 @@ pub fn exchange(
         interval: LONG,
         grace: GRACE,
         stops_at_loss: true,
+        is_interrupted: crate::system::is_interrupted,
         begun,
     };
     let done = threads::run(workers.collect(), Clock::new(), &orders, &channel().0)?;
@@ -193,7 +195,7 @@ pub fn exchange(
             answered += record.errors.remove(TIMED_OUT).unwrap_or(0);
         }
         if let Some((why, count)) = record.errors.first_key_value() {
-            return Err(format!("{count} requests failed with `{}`", why.escape_debug()));
+            return Err(format!("{count} requests failed with `{}`", printable(why)));
         }
         if record.unanswered > 0 {
             return Err(format!("{} requests were never answered", record.unanswered));

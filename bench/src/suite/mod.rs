@@ -42,7 +42,7 @@ pub struct Settings {
     pub folder: PathBuf,
 }
 
-/// Measures the selected rows, and shows each to `look` as soon as it is known.
+/// Measures the selected rows, and gives each to `look` as soon as it is known.
 ///
 /// # Errors
 /// A server can't be started or filled, or the user has interrupted the run.
@@ -50,9 +50,8 @@ pub fn run(
     programs: &[Program],
     selection: &Selection,
     settings: &Settings,
-    mut look: impl FnMut(&Figure),
-) -> Result<Vec<Figure>, String> {
-    let mut figures = Vec::new();
+    mut look: impl FnMut(Figure),
+) -> Result<(), String> {
     for group in GROUPS {
         let mut subjects = Vec::new();
         for measurement in group.measurements {
@@ -80,12 +79,11 @@ pub fn run(
                     values: taken.iter().flatten().map(of_row).collect(),
                     error: taken.as_ref().err().cloned(),
                 };
-                look(&figure);
-                figures.push(figure);
+                look(figure);
             }
         }
     }
-    Ok(figures)
+    Ok(())
 }
 
 fn check_interrupt() -> Result<(), String> {

@@ -69,7 +69,7 @@ fn table(results: &Results, figures: &[&Figure], is_full: bool) -> String {
 
 /// The whole page. `picture` is the address of the picture, if there is one.
 pub fn page(results: &Results, picture: Option<&str>) -> String {
-    let Results { machine, servers, rounds, keys, seconds, threads, figures } = results;
+    let Results { machine, servers, rounds, keys, seconds, threads, figures, .. } = results;
     let first = escape(&servers[0].name);
     let mut text = format!(
         "# Figures\n\n`etchd-bench suite` wrote this page on {}. A gain says how many times better a server is than {first}.\n\
@@ -158,7 +158,16 @@ pub(super) mod tests {
         let failed = Figure { error: Some("a|b\n# c".into()), ..figure("put-new-cpu", &[]) };
         let figures = vec![figure("files", &[&[6.0], &[3.0]]), figure("list-cpu", &[&[9.0], &[3.0]]), failed];
         let (machine, servers) = (Default::default(), vec![server("a"), server("<b>|")]);
-        Results { machine, servers, rounds: 1, keys: 1_000, seconds: 1.0, threads: 1, figures }
+        Results {
+            machine,
+            servers,
+            rounds: 1,
+            keys: 1_000,
+            seconds: 1.0,
+            threads: 1,
+            interrupted: false,
+            figures,
+        }
     }
 
     #[test]

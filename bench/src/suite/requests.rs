@@ -7,6 +7,7 @@ use std::sync::Arc;
 
 use etchd::pure::wire::protobuf::{put_bytes_field, put_int_field, put_message_head, put_uint_field};
 
+use crate::control::Control;
 use crate::load::Values;
 use crate::load::keys::{range_end, write_key};
 use crate::load::kinds::{bytes_field, for_each_field, int_field, path, revision, write_operation};
@@ -28,6 +29,8 @@ const KEY_BYTES: usize = "/registry/pods/ns123/pod-00001234".len();
 pub const VALUE_BYTES: usize = 256;
 /// Puts of a transaction.
 pub const TXN_PUTS: u64 = 100;
+/// The TTL of a lease, which outlasts every measurement.
+const LEASE_SECONDS: i64 = 3_600;
 /// Keys of a page.
 const PAGE_KEYS: u64 = 500;
 
@@ -110,6 +113,10 @@ fn writes(path: &'static str, write: Arc<Write>) -> Requests {
     }
 }
 
+fn reads(write: Arc<Write>, is_right: Arc<Judge>) -> Requests {
+    Requests { path: path::RANGE, write, is_right, are_writes: false, may_time_out: false }
+}
+
 /// Puts of one key each.
 pub fn puts(which: Which, value_bytes: usize) -> Requests {
     let values = Values::new(1, value_bytes);
@@ -139,13 +146,20 @@ pub fn gets(which: Which) -> Requests {
     let is_right = move |request, answer: &[u8]| {
         crate::load::stamp::due_of(1, bytes_field(bytes_field(answer, 2), 5)) == Some(which.number(request))
     };
-    Requests {
-        path: path::RANGE,
-        write: Arc::new(write),
-        is_right: Arc::new(is_right),
-        are_writes: false,
-        may_time_out: false,
-    }
+    reads(Arc::new(write), Arc::new(is_right))
+}
+
+/// Grants a lease, and gives its keepalives.
+///
+/// # Errors
+/// The server refuses the lease.
+pub fn keepalives(control: &mut Control) -> Result<Requests, String> {
+    let mut grant = Vec::new();
+    put_int_field(&mut grant, 1, LEASE_SECONDS);
+    let lease = int_field(&control.call(path::GRANT, &grant)?, 2);
+    let write = move |_, message: &mut Vec<u8>| put_int_field(message, 1, lease);
+    let is_right = |_, answer: &[u8]| int_field(answer, 3) == LEASE_SECONDS;
+    Ok(Requests { path: path::KEEP_ALIVE, ..reads(Arc::new(write), Arc::new(is_right)) })
 }
 
 /// What a read of many keys asks for.
@@ -189,13 +203,7 @@ pub fn lists(list: List, keys: u64, at: i64) -> Requests {
         };
         (found, int_field(answer, 4)) == (expected, count.cast_signed())
     };
-    Requests {
-        path: path::RANGE,
-        write: Arc::new(write),
-        is_right: Arc::new(is_right),
-        are_writes: false,
-        may_time_out: false,
-    }
+    reads(Arc::new(write), Arc::new(is_right))
 }
 
 /// The message that creates a watcher of the key with this number.

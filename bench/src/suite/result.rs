@@ -22,6 +22,8 @@ pub struct Results {
     pub seconds: f64,
     /// Threads of the load generator.
     pub threads: u32,
+    /// True if the user has ended the run early, so that rows are missing.
+    pub interrupted: bool,
     /// The rows.
     pub figures: Vec<Figure>,
 }

@@ -6,16 +6,18 @@
 
 use std::ffi::OsString;
 use std::fs::File;
-use std::net::TcpListener;
+use std::net::{Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
 use etchd::pure::wire::protobuf::put_bytes_field;
+use socket2::{Domain, Socket, Type};
 
 use super::certificates::{Certificates, Keys};
 use super::folder::Folder;
 use crate::control::{Access, ClientSettings, Control, Endpoint, Login};
+use crate::report::escape::printable;
 use crate::run::Target;
 use crate::system;
 
@@ -54,7 +56,7 @@ impl Program {
         let said = self.shell().arg("--version").output().map_err(|error| format!("/bin/sh: {error}"))?;
         if !said.status.success() {
             let why = String::from_utf8_lossy(&said.stderr);
-            let why = why.lines().next().unwrap_or_default().escape_debug();
+            let why = printable(why.lines().next().unwrap_or_default());
             return Err(format!("`{} --version` ends with {}: {why}", self.command, said.status));
         }
         Ok(String::from_utf8_lossy(&said.stdout).lines().take(3).collect::<Vec<_>>().join(", "))
@@ -94,7 +96,7 @@ impl Member {
         let Some(Ok(Some(status))) = self.child.as_mut().map(Child::try_wait) else { return Ok(()) };
         let output = std::fs::read(&self.output).unwrap_or_default();
         let output = String::from_utf8_lossy(&output);
-        let lines: Vec<String> = output.lines().map(|line| format!("\n  {}", line.escape_debug())).collect();
+        let lines: Vec<String> = output.lines().map(|line| format!("\n  {}", printable(line))).collect();
         Err(format!(
             "the server has ended with {status}{}",
             lines[lines.len().saturating_sub(SHOWN_LINES)..].concat()
@@ -116,6 +118,8 @@ pub struct Cluster {
     /// Holds the data of all members.
     pub folder: Folder,
     _certificates: Option<Certificates>,
+    /// Keeps the members' ports free while a member does not run.
+    _ports: Vec<Socket>,
     settings: ClientSettings,
     login: Option<Login>,
 }
@@ -147,7 +151,8 @@ impl Cluster {
                 files.push(("--trusted-ca-file", file("ca.pem")));
             }
         }
-        let ports = free_ports(2 * count).map_err(|error| format!("no free port: {error}"))?;
+        let reserved: Result<(Vec<_>, Vec<_>), _> = (0..2 * count).map(|_| reserve_port()).collect();
+        let (holders, ports) = reserved.map_err(|error| format!("no free port: {error}"))?;
         let peer = |number: usize| format!("http://127.0.0.1:{}", ports[count + number]);
         let peers: Vec<String> = (0..count).map(|number| format!("m{number}={}", peer(number))).collect();
         let mut members = Vec::new();
@@ -174,14 +179,29 @@ impl Cluster {
             members.push(Member { flags, endpoint: url.parse()?, output, child: None });
         }
         let program = program.clone();
-        let mut cluster =
-            Cluster { program, members, folder, _certificates: certificates, settings, login: None };
+        let mut cluster = Cluster {
+            program,
+            members,
+            folder,
+            _certificates: certificates,
+            _ports: holders,
+            settings,
+            login: None,
+        };
         (0..count).try_for_each(|member| cluster.spawn(member))?;
         (0..count).try_for_each(|member| cluster.wait_for(member))?;
         if security == Security::Token {
             cluster.protect()?;
         }
         Ok(cluster)
+    }
+
+    /// Starts one more server of the same program, which has nothing to do with this one.
+    ///
+    /// # Errors
+    /// Says why it does not serve.
+    pub fn another(&self, parent: &Path) -> Result<Cluster, String> {
+        Cluster::start(&self.program, 1, Security::Plain, parent)
     }
 
     fn spawn(&mut self, member: usize) -> Result<(), String> {
@@ -291,10 +311,14 @@ impl Cluster {
     }
 }
 
-/// Different ports at which nobody listens.
-fn free_ports(count: usize) -> std::io::Result<Vec<u16>> {
-    let listeners = (0..count).map(|_| TcpListener::bind("127.0.0.1:0")).collect::<Result<Vec<_>, _>>()?;
-    listeners.iter().map(|listener| Ok(listener.local_addr()?.port())).collect()
+/// Binds a free port, which the kernel then gives to no connection and to nobody who asks for any port. A server can still
+/// listen there, because this socket does not listen and both set `SO_REUSEADDR`.
+fn reserve_port() -> std::io::Result<(Socket, u16)> {
+    let socket = Socket::new(Domain::IPV4, Type::STREAM, None)?;
+    socket.set_reuse_address(true)?;
+    socket.bind(&SocketAddr::from((Ipv4Addr::LOCALHOST, 0)).into())?;
+    let port = socket.local_addr()?.as_socket().expect("it has an IPv4 address").port();
+    Ok((socket, port))
 }
 
 #[cfg(test)]
@@ -310,7 +334,7 @@ mod tests {
         let command = "sh -c 'shift 9; echo \"$#: ${1%/*/*}\"; exit 3' sh".to_owned();
         let started = Cluster::start(&Program { name: "x".into(), command }, 1, Security::Plain, &parent);
         let said = format!("1: {}", parent.display());
-        let expected = format!("the server has ended with exit status: 3\n  {}", said.escape_debug());
+        let expected = format!("the server has ended with exit status: 3\n  {}", printable(&said));
         assert_eq!(started.err(), Some(expected));
         assert_eq!(std::fs::read_dir(&parent).expect("it is there").count(), 0);
     }

@@ -33,6 +33,8 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 const RECONNECT: Duration = Duration::from_millis(20);
 /// A thread that waits for answers alone looks this often whether all is done.
 const LOOK: Duration = Duration::from_millis(2);
+/// A thread looks at least this often whether the run is interrupted.
+const SLEEP_MAX: Duration = Duration::from_millis(100);
 /// Events of watchers may still come when none has come for this time.
 const QUIET: Nanos = 200_000_000;
 /// What a thread says that would have begun, but for another one.
@@ -76,6 +78,8 @@ pub struct Orders {
     pub grace: Duration,
     /// True if a thread stops when it loses a connection, instead of waiting for a server that may never come back.
     pub stops_at_loss: bool,
+    /// Says whether the user wants the loads to end now.
+    pub is_interrupted: fn() -> bool,
     /// Hears when the loads begin.
     pub begun: Sender<Nanos>,
 }
@@ -84,6 +88,8 @@ pub struct Orders {
 pub struct Done {
     /// The worker with what it has recorded.
     pub worker: Worker,
+    /// The time from which on no request was due. An interrupt makes it earlier than was planned.
+    pub due_until: Nanos,
     /// The time at which it stopped.
     pub end: Nanos,
     /// The part of the run for which the thread was busy.
@@ -177,6 +183,8 @@ struct Shared {
     clock: Clock,
     is_uring: bool,
     has_lost: Cell<bool>,
+    /// When the next request is due, until somebody has begun it.
+    due: Cell<Option<Nanos>>,
     endpoints: Vec<Endpoint>,
     access: Access,
     roles: Vec<Role>,
@@ -207,6 +215,18 @@ impl Shared {
                 return;
             }
             alarm.sleep(LOOK).await;
+        }
+    }
+
+    /// Begins the requests that have become due since [`pace`] has looked.
+    ///
+    /// The runtime runs senders before it runs `pace`. Without this, a sender that is busy all the time would take only the
+    /// requests of the turn before, and each would wait for one more round through the kernel.
+    fn catch_up(&self, now: Nanos) {
+        if self.due.get().is_some_and(|due| due <= now) {
+            self.due.set(None);
+            self.worker(|worker| worker.turn(now));
+            self.flush();
         }
     }
 
@@ -285,6 +305,7 @@ fn drive(
         clock,
         is_uring,
         has_lost: Cell::new(false),
+        due: Cell::new(None),
         endpoints: orders.endpoints.clone(),
         access: orders.access.clone(),
         roles,
@@ -315,41 +336,53 @@ fn drive(
             alarm.sleep(LOOK).await;
         }
         let begin = gate.pass(clock, &orders.begun).ok_or(OTHER_FAILED)?;
-        let (cpu, end) = (own_cpu(), pace(&shared, &alarm, begin, orders, &ticks).await);
+        let (cpu, (due_until, end)) = (own_cpu(), pace(&shared, &alarm, begin, orders, &ticks).await);
         let busy = (own_cpu() - cpu) * 1e9 / (end - begin).max(1) as f64;
         let worker = shared.worker.take().expect("only the end takes it");
         shared.close(&alarm).await;
-        Ok(Done { worker, end, busy, is_uring })
+        Ok(Done { worker, due_until, end, busy, is_uring })
     })
 }
 
-/// Lets requests begin when they are due, until all are answered or the time for answers is over. Gives that time.
-async fn pace(shared: &Shared, alarm: &Alarm, begin: Nanos, orders: &Orders, ticks: &Sender<Tick>) -> Nanos {
+/// Lets requests begin when they are due, until all are answered or the time for answers is over. Gives the time
+/// from which on none was due, and that of the end.
+async fn pace(
+    shared: &Shared,
+    alarm: &Alarm,
+    begin: Nanos,
+    orders: &Orders,
+    ticks: &Sender<Tick>,
+) -> (Nanos, Nanos) {
     let nanos = |duration: Duration| duration.as_nanos() as Nanos;
     let interval = nanos(orders.interval);
-    let window = Window {
+    let mut window = Window {
         begin: begin + nanos(orders.warmup),
         end: begin.saturating_add(nanos(orders.duration)),
         interval,
     };
-    let late = window.end.saturating_add(nanos(orders.grace));
     shared.worker(|worker| worker.start(begin, window));
     let mut shown = 0;
     loop {
         let now = shared.clock.now();
+        if now < window.end && (orders.is_interrupted)() {
+            window.end = now;
+            shared.worker(|worker| worker.end_at(now));
+        }
         let due = shared.worker(|worker| worker.turn(now));
+        shared.due.set(due);
         shared.flush();
         while window.begin + (shown as Nanos + 1) * interval <= now.min(window.end) {
             // Nobody may look on.
             drop(ticks.send(shared.worker(|worker| worker.tick(shown))));
             shown += 1;
         }
+        let late = window.end.saturating_add(nanos(orders.grace));
         let is_given_up = orders.stops_at_loss && shared.has_lost.get();
         if now >= late || is_given_up || due.is_none() && shared.worker(|worker| worker.is_done(now, QUIET)) {
-            return now;
+            return (window.end, now);
         }
-        let next = due.map_or(LOOK, |due| Duration::from_nanos(due.saturating_sub(now)));
-        alarm.sleep(next.min(orders.interval)).await;
+        let next = due.map_or(LOOK, |due| Duration::from_nanos(due.saturating_sub(shared.clock.now())));
+        alarm.sleep(next.min(SLEEP_MAX)).await;
     }
 }
 
@@ -361,7 +394,7 @@ async fn connect(shared: &Shared, link: usize, endpoint: usize) -> std::io::Resu
         Role::Shared | Role::Watcher | Role::Fresh => None,
     };
     let session = shared.access.session(endpoint).map_err(std::io::Error::other)?;
-    let wish = Wish { address: endpoint.address, session, bytes_per_second, is_uring: shared.is_uring };
+    let wish = Wish { endpoint, session, bytes_per_second, is_uring: shared.is_uring };
     let alarm = Alarm::new()?;
     let (mut connecting, mut late) = (pin!(socket::connect(wish)), pin!(alarm.sleep(CONNECT_TIMEOUT)));
     poll_fn(|context| match connecting.as_mut().poll(context) {
@@ -479,7 +512,9 @@ async fn send(shared: Rc<Shared>, link: usize, signal: Rc<Signal>, mut writer: W
                 // The receiver hears of it, too.
                 return;
             }
-            shared.worker(|worker| worker.handle_sent(link, shared.clock.now()));
+            let now = shared.clock.now();
+            shared.worker(|worker| worker.handle_sent(link, now));
+            shared.catch_up(now);
             sent.clear();
             sent.shrink_to(KEPT_BYTES);
             buffer = sent;

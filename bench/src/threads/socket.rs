@@ -2,16 +2,15 @@
 
 use std::cell::RefCell;
 use std::io::{self, Read, Write};
-use std::net::SocketAddr;
 use std::rc::Rc;
 use std::time::{Duration, SystemTime};
 
 use monoio::io::{AsyncReadRent, AsyncWriteRentExt};
 use monoio::net::TcpStream;
 use rustls::ClientConnection;
-use socket2::{Domain, Socket, Type};
 
 use super::system::{self, Alarm};
+use crate::control::Endpoint;
 use crate::load::Nanos;
 
 /// Bytes of one receive.
@@ -34,9 +33,9 @@ pub struct Connected {
 }
 
 /// What a new connection has to be like.
-pub struct Wish {
+pub struct Wish<'a> {
     /// The server.
-    pub address: SocketAddr,
+    pub endpoint: &'a Endpoint,
     /// The keys of an encrypted connection, before it has begun.
     pub session: Option<ClientConnection>,
     /// Bytes that are received in a second, if there is a limit.
@@ -46,9 +45,9 @@ pub struct Wish {
 }
 
 /// Connects to a server.
-pub async fn connect(wish: Wish) -> io::Result<Connected> {
-    let Wish { address, session, bytes_per_second, is_uring } = wish;
-    let new = Socket::new(Domain::for_address(address), Type::STREAM, None)?;
+pub async fn connect(wish: Wish<'_>) -> io::Result<Connected> {
+    let Wish { endpoint, session, bytes_per_second, is_uring } = wish;
+    let new = endpoint.socket()?;
     // The kernel must not receive much more than the slow reader has read.
     let read_bytes = match bytes_per_second {
         Some(bytes) => {
@@ -58,7 +57,7 @@ pub async fn connect(wish: Wish) -> io::Result<Connected> {
         None => READ_BYTES,
     };
     new.set_nonblocking(true)?;
-    match new.connect(&address.into()) {
+    match new.connect(&endpoint.address.into()) {
         Err(error) if error.raw_os_error() != Some(libc::EINPROGRESS) => return Err(error),
         _ => {}
     }

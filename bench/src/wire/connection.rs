@@ -165,6 +165,11 @@ impl<T: Copy> Connection<T> {
         frame::write_window_update(&mut self.output, 0, window - INITIAL_WINDOW);
     }
 
+    /// Lets the server send no more than HTTP/2's initial 64 KiB on each stream, as to a client that never reads.
+    pub fn narrow_streams(&mut self) {
+        frame::write_settings(&mut self.output, &[(setting::INITIAL_WINDOW_SIZE, INITIAL_WINDOW)]);
+    }
+
     /// Starts a call with its first message, at once or as soon as the server allows another stream. `is_whole` says that
     /// no message follows.
     pub fn call(&mut self, path: &'static str, message: &[u8], is_whole: bool, call: T) {

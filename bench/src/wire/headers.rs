@@ -115,6 +115,17 @@ impl Headers {
     }
 }
 
+/// The header block of a GET over TLS, which leaves the server's table alone.
+pub fn get_block(authority: &str, path: &str) -> Vec<u8> {
+    // `:method: GET` and `:scheme: https`.
+    let mut block = vec![0x82, 0x87];
+    for (name_index, value) in [(1, authority), (4, path)] {
+        integer(&mut block, 0, 4, name_index);
+        string(&mut block, value);
+    }
+    block
+}
+
 fn string(block: &mut Vec<u8>, text: &str) {
     integer(block, 0, 7, text.len());
     block.extend_from_slice(text.as_bytes());

@@ -13,5 +13,5 @@ mod protocol;
 
 pub use connection::{Connection, ConnectionError, Follow, Receiver, UNAVAILABLE};
 pub use etchd::pure::wire::client::Refusal;
-pub use headers::Headers;
+pub use headers::{Headers, get_block};
 pub use protocol::{Either, Protocol};

@@ -31,6 +31,23 @@ pub enum Row {
 
 use Row::{Text, Word};
 
+// The rows that the programs share which ask running servers.
+const REMOTE: Row = Text("Each of the following flags is also a variable, such as ETCDCTL_ENDPOINTS.");
+const USER: Row = Word("--user", "NAME[:PASSWORD]", "A user with the role root, if authentication is on.");
+const PASSWORD: Row = Word(
+    "--password",
+    "PASSWORD",
+    "The password. Without it and without one after the name, it is asked for.",
+);
+const CACERT: Row = Word("--cacert", "FILE", "The authorities of the server's certificate.");
+const CERT: Row = Word("--cert", "FILE", "The certificate that is shown to the server.");
+const KEY: Row = Word("--key", "FILE", "The key of that certificate.");
+const SKIP_VERIFY: Row = Word("--insecure-skip-tls-verify", "", "Accept every certificate.");
+const TIMEOUT: Row =
+    Word("--command-timeout", "TIME", "How long to wait for each server. The default is 5s.");
+const WRITE_OUT: Row =
+    Word("--write-out", "table|json", "The form of the output, also as -w. JSON is printed once.");
+
 /// All programs, in the order of the help page.
 pub const COMMANDS: &[Command] = &[
     Command {
@@ -134,19 +151,98 @@ pub const COMMANDS: &[Command] = &[
                 "HISTORY",
                 "The history that is kept: 8h, or a number of revisions; 0 keeps all of it.",
             ),
-            Text("Each flag is also a variable, such as ETCDCTL_ENDPOINTS."),
+            Word(
+                "client-max-requests-per-second",
+                "NUMBER",
+                "Requests a second of each client; 0 sets no limit.",
+            ),
+            Word("client-max-watches", "NUMBER", "Open watches of each client; 0 sets no limit."),
+            Word(
+                "client-max-bytes",
+                "NUMBER",
+                "Bytes of memory for the requests and unread answers of each client; 0 sets no limit.",
+            ),
+            Word(
+                "access-log-sample",
+                "NUMBER",
+                "Log one request in this many: 1 logs all of them, and 0 none.",
+            ),
+            Word("access-log-keys", "prefix|whole", "What the access log shows of a key."),
+            REMOTE,
             Word(
                 "--endpoints",
                 "HOST:PORT,...",
                 "The servers; each is asked by itself. The default is 127.0.0.1:2379.",
             ),
-            Word("--user", "NAME[:PASSWORD]", "A user with the role root, if authentication is on."),
-            Word("--password", "PASSWORD", "The password, if it is not given with the name."),
-            Word("--cacert", "FILE", "The authorities of the server's certificate."),
-            Word("--cert", "FILE", "The certificate that is shown to the server."),
-            Word("--key", "FILE", "The key of that certificate."),
-            Word("--insecure-skip-tls-verify", "", "Accept every certificate."),
-            Word("--command-timeout", "TIME", "How long to wait for each server. The default is 5s."),
+            USER,
+            PASSWORD,
+            CACERT,
+            CERT,
+            KEY,
+            SKIP_VERIFY,
+            TIMEOUT,
+        ],
+    },
+    Command {
+        name: "top",
+        arguments: "",
+        summary: "Show the load of running servers, and the clients and prefixes that cause it.",
+        rows: &[
+            Text(
+                "In a terminal the view is live, and its last line names the keys. READ MS and WRITE MS are the median and the \
+                 99th percentile. While authentication is off, a server answers only its own machine.",
+            ),
+            Word("--sort", "cpu|requests|bytes|watches|events", "What comes first. The default is cpu."),
+            Word(
+                "--window",
+                "now|minute|hour",
+                "The time that is shown. The default is now, which is the last three seconds.",
+            ),
+            Word("--once", "", "Print the figures once, as without a terminal."),
+            WRITE_OUT,
+            REMOTE,
+            Word(
+                "--endpoints",
+                "HOST:PORT,...",
+                "The servers whose figures are added up. The default is 127.0.0.1:2379.",
+            ),
+            USER,
+            PASSWORD,
+            CACERT,
+            CERT,
+            KEY,
+            SKIP_VERIFY,
+            TIMEOUT,
+        ],
+    },
+    Command {
+        name: "size",
+        arguments: "[PREFIX]",
+        summary: "Show how many keys and bytes lie under each prefix of a running server.",
+        rows: &[
+            Text(
+                "BYTES and VERSIONS include the history, and a compaction frees what is not CURRENT. While authentication is \
+                 off, a server answers only its own machine.",
+            ),
+            Word(
+                "--depth",
+                "1|2|3|4",
+                "The levels below PREFIX that are shown. Each ends with a slash. The default is 2.",
+            ),
+            WRITE_OUT,
+            REMOTE,
+            Word(
+                "--endpoints",
+                "HOST:PORT,...",
+                "The servers; the first that answers is enough. The default is 127.0.0.1:2379.",
+            ),
+            USER,
+            PASSWORD,
+            CACERT,
+            CERT,
+            KEY,
+            SKIP_VERIFY,
+            Word("--command-timeout", "TIME", "How long to wait for the answer. The default is 5m."),
         ],
     },
     Command {

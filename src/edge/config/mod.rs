@@ -85,6 +85,8 @@ impl Config {
             slow_apply: self.sequencer.slow_apply,
             slow_request: self.requests.slow_request,
             auto_compaction: self.sequencer.auto_compaction,
+            client_limits: self.requests.client_limits,
+            access_log: self.requests.access_log,
         }
     }
 

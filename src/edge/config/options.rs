@@ -942,8 +942,8 @@ mod tests {
             };
             notices.iter().map(count).sum::<usize>()
         };
-        assert_eq!(alone_and_ignored("AllAlpha=true"), 3);
-        assert_eq!(alone_and_ignored("AllAlpha=true,LeaseCheckpoint=true,PriorityRequest=false"), 2);
+        assert_eq!(alone_and_ignored("AllAlpha=true"), 2);
+        assert_eq!(alone_and_ignored("AllAlpha=true,LeaseCheckpoint=true,SetMemberLocalAddr=false"), 1);
         assert_eq!(alone_and_ignored("AllBeta=false"), 2);
         assert_eq!(
             refused(&["--feature-gates=LeaseCheckpointPersist=true"], &[]),

@@ -9,7 +9,9 @@ use super::options::{Notice, Options};
 use crate::limits::http2::HTTP_BODY_BYTES_MAX;
 use crate::limits::request::ENVELOPE_BYTES;
 use crate::pure::front::{self, Access};
+use crate::pure::node::AccessLogSettings;
 use crate::pure::session::PingPolicy;
+use crate::pure::usage::ClientLimits;
 use crate::pure::watch::HubConfig;
 
 /// etcd warns about a higher limit, because a request of this size delays all others.
@@ -39,6 +41,12 @@ pub struct Requests {
     pub slow_request: Duration,
     /// The interval of progress notifications (`--watch-progress-notify-interval`), at least 100 ms.
     pub progress_notify_interval: Duration,
+    /// Whether revokes of leases are accepted with a longer backlog (the feature gate `PriorityRequest`).
+    pub has_priorities: bool,
+    /// The limits for each client (`--client-max-requests-per-second` and the like).
+    pub client_limits: ClientLimits,
+    /// What the access log has (`--access-log-sample` and `--access-log-keys`).
+    pub access_log: AccessLogSettings,
 }
 
 /// The limits of requests that the operator can set.
@@ -74,6 +82,7 @@ impl Requests {
                  {REQUEST_BYTES_ADVISED_MAX}"
             )));
         }
+        let limit = |flag: &str| Some(options.uint(flag)).filter(|most| *most > 0);
         Requests {
             limits: Limits {
                 txn_ops_max: saturate(options.uint("max-txn-ops")),
@@ -87,6 +96,16 @@ impl Requests {
             // As in etcd, zero stands for the default here.
             slow_request: options.positive("warning-unary-request-duration").unwrap_or(SLOW_REQUEST_DEFAULT),
             progress_notify_interval: progress_interval(options, &mut found.notices),
+            has_priorities: options.gate("PriorityRequest"),
+            client_limits: ClientLimits {
+                requests_per_second: limit("client-max-requests-per-second"),
+                watches: limit("client-max-watches"),
+                bytes: limit("client-max-bytes"),
+            },
+            access_log: AccessLogSettings {
+                one_in: options.uint("access-log-sample"),
+                has_whole_keys: options.text("access-log-keys") == "whole",
+            },
         }
     }
 
@@ -99,8 +118,11 @@ impl Requests {
             ref access,
             extensive_metrics,
             progress_notify_interval,
-            // This is in `Config::settings`.
+            has_priorities,
+            // These are in `Config::settings`.
             slow_request: _,
+            client_limits: _,
+            access_log: _,
         } = *self;
         let mut session = standard.session;
         session.message_bytes_max = limits.request_bytes_max + ENVELOPE_BYTES;
@@ -117,6 +139,7 @@ impl Requests {
             txn_ops_max: limits.txn_ops_max,
             request_bytes_max: limits.request_bytes_max,
             is_timed: extensive_metrics,
+            has_priorities,
             hub: HubConfig::new(standard.hub.seed, limits.request_bytes_max, progress_notify_interval),
             ..standard
         }

@@ -11,14 +11,23 @@ use std::sync::Arc;
 use std::thread::sleep;
 use std::time::Duration;
 
+use super::aside::{Aside, PageCache, refuses_direct};
 use super::{DataFiles, Mirror, ReceivedFiles, has_data_of_etcd};
 use crate::edge::buffer::AlignedBuffer;
-use crate::edge::clock::Clock;
 use crate::edge::io::FileError;
 use crate::edge::system;
-use crate::limits::files::{PAUSE_MILLISECONDS_MAX, WRITE_BYTES};
-use crate::limits::log::{BLOCK_BYTES, LOCK_RETRY_MILLISECONDS};
+use crate::limits::files::WRITE_BYTES;
+use crate::limits::log::{BLOCK_BYTES, LOCK_RETRY_MILLISECONDS, SHARED_LOCK_RETRY_MILLISECONDS};
 use crate::pure::files::FileName;
+
+/// How a segment is filled with zeros.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Fill {
+    /// Somebody waits for it.
+    AtOnce,
+    /// The running log gets its time on the disk.
+    Aside,
+}
 
 /// Where the data is, and how it is written.
 #[derive(Clone, Debug)]
@@ -361,8 +370,7 @@ impl LogFiles {
 
     /// Makes a segment of `bytes` zeros. When this returns, the segment is durable and has its name.
     pub fn create_segment(&self, number: u64, bytes: u64) -> Result<(), DiskError> {
-        let at_once: Fill = |file, zeros, offset, _| file.write_all_at(zeros, offset);
-        self.make_segment(number, bytes, at_once).map_err(|error| DiskError::Failed {
+        self.make_segment(number, bytes, Fill::AtOnce).map_err(|error| DiskError::Failed {
             action: "create log segment",
             path: self.segment_path(number),
             error: error.into(),
@@ -401,9 +409,7 @@ impl LogFiles {
 
     /// Makes a segment like [`LogFiles::create_segment`], but leaves time for the writes of the running log.
     pub(crate) fn prepare_segment(&self, number: u64, bytes: u64) -> Result<(), FileError> {
-        self.make_segment(number, bytes, |file, zeros, offset, syncs| {
-            write_aside(file, zeros, offset, syncs).map(drop)
-        })
+        self.make_segment(number, bytes, Fill::Aside)
     }
 
     fn make_segment(&self, number: u64, bytes: u64, fill: Fill) -> Result<(), FileError> {
@@ -464,12 +470,17 @@ impl LogFiles {
             Err(error) if error.raw_os_error() == Some(libc::EOPNOTSUPP) => {}
             other => other?,
         }
-        let zeros = vec![0; WRITE_BYTES];
-        let mut offset = 0;
-        while offset < bytes {
-            let length = (bytes - offset).min(zeros.len() as u64);
-            fill(&file, &zeros[..length as usize], offset, self.syncs)?;
-            offset += length;
+        let mut zeros = AlignedBuffer::new(WRITE_BYTES);
+        zeros.room().fill(0);
+        let cache = if self.refuses_direct { PageCache::Fill } else { PageCache::Bypass };
+        let mut aside =
+            (fill == Fill::Aside).then(|| Aside::new(&file, unfinished, cache, self.syncs == Syncs::On));
+        for offset in (0..bytes).step_by(WRITE_BYTES) {
+            let part = &zeros.room()[..(bytes - offset).min(WRITE_BYTES as u64) as usize];
+            match &mut aside {
+                Some(aside) => _ = aside.write(part, offset)?,
+                None => file.write_all_at(part, offset)?,
+            }
         }
         if self.syncs == Syncs::On {
             file.sync_all()?;
@@ -490,21 +501,19 @@ impl LogFiles {
         if self.syncs == Syncs::Off {
             return buffered();
         }
-        let refused =
-            |error: &io::Error| matches!(error.raw_os_error(), Some(libc::EINVAL | libc::EOPNOTSUPP));
         let direct = match self.refuses_direct {
             false => open(libc::O_DIRECT),
             true => Err(io::Error::from_raw_os_error(libc::EINVAL)),
         };
         let file = match direct {
-            Err(error) if refused(&error) => return buffered(),
+            Err(error) if refuses_direct(&error) => return buffered(),
             other => other?,
         };
         // Some file systems refuse O_DIRECT only at the first transfer, because of the alignment that they
         // require.
         let mut probe = AlignedBuffer::new(BLOCK_BYTES);
         match file.read_at(probe.room(), 0) {
-            Err(error) if refused(&error) => buffered(),
+            Err(error) if refuses_direct(&error) => buffered(),
             Err(error) => Err(error),
             Ok(_) => opened(file, true),
         }
@@ -631,29 +640,42 @@ fn mode_text(mode: u32) -> String {
 pub(crate) fn is_in_use(data_dir: &Path) -> bool {
     let is_locked = |name: &str| {
         let lock = File::open(data_dir.join(name));
-        lock.is_ok_and(|lock| system::try_lock_shared(lock.as_fd()).is_ok_and(|is_free| !is_free))
+        lock.is_ok_and(|lock| share_lock(&lock).is_ok_and(|is_free| !is_free))
     };
     is_locked("etchd/LOCK") || is_locked("member/snap/db")
 }
 
-fn take_lock(path: &Path, patience: Duration) -> Result<File, DiskError> {
+/// Takes a lock for reading, or returns false if a server has it. One that has just ended holds it for a moment longer.
+pub(crate) fn share_lock(lock: &File) -> io::Result<bool> {
+    retry(Duration::from_millis(SHARED_LOCK_RETRY_MILLISECONDS), || system::try_lock_shared(lock.as_fd()))
+}
+
+/// Returns true as soon as `attempt` does, and false when the patience is over.
+fn retry(patience: Duration, attempt: impl Fn() -> io::Result<bool>) -> io::Result<bool> {
     const PAUSE: Duration = Duration::from_millis(2);
+    let mut waited = Duration::ZERO;
+    while !attempt()? {
+        if waited >= patience {
+            return Ok(false);
+        }
+        sleep(PAUSE);
+        waited += PAUSE;
+    }
+    Ok(true)
+}
+
+fn take_lock(path: &Path, patience: Duration) -> Result<File, DiskError> {
     const PROCESS_ID_BYTES_MAX: u64 = 16;
     let failed = |error| DiskError::Failed { action: "lock", path: path.to_owned(), error };
     let mut options = OpenOptions::new();
     options.read(true).write(true).create(true).truncate(false).mode(0o600);
     let lock = options.open(path).map_err(failed)?;
-    let mut waited = Duration::ZERO;
-    while !system::try_lock(lock.as_fd()).map_err(failed)? {
-        if waited >= patience {
-            let mut holder = String::new();
-            let read = (&lock).take(PROCESS_ID_BYTES_MAX).read_to_string(&mut holder);
-            let id = read.ok().and_then(|_| holder.trim().parse::<u32>().ok());
-            let holder = id.map_or("another process".into(), |id| format!("process {id}"));
-            return Err(DiskError::Locked { path: path.to_owned(), holder });
-        }
-        sleep(PAUSE);
-        waited += PAUSE;
+    if !retry(patience, || system::try_lock(lock.as_fd())).map_err(failed)? {
+        let mut holder = String::new();
+        let read = (&lock).take(PROCESS_ID_BYTES_MAX).read_to_string(&mut holder);
+        let id = read.ok().and_then(|_| holder.trim().parse::<u32>().ok());
+        let holder = id.map_or("another process".into(), |id| format!("process {id}"));
+        return Err(DiskError::Locked { path: path.to_owned(), holder });
     }
     match name_holder(&lock) {
         // The process id is only for an error message. A server has to start on a full disk, so that clients
@@ -681,30 +703,6 @@ pub(crate) fn advice_on(error: &io::Error) -> &'static str {
         Some(libc::EMFILE | libc::ENFILE) => "Raise the limit of open files",
         _ => "",
     }
-}
-
-/// A function that writes a part of a file.
-type Fill = fn(&File, &[u8], u64, Syncs) -> io::Result<()>;
-
-/// Writes a part of something that nobody waits for, and then pauses for as long as that took. So no write of
-/// the log has to wait for more than one such part, and the log has half of the disk's time for itself. Returns
-/// how long the write took.
-pub(super) fn give_way(syncs: Syncs, write: impl FnOnce() -> io::Result<()>) -> io::Result<Duration> {
-    let begun = Clock.now();
-    write()?;
-    let took = Clock.now().since(begun);
-    if syncs == Syncs::On {
-        sleep(took.min(Duration::from_millis(PAUSE_MILLISECONDS_MAX)));
-    }
-    Ok(took)
-}
-
-/// Writes bytes to a file durably (unless syncs are off), with the pause of [`give_way`].
-pub(super) fn write_aside(file: &File, bytes: &[u8], offset: u64, syncs: Syncs) -> io::Result<Duration> {
-    give_way(syncs, || {
-        file.write_all_at(bytes, offset)?;
-        if syncs == Syncs::On { file.sync_data() } else { Ok(()) }
-    })
 }
 
 /// Distinguishes a full disk from any other failure.
@@ -762,7 +760,13 @@ pub(super) mod tests {
         let text = error.to_string();
         assert!(text.contains(&format!("process {}", std::process::id())), "{text}");
         assert!(text.contains("LOCK") && text.contains("--data-dir"), "{text}");
-        drop(data);
+        assert!(is_in_use(&options.data_dir));
+        let ending = std::thread::spawn(move || {
+            sleep(Duration::from_millis(10));
+            drop(data);
+        });
+        assert!(!is_in_use(&options.data_dir), "a server that is ending is waited for");
+        ending.join().expect("does not panic");
         DataDirectory::open_within(&options, Duration::ZERO).expect("the lock is free");
     }
 

@@ -9,10 +9,12 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-use super::directory::{give_way, ignore_failed_cleanup, no_space, sync_directory, write_aside};
-use super::{DiskError, STORE_PAGES, Syncs, load_workers};
+use super::aside::{Aside, PageCache, give_way};
+use super::directory::{ignore_failed_cleanup, no_space, sync_directory};
+use super::{DiskError, Syncs, load_workers};
 use crate::edge::clock::Clock;
 use crate::edge::io::FileError;
+use crate::edge::pages::STORE_PAGES;
 use crate::edge::system;
 use crate::limits::files::{READ_BYTES, WRITE_BYTES};
 use crate::limits::import::SYNC_BYTES;
@@ -124,22 +126,29 @@ impl DataFiles {
     }
 
     /// Makes a file with this content. The content is durable afterwards, the name is not. Adds the duration of
-    /// each durable write to `writes`, without the pauses between them.
+    /// each write and of the last sync to `writes`, without the pauses between them.
     pub(super) fn write(
         &self,
         name: FileName,
         bytes: &[u8],
+        cache: PageCache,
         writes: &mut Vec<Duration>,
     ) -> Result<(), FileError> {
         let path = self.path_of(name);
         let mut write = || {
             let begun = Clock.now();
             let file = self.create(name)?;
-            let mut created = Clock.now().since(begun);
+            let mut aside = Aside::new(&file, &path, cache, self.syncs == Syncs::On);
+            let created = Clock.now().since(begun);
             for (part, at) in bytes.chunks(WRITE_BYTES).zip((0..).step_by(WRITE_BYTES)) {
-                writes.push(std::mem::take(&mut created) + write_aside(&file, part, at, self.syncs)?);
+                writes.push(aside.write(part, at)?);
             }
-            if self.syncs == Syncs::On { file.sync_all() } else { Ok(()) }
+            let begun = Clock.now();
+            if self.syncs == Syncs::On {
+                file.sync_all()?;
+            }
+            writes.push(created + Clock.now().since(begun));
+            Ok(())
         };
         let written = write();
         if written.is_err() {
@@ -180,7 +189,7 @@ impl DataFiles {
                 let part = WRITE_BYTES.min(bytes - at);
                 let mut fill =
                     || appender.append_with(|room| (&file).read_exact(&mut room[..part]).map(|()| part));
-                give_way(self.syncs, &mut fill)?;
+                give_way(self.syncs == Syncs::On, &mut fill)?;
             }
             Ok(Arc::clone(appender.buffer()))
         };
@@ -240,6 +249,27 @@ impl DataFiles {
             // The file belongs to a checkpoint that was given up before the file was made.
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
             removed => removed.map_err(no_space),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::edge::disk::directory::tests::Scratch;
+
+    #[test]
+    fn a_file_that_bypasses_the_page_cache_is_whole() {
+        let (scratch, name) = (Scratch::new("bypass"), FileName::Records(1));
+        let files = DataFiles::new(scratch.0.clone(), Syncs::On);
+        let bytes: Vec<u8> = (0..2 * WRITE_BYTES + 9_000).map(|at| (at % 251) as u8).collect();
+        let mut image = Appender::new(bytes.len(), STORE_PAGES);
+        image.append(&[&bytes]);
+        // O_DIRECT refuses memory that is not aligned, which then has to go through the cache.
+        for skipped in [0, 1] {
+            let content = &image.buffer().bytes()[skipped..];
+            assert!(files.write(name, content, PageCache::Bypass, &mut Vec::new()).is_ok());
+            assert!(files.read(name).expect("it was written") == content, "{skipped} bytes skipped");
         }
     }
 }

@@ -12,11 +12,12 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::thread::{Builder, JoinHandle};
 use std::time::Duration;
 
+use super::aside::PageCache;
 use super::{DataDirectory, DataFiles, LogFiles, ReceivedFiles};
 use crate::edge::clock::Clock;
 use crate::edge::io::{FileError, Waker};
 use crate::limits::files::{JOBS_MAX, THREADS};
-use crate::pure::files::{FileJob, JobToken};
+use crate::pure::files::{Content, FileJob, JobToken};
 
 /// A job's token, its result, and the durations of its durable writes to a checkpoint.
 type JobDone = (JobToken, Result<(), FileError>, Vec<Duration>);
@@ -98,7 +99,11 @@ fn carry_out(
         FileJob::MakeReserve { bytes } => files.make_reserve(bytes),
         FileJob::FreeReserve => files.free_reserve(),
         FileJob::Check { name } => files.check(name),
-        FileJob::Write { name, content } => content.with_bytes(|bytes| files.write(name, bytes, writes)),
+        FileJob::Write { name, content } => {
+            let cache =
+                if matches!(content, Content::ShortLived(_)) { PageCache::Bypass } else { PageCache::Fill };
+            content.with_bytes(|bytes| files.write(name, bytes, cache, writes))
+        }
         FileJob::Rename { source, target } => files.rename(source, target),
         FileJob::SyncNames => {
             let begun = Clock.now();

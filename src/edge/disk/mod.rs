@@ -9,6 +9,7 @@
 //! process at a time uses a directory.
 //! Not here: what a segment holds, and how a write is carried out (`edge::ring`, `edge::epoll`).
 
+mod aside;
 mod directory;
 mod discarded;
 mod files;
@@ -25,14 +26,14 @@ mod writes;
 pub(in crate::edge) use directory::tests::Scratch;
 pub use directory::{DataDirectory, DiskError, DiskOptions, LogFiles, Syncs};
 pub(crate) use directory::{
-    SegmentFile, UNFINISHED_IMPORT, advice_on, is_in_use, sync_directory, sync_parent,
+    SegmentFile, UNFINISHED_IMPORT, advice_on, is_in_use, share_lock, sync_directory, sync_parent,
 };
 pub(crate) use discarded::Discarded;
 pub use files::DataFiles;
 pub(crate) use flush::Durability;
 pub(crate) use foreign::{MEMBER, has_data_of_etcd, has_note, keep_etcd_out};
 pub(crate) use jobs::FileThreads;
-pub(crate) use loading::{STORE_PAGES, load_workers};
+pub(crate) use loading::load_workers;
 pub(crate) use mirror::{Mirror, is_mirrored};
 pub(crate) use received::ReceivedFiles;
 pub(crate) use writes::{Left, LogWrites};

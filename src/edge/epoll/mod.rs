@@ -134,6 +134,10 @@ impl Io for Epoll {
         self.now
     }
 
+    fn cpu_time(&self) -> Duration {
+        system::thread_cpu_time()
+    }
+
     fn unix_seconds(&self) -> u64 {
         Clock.unix_time().as_secs()
     }

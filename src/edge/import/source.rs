@@ -88,7 +88,13 @@ pub(super) fn open(path: &Path, log: Option<&Path>) -> Result<Opened, Failure> {
     }
     let snap = path.join("member").join("snap");
     let database = database_of(path);
-    if !database.exists() || has_note(path) {
+    let is_there = database.try_exists().map_err(|error| {
+        Failure::new(
+            format!("{}: {error}", path.display()),
+            "Run this as the user of the server, or as root.",
+        )
+    })?;
+    if !is_there || has_note(path) {
         let advice = match path.join("etchd").exists() {
             true => "It is etchd's own: start etchd with it.",
             false => "Give the directory that etcd had as --data-dir, or a snapshot file.",

@@ -112,9 +112,10 @@ fn begin(config: &LogConfig, writer: impl for<'a> MakeWriter<'a> + Send + Sync +
         // The library would complain to standard error, and panic where that can't be written.
         .log_internal_errors(false)
         .event_format(Lines { format: config.format });
-    let result = tracing_subscriber::registry().with(filter).with(lines).try_init();
-    debug_assert!(result.is_ok(), "the caller has looked");
-    FILTER.get_or_init(|| handle);
+    // Among tests, another thread may have begun the log since the caller has looked.
+    if tracing_subscriber::registry().with(filter).with(lines).try_init().is_ok() {
+        FILTER.get_or_init(|| handle);
+    }
 }
 
 /// Changes the filter of the log while it is written.

@@ -3,7 +3,11 @@
 use std::mem::MaybeUninit;
 use std::sync::Arc;
 
+use crate::stdx::prefetch;
 use crate::stdx::sync::{AtomicUsize, Cell, Ordering, owned_number};
+
+/// Slots by which the prefetch of each end is ahead.
+const PREFETCH_DISTANCE: usize = 8;
 
 /// The shared part of a mailbox. Positions count up for ever, and the slot of a position is
 /// `position % capacity`.
@@ -31,11 +35,15 @@ unsafe impl<T: Send> Send for Ring<T> {}
 /// The sending end of a mailbox.
 pub struct Sender<T> {
     ring: Arc<Ring<T>>,
+    /// The slot of the ring's `tail`. A division would cost more than all else that a value needs.
+    slot: usize,
 }
 
 /// The receiving end of a mailbox.
 pub struct Receiver<T> {
     ring: Arc<Ring<T>>,
+    /// The slot of the ring's `head`.
+    slot: usize,
 }
 
 /// Creates a mailbox for at most `capacity` values at a time.
@@ -44,7 +52,18 @@ pub fn mailbox<T>(capacity: usize) -> (Sender<T>, Receiver<T>) {
     let slots = (0..capacity).map(|_| Cell::new(MaybeUninit::uninit())).collect();
     let ring = Ring { slots, head: Padded(AtomicUsize::new(0)), tail: Padded(AtomicUsize::new(0)) };
     let ring = Arc::new(ring);
-    (Sender { ring: Arc::clone(&ring) }, Receiver { ring })
+    (Sender { ring: Arc::clone(&ring), slot: 0 }, Receiver { ring, slot: 0 })
+}
+
+impl<T> Ring<T> {
+    /// Returns the slot with this number, and sets the number to that of the next position.
+    fn advance(&self, number: &mut usize) -> &Cell<MaybeUninit<T>> {
+        let slot = &self.slots[*number];
+        // A large ring has left the processor's cache when its turn comes again.
+        prefetch::lines(std::ptr::from_ref(slot).wrapping_add(PREFETCH_DISTANCE), size_of::<T>());
+        *number = if *number + 1 == self.slots.len() { 0 } else { *number + 1 };
+        slot
+    }
 }
 
 impl<T> Sender<T> {
@@ -64,7 +83,7 @@ impl<T> Sender<T> {
             return Err(value);
         }
         let tail = self.ring.tail.0.load(Ordering::Relaxed);
-        let slot = &self.ring.slots[tail % self.ring.slots.len()];
+        let slot = self.ring.advance(&mut self.slot);
         // SAFETY: because `room() > 0`, our own position `tail` is outside of `head..tail`, so the slot
         // belongs to the sender. The receiver reads it only after the store below. `&mut self` makes this the
         // only sender.
@@ -81,7 +100,7 @@ impl<T> Receiver<T> {
         if head == self.ring.tail.0.load(Ordering::Acquire) {
             return None;
         }
-        let slot = &self.ring.slots[head % self.ring.slots.len()];
+        let slot = self.ring.advance(&mut self.slot);
         // SAFETY: because `head < tail`, the slot was initialised before the sender's Release store, which
         // the Acquire load above has seen. It is read only once, because `head` moves past it. `&mut self`
         // makes this the only receiver.

@@ -11,16 +11,14 @@ mod recover;
 mod salvage;
 
 use std::fs::File;
-use std::os::fd::AsFd;
 use std::path::Path;
 
 pub use self::export::{Exported, export};
 pub use self::recover::{is_asked, run};
 use crate::edge::clock::Clock;
-use crate::edge::disk::{DataDirectory, ReceivedFiles, has_data_of_etcd};
+use crate::edge::disk::{DataDirectory, ReceivedFiles, has_data_of_etcd, share_lock};
 use crate::edge::log::progress::{Progress, Unit};
 use crate::edge::recovery::{self, RecoverError, recover_error};
-use crate::edge::system;
 use crate::pure::apply::Applier;
 use crate::pure::apply::replay::replay;
 use crate::pure::checkpoint::{Damage, DamageKind, FormatError};
@@ -42,7 +40,7 @@ impl Resting {
     fn open(folder: &Path, log: Option<&Path>) -> Result<Resting, String> {
         let shown = folder.display();
         let own = folder.join("etchd");
-        if !own.exists() {
+        if !own.try_exists().map_err(|error| format!("{shown}: {error}"))? {
             return Err(if has_data_of_etcd(folder) {
                 format!("{shown} has the data of an etcd: etchd import reads it")
             } else {
@@ -52,8 +50,7 @@ impl Resting {
         // A directory from which the lock was lost can't be in use.
         let lock = File::open(own.join("LOCK")).ok();
         if let Some(lock) = &lock
-            && !system::try_lock_shared(lock.as_fd())
-                .map_err(|error| format!("{shown} can't be locked: {error}"))?
+            && !share_lock(lock).map_err(|error| format!("{shown} can't be locked: {error}"))?
         {
             return Err(format!("a server runs with {shown}"));
         }

@@ -11,6 +11,7 @@ use crate::edge::log::{self, FATAL};
 use crate::edge::signals;
 use crate::edge::start::{StartError, Stop};
 use crate::edge::system;
+use crate::limits::shard::MAPPED_BLOCK_BYTES_MIN;
 use crate::pure::cluster::ETCD_VERSION;
 
 /// Exit code after a failed write or sync of the log (EX_IOERR of sysexits.h).
@@ -41,6 +42,7 @@ pub fn run(
     serve: impl FnOnce(Config) -> Result<Stop, StartError>,
 ) -> i32 {
     COMMIT.get_or_init(|| commit);
+    system::map_blocks_from(MAPPED_BLOCK_BYTES_MIN);
     let environment = std::env::vars_os().collect();
     let exit = run_with(arguments, environment, serve);
     // Lines that an output does not take now are lost.

@@ -15,6 +15,7 @@ use crate::limits;
 use crate::pure::front::{self, Front};
 use crate::pure::node::{self, Node};
 use crate::pure::raft::Raft;
+use crate::pure::usage::Board;
 use crate::stdx::prng::Prng;
 
 /// The parts that a core takes to its thread. The first core stays on the thread where it was made.
@@ -26,6 +27,7 @@ pub struct CoreParts<S> {
     pub(super) post: Post<S>,
     /// Only if clients can use TLS.
     pub(in crate::edge) secure: Option<tls::Secure>,
+    pub(super) board: Arc<Board>,
 }
 
 /// The settings for connecting a member's cores.
@@ -100,7 +102,14 @@ pub fn assemble<S: Send>(
     parts
         .map(|(core, (shard, post))| {
             let shard = placement::serves(core, cores).then_some(shard);
-            CoreParts { core, shard, first: first.take(), post, secure: None }
+            CoreParts {
+                core,
+                shard,
+                first: first.take(),
+                post,
+                secure: None,
+                board: Arc::clone(&front.board),
+            }
         })
         .collect()
 }

@@ -1,6 +1,7 @@
 //! HTTP requests on the client port: health checks, the version, the metrics and profiles.
 
 use std::collections::VecDeque;
+use std::sync::Arc;
 
 use bytes::Bytes;
 
@@ -11,11 +12,12 @@ use crate::edge::io::Waker;
 use crate::edge::profile::Recording;
 use crate::edge::status::debug;
 use crate::edge::status::http::{self, HealthCounters, Response, Step, Waiting, decide, fields};
-use crate::edge::status::metrics::ShardCounts;
+use crate::edge::status::metrics::{self, ShardCounts};
 use crate::pure::apply::alarms::kind;
 use crate::pure::front::{AllowedOrigin, Front, HttpOrigin, NotServed, Serves};
 use crate::pure::node::View;
 use crate::pure::session::HttpRequest;
+use crate::pure::usage::Board;
 use crate::stdx::time::Monotonic;
 
 /// The HTTP requests of a core, and the results of its health checks.
@@ -32,6 +34,8 @@ pub struct Http {
     profiles: Vec<(Asker, Recording)>,
     /// Wakes the loop when a profile is ready. It is set before the first request.
     pub(super) waker: Option<Waker>,
+    /// The member's figures about clients. It is set before the first request.
+    pub(super) board: Arc<Board>,
     /// Requests that wait for ReadIndex, in order.
     reading: VecDeque<(Asker, Waiting)>,
 }
@@ -130,18 +134,28 @@ impl Http {
         send(front, to, now, response);
     }
 
+    /// True if [`Http::take_want`] would return true.
+    pub(super) fn has_want(&self) -> bool {
+        self.asked.is_empty() && self.compressing.is_none() && !self.wanting.is_empty()
+    }
+
     /// True if metrics have to be asked for now. [`Http::give_metrics`] has to follow.
     pub(super) fn take_want(&mut self) -> bool {
-        let is_due = self.asked.is_empty() && self.compressing.is_none() && !self.wanting.is_empty();
+        let is_due = self.has_want();
         if is_due {
-            std::mem::swap(&mut self.asked, &mut self.wanting);
+            // Those that get the same text are answered together.
+            let may_see_usage = self.wanting[0].0.from.may_see_usage;
+            let wanting = std::mem::take(&mut self.wanting).into_iter();
+            (self.asked, self.wanting) =
+                wanting.partition(|(asker, _)| asker.from.may_see_usage == may_see_usage);
         }
         is_due
     }
 
     /// Sends the metrics and variables that were asked for.
     pub(super) fn give_metrics(&mut self, front: &mut Front, numbers: Numbers, now: Monotonic) {
-        let text = Bytes::from(numbers.metrics);
+        let has_names = self.asked.iter().all(|(asker, _)| asker.from.may_see_usage);
+        let text = Bytes::from(numbers.metrics + &metrics::render_usage(&self.board, has_names, now));
         let (mut zipped, mut plain, mut variables) = (Vec::new(), Vec::new(), Vec::new());
         for (asker, wanted) in std::mem::take(&mut self.asked) {
             match wanted {
@@ -186,6 +200,7 @@ impl Http {
             held_bytes: gauges.held_bytes,
             outstanding: gauges.outstanding,
             proposals_failed: counters.proposals_failed(),
+            over_limits: counters.over_limits,
             watch: gauges.watch,
             health: self.health.clone(),
         }

@@ -12,6 +12,7 @@ pub mod assemble;
 mod compress;
 mod http;
 mod links;
+mod load;
 mod placement;
 mod post;
 mod reports;
@@ -40,6 +41,7 @@ pub use sequencer::Sequencer;
 pub use slot::ShardSlot;
 
 use self::http::{Http, Numbers};
+use self::load::Load;
 use self::placement::{Acceptor, FIRST};
 use self::post::{Post, ToFirst, ToOther, send_first};
 use self::reports::ForeignClients;
@@ -51,9 +53,10 @@ use crate::edge::status::debug;
 use crate::edge::status::metrics::{self, Feature, Process, ShardCounts, Sources};
 use crate::edge::{tls, traces};
 use crate::limits;
-use crate::pure::front::{Front, Outgoing, Peer};
+use crate::pure::front::{Front, Outgoing, Peer, Records};
 use crate::pure::node::{Event, FatalError, FromSequencer, ToSequencer, View};
 use crate::pure::session::{Bound, Part, Piece, SharedBytes, Transmit};
+use crate::pure::usage::Period;
 use crate::stdx::time::Monotonic;
 
 /// A shard: its clients, and its connection to the sequencer.
@@ -129,6 +132,7 @@ pub struct Loop<I: Io> {
     /// While the core stops: the time at which the remaining connections are closed.
     stop_by: Option<Monotonic>,
     restart: Restart,
+    load: Load,
 }
 
 /// The time that clients have to end their connections before a stop.
@@ -137,9 +141,10 @@ const DRAIN: Duration = Duration::from_secs(5);
 impl<I: Io> Loop<I> {
     /// Makes the loop of a core. `wakers` are those of all cores, including this one.
     pub fn new(io: I, parts: CoreParts<I::Socket>, wakers: Vec<Waker>) -> Loop<I> {
-        let CoreParts { core, mut shard, first, post, secure } = parts;
+        let CoreParts { core, mut shard, first, post, secure, board } = parts;
         if let Some(shard) = &mut shard {
             shard.http.waker = Some(io.waker());
+            shard.http.board = Arc::clone(&board);
         }
         let secure = secure.map(|secure| secure.clients(io.waker())).unwrap_or_default();
         let transmit = Transmit::new(limits::shard::SEND_BYTES_MAX, limits::shard::SEND_PIECES_MAX);
@@ -159,6 +164,7 @@ impl<I: Io> Loop<I> {
             stop: Box::new(|| false),
             stop_by: None,
             restart: Restart::new(),
+            load: Load::new(board),
         }
     }
 
@@ -241,27 +247,29 @@ impl<I: Io> Loop<I> {
     pub fn turn(&mut self, busy: bool) -> Result<bool, Stopped> {
         let timeout = if busy { Some(Duration::ZERO) } else { self.until_next_timeout() };
         let mut completions = std::mem::take(&mut self.completions);
+        let due = timeout.map(|timeout| self.io.now() + timeout);
         self.io.wait(timeout, &mut completions);
         let now = self.io.now();
-        self.tell_unix_time();
-        let blocked = self.io.blocked();
-        if blocked >= Duration::from_nanos(limits::log::BLOCKED_NANOSECONDS_MIN) {
-            self.sequencer().node.handle_event(Event::Blocked(blocked), now);
+        if let Some(shard) = &mut self.shard {
+            shard.front.set_unix_seconds(|| self.io.unix_seconds());
         }
+        self.tell_if_blocked(due, now);
         for completion in completions.drain(..) {
             self.feed(completion, now)?;
         }
         self.completions = completions;
+        if self.load.is_due(now) {
+            self.report_usage(now);
+        }
         self.take_post(now);
         self.turn_secure(now);
         self.pass_requests();
         let mut busy = self.turn_sequencer(now);
         busy |= self.turn_shard(now);
         self.gather_metrics(now);
+        busy |= self.shard.as_ref().is_some_and(|shard| shard.http.has_want());
         self.pass_requests();
-        // A turn does a part of the long reads or of the long sends, not of both, so that new requests do not
-        // wait for both.
-        if self.shard.as_ref().is_some_and(|shard| shard.front.has_bulk()) {
+        if self.shard.as_mut().is_some_and(|shard| shard.front.gives_way_to_bulk()) {
             busy |= self.submit_sends(limits::shard::SEND_BYTES_PER_TURN);
             busy |= self.is_reading();
         } else {
@@ -426,6 +434,7 @@ impl<I: Io> Loop<I> {
         let is_local = self.io.is_local(conn);
         Peer {
             common_name,
+            address: self.io.peer_address(conn).map(|address| address.ip().to_canonical().to_string().into()),
             is_local,
             is_encrypted,
             server: server.map(|server| (server.ip().to_string().into(), server.port())),
@@ -507,11 +516,27 @@ impl<I: Io> Loop<I> {
         self.to_wake[FIRST] = true;
     }
 
-    fn tell_unix_time(&mut self) {
-        if let Some(Shard { front, .. }) = &mut self.shard
-            && front.needs_unix_time()
-        {
-            front.set_unix_seconds(self.io.unix_seconds());
+    /// Tells the node if its core could not listen to clients: it has made a log write itself, or this turn begins long after it
+    /// was `due`, because the last one took long or the thread did not get a processor.
+    fn tell_if_blocked(&mut self, due: Option<Monotonic>, now: Monotonic) {
+        let Some(first) = &mut self.first else { return };
+        let mut blocked = self.io.blocked();
+        let late = due.map_or(Duration::ZERO, |due| now.since(due));
+        if late >= Duration::from_millis(limits::shares::DEAF_MILLISECONDS_MIN) {
+            blocked = blocked.max(late + Duration::from_millis(limits::shares::CATCH_UP_MILLISECONDS));
+        }
+        if blocked >= Duration::from_nanos(limits::log::BLOCKED_NANOSECONDS_MIN) {
+            first.sequencer.node.handle_event(Event::Blocked(blocked), now);
+        }
+    }
+
+    /// Adds what this core has done to the member's board.
+    fn report_usage(&mut self, now: Monotonic) {
+        let disk = self.first.as_ref().map(|first| &first.sequencer.disk);
+        let (core, (cpu, log)) = (self.core, self.load.take(self.io.cpu_time(), disk, now));
+        match &mut self.shard {
+            Some(shard) => shard.with_front(|front, view| front.report_usage(core, cpu, log, view, now)),
+            None => _ = self.load.board.add(core, cpu, Period::of_log(log), &[], now),
         }
     }
 
@@ -701,11 +726,12 @@ impl Shard {
         let busy = front.turn(views.load(), now);
         self.http.answer(front, views.load(), now);
         let is_compressing = self.http.compress(front, now);
-        let spans = front.take_spans();
+        let Records { spans, lines, slow } = front.take_records(now);
         if !spans.is_empty() {
             traces::push(spans);
         }
-        front.poll_slow(now).iter().for_each(reports::log_slow);
+        lines.iter().for_each(reports::log_access);
+        slow.iter().for_each(reports::log_slow);
         self.foreign.tell(front.counters().bounds_reached()[Bound::Tls as usize], now);
         self.slot.announce_floor(front.floor());
         let watches = front.gauges().watch.watchers;

@@ -4,12 +4,14 @@ use std::time::Duration;
 
 use crate::edge::log;
 use crate::edge::log::repeats::Repeats;
+use crate::edge::status::metrics::CODES;
 use crate::limits::files::ROOM_AGAIN_BYTES;
 use crate::pure::cluster::major_minor;
-use crate::pure::front::{SlowRequests, status_of};
+use crate::pure::front::{AccessLine, SlowRequests, status_of};
 use crate::pure::node::{AutoCompaction, Compared, Disk, Report};
 use crate::pure::peers::News;
 use crate::pure::types::Term;
+use crate::pure::usage::printable;
 use crate::pure::wal::Identity;
 use crate::stdx::time::Monotonic;
 
@@ -149,6 +151,15 @@ pub(super) fn log(report: &Report, own: &Identity, compacting: Duration) {
         Report::AlarmActive(alarm) => {
             tracing::warn!(alarm = alarm.kind(), from = %format_args!("{:x}", alarm.member_id), "an alarm from before this start is still active");
         }
+        Report::LargestPrefixes(largest) => {
+            let shown =
+                largest.iter().map(|(prefix, bytes)| format!("\"{}\" {bytes} bytes", printable(prefix)));
+            tracing::warn!(
+                alarm = "NOSPACE",
+                largest_prefixes = shown.collect::<Vec<_>>().join(", "),
+                "the data has reached the quota; etchd size shows all prefixes"
+            );
+        }
         Report::AlarmDisarmed(alarm) => {
             tracing::warn!(alarm = alarm.kind(), from = %format_args!("{:x}", alarm.member_id), "alarm disarmed");
         }
@@ -171,7 +182,8 @@ pub(super) fn log(report: &Report, own: &Identity, compacting: Duration) {
         }
         Report::SettingsChanged(settings) => {
             // The member differs from its flags until it restarts.
-            tracing::warn!(?settings, "settings were changed while the server runs");
+            let words = crate::edge::set::words(&settings.into()).join(" ");
+            tracing::warn!(settings = words, "settings were changed while the server runs");
             log::set_level(settings.log_level);
         }
         Report::AutoCompactionBegins { kept, revision } => match kept {
@@ -223,6 +235,27 @@ pub(super) fn log(report: &Report, own: &Identity, compacting: Duration) {
 /// The version without its last number, as etcd logs it.
 fn minor(version: &str) -> &str {
     version.rsplit_once('.').map_or(version, |(minor, _)| minor)
+}
+
+/// Writes a line of the access log. Its times are in microseconds.
+pub(super) fn log_access(line: &AccessLine) {
+    let microseconds = |time: Duration| u64::try_from(time.as_micros()).unwrap_or(u64::MAX);
+    tracing::info!(
+        client = printable(&line.client),
+        user = line.user.as_ref().map(|user| printable(user.as_bytes())),
+        rpc = line.rpc.row().path,
+        key = line.key.as_deref().map(printable),
+        revision = line.revision,
+        code = CODES[line.code as usize],
+        request_bytes = line.request_bytes,
+        response_bytes = line.response_bytes,
+        waiting_us = microseconds(line.waiting),
+        disk_us = microseconds(line.disk),
+        quorum_us = microseconds(line.quorum),
+        applying_us = microseconds(line.applying),
+        sending_us = microseconds(line.sending),
+        "access"
+    );
 }
 
 /// Logs that requests were slow.

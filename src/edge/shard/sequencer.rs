@@ -210,11 +210,13 @@ impl Sequencer {
                 Effect::Answer(connection, answer) => self.links().answer(connection, answer),
                 Effect::Ask { member, asker, question } => self.links().ask(member, asker, question),
                 Effect::Retire(garbage) => self.publisher.retire(garbage),
-                Effect::Reply(reply) => {
-                    let shard = usize::from(reply.ticket.shard);
-                    let sent = self.replies[shard].send(reply);
-                    assert!(sent.is_ok(), "a shard's replies have room for its credits");
-                    to_wake[shard] = true;
+                Effect::Replies(replies) => {
+                    for reply in replies {
+                        let shard = usize::from(reply.ticket.shard);
+                        let sent = self.replies[shard].send(reply);
+                        assert!(sent.is_ok(), "a shard's replies have room for its credits");
+                        to_wake[shard] = true;
+                    }
                 }
             }
         }

@@ -234,17 +234,11 @@ fn check(shape: &Shape, mut rest: &[u8], depth: usize) -> Option<()> {
 }
 
 /// Reads a varint; `None` if it has needless bytes.
+#[cfg_attr(not(debug_assertions), inline(always))]
 fn varint(rest: &mut &[u8]) -> Option<u64> {
-    let mut value = 0_u64;
-    for (index, byte) in rest.iter().copied().take(10).enumerate() {
-        if index == 9 && byte > 1 {
-            return None;
-        }
-        value |= u64::from(byte & 0x7f) << (7 * index);
-        if byte < 0x80 {
-            *rest = &rest[index + 1..];
-            return if byte == 0 && index > 0 { None } else { Some(value) };
-        }
-    }
-    None
+    let mut reader = Reader::new(rest);
+    let value = reader.varint().ok()?;
+    let (bytes, behind) = rest.split_at(rest.len() - reader.left());
+    *rest = behind;
+    (!matches!(bytes, [_, .., 0])).then_some(value)
 }

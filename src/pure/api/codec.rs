@@ -603,24 +603,18 @@ fn is_leaf_refused(op: &RequestOp) -> bool {
 
 #[inline(never)]
 fn merge_leaf(op: &mut RequestOp, number: u32, from: Source<'_>) -> Result<(), DecodeError> {
-    match (number, std::mem::take(op)) {
-        (1, RequestOp::Range(mut range)) => {
-            range.merge(from)?;
-            *op = RequestOp::Range(range);
-        }
-        (1, _) => *op = RequestOp::Range(decode_from(from)?),
-        (2, RequestOp::Put(mut put)) => {
-            put.merge(from)?;
-            *op = RequestOp::Put(put);
-        }
-        (2, _) => *op = RequestOp::Put(decode_from(from)?),
-        (_, RequestOp::DeleteRange(mut delete)) => {
-            delete.merge(from)?;
-            *op = RequestOp::DeleteRange(delete);
-        }
-        _ => *op = RequestOp::DeleteRange(decode_from(from)?),
+    match (number, &*op) {
+        (1, RequestOp::Range(_)) | (2, RequestOp::Put(_)) | (3, RequestOp::DeleteRange(_)) => {}
+        (1, _) => *op = RequestOp::Range(RangeRequest::default()),
+        (2, _) => *op = RequestOp::Put(PutRequest::default()),
+        _ => *op = RequestOp::DeleteRange(DeleteRangeRequest::default()),
     }
-    Ok(())
+    match op {
+        RequestOp::Range(range) => range.merge(from),
+        RequestOp::Put(put) => put.merge(from),
+        RequestOp::DeleteRange(delete) => delete.merge(from),
+        RequestOp::None | RequestOp::Txn(_) => unreachable!("set above"),
+    }
 }
 
 /// Checks only that a transaction which is nested too deep can be decoded. An empty one takes its place,
@@ -671,7 +665,7 @@ fn merge_txn(txn: &mut TxnRequest, from: Source<'_>) -> Result<bool, DecodeError
             1 => push_compare(&mut txn.compare, from)?,
             2 | 3 => {
                 let place = if number == 2 { Fault::Success } else { Fault::Failure };
-                let (op, inside, too_many) = push_op(txn, place, first, from);
+                let (op, inside, too_many) = push_op(txn, place, first, from, reader.left());
                 let is_refused = merge_op(op, inside)?;
                 forget_after(op, first <= place);
                 match (too_many, is_refused) {
@@ -705,14 +699,19 @@ fn push_compare(compares: &mut Vec<Compare>, from: Source<'_>) -> Result<Fault, 
     })
 }
 
+/// A list that has this many operations gets room for the rest at once, but for at most [`OPS_RESERVED_MAX`].
+const OPS_OF_LONG_LIST: usize = 16;
+const OPS_RESERVED_MAX: usize = 112;
+
 /// Adds an operation to a list. Gives the operation, the source for its contents, and whether the list is now
-/// too long. `first` is the transaction's first fault so far.
+/// too long. `first` is the transaction's first fault so far, and `bytes_left` is the length of the rest of its message.
 #[inline(never)]
 fn push_op<'t, 's>(
     txn: &'t mut TxnRequest,
     place: Fault,
     first: Fault,
     from: Source<'s>,
+    bytes_left: usize,
 ) -> (&'t mut RequestOp, Source<'s>, bool) {
     let others = txn.compare.len();
     let (ops, others) = match place {
@@ -723,6 +722,11 @@ fn push_op<'t, 's>(
         // The list is too long already, so this operation replaces the last one. It only has to
         // be decodable.
         ops.pop();
+    }
+    if ops.len() == OPS_OF_LONG_LIST {
+        // Growing step by step would copy a long list several times. The operations that follow are probably like this one.
+        let expected = 1 + bytes_left / from.message.len().max(1);
+        ops.reserve(expected.min(OPS_RESERVED_MAX));
     }
     ops.push(RequestOp::None);
     let count = ops.len();

@@ -493,7 +493,22 @@ macro_rules! nested {
     )*};
 }
 
-nested! { ResponseHeader DowngradeInfo Member AlarmMember }
+nested! { DowngradeInfo Member AlarmMember }
+
+impl WriteField for ResponseHeader {
+    fn field_len(&self, number: u32) -> usize {
+        pb::message_field_len(number, self.encoded_len())
+    }
+
+    #[inline]
+    fn write(&self, number: u32, out: &mut Vec<u8>) {
+        // The length of four numbers always fits into one byte, so it need not be measured before.
+        pb::put_message_head(out, number, 0);
+        let start = out.len();
+        self.encode(out);
+        out[start - 1] = (out.len() - start) as u8;
+    }
+}
 
 #[cfg(test)]
 mod tests;

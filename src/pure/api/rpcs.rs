@@ -44,7 +44,7 @@ pub enum Permission {
 pub enum Priority {
     /// Up to `limits::request::APPLY_BACKLOG_ENTRIES_MAX` entries.
     Normal,
-    /// Up to twice as many. LeaseRevoke has this priority, because it reduces the load.
+    /// Up to twice as many. LeaseRevoke has this priority with the feature gate `PriorityRequest`, because it reduces the load.
     High,
 }
 
@@ -178,6 +178,8 @@ rpcs! {
     HealthWatch: "grpc.health.v1.Health", "Watch", ServerStream, Open, Normal, untimed, [];
     HealthList: "grpc.health.v1.Health", "List", Unary, Open, Normal, untimed, [];
     ChangeSettings: "etchdpb.Settings", "Change", Unary, Operator, Normal, untimed, [];
+    UsageTop: "etchdpb.Usage", "Top", Unary, Operator, Normal, untimed, [];
+    UsageSize: "etchdpb.Usage", "Size", Unary, Operator, Normal, untimed, [];
 }
 
 impl Rpc {

@@ -167,10 +167,10 @@ pub const NO_PASSWORD_USER: Status =
     Status::new(Code::Unknown, "auth: authentication failed, password was given for no password user");
 /// A keep-alive reached a leader that cannot prove that it still is the leader.
 pub const NOT_PRIMARY_LESSOR: Status = Status::new(Code::Unknown, "not a primary lessor");
-/// Somebody wants to change settings from another machine while authentication is off, so that nobody can prove to be root.
+/// Somebody on another machine calls a service for operators while authentication is off, so that nobody can prove to be root.
 pub const NOT_LOCAL: Status = Status::new(
     Code::PermissionDenied,
-    "etchd: while authentication is off, settings can only be changed from the machine of the member",
+    "etchd: while authentication is off, this can only be done from the machine of the member",
 );
 /// The client cancelled the call before the answer.
 pub const CONTEXT_CANCELED: Status = Status::new(Code::Canceled, "context canceled");

@@ -76,6 +76,17 @@ pub enum Outcome {
     },
 }
 
+impl Outcome {
+    /// The revision after a put, a delete or a transaction, and `None` for any other outcome.
+    pub fn revision_of_write(&self) -> Option<Revision> {
+        match self {
+            Outcome::Put { revision, .. } | Outcome::DeleteRange { revision, .. } => Some(*revision),
+            Outcome::Txn(response) => Some(response.header.revision),
+            _ => None,
+        }
+    }
+}
+
 impl From<AuthError> for ApplyError {
     fn from(error: AuthError) -> ApplyError {
         ApplyError::Auth(error)

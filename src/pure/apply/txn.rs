@@ -312,7 +312,12 @@ fn compare_some(
     path.push(PathStep::Begin { succeeded });
     todo.push(Todo::Step(PathStep::End));
     let branch = if succeeded { txn.success } else { txn.failure };
-    todo.extend(branch.into_iter().rev().map(|op| match op {
+    // The operations before the first nested transaction, which are usually all, wait for no compare.
+    let flat = branch.iter().take_while(|op| !matches!(op, RequestOp::Txn(_))).count();
+    let mut branch = branch.into_iter();
+    path.reserve(flat + 1);
+    path.extend(branch.by_ref().take(flat).map(PathStep::Op));
+    todo.extend(branch.rev().map(|op| match op {
         RequestOp::Txn(nested) => Todo::Txn(nested),
         other @ (RequestOp::None | RequestOp::Range(_) | RequestOp::Put(_) | RequestOp::DeleteRange(_)) => {
             Todo::Step(PathStep::Op(other))
@@ -441,7 +446,7 @@ fn prefetch(steps: &[PathStep], state: &impl TxnState) {
 
 /// Executes one step of the path, or continues the current operation. Done at the end of the path.
 fn execute_one(
-    path: &mut [PathStep],
+    path: &[PathStep],
     next: &mut usize,
     op: &mut Option<OpRun>,
     open: &mut Vec<TxnResponse>,
@@ -459,12 +464,13 @@ fn execute_one(
             }
         };
     }
-    let Some(step) = path.get_mut(*next) else { return Step::Done(()) };
+    let Some(step) = path.get(*next) else { return Step::Done(()) };
     *next += 1;
     match step {
         PathStep::Begin { succeeded } => {
             let header = ResponseHeader::default();
-            open.push(TxnResponse { header, succeeded: *succeeded, responses: Vec::new() });
+            let responses = Vec::with_capacity(if open.is_empty() { path.len() - 2 } else { 0 });
+            open.push(TxnResponse { header, succeeded: *succeeded, responses });
         }
         PathStep::End => {
             // The outermost transaction stays in `open` for the caller.
@@ -473,12 +479,10 @@ fn execute_one(
                 respond(open, ResponseOp::Txn(nested));
             }
         }
-        PathStep::Op(request) => match std::mem::replace(request, RequestOp::None) {
-            RequestOp::Put(put) => respond(open, execute_put(&put, state)),
-            RequestOp::Range(range) => *op = Some(OpRun::range(&range, state)),
-            RequestOp::DeleteRange(delete) => *op = Some(OpRun::Delete(state.begin_delete(&delete))),
-            RequestOp::None | RequestOp::Txn(_) => unreachable!("refused before it was proposed"),
-        },
+        PathStep::Op(RequestOp::Put(put)) => respond(open, execute_put(put, state)),
+        PathStep::Op(RequestOp::Range(range)) => *op = Some(OpRun::range(range, state)),
+        PathStep::Op(RequestOp::DeleteRange(delete)) => *op = Some(OpRun::Delete(state.begin_delete(delete))),
+        PathStep::Op(RequestOp::None | RequestOp::Txn(_)) => unreachable!("refused before it was proposed"),
     }
     Step::More
 }

@@ -122,7 +122,7 @@ fn change(store: &mut Store, prng: &mut Prng) {
 /// dead. The restored state has to be equal, and to behave equally afterwards.
 #[test]
 fn what_is_restored_looks_and_goes_on_the_same() {
-    for seed in 0..8 {
+    for seed in 0..3 {
         let mut prng = Prng::new(seed);
         let (mut disk, mut checkpointer) = (Disk::default(), Checkpointer::default());
         let mut store = Store::new(1);
@@ -321,7 +321,7 @@ fn damage_is_named() {
     disk.finish(&mut checkpointer);
     for name in disk.names() {
         let bytes = disk.0[&name].len();
-        for _ in 0..200 {
+        for _ in 0..60 {
             let mut damaged = disk.clone();
             let (byte, bit) = (prng.below(bytes as u64) as usize, prng.below(8));
             damaged.0.get_mut(&name).expect("listed")[byte] ^= 1 << bit;

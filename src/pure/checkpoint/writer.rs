@@ -101,7 +101,8 @@ impl Checkpointer {
                 dead: segment.dead,
             });
             if !self.durable.contains(&name) {
-                write(name, Content::Image(segment.image));
+                let content = if segment.is_short_lived { Content::ShortLived } else { Content::Image };
+                write(name, content(segment.image));
             }
         }
         write(state, Content::Encoded(Box::new(move || replicated.encode())));

@@ -20,6 +20,7 @@ use super::wal::{self, Log, Segment, SegmentName};
 use crate::pure::api::requests::{MemberAttributes, Operation};
 use crate::pure::apply::entries::{self, Content};
 use crate::pure::cluster::change::publish;
+use crate::pure::cluster::major_minor;
 use crate::pure::raft::{Entry, EntryKind, HardState, MemberId};
 use crate::pure::types::{LogIndex, Term};
 
@@ -215,10 +216,13 @@ impl<'a> Source<'a> {
     }
 
     /// Reads the entries that the log has beyond the database, and finds out the members from both.
-    fn go_on(&mut self, log: &Log, snapshot: Option<Snapshot>) -> Result<(), Error> {
+    pub(super) fn go_on(&mut self, log: &Log, snapshot: Option<Snapshot>) -> Result<(), Error> {
         // Up to 3.5 the list of members in the database lacks some changes. The list that counts is that of
         // the snapshot with the changes from the log.
-        let is_listed = self.tables.storage_version.is_some();
+        // A database that etcd 3.5 was restored from may have the storage version of a later release, which 3.5 leaves there.
+        let cluster = self.tables.membership.cluster_version.as_deref().and_then(major_minor);
+        let is_listed =
+            self.tables.storage_version.is_some() && cluster.is_none_or(|cluster| cluster > (3, 5));
         let (mut membership, entries) = if is_listed {
             (self.tables.membership.clone(), log.entries_after(self.applied.1)?)
         } else {

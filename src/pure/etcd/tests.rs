@@ -135,6 +135,17 @@ fn what_members_have_left_is_understood() {
 }
 
 #[test]
+fn a_storage_version_that_a_restore_has_left_does_not_hide_the_members_of_the_log() {
+    let case = case!("3.5.1");
+    let mut source = Source::of_database(&case.database).unwrap();
+    source.tables.storage_version = Some("3.7.0".to_owned());
+    source.tables.membership.members[0].client_urls.clear();
+    let log = Log::read(&[segment(0, &case.log)]).unwrap();
+    source.go_on(&log, super::snap::Snapshot::decode(&Bytes::from(case.snapshot.clone()))).unwrap();
+    assert_eq!(source.tables.membership.members[0].client_urls, ["http://127.0.0.1:2379"]);
+}
+
+#[test]
 fn a_log_may_end_anywhere_in_its_last_file() {
     let case = case!("3.5.1");
     let whole = Log::read(&[segment(0, &case.log)]).unwrap();

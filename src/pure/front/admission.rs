@@ -97,6 +97,11 @@ pub(super) fn admit(
     Ok(Admission { identity })
 }
 
+/// True if the sender may see the names of clients and keys, as the service Usage shows them.
+pub(super) fn may_see_usage(identity: Identity, view: &View) -> bool {
+    admit(Rpc::UsageTop, identity, Wanted::Nothing, view).is_ok()
+}
+
 fn check(
     permission: Permission,
     caller: Caller<'_>,

@@ -12,6 +12,7 @@ use crate::pure::cluster::{ETCD_CLUSTER_VERSION, ETCD_VERSION};
 use crate::pure::credentials::jwt::Jwt;
 use crate::pure::credentials::password;
 use crate::pure::session::{self, Protocols, RpcKind};
+use crate::pure::usage::Board;
 use crate::pure::watch::HubConfig;
 use crate::pure::wire::grpc::head::Resolved;
 use crate::stdx::prng::Prng;
@@ -41,6 +42,10 @@ pub struct Config {
     pub leaderless_max: Duration,
     /// `--metrics=extensive`: the durations of requests are measured.
     pub is_timed: bool,
+    /// The feature gate `PriorityRequest`: requests have the priorities of their RPCs.
+    pub has_priorities: bool,
+    /// The figures about clients, which all shards of the member share.
+    pub board: Arc<Board>,
     /// How many of a million requests are recorded whose clients are not traced themselves; `None` if requests are not
     /// traced at all (`--enable-distributed-tracing`).
     pub traced_per_million: Option<u32>,
@@ -80,6 +85,8 @@ impl Config {
             request_bytes_max: limits::request::REQUEST_BYTES_MAX_DEFAULT,
             leaderless_max: limits::raft::LEADERLESS_ELECTIONS_MAX * Duration::from_secs(1),
             is_timed: false,
+            has_priorities: false,
+            board: Arc::default(),
             traced_per_million: None,
             version: ETCD_VERSION,
             storage_version: ETCD_CLUSTER_VERSION,
@@ -119,6 +126,8 @@ pub struct Peer {
     /// Common name of the verified certificate that the client has shown. `None` if it has shown none, or if none was
     /// asked for (`--client-cert-auth`).
     pub common_name: Option<Arc<str>>,
+    /// The client's address without its port. `None` if it has none, as on a socket file.
+    pub address: Option<Arc<str>>,
     /// True if the client is on the same machine.
     pub is_local: bool,
     /// True if the client uses TLS.

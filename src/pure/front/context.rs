@@ -4,7 +4,9 @@
 //! Each part guarantees its own rules. The methods here need several parts.
 
 use std::collections::VecDeque;
+use std::sync::Arc;
 
+use super::access_log::AccessLog;
 use super::calls::contender::Contender;
 use super::calls::{Call, Calls, Origin, State};
 use super::config::{Config, Serves};
@@ -13,7 +15,9 @@ use super::connections::input::Input;
 use super::counters::Counters;
 use super::identity::Authenticator;
 use super::leaderless::Leaderless;
+use super::meter::Meter;
 use super::sequencer::SequencerLink;
+use super::shares::{self, Shares};
 use super::traces::Tracer;
 use super::watches::Watches;
 use crate::limits::account::LONG_ANSWERS_MAX;
@@ -22,8 +26,10 @@ use crate::pure::api::rpcs::{Priority, Rpc};
 use crate::pure::api::status::{self, Status};
 use crate::pure::apply::Outcome;
 use crate::pure::credentials::JobQueue;
+use crate::pure::mvcc::Version;
 use crate::pure::node::{Ask, Proposal, Refusal, Reply, View};
 use crate::pure::session::{HttpRequest, StreamId};
+use crate::pure::usage::{Held, Holding};
 use crate::stdx::slab::Key;
 use crate::stdx::time::Monotonic;
 
@@ -38,6 +44,8 @@ pub struct HttpOrigin {
     pub serves: Serves,
     /// True if the client uses TLS.
     pub is_encrypted: bool,
+    /// True if the request is for the metrics, and its sender may see the names of clients and keys.
+    pub may_see_usage: bool,
 }
 
 /// The parts that all requests of a shard share.
@@ -47,7 +55,12 @@ pub(super) struct Context {
     pub(super) sequencer: SequencerLink,
     pub(super) watches: Watches,
     pub(super) input: Input,
+    pub(super) shares: Shares,
     pub(super) counters: Counters,
+    pub(super) meter: Meter,
+    pub(super) access_log: AccessLog,
+    /// True while the memory of each client has a limit.
+    pub(super) limits_memory: bool,
     /// `None` if requests are not traced.
     pub(super) tracer: Option<Tracer>,
     pub(super) authenticator: Authenticator,
@@ -57,6 +70,9 @@ pub(super) struct Context {
     pub(super) http: VecDeque<(HttpOrigin, HttpRequest)>,
     /// Calls that go on in the next turn in which the sequencer takes requests. Some may have ended.
     pub(super) steps: VecDeque<Key>,
+    /// The versions that the next gets will find. They belong to one connection and one view, so the list is empty except
+    /// while bytes that have just arrived are handled.
+    pub(super) found_ahead: VecDeque<(StreamId, Version)>,
     pub(super) leaderless: Leaderless,
     /// True if requests of some connections wait for a leader.
     pub(super) wants_leader: bool,
@@ -77,12 +93,17 @@ impl Context {
             sequencer: SequencerLink::new(config.shard),
             watches: Watches::new(config.hub.clone(), config.seed),
             input: Input::default(),
+            shares: Shares::default(),
             counters: Counters::new(config.is_timed),
+            meter: Meter::new(config.seed),
+            access_log: AccessLog::new(config.seed),
+            limits_memory: false,
             tracer: config.traced_per_million.map(|rate| Tracer::new(rate, config.seed)),
             authenticator: Authenticator::new(config.jwt.clone()),
             credential_jobs: JobQueue::default(),
             http: VecDeque::new(),
             steps: VecDeque::new(),
+            found_ahead: VecDeque::new(),
             leaderless: Leaderless::No,
             wants_leader: false,
             now: Monotonic(0),
@@ -98,12 +119,24 @@ impl Context {
         let bytes = self.sequencer.ask(call, ask);
         if let Some(call) = self.calls.get_mut(call) {
             call.outstanding_bytes = bytes;
+            self.shares.asked(call.origin.client, bytes);
         }
     }
 
-    /// True while the turn has work and credits for requests of the current connection.
-    pub(super) fn may_work(&self) -> bool {
-        self.sequencer.has_credit() && !self.input.work.is_spent()
+    /// True while the turn has work for requests of the current connection, and its client has credits.
+    #[inline]
+    pub(super) fn may_work(&self, connection: &Connection) -> bool {
+        !self.input.work.is_spent() && self.shares.has_room(connection.client, &self.sequencer)
+    }
+
+    /// Lets a connection belong to the user of its latest request, or with `None` to its address again.
+    #[cold]
+    pub(super) fn change_client(&mut self, connection: &mut Connection, user: Option<&Arc<str>>) {
+        self.meter.collect(connection);
+        let name = shares::name_of(user.map(|user| &**user), &connection.peer);
+        let (client, totals) = self.shares.join(&name, &self.config.board, self.now);
+        self.shares.leave(std::mem::replace(&mut connection.client, client));
+        (connection.user, connection.memory) = (user.cloned(), Holding::new(totals, Held::Bytes));
     }
 
     /// True if the first of the connection's requests that wait for their turn may begin.
@@ -114,21 +147,28 @@ impl Context {
         connection.may_make(weight)
     }
 
-    /// Notes the bounds that a connection has reached, and whether its events have to wait for the next turn.
+    /// Notes what a connection has used, the bounds that it has reached, and whether its events have to wait for the next turn.
     pub(super) fn note(&mut self, connection: &mut Connection) {
+        self.meter.note(connection);
+        connection.memory.set(if self.limits_memory { connection.session.held_bytes() as u64 } else { 0 });
         connection.session.drain_bounds(&mut self.counters.bounds_reached);
         if connection.session.has_calls() || self.has_turn(connection) {
             self.input.wait(connection);
         }
     }
 
-    /// Counts the end of a request, and ends its span.
+    /// Counts the end of a request, and ends its span and its line in the access log.
     pub(super) fn note_end(&mut self, origin: &Origin, status: &Status) {
         self.counters.ended(origin.rpc, status.code, self.now.since(origin.begun));
-        self.end_span(origin, status);
+        self.meter.ended(origin.rpc, self.now.0.saturating_sub(origin.begun.0));
+        self.end_records(origin, status);
     }
 
-    fn end_span(&mut self, origin: &Origin, status: &Status) {
+    /// Ends the span of a request and its line in the access log, if it has them.
+    fn end_records(&mut self, origin: &Origin, status: &Status) {
+        if let Some(line) = self.access_log.of(origin) {
+            line.ended(status.code, self.now);
+        }
         if let Some(tracer) = &mut self.tracer {
             tracer.end(origin, status, self.now);
         }
@@ -153,7 +193,7 @@ impl Context {
             if matches!(call.state, State::Contender(_)) || !call.waits_for_sequencer() {
                 self.note_end(&origin, status);
             } else {
-                self.end_span(&origin, status);
+                self.end_records(&origin, status);
             }
         }
         self.cancel(connection, key);

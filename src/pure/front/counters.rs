@@ -102,6 +102,8 @@ pub fn seconds() -> Histogram {
 pub struct Counters {
     /// Proposals that were lost, or whose clients did not wait for the answer.
     pub(super) proposals_failed: u64,
+    /// Requests and watches that a limit for clients has refused.
+    pub over_limits: u64,
     /// The counters of each RPC, in the order of `Rpc::ALL`.
     rpcs: Vec<RpcCounts>,
     /// The durations of each RPC's requests, in the order of `Rpc::ALL`.
@@ -127,6 +129,7 @@ impl Counters {
         let timed = if is_timed { Rpc::ALL.len() } else { 0 };
         Counters {
             proposals_failed: 0,
+            over_limits: 0,
             rpcs: vec![RpcCounts::default(); Rpc::ALL.len()],
             durations: Rpc::ALL.iter().map(|rpc| Durations::of(*rpc)).collect(),
             seconds: vec![seconds(); timed],

@@ -1,31 +1,40 @@
 //! Passes the events of a connection's session to their handlers.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 
+use super::admission;
 use super::calls::Origin;
+use super::connections::connection::Connection;
 use super::context::HttpOrigin;
 use super::leaderless::Leaderless;
-use super::request::{Client, Request};
+use super::request::{Client, Request, Responder};
 use super::run;
 use super::services::{self, Handler, lease};
 use crate::limits;
-use crate::pure::api::rpcs::Rpc;
+use crate::pure::api::rpcs::{Permission, Rpc};
 use crate::pure::api::status::{self, Status};
 use crate::pure::node::View;
-use crate::pure::session::{Meta, SessionEvent, StreamId};
+use crate::pure::session::{HttpRequest, Meta, SessionEvent, StreamId, Texts, Upcoming};
+use crate::pure::usage::Measure;
 use crate::stdx::time::Monotonic;
 
-/// Handles all events that credits and the turn's work allow.
+/// Handles all events that the share of the connection's client allows, and beyond that a few urgent ones.
 pub(super) fn take(client: &mut Client<'_>, now: Monotonic) {
-    client.context.input.begin_part();
+    let owner = client.connection.client;
+    client.context.input.begin_part(client.context.shares.units_left(owner));
+    let mut urgent_left = limits::shares::URGENT_EVENTS_MAX;
     loop {
         run::begin_with_leader(client);
         run::run_waiting(client);
-        if !client.context.may_work() {
-            client.context.input.wait(client.connection);
-            break;
+        if !client.context.may_work(client.connection) {
+            if urgent_left == 0 || !may_go_first(client) {
+                client.context.input.wait(client.connection);
+                break;
+            }
+            urgent_left -= 1;
         }
         match client.connection.session.poll_event() {
             Some(event) => {
@@ -36,11 +45,36 @@ pub(super) fn take(client: &mut Client<'_>, now: Monotonic) {
             None => break,
         }
     }
-    client.context.input.end_part();
+    let units = client.context.input.end_part();
+    client.context.shares.worked(owner, units);
+    client.connection.usage[Measure::Time as usize] += u64::from(units);
     let connection = &mut *client.connection;
     if connection.session.is_closed() && connection.linger_until.is_none() {
         connection.linger_until = Some(now + Duration::from_secs(limits::http2::LINGER_SECONDS));
     }
+}
+
+/// True if the connection's next event does not have to wait for its client's share. That is also true if it has none, because
+/// a connection that waits is not read, and its next keepalive would wait, too.
+fn may_go_first(Client { context, connection, view }: &Client<'_>) -> bool {
+    let is_urgent = match connection.session.upcoming() {
+        Upcoming::NoRpc => !connection.session.has_unread() && connection.waiting_for_leader.is_empty(),
+        Upcoming::Rpc { route, bytes: ..=limits::shares::URGENT_BYTES_MAX } => {
+            match Rpc::ALL[usize::from(route)] {
+                Rpc::DeleteRange | Rpc::Compact | Rpc::Alarm => {
+                    view.full_disk.is_some() || view.alarms.refuse_more().is_some()
+                }
+                rpc => is_sign_of_life(rpc),
+            }
+        }
+        Upcoming::Rpc { .. } | Upcoming::Unknown => false,
+    };
+    is_urgent && context.sequencer.has_credit()
+}
+
+/// True for keepalives and health checks, on which it depends whether a client or this member counts as alive.
+fn is_sign_of_life(rpc: Rpc) -> bool {
+    matches!(rpc, Rpc::LeaseKeepAlive | Rpc::HealthCheck | Rpc::HealthWatch | Rpc::HealthList)
 }
 
 /// The units of work that an event costs besides what its handler charges. Its message is examined, and may
@@ -86,16 +120,26 @@ fn handle(client: &mut Client<'_>, event: SessionEvent) {
         }
         SessionEvent::Undone { .. } => {}
         SessionEvent::Http { stream, request } => {
+            let may_see_usage = request.path == "/metrics" && may_see_usage(client, &request);
             let connection = &client.connection;
             let origin = HttpOrigin {
                 connection: connection.key,
                 stream,
                 serves: connection.serves,
                 is_encrypted: connection.peer.is_encrypted,
+                may_see_usage,
             };
             client.context.http.push_back((origin, request));
         }
     }
+}
+
+/// True if the sender of an HTTP request may see the names of clients and keys. It names its user by a token or a certificate.
+fn may_see_usage(Client { context, connection, view }: &mut Client<'_>, request: &HttpRequest) -> bool {
+    let texts = Texts { authorization: request.field("authorization").map(Arc::from), ..Texts::default() };
+    let meta = Meta { texts: Some(Arc::new(texts)), ..Meta::default() };
+    let identity = context.authenticator.identify(&mut None, &connection.peer, &meta, view, context.now);
+    admission::may_see_usage(identity, view)
 }
 
 fn give_up(client: &mut Client<'_>, stream: StreamId, status: &Status) {
@@ -121,15 +165,39 @@ fn begin(
         client.context.counters.count_client(rpc, version);
     }
     let checked = check(rpc, &meta, client.view, client.context.leaderless);
-    let origin = Origin { connection: client.connection.key, stream, rpc, begun: client.context.now };
+    let Connection { key, client: owner, .. } = *client.connection;
+    let origin = Origin { connection: key, client: owner, stream, rpc, begun: client.context.now };
     if let Some(tracer) = &mut client.context.tracer {
         tracer.begin(&origin, &client.connection.peer, meta.trace.take());
     }
     let mut request = Request::new(client.responder(origin), meta, message);
-    match checked {
+    if request.without_admission().view.settings.access_log.is_on() {
+        request.begin_line();
+    }
+    match checked.and_then(|()| count_request(request.without_admission())) {
         Ok(()) => begin(&mut request),
         Err(status) => request.without_admission().end(&status),
     }
+}
+
+/// Counts a request for its client, and checks it against the limits. Operators have none, so that they can always lift them.
+/// That takes a login, too. Logins have their own queue, in which clients take turns.
+#[inline]
+fn count_request(to: &mut Responder<'_>) -> Result<(), Status> {
+    to.connection.usage[Measure::Requests as usize] += 1;
+    let (limits, rpc) = (&to.view.settings.client_limits, to.origin.rpc);
+    let is_limited = limits.requests_per_second.is_some() || limits.bytes.is_some();
+    let is_for_operators = || rpc == Rpc::Authenticate || rpc.row().permission == Permission::Operator;
+    if !is_limited || is_sign_of_life(rpc) || is_for_operators() {
+        return Ok(());
+    }
+    if limits.bytes.is_some() {
+        // The earlier requests that came together with this one may have long answers.
+        to.connection.memory.set(to.connection.session.held_bytes() as u64);
+    }
+    let admitted = to.connection.memory.client().admit_request(limits, to.context.now);
+    to.context.counters.over_limits += u64::from(admitted.is_err());
+    admitted
 }
 
 /// Checks whether this member can serve an RPC now.
@@ -138,7 +206,9 @@ fn check(rpc: Rpc, meta: &Meta, view: &View, leaderless: Leaderless) -> Result<(
         return Err(status::INVALID_CLIENT_API_VERSION);
     }
     // A learner serves ranges only if they are serializable, which is checked later.
-    if view.is_learner && !matches!(rpc, Rpc::Range | Rpc::Status | Rpc::Snapshot) {
+    if view.is_learner
+        && !matches!(rpc, Rpc::Range | Rpc::Status | Rpc::Snapshot | Rpc::UsageTop | Rpc::UsageSize)
+    {
         return Err(status::NOT_SUPPORTED_FOR_LEARNER);
     }
     if meta.require_leader && view.leader == 0 && leaderless == Leaderless::Ended {

@@ -53,6 +53,11 @@ impl Identity {
         self.is_local
     }
 
+    /// The name of the user, if there is one.
+    pub(super) fn user(&self) -> Option<&Arc<str>> {
+        self.name.as_ref()
+    }
+
     /// The user, for the rules and for the header of a log entry. The name is empty if nobody is named.
     pub(super) fn caller(&self) -> Caller<'_> {
         Caller { name: self.name.as_deref().unwrap_or_default(), revision: self.revision }

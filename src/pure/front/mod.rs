@@ -4,6 +4,8 @@
 //!
 //! - `connections`: which there are, when each is woken, whose events are next, who sends next;
 //! - `context`: what requests use, such as `calls`, `sequencer`, `watches` and `counters`;
+//! - `shares`: who the clients are, and how much each may do while others wait;
+//! - `meter`, `access_log` and `traces`: what is recorded about requests;
 //! - `request`: a request as a value, which is admitted (`identity`, `admission`) before it does anything;
 //! - `services`: the handlers of the RPCs, one file for each service.
 //!
@@ -15,6 +17,7 @@
 //! Not here: sockets, the log, what other shards do.
 
 mod access;
+mod access_log;
 mod admission;
 mod apply_errors;
 mod calls;
@@ -26,15 +29,19 @@ mod events;
 mod gateway;
 mod identity;
 mod leaderless;
+mod meter;
 mod reads;
 mod request;
 mod run;
 mod sequencer;
 mod services;
+mod shares;
 #[cfg(test)]
 mod tests;
 mod traces;
 mod watches;
+
+use std::time::Duration;
 
 use bytes::Bytes;
 
@@ -52,6 +59,7 @@ use crate::pure::credentials::{CredentialJob, CredentialResult};
 use crate::pure::node::{FromSequencer, Refusal, ToSequencer, View};
 use crate::pure::session::{Bound, HttpRequest, Transmit};
 use crate::pure::types::Revision;
+use crate::pure::usage::LogLoad;
 use crate::pure::watch;
 use crate::pure::wire::otlp::Span;
 use crate::stdx::slab::Key;
@@ -59,11 +67,13 @@ use crate::stdx::time::Monotonic;
 use crate::stdx::work::Work;
 
 pub use access::{Access, Allowed, AllowedOrigin, NotServed};
+pub use access_log::AccessLine;
 pub use apply_errors::status_of;
 pub use config::{Config, Peer, Serves, resolve};
 pub use connections::output::Outgoing;
 pub use context::HttpOrigin;
 pub use counters::{ClientCount, Counters, Durations, RpcCounts, SlowRequests, seconds};
+pub use meter::REPORT_INTERVAL;
 
 /// The clients of one shard.
 ///
@@ -73,6 +83,8 @@ pub struct Front {
     context: Context,
     connections: Connections,
     output: Output,
+    /// The number of turns in a row in which long reads have given way.
+    turns_without_reads: u32,
     /// The common names that the clients of some listeners have without certificates, for tests.
     #[cfg(any(test, feature = "testing"))]
     client_names: std::collections::BTreeMap<usize, std::sync::Arc<str>>,
@@ -87,6 +99,16 @@ pub struct Gauges {
     pub outstanding: usize,
     /// The numbers of watches and of their events.
     pub watch: watch::Counts,
+}
+
+/// What has to be logged or exported about requests that have ended.
+pub struct Records {
+    /// The spans of those that are traced.
+    pub spans: Vec<Span>,
+    /// The lines of the access log.
+    pub lines: Vec<AccessLine>,
+    /// The slow ones, if they have to be reported now.
+    pub slow: Option<SlowRequests>,
 }
 
 /// The lengths of a shard's queues. Of each kind, this is the longest one.
@@ -110,6 +132,7 @@ impl Front {
             context: Context::new(config),
             connections: Connections::default(),
             output: Output::default(),
+            turns_without_reads: 0,
             #[cfg(any(test, feature = "testing"))]
             client_names: Default::default(),
         }
@@ -120,15 +143,11 @@ impl Front {
         self.context.now = now;
     }
 
-    /// True if signed tokens are accepted. [`Front::set_unix_seconds`] then has to be called before requests
-    /// are handled.
-    pub fn needs_unix_time(&self) -> bool {
-        self.context.config.jwt.is_some()
-    }
-
-    /// Sets the wall clock's seconds since 1970.
-    pub fn set_unix_seconds(&mut self, seconds: u64) {
-        self.context.authenticator.set_unix_seconds(seconds);
+    /// Sets the wall clock's seconds since 1970. The clock is read only if signed tokens are accepted.
+    pub fn set_unix_seconds(&mut self, read_clock: impl FnOnce() -> u64) {
+        if self.context.config.jwt.is_some() {
+            self.context.authenticator.set_unix_seconds(read_clock());
+        }
     }
 
     /// Does one turn: timers, the delivery of watch events, and input that waits. Returns true if more of it
@@ -136,7 +155,9 @@ impl Front {
     pub fn turn(&mut self, view: &View, now: Monotonic) -> bool {
         self.set_time(now);
         self.context.counters.slow_after = view.settings.slow_request;
+        self.context.limits_memory = view.settings.client_limits.bytes.is_some();
         self.context.input.begin_turn();
+        self.context.shares.begin_turn();
         for key in self.connections.take_due(now) {
             let connection = self.connections.get_mut(key);
             if connection.is_some_and(|connection| connection.linger_until.is_some_and(|until| until <= now))
@@ -151,7 +172,7 @@ impl Front {
                 events::take(client, now);
             });
         }
-        for key in self.connections.take_stalled(now) {
+        for key in self.connections.take_stalled(&self.context.shares, now) {
             self.close(key, Some(Bound::Stalled));
         }
         let Context { calls, config, leaderless, wants_leader, input, .. } = &mut self.context;
@@ -173,10 +194,9 @@ impl Front {
             });
         }
         for _ in 0..self.context.input.waiting() {
-            if !self.context.sequencer.has_credit() {
-                break;
-            }
-            let Some(key) = self.context.input.poll() else { break };
+            let Context { input, shares, sequencer, .. } = &mut self.context;
+            let may_go = |client| shares.has_room(client, sequencer) && shares.units_left(client) > 0;
+            let Some(key) = input.poll(may_go) else { break };
             self.visit(key, |context, connection| {
                 connection.is_in_input = false;
                 events::take(&mut Client { context, connection, view }, now);
@@ -206,10 +226,24 @@ impl Front {
         self.context.calls.is_reading()
     }
 
+    /// Decides whether the rest of this turn belongs to long sends and to requests that wait, or to the long reads. It does
+    /// not do both, so that new requests do not wait for both. The reads have their turn at least now and then.
+    pub fn gives_way_to_bulk(&mut self) -> bool {
+        if !self.is_reading() {
+            self.context.input.take_units_used();
+            return self.has_bulk();
+        }
+        let gives_way = self.has_bulk() && self.turns_without_reads < limits::shares::TURNS_WITHOUT_READS_MAX;
+        self.turns_without_reads = if gives_way { self.turns_without_reads + 1 } else { 0 };
+        gives_way
+    }
+
     /// Does one turn of the long reads. Each gets a slice, one after the other, until the turn's work is used
-    /// up.
+    /// up. That work grows with the work for requests since the last such turn, so that reads keep their least share.
     pub fn read(&mut self, view: &View) {
-        let mut left = limits::slice::RANGE_UNITS;
+        let requests = self.context.input.take_units_used().min(limits::slice::EVENTS_UNITS_PER_TURN);
+        let mut left =
+            limits::slice::RANGE_UNITS.max(requests / limits::shares::REQUEST_UNITS_FOR_EACH_READ_UNIT);
         while left > 0 {
             let Some(key) = self.context.calls.next_to_read() else { return };
             let mut work = Work::new(left.min(limits::slice::RANGE_QUANTUM_UNITS));
@@ -223,12 +257,13 @@ impl Front {
         }
     }
 
-    /// The time at which [`Front::turn`] has to be called if nothing else happens.
+    /// The time at which [`Front::turn`] and [`Front::report_usage`] have to be called if nothing else happens.
     pub fn next_timeout(&self) -> Option<Monotonic> {
         let due = [
             self.connections.next_timeout(),
             self.context.watches.hub.next_timeout(),
             self.context.leaderless.next_timeout(),
+            self.context.meter.next_timeout(),
         ];
         due.into_iter().flatten().min()
     }
@@ -274,7 +309,8 @@ impl Front {
         };
         let config = &self.context.config;
         let serves = config.listeners.get(listener).copied().unwrap_or_default();
-        let connection = Connection::new(key, serves, peer, config.session, config.seed, now);
+        let client = self.context.shares.join(&shares::name_of(None, &peer), &config.board, now);
+        let connection = Connection::new(key, serves, peer, client, config.session, config.seed, now);
         self.connections.insert(Box::new(connection));
         while let Some(late) = self.connections.poll_late_handshake(now) {
             self.close(late, Some(Bound::Handshakes));
@@ -286,13 +322,16 @@ impl Front {
     pub fn handle_bytes(&mut self, key: Key, bytes: &[u8], view: &View, now: Monotonic) {
         self.set_time(now);
         self.context.counters.received_bytes += bytes.len() as u64;
-        let share = self.connections.share();
+        let shared = self.connections.shared_bytes();
         self.visit(key, |context, connection| {
             connection.received_bytes += bytes.len() as u64;
+            connection.received_at = now;
+            let share = shared.map(|bytes| bytes / context.shares.parts_of_memory(connection.client));
             connection.session.set_pressed(share.is_some_and(|share| connection.held_bytes > share));
             connection.session.handle_bytes(now, bytes);
-            services::kv::prefetch_ranges(&connection.session, &view.kv);
+            services::kv::get_ahead(&connection.session, &view.kv, &mut context.found_ahead);
             events::take(&mut Client { context, connection, view }, now);
+            context.found_ahead.clear();
         });
     }
 
@@ -321,6 +360,7 @@ impl Front {
         self.set_time(now);
         self.visit(key, |context, connection| {
             connection.is_sending = false;
+            context.access_log.complete(connection, false, now);
             // There may be room for more answers, and for events that were held back.
             events::take(&mut Client { context, connection, view }, now);
         });
@@ -347,7 +387,14 @@ impl Front {
                 self.visit(other, |_, _| {});
             }
             let connection = self.connections.get_mut(call.origin.connection);
-            run::take_reply(&mut self.context, connection, view, &mut call, message.reply);
+            run::take_reply(
+                &mut self.context,
+                connection,
+                view,
+                &mut call,
+                message.reply,
+                message.stages.as_deref(),
+            );
         }
         if let Some(last) = visited {
             self.visit(last, |_, _| {});
@@ -407,8 +454,10 @@ impl Front {
 
     /// True if the next turn has something to do for connections: they have much to send, or input or calls that wait.
     pub fn has_bulk(&self) -> bool {
-        let has_waiting = self.context.input.waiting() > 0 || !self.context.steps.is_empty();
-        self.output.has_bulk() || has_waiting && self.context.sequencer.has_credit()
+        let Context { input, shares, sequencer, steps, .. } = &self.context;
+        self.output.has_bulk()
+            || !steps.is_empty() && sequencer.has_credit()
+            || input.waiting_clients().any(|client| shares.has_room(client, sequencer))
     }
 
     /// The next HTTP request. The answer goes to [`Front::answer_http`].
@@ -497,14 +546,32 @@ impl Front {
         }
     }
 
-    /// Slow requests that the log has to report now, if there are any.
-    pub fn poll_slow(&mut self, now: Monotonic) -> Option<SlowRequests> {
-        self.context.counters.poll_slow(now)
+    /// What has to be logged or exported about the requests that have ended since the last call.
+    pub fn take_records(&mut self, now: Monotonic) -> Records {
+        let Context { tracer, access_log, counters, .. } = &mut self.context;
+        Records {
+            spans: tracer.as_mut().map(|tracer| std::mem::take(&mut tracer.ended)).unwrap_or_default(),
+            lines: std::mem::take(&mut access_log.lines),
+            slow: counters.poll_slow(now),
+        }
     }
 
-    /// The spans of requests that have ended since the last call.
-    pub fn take_spans(&mut self) -> Vec<Span> {
-        self.context.tracer.as_mut().map(|tracer| std::mem::take(&mut tracer.ended)).unwrap_or_default()
+    /// Adds what the shard has counted to the member's board, and adapts the shares to what the other shards and members see.
+    /// `cpu` and `log` are what the core and the log have done since the last call, which should be [`REPORT_INTERVAL`] ago.
+    pub fn report_usage(&mut self, core: usize, cpu: Duration, log: LogLoad, view: &View, now: Monotonic) {
+        let Context { meter, shares, config, .. } = &mut self.context;
+        for key in meter.take_counting() {
+            if let Some(connection) = self.connections.get_mut(key) {
+                connection.is_counting = false;
+                meter.collect(connection);
+            }
+        }
+        let mut period = meter.take_period(now);
+        period.log = log;
+        let competition = config.board.add(core, cpu, period, &shares.take_writers(), now);
+        let is_recent = |at| now.since(at).as_secs() < limits::usage::COMPETITION_SECONDS;
+        let others_write = view.others_wrote_at.is_some_and(is_recent);
+        shares.adapt(competition.for_cores > now, competition.for_log > now || others_write);
     }
 
     /// Serves a connection, and then notes whether it has more input, has something to send, should be read,
@@ -546,6 +613,9 @@ impl Front {
         if let Some(tracer) = &mut self.context.tracer {
             tracer.end_all(key, &status::CONTEXT_CANCELED, self.context.now);
         }
+        self.context.access_log.complete(&mut connection, true, self.context.now);
+        self.context.meter.collect(&mut connection);
+        self.context.shares.leave(connection.client);
     }
 
     /// Gives the shard fewer credits than the server has, so that tests can use them up.

@@ -3,10 +3,12 @@
 use bytes::Bytes;
 
 use super::calls::{Call, Slice, State};
+use super::meter::{self, Occasion};
 use super::request::{Client, Responder};
 use super::services;
 use crate::limits;
 use crate::pure::session::Meta;
+use crate::pure::usage::{Measure, prefixes};
 use crate::stdx::work::Work;
 
 /// Begins a read. A short one is answered at once. A long one is answered when it has its turn among the
@@ -30,15 +32,28 @@ pub(super) fn begin(to: &mut Responder<'_>, state: State, meta: Meta, message: &
         Slice::More | Slice::NoRoom if call.has_no_turn && call.state.is_unsent() => {
             to.wait_for_turn(meta, message.clone());
         }
-        Slice::More | Slice::NoRoom => to.client().keep_read(call, &slice),
+        Slice::More | Slice::NoRoom => {
+            let key = meter::key_of(to.origin.rpc, message);
+            call.prefix = key.map(|key| prefixes::longest(key, limits::usage::LEVELS_MAX).into());
+            to.client().keep_read(call, &slice);
+        }
     }
 }
 
 /// Gives a read another slice.
 pub(super) fn go_on(client: &mut Client<'_>, mut call: Call, work: &mut Work) {
     client.connection.calls.remove(&call.origin.stream);
-    match services::read(&mut client.responder(call.origin), &mut call, work) {
+    let unsent =
+        client.context.meter.is_sample(Occasion::Slice).then(|| client.connection.session.unsent_bytes());
+    let slice = services::read(&mut client.responder(call.origin), &mut call, work);
+    client.connection.usage[Measure::Time as usize] += u64::from(work.used());
+    if let Some(before) = unsent {
+        let bytes = client.connection.session.unsent_bytes().saturating_sub(before);
+        let usage = [0, bytes as u64, u64::from(work.used()), 0, 0];
+        client.context.meter.count_sample(Occasion::Slice, call.prefix.as_deref(), usage);
+    }
+    match slice {
         Slice::Done => client.connection.release(&mut call),
-        slice @ (Slice::More | Slice::NoRoom) => client.keep_read(call, &slice),
+        Slice::More | Slice::NoRoom => client.keep_read(call, &slice),
     }
 }

@@ -19,11 +19,11 @@ use super::context::Context;
 use super::identity::Identity;
 use crate::limits;
 use crate::limits::account::{LONG_ANSWERS_MAX, TXN_HEAD_START_MILLISECONDS};
-use crate::pure::api::codec::{self, Encode};
+use crate::pure::api::codec::Encode;
 use crate::pure::api::log_payload::{self, Header};
 use crate::pure::api::requests::{InternalRequest, Operation};
 use crate::pure::api::responses::{self, Body, ResponseHeader};
-use crate::pure::api::rpcs::Permission;
+use crate::pure::api::rpcs::{Permission, Priority};
 use crate::pure::api::status::{self, Status};
 use crate::pure::auth::Caller;
 use crate::pure::credentials::CredentialJob;
@@ -110,11 +110,29 @@ impl Handled {
 impl<'a> Request<'a> {
     /// A request that has just come, or one that has waited and begins anew.
     #[inline]
-    pub(super) fn new(responder: Responder<'a>, meta: Meta, message: &'a Bytes) -> Request<'a> {
+    pub(super) fn new(mut responder: Responder<'a>, meta: Meta, message: &'a Bytes) -> Request<'a> {
         let Context { authenticator, now, .. } = &mut *responder.context;
         let Connection { known_token, peer, .. } = &mut *responder.connection;
         let identity = authenticator.identify(known_token, peer, &meta, responder.view, *now);
+        // A request without a user, such as a login, does not take a connection away from its user.
+        let is_named = identity.user().is_some() || !responder.view.auth.is_enabled();
+        if is_named && identity.user() != responder.connection.user.as_ref() {
+            responder.context.change_client(responder.connection, identity.user());
+            responder.origin.client = responder.connection.client;
+        }
         Request { responder, meta, message, identity }
+    }
+
+    /// Begins the request's line in the access log, if it is among the sample.
+    pub(super) fn begin_line(&mut self) {
+        let Responder { context, connection, view, origin } = &mut self.responder;
+        context.access_log.begin(
+            view.settings.access_log,
+            origin,
+            connection,
+            self.identity.user(),
+            self.message.len(),
+        );
     }
 
     /// True if the member has to apply more of the log before it can know the sender.
@@ -271,7 +289,9 @@ impl Admitted<'_, '_> {
         let id = self.responder.context.config.ids.next();
         let Caller { name: username, revision: auth_revision } = self.admission.caller();
         let payload = encode(&Header { id, username, auth_revision });
-        let priority = self.responder.origin.rpc.row().priority;
+        let has_priorities = self.responder.context.config.has_priorities;
+        let priority =
+            if has_priorities { self.responder.origin.rpc.row().priority } else { Priority::Normal };
         Proposal { id, payload: payload.into(), priority, cost, until_clean: false }
     }
 
@@ -328,16 +348,26 @@ impl<'a> Responder<'a> {
         self.context.counters.of(self.origin.rpc).sent += 1;
     }
 
+    /// Counts bytes of the answer for the access log.
+    #[inline]
+    pub(super) fn log_answered(&mut self, bytes: usize) {
+        if let Some(line) = self.context.access_log.of(&self.origin) {
+            line.answered(bytes);
+        }
+    }
+
     /// Answers a unary RPC with a small message.
     pub(super) fn answer(&mut self, message: &impl Encode) {
         self.count_answer();
-        let bytes = codec::encode(message);
+        let bytes = encode_small(message);
+        self.log_answered(bytes.len());
         self.connection.session.send_unary(self.origin.stream, &bytes);
     }
 
     /// Answers a unary RPC with a message that may have records.
     pub(super) fn answer_body(&mut self, body: Body) {
         self.count_answer();
+        self.log_answered(body.message_len());
         let (stream, session) = (self.origin.stream, &mut self.connection.session);
         // A longer message is not worth a copy.
         match body.contiguous().filter(|bytes| bytes.len() <= limits::response::PART_BYTES) {
@@ -351,21 +381,24 @@ impl<'a> Responder<'a> {
     /// Sends a small message of a stream.
     pub(super) fn send(&mut self, message: &impl Encode) {
         self.count_sent();
-        let bytes = codec::encode(message);
+        let bytes = encode_small(message);
+        self.log_answered(bytes.len());
         self.connection.session.send_message(self.origin.stream, &bytes);
     }
 
     /// Sends a message of a stream that may have records.
     pub(super) fn send_body(&mut self, body: Body) {
         self.count_sent();
-        let (pieces, _) = body.finish();
+        let (pieces, bytes) = body.finish();
+        self.log_answered(bytes);
         let pieces = pieces.into_iter().map(session_piece).collect();
         self.connection.session.send_message_pieces(self.origin.stream, pieces);
     }
 
     /// Sends a part of a message whose length was announced.
     pub(super) fn append_body(&mut self, body: Body) {
-        let (pieces, _) = body.finish();
+        let (pieces, bytes) = body.finish();
+        self.log_answered(bytes);
         let pieces = pieces.into_iter().map(session_piece).collect();
         self.connection.session.append_pieces(self.origin.stream, pieces);
     }
@@ -452,6 +485,13 @@ impl<'a> Responder<'a> {
         self.connection.long_answers.alone = Some((key, until));
         self.context.ask(key, Ask::Propose(proposal));
     }
+}
+
+/// Encodes a message that is probably little more than a header, and is therefore not measured before.
+fn encode_small(message: &impl Encode) -> Vec<u8> {
+    let mut bytes = Vec::with_capacity(limits::response::SMALL_BYTES);
+    message.encode(&mut bytes);
+    bytes
 }
 
 /// A stored message as memory that a session may hold.

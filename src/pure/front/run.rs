@@ -14,14 +14,16 @@ use bytes::Bytes;
 use super::calls::{Call, Origin, State};
 use super::connections::connection::Connection;
 use super::context::Context;
+use super::meter::{self, Occasion};
 use super::reads;
-use super::request::{Client, Next, Request};
+use super::request::{Client, Next, Request, Responder};
 use super::services::{self, Handler, auth, lease};
 use crate::limits;
 use crate::limits::account::LONG_ANSWERS_MAX;
 use crate::pure::api::status;
 use crate::pure::credentials::CredentialResult;
-use crate::pure::node::{Ask, Reply, View};
+use crate::pure::node::{Ask, Reply, Stages, View};
+use crate::pure::usage::Measure;
 use crate::stdx::slab::Key;
 use crate::stdx::time::Monotonic;
 use crate::stdx::work::Work;
@@ -53,8 +55,30 @@ pub(super) fn begin(request: &mut Request<'_>) {
     to.context.ask(key, Ask::ReadIndex);
 }
 
-/// Runs a request with one message.
+/// Runs a request with one message, and counts it for its key.
 fn run(request: &mut Request<'_>) {
+    let message = request.message;
+    let Responder { context, connection, view, origin } = request.without_admission();
+    let key = {
+        let rpc = origin.rpc;
+        move || meter::key_of(rpc, message)
+    };
+    if let Some(line) = context.access_log.of(origin) {
+        line.runs(key(), view.kv.revision(), context.now);
+    }
+    let before = (context.meter.is_sample(Occasion::Request)).then(|| {
+        (connection.session.unsent_bytes(), context.input.work.used(), context.sequencer.free().bytes)
+    });
+    call_handler(request);
+    let Some((unsent, worked, free)) = before else { return };
+    let Responder { context, connection, .. } = request.without_admission();
+    let bytes = message.len() + connection.session.unsent_bytes().saturating_sub(unsent);
+    let units = limits::slice::EVENT_UNITS + context.input.work.used().saturating_sub(worked);
+    let written = if context.sequencer.free().bytes < free { meter::write_units(message.len()) } else { 0 };
+    context.meter.count_sample(Occasion::Request, key(), [1, bytes as u64, u64::from(units) + written, 0, 0]);
+}
+
+fn call_handler(request: &mut Request<'_>) {
     let (Handler::Call(handle) | Handler::Read(handle, _)) =
         services::handler(request.without_admission().origin.rpc)
     else {
@@ -80,6 +104,10 @@ pub(super) fn take_message(client: &mut Client<'_>, stream: Key, message: Bytes)
     let Some(call) = client.context.calls.get(stream) else { return };
     let (origin, has_waiting) = (call.origin, call.messages_waiting > 0);
     client.context.counters.of(origin.rpc).received += 1;
+    client.connection.usage[Measure::Requests as usize] += 1;
+    if let Some(line) = client.context.access_log.of(&origin) {
+        line.received(message.len());
+    }
     let may_wait = !client.view.local_read_ok;
     let mut request = stream_request(client, stream, &message);
     if !(may_wait && (has_waiting || request.is_ahead())) {
@@ -133,7 +161,7 @@ fn handle_message(request: &mut Request<'_>, stream: Key) {
 pub(super) fn begin_with_leader(client: &mut Client<'_>) {
     while let Some(key) = client.connection.waiting_for_leader.front().copied() {
         client.context.wants_leader |= client.view.leader == 0;
-        if client.view.leader == 0 || !client.context.may_work() {
+        if client.view.leader == 0 || !client.context.may_work(client.connection) {
             return;
         }
         client.connection.waiting_for_leader.pop_front();
@@ -152,7 +180,7 @@ pub(super) fn begin_with_leader(client: &mut Client<'_>) {
 pub(super) fn run_waiting(client: &mut Client<'_>) {
     while let Some(key) = client.connection.long_answers.waiting.front().copied() {
         let may_go_on = client.context.calls.get(key).is_none()
-            || client.context.has_turn(client.connection) && client.context.may_work();
+            || client.context.has_turn(client.connection) && client.context.may_work(client.connection);
         if !may_go_on {
             return;
         }
@@ -183,8 +211,18 @@ pub(super) fn take_reply(
     view: &View,
     call: &mut Call,
     reply: Reply,
+    stages: Option<&Stages>,
 ) {
     context.sequencer.answered(call.outstanding_bytes);
+    let took = context.now.0.saturating_sub(call.origin.begun.0);
+    context.shares.answered(call.origin.client, call.outstanding_bytes, took);
+    if let Some(line) = context.access_log.of(&call.origin) {
+        match (&reply, stages) {
+            (Reply::ReadIndex, _) => line.confirmed(context.now),
+            (Reply::Applied(outcome), Some(stages)) => line.applied(stages, outcome.revision_of_write()),
+            _ => {}
+        }
+    }
     if context.handle_late_reply(call, &reply) {
         if let Some(connection) = connection.filter(|_| call.charged_bytes > 0) {
             connection.release(call);
@@ -197,6 +235,9 @@ pub(super) fn take_reply(
     let mut has_client = false;
     if let Some(connection) = connection {
         has_client = !connection.take_given_up(call.origin.stream);
+        if is_proposal {
+            connection.usage[Measure::Time as usize] += meter::write_units(call.outstanding_bytes);
+        }
         handle_reply(&mut Client { context, connection, view }, call, reply);
     }
     // As in etcd, a proposal has also failed if its client did not wait for the answer.

@@ -16,13 +16,29 @@ use crate::stdx::slab::Key;
 /// The request number in tickets that belong to no call. No call has this number.
 const OF_NO_CALL: u64 = u64::MAX;
 
+/// A number of requests to the sequencer, and the bytes of their payloads.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Outstanding {
+    pub(super) requests: usize,
+    pub(super) bytes: usize,
+}
+
+impl Outstanding {
+    pub(super) fn add(&mut self, bytes: usize) {
+        (self.requests, self.bytes) = (self.requests + 1, self.bytes + bytes);
+    }
+
+    pub(super) fn remove(&mut self, bytes: usize) {
+        (self.requests, self.bytes) = (self.requests - 1, self.bytes - bytes);
+    }
+}
+
 /// The shard's end of the link.
 pub(super) struct SequencerLink {
     shard: u16,
     requests: VecDeque<ToSequencer>,
-    /// The number of requests that were not answered yet, and the bytes of their payloads.
-    outstanding: usize,
-    outstanding_bytes: usize,
+    /// The requests that were not answered yet.
+    outstanding: Outstanding,
     /// The most requests that may be outstanding.
     credits: usize,
     /// True while a notice was not answered yet. The next one waits for that.
@@ -39,8 +55,7 @@ impl SequencerLink {
         SequencerLink {
             shard,
             requests: VecDeque::new(),
-            outstanding: 0,
-            outstanding_bytes: 0,
+            outstanding: Outstanding::default(),
             credits: PROPOSALS_OUTSTANDING_MAX,
             is_notifying: false,
             changes_given_up: Vec::new(),
@@ -55,8 +70,7 @@ impl SequencerLink {
             Ask::Propose(proposal) => proposal.payload.len(),
             _ => 0,
         };
-        self.outstanding += 1;
-        self.outstanding_bytes += bytes;
+        self.outstanding.add(bytes);
         self.requests.push_back(ToSequencer { ticket: self.ticket(call), ask });
         bytes
     }
@@ -67,7 +81,7 @@ impl SequencerLink {
 
     /// Sends a request that belongs to no call.
     fn ask_for_no_call(&mut self, ask: Ask) {
-        self.outstanding += 1;
+        self.outstanding.add(0);
         let ticket = Ticket { shard: self.shard, request: OF_NO_CALL };
         self.requests.push_back(ToSequencer { ticket, ask });
     }
@@ -122,24 +136,31 @@ impl SequencerLink {
 
     /// Notes that a request with a payload of this many bytes was answered.
     pub(super) fn answered(&mut self, bytes: usize) {
-        self.outstanding -= 1;
-        self.outstanding_bytes -= bytes;
+        self.outstanding.remove(bytes);
     }
 
     /// True if the shard may send more requests.
     pub(super) fn has_credit(&self) -> bool {
-        self.outstanding < self.credits && self.outstanding_bytes < PROPOSAL_BYTES_OUTSTANDING_MAX
+        self.outstanding.requests < self.credits && self.outstanding.bytes < PROPOSAL_BYTES_OUTSTANDING_MAX
+    }
+
+    /// How much more the shard may send.
+    pub(super) fn free(&self) -> Outstanding {
+        Outstanding {
+            requests: self.credits.saturating_sub(self.outstanding.requests),
+            bytes: PROPOSAL_BYTES_OUTSTANDING_MAX.saturating_sub(self.outstanding.bytes),
+        }
     }
 
     /// Number of requests that are not answered yet.
     pub(super) fn outstanding(&self) -> usize {
-        self.outstanding
+        self.outstanding.requests
     }
 
     /// Bytes of the payloads of requests that are not answered yet.
     #[cfg(any(test, feature = "testing"))]
     pub(super) fn outstanding_bytes(&self) -> usize {
-        self.outstanding_bytes
+        self.outstanding.bytes
     }
 
     /// Sets fewer credits than the server has, so that tests can use them up.

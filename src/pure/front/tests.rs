@@ -29,6 +29,7 @@ use crate::testing::request;
 mod admission;
 mod contests;
 mod gateway;
+mod shares;
 mod snapshots;
 
 fn front() -> Front {
@@ -48,6 +49,8 @@ fn config() -> Config {
         request_bytes_max: limits::request::REQUEST_BYTES_MAX_DEFAULT,
         leaderless_max: Duration::from_secs(3),
         is_timed: false,
+        has_priorities: false,
+        board: Arc::default(),
         traced_per_million: None,
         version: "3.7.0",
         storage_version: "3.7.0",
@@ -82,6 +85,7 @@ fn view(store: &mut Store) -> View {
         db_bytes: 0,
         db_bytes_in_use: 0,
         settings: crate::pure::node::Settings::STANDARD,
+        others_wrote_at: None,
     }
 }
 
@@ -251,6 +255,7 @@ impl World {
         while let Some(at) = self.front.next_timeout().filter(|at| *at <= end) {
             self.now = self.now.max(at);
             self.settle();
+            self.front.report_usage(0, Duration::ZERO, Default::default(), &self.view, self.now);
         }
         self.now = end;
     }
@@ -258,7 +263,7 @@ impl World {
     /// Answers all requests for renewals of leases.
     fn answer_requests(&mut self) {
         while let Some(request) = self.front.poll_request() {
-            let reply = FromSequencer { ticket: request.ticket, reply: Reply::Renewed(5) };
+            let reply = FromSequencer::new(request.ticket, Reply::Renewed(5));
             self.front.handle_reply(reply, &self.view);
             self.settle();
         }
@@ -336,7 +341,7 @@ fn a_proposal_has_failed_if_it_is_lost_or_its_client_has_left() {
         if leaves {
             world.send(client, &raw(kind::RST_STREAM, 0, stream, &8_u32.to_be_bytes()));
         }
-        world.front.handle_reply(FromSequencer { ticket: put.ticket, reply }, &world.view);
+        world.front.handle_reply(FromSequencer::new(put.ticket, reply), &world.view);
         world.settle();
         assert_eq!(world.front.counters().proposals_failed() - before, failed, "stream {stream}");
     }
@@ -358,11 +363,11 @@ fn a_slow_read_only_transaction_may_fail() {
     let waiting = world.front.poll_request().expect("others are to say who leads");
     world.now = world.now + Duration::from_secs(7);
     world.front.set_time(world.now);
-    let reply = FromSequencer { ticket: waiting.ticket, reply: Reply::Refused(Refusal::TimedOut) };
+    let reply = FromSequencer::new(waiting.ticket, Reply::Refused(Refusal::TimedOut));
     world.front.handle_reply(reply, &world.view);
     world.settle();
     let answers = frames(&world.sent[&client].0).iter().filter(|frame| frame.ends()).count();
-    let slow = world.front.poll_slow(world.now).expect("it was slow");
+    let slow = world.front.context.counters.poll_slow(world.now).expect("it was slow");
     assert_eq!((answers, slow.rpc, slow.took), (1, Rpc::Txn, Duration::from_secs(7)));
 }
 
@@ -701,9 +706,12 @@ impl Lister {
 
     /// The bytes that the account holds for long answers and for requests that wait for them.
     fn kept(&mut self) -> usize {
+        self.held(MemoryPurpose::LongAnswers) + self.held(MemoryPurpose::LongRequests)
+    }
+
+    fn held(&mut self, purpose: MemoryPurpose) -> usize {
         let account = self.front.connections.get_mut(self.connection).expect("is there").session.account();
-        let account = account.expect("it speaks HTTP/2");
-        account.held(MemoryPurpose::LongAnswers) + account.held(MemoryPurpose::LongRequests)
+        account.expect("it speaks HTTP/2").held(purpose)
     }
 
     fn is_making(&mut self) -> bool {
@@ -724,6 +732,50 @@ impl Lister {
     }
 }
 
+/// In a large store, the gets that arrive together are looked up together.
+#[test]
+fn gets_that_arrive_together_are_answered_like_single_ones() {
+    let mut store = Store::new(1);
+    for key in 0..20_000 {
+        store.put(format!("k{key:06}.long").as_bytes(), format!("of {key}").as_bytes(), 0);
+    }
+    store.end_txn();
+    store.delete(b"k000002.long");
+    store.end_txn();
+    let keys = ["k000001.long", "k000001.lone", "k000002.long", "k019999.long", "z", "k000007.long"];
+    let gets = (1..).step_by(2).zip(keys);
+    let gets: Vec<_> = gets
+        .map(|(id, key)| {
+            call(id, "/etcdserverpb.KV/Range", &[&[0x0a, key.len() as u8], key.as_bytes()].concat())
+        })
+        .collect();
+    let new_lister = |store: &mut Store| {
+        let mut lister = Lister { view: view(store), ..Lister::new() };
+        lister.open_windows();
+        lister
+    };
+    let (mut together, mut single) = (new_lister(&mut store), new_lister(&mut store));
+    together.send(&gets.concat());
+    gets.iter().for_each(|get| single.send(get));
+    [&mut together, &mut single].into_iter().for_each(Lister::turn);
+    assert_eq!(together.received, single.received);
+    assert_eq!(
+        together.received.values().filter(|answer| answer.windows(3).any(|part| part == b"of ")).count(),
+        3
+    );
+
+    // What was found for gets that wait for ReadIndex is too old when they run.
+    let mut waiting = new_lister(&mut store);
+    waiting.view.local_read_ok = false;
+    waiting.send(&gets.concat());
+    store.put(b"k000001.long", b"newer", 0);
+    store.end_txn();
+    let ticket = waiting.front.poll_request().expect("the first get waits").ticket;
+    waiting.front.handle_reply(FromSequencer::new(ticket, Reply::ReadIndex), &view(&mut store));
+    waiting.turn();
+    assert!(waiting.received[&1].windows(5).any(|part| part == b"newer"));
+}
+
 /// A long answer that is ready only after its client has cancelled the request keeps nothing: no event would ever end it.
 #[test]
 fn a_long_answer_for_nobody_is_dropped() {
@@ -732,7 +784,7 @@ fn a_long_answer_for_nobody_is_dropped() {
     lister.list(1);
     let asked = lister.front.poll_request().expect("the read waits for ReadIndex");
     lister.send(&raw(kind::RST_STREAM, 0, 1, &8_u32.to_be_bytes()));
-    lister.front.handle_reply(FromSequencer { ticket: asked.ticket, reply: Reply::ReadIndex }, &lister.view);
+    lister.front.handle_reply(FromSequencer::new(asked.ticket, Reply::ReadIndex), &lister.view);
     while lister.front.is_reading() {
         lister.turn();
     }
@@ -745,7 +797,7 @@ fn lists_that_nobody_takes_wait_and_short_reads_do_not() {
     const LISTS: u32 = 400;
     let mut lister = Lister::new();
     (0..LISTS).for_each(|list| lister.list(2 * list + 1));
-    let kept = lister.kept();
+    let kept = lister.held(MemoryPurpose::LongAnswers);
     let (max, one) =
         (limits::account::ANSWERS_BYTES_MAX / 2, LISTED * 2 * size_of::<crate::pure::mvcc::RecordRef>());
     let waiting = |front: &Front| {
@@ -828,12 +880,13 @@ fn the_long_answer_of_a_transaction_is_made_in_later_turns() {
     };
     lister
         .front
-        .handle_reply(FromSequencer { ticket, reply: Reply::Applied(Outcome::Txn(response)) }, &lister.view);
+        .handle_reply(FromSequencer::new(ticket, Reply::Applied(Outcome::Txn(response))), &lister.view);
     let mut turns = 0;
-    while lister.whole_answers() == 0 {
+    while lister.front.is_reading() {
         lister.turn();
         turns += 1;
     }
+    assert_eq!(lister.whole_answers(), 1);
     assert!(turns > 10 * LISTED / limits::slice::RANGE_UNITS as usize, "it took only {turns} turns");
 }
 

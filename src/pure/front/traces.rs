@@ -22,7 +22,7 @@ pub(super) struct Tracer {
     ids: Prng,
     /// The spans of requests that are not answered yet.
     open: BTreeMap<(Key, StreamId), Span>,
-    /// The spans that [`super::Front::take_spans`] has not returned yet.
+    /// The spans that [`super::Front::take_records`] has not returned yet.
     pub ended: Vec<Span>,
 }
 

@@ -204,6 +204,8 @@ fn paths_and_methods_are_etcds() {
             "/grpc.health.v1.Health/Watch",
             "/grpc.health.v1.Health/List",
             "/etchdpb.Settings/Change",
+            "/etchdpb.Usage/Top",
+            "/etchdpb.Usage/Size",
         ]
     );
 }

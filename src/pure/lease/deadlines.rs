@@ -14,6 +14,8 @@ const PASS_INTERVAL: Duration = Duration::from_millis(500);
 const REVOKES_PER_PASS_MAX: usize = 500;
 /// The largest number of proposed revokes that are not applied yet, as in etcd.
 const REVOKES_IN_FLIGHT_MAX: usize = 16;
+/// The largest number of delayed deadlines that one turn moves.
+const MOVES_AT_ONCE: usize = 1_024;
 /// A revoke that was not applied is proposed again after this time.
 const REVOKE_RETRY: Duration = Duration::from_secs(3);
 /// How often the leader records the remaining TTLs in the log, as in etcd.
@@ -40,6 +42,20 @@ struct Deadline {
     ttl: i64,
     /// When its revoke was last proposed.
     proposed: Option<Monotonic>,
+    /// The part of [`Deadlines::delayed`] that `at` has taken into account, or that came before it was set.
+    delayed: u64,
+    /// Delays move the deadline no further than this, which is one TTL after the deadline that was set.
+    latest: Monotonic,
+}
+
+impl Deadline {
+    /// The time at which the lease ends after all delays, whose sum is given in nanoseconds.
+    fn end(&self, delayed: u64) -> Monotonic {
+        if self.proposed.is_some() {
+            return self.at;
+        }
+        (self.at + Duration::from_nanos(delayed - self.delayed)).min(self.latest)
+    }
 }
 
 /// The deadlines of all leases, which the leader keeps.
@@ -49,6 +65,8 @@ struct Deadline {
 pub struct Deadlines {
     by_id: BTreeMap<LeaseId, Deadline>,
     by_time: BTreeSet<(Monotonic, LeaseId)>,
+    /// The sum of all delays in nanoseconds. A deadline is moved only when it is reached, so that a delay costs O(1).
+    delayed: u64,
     next_pass: Monotonic,
     /// The number of revokes that this pass may still start.
     pass_left: usize,
@@ -92,7 +110,9 @@ impl Deadlines {
             None => (now + self.checkpoint_interval, LeaseId::MIN),
         });
         let is_long = |ttl: i64| ttl.unsigned_abs() > self.checkpoint_interval.as_secs();
-        let long = some.into_iter().filter(|(_, deadline)| deadline.at > now && is_long(deadline.ttl));
+        let long = some
+            .into_iter()
+            .filter(|(_, deadline)| deadline.end(self.delayed) > now && is_long(deadline.ttl));
         let noted = long.filter_map(|(id, deadline)| {
             let remaining_ttl = self.remaining_seconds(*id, now)? + 1;
             (remaining_ttl < deadline.ttl).then_some(LeaseCheckpoint { id: *id, remaining_ttl })
@@ -126,7 +146,10 @@ impl Deadlines {
 
     fn set(&mut self, id: LeaseId, ttl: i64, at: Monotonic) {
         self.forget(id);
-        self.by_id.insert(id, Deadline { at, ttl, proposed: None });
+        self.by_id.insert(
+            id,
+            Deadline { at, ttl, proposed: None, delayed: self.delayed, latest: at + time_of(ttl) },
+        );
         self.by_time.insert((at, id));
     }
 
@@ -151,7 +174,9 @@ impl Deadlines {
     pub fn renew(&mut self, id: LeaseId, now: Monotonic) -> Renewal {
         match self.by_id.get(&id).copied() {
             None => Renewal::Unknown,
-            Some(deadline) if deadline.at <= now || deadline.proposed.is_some() => Renewal::Expiring,
+            Some(deadline) if deadline.end(self.delayed) <= now || deadline.proposed.is_some() => {
+                Renewal::Expiring
+            }
             Some(deadline) => {
                 self.set(id, deadline.ttl, now + time_of(deadline.ttl));
                 Renewal::Renewed(deadline.ttl)
@@ -159,22 +184,32 @@ impl Deadlines {
         }
     }
 
-    /// Delays all deadlines by `time`, except those of leases whose revoke is proposed.
+    /// Delays all deadlines by `time`, except those of leases whose revoke is proposed. All delays between two renewals of a
+    /// lease add at most one TTL.
     pub fn delay(&mut self, time: Duration) {
-        let later = |(_, id)| {
+        self.delayed += u64::try_from(time.as_nanos()).expect("a process lives less than 584 years");
+    }
+
+    /// Moves some of the deadlines that were reached and have been delayed. Returns true if there were any among the first.
+    fn move_delayed(&mut self, now: Monotonic) -> bool {
+        let due = self.by_time.range(..=(now, LeaseId::MAX));
+        let is_delayed = |(at, id): &&(Monotonic, LeaseId)| self.by_id[id].end(self.delayed) > *at;
+        if !due.clone().take(REVOKES_IN_FLIGHT_MAX * 2).any(|due| is_delayed(&due)) {
+            return false;
+        }
+        for (at, id) in due.take(MOVES_AT_ONCE).filter(is_delayed).copied().collect::<Vec<_>>() {
             let deadline = self.by_id.get_mut(&id).expect("both hold the same leases");
-            if deadline.proposed.is_none() {
-                deadline.at = deadline.at + time;
-            }
-            (deadline.at, id)
-        };
-        self.by_time = std::mem::take(&mut self.by_time).into_iter().map(later).collect();
+            (deadline.at, deadline.delayed) = (deadline.end(self.delayed), self.delayed);
+            self.by_time.remove(&(at, id));
+            self.by_time.insert((deadline.at, id));
+        }
+        true
     }
 
     /// The remaining TTL in whole seconds, rounded down as in etcd; `None` if the lease is unknown.
     pub fn remaining_seconds(&self, id: LeaseId, now: Monotonic) -> Option<i64> {
         let deadline = self.by_id.get(&id)?;
-        let without_margin = without_margin(deadline.at.since(now));
+        let without_margin = without_margin(deadline.end(self.delayed).since(now));
         Some(i64::try_from(without_margin.as_secs()).expect("at most 9e9 seconds"))
     }
 
@@ -186,7 +221,7 @@ impl Deadlines {
     /// The leases whose revoke has to be proposed now, at most as many as a pass allows. A lease comes again
     /// if its revoke was not applied within 3 s. This is cheap enough to be called in every turn.
     pub fn poll_due(&mut self, now: Monotonic) -> Vec<LeaseId> {
-        if self.by_time.first().is_none_or(|(at, _)| *at > now) {
+        if self.by_time.first().is_none_or(|(at, _)| *at > now) || self.move_delayed(now) {
             return Vec::new();
         }
         if now >= self.next_pass {
@@ -241,6 +276,24 @@ mod tests {
 
     fn at(ms: u64) -> Monotonic {
         Monotonic(ms * 1_000_000)
+    }
+
+    #[test]
+    fn delays_add_one_ttl_at_most_and_only_those_since_the_last_renewal() {
+        let mut deadlines = Deadlines::default();
+        deadlines.delay(Duration::from_secs(1));
+        deadlines.granted(1, 2, at(0));
+        deadlines.granted(2, 10, at(0));
+        let mut first_due = |delay_seconds| {
+            deadlines.delay(Duration::from_secs(delay_seconds));
+            let (time, due) = (0..30_000)
+                .map(|time| (time, deadlines.poll_due(at(time))))
+                .find(|(_, due)| !due.is_empty())?;
+            deadlines.revoked(due[0]);
+            Some((time / 100, due))
+        };
+        assert_eq!(first_due(3), Some((40, vec![1])));
+        assert_eq!(first_due(2), Some((150, vec![2])));
     }
 
     #[test]
@@ -300,12 +353,12 @@ mod tests {
         assert_eq!(deadlines.poll_due(at(2_500)), [1]);
         deadlines.delay(Duration::from_secs(4));
         assert_eq!(deadlines.renew(1, at(2_600)), Renewal::Expiring);
-        assert_eq!(deadlines.remaining_seconds(2, at(5_000)), Some(2));
-        assert_eq!(deadlines.renew(2, at(7_000)), Renewal::Renewed(3));
+        assert_eq!(deadlines.remaining_seconds(2, at(3_500)), Some(2), "one more TTL at most");
+        assert_eq!(deadlines.renew(2, at(5_900)), Renewal::Renewed(3));
         assert!(deadlines.poll_due(at(5_000)).is_empty(), "in flight");
         assert_eq!(deadlines.poll_due(at(5_600)), [1], "again after 3 s");
         deadlines.revoked(1);
-        assert_eq!(deadlines.next_timeout(), Some(at(7_000) + time_of(3)));
+        assert_eq!(deadlines.next_timeout(), Some(at(5_900) + time_of(3)));
         deadlines.revoked(2);
         assert_eq!(deadlines.next_timeout(), None);
     }

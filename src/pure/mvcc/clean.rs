@@ -189,7 +189,7 @@ impl Store {
         if !sparse && inputs.len() < 2 {
             return;
         }
-        let (output, file) = self.log.begin_segment(retained as usize);
+        let (output, file) = self.log.begin_segment(retained as usize, false);
         let scan = Scan { from, ..scan };
         self.cleaner.scan = None;
         self.cleaner.rewrite =

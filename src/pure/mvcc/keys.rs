@@ -13,6 +13,7 @@ use super::Version;
 use super::versions::EntryRef;
 use crate::stdx::append::PageSource;
 use crate::stdx::pool::Pool;
+use crate::stdx::prefetch;
 
 /// A reference to an entry, with a part of its key's hash, so that a table can grow without looking at
 /// entries. It is packed because there is one for each key.
@@ -34,7 +35,7 @@ pub(super) struct Keys {
 }
 
 /// The hash of a key.
-#[derive(Clone, Copy, PartialEq, Eq)]
+#[derive(Clone, Copy, Default, PartialEq, Eq)]
 pub(super) struct KeyHash(u64);
 
 impl KeyHash {
@@ -95,6 +96,15 @@ impl Keys {
         let kept = hash.kept();
         let same = |item: &Item| item.hash == kept && { item.entry }.entry().key() == key;
         self.tables[hash.table()].find(spread(kept), same).map(|item| item.entry)
+    }
+
+    /// Begins to load the place of a hash in its table into the processor's cache. The table's tag for that place is read at
+    /// once, but nothing depends on it, so that the processor waits for those of many hashes together.
+    #[inline]
+    pub fn prefetch(&self, hash: KeyHash) {
+        let table = &self.tables[hash.table()];
+        let item = table.get_bucket(hash.kept() as usize & (table.num_buckets() - 1));
+        prefetch::lines(item.map_or(std::ptr::null(), std::ptr::from_ref), 1);
     }
 
     /// The entry that a hash probably belongs to. The key is not compared.

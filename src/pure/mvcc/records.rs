@@ -40,44 +40,39 @@ pub(super) struct Change<'a> {
     pub value: &'a [u8],
 }
 
-/// A few bytes on the stack, for the tags and numbers between key and value.
+/// A few bytes on the stack, for what comes before, between and after key and value.
 struct Small {
     bytes: [u8; Small::MAX],
     len: usize,
 }
 
 impl Small {
-    /// Room for four tags and four numbers.
+    /// Room for four tags and four numbers, or for the header and one of each.
     const MAX: usize = 4 * 11;
 
     fn new() -> Small {
         Small { bytes: [0; Small::MAX], len: 0 }
     }
 
-    fn varint(&mut self, mut value: u64) {
-        loop {
-            let low = (value & 0x7f) as u8;
-            value >>= 7;
-            self.bytes[self.len] = if value == 0 { low } else { low | 0x80 };
-            self.len += 1;
-            if value == 0 {
+    /// Adds the tag of a field and a number.
+    #[inline]
+    fn field(&mut self, tag: u8, mut value: u64) {
+        let [first, number @ ..] = self.bytes[self.len..].first_chunk_mut::<11>().expect("a field has room");
+        *first = tag;
+        for (at, byte) in number.iter_mut().enumerate() {
+            if value < 0x80 {
+                (*byte, self.len) = (value as u8, self.len + at + 2);
                 return;
             }
+            (*byte, value) = (value as u8 | 0x80, value >> 7);
         }
     }
 
-    /// Adds a number, or nothing if it is zero, as every proto3 encoder does.
-    fn number(&mut self, tag: u8, value: i64) {
+    /// Adds a field unless its number is zero, as every proto3 encoder does.
+    #[inline]
+    fn number(&mut self, tag: u8, value: u64) {
         if value != 0 {
-            self.varint(u64::from(tag));
-            self.varint(value.cast_unsigned());
-        }
-    }
-
-    fn bytes_head(&mut self, tag: u8, bytes: &[u8]) {
-        if !bytes.is_empty() {
-            self.varint(u64::from(tag));
-            self.varint(bytes.len() as u64);
+            self.field(tag, value);
         }
     }
 
@@ -96,32 +91,30 @@ impl Change<'_> {
     pub fn append(&self, target: &mut Appender) -> (usize, usize) {
         let Version { main, create, version, lease, .. } = self.version;
         let (mut head, mut middle, mut tail) = (Small::new(), Small::new(), Small::new());
+        // The header is filled in below.
+        head.len = HEADER_BYTES;
         // An empty key is written, too. It occurs only in imported data: see `stored_value`.
-        head.varint(0x0a);
-        head.varint(self.key.len() as u64);
-        middle.number(0x10, create);
-        middle.number(0x18, main);
-        middle.number(0x20, version);
-        middle.bytes_head(0x2a, self.value);
-        tail.number(0x30, lease);
+        head.field(0x0a, self.key.len() as u64);
+        middle.number(0x10, create.cast_unsigned());
+        middle.number(0x18, main.cast_unsigned());
+        middle.number(0x20, version.cast_unsigned());
+        middle.number(0x2a, self.value.len() as u64);
+        tail.number(0x30, lease.cast_unsigned());
 
-        let parts = [head.len, self.key.len(), middle.len, self.value.len(), tail.len];
-        let length = HEADER_BYTES + parts.iter().sum::<usize>();
+        let length = head.len + self.key.len() + middle.len + self.value.len() + tail.len;
         let length32 = u32::try_from(length).expect("a record is smaller than 4 GiB");
         let sub = u32::try_from(self.sub).ok().filter(|sub| *sub < TOMBSTONE);
         let sub =
             sub.expect("a transaction has fewer than 2^31 changes") | if create == 0 { TOMBSTONE } else { 0 };
 
-        let mut header = [0; HEADER_BYTES];
-        header[..CRC_AT].copy_from_slice(&length32.to_le_bytes());
-        header[SUB_AT..MAIN_AT].copy_from_slice(&sub.to_le_bytes());
-        header[MAIN_AT..].copy_from_slice(&main.to_le_bytes());
+        head.bytes[..CRC_AT].copy_from_slice(&length32.to_le_bytes());
+        head.bytes[SUB_AT..MAIN_AT].copy_from_slice(&sub.to_le_bytes());
+        head.bytes[MAIN_AT..HEADER_BYTES].copy_from_slice(&main.to_le_bytes());
 
-        let (head, key, middle, value, tail) =
-            (head.as_slice(), self.key, middle.as_slice(), self.value, tail.as_slice());
-        let crc = crc::append(0, &[&header[SUB_AT..], head, key, middle, value, tail]);
-        header[CRC_AT..SUB_AT].copy_from_slice(&crc.to_le_bytes());
-        let offset = target.append(&[&header, head, key, middle, value, tail]);
+        let (key, middle, value, tail) = (self.key, middle.as_slice(), self.value, tail.as_slice());
+        let crc = crc::append(0, &[&head.as_slice()[SUB_AT..], key, middle, value, tail]);
+        head.bytes[CRC_AT..SUB_AT].copy_from_slice(&crc.to_le_bytes());
+        let offset = target.append(&[head.as_slice(), key, middle, value, tail]);
         (offset, length)
     }
 }
@@ -149,6 +142,11 @@ impl RecordRef {
     /// The whole record including its header, as it is copied from segment to segment.
     pub(super) fn bytes(&self) -> &[u8] {
         &self.segment.bytes()[self.start as usize..][..self.length as usize]
+    }
+
+    /// The bytes that the record takes in memory and on disk.
+    pub fn stored_bytes(&self) -> usize {
+        self.length as usize
     }
 
     pub(super) fn position(&self) -> Position {
@@ -273,9 +271,16 @@ fn key_of(message: &[u8]) -> Option<(&[u8], &[u8])> {
 /// Returns the number at the front of `bytes`, and what follows it.
 #[inline]
 fn varint(bytes: &[u8]) -> Option<(u64, &[u8])> {
+    let low = |byte: u8| u64::from(byte & 0x7f);
+    match *bytes {
+        [a @ ..0x80, ref rest @ ..] => return Some((low(a), rest)),
+        [a, b @ ..0x80, ref rest @ ..] => return Some((low(a) | low(b) << 7, rest)),
+        [a, b, c @ ..0x80, ref rest @ ..] => return Some((low(a) | low(b) << 7 | low(c) << 14, rest)),
+        _ => {}
+    }
     let mut number = 0;
     for (at, byte) in bytes.iter().enumerate().take(10) {
-        number |= u64::from(byte & 0x7f) << (7 * at);
+        number |= low(*byte) << (7 * at);
         if byte & 0x80 == 0 {
             return Some((number, &bytes[at + 1..]));
         }

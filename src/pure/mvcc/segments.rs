@@ -191,6 +191,9 @@ struct Dead {
     bytes: u64,
     /// A checkpoint that is being written may share this.
     records: Option<Arc<DeadRecords>>,
+    /// The number of records in the segment that a put wrote over a live key, less the number of its other records. Cleaning
+    /// and loading leave it at 0.
+    update_surplus: i64,
 }
 
 /// A segment as a checkpoint names it. It does not grow any more.
@@ -202,6 +205,9 @@ pub struct SealedSegment {
     pub image: Arc<AppendBuf>,
     /// Marks the records in it that are dead.
     pub dead: Option<Arc<DeadRecords>>,
+    /// True if most of its records are updates. A key that was changed once is usually changed again, and cleaning moves the
+    /// records that stay to another segment.
+    pub is_short_lived: bool,
 }
 
 /// All segments, and the end of the log.
@@ -253,8 +259,10 @@ impl Log {
     pub fn append(&mut self, change: Change<'_>) -> Addr {
         let position = Position { main: change.version.main, sub: change.sub };
         assert!(position > self.end, "positions ascend along the log");
+        let is_update = change.version.version > 1;
         if self.active.is_none() || self.is_full(&change) {
-            let (appender, file) = self.begin_segment(change.bytes_max().max(self.segment_size()));
+            // The first record stands for those that will follow.
+            let (appender, file) = self.begin_segment(change.bytes_max().max(self.segment_size()), is_update);
             let number = self.place(appender.buffer());
             self.table.insert(position, Segment { buffer: Arc::clone(appender.buffer()), number, file });
             self.active = Some(Active { appender, number });
@@ -263,6 +271,7 @@ impl Log {
         let (offset, length) = change.append(&mut active.appender);
         self.bytes_total += length as u64;
         self.end = position;
+        self.dead[active.number as usize].update_surplus += if is_update { 1 } else { -1 };
         Addr::new(active.number, offset)
     }
 
@@ -279,10 +288,11 @@ impl Log {
     }
 
     /// Allocates a segment for `record_bytes` bytes of records, and chooses the number of its file.
-    pub fn begin_segment(&mut self, record_bytes: usize) -> (Appender, u64) {
+    pub fn begin_segment(&mut self, record_bytes: usize, is_short_lived: bool) -> (Appender, u64) {
         let file = self.next_file;
         self.next_file += 1;
-        let mut appender = Appender::new(HEADER_BYTES + record_bytes, self.pages);
+        let new = if is_short_lived { Appender::short_lived } else { Appender::new };
+        let mut appender = new(HEADER_BYTES + record_bytes, self.pages);
         appender.append(&[&revfile::header(file)[..HEADER_BYTES]]);
         (appender, file)
     }
@@ -339,6 +349,7 @@ impl Log {
             file: segment.file,
             image: Arc::clone(&segment.buffer),
             dead: self.dead[segment.number as usize].records.clone(),
+            is_short_lived: self.dead[segment.number as usize].update_surplus > 0,
         };
         self.table.iter().map(|(_, segment)| seal(segment)).collect()
     }
@@ -356,7 +367,7 @@ impl Log {
         let segment = Segment { buffer: Arc::clone(buffer), number, file };
         self.bytes_total += segment.record_bytes();
         self.bytes_dead += dead_bytes;
-        self.dead[number as usize] = Dead { bytes: dead_bytes, records: dead };
+        self.dead[number as usize] = Dead { bytes: dead_bytes, records: dead, update_surplus: 0 };
         assert!(self.table.insert(first, segment).is_none(), "positions are disjoint");
     }
 

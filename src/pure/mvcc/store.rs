@@ -11,11 +11,12 @@ use crate::limits;
 use crate::pure::types::{LeaseId, Revision};
 use crate::stdx::append::PageSource;
 use crate::stdx::pool::Allocate;
+use crate::stdx::prefetch;
 
 use super::clean::Cleaner;
 use super::holds::Holds;
 use super::index::{From, Index};
-use super::keys::Keys;
+use super::keys::{KeyHash, Keys};
 use super::load::{Cut, Marks};
 use super::pages::Pages;
 use super::records::{Change, RecordRef};
@@ -121,24 +122,31 @@ impl Store {
     /// keys without an entry will be added, so that their places in the index are needed, too.
     pub(super) fn look_up<'a>(&self, mut keys: impl Iterator<Item = &'a [u8]>, adds: bool) {
         let (mut found, mut new) = ([None; LOOK_AHEAD], [&[][..]; LOOK_AHEAD]);
+        let mut hashes = [KeyHash::default(); LOOK_AHEAD];
         loop {
-            let (mut count, mut new_count) = (0, 0);
-            for (found, key) in found.iter_mut().zip(keys.by_ref()) {
-                *found = self.keys.guess(self.keys.hash(key));
-                count += 1;
-                if adds && found.is_none() {
-                    new[new_count] = key;
-                    new_count += 1;
+            // Each step is a short loop of its own, in which the processor waits for the memory of many keys at once.
+            let group = new.iter_mut().zip(keys.by_ref());
+            let count = group.map(|(place, key)| *place = key).count();
+            new[..count].iter().for_each(|key| prefetch::lines(key.as_ptr(), 1));
+            hashes.iter_mut().zip(&new[..count]).for_each(|(hash, key)| *hash = self.keys.hash(key));
+            hashes[..count].iter().for_each(|hash| self.keys.prefetch(*hash));
+            let mut new_count = 0;
+            for at in 0..count {
+                found[at] = self.keys.guess(hashes[at]);
+                match found[at] {
+                    Some(entry) => entry.prefetch_whole(),
+                    None if adds => (new[new_count], new_count) = (new[at], new_count + 1),
+                    None => {}
                 }
             }
             if new_count > 0 {
                 self.index
                     .look()
-                    .prefetch(&new[..new_count])
+                    .prefetch(&new[..new_count], true)
+                    .flatten()
                     .for_each(|entry| entry.reference().prefetch_key());
             }
             let entries = || found[..count].iter().flatten().map(EntryRef::entry);
-            std::hint::black_box(entries().map(|entry| entry.key().len()).fold(0, usize::wrapping_add));
             std::hint::black_box(entries().map(|entry| entry.newest().main).fold(0, Revision::wrapping_add));
             if count < LOOK_AHEAD {
                 return;

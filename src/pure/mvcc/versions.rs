@@ -551,6 +551,17 @@ impl EntryRef {
         self.prefetch_key();
     }
 
+    /// Begins to load the bytes of a usual key, with `is_whole` also the first version, for a pass over very many entries. It
+    /// is limited by the number of lines that the processor can wait for.
+    #[inline]
+    pub fn prefetch_for_pass(self, is_whole: bool) {
+        const KEY_BYTES_USUAL: usize = 40;
+        let (start, end) = (self.0.as_ptr(), offset_of!(Front, key) + KEY_BYTES_USUAL);
+        let first = if is_whole { 0 } else { offset_of!(Front, key_length) };
+        prefetch::far_lines(start.wrapping_byte_add(first), end - first);
+        prefetch::far_lines(start.wrapping_byte_add(end - 1), 1);
+    }
+
     /// The entry itself. Its lifetime is that of the index or map in which the reference was found.
     pub fn entry(&self) -> Entry<'_> {
         // SAFETY: an entry is freed only as garbage (fact 2), after all views are gone whose index contains

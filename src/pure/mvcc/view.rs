@@ -19,6 +19,9 @@ use super::store::{LOOK_AHEAD, PREFETCH_KEYS_MIN};
 use super::versions::Entry;
 use super::{Access, Addr, Version};
 
+/// Bytes of a record that are prefetched for a get. Its length is not known before it has arrived.
+const RECORD_BYTES_USUAL: usize = 384;
+
 /// Why a revision cannot be read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum OutOfReach {
@@ -79,22 +82,40 @@ impl KvView {
         self.entry(key)?.at(revision).filter(Version::is_live)
     }
 
-    /// Loads what reads of these keys need into the processor's cache, for at most [`LOOK_AHEAD`] of them. The processor
-    /// waits for the memory of all of them at once.
-    pub fn prefetch<'a>(&self, keys: impl Iterator<Item = &'a [u8]>) {
+    /// Looks up at most [`LOOK_AHEAD`] keys together, so that the processor waits for the memory of all of them at once, and
+    /// begins to load their records. Calls `found` with the tag of a key and with what [`KvView::get`] returns for it at the
+    /// newest revision. Any key may be left out, and all are while the index is small.
+    pub fn get_ahead<'a, T: Copy>(
+        &self,
+        keys: impl Iterator<Item = (T, &'a [u8])>,
+        mut found: impl FnMut(T, Version),
+    ) {
         if self.live_keys() < PREFETCH_KEYS_MIN as u64 {
             return;
         }
-        let mut first = [&[][..]; LOOK_AHEAD];
-        let count = first.iter_mut().zip(keys).map(|(place, key)| *place = key).count();
-        if count > 1 {
-            let mut entries = [None; LOOK_AHEAD];
-            self.prefetch_entries(self.index.look().prefetch(&first[..count]), self.revision, &mut entries);
+        let (mut tags, mut first, mut count) = ([None; LOOK_AHEAD], [&[][..]; LOOK_AHEAD], 0);
+        for (tag, key) in keys.take(LOOK_AHEAD) {
+            (tags[count], first[count], count) = (Some(tag), key, count + 1);
+        }
+        if count < 2 {
+            return;
+        }
+        let mut entries = [None; LOOK_AHEAD];
+        for (place, guess) in entries.iter_mut().zip(self.index.look().prefetch(&first[..count], false)) {
+            *place = guess.inspect(|entry| entry.reference().prefetch_whole());
+        }
+        for ((tag, key), guess) in tags.into_iter().flatten().zip(first).zip(entries) {
+            let entry = guess.filter(|entry| entry.key() == key);
+            if let Some(version) =
+                entry.and_then(|entry| self.prefetch_record(entry, self.revision, RECORD_BYTES_USUAL))
+            {
+                found(tag, version);
+            }
         }
     }
 
     /// Moves entries to `places` until these are full, and returns their number. Begins to load the entries into the
-    /// processor's cache, and then the records that they have at a revision.
+    /// processor's cache, and then the headers of the records that they have at a revision.
     pub(super) fn prefetch_entries<'a>(
         &self,
         entries: impl Iterator<Item = Entry<'a>>,
@@ -107,12 +128,19 @@ impl KvView {
             .map(|(place, entry)| place.insert(entry).reference().prefetch_whole())
             .count();
         for entry in places[..count].iter().flatten() {
-            let Some(Version { addr, .. }) = entry.at(revision).filter(Version::is_live) else { continue };
-            self.directory.look(addr.number(), |segment| {
-                prefetch::lines(segment.bytes().as_ptr().wrapping_add(addr.offset()), 1);
-            });
+            self.prefetch_record(*entry, revision, 1);
         }
         count
+    }
+
+    /// Returns the live version that an entry has at a revision, and begins to load the first bytes of its record.
+    #[inline]
+    fn prefetch_record(&self, entry: Entry<'_>, revision: Revision, bytes: usize) -> Option<Version> {
+        let version = entry.at(revision).filter(Version::is_live)?;
+        self.directory.look(version.addr.number(), |segment| {
+            prefetch::far_lines(segment.bytes().as_ptr().wrapping_add(version.addr.offset()), bytes);
+        });
+        Some(version)
     }
 
     /// The record at an address that came from this view, or from another one while this one was held.

@@ -14,8 +14,13 @@ use crate::pure::auth::{Caller, ROOT};
 use crate::pure::mvcc::LOOK_AHEAD;
 use crate::pure::raft::{Entry, EntryKind};
 use crate::pure::types::{LogIndex, Term};
+use crate::stdx::prefetch;
 use crate::stdx::time::Monotonic;
 use crate::stdx::work::{Step, Work};
+
+/// The payload of the entry this far ahead is prefetched, up to so many bytes.
+const PREFETCH_DISTANCE: usize = 4;
+const PREFETCH_BYTES_MAX: usize = 512;
 
 /// The result of a step, which tells the node what to do next.
 pub(super) enum Next {
@@ -79,6 +84,10 @@ impl Apply {
         if index > self.prefetched {
             self.prefetch(core);
         }
+        // A large batch has left the processor's cache while the disk has written it.
+        if let Some(Entry { payload, .. }) = core.committed.get(PREFETCH_DISTANCE) {
+            prefetch::lines(payload.as_ptr(), payload.len().min(PREFETCH_BYTES_MAX));
+        }
         let entry = core.committed.front().expect("it was just seen");
         core.applied_term = entry.term;
         work.charge(3);
@@ -90,7 +99,7 @@ impl Apply {
             let outcome = core.applier.put(Caller::from(&header), &put);
             let id = Some(header.id);
             core.counters.puts += 1;
-            core.counters.apply_times.add("Put", &outcome, Duration::ZERO);
+            core.counters.apply_times.add_put(&outcome);
             core.committed.pop_front();
             return Some(Next::Applied { index, id, outcome });
         }

@@ -5,6 +5,9 @@ use std::time::Duration;
 use crate::pure::apply::Outcome;
 use crate::stdx::histogram::Histogram;
 
+/// The name of the most frequent operation.
+const PUT: &str = "Put";
+
 /// The entries of one kind that were applied since this process began.
 #[derive(Clone, Debug)]
 pub struct Applies {
@@ -17,6 +20,7 @@ pub struct Applies {
 }
 
 /// The durations for all kinds of entries.
+#[derive(Default)]
 pub struct ApplyTimes {
     /// There are only a few kinds. The most frequent ones usually come first.
     kinds: Vec<Applies>,
@@ -24,26 +28,42 @@ pub struct ApplyTimes {
     short_apply: Duration,
     /// The number of entries of all kinds.
     count: u64,
-}
-
-impl Default for ApplyTimes {
-    fn default() -> ApplyTimes {
-        ApplyTimes { kinds: Vec::new(), short_apply: Duration::ZERO, count: 0 }
-    }
+    /// The puts of the current slice that are not counted yet.
+    puts: u64,
 }
 
 impl ApplyTimes {
     /// Counts an entry. `took` is zero if it ended within the turn in which it began.
     pub(super) fn add(&mut self, operation: &'static str, outcome: &Outcome, took: Duration) {
-        self.count += 1;
-        let success = !matches!(outcome, Outcome::Failed(_));
+        self.add_many(operation, !matches!(outcome, Outcome::Failed(_)), took, 1);
+    }
+
+    /// Counts a put. Those that succeed show only after [`ApplyTimes::end_slice`], which counts them together.
+    #[inline]
+    pub(super) fn add_put(&mut self, outcome: &Outcome) {
+        match outcome {
+            Outcome::Failed(_) => self.add(PUT, outcome, Duration::ZERO),
+            _ => self.puts += 1,
+        }
+    }
+
+    /// Ends a slice of entries.
+    pub(super) fn end_slice(&mut self) {
+        if self.puts > 0 {
+            let puts = std::mem::take(&mut self.puts);
+            self.add_many(PUT, true, Duration::ZERO, puts);
+        }
+    }
+
+    fn add_many(&mut self, operation: &'static str, success: bool, took: Duration, entries: u64) {
+        self.count += entries;
         let is_same = |kind: &Applies| kind.operation == operation && kind.success == success;
         let place = self.kinds.iter().position(is_same).unwrap_or_else(|| {
             // The buckets are etcd's: from 0.1 ms to 52 s.
             self.kinds.push(Applies { operation, success, seconds: Histogram::doubling(0.0001, 20) });
             self.kinds.len() - 1
         });
-        self.kinds[place].seconds.observe_duration(took.max(self.short_apply));
+        self.kinds[place].seconds.observe_many(took.max(self.short_apply).as_secs_f64(), entries);
     }
 
     /// Sets the duration that is assumed for entries that end within a turn. Reading a clock for each entry

@@ -51,6 +51,8 @@ pub struct Core {
     pub(super) applied: LogIndex,
     pub(super) applied_term: Term,
     pub(super) startup: Startup,
+    /// The time at which a write of another member's client was last applied.
+    pub(super) others_wrote_at: Option<Monotonic>,
     /// The time that was passed with the last call.
     pub(super) now: Monotonic,
     /// True if this member was the whole cluster when the last turn began, so that there is no other member
@@ -62,7 +64,7 @@ pub struct Core {
     pub(super) is_view_outdated: bool,
     pub(super) fatal_error: Option<FatalError>,
     /// Replies that are sent after the next view was published.
-    pub(super) replies: VecDeque<FromSequencer>,
+    pub(super) replies: Vec<FromSequencer>,
     pub(super) effects: VecDeque<Effect>,
     pub(super) counters: Counters,
     #[cfg(any(test, feature = "testing"))]
@@ -191,7 +193,7 @@ impl Core {
 
     /// Queues a reply until the next view is published, so that the client finds there what it was told.
     pub(super) fn reply(&mut self, ticket: Ticket, reply: Reply) {
-        self.replies.push_back(FromSequencer { ticket, reply });
+        self.replies.push(FromSequencer::new(ticket, reply));
     }
 
     pub(super) fn refuse(&mut self, ticket: Ticket, refusal: Refusal) {

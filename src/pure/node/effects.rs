@@ -80,8 +80,8 @@ pub enum Effect {
     },
     /// Answer a question of another member that had to wait (see `Node::answer_member`).
     Answer(ConnectionId, Answer),
-    /// Send a reply to a shard.
-    Reply(FromSequencer),
+    /// Send these replies to their shards, in this order.
+    Replies(Vec<FromSequencer>),
     /// Write something into the operator's log.
     Report(Report),
 }

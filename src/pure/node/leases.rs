@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use super::core::Core;
 use super::messages::{Refusal, Reply, Ticket};
+use crate::limits::shares::DEAF_MILLISECONDS_MIN;
 use crate::pure::api::requests::{LeaseRevokeRequest, Operation};
 use crate::pure::lease::Deadlines;
 use crate::pure::types::LeaseId;
@@ -19,6 +20,8 @@ pub(super) struct Leases {
     /// Keepalives that came too late. They wait until the lease is revoked, so that no client is told that
     /// its lease lives.
     keepalives: Vec<(Ticket, LeaseId)>,
+    /// The end of the last time in which this member could not listen.
+    deaf_until: Monotonic,
 }
 
 impl Leases {
@@ -104,10 +107,18 @@ impl Leases {
     }
 
     /// Extends all leases, because this member has not handled clients for this long, and keepalives that
-    /// came in time are still waiting.
-    pub(super) fn delay(&mut self, time: Duration) {
+    /// came in time may still be waiting. A time that has several such causes counts once.
+    pub(super) fn did_not_listen(&mut self, time: Duration, now: Monotonic) {
+        let time = time.min(now.since(std::mem::replace(&mut self.deaf_until, now)));
         if let Some(deadlines) = &mut self.deadlines {
             deadlines.delay(time);
+        }
+    }
+
+    /// Notes a log write that has lasted until now. While a slow one lasts, keepalives wait behind the writes of their clients.
+    pub(super) fn note_write(&mut self, began: Monotonic, now: Monotonic) {
+        if now.since(began) >= Duration::from_millis(DEAF_MILLISECONDS_MIN) {
+            self.did_not_listen(now.since(began), now);
         }
     }
 

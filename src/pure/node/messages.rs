@@ -5,6 +5,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use super::settings::SettingsChange;
+use super::stages::Stages;
 use crate::pure::api::rpcs::Priority;
 use crate::pure::api::status::{self, Status};
 use crate::pure::apply::Outcome;
@@ -48,6 +49,9 @@ pub struct ToSequencer {
     pub ask: Ask,
 }
 
+// Each put is moved several times in this form, and the compiler calls `memcpy` for a value of more than 128 bytes.
+const _: () = assert!(size_of::<ToSequencer>() <= 128);
+
 /// The kinds of requests from a shard (see [`ToSequencer`]).
 pub enum Ask {
     /// Write this entry to the log and apply it.
@@ -81,7 +85,7 @@ pub enum Ask {
     /// Free the space of all dead records.
     Defragment,
     /// Change settings of this member.
-    ChangeSettings(SettingsChange),
+    ChangeSettings(Box<SettingsChange>),
     /// Extend these tokens, which were used within about the last second.
     TokensUsed(Vec<Arc<str>>),
 }
@@ -123,6 +127,15 @@ pub struct FromSequencer {
     pub ticket: Ticket,
     /// The reply. The view that shows its effect was published before.
     pub reply: Reply,
+    /// The way of the request's entry through the log, while the access log is on.
+    pub stages: Option<Box<Stages>>,
+}
+
+impl FromSequencer {
+    /// A reply without stages.
+    pub fn new(ticket: Ticket, reply: Reply) -> FromSequencer {
+        FromSequencer { ticket, reply, stages: None }
+    }
 }
 
 /// The kinds of replies (see [`FromSequencer`]).

@@ -39,6 +39,7 @@ mod reports;
 mod request_timeouts;
 mod requests;
 mod settings;
+mod stages;
 mod startup;
 mod storage;
 #[cfg(any(test, feature = "testing"))]
@@ -61,7 +62,8 @@ pub use fatal_error::FatalError;
 pub use injected_bugs::InjectedBugs;
 pub use messages::{Ask, Asker, FromSequencer, Proposal, Refusal, Reply, Ticket, ToSequencer};
 pub use reports::{Compared, Disk, Report};
-pub use settings::{AutoCompaction, LogLevel, Settings, SettingsChange};
+pub use settings::{AccessLogSettings, AutoCompaction, LogLevel, Settings, SettingsChange};
+pub use stages::Stages;
 #[cfg(any(test, feature = "testing"))]
 pub use testing::{Queues, Testing};
 pub use view::View;
@@ -82,6 +84,7 @@ use raft_clock::RaftClock;
 use read_index::{ReadIndex, Reader};
 use reported_alarms::ReportedAlarms;
 use requests::{Requests, Waiter};
+use stages::Timeline;
 use startup::Startup;
 use storage::Storage;
 use tokens::Tokens;
@@ -125,6 +128,7 @@ pub struct Node {
     tokens: Tokens,
     reported_alarms: ReportedAlarms,
     install: SnapshotInstall,
+    timeline: Timeline,
 }
 
 /// The methods for the loop.
@@ -148,6 +152,7 @@ impl Node {
                 applier,
                 requests: Requests::new(ids),
                 committed: VecDeque::new(),
+                others_wrote_at: None,
                 reported_to,
                 applied,
                 applied_term,
@@ -157,7 +162,7 @@ impl Node {
                 is_stopping: false,
                 is_view_outdated: true,
                 fatal_error: None,
-                replies: VecDeque::new(),
+                replies: Vec::new(),
                 effects: VecDeque::new(),
                 counters: Counters::default(),
                 #[cfg(any(test, feature = "testing"))]
@@ -180,6 +185,7 @@ impl Node {
             auto_compactor: AutoCompactor::off(),
             reported_alarms: ReportedAlarms::new(alarms),
             install: SnapshotInstall::default(),
+            timeline: Timeline::default(),
         }
     }
 
@@ -235,7 +241,7 @@ impl Node {
             Ask::MoveLeader(to) => self.membership.move_leader(core, ticket, to),
             Ask::Defragment => self.storage.cleaner.defragment(ticket),
             Ask::ChangeSettings(change) => {
-                if core.change_settings(change) {
+                if core.change_settings(*change) {
                     self.auto_compactor.begin(core);
                 }
                 core.reply(ticket, Reply::Done);
@@ -331,7 +337,7 @@ impl Node {
             Event::RestoreSaved => self.install.saved(),
             Event::Restarting => self.install.restart(core),
             Event::FileDamaged(name) => self.storage.file_damaged(core, name),
-            Event::Blocked(time) => self.leases.delay(time),
+            Event::Blocked(time) => self.leases.did_not_listen(time, now),
             Event::ApplyTimed(time) => core.counters.apply_times.set_short_apply(time),
             Event::Stopping => self.hand_over.begin(core),
             Event::Stopped => core.is_stopping = true,
@@ -344,7 +350,12 @@ impl Node {
     /// Panics if the write was short. That has to be reported as a failure.
     pub fn handle_log_written(&mut self, token: u64, bytes: usize, now: Monotonic) {
         self.core.now = now;
+        let began = self.storage.log.writing_since().unwrap_or(now);
+        self.leases.note_write(began, now);
         let persisted = self.storage.log.written(token, bytes, now);
+        if self.core.config.settings.access_log.is_on() {
+            self.timeline.written(persisted.index, began, now);
+        }
         self.persisted(persisted);
     }
 
@@ -389,6 +400,7 @@ impl Node {
         self.do_what_is_due();
         self.feed_raft();
         self.apply_entries();
+        self.reported_alarms.turn(&mut self.core);
         // The results of applying, such as an election or proposals of this member, do not have to wait for
         // another event.
         self.feed_raft();
@@ -409,7 +421,10 @@ impl Node {
         if self.core.is_view_outdated {
             self.flush();
         }
-        !self.core.committed.is_empty() || self.apply.is_running() || self.core.requests.may_propose()
+        !self.core.committed.is_empty()
+            || self.apply.is_running()
+            || self.core.requests.may_propose()
+            || self.reported_alarms.is_measuring()
     }
 
     /// The time at which [`Node::turn`] has to be called if nothing else happens.
@@ -433,6 +448,7 @@ impl Node {
             tokens,
             reported_alarms: _,
             install,
+            timeline: _,
         } = self;
         if install.has_begun() {
             return None;
@@ -490,6 +506,7 @@ impl Node {
             db_bytes: bytes.total,
             db_bytes_in_use: bytes.retained,
             settings: core.config.settings,
+            others_wrote_at: core.others_wrote_at,
         }
     }
 
@@ -596,6 +613,9 @@ impl Node {
         let core = &mut self.core;
         core.is_alone = core.raft.is_alone();
         core.requests.timeouts.begin_turn(core.now);
+        if let Some(began) = self.storage.log.writing_since() {
+            self.leases.note_write(began, core.now);
+        }
         self.leases.turn(core);
         self.tokens.turn(core);
         self.auto_compactor.turn(core);
@@ -639,7 +659,12 @@ impl Node {
                 RaftEffect::SendSnapshot { message, .. } => {
                     core.effects.push_back(Effect::SendSnapshot(message));
                 }
-                RaftEffect::Apply { entries } => core.committed.extend(entries),
+                RaftEffect::Apply { entries } => {
+                    if let Some(last) = entries.last().filter(|_| core.config.settings.access_log.is_on()) {
+                        self.timeline.committed(last.index, core.now);
+                    }
+                    core.committed.extend(entries);
+                }
                 RaftEffect::ReadReady { context, index } => self.read_index.round_confirmed(context, index),
                 RaftEffect::ReadDropped { context } => self.read_index.round_dropped(context),
                 RaftEffect::LeaderChanged { term, leader } => self.leader_changed(term, leader),
@@ -710,6 +735,7 @@ impl Node {
                 }
             }
         }
+        self.core.counters.apply_times.end_slice();
     }
 
     /// Finishes an entry that was applied: notifies the parts that it concerns, and serves its waiter.
@@ -743,17 +769,25 @@ impl Node {
             | Outcome::Members
             | Outcome::Compaction { .. } => {}
         }
+        let stages = self.timeline.applied(index);
         // Entries that another process or another member has proposed have no waiter here.
-        if let Some(waiter) = id.and_then(|id| core.requests.take_waiter(id)) {
-            self.complete(waiter, outcome);
+        match id.and_then(|id| core.requests.take_waiter(id)) {
+            Some(waiter) => self.complete(waiter, outcome, stages),
+            None if core.is_ready() && outcome.revision_of_write().is_some() => {
+                core.others_wrote_at = Some(core.now)
+            }
+            None => {}
         }
     }
 
     /// Serves the waiter of an entry with its outcome.
-    fn complete(&mut self, waiter: Waiter, outcome: Outcome) {
+    fn complete(&mut self, waiter: Waiter, outcome: Outcome, stages: Option<Stages>) {
         let core = &mut self.core;
         match waiter {
-            Waiter::Client(ticket) => core.reply(ticket, Reply::Applied(outcome)),
+            Waiter::Client(ticket) => {
+                let (reply, stages) = (Reply::Applied(outcome), stages.map(Box::new));
+                core.replies.push(FromSequencer { ticket, reply, stages });
+            }
             Waiter::ClientAfterCleaning(ticket) => match outcome {
                 Outcome::Compaction { .. } => self.storage.wait_for_cleaning(core, ticket, outcome),
                 other => core.reply(ticket, Reply::Applied(other)),
@@ -881,8 +915,9 @@ impl Node {
         if !retired.is_empty() {
             self.core.effects.push_back(Effect::Retire(retired));
         }
-        if !is_busy {
-            self.core.effects.extend(self.core.replies.drain(..).map(Effect::Reply));
+        if !is_busy && !self.core.replies.is_empty() {
+            let next = Vec::with_capacity(self.core.replies.len());
+            self.core.effects.push_back(Effect::Replies(std::mem::replace(&mut self.core.replies, next)));
         }
     }
 }

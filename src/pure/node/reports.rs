@@ -88,6 +88,8 @@ pub enum Report {
     AlarmRaised(AlarmMember),
     /// An alarm that was raised before this process began is still active.
     AlarmActive(AlarmMember),
+    /// The prefixes with the most bytes, and these bytes, after the alarm NOSPACE was reported.
+    LargestPrefixes(Vec<(Vec<u8>, u64)>),
     /// An alarm was ended.
     AlarmDisarmed(AlarmMember),
     /// A disk has no room left, so that nothing is added to the data.

@@ -1,6 +1,7 @@
 //! Requests on their way into the log, and the waiter of each.
 
 use std::collections::VecDeque;
+use std::hash::{BuildHasherDefault, Hasher};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -39,6 +40,26 @@ pub(super) enum Waiter {
     Vote,
 }
 
+/// Hashes the id of a request so that successive ids lie side by side in a table, where the processor foresees them. Only this
+/// member makes the ids that are inserted.
+#[derive(Default)]
+struct IdHasher(u64);
+
+impl Hasher for IdHasher {
+    fn write(&mut self, _: &[u8]) {
+        unreachable!("an id is a u64")
+    }
+
+    fn write_u64(&mut self, id: u64) {
+        // The table takes the place from the lowest bits, and a tag from the highest seven.
+        self.0 = id ^ id << 57;
+    }
+
+    fn finish(&self) -> u64 {
+        self.0
+    }
+}
+
 /// Requests that are not in the log yet, and the waiters of all requests that are not applied. A request is
 /// found by the id in its header when its entry is applied.
 pub(super) struct Requests {
@@ -47,7 +68,7 @@ pub(super) struct Requests {
     queue: VecDeque<(u64, Bytes)>,
     /// True if Raft accepts nothing before something is committed.
     is_raft_full: bool,
-    waiters: HashMap<u64, Waiter, foldhash::fast::FixedState>,
+    waiters: HashMap<u64, Waiter, BuildHasherDefault<IdHasher>>,
     pub(super) timeouts: RequestTimeouts,
 }
 

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use crate::pure::api::requests::SettingsMessage;
 use crate::pure::api::status::{Code, Status};
+use crate::pure::usage::ClientLimits;
 
 /// The settings. They are part of the view, so that shards see a change when they see its reply.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -18,16 +19,41 @@ pub struct Settings {
     pub slow_request: Duration,
     /// `--auto-compaction-mode` and `--auto-compaction-retention`.
     pub auto_compaction: AutoCompaction,
+    /// The limits for each client.
+    pub client_limits: ClientLimits,
+    /// What the access log has.
+    pub access_log: AccessLogSettings,
+}
+
+/// What the access log has.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct AccessLogSettings {
+    /// `--access-log-sample`: one request in this many is logged, and none with 0.
+    pub one_in: u64,
+    /// `--access-log-keys`: a line has the key, and not only its prefix.
+    pub has_whole_keys: bool,
+}
+
+impl AccessLogSettings {
+    /// The values of `--access-log-keys`, without and with whole keys.
+    pub const KEYS: [&str; 2] = ["prefix", "whole"];
+
+    /// True if some requests are logged.
+    pub fn is_on(&self) -> bool {
+        self.one_in > 0
+    }
 }
 
 impl Settings {
-    /// No quota is set, nothing counts as slow, and the member does not compact by itself.
+    /// Nothing is limited or counts as slow, no request is logged, and the member does not compact by itself.
     pub const STANDARD: Settings = Settings {
         log_level: LogLevel::Info,
         quota_bytes: None,
         slow_apply: Duration::MAX,
         slow_request: Duration::MAX,
         auto_compaction: AutoCompaction::Off,
+        client_limits: ClientLimits::NONE,
+        access_log: AccessLogSettings { one_in: 0, has_whole_keys: false },
     };
 }
 
@@ -40,18 +66,31 @@ pub struct SettingsChange {
     pub slow_apply: Option<Duration>,
     pub slow_request: Option<Duration>,
     pub auto_compaction: Option<AutoCompaction>,
+    pub client_requests: Option<Option<u64>>,
+    pub client_watches: Option<Option<u64>>,
+    pub client_bytes: Option<Option<u64>>,
+    pub access_log_sample: Option<u64>,
+    pub logs_whole_keys: Option<bool>,
 }
 
 impl Settings {
     /// The settings after a change.
     pub fn changed(self, change: SettingsChange) -> Settings {
-        let SettingsChange { log_level, quota_bytes, slow_apply, slow_request, auto_compaction } = change;
         Settings {
-            log_level: log_level.unwrap_or(self.log_level),
-            quota_bytes: quota_bytes.unwrap_or(self.quota_bytes),
-            slow_apply: slow_apply.unwrap_or(self.slow_apply),
-            slow_request: slow_request.unwrap_or(self.slow_request),
-            auto_compaction: auto_compaction.unwrap_or(self.auto_compaction),
+            log_level: change.log_level.unwrap_or(self.log_level),
+            quota_bytes: change.quota_bytes.unwrap_or(self.quota_bytes),
+            slow_apply: change.slow_apply.unwrap_or(self.slow_apply),
+            slow_request: change.slow_request.unwrap_or(self.slow_request),
+            auto_compaction: change.auto_compaction.unwrap_or(self.auto_compaction),
+            client_limits: ClientLimits {
+                requests_per_second: change.client_requests.unwrap_or(self.client_limits.requests_per_second),
+                watches: change.client_watches.unwrap_or(self.client_limits.watches),
+                bytes: change.client_bytes.unwrap_or(self.client_limits.bytes),
+            },
+            access_log: AccessLogSettings {
+                one_in: change.access_log_sample.unwrap_or(self.access_log.one_in),
+                has_whole_keys: change.logs_whole_keys.unwrap_or(self.access_log.has_whole_keys),
+            },
         }
     }
 }
@@ -69,12 +108,24 @@ impl SettingsChange {
             slow_request,
             compaction_period,
             compaction_revisions,
+            client_requests,
+            client_watches,
+            client_bytes,
+            access_log_sample,
+            ref access_log_keys,
         } = *message;
         let refused = |text: String| Status::with(Code::InvalidArgument, format!("etchd: {text}"));
         let level = LogLevel::ALL.into_iter().find(|(_, name)| name == log_level).map(|(level, _)| level);
         if level.is_none() && !log_level.is_empty() {
             return Err(refused(format!("unrecognized level: {log_level:?}")));
         }
+        let keys = AccessLogSettings::KEYS.iter().position(|word| word == access_log_keys);
+        if keys.is_none() && !access_log_keys.is_empty() {
+            return Err(refused(format!(
+                "the access log has `prefix` or `whole` keys, not {access_log_keys:?}"
+            )));
+        }
+        let limit = |number: i64| (number != 0).then(|| u64::try_from(number).ok());
         let duration = |nanoseconds: i64| match nanoseconds {
             0 => None,
             ..0 => Some(Duration::MAX),
@@ -94,17 +145,22 @@ impl SettingsChange {
         };
         Ok(SettingsChange {
             log_level: level,
-            quota_bytes: (quota_bytes != 0).then(|| u64::try_from(quota_bytes).ok()),
+            quota_bytes: limit(quota_bytes),
             slow_apply: duration(slow_apply),
             slow_request: duration(slow_request),
             auto_compaction,
+            client_requests: limit(client_requests),
+            client_watches: limit(client_watches),
+            client_bytes: limit(client_bytes),
+            access_log_sample: limit(access_log_sample).map(Option::unwrap_or_default),
+            logs_whole_keys: keys.map(|place| place == 1),
         })
     }
 }
 
 impl From<&Settings> for SettingsMessage {
     /// The message that changes all settings to these. A negative number means that there is no limit, or that nothing is
-    /// compacted.
+    /// compacted or logged.
     fn from(settings: &Settings) -> SettingsMessage {
         let nanoseconds =
             |duration: Duration| i64::try_from(duration.as_nanos()).map_or(-1, |time| time.max(1));
@@ -114,13 +170,20 @@ impl From<&Settings> for SettingsMessage {
             AutoCompaction::Revisions(kept) => (0, kept),
         };
         let level = LogLevel::ALL.into_iter().find(|(level, _)| *level == settings.log_level);
+        let limit = |most: Option<u64>| most.map_or(-1, |most| i64::try_from(most).unwrap_or(i64::MAX));
+        let Settings { client_limits, access_log, .. } = settings;
         SettingsMessage {
             log_level: level.map_or("", |(_, name)| name).to_owned(),
-            quota_bytes: settings.quota_bytes.map_or(-1, |bytes| i64::try_from(bytes).unwrap_or(i64::MAX)),
+            quota_bytes: limit(settings.quota_bytes),
             slow_apply: nanoseconds(settings.slow_apply),
             slow_request: nanoseconds(settings.slow_request),
             compaction_period,
             compaction_revisions,
+            client_requests: limit(client_limits.requests_per_second),
+            client_watches: limit(client_limits.watches),
+            client_bytes: limit(client_limits.bytes),
+            access_log_sample: limit(access_log.is_on().then_some(access_log.one_in)),
+            access_log_keys: AccessLogSettings::KEYS[usize::from(access_log.has_whole_keys)].to_owned(),
         }
     }
 }
@@ -171,11 +234,16 @@ mod tests {
             slow_apply: second,
             slow_request: Duration::MAX,
             auto_compaction: AutoCompaction::Periodic(second),
+            client_limits: ClientLimits { requests_per_second: Some(1), watches: Some(2), bytes: Some(3) },
+            access_log: AccessLogSettings { one_in: 4, has_whole_keys: true },
         };
         for auto_compaction in [settings.auto_compaction, AutoCompaction::Off, AutoCompaction::Revisions(9)] {
             let settings = Settings { auto_compaction, ..settings };
             let change = SettingsChange::read(&SettingsMessage::from(&settings)).expect("it makes sense");
             assert_eq!(Settings::STANDARD.changed(change), settings);
+            let back =
+                SettingsChange::read(&SettingsMessage::from(&Settings::STANDARD)).expect("it makes sense");
+            assert_eq!(settings.changed(back), Settings::STANDARD);
         }
     }
 
@@ -190,7 +258,8 @@ mod tests {
         let loud = SettingsMessage { log_level: "loud".to_owned(), ..SettingsMessage::default() };
         let both =
             SettingsMessage { compaction_period: 1, compaction_revisions: 1, ..SettingsMessage::default() };
-        for message in [loud, both] {
+        let keys = SettingsMessage { access_log_keys: "values".to_owned(), ..SettingsMessage::default() };
+        for message in [loud, both, keys] {
             let status = SettingsChange::read(&message).expect_err("it makes no sense");
             assert_eq!(status.code, Code::InvalidArgument);
         }

@@ -145,7 +145,11 @@ impl Desk {
                 Effect::Ask { .. } => {}
                 Effect::Answer(_, answer) => self.answers.push(answer),
                 Effect::Report(report) => self.reports.push(report),
-                Effect::Reply(reply) => self.seen.push(Seen::Reply(reply.ticket.request, reply.reply)),
+                Effect::Replies(replies) => {
+                    self.seen.extend(
+                        replies.into_iter().map(|reply| Seen::Reply(reply.ticket.request, reply.reply)),
+                    );
+                }
             }
         }
         // A write that waits for more entries is polled again when the wait is over.
@@ -641,18 +645,20 @@ fn a_keepalive_that_could_not_be_heard_in_time_counts() {
         desk.propose(id, Operation::LeaseGrant(LeaseGrantRequest { ttl: 2, id: id as i64 }));
     }
     desk.settle();
-    let blocked = Duration::from_secs(10);
+    let blocked = Duration::from_secs(3);
     desk.now = desk.now + blocked;
     desk.node.handle_event(Event::Blocked(blocked), desk.now);
     desk.ask(1, Ask::KeepAlive(5));
     desk.settle();
     assert!(matches!(desk.reply(1), Reply::Renewed(2)));
-    // No message was about the other request, which still has its full timeout.
-    desk.now = desk.now + Duration::from_millis(1_900);
-    desk.settle();
-    desk.ask(2, Ask::Leases);
-    desk.settle();
-    assert!(matches!(desk.reply(2), Reply::Leases(ids) if ids.len() == 2));
+    // The other lease was not renewed, and has got one more TTL.
+    for (ticket, milliseconds, left) in [(2, 900, 2), (3, 700, 1)] {
+        desk.now = desk.now + Duration::from_millis(milliseconds);
+        desk.settle();
+        desk.ask(ticket, Ask::Leases);
+        desk.settle();
+        assert!(matches!(desk.reply(ticket), Reply::Leases(ids) if ids.len() == left));
+    }
 }
 
 #[test]

@@ -13,6 +13,7 @@ use crate::pure::credentials::TokenTable;
 use crate::pure::lease::LeaseTable;
 use crate::pure::mvcc::{HistoryHash, KvView};
 use crate::pure::types::{LogIndex, Term};
+use crate::stdx::time::Monotonic;
 
 /// The state after the entry `applied`, from which all shards read. It is immutable and can be shared.
 #[derive(Clone)]
@@ -61,6 +62,8 @@ pub struct View {
     pub db_bytes_in_use: u64,
     /// The settings of this member that apply now.
     pub settings: Settings,
+    /// The time at which a write of another member's client was last applied here.
+    pub others_wrote_at: Option<Monotonic>,
 }
 
 impl View {
@@ -89,6 +92,7 @@ impl View {
             db_bytes: bytes.total,
             db_bytes_in_use: bytes.retained,
             settings: Settings::STANDARD,
+            others_wrote_at: None,
         }
     }
 

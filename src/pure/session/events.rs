@@ -20,6 +20,22 @@ pub(super) struct Pending {
     pub(super) is_compressed: bool,
 }
 
+/// What the next event of a session is.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Upcoming {
+    /// A request of an RPC, or a message of its stream.
+    Rpc {
+        /// The number of the RPC.
+        route: u16,
+        /// The length of the message.
+        bytes: usize,
+    },
+    /// It may be a request or a message of any length.
+    Unknown,
+    /// It is something else, such as a cancellation or a request of HTTP, or there is no event.
+    NoRpc,
+}
+
 /// The kind of `SessionEvent` that it becomes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum What {

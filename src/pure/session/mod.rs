@@ -41,6 +41,7 @@ pub use crate::pure::wire::h2::error::{Bound, Bounds, Code as ResetCode};
 pub use crate::pure::wire::h2::guard::PingPolicy;
 pub use crate::pure::wire::h2::streams::StreamId;
 pub use crate::pure::wire::h2::transmit::{Part, Piece, SharedBytes, Transmit};
+pub use events::Upcoming;
 pub use http1::{HttpRequest, HttpVersion, Refusal, refuse_in_text};
 use json::HttpWriter;
 
@@ -338,8 +339,17 @@ impl Session {
         }
     }
 
-    /// The messages of the next calls of an RPC that `poll_event` will probably return, for a prefetch.
-    pub fn waiting_calls(&self, route: u16) -> impl Iterator<Item = &[u8]> {
+    /// What `poll_event` will probably return, so that it can be decided whether that may go first.
+    pub fn upcoming(&self) -> Upcoming {
+        match &self.protocol {
+            Protocol::Http2(rpc) => rpc.upcoming(),
+            Protocol::Http1(http1) if http1.json.is_some() || http1.socket.is_some() => Upcoming::Unknown,
+            Protocol::Http1(_) | Protocol::Sniffing { .. } | Protocol::Closed => Upcoming::NoRpc,
+        }
+    }
+
+    /// The streams and messages of the next calls of an RPC that `poll_event` will probably return.
+    pub fn waiting_calls(&self, route: u16) -> impl Iterator<Item = (StreamId, &[u8])> {
         let rpc = match &self.protocol {
             Protocol::Http2(rpc) => Some(rpc),
             Protocol::Sniffing { .. } | Protocol::Http1(_) | Protocol::Closed => None,
@@ -495,6 +505,15 @@ impl Session {
             Protocol::Http2(rpc) => rpc.stream_unsent(stream),
             Protocol::Http1(http1) => http1.stream_unsent(stream),
             Protocol::Sniffing { .. } | Protocol::Closed => 0,
+        }
+    }
+
+    /// True if nothing of a stream's answer waits to be sent.
+    pub fn has_sent(&mut self, stream: StreamId) -> bool {
+        match &mut self.protocol {
+            Protocol::Http2(rpc) => rpc.stream_unsent(stream) == 0,
+            // An exchange ends when its answer is queued.
+            Protocol::Http1(_) | Protocol::Sniffing { .. } | Protocol::Closed => self.unsent_bytes() == 0,
         }
     }
 

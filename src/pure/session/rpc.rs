@@ -8,13 +8,13 @@ use bytes::Bytes;
 use self::http::Http;
 use self::long::Long;
 use super::deadlines::Deadlines;
-use super::events::{Pending, What, pop};
+use super::events::{Pending, Upcoming, What, pop};
 use super::{Config, Protocols, Refusal, SessionEvent};
 use crate::limits::http2::{EVENTS_WAITING_MAX, KEPT_EVENTS};
 use crate::limits::shard::RECEIVE_BUFFER_BYTES;
 use crate::pure::wire::grpc::gzip;
 use crate::pure::wire::grpc::head::{Encoding, HeadReader, Meta, RpcKind};
-use crate::pure::wire::grpc::message::{Assembler, Framed, PREFIX_BYTES};
+use crate::pure::wire::grpc::message::{Assembler, Framed, PREFIX_BYTES, only_message};
 use crate::pure::wire::grpc::status::{self, Code, Status};
 use crate::pure::wire::h2::account::{Account, MemoryPurpose};
 use crate::pure::wire::h2::connection::{Connection, Counters, Received};
@@ -234,7 +234,7 @@ impl Rpc {
         let mut input = bytes;
         while let Some(received) = self.connection.handle_bytes(now, &mut input, &mut self.head) {
             match received {
-                Received::Head { stream, key, end } => self.opened(now, stream, key, end),
+                Received::Head { stream, key, end } => self.opened(now, stream, key, end, &mut input),
                 Received::Data { key, bytes, end } => self.data(key, bytes, end),
                 Received::End { key } => self.ended(key),
                 Received::Gone { stream, app } => self.gone(stream, app),
@@ -335,10 +335,20 @@ impl Rpc {
         }
     }
 
-    pub(super) fn waiting_calls(&self, route: u16) -> impl Iterator<Item = &[u8]> {
+    pub(super) fn upcoming(&self) -> Upcoming {
+        match self.held_calls.front().filter(|_| self.takes_calls()).or(self.events.front()) {
+            Some(Pending { is_compressed: true, .. }) => Upcoming::Unknown,
+            Some(Pending { what: What::Call | What::Request | What::Message, route, message, .. }) => {
+                Upcoming::Rpc { route: *route, bytes: message.len() }
+            }
+            Some(_) | None => Upcoming::NoRpc,
+        }
+    }
+
+    pub(super) fn waiting_calls(&self, route: u16) -> impl Iterator<Item = (StreamId, &[u8])> {
         let is_wanted =
             move |event: &&Pending| event.what == What::Call && event.route == route && !event.is_compressed;
-        self.events.iter().take(KEPT_EVENTS).filter(is_wanted).map(|event| &event.message[..])
+        self.events.iter().take(KEPT_EVENTS).filter(is_wanted).map(|event| (event.stream, &event.message[..]))
     }
 
     /// True if the client reads its answers fast enough for new ones to be made.
@@ -552,7 +562,8 @@ impl Rpc {
         }
     }
 
-    fn opened(&mut self, now: Monotonic, stream: StreamId, key: Key, end: bool) {
+    /// Handles the head of a request. Its message is taken from `input` at once if it follows there.
+    fn opened(&mut self, now: Monotonic, stream: StreamId, key: Key, end: bool, input: &mut &[u8]) {
         if self.accepts_http
             && let Some(request) = self.head.take_http()
         {
@@ -576,18 +587,38 @@ impl Rpc {
             call.rare().subtype = accepted.subtype;
         }
         call.meta = accepted.meta;
+        let bytes = call.request_bytes();
         if call.kind == RpcKind::ClientStream {
             call.phase = Phase::Told;
             self.connection.set_endless(key);
             self.push(stream, What::Request);
         }
-        let bytes = self.connection.app(key).map_or(0, Call::request_bytes);
         self.connection.account.charge(MemoryPurpose::Requests, bytes);
         if end {
-            self.ended(key);
-        } else {
+            return self.ended(key);
+        }
+        if bytes > 0 {
             self.bound_request(key);
         }
+        if accepted.kind == RpcKind::Unary {
+            self.read_only_message(stream, key, accepted.route, input);
+        }
+    }
+
+    /// Takes the message of a unary request without the assembler, if it is all that is left of the request, is not compressed,
+    /// and lies whole at the front of `input`. Most requests arrive like this.
+    fn read_only_message(&mut self, stream: StreamId, key: Key, route: u16, input: &mut &[u8]) {
+        let bytes_max = self.message_bytes_max;
+        let only = |body| only_message(body).filter(|message| message.len() <= bytes_max);
+        let Some(message) = self.connection.read_whole_body(key, input, only) else { return };
+        self.connection.app_mut(key).expect("it has a body").phase = Phase::Told;
+        self.queue(Pending {
+            message: message.into(),
+            stream,
+            what: What::Call,
+            route,
+            is_compressed: false,
+        });
     }
 
     fn data(&mut self, key: Key, bytes: &[u8], end: bool) {
@@ -792,6 +823,7 @@ impl Rpc {
         self.connection.charge_reset();
     }
 
+    #[inline]
     fn set_deadline(&mut self, key: Key, stream: StreamId, deadline: Option<Monotonic>) {
         let Some(deadline) = deadline else { return };
         let live = self.connection.streams_live();
@@ -827,7 +859,11 @@ impl Rpc {
     fn push_message(&mut self, stream: StreamId, what: What, framed: Framed) {
         let call = self.connection.find(stream).and_then(|key| self.connection.app(key));
         let route = call.map_or(0, |call| call.route);
-        let pending = Pending { message: framed.bytes, stream, what, route, is_compressed: framed.flag != 0 };
+        self.queue(Pending { message: framed.bytes, stream, what, route, is_compressed: framed.flag != 0 });
+    }
+
+    #[inline]
+    fn queue(&mut self, pending: Pending) {
         self.connection.account.charge(MemoryPurpose::Events, pending.memory());
         self.events.push_back(pending);
     }

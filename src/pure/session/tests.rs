@@ -11,7 +11,8 @@ use bytes::Bytes;
 use super::http1::{Http1, refuse_in_text};
 use super::json::HttpWriter;
 use super::{
-    Bound, Code, Config, Piece, Protocols, ResetCode, RpcKind, Session, SessionEvent, StreamId, Transmit,
+    Bound, Code, Config, Piece, Protocol, Protocols, ResetCode, RpcKind, Session, SessionEvent, StreamId,
+    Transmit,
 };
 use crate::limits::http2::{
     CONNECTION_SEND_BYTES_MAX, CONNECTION_WINDOW_BYTES, EVENTS_WAITING_MAX, FRAME_BYTES_MAX,
@@ -160,6 +161,57 @@ fn a_unary_call_the_short_and_the_long_way() {
     let long = client.words();
     assert_eq!(long.iter().map(|w| w.replacen('3', "1", 1)).collect::<Vec<_>>(), short);
     assert_eq!(client.session.requests_live(), 0);
+}
+
+/// A body that follows its head in the same bytes is taken on a short way, unless something about it is unusual.
+#[test]
+fn a_request_that_arrives_whole_means_what_it_means_in_parts() {
+    let message = framed(b"hello");
+    let changed = |at: usize, byte: u8| [&message[..at], &[byte], &message[at + 1..]].concat();
+    let bodies = [
+        data(1, true, &message),
+        [data(1, true, &message), data(1, true, &message)].concat(),
+        [data(1, false, &message), data(1, true, &[])].concat(),
+        data(1, true, &framed(b"")),
+        data(1, true, &[]),
+        data(1, true, &framed(&[7; 101])),
+        data(1, true, &message.repeat(2)),
+        data(1, true, &changed(0, 1)),
+        data(1, true, &changed(4, 6)),
+        data(3, true, &message),
+        raw(kind::DATA, flag::END_STREAM | flag::PADDED, 1, &message),
+        raw(0x77, flag::END_STREAM, 1, &message),
+    ];
+    let heads = [
+        head(1, "Unary", &[]),
+        head(1, "Unary", &[("token", "of-alice"), ("grpc-timeout", "5S")]),
+        head(1, "Unary", &[("content-length", "9")]),
+        head(1, "Down", &[]),
+        head(1, "Both", &[]),
+    ];
+    for (head, body) in heads.iter().flat_map(|head| bodies.iter().map(move |body| (head, body))) {
+        let run = |parts: &[&[u8]]| {
+            let config = Config { message_bytes_max: 100, ..Config::new(resolve) };
+            let mut client = Client { session: Session::new(config, Monotonic(0)), now: Monotonic(0) };
+            client.send(&hello(&[]));
+            parts.iter().for_each(|part| client.send(part));
+            let (held, events) = (client.session.held_bytes(), client.events());
+            client.session.send_unary(StreamId(1), b"world!");
+            let Protocol::Http2(rpc) = &client.session.protocol else { panic!("it was greeted") };
+            (rpc.counters(), held, events, client.words(), client.session.held_bytes())
+        };
+        assert_eq!(run(&[&[&head[..], body].concat()]), run(&[head, body]), "{head:?} {body:?}");
+    }
+}
+
+#[test]
+fn requests_that_arrive_whole_use_up_the_window() {
+    let (mut client, message) = (Client::greeted(&[]), vec![7; 16_000]);
+    for stream in (1..).step_by(2).take(CONNECTION_WINDOW_BYTES as usize / message.len() + 1) {
+        assert!(!client.session.is_closed(), "stream {stream}");
+        client.send(&[head(stream, "Unary", &[]), body(stream, true, &message)].concat());
+    }
+    assert_eq!(client.words(), ["goaway 3"]);
 }
 
 #[test]

@@ -325,6 +325,11 @@ impl Hub {
         self.registry.streams.get(key.0).map_or(0, |stream| self.registry.room().copied(stream))
     }
 
+    /// The number of a stream's watches, including those that a compaction has cancelled and its client has not.
+    pub fn watches_of(&self, key: StreamKey) -> usize {
+        self.registry.streams.get(key.0).map_or(0, |stream| stream.ids.len() + stream.lost.len())
+    }
+
     /// The number of create requests that were refused because of a bound since the last call.
     pub fn drain_refused(&mut self) -> u64 {
         std::mem::take(&mut self.registry.refused)

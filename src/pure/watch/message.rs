@@ -132,8 +132,16 @@ impl WatchMessage {
         changes
     }
 
+    /// The key of the first event, if there is one.
+    pub fn first_key(&self) -> Option<&[u8]> {
+        let mut rest = self.pieces().first()?.as_slice();
+        // What `put_event_head` writes consists of pairs of a tag and a number. The last tag is that of the `KeyValue`.
+        let mut number = || prost::encoding::decode_varint(&mut rest).ok();
+        while (number()?, number()?).0 != 0x12 {}
+        pb::first_bytes(if rest.is_empty() { self.pieces().get(1)?.as_slice() } else { rest }, 1)
+    }
+
     /// The number of events.
-    #[cfg(any(test, feature = "internals"))]
     pub fn event_count(&self) -> u32 {
         self.events.as_ref().map_or(0, |batch| batch.events)
     }

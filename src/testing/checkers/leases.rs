@@ -87,7 +87,8 @@ fn late(history: &History, truth: &GroundTruth, life: &LeaseLife) -> Option<Viol
     // While no member led, nobody could expire the lease, and the next leader starts its time again.
     let was_down = !truth.lives.iter().any(|l| l.ready <= due && due + SECOND + SLACK < l.ended);
     let many = truth.leases.len() as Time * SECOND / 1_000;
-    let latest = due + SECOND + many + SLACK + truth.stalled + error(3 * SECOND, truth);
+    let unheard = truth.stalled + truth.unheard.min(ttl);
+    let latest = due + SECOND + many + SLACK + unheard + error(3 * SECOND, truth);
     (end > latest && !was_down).then(|| {
         let text = format!("lease {} was due at {due} and is there until {end}", life.id);
         Violation::new("C7", text)

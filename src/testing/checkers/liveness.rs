@@ -1,5 +1,6 @@
 //! C12: after the last fault the cluster serves again, even if a minority of its members stays faulty.
-//! Another member takes over if the leader's disk hangs. A member that was removed stops.
+//! Another member takes over if the leader's disk hangs. A member that was removed stops. A client that asks for
+//! less than its share does not wait for greedy ones.
 
 use crate::testing::history::{Call, Departure, GroundTruth, History, LateLead, Outcome, Time, Violation};
 
@@ -21,7 +22,8 @@ pub const DEPARTURE_MAX: Time = 5 * SECOND;
 pub fn check(history: &History, truth: &GroundTruth) -> Vec<Violation> {
     let departures = truth.departures.iter().filter_map(|departure| stays(departure, truth));
     let late_leads = truth.late_leads.iter().filter_map(|late| leads_in_vain(late, truth));
-    let calls = is_stuck(history, truth).into_iter().chain(waits(history, truth));
+    let calls =
+        is_stuck(history, truth).into_iter().chain(waits(history, truth)).chain(starves(history, truth));
     calls.chain(departures).chain(late_leads).collect()
 }
 
@@ -52,6 +54,16 @@ fn waits(history: &History, truth: &GroundTruth) -> Option<Violation> {
         "client {} has waited since {} for a member that is well: {:?}",
         call.client, call.invoked, call.request
     );
+    Some(Violation::new("C12", text))
+}
+
+/// Reports a call of the modest client that has waited longer than the bound.
+fn starves(history: &History, truth: &GroundTruth) -> Option<Violation> {
+    let most = truth.modest_wait_max?;
+    let waited = |call: &Call| call.returned.min(truth.ended).saturating_sub(call.invoked);
+    let call = history.calls.iter().find(|call| call.client == 0 && waited(call) > most)?;
+    let text =
+        format!("the modest client has waited {} from {} on, of at most {most}", waited(call), call.invoked);
     Some(Violation::new("C12", text))
 }
 

@@ -66,6 +66,10 @@ impl Io for SimIo {
         self.now
     }
 
+    fn cpu_time(&self) -> Duration {
+        Duration::ZERO
+    }
+
     fn unix_seconds(&self) -> u64 {
         self.now.0 / 1_000_000_000
     }
@@ -123,6 +127,10 @@ impl SocketIo for SimIo {
 
     fn close(&mut self, conn: ConnId) {
         self.alive(|world, process| world.member_closes(process.member, conn.0));
+    }
+
+    fn peer_address(&self, conn: ConnId) -> Option<std::net::SocketAddr> {
+        Some((self.world.borrow().client_address(self.process.member, conn.0)?, 0).into())
     }
 
     fn connections(&self) -> usize {

@@ -254,6 +254,7 @@ struct Counts {
     repeated: u64,
     lease_times: u64,
     floods: u64,
+    greedy_calls: u64,
     defragments: u64,
     denied: u64,
     turns: u64,
@@ -267,8 +268,11 @@ impl Counts {
             ("removed members left alone", self.departures),
             ("forgotten data found out", self.forgotten_found),
         ];
-        let of_minorities =
-            [("members ill to the end", self.lasting_faults), ("disks that forgot", self.forgotten)];
+        let of_minorities = [
+            ("members ill to the end", self.lasting_faults),
+            ("disks that forgot", self.forgotten),
+            ("greedy calls", self.greedy_calls),
+        ];
         let of_members = of_members.into_iter().filter(|(_, times)| *times > 0);
         let some = of_members.chain(of_minorities.into_iter().filter(|_| !changes));
         let always = [
@@ -322,6 +326,7 @@ fn begin(seed: u64, options: Options) -> (Prng, Plan) {
         plan.draw_rest(&mut Prng::new(seed ^ 0x0000_4E57_5000), changes);
     }
     plan.draw_users(&mut Prng::new(seed ^ 0x0000_05E2_5000), options.injected_bug);
+    plan.draw_greed(&mut Prng::new(seed ^ 0x0000_62EE_D000), options.injected_bug);
     plan.leave_out(options.without);
     (prng, plan)
 }
@@ -382,6 +387,7 @@ impl World {
             world.truth.guest = Some(Guest { client, grants, since: None });
             world.after(SECOND, Event::Users);
         }
+        world.truth.modest_wait_max = (world.plan.greed > 0).then(|| world.plan.modest_wait_max());
         if world.plan.clock_error > GAIN_MAX {
             world.truth.clock_error = world.plan.clock_error;
         }
@@ -564,6 +570,7 @@ impl World {
                 let most = if is_long { (self.truth.calm - self.now).max(SECOND) } else { 1_500 * MILLI };
                 let time = self.delay(10 * MILLI, most);
                 if self.plan.has_others() {
+                    self.truth.unheard += time;
                     self.disturb(self.now + time);
                 } else {
                     self.truth.stalled += time;
@@ -574,6 +581,7 @@ impl World {
                 self.counts.disks_stuck += 1;
                 let until = self.now + self.delay(10 * MILLI, 4 * SECOND);
                 self.machines[member].disk_stuck_until = until;
+                self.truth.unheard += until - self.now;
                 self.disturb(until);
             }
             plan::Fault::Part => self.part_members(),

@@ -680,6 +680,13 @@ impl World {
         self.schedule_arrival(link, end);
     }
 
+    /// The address of the client at the other end of a member's connection. `None` if another member is there.
+    pub(super) fn client_address(&self, member: usize, conn: Key) -> Option<[u8; 4]> {
+        let (link, _) = self.machines[member].connections.get(conn)?;
+        let LinkOwner::Client(client) = self.network.links[*link].ends[DIALLER].owner else { return None };
+        Some([10, 0, 0, self.plan.address_of(client, self.injected_bug)])
+    }
+
     /// A member closes a connection.
     pub(super) fn member_closes(&mut self, member: usize, conn: Key) {
         let machine = &mut self.machines[member];

@@ -114,6 +114,9 @@ pub struct Plan {
     pub defragments: bool,
     /// Sometimes a client sends this many large requests at once and does not read the answers; 0 for never.
     pub flood: usize,
+    /// If this is not 0, all clients but the first write as fast as they can from one address, each with so many calls under
+    /// way. The first one makes a call at a time from another address, and nothing else happens.
+    pub greed: usize,
     /// The permissions of the last client's user, while all other clients may do everything. If this is
     /// empty, there are no users.
     pub grants: Vec<Permission>,
@@ -201,6 +204,7 @@ pub const REMOVABLE_FAULTS: &[RemovableFault] = &[
     ("short-log", |plan| plan.log_bytes_kept = LOG_BYTES_KEPT),
     ("comparisons", |plan| plan.compares_data = false),
     ("floods", |plan| plan.flood = 0),
+    ("greed", |plan| plan.greed = 0),
     ("users", |plan| plan.grants.clear()),
     ("more-cores", |plan| plan.cores = 1),
     ("more-members", |plan| plan.members = plan.members.min(3)),
@@ -275,6 +279,7 @@ impl Plan {
             compares_data: false,
             defragments: prng.chance(1, 3),
             flood: if !big && prng.chance(1, 6) { 50 + prng.below(150) as usize } else { 0 },
+            greed: 0,
             grants: Vec::new(),
             fault_time: (3 + prng.below(9)) * SECOND,
             calm_time: (4 + prng.below(2)) * SECOND,
@@ -418,6 +423,41 @@ impl Plan {
         }
     }
 
+    /// Draws greedy clients for some single members. Everything else that makes a client wait is taken out.
+    pub(super) fn draw_greed(&mut self, prng: &mut Prng, injected_bug: Option<InjectedBug>) {
+        if injected_bug != Some(InjectedBug::M28)
+            && (injected_bug.is_some() || self.has_others() || !prng.chance(1, 8))
+        {
+            return;
+        }
+        (self.clients, self.credits) = (30 + prng.below(30) as usize, 8 + prng.below(16) as usize);
+        (self.greed, self.calls_at_once, self.call_every) = (self.credits, 1, 10 * MILLI);
+        (self.fault_every, self.pause_every, self.fault_time, self.calm_time) = (0, 0, SECOND, 2 * SECOND);
+        (self.disk_delay, self.network_delay, self.wake_delay) =
+            (self.disk_delay.max(50 * MILLI), MILLI, MILLI / 10);
+        (self.value_bytes, self.window, self.streams_max, self.call_timeout) =
+            (60, 65_535, u32::MAX, 5 * SECOND);
+        (self.segment_bytes, self.checkpoint_log_bytes, self.cores) = (4 << 20, 1 << 40, self.cores.min(2));
+        self.grants.clear();
+    }
+
+    /// The longest time that the modest client may wait beside greedy ones: for the log write under way, for its own one, and for
+    /// one more that the other client fills, besides the ways to the member and back. A log write takes up to two `disk_delay`.
+    pub(super) fn modest_wait_max(&self) -> Time {
+        3 * 2 * self.disk_delay + 4 * self.network_delay
+    }
+
+    /// The last byte of a client's address. Clients with the same address are one client for a member.
+    pub(super) fn address_of(&self, client: usize, injected_bug: Option<InjectedBug>) -> u8 {
+        let addresses = if self.greed > 0 { 1 } else { 2 };
+        match client {
+            // For the member this is the same as if it took each connection for a client.
+            _ if injected_bug == Some(InjectedBug::M28) => client as u8,
+            0 => 0,
+            _ => 1 + (client % addresses) as u8,
+        }
+    }
+
     /// The number of the listener for clients. The next one is for the restricted client, and the one for
     /// members comes first.
     pub(super) fn client_listener(&self) -> usize {
@@ -505,7 +545,12 @@ impl Plan {
                 (self.keys, self.value_bytes, self.queue_bytes_max) = (40, 600, 4 << 10);
             }
             Some(
-                InjectedBug::M11 | InjectedBug::M14 | InjectedBug::M19 | InjectedBug::M20 | InjectedBug::M24,
+                InjectedBug::M11
+                | InjectedBug::M14
+                | InjectedBug::M19
+                | InjectedBug::M20
+                | InjectedBug::M24
+                | InjectedBug::M28,
             )
             | None => {}
         }

@@ -208,6 +208,20 @@ impl World {
         if !self.is_working() {
             return;
         }
+        if self.plan.greed > 0 {
+            let calls = if id == 0 { 1 } else { self.plan.greed };
+            for _ in self.calls_waiting(id)..calls {
+                let client = &mut self.clients[id];
+                let put = PutRequest {
+                    key: some_key(&mut client.prng, &self.plan),
+                    value: client.value(&self.plan),
+                    ..PutRequest::default()
+                };
+                self.counts.greedy_calls += u64::from(id > 0);
+                self.call(id, Request::Put(put));
+            }
+            return;
+        }
         if self.calls_waiting(id) < self.plan.calls_at_once
             && let Some(request) = self.take_retry(id)
         {

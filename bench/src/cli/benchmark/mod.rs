@@ -10,6 +10,7 @@ use std::time::{SystemTime, UNIX_EPOCH};
 use clap::{Arg, ArgMatches, Command, value_parser};
 use etchd::stdx::time::civil_date;
 
+use super::files;
 use super::run::target_of;
 use crate::benchmark::drive::{Driver, Load};
 use crate::benchmark::report::{Form, Result as Times};
@@ -18,7 +19,7 @@ use crate::benchmark::samples::Samples;
 type Main = fn(&ArgMatches) -> Result<(), String>;
 
 /// The subcommands.
-fn subcommands() -> [(Command, Main); 9] {
+fn subcommands() -> [(Command, Main); 10] {
     [
         (requests::put_command(), requests::put),
         (requests::range_command(), requests::range),
@@ -29,7 +30,20 @@ fn subcommands() -> [(Command, Main); 9] {
         (watches::watch_command(), watches::watch),
         (watches::watch_get_command(), watches::watch_get),
         (watches::watch_latency_command(), watches::watch_latency),
+        (mvcc_command(), mvcc),
     ]
+}
+
+/// Takes any words and flags, so that each use of it learns why it is missing.
+fn mvcc_command() -> Command {
+    let words = Arg::new("words").num_args(0..).trailing_var_arg(true).allow_hyphen_values(true);
+    Command::new("mvcc").hide(true).disable_help_flag(true).arg(words)
+}
+
+fn mvcc(_: &ArgMatches) -> Result<(), String> {
+    Err("`mvcc put` measures etcd's storage inside of etcd's own `benchmark`, without a server, so this tool does not \
+         have it. `put` measures the puts of a server"
+        .to_owned())
 }
 
 /// What the program's help says of these subcommands.
@@ -130,6 +144,8 @@ pub fn main() -> Result<(), String> {
 
 /// Connects to the servers of the flags.
 fn driver(arguments: &ArgMatches) -> Result<Driver, String> {
+    // What would fail at the end fails now.
+    perfdash_folder(arguments)?;
     let has_tls = ["cert", "key", "cacert"].iter().any(|name| arguments.get_one::<PathBuf>(name).is_some());
     let endpoints = arguments.get_one::<String>("endpoints").expect("it has a default").split(',');
     // Like etcd's client: an address without a scheme is encrypted if there are certificates.
@@ -156,6 +172,18 @@ fn load(arguments: &ArgMatches, rate: Option<&str>, total: u32) -> Result<Load, 
     Ok(Load { connections, clients, rate, total: total.into() })
 }
 
+/// Makes the folder of the files for perfdash, if these are wanted.
+fn perfdash_folder(arguments: &ArgMatches) -> Result<Option<PathBuf>, String> {
+    if !is_on(arguments, "report-perfdash") {
+        return Ok(None);
+    }
+    let folder = std::env::var_os("ARTIFACTS").filter(|folder| !folder.is_empty());
+    let folder = PathBuf::from(folder.unwrap_or_else(|| "_artifacts".into()));
+    let made = std::fs::create_dir_all(&folder).and_then(|()| files::try_file(&folder.join("EtcdAPI")));
+    made.map_err(|error| format!("--report-perfdash: {}: {error}", folder.display()))?;
+    Ok(Some(folder))
+}
+
 /// Writes the file for perfdash, if it is wanted, and gives the text of the report.
 fn report(
     arguments: &ArgMatches,
@@ -165,17 +193,14 @@ fn report(
     total: u64,
 ) -> Result<String, String> {
     let times = Times::new(samples, total);
-    if is_on(arguments, "report-perfdash") {
-        let folder = std::env::var_os("ARTIFACTS").filter(|folder| !folder.is_empty());
-        let folder = PathBuf::from(folder.unwrap_or_else(|| "_artifacts".into()));
+    if let Some(folder) = perfdash_folder(arguments)? {
         let seconds = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_secs();
         let (year, month, day) = civil_date(seconds / 86_400);
         let (hour, minute, second) = (seconds / 3_600 % 24, seconds / 60 % 60, seconds % 60);
         let file = folder.join(format!(
             "EtcdAPI_benchmark_{operation}_{year:04}-{month:02}-{day:02}T{hour:02}:{minute:02}:{second:02}Z.json"
         ));
-        let written =
-            std::fs::create_dir_all(&folder).and_then(|()| std::fs::write(&file, times.perfdash(operation)));
+        let written = std::fs::write(&file, times.perfdash(operation));
         written.map_err(|error| format!("{}: {error}", file.display()))?;
         print(&format!("Successfully created a JSON perf report at {}\n", file.display()))?;
     }
@@ -197,6 +222,7 @@ mod tests {
         let is_meant = |text: &str| is_meant(&text.split(' ').map(str::to_owned).collect::<Vec<_>>());
         assert!(is_meant("etchd-bench put --total=5"));
         assert!(is_meant("etchd-bench --conns 2 --precise --clients=5 txn-mixed"));
+        assert!(is_meant("etchd-bench --endpoints a:1 mvcc put"));
         assert!(!is_meant("etchd-bench --endpoints put run x.toml"));
         assert!(!is_meant("etchd-bench compare put.toml"));
         assert!(!is_meant("etchd-bench --help"));
@@ -218,6 +244,7 @@ mod tests {
             "lease-keepalive --total=5 --report-perfdash --cacert=a --cert=b --key=c --insecure-skip-tls-verify",
             "watch --streams=1 --watch-per-stream=1 --watched-key-total=1 --put-rate=1 --put-total=1 --key-size=1 \
              --key-space-size=1 --sequential-keys",
+            "--endpoints=a:1 mvcc put --total=5 --txn",
             "watch-get --watchers=1 --streams=1 --events=1",
             "watch-latency --streams=1 --watchers-per-stream=1 --prevkv --put-total=1 --put-rate=1 --key-size=1 --val-size=1",
         ];

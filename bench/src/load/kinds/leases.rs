@@ -6,7 +6,8 @@ use etchd::pure::wire::protobuf::{put_int_field, put_uint_field};
 use foldhash::fast::RandomState;
 
 use super::slots::Slots;
-use super::{Call, Kind, Put, Times, int_field, path};
+use super::{Call, Kind, Put, Times, int_field, path, revision};
+use crate::checks::{Event, Log};
 use crate::load::Nanos;
 
 /// Registers keys: grants a lease and puts a key with it. If leases are kept alive, the next request for the same key does
@@ -66,7 +67,10 @@ impl Kind for Lease {
             // A lease that is over has no time left.
             Step::KeepAlive if int_field(message, 3) <= 0 => call.lease = 0,
             Step::Grant => call.lease = int_field(message, 2),
-            _ => {}
+            Step::Put => {
+                self.put.log.event(Event { key: call.key, revision: revision(message), due: call.due })
+            }
+            Step::KeepAlive => {}
         }
     }
 
@@ -92,5 +96,9 @@ impl Kind for Lease {
         }
         self.calls.remove(note);
         None
+    }
+
+    fn log(&mut self) -> Option<Log> {
+        self.put.log()
     }
 }

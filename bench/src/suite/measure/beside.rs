@@ -5,26 +5,27 @@ use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
-use etchd::pure::wire::protobuf::{put_int_field, put_uint_field};
-
 use super::clients::{alone, warm};
 use super::{MANY, Subject, Values};
 use crate::compare::{median, quantile};
 use crate::control::Control;
-use crate::suite::drive::{self, Shape};
+use crate::suite::drive::{self, Shape, Until};
 use crate::suite::requests::{self, List, NAMESPACES, Requests, VALUE_BYTES, Which, gets, puts};
+use crate::system;
 
 /// Clients that list.
 const LISTERS: Shape = Shape { connections: 16, streams: 1 };
-/// Watchers that read nothing, and their connections.
-const STALLED: (usize, usize) = (1_000, 10);
+/// Watchers that read nothing.
+const STALLED: usize = 1_000;
+/// Puts whose events are several times as large as a narrow stream.
+const STALLING_PUTS: u64 = 1_000;
 /// Watchers that are created before their answers are waited for.
 const CREATED_TOGETHER: u64 = 1_000;
 /// Runs of puts among which some have to meet a checkpoint, the puts of each, and the bytes of their values.
 const CHECKPOINT_RUNS: (usize, u64, usize) = (64, 500, 4_000);
 
 /// Makes one request after the other until some work is done, and gives their microseconds. With `every`, they are due at
-/// this interval, and count from then.
+/// this interval, and count from then. The client wakes promptly, because its wait for a processor is not the server's.
 pub(super) fn calls_during<T>(
     control: &mut Control,
     requests: &Requests,
@@ -34,6 +35,10 @@ pub(super) fn calls_during<T>(
     let is_over = AtomicBool::new(false);
     std::thread::scope(|scope| {
         let client = scope.spawn(|| -> Values {
+            if every.is_some() {
+                // Where the system refuses that, the figure contains more of the client's own wait for a processor.
+                system::wake_promptly().unwrap_or_default();
+            }
             let (mut took, mut due) = (Vec::new(), Instant::now());
             while took.is_empty() || !is_over.load(Ordering::Relaxed) {
                 std::thread::sleep(due.saturating_duration_since(Instant::now()));
@@ -60,28 +65,52 @@ fn p99_during(
     Ok(vec![quantile(&loud, 0.99) / quantile(&quiet, 0.99)])
 }
 
-fn beside_lists(subject: &Subject<'_>, requests: &Requests) -> Values {
+fn beside_lists(subject: &Subject<'_>, requests: &Requests, is_nice: bool) -> Values {
     // A tenth of the keys, because etcd holds each answer in memory several times.
     let lists = requests::lists(List::Last(NAMESPACES / 10), subject.keys, 0);
     let target = subject.cluster.target(0, subject.settings.threads)?;
+    let until = subject.a_while();
+    let list = || {
+        if is_nice {
+            system::give_way().map_err(|error| format!("nice 19: {error}"))?;
+        }
+        drive::exchange(&target, &[], &lists, LISTERS, until).map(drop)
+    };
+    // A thread can't get its priority back, so the lists have their own.
     p99_during(subject, requests, || {
-        drive::exchange(&target, &[], &lists, LISTERS, subject.a_while()).map(drop)
+        std::thread::scope(|scope| scope.spawn(list).join().expect("the thread of the lists panicked"))
     })
 }
 
 /// The p99 of puts beside clients that list.
 pub fn put_beside_lists(subject: &mut Subject<'_>) -> Values {
-    beside_lists(subject, &puts(Which::Hot, VALUE_BYTES))
+    beside_lists(subject, &puts(Which::Hot, VALUE_BYTES), false)
 }
 
 /// The p99 of gets beside clients that list.
 pub fn get_beside_lists(subject: &mut Subject<'_>) -> Values {
-    beside_lists(subject, &gets(Which::Hot))
+    beside_lists(subject, &gets(Which::Hot), false)
+}
+
+/// The p99 of gets and of puts beside clients that list but give way to all other threads. What remains is the server's part.
+pub fn nice_lists(subject: &mut Subject<'_>) -> Values {
+    let get = beside_lists(subject, &gets(Which::Hot), true)?;
+    Ok([get, beside_lists(subject, &puts(Which::Hot, VALUE_BYTES), true)?].concat())
 }
 
 /// The p99 of puts while a snapshot is sent.
 pub fn snapshot(subject: &mut Subject<'_>) -> Values {
-    let mut control = subject.cluster.control(0)?;
+    beside_snapshot(subject, subject)
+}
+
+/// The p99 of puts while another server of the same size sends a snapshot. That is the part of the machine and of the receiver.
+pub fn other_snapshot(subject: &mut Subject<'_>) -> Values {
+    let cluster = subject.cluster.another(&subject.settings.folder)?;
+    beside_snapshot(subject, &Subject::new(cluster, subject.settings, subject.keys)?)
+}
+
+fn beside_snapshot(subject: &Subject<'_>, sender: &Subject<'_>) -> Values {
+    let mut control = sender.cluster.control(0)?;
     let receive = || control.call("/etcdserverpb.Maintenance/Snapshot", &[]).map(drop);
     p99_during(subject, &puts(Which::Hot, VALUE_BYTES), receive)
 }
@@ -89,12 +118,7 @@ pub fn snapshot(subject: &mut Subject<'_>) -> Values {
 /// The p99 of puts while a compaction removes an old version of each key.
 pub fn compaction(subject: &mut Subject<'_>) -> Values {
     subject.fill(0..subject.keys)?;
-    let (mut control, mut request) = (subject.cluster.control(0)?, Vec::new());
-    put_int_field(&mut request, 1, control.revision()?);
-    // The answer comes when the old versions are gone.
-    put_uint_field(&mut request, 2, 1);
-    let compact = || control.call("/etcdserverpb.KV/Compact", &request).map(drop);
-    p99_during(subject, &puts(Which::Hot, VALUE_BYTES), compact)
+    p99_during(subject, &puts(Which::Hot, VALUE_BYTES), || subject.compact())
 }
 
 /// The p99 of puts while etchd writes a checkpoint. etcd has none, because it writes its database all the time.
@@ -119,16 +143,32 @@ pub fn checkpoint(subject: &mut Subject<'_>) -> Values {
 
 /// The p50 of puts of a key whose watchers read nothing.
 pub fn stalled_watchers(subject: &mut Subject<'_>) -> Values {
-    let ((watchers, connections), requests) = (STALLED, puts(Which::Hot, VALUE_BYTES));
+    beside_stalled(subject, 10, false)
+}
+
+/// The p50 of puts of a key whose watchers read nothing, and have a connection each.
+pub fn stalled_connections(subject: &mut Subject<'_>) -> Values {
+    // The kernel takes megabytes for each socket. A watcher that has one for itself would not stall for a long time.
+    beside_stalled(subject, STALLED, true)
+}
+
+fn beside_stalled(subject: &mut Subject<'_>, connections: usize, are_narrow: bool) -> Values {
+    let requests = puts(Which::Hot, VALUE_BYTES);
     drive::at_rest(&subject.cluster.pids());
     let quiet = alone(subject, &requests)?;
     let mut stalled = Vec::new();
     for _ in 0..connections {
         let mut control = subject.cluster.control(0)?;
-        (0..watchers / connections).try_for_each(|_| control.watch(&[requests::watch(0)], true))?;
+        if are_narrow {
+            control.narrow_streams();
+        }
+        (0..STALLED / connections).try_for_each(|_| control.watch(&[requests::watch(0)], true))?;
         stalled.push(control);
     }
     // The first events only fill the buffers on their way.
+    if are_narrow {
+        subject.send(&requests, MANY, Until::Count(STALLING_PUTS))?;
+    }
     alone(subject, &requests)?;
     let loud = alone(subject, &requests)?;
     drop(stalled);

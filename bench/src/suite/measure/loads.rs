@@ -6,6 +6,7 @@ use std::time::Instant;
 use super::{MANY, Subject, Values};
 use crate::cost::Sample;
 use crate::report::Faults;
+use crate::report::escape::printable;
 use crate::scenario::Scenario;
 use crate::suite::drive::{self, Shape, Spent, Until};
 use crate::suite::requests::{self, List, NAMESPACES, Requests, VALUE_BYTES, Which, gets, lists, puts};
@@ -132,12 +133,12 @@ fn watch_with(subject: &mut Subject<'_>, setting: &str) -> Values {
     let report = crate::run::run(&Scenario::parse(&text)?, &text, &target, &channel().0)?;
     let watch = &report.watches[0];
     if let Some(why) = watch.errors.keys().chain(report.requests[0].errors.keys()).next() {
-        return Err(why.escape_debug().to_string());
+        return Err(printable(why));
     }
     if watch.faults != Faults::default() || !report.verdict.is_clean() {
         return Err("events or writes are missing, repeated or in the wrong order".to_owned());
     }
     let cost = report.cost.as_ref().ok_or("the server's process can't be found")?;
     let cpu_us = cost.cpu_us_per_request * report.requests[0].latency.count() as f64;
-    Ok(vec![cpu_us / watch.delay.count() as f64, watch.delay.at(0.99)])
+    Ok(vec![cpu_us / (watch.delay.count() - watch.unread) as f64, watch.delay.at(0.99)])
 }

@@ -2,10 +2,13 @@
 
 pub mod beside;
 pub mod clients;
+pub mod greedy;
 pub mod loads;
 pub mod store;
 
 use std::ops::Range;
+
+use etchd::pure::wire::protobuf::{put_int_field, put_uint_field};
 
 use super::Settings;
 use super::drive::{self, Shape, Spent, Until};
@@ -51,6 +54,15 @@ impl<'a> Subject<'a> {
     fn fill(&mut self, keys: Range<u64>) -> Result<(), String> {
         let (requests, count) = transactions(keys, VALUE_BYTES);
         self.send(&requests, FILLING, Until::Count(count)).map(drop)
+    }
+
+    /// Removes all old versions, and waits until they are gone.
+    fn compact(&self) -> Result<(), String> {
+        let (mut control, mut request) = (self.cluster.control(0)?, Vec::new());
+        put_int_field(&mut request, 1, control.revision()?);
+        // The answer comes when the old versions are gone.
+        put_uint_field(&mut request, 2, 1);
+        control.call("/etcdserverpb.KV/Compact", &request).map(drop)
     }
 
     /// Sends requests to the leader.

@@ -24,6 +24,15 @@ pub fn size(subject: &mut Subject<'_>) -> Values {
     Ok(vec![memory, (blocks * BLOCK_BYTES) as f64 / subject.keys as f64])
 }
 
+/// Bytes of memory and of files for each key, after a compaction and a defragmentation.
+pub fn defragmented(subject: &mut Subject<'_>) -> Values {
+    // A server refuses to compact at the same revision twice.
+    subject.fill(0..1)?;
+    subject.compact()?;
+    subject.cluster.control(0)?.call("/etcdserverpb.Maintenance/Defragment", &[])?;
+    size(subject)
+}
+
 /// The time of a start after a kill, and the bytes of memory for each key after it.
 pub fn start(subject: &mut Subject<'_>) -> Values {
     subject.cluster.kill(0);

@@ -10,6 +10,7 @@
 mod peers;
 mod process;
 mod shards;
+mod usage;
 
 use std::cmp::Ordering;
 
@@ -28,6 +29,7 @@ use crate::stdx::histogram::Histogram;
 
 pub use process::Process;
 pub use shards::ShardCounts;
+pub use usage::render as render_usage;
 
 /// The content type of the text.
 pub const CONTENT_TYPE: &str = "text/plain; version=0.0.4; charset=utf-8; escaping=underscores";
@@ -472,6 +474,11 @@ fn calls(families: &mut Families, now: &Sources<'_>) {
 
 /// Adds the metrics that etcd does not have.
 fn clients(families: &mut Families, now: &Sources<'_>) {
+    families.counter(
+        "etchd_client_limit_refusals_total",
+        "Requests and watches that were refused because their client was over a limit.",
+        now.shards.over_limits,
+    );
     let watch = now.shards.watch;
     families.add(
         "etchd_client_bounds_reached_total",

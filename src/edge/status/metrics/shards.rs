@@ -30,6 +30,8 @@ pub struct ShardCounts {
     pub outstanding: usize,
     /// The number of proposals that have failed.
     pub proposals_failed: u64,
+    /// The number of requests and watches that a limit for clients has refused.
+    pub over_limits: u64,
     /// The counters of watches.
     pub watch: watch::Counts,
     /// The results of health requests.
@@ -50,6 +52,7 @@ impl ShardCounts {
             held_bytes: 0,
             outstanding: 0,
             proposals_failed: 0,
+            over_limits: 0,
             watch: watch::Counts::default(),
             health: HealthCounters::default(),
         }
@@ -81,6 +84,7 @@ impl ShardCounts {
         self.held_bytes += other.held_bytes;
         self.outstanding += other.outstanding;
         self.proposals_failed += other.proposals_failed;
+        self.over_limits += other.over_limits;
         self.watch.add(&other.watch);
         self.health.add(&other.health);
     }

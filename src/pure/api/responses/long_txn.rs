@@ -5,7 +5,7 @@
 
 use std::collections::VecDeque;
 
-use super::txn::{RangeResponse, ResponseOp, TxnResponse, measure, write_op_head};
+use super::txn::{RangeResponse, ResponseOp, TxnResponse, Values, measure, write_op_head};
 use super::{Body, Piece, StoredKv};
 use crate::limits::response::BYTES_PER_UNIT;
 use crate::pure::api::codec::WriteField;
@@ -14,9 +14,11 @@ use crate::stdx::prefetch;
 use crate::stdx::work::Work;
 
 /// Records lie in the order of revisions, so those of a list lie far apart. The one this far ahead is prefetched.
-const PREFETCH_DISTANCE: usize = 6;
+const PREFETCH_DISTANCE: usize = 8;
 /// Bytes of a record that are prefetched. The processor itself foresees the rest of a longer one.
 const PREFETCH_BYTES_MAX: usize = 512;
+/// Records whose lengths can be added up for one unit of work.
+const MEASURED_PER_UNIT: usize = 32;
 
 /// A long answer to a transaction. [`LongTxn::measure`] has to be called until it returns the length, and
 /// then [`LongTxn::fill`] until it returns true.
@@ -51,30 +53,39 @@ impl<R: StoredKv> LongList<R> {
 
     /// Continues to measure. Returns false if the work was spent before the end.
     pub fn measure(&mut self, work: &mut Work) -> bool {
-        for record in &self.records.as_slice()[self.measured..] {
+        // The reference to a record knows its length, but not that of its value.
+        let per_unit = if self.range.values == Values::Included { MEASURED_PER_UNIT } else { 1 };
+        for records in self.records.as_slice()[self.measured..].chunks(per_unit) {
             if work.is_spent() {
                 return false;
             }
             work.charge(1);
-            self.bytes += self.range.record_field_len(record);
-            self.measured += 1;
+            self.bytes += records.iter().map(|record| self.range.record_field_len(record)).sum::<usize>();
+            self.measured += records.len();
         }
         true
     }
 
     /// Appends records until the message has about `bytes_max` bytes. Returns true if no record is left.
     pub fn fill(&mut self, body: &mut Body<R>, bytes_max: usize, work: &mut Work) -> bool {
+        let (records, mut done) = (self.records.as_slice(), 0);
         let mut before = body.message_len();
-        while before < bytes_max && !work.is_spent() {
-            let Some(record) = self.records.next() else { return true };
-            if let Some(later) = self.records.as_slice().get(PREFETCH_DISTANCE).map(R::kv_bytes) {
-                prefetch::lines(later.as_ptr(), later.len().min(PREFETCH_BYTES_MAX));
+        let is_over = loop {
+            if before >= bytes_max || work.is_spent() {
+                break false;
             }
-            self.range.encode_record(&record, body);
+            let Some(record) = records.get(done) else { break true };
+            done += 1;
+            if let Some(later) = records.get(done + PREFETCH_DISTANCE).map(R::kv_bytes) {
+                prefetch::far_lines(later.as_ptr(), later.len().min(PREFETCH_BYTES_MAX));
+            }
+            self.range.encode_record(record, body);
             let bytes = std::mem::replace(&mut before, body.message_len());
             work.charge(1 + ((before - bytes) / BYTES_PER_UNIT) as u32);
-        }
-        false
+        };
+        // Dropping a record is an atomic operation, which would wait for the copy before it.
+        self.records.by_ref().take(done).for_each(drop);
+        is_over
     }
 }
 

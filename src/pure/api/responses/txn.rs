@@ -82,8 +82,14 @@ impl<R: StoredKv> RangeResponse<R> {
 
     /// Appends the encoded message.
     pub fn encode(&self, body: &mut Body<R>) {
+        self.encode_with(&self.records, body);
+    }
+
+    /// Appends the encoded message as if these were its records.
+    #[inline]
+    pub fn encode_with(&self, records: &[R], body: &mut Body<R>) {
         self.encode_head(body);
-        for record in &self.records {
+        for record in records {
             self.encode_record(record, body);
         }
         self.encode_tail(body);
@@ -97,6 +103,7 @@ impl<R: StoredKv> RangeResponse<R> {
     }
 
     /// Appends one record as if it were among `records`.
+    #[inline]
     pub fn encode_record(&self, record: &R, body: &mut Body<R>) {
         pb::put_message_head(body.out(), 2, self.record_len(record));
         match self.values {
@@ -112,10 +119,12 @@ impl<R: StoredKv> RangeResponse<R> {
     }
 
     /// Bytes that [`RangeResponse::encode_record`] appends.
+    #[inline]
     pub fn record_field_len(&self, record: &R) -> usize {
         pb::message_field_len(2, self.record_len(record))
     }
 
+    #[inline]
     fn record_len(&self, record: &R) -> usize {
         match self.values {
             Values::Included => record.kv_bytes().len(),

@@ -8,7 +8,8 @@ use super::super::rpcs::{Kind, Rpc};
 use super::{API_FILES, Schema};
 use crate::pure::wire::protobuf::{self as pb, Reader, Value};
 
-const OTHERS: [&str; 4] = [
+const OTHERS: [&str; 5] = [
+    include_str!("../../../../schema/etchd/usage.proto"),
     include_str!("../../../../schema/etchd/settings.proto"),
     include_str!("../../../../schema/etcd/membership.proto"),
     include_str!("../../../../schema/etcd/raft_internal.proto"),

@@ -38,6 +38,7 @@ fn view(store: &mut Store, leases: &LeaseTable) -> View {
         db_bytes: 0,
         db_bytes_in_use: 0,
         settings: crate::pure::node::Settings::STANDARD,
+        others_wrote_at: None,
     }
 }
 

@@ -30,12 +30,15 @@ use crate::pure::api::responses::Values;
 use crate::pure::api::rpcs::Rpc;
 use crate::pure::apply::TxnRun;
 use crate::pure::front::admission::Admission;
+use crate::pure::front::shares::ClientKey;
 use crate::pure::mvcc::{HashWalk, RangeWalk};
 use crate::pure::session::{MemoryPurpose, Meta, StreamId};
 use crate::pure::types::{LeaseId, Revision};
+use crate::pure::usage::{Holding, SizeWalk};
 use crate::pure::watch::StreamKey;
 use crate::stdx::slab::{Key, Slab};
 use crate::stdx::time::Monotonic;
+use crate::stdx::turns::{Queue, Turns};
 
 /// The bytes of a call's entries in tables and of its state, without what the state refers to.
 const CALL_BYTES: usize = 512;
@@ -44,13 +47,14 @@ const CALL_BYTES: usize = 512;
 #[derive(Default)]
 pub struct Calls {
     all: Slab<Call>,
-    /// Long reads that wait for a slice, in the order of their turns.
-    reading: VecDeque<Key>,
+    /// Long reads that wait for a slice. Clients take turns, and the snapshots of a client have a turn of their own.
+    reading: Turns<(ClientKey, bool), VecDeque<Key>>,
     /// The floors of snapshots, whether these are read or wait for their clients.
     pub snapshot_floors: Floors,
 }
 
 impl Calls {
+    #[inline]
     pub fn insert(&mut self, call: Call) -> Key {
         self.all.insert(call)
     }
@@ -78,12 +82,14 @@ impl Calls {
 
     /// Puts a read at the end of the queue for slices.
     pub fn read_in_turn(&mut self, key: Key) {
-        self.reading.push_back(key);
+        if let Some(Call { origin, .. }) = self.all.get(key) {
+            self.reading.of((origin.client, origin.rpc == Rpc::Snapshot)).push_back(key);
+        }
     }
 
     /// The read that gets the next slice. Its call may have ended.
     pub fn next_to_read(&mut self) -> Option<Key> {
-        self.reading.pop_front()
+        self.reading.pop()
     }
 
     /// True if a read waits for a slice.
@@ -93,7 +99,7 @@ impl Calls {
 
     /// The lowest revision that reads need.
     pub fn floor(&self) -> Option<Revision> {
-        let reads = self.reading.iter().filter_map(|key| self.get(*key)).filter_map(Call::floor);
+        let reads = self.reading.values().filter_map(|key| self.get(*key)).filter_map(Call::floor);
         reads.chain(self.snapshot_floors.least()).min()
     }
 }
@@ -102,6 +108,7 @@ impl Calls {
 #[derive(Clone, Copy, Debug)]
 pub struct Origin {
     pub connection: Key,
+    pub client: ClientKey,
     pub stream: StreamId,
     pub rpc: Rpc,
     /// The time at which the request came.
@@ -126,12 +133,14 @@ pub struct Call {
     pub charged_bytes: usize,
     /// The weight of the call among the long answers that the connection is being sent.
     pub weight: u32,
+    /// The prefix under which a long read is counted.
+    pub prefix: Option<Box<[u8]>>,
 }
 
 /// The state of a call.
 ///
 /// ```text
-/// unary:   (NoLeader | Waiting | ReadIndex -->) Asked | Range | Txn | Hash (--> Answering) --> answered
+/// unary:   (NoLeader | Waiting | ReadIndex -->) Asked | Range | Txn | Hash | Size (--> Answering) --> answered
 /// streams: (NoLeader | Waiting | ReadIndex -->) RangeStream | Snapshot --> ended
 ///          Watch, KeepAlive, Health: until cancelled or ended
 /// ```
@@ -171,12 +180,14 @@ pub enum State {
     Txn { run: Box<TxnRun>, revision: Revision, compact_revision: Revision },
     /// Computes a hash.
     Hash { walk: Box<HashWalk>, revision: Revision },
+    /// Adds up the records under each prefix.
+    Size(Box<SizeWalk>),
     /// Sends a range in chunks.
     RangeStream(Box<StreamRead>),
     /// Sends the database in chunks. It keeps its own floor.
     Snapshot(Box<SnapshotRead>),
-    /// A watch stream.
-    Watch { hub_stream: StreamKey, meta: Meta },
+    /// A watch stream, with its part of its client's watches.
+    Watch { hub_stream: StreamKey, meta: Meta, watches: Box<Holding> },
     /// A keepalive stream, with the number of renewals that are not answered yet. `half_closed` is true if
     /// the client sends no more.
     KeepAlive { unanswered: usize, half_closed: bool, meta: Meta },
@@ -207,7 +218,7 @@ impl State {
     /// anew.
     pub fn is_unsent(&self) -> bool {
         match self {
-            State::Range { .. } | State::Txn { .. } | State::Hash { .. } => true,
+            State::Range { .. } | State::Txn { .. } | State::Hash { .. } | State::Size(_) => true,
             State::Answering(answer) => !answer.announced,
             _ => false,
         }
@@ -222,6 +233,7 @@ impl State {
                 State::Txn { run, .. } => request + run.kept_bytes(),
                 State::RangeStream(read) => request + read.kept_bytes(),
                 State::Snapshot(_) => SnapshotRead::KEPT_BYTES,
+                State::Size(_) => request + SizeWalk::KEPT_BYTES,
                 State::Answering(answer) => answer.kept_bytes(),
                 State::Waiting { message, .. }
                 | State::ReadIndex { message, .. }
@@ -262,7 +274,7 @@ impl State {
     /// The weight of the call among the long answers that a connection may be sent at the same time.
     pub fn weight(&self) -> u32 {
         match self {
-            State::Range { .. } | State::Hash { .. } => 1,
+            State::Range { .. } | State::Hash { .. } | State::Size(_) => 1,
             State::Txn { .. } => LONG_ANSWERS_MAX,
             State::RangeStream(read) => u32::from(read.floor().is_some()),
             State::Snapshot(read) => u32::from(!read.is_waiting),
@@ -282,6 +294,7 @@ impl Call {
             has_no_turn: false,
             charged_bytes: 0,
             weight: 0,
+            prefix: None,
         }
     }
 

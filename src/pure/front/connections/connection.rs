@@ -1,6 +1,7 @@
 //! One client connection of the shard.
 
 use std::collections::VecDeque;
+use std::sync::Arc;
 use std::time::Duration;
 
 use hashbrown::HashMap;
@@ -11,7 +12,9 @@ use crate::limits::shard::{STALLED_SECONDS, STALLED_SECONDS_UNDER_MEMORY_PRESSUR
 use crate::pure::front::calls::Call;
 use crate::pure::front::config::{Peer, Serves};
 use crate::pure::front::identity::KnownToken;
+use crate::pure::front::shares::ClientKey;
 use crate::pure::session::{self, Account, MemoryPurpose, Session, StreamId};
+use crate::pure::usage::{ClientTotals, Held, Holding, Usage};
 use crate::stdx::slab::Key;
 use crate::stdx::time::Monotonic;
 
@@ -23,6 +26,16 @@ pub struct Connection {
     pub serves: Serves,
     pub peer: Peer,
     pub known_token: Option<KnownToken>,
+    /// The client that the connection belongs to, and the user by which it does, if it does.
+    pub client: ClientKey,
+    pub user: Option<Arc<str>>,
+    /// The connection's part of the memory of its client. It is kept up only while that has a limit.
+    pub memory: Holding,
+    /// What the connection has counted for the meter, apart from the bytes. Of those, the meter has taken `collected_bytes`.
+    pub usage: Usage,
+    pub collected_bytes: u64,
+    /// True if the meter knows that the connection may have counted something.
+    pub is_counting: bool,
     /// Calls for which more events can come, or which the client can cancel.
     pub calls: HashMap<StreamId, Key, foldhash::fast::FixedState>,
     /// Requests that the client has given up, and that the sequencer has not answered yet.
@@ -42,6 +55,8 @@ pub struct Connection {
     /// Set when the session is over. A client that has not read the last bytes by this time is disconnected.
     pub linger_until: Option<Monotonic>,
     pub accepted_at: Monotonic,
+    /// The time at which bytes came last.
+    pub received_at: Monotonic,
     /// This field and the next two are what `Connections` has noted last: when the connection is woken,
     /// whether it is in its handshake, and how many bytes it holds.
     pub timer: Option<Monotonic>,
@@ -63,6 +78,7 @@ impl Connection {
         key: Key,
         serves: Serves,
         peer: Peer,
+        (client, totals): (ClientKey, Arc<ClientTotals>),
         config: session::Config,
         seed: u64,
         now: Monotonic,
@@ -73,6 +89,12 @@ impl Connection {
             serves,
             peer,
             known_token: None,
+            client,
+            user: None,
+            memory: Holding::new(totals, Held::Bytes),
+            usage: Usage::default(),
+            collected_bytes: 0,
+            is_counting: false,
             calls: HashMap::with_hasher(foldhash::fast::FixedState::with_seed(seed)),
             given_up: Vec::new(),
             long_answers: LongAnswers::default(),
@@ -84,6 +106,7 @@ impl Connection {
             ended: false,
             linger_until: None,
             accepted_at: now,
+            received_at: now,
             timer: None,
             is_in_handshake: true,
             held_bytes: 0,

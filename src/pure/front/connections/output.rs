@@ -1,7 +1,7 @@
 //! What the loop has to do for connections: mainly to send their bytes.
 //!
-//! Connections with little to send come before those with much. A connection is in at most one of the queues,
-//! and in none of them while its bytes are being sent.
+//! Connections with little to send come before those with much, and in both queues their clients take turns. A connection is in at
+//! most one of the queues, and in none of them while its bytes are being sent.
 
 use std::collections::VecDeque;
 
@@ -9,8 +9,10 @@ use super::connection::Connection;
 use super::input::Input;
 use super::registry::Connections;
 use crate::limits;
+use crate::pure::front::shares::ClientKey;
 use crate::pure::session::Transmit;
 use crate::stdx::slab::Key;
+use crate::stdx::turns::{Queue, Turns};
 
 /// What the loop has to do for a connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -30,9 +32,9 @@ pub enum Outgoing {
 #[derive(Default)]
 pub struct Output {
     /// Connections that may have something to send.
-    small: VecDeque<Key>,
+    small: Turns<ClientKey, VecDeque<Key>>,
     /// Connections that were found to have much to send.
-    large: VecDeque<Key>,
+    large: Turns<ClientKey, VecDeque<Key>>,
     /// What the loop has to do before it sends.
     commands: VecDeque<Outgoing>,
 }
@@ -42,7 +44,7 @@ impl Output {
     pub fn add(&mut self, connection: &mut Connection) {
         if !connection.is_in_output && !connection.is_sending {
             connection.is_in_output = true;
-            self.small.push_back(connection.key);
+            self.small.of(connection.client).push_back(connection.key);
         }
     }
 
@@ -86,10 +88,10 @@ impl Output {
         if let Some(command) = self.commands.pop_front() {
             return Some(command);
         }
-        while let Some(key) = self.small.pop_front() {
+        while let Some(key) = self.small.pop() {
             let Some(connection) = connections.get_mut(key) else { continue };
             if connection.session.unsent_bytes() > limits::shard::SEND_SMALL_BYTES_MAX {
-                self.large.push_back(key);
+                self.large.of(connection.client).push_back(key);
                 continue;
             }
             transmit.set_bytes_max(limits::shard::SEND_BYTES_MAX);
@@ -99,7 +101,7 @@ impl Output {
             }
         }
         while *budget > 0 {
-            let key = self.large.pop_front()?;
+            let key = self.large.pop()?;
             let is_alone = self.large.is_empty();
             transmit.set_bytes_max(if is_alone {
                 limits::shard::SEND_BYTES_MAX

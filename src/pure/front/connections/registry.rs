@@ -10,6 +10,7 @@ use super::connection::Connection;
 use crate::limits::shard::{
     HANDSHAKE_GRACE_MILLISECONDS, HANDSHAKES_MAX, SHARD_HELD_BYTES_MAX, STALLED_LOOK_SECONDS,
 };
+use crate::pure::front::shares::Shares;
 use crate::stdx::slab::Key;
 use crate::stdx::time::Monotonic;
 
@@ -127,10 +128,10 @@ impl Connections {
         self.held_bytes_max = bytes;
     }
 
-    /// The bytes that a connection may hold when memory is short, and `None` otherwise. Connections that hold
-    /// less are still served, and together they hold at most half as much again.
-    pub fn share(&self) -> Option<usize> {
-        (self.held_bytes > self.held_bytes_max).then_some(self.held_bytes_max / 2 / self.live.max(1))
+    /// The bytes that all connections may hold together when memory is short, and `None` otherwise. Clients get equal parts of
+    /// them. Connections that hold less than their parts are still served, and together they hold at most that much again.
+    pub fn shared_bytes(&self) -> Option<usize> {
+        (self.held_bytes > self.held_bytes_max).then_some(self.held_bytes_max / 2)
     }
 
     /// When the next connection has to be woken or looked at.
@@ -200,15 +201,17 @@ impl Connections {
     }
 
     /// Checks at intervals for stalled connections, a part of them in each turn.
-    pub fn take_stalled(&mut self, now: Monotonic) -> Vec<Key> {
+    pub fn take_stalled(&mut self, shares: &Shares, now: Monotonic) -> Vec<Key> {
         let mut stalled = Vec::new();
         if self.stalled_look_at > now {
             return stalled;
         }
-        let share = self.share();
+        let shared = self.shared_bytes();
         let end = self.slots.len().min(self.stalled_looked + STALLED_LOOKS_PER_TURN);
         for connection in self.slots[self.stalled_looked..end].iter_mut().flatten() {
-            if connection.is_stalled(share, now) {
+            if connection
+                .is_stalled(shared.map(|bytes| bytes / shares.parts_of_memory(connection.client)), now)
+            {
                 stalled.push(connection.key);
             }
         }

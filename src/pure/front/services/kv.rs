@@ -2,10 +2,12 @@
 //!
 //! Requests are decoded and validated in etcd's order, then admitted, then read or proposed.
 
+use std::collections::VecDeque;
+
 use bytes::Bytes;
 
 use crate::limits;
-use crate::limits::response::WHOLE_RECORDS_MAX;
+use crate::limits::response::{SMALL_BYTES, WHOLE_RECORDS_MAX};
 use crate::pure::api::codec::{decode, decode_request, decode_txn};
 use crate::pure::api::requests::{
     CompactionRequest, DeleteRangeRequest, GetView, PutView, RangeRequest, RequestOp, TxnRequest,
@@ -24,10 +26,9 @@ use crate::pure::front::calls::long_answer::LongAnswer;
 use crate::pure::front::calls::range_stream::{Chunk, StreamRead};
 use crate::pure::front::calls::{Call, Slice, State};
 use crate::pure::front::request::{Admitted, HandlerResult, Request, Responder};
-use crate::pure::mvcc::{Access, KvView, OutOfReach, RangeWalk, RecordRef};
-use crate::pure::session::Session;
+use crate::pure::mvcc::{Access, KvView, OutOfReach, RangeWalk, RecordRef, Version};
+use crate::pure::session::{Session, StreamId};
 use crate::pure::types::Revision;
-use crate::pure::wire::protobuf as pb;
 use crate::stdx::work::{Step, Work};
 
 pub fn range(request: &mut Request<'_>) -> HandlerResult {
@@ -42,21 +43,30 @@ pub fn range(request: &mut Request<'_>) -> HandlerResult {
 /// Reads the newest version of one key. Most reads are of this kind, and need neither a walk nor a call.
 fn get_key(request: &mut Request<'_>, key: &[u8]) -> HandlerResult {
     let mut admitted = request.admit(Wanted::Keys(key, b""))?;
-    let kv = &admitted.view.kv;
-    let records = match kv.get(key, kv.revision()).map(|version| kv.record(version.addr)) {
-        None => Vec::new(),
-        Some(Access::Ready(record)) => vec![record],
+    let (kv, own) = (&admitted.view.kv, admitted.origin.stream);
+    let version = match admitted.context.found_ahead.front() {
+        Some(&(stream, version)) if stream == own => {
+            admitted.context.found_ahead.pop_front();
+            Some(version)
+        }
+        Some(_) | None => kv.get(key, kv.revision()),
+    };
+    let record = match version.map(|version| kv.record(version.addr)) {
+        None => None,
+        Some(Access::Ready(record)) => Some(record),
         Some(Access::Pending) => {
             let range = RangeRequest { key: Bytes::copy_from_slice(key), ..RangeRequest::default() };
             return walk_range(admitted, &range);
         }
     };
-    let (header, count) = (Some(admitted.newest_header()), records.len() as i64);
+    let (header, count) = (Some(admitted.newest_header()), i64::from(record.is_some()));
     admitted.context.input.work.charge(1);
-    answer_range(
-        &mut admitted,
-        &RangeResponse { header, records, values: Values::Included, more: false, count },
-    );
+    // The record stays outside of the response, whose list would need an allocation.
+    let response =
+        RangeResponse { header, records: Vec::new(), values: Values::Included, more: false, count };
+    let mut body = Body::with_capacity(0, capacity_for(record.as_slice()));
+    response.encode_with(record.as_slice(), &mut body);
+    admitted.answer_body(body);
     Ok(admitted.leave())
 }
 
@@ -71,9 +81,11 @@ fn walk_range(admitted: Admitted<'_, '_>, range: &RangeRequest) -> HandlerResult
     Ok(admitted.read(state))
 }
 
-/// Looks up the first keys of the ranges that a client has sent together, so that each does not wait for memory by itself.
-pub fn prefetch_ranges(session: &Session, kv: &KvView) {
-    kv.prefetch(session.waiting_calls(Rpc::Range as u16).filter_map(|message| pb::first_bytes(message, 1)));
+/// Looks up the keys of the gets that a client has sent together, so that each does not wait for memory by itself.
+pub fn get_ahead(session: &Session, kv: &KvView, found: &mut VecDeque<(StreamId, Version)>) {
+    let calls = session.waiting_calls(Rpc::Range as u16);
+    let keys = calls.filter_map(|(stream, message)| Some((stream, GetView::decode(message)?.key)));
+    kv.get_ahead(keys, |stream, version| found.push_back((stream, version)));
 }
 
 /// True if a range has to show everything that any client was told before it. Undecodable requests are refused by their
@@ -129,7 +141,7 @@ pub fn read_answer(to: &mut Responder<'_>, call: &mut Call, work: &mut Work) -> 
 }
 
 fn answer_range(to: &mut Responder<'_>, response: &RangeResponse) {
-    let mut body = Body::with_capacity(0, capacity_of(response));
+    let mut body = Body::with_capacity(0, capacity_for(&response.records));
     response.encode(&mut body);
     to.answer_body(body);
 }
@@ -165,10 +177,10 @@ fn send_answer(to: &mut Responder<'_>, answer: &mut LongAnswer, work: &mut Work)
     }
 }
 
-/// The capacity for a response whose records are small. Large records are not copied.
-fn capacity_of(response: &RangeResponse) -> usize {
+/// The capacity for a response with these records. Large records are not copied.
+fn capacity_for(records: &[RecordRef]) -> usize {
     let copied = |bytes: usize| if bytes <= limits::response::RECORD_COPIED_BYTES_MAX { bytes } else { 0 };
-    64 + response.records.iter().map(|record| 8 + copied(record.kv_bytes().len())).sum::<usize>()
+    SMALL_BYTES + records.iter().map(|record| 8 + copied(record.kv_bytes().len())).sum::<usize>()
 }
 
 pub fn range_stream(request: &mut Request<'_>) -> HandlerResult {
@@ -201,7 +213,7 @@ pub fn read_range_stream(to: &mut Responder<'_>, read: &mut StreamRead, work: &m
         Step::More | Step::Pending => return Slice::More,
         Step::Done(chunk) => chunk,
     };
-    let mut body = Body::with_capacity(0, capacity_of(&response));
+    let mut body = Body::with_capacity(0, capacity_for(&response.records));
     range_stream_chunk(&response, &mut body);
     read.adapt(body.message_len());
     to.send_body(body);
@@ -333,10 +345,10 @@ fn is_long(response: &TxnResponse) -> bool {
 
 fn answer_short_txn(to: &mut Responder<'_>, response: &TxnResponse) {
     let lists = response.responses.iter().map(|response| match response {
-        ResponseOp::Range(range) => capacity_of(range),
-        ResponseOp::Put(_) | ResponseOp::DeleteRange(_) | ResponseOp::Txn(_) => 64,
+        ResponseOp::Range(range) => capacity_for(&range.records),
+        ResponseOp::Put(_) | ResponseOp::DeleteRange(_) | ResponseOp::Txn(_) => SMALL_BYTES,
     });
-    let mut body = Body::with_capacity(0, 64 + lists.sum::<usize>());
+    let mut body = Body::with_capacity(0, SMALL_BYTES + lists.sum::<usize>());
     response.encode(&mut body);
     to.answer_body(body);
 }

@@ -18,6 +18,7 @@ pub mod lease;
 mod lock;
 pub mod maintenance;
 pub mod settings;
+mod usage;
 pub mod watch;
 
 use bytes::Bytes;
@@ -113,6 +114,8 @@ pub fn handler(rpc: Rpc) -> Handler {
         Rpc::HealthWatch => Call(health::watch),
         Rpc::HealthList => Call(health::list),
         Rpc::ChangeSettings => Call(settings::change),
+        Rpc::UsageTop => Call(usage::top),
+        Rpc::UsageSize => Call(usage::size),
     }
 }
 
@@ -170,6 +173,7 @@ pub fn read(to: &mut Responder<'_>, call: &mut Call, work: &mut Work) -> Slice {
         State::Txn { .. } => kv::read_txn(to, call, work),
         State::Answering(_) => kv::read_answer(to, call, work),
         State::Hash { walk, revision } => maintenance::read_hash(to, walk, *revision, work),
+        State::Size(walk) => usage::read_size(to, walk, work),
         State::RangeStream(read) => kv::read_range_stream(to, read, work),
         State::Snapshot(read) => maintenance::read_snapshot(to, read, work),
         State::Contender(_) => contender::search(to, call, work),

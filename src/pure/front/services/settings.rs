@@ -11,7 +11,7 @@ use crate::pure::node::{Ask, SettingsChange};
 pub fn change(request: &mut Request<'_>) -> HandlerResult {
     let message: SettingsMessage = decode_request(request.message)?;
     let admitted = request.admit(Wanted::Nothing)?;
-    Ok(admitted.ask(Ask::ChangeSettings(SettingsChange::read(&message)?), State::Settings))
+    Ok(admitted.ask(Ask::ChangeSettings(Box::new(SettingsChange::read(&message)?)), State::Settings))
 }
 
 /// Answers with all settings that apply now.

@@ -2,6 +2,8 @@
 //!
 //! `pure/watch` decides which watcher gets which event.
 
+use std::sync::Arc;
+
 use crate::limits;
 use crate::pure::api::codec::decode;
 use crate::pure::api::requests::{WatchCreateRequest, WatchRequest};
@@ -10,8 +12,10 @@ use crate::pure::api::status::Status;
 use crate::pure::front::admission::Wanted;
 use crate::pure::front::calls::{Call, State};
 use crate::pure::front::connections::connection::Connection;
+use crate::pure::front::meter::{self, Occasion};
 use crate::pure::front::request::{Client, Request, Responder, record_piece};
 use crate::pure::session::{Bound, Meta, Piece, StreamId};
+use crate::pure::usage::{Held, Holding, Measure};
 use crate::pure::watch::{self, Encoder, HeaderIds, StreamKey, WatchCreate, WatchMessage};
 use crate::stdx::slab::Key;
 
@@ -25,7 +29,8 @@ pub const REFILL_PARTS: usize = 8;
 /// Begins a stream of watches.
 pub fn open(to: &mut Responder<'_>, meta: Meta) -> Key {
     let hub_stream = to.context.watches.open(to.context.now);
-    let call = to.open_call(State::Watch { hub_stream, meta });
+    let watches = Box::new(Holding::new(Arc::clone(to.connection.memory.client()), Held::Watches));
+    let call = to.open_call(State::Watch { hub_stream, meta, watches });
     to.context.watches.give(hub_stream, call);
     call
 }
@@ -42,7 +47,11 @@ pub fn handle_message(request: &mut Request<'_>, call: Key) -> Result<(), Status
         WatchRequest::Cancel(watch) => context.watches.hub.cancel(hub_stream, watch.watch_id, &view.kv),
         WatchRequest::Progress => context.watches.hub.request_progress(hub_stream, &view.kv),
     }
-    deliver_and_pace(&mut request.without_admission().client(), call);
+    let to = request.without_admission();
+    if let Some(Call { state: State::Watch { watches, .. }, .. }) = to.context.calls.get_mut(call) {
+        watches.set(to.context.watches.hub.watches_of(hub_stream) as u64);
+    }
+    deliver_and_pace(&mut to.client(), call);
     Ok(())
 }
 
@@ -56,6 +65,7 @@ fn stream_of(client: &Client<'_>, call: Key) -> Option<StreamKey> {
 fn create(request: &mut Request<'_>, hub_stream: StreamKey, watch: WatchCreateRequest) {
     let permitted = request.admit(Wanted::Watch(&watch.key, &watch.range_end));
     let permitted = permitted.map(|_| ()).map_err(|status| status.to_string());
+    let permitted = permitted.and_then(|()| count_watch(request.without_admission(), &watch.key));
     let create = WatchCreate {
         key: watch.key,
         range_end: watch.range_end,
@@ -71,6 +81,26 @@ fn create(request: &mut Request<'_>, hub_stream: StreamKey, watch: WatchCreateRe
     // The hub queues the answer on the stream, whether or not the watch was created.
     context.watches.hub.create(hub_stream, &create, permitted, &view.kv);
     context.counters.bounds_reached[Bound::Watches as usize] += context.watches.hub.drain_refused();
+}
+
+/// Counts the request for a watch for its client and its key. Returns the reason if a limit refuses it.
+fn count_watch(
+    Responder { context, connection, view, origin }: &mut Responder<'_>,
+    key: &[u8],
+) -> Result<(), String> {
+    if let Some(line) = context.access_log.of(origin) {
+        line.runs(Some(key), view.kv.revision(), context.now);
+    }
+    if let Err(status) = connection.memory.client().admit_watch(&view.settings.client_limits, context.now) {
+        context.counters.over_limits += 1;
+        return Err(status.message.into_owned());
+    }
+    connection.usage[Measure::Watches as usize] += 1;
+    if context.meter.is_sample(Occasion::Watch) {
+        let units = u64::from(limits::slice::EVENT_UNITS);
+        context.meter.count_sample(Occasion::Watch, Some(key), [1, key.len() as u64, units, 1, 0]);
+    }
+    Ok(())
 }
 
 /// Sends the messages of a watch stream, and then holds back its requests while answers to them wait. Events
@@ -91,7 +121,7 @@ pub fn deliver(client: &mut Client<'_>, call: Key) -> bool {
     let Some(Call { origin, state: State::Watch { hub_stream, .. }, .. }) = context.calls.get(call) else {
         return true;
     };
-    let (stream, hub_stream) = (origin.stream, *hub_stream);
+    let (origin, stream, hub_stream) = (*origin, origin.stream, *hub_stream);
     let mut encoder = Encoder::new(HeaderIds {
         cluster_id: context.config.cluster_id,
         member_id: context.config.member_id,
@@ -109,6 +139,16 @@ pub fn deliver(client: &mut Client<'_>, call: Key) -> bool {
             return room > 0;
         };
         context.counters.of(Rpc::Watch).sent += 1;
+        let events = u64::from(message.event_count());
+        connection.usage[Measure::Events as usize] += events;
+        connection.usage[Measure::Time as usize] += meter::EVENT_UNITS * events;
+        if context.meter.is_sample(Occasion::Events) {
+            let usage = [0, message.pieces_bytes() as u64, meter::EVENT_UNITS * events, 0, events];
+            context.meter.count_sample(Occasion::Events, message.first_key(), usage);
+        }
+        if let Some(line) = context.access_log.of(&origin) {
+            line.answered(encoder.head(&message).len() + message.pieces_bytes());
+        }
         room = room.saturating_sub(message.pieces_bytes() + limits::watch::MESSAGE_OVERHEAD_BYTES);
         send(connection, stream, &message, &mut encoder);
         if room == 0 {

@@ -58,7 +58,13 @@ impl World {
         let (mut result, view) = (None, &self.view);
         self.front.set_time(self.now);
         self.front.visit(connection, |context, connection| {
-            let origin = Origin { connection: connection.key, stream: StreamId(1), rpc, begun: context.now };
+            let origin = Origin {
+                connection: connection.key,
+                client: connection.client,
+                stream: StreamId(1),
+                rpc,
+                begun: context.now,
+            };
             let mut client = Client { context, connection, view };
             let message = Bytes::new();
             let mut request = Request::new(client.responder(origin), meta.clone(), &message);
@@ -113,7 +119,7 @@ fn a_token_is_waited_for_until_its_login_is_applied() {
     assert_eq!(waiting.len(), 4);
     for asked in waiting {
         assert!(matches!(asked.ask, Ask::ReadIndex));
-        let reply = FromSequencer { ticket: asked.ticket, reply: Reply::ReadIndex };
+        let reply = FromSequencer::new(asked.ticket, Reply::ReadIndex);
         world.front.handle_reply(reply, &world.view);
         world.settle();
     }
@@ -150,7 +156,7 @@ fn a_signed_token_expires_to_the_second() {
     world.front = Front::new(Config { jwt: Some(Arc::new(jwt)), ..config() });
     let connection = world.connect();
     for (second, result) in [(1_000, Ok(())), (1_009, Ok(())), (1_010, Err(status::INVALID_AUTH_TOKEN))] {
-        world.front.set_unix_seconds(second);
+        world.front.set_unix_seconds(|| second);
         assert_eq!(world.reads(connection, &meta, b"anna"), result, "at {second}");
     }
 }
@@ -189,7 +195,7 @@ fn a_request_that_has_waited_runs_as_its_own_client() {
         |world: &World, code: Code| world.front.counters().rpcs()[Rpc::Range as usize].handled[code as usize];
     for request in waiting.into_iter().rev() {
         assert_eq!(handled(&world, Code::Ok), 0);
-        let reply = FromSequencer { ticket: request.ticket, reply: Reply::ReadIndex };
+        let reply = FromSequencer::new(request.ticket, Reply::ReadIndex);
         world.front.handle_reply(reply, &world.view);
     }
     assert_eq!((handled(&world, Code::Ok), handled(&world, Code::PermissionDenied)), (1, 1));
@@ -209,7 +215,7 @@ fn the_leaders_answer_about_a_lease_is_passed_on_if_the_user_may_see_its_keys() 
         assert!(matches!(asked.ask, Ask::TimeToLive { lease: 5, with_keys: true }));
         let keys = vec![Bytes::from(key)];
         let left = LeaseLeft { ttl_seconds: 42, granted_ttl_seconds: 60, keys: keys.clone() };
-        let reply = FromSequencer { ticket: asked.ticket, reply: Reply::Remaining(Some(left)) };
+        let reply = FromSequencer::new(asked.ticket, Reply::Remaining(Some(left)));
         world.front.handle_reply(reply, &world.view);
         world.settle();
         let answer =
@@ -241,7 +247,7 @@ fn a_password_is_compared_again_if_users_changed_meanwhile() {
         let token = Secret("token.1".to_owned());
         let answer = AuthAnswer::Authenticated { user: "anna".into(), token };
         let reply = Reply::Applied(Outcome::Auth { revision: 1, answer });
-        world.front.handle_reply(FromSequencer { ticket: asked.ticket, reply }, &world.view);
+        world.front.handle_reply(FromSequencer::new(asked.ticket, reply), &world.view);
         world.settle();
     }
     assert_eq!(compared, 2);

@@ -70,7 +70,7 @@ impl Contest {
             }
             _ => Reply::Done,
         };
-        let message = FromSequencer { ticket: request.ticket, reply };
+        let message = FromSequencer::new(request.ticket, reply);
         self.world.front.handle_reply(message, &self.world.view);
         self.world.settle();
         true
@@ -222,7 +222,7 @@ fn keys_are_deleted_within_the_credits() {
     assert!(!contest.world.front.is_empty(), "a stop waits for them");
     let lost = contest.world.front.poll_request().expect("a deletion");
     let reply = Reply::Refused(Refusal::TimedOut);
-    contest.world.front.handle_reply(FromSequencer { ticket: lost.ticket, reply }, &contest.world.view);
+    contest.world.front.handle_reply(FromSequencer::new(lost.ticket, reply), &contest.world.view);
     contest.settle();
     assert_eq!(contest.keys(), ["l/1"]);
     assert_eq!(contest.world.front.context.calls.len(), 0);

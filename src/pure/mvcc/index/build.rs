@@ -24,7 +24,7 @@ fn fill(leaf: &Leaf, sorted: &[EntryRef], nth: usize, mut each: impl FnMut(Entry
     let items = rest.iter().take(KEYS).enumerate().map(|(at, entry)| {
         // The next leaf needs these, up to its upper fence.
         if let Some(later) = rest.get(at + KEYS + 1) {
-            later.prefetch_whole();
+            later.prefetch_for_pass(true);
         }
         let newest = entry.entry().newest();
         each(*entry, &newest);

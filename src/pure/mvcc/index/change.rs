@@ -54,12 +54,14 @@ impl Index {
     }
 
     /// Makes sure that a node may be changed. Returns its number.
+    #[inline]
     fn own(&mut self, node: Id, height: usize) -> Id {
         if height == 0 { self.leaves.own(node) } else { self.inners.own(node) }
     }
 
     /// Makes sure that a subtree's node may be changed, and that the changed node contains it. Returns its
     /// number.
+    #[inline]
     fn own_child(&mut self, parent: Id, at: usize, height: usize) -> Id {
         let node = self.inner(parent).node(at);
         let own = self.own(node, height);
@@ -93,24 +95,34 @@ impl Index {
             node = top;
         }
         self.root.totals = self.root.totals.count(1, revision);
-        let mut fences = Fences::default();
         for height in (0..self.root.height).rev() {
             let mut at = self.inner(node).search(key);
             let mut child = self.own_child(node, at, height);
             if self.is_full(child, height) {
-                self.split(node, at, height, fences.of(self.inner(node), at), key);
+                self.split(node, at, height, self.fences(key, height), key);
                 at = self.inner(node).search(key);
                 child = self.inner(node).node(at);
             }
             let inner = self.inner(node);
             inner.set_totals(at, inner.totals(at).count(1, revision));
-            fences = fences.of(inner, at);
             node = child;
         }
         let leaf = self.leaf(node);
         let at = leaf.search(key).expect_err("the key is new");
         leaf.insert(at, entry, key);
         self.keys += 1;
+    }
+
+    /// The fences of the subtree of this height that contains a key. Only a split needs them, and they lie in parts of the nodes
+    /// that a search does not read.
+    fn fences(&self, key: &[u8], height: usize) -> Fences {
+        let (mut node, mut fences) = (self.root.node, Fences::default());
+        for _ in height..self.root.height {
+            let inner = self.inner(node);
+            let at = inner.search(key);
+            (node, fences) = (inner.node(at), fences.of(inner, at));
+        }
+        fences
     }
 
     /// Splits a full subtree, because a key is added there. Its node and the parent may be changed, and the

@@ -7,13 +7,14 @@
 //! open: any key can get there. It skips what its separating keys have in common, and compares these bytes
 //! first.
 
-use std::cmp::Ordering;
+use std::mem::offset_of;
 
 use super::change::Fences;
 use super::numbers::{Half, Word, copy_all, move_down, move_up, search, shared_length, start_at};
 use super::slab::{Id, Node};
 use crate::pure::mvcc::versions::{EntryCell, EntryRef};
 use crate::pure::types::Revision;
+use crate::stdx::prefetch;
 
 /// The most subtrees of an inner node. The node has exactly twenty cache lines.
 pub(super) const CHILDREN_MAX: usize = 31;
@@ -114,11 +115,9 @@ impl Inner {
     pub fn search(&self, key: &[u8]) -> usize {
         let skipped = self.skipped.get() as usize;
         if self.is_open.get() == 1 && skipped > 0 {
-            let front = &key[..skipped.min(key.len())];
-            match front.cmp(&self.first_key(1)[..skipped]) {
-                Ordering::Less => return 0,
-                Ordering::Equal => {}
-                Ordering::Greater => return self.len() - 1,
+            let front = &self.first_key(1)[..skipped];
+            if shared_length(key, front) < skipped {
+                return if key < front { 0 } else { self.len() - 1 };
             }
         }
         let found = search(&self.starts[1..self.len()], start_at(key, skipped), |at| {
@@ -126,6 +125,13 @@ impl Inner {
             order.then_with(|| self.first_key(at + 1).cmp(key))
         });
         found.map_or_else(|at| at, |at| at + 1)
+    }
+
+    /// Begins to load what [`Inner::search`] and [`Inner::node`] usually read into the processor's cache.
+    #[inline]
+    pub fn prefetch_for_search(&self) {
+        prefetch::lines(self, offset_of!(Inner, firsts));
+        prefetch::lines(&self.nodes, size_of_val(&self.nodes) + 8);
     }
 
     fn first_key(&self, at: usize) -> &[u8] {

@@ -73,8 +73,8 @@ impl<'a> Look<'a> {
 
     /// Begins to load the nodes that a search for each of these keys reads into the processor's cache, for at most
     /// [`LOOK_AHEAD`] keys. They go down level by level, so that the processor waits for the memory of all at once.
-    /// Returns the entries with which the searches will probably compare the keys.
-    pub fn prefetch(self, keys: &[&[u8]]) -> impl Iterator<Item = Entry<'a>> {
+    /// Returns for each key the entry that is probably its own. A change copies the nodes, and therefore needs more of them.
+    pub fn prefetch(self, keys: &[&[u8]], is_for_change: bool) -> impl Iterator<Item = Option<Entry<'a>>> {
         let mut nodes = [self.root.node; LOOK_AHEAD];
         for height in (0..self.root.height).rev() {
             for (node, key) in nodes.iter_mut().zip(keys) {
@@ -83,12 +83,14 @@ impl<'a> Look<'a> {
                 // The few nodes further up are in the cache anyway.
                 match height {
                     0 => prefetch::whole(self.leaf(*node)),
-                    1 => prefetch::whole(self.inner(*node)),
+                    1 if is_for_change => prefetch::whole(self.inner(*node)),
+                    1 => self.inner(*node).prefetch_for_search(),
+                    2 if is_for_change => self.inner(*node).prefetch_for_search(),
                     _ => {}
                 }
             }
         }
-        keys.iter().zip(nodes).filter_map(move |(key, node)| self.leaf(node).guess(key))
+        keys.iter().zip(nodes).map(move |(key, node)| self.leaf(node).guess(key))
     }
 
     /// Counts the keys of an interval that were live at a revision, for a slice. Returns their number, and the

@@ -98,9 +98,11 @@ impl<N: Node> Slab<N> {
     /// Returns a node that may be changed: the node itself, or its copy if a view may reach it.
     #[inline]
     pub fn own(&mut self, id: Id) -> Id {
-        if self.get(id).born() == self.generation {
-            return id;
-        }
+        if self.get(id).born() == self.generation { id } else { self.copy(id) }
+    }
+
+    #[inline(never)]
+    fn copy(&mut self, id: Id) -> Id {
         let copy = self.take();
         if let Some(next) = self.free.last() {
             prefetch::whole(self.get(*next));

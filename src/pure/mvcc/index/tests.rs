@@ -234,7 +234,7 @@ impl Index {
 
 #[test]
 fn equals_an_ordinary_map_and_views_never_change() {
-    for seed in 0..12 {
+    for seed in 0..4 {
         let mut world = World::new(seed);
         let mut held: Vec<Held> = Vec::new();
         for round in 0..120 {

@@ -32,7 +32,7 @@ const SPREAD_MIN: usize = if cfg!(test) { 64 } else { 32 * 1024 };
 /// Parts for each thread. With several, a thread that is slow does not keep the others waiting for long.
 const PARTS_PER_THREAD: usize = 8;
 /// A key is prefetched this many keys before it is read.
-const AHEAD: usize = 16;
+const AHEAD: usize = 32;
 
 /// Sorts `count` entries, whose keys must be different.
 pub(super) fn by_key(
@@ -80,10 +80,10 @@ impl<'a> Pivot<'a> {
     }
 
     fn encode(self, all: &mut [Coded]) {
-        all.iter().take(AHEAD).for_each(|coded| coded.entry.prefetch_key());
+        all.iter().take(AHEAD).for_each(|coded| coded.entry.prefetch_for_pass(false));
         for at in 0..all.len() {
             if let Some(later) = all.get(at + AHEAD) {
-                later.entry.prefetch_key();
+                later.entry.prefetch_for_pass(false);
             }
             all[at].code = self.code_of(all[at].entry.entry().key());
         }

@@ -162,3 +162,19 @@ fn no_entry_is_left_when_a_load_fails_or_its_store_goes() {
     drop(loader);
     assert_eq!(counted::mapped(), 0);
 }
+
+#[test]
+fn a_segment_is_short_lived_if_most_of_its_records_are_updates() {
+    let is_short_lived = |keys: &[u8]| {
+        let mut store = Store::new(1);
+        for key in keys {
+            store.put(&[*key], b"v", 0);
+            store.end_txn();
+        }
+        store.cut().segments[0].is_short_lived
+    };
+    assert_eq!(
+        [is_short_lived(b"abca"), is_short_lived(b"aaab"), is_short_lived(b"ababa")],
+        [false, false, true]
+    );
+}

@@ -15,10 +15,15 @@ use crate::stdx::time::Monotonic;
 
 /// If there was no room for a checkpoint, it is tried again after this time.
 const RETRY: Duration = Duration::from_secs(5);
+/// After this time without a write of the log, fewer new records are enough for a checkpoint. It disturbs nobody then, and a
+/// start loads a record several times as quickly as it replays its entry.
+const PAUSE: Duration = Duration::from_millis(100);
+/// Those records have this part of the bytes by which the log has to grow otherwise.
+const PART_IN_PAUSE: u64 = 8;
 
 /// The checkpoints of a member. They are made one after the other. Each begins when the log has grown enough
-/// since the last one began, or when files have become useless. Without requests there are none, so that an
-/// idle member does not use its disk.
+/// since the last one began, when a burst of writes has ended, or when files have become useless. Without requests there
+/// are none, so that an idle member does not use its disk.
 pub struct Checkpoints {
     writer: Checkpointer,
     /// The end of the log when the last checkpoint began.
@@ -29,6 +34,8 @@ pub struct Checkpoints {
     records_bytes: u64,
     /// Set if there was no room for the last checkpoint. The next one does not begin before this time.
     retry_at: Option<Monotonic>,
+    /// The time at which a checkpoint becomes due if the log is not written until then.
+    pause_at: Option<Monotonic>,
     /// True if there was no room for the last checkpoint that has ended.
     lacks_room: bool,
     /// True if a checkpoint has to be made even if the log has not grown.
@@ -56,6 +63,7 @@ impl Checkpoints {
             applied,
             records_bytes,
             retry_at: None,
+            pause_at: None,
             lacks_room: false,
             is_wanted: false,
             waiting: Vec::new(),
@@ -95,16 +103,20 @@ impl Checkpoints {
     }
 
     pub(super) fn next_timeout(&self) -> Option<Monotonic> {
-        self.retry_at
+        self.retry_at.or(self.pause_at)
     }
 
     /// Begins a checkpoint if one is due, and continues the current one.
     pub(super) fn turn(&mut self, core: &mut Core, log: &mut Log, is_disk_full: bool) {
         let bytes = core.applier.store().bytes().total;
+        let has_many = bytes >= self.records_bytes + core.config.checkpoint_log_bytes / PART_IN_PAUSE;
+        let pause_at = log.resting_since().filter(|_| has_many).map(|since| since + PAUSE);
+        self.pause_at = pause_at.filter(|at| *at > core.now);
         let is_due = log.writer.bytes_since(self.begun_at) >= core.config.checkpoint_log_bytes
             || core.applied.0 - self.applied.0 >= core.config.checkpoint_entries
             // Cleaning has made this much of the files useless.
             || bytes + core.config.checkpoint_log_bytes <= self.records_bytes
+            || pause_at.is_some_and(|at| at <= core.now)
             || is_disk_full && self.would_make_room(core, log)
             || self.is_wanted
             || !self.waiting.is_empty();
@@ -139,7 +151,7 @@ impl Checkpoints {
         self.begun_at = log.writer.end();
         self.applied = core.applied;
         self.records_bytes = core.applier.store().bytes().total;
-        self.retry_at = None;
+        (self.retry_at, self.pause_at) = (None, None);
         self.is_wanted = false;
         self.served.append(&mut self.waiting);
         let applied = LogIndex(core.applied.0 - u64::from(core.bugs().applied_lags));

@@ -19,7 +19,11 @@ const SEGMENT_RETRY: Duration = Duration::from_secs(1);
 pub struct Log {
     pub(super) writer: Writer,
     group_commit: GroupCommit,
-    /// The time at which the last write ended.
+    /// The time at which the write began that is under way.
+    writing_since: Option<Monotonic>,
+    /// The time at which the last write ended, if there was one.
+    written_at: Option<Monotonic>,
+    /// The time from which the wait for an empty batch counts.
     idle_since: Option<Monotonic>,
     /// The time at which a segment that had no room is requested again.
     retry_segment_at: Option<Monotonic>,
@@ -27,7 +31,14 @@ pub struct Log {
 
 impl Log {
     pub(super) fn new(writer: Writer) -> Log {
-        Log { writer, group_commit: GroupCommit::default(), idle_since: None, retry_segment_at: None }
+        Log {
+            writer,
+            group_commit: GroupCommit::default(),
+            writing_since: None,
+            written_at: None,
+            idle_since: None,
+            retry_segment_at: None,
+        }
     }
 
     /// Does what is due.
@@ -91,7 +102,19 @@ impl Log {
                 return None;
             }
         }
-        self.writer.poll_write(buffer)
+        let write = self.writer.poll_write(buffer)?;
+        self.writing_since = Some(now);
+        Some(write)
+    }
+
+    /// The time at which the write began that is under way.
+    pub fn writing_since(&self) -> Option<Monotonic> {
+        self.writing_since
+    }
+
+    /// The time at which the last write ended, unless another one is under way.
+    pub(super) fn resting_since(&self) -> Option<Monotonic> {
+        self.written_at.filter(|_| self.writing_since.is_none())
     }
 
     /// Handles the completion of a write, which is durable now.
@@ -99,7 +122,7 @@ impl Log {
     /// # Panics
     /// Panics if the write was short. That has to be reported as a failure.
     pub fn written(&mut self, token: u64, bytes: usize, now: Monotonic) -> Persisted {
-        self.idle_since = Some(now);
+        (self.writing_since, self.written_at, self.idle_since) = (None, Some(now), Some(now));
         self.writer.handle_written(token, bytes).expect("a short write was reported as written")
     }
 

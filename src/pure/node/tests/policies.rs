@@ -27,6 +27,31 @@ fn the_member_compacts_by_itself() {
     assert_eq!(desk.reports, [Report::AutoCompactionBegins { kept, revision: 41 }, ended]);
 }
 
+#[test]
+fn a_checkpoint_follows_a_burst_of_writes_in_the_next_pause() {
+    let mut desk = desk();
+    let segments = |desk: &Desk| {
+        desk.files.iter().filter(|job| matches!(job, Job::Written(FileName::Records(_)))).count()
+    };
+    let burst_and_wait = |desk: &mut Desk, puts: u64, time: Duration| {
+        (0..puts).for_each(|n| desk.put(n, &"k".repeat(1_000)));
+        desk.settle();
+        let end = desk.now + time;
+        while let Some(at) = desk.node.next_timeout().filter(|at| *at <= end) {
+            desk.now = at;
+            desk.settle();
+        }
+    };
+    burst_and_wait(&mut desk, 100, Duration::from_secs(10));
+    assert_eq!(segments(&desk), 0, "the records are too few");
+    burst_and_wait(&mut desk, 100, Duration::from_millis(99));
+    assert_eq!(segments(&desk), 0, "the pause is too short");
+    burst_and_wait(&mut desk, 0, Duration::from_millis(100));
+    assert_eq!(segments(&desk), 1);
+    burst_and_wait(&mut desk, 1, Duration::from_secs(10));
+    assert_eq!(segments(&desk), 1, "there are few records again");
+}
+
 /// A node with a quota of this many bytes.
 fn desk_of(quota: u64) -> Desk {
     let mut desk = desk_as(wal::Config::standard(), |config| config.settings.quota_bytes = Some(quota));

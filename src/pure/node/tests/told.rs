@@ -53,7 +53,8 @@ fn a_restart_reports_only_the_alarms_that_are_left() {
     };
     assert_eq!(catches_up(&mut desk, &[action::ACTIVATE, action::DEACTIVATE]), []);
     let left = catches_up(&mut desk, &[action::ACTIVATE]);
-    assert!(matches!(left[..], [Report::AlarmActive(alarm)] if alarm.member_id == MEMBER), "{left:?}");
+    let [Report::AlarmActive(active), Report::LargestPrefixes(_)] = &left[..] else { panic!("{left:?}") };
+    assert_eq!(active.member_id, MEMBER);
     assert_eq!(catches_up(&mut desk, &[]), [], "once");
     desk.node.core.reported_to = LogIndex(0);
     let over = catches_up(&mut desk, &[action::DEACTIVATE]);

@@ -10,6 +10,8 @@ use flate2::write::GzEncoder;
 use super::status::{Code, Status};
 
 /// Inflates a message. The error is the status with which grpc-go would answer.
+// The decoder takes more than 40 KiB of the stack, which the caller would touch for every request.
+#[inline(never)]
 pub fn inflate(compressed: &[u8], bytes_max: usize) -> Result<Bytes, Status> {
     check_head(compressed)?;
     let mut decoder = MultiGzDecoder::new(compressed);

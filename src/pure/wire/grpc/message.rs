@@ -10,6 +10,13 @@ pub fn prefix(compressed: bool, message_bytes: usize) -> [u8; PREFIX_BYTES] {
     [u8::from(compressed), a, b, c, d]
 }
 
+/// The payload of a body that consists of exactly one message, if that is not compressed.
+#[inline]
+pub fn only_message(body: &[u8]) -> Option<&[u8]> {
+    let (&[flag, length @ ..], payload) = body.split_first_chunk::<PREFIX_BYTES>()?;
+    (flag == 0 && u32::from_be_bytes(length) as usize == payload.len()).then_some(payload)
+}
+
 /// A complete message as it was received.
 #[derive(Debug, PartialEq, Eq)]
 pub struct Framed {

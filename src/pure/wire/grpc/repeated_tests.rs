@@ -145,6 +145,27 @@ fn random_head(random: &mut Prng, has_deadlines: bool) -> Vec<(&'static str, Str
 }
 
 #[test]
+fn the_same_bytes_mean_another_head_after_the_table_has_changed() {
+    let (mut repeating, mut decoding) = (Server::new(Some(0)), Server::new(None));
+    let start = block(&[(":method", "POST"), (":scheme", "http")]);
+    let end = block(&[(":authority", "localhost"), ("content-type", "application/grpc")]);
+    let path = |route| vec![0x44, 4, b'/', b'a', b'/', route];
+    let newest = || vec![0x80 | (STATIC_ENTRIES as u8 + 1)];
+    let paths = [path(1), newest(), newest(), newest(), path(2), newest(), newest()];
+    for (stream, path) in (1..).step_by(2).zip(paths) {
+        let frame = raw(kind::HEADERS, flag::END_HEADERS, stream, &[&start[..], &path, &end].concat());
+        assert_eq!(repeating.read(&frame), decoding.read(&frame), "stream {stream}");
+    }
+    assert_eq!(repeating.reader.repeated, Some(3));
+    // Trailers are never outlined, but they may change the table, too.
+    let late = raw(kind::HEADERS, flag::END_HEADERS, 13, &path(3));
+    let next = raw(kind::HEADERS, flag::END_HEADERS, 15, &[start, newest(), end].concat());
+    for frame in [late, next] {
+        assert_eq!(repeating.read(&frame), decoding.read(&frame));
+    }
+}
+
+#[test]
 fn repeated_heads_mean_what_decoded_ones_do() {
     const REQUESTS: usize = 300;
     for seed in 0..48 {

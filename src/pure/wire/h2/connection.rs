@@ -198,6 +198,9 @@ pub struct Connection<T> {
     /// Frames that are ready to be sent, in their order. They go out before everything in the queues of
     /// the streams.
     pub(super) output: Vec<u8>,
+    /// The capacity with which `output` begins again after it was taken. A client usually asks for as much as before, and
+    /// growing would copy it several times.
+    pub(super) output_room: usize,
     /// The number of acknowledgements and resets in `output`.
     pub(super) control_replies: usize,
     /// Streams that have something to send and a window for it, in the order of their turns.
@@ -264,6 +267,7 @@ impl<T: Default> Connection<T> {
             credit: 0,
             send_window: i64::from(INITIAL_WINDOW),
             output,
+            output_room: 0,
             control_replies: 0,
             ready: VecDeque::new(),
             queued_bytes: 0,
@@ -306,7 +310,7 @@ impl<T: Default> Connection<T> {
             }
             let step = match self.reading {
                 Reading::Preface { matched } => self.read_preface(matched, input),
-                Reading::Head => self.read_head(now, input),
+                Reading::Head => self.read_head(now, input, sink),
                 Reading::Payload(head) => self.read_payload(now, head, input, sink),
                 Reading::Data(part) => self.read_data(part, input),
             };

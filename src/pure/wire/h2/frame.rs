@@ -162,7 +162,16 @@ pub fn write_headers(target: &mut Vec<u8>, stream: u32, block: &[u8], end_stream
     }
 }
 
+/// Appends a header block that fits into one frame.
+#[inline]
+pub fn write_short_headers(target: &mut Vec<u8>, stream: u32, block: &[u8], end_stream: bool) {
+    assert!(block.len() <= FRAME_BYTES_MAX, "the block needs no CONTINUATION");
+    let end = if end_stream { flag::END_STREAM } else { 0 };
+    frame(target, kind::HEADERS, flag::END_HEADERS | end, stream, block);
+}
+
 /// Appends the head of a DATA frame, whose payload has to follow.
+#[inline]
 pub fn write_data_head(target: &mut Vec<u8>, stream: u32, length: usize, end_stream: bool) {
     let length = u32::try_from(length).expect("at most the peer's frame size");
     let flags = if end_stream { flag::END_STREAM } else { 0 };

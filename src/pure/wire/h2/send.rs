@@ -15,9 +15,9 @@ use crate::stdx::slab::Key;
 /// Tokens for frames without effect that one sent DATA frame gives back, because clients measure their
 /// bandwidth with PINGs.
 const FRAMES_WITHOUT_EFFECT_EARNED: u32 = 2;
-/// The initial capacity of the output in bytes. It has room for several short answers, so that the output
+/// The least capacity of the output in bytes. It has room for several short answers, so that the output
 /// does not grow with each of them.
-const OUTPUT_ROOM: usize = 2_048;
+const OUTPUT_ROOM_MIN: usize = 2_048;
 /// The number of ready streams up to which their queues are added up to see how much could be sent.
 const READY_STREAMS_COUNTED_MAX: usize = 1_024;
 
@@ -104,7 +104,9 @@ impl<T: Default> Connection<T> {
     }
 
     /// Sends a complete answer at once, if that is possible: the head, one DATA frame with `prefix` and
-    /// `body`, and the trailers. False if the windows or the output do not allow it; then nothing was done.
+    /// `body`, and the trailers. Head and trailers have to fit into a frame each. False if the windows, the
+    /// output or a change of the HPACK table do not allow it; then nothing was done.
+    #[inline]
     pub fn send_whole(
         &mut self,
         key: Key,
@@ -117,20 +119,21 @@ impl<T: Default> Connection<T> {
         let length = prefix.len() + body.len();
         let window = i64::from(stream.send_window).min(self.send_window);
         let fits = length as i64 <= window && length <= self.peer.frame_bytes_max;
-        if !fits || stream.queue_bytes() > 0 || self.output.len() > DIRECT_OUTPUT_BYTES_MAX {
+        let is_next = stream.queue_bytes() == 0 && !self.peer.table_update_owed;
+        if !fits || !is_next || self.output.len() > DIRECT_OUTPUT_BYTES_MAX {
             return false;
         }
         let id = stream.id;
         self.send_window -= length as i64;
-        if self.output.capacity() < OUTPUT_ROOM {
-            self.output.reserve(OUTPUT_ROOM);
+        if self.output.capacity() < OUTPUT_ROOM_MIN {
+            self.output.reserve(self.output_room.max(OUTPUT_ROOM_MIN));
         }
-        self.write_block(id, head, false);
+        frame::write_short_headers(&mut self.output, id, head, false);
         frame::write_data_head(&mut self.output, id, length, false);
         self.output.extend_from_slice(prefix);
         self.output.extend_from_slice(body);
+        frame::write_short_headers(&mut self.output, id, trailers, true);
         self.note_data(length);
-        self.write_block(id, trailers, true);
         self.resets.earn(1);
         self.finish_local(key);
         true
@@ -252,6 +255,7 @@ impl<T: Default> Connection<T> {
 
     fn flush_output(&mut self, transmit: &mut Transmit) {
         if !self.output.is_empty() {
+            self.output_room = self.output.len().min(DIRECT_OUTPUT_BYTES_MAX).next_power_of_two();
             transmit.take_copied(&mut self.output);
             self.control_replies = 0;
         }

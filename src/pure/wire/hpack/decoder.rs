@@ -41,7 +41,7 @@ pub trait FieldSink {
 }
 
 /// What [`Decoder::outline`] has found out about a block besides its outline.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, Default)]
 pub struct Outlined {
     /// The bytes of the name of the varying field, if the block has it as a literal. The field is in the decoder's buffer.
     varying_name_bytes: Option<usize>,
@@ -71,6 +71,10 @@ pub struct Decoder {
     static_tags: Box<[u32; STATIC_TABLE.len()]>,
     /// A buffer for the decoded name and value of a literal.
     scratch: Vec<u8>,
+    /// The outline of the block that was outlined last.
+    outline: Outline,
+    /// The bytes of that block, if the same bytes would still mean the same. Otherwise it is empty.
+    repeatable: Vec<u8>,
 }
 
 /// A field of the dynamic table.
@@ -97,6 +101,8 @@ impl Default for Decoder {
             table_bytes_max: HPACK_TABLE_BYTES_MAX,
             static_tags: Box::new([UNKNOWN_TAG; STATIC_TABLE.len()]),
             scratch: Vec::new(),
+            outline: Outline::default(),
+            repeatable: Vec::new(),
         }
     }
 }
@@ -108,6 +114,7 @@ impl Decoder {
     /// # Errors
     /// After an error the decoder must not be used any more.
     pub fn decode(&mut self, block: &[u8], sink: &mut impl FieldSink) -> Result<bool, Malformed> {
+        self.repeatable.clear();
         let mut rest = block;
         let mut left = Some(HEADER_LIST_BYTES_MAX);
         let mut updates_left = HPACK_SIZE_UPDATES_MAX;
@@ -133,24 +140,43 @@ impl Decoder {
         Ok(left.is_some())
     }
 
-    /// Writes the outline of a block, and changes nothing. Returns `None` if the block has none: it is malformed or long, or it
-    /// has a literal field other than `varying` that enters the dynamic table or whose name is not in the static one.
+    /// Finds the outline of a block, and leaves the dynamic table as it is. Returns `None` if the block has none: it is malformed
+    /// or long, or it has a literal field other than `varying` that enters the dynamic table or whose name is not in the static
+    /// one.
     ///
     /// Either [`Decoder::decode`] or [`Decoder::pass_over`] has to follow.
-    pub fn outline(&mut self, block: &[u8], varying: &[u8], outline: &mut Outline) -> Option<Outlined> {
-        let mut rest = block;
-        let mut found = Outlined { varying_name_bytes: None, is_kept: false };
+    #[inline]
+    pub fn outline(&mut self, block: &[u8], varying: &[u8]) -> Option<Outlined> {
+        if !block.is_empty() && block == self.repeatable {
+            return Some(Outlined::default());
+        }
+        self.repeatable.clear();
+        let found = self.outline_anew(block, varying)?;
+        if found.varying_name_bytes.is_none() {
+            self.repeatable.extend_from_slice(block);
+        }
+        Some(found)
+    }
+
+    /// The outline that [`Decoder::outline`] has found last.
+    pub fn last_outline(&self) -> &Outline {
+        &self.outline
+    }
+
+    fn outline_anew(&mut self, block: &[u8], varying: &[u8]) -> Option<Outlined> {
+        self.outline.clear();
+        let (mut rest, mut found) = (block, Outlined::default());
         // The entries that the rest of the block can name are behind the one that it has added, and were not evicted by it.
         let (mut first_dynamic, mut entries) = (STATIC_TABLE.len(), self.entries.len());
         while let Some(&first) = rest.first() {
             if first & 0x80 != 0 {
                 let position = read_integer(&mut rest, 7).ok()?.checked_sub(1)?;
                 if position < STATIC_TABLE.len() {
-                    outline.push(Word::Static, position as u64)?;
+                    self.outline.push(Word::Static, position as u64)?;
                 } else {
                     let position =
                         position.checked_sub(first_dynamic).filter(|position| *position < entries)?;
-                    outline.push(Word::Dynamic, self.added - 1 - position as u64)?;
+                    self.outline.push(Word::Dynamic, self.added - 1 - position as u64)?;
                 }
                 continue;
             }
@@ -162,7 +188,7 @@ impl Decoder {
             if !is_kept && (1..=STATIC_TABLE.len()).contains(&name_index) {
                 let value_bytes = read_integer(&mut rest, 7).ok()?;
                 rest = rest.get(value_bytes..)?;
-                outline.push_literal(&field[..field.len() - rest.len()])?;
+                self.outline.push_literal(&field[..field.len() - rest.len()])?;
                 continue;
             }
             if found.varying_name_bytes.is_some() {
@@ -173,7 +199,7 @@ impl Decoder {
             if name != varying {
                 return None;
             }
-            outline.push(Word::Varying, value.len() as u64)?;
+            self.outline.push(Word::Varying, value.len() as u64)?;
             found = Outlined { varying_name_bytes: Some(name_bytes), is_kept };
             if is_kept {
                 first_dynamic += 1;

@@ -33,6 +33,10 @@ impl Outline {
         &self.words[..self.len]
     }
 
+    pub(super) fn clear(&mut self) {
+        self.len = 0;
+    }
+
     /// Adds a word, or returns `None` if there is no room.
     #[inline]
     pub(super) fn push(&mut self, kind: Word, number: u64) -> Option<()> {

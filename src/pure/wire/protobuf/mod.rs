@@ -15,6 +15,7 @@
 mod write;
 
 use std::fmt;
+use std::num::NonZeroUsize;
 
 use crate::limits::request::{PROTOBUF_LEVELS_MAX, TXN_LEVELS_MAX};
 
@@ -122,7 +123,13 @@ impl<'a> Reader<'a> {
         let value = match wire_type {
             0 => Value::Varint(self.varint()?),
             2 => Value::Bytes(self.bytes()?),
-            _ => self.rare_value(number, wire_type)?,
+            _ => {
+                // A reader whose address is passed to a function could not stay in registers.
+                let mut copy = self.clone();
+                let value = copy.rare_value(number, wire_type)?;
+                *self = copy;
+                value
+            }
         };
         Ok(Some(Field { number, value }))
     }
@@ -151,27 +158,19 @@ impl<'a> Reader<'a> {
                 self.rest = rest;
                 Ok(u64::from(first & 0x7f) | u64::from(second) << 7)
             }
-            _ => self.long_varint(),
+            [first, second, third, ref rest @ ..] if third < 0x80 => {
+                self.rest = rest;
+                Ok(u64::from(first & 0x7f) | u64::from(second & 0x7f) << 7 | u64::from(third) << 14)
+            }
+            _ => {
+                let (value, length) = long_varint(self.rest).ok_or(DecodeError::Malformed)?;
+                self.rest = &self.rest[length.get()..];
+                Ok(value)
+            }
         }
     }
 
-    #[inline(never)]
-    fn long_varint(&mut self) -> Result<u64, DecodeError> {
-        let mut value = 0_u64;
-        for (index, byte) in self.rest.iter().copied().take(10).enumerate() {
-            if index == 9 && byte > 1 {
-                break;
-            }
-            value |= u64::from(byte & 0x7f) << (7 * index);
-            if byte < 0x80 {
-                self.rest = &self.rest[index + 1..];
-                return Ok(value);
-            }
-        }
-        Err(DecodeError::Malformed)
-    }
-
-    #[inline]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     fn key(&mut self) -> Result<(u32, u8), DecodeError> {
         let key = self.varint()?;
         let number = key >> 3;
@@ -181,7 +180,7 @@ impl<'a> Reader<'a> {
         Ok((number as u32, (key & 7) as u8))
     }
 
-    #[inline]
+    #[cfg_attr(not(debug_assertions), inline(always))]
     fn bytes(&mut self) -> Result<&'a [u8], DecodeError> {
         let length = usize::try_from(self.varint()?).map_err(|_| DecodeError::Malformed)?;
         let (bytes, rest) = self.rest.split_at_checked(length).ok_or(DecodeError::Malformed)?;
@@ -217,11 +216,41 @@ impl<'a> Reader<'a> {
     }
 }
 
+/// The varint at the front of `bytes` with its length, or `None` if it is cut short or has more than 64 bits.
+#[inline(never)]
+fn long_varint(bytes: &[u8]) -> Option<(u64, NonZeroUsize)> {
+    const MORE: u64 = 0x8080_8080_8080_8080;
+    let (mut value, mut done) = (0, 0);
+    // Each entry of the log has an id of nine or ten bytes, whose first eight are joined in halves without a loop.
+    if let Some(word) =
+        bytes.first_chunk().map(|word| u64::from_le_bytes(*word)).filter(|word| word & MORE == MORE)
+    {
+        let pairs = word & 0x007f_007f_007f_007f | (word & 0x7f00_7f00_7f00_7f00) >> 1;
+        let fours = pairs & 0x0000_3fff_0000_3fff | (pairs & 0x3fff_0000_3fff_0000) >> 2;
+        (value, done) = (fours & 0x0fff_ffff | (fours & 0x0fff_ffff_0000_0000) >> 4, 8);
+    }
+    for index in done..10 {
+        let byte = *bytes.get(index).filter(|byte| index < 9 || **byte <= 1)?;
+        value |= u64::from(byte & 0x7f) << (7 * index);
+        if byte < 0x80 {
+            return Some((value, NonZeroUsize::MIN.saturating_add(index)));
+        }
+    }
+    None
+}
+
 /// The contents of the first field of a message, if it has this number and consists of bytes. A later field may replace it.
 #[inline]
 pub fn first_bytes(message: &[u8], number: u32) -> Option<&[u8]> {
     let mut reader = Reader::new(message);
     if reader.key() == Ok((number, BYTES)) { reader.bytes().ok() } else { None }
+}
+
+/// The contents of the first field with this number, if it consists of bytes and the message can be read up to it.
+pub fn find_bytes(message: &[u8], number: u32) -> Option<&[u8]> {
+    let mut reader = Reader::new(message);
+    let field = std::iter::from_fn(|| reader.next().ok()?).find(|field| field.number == number)?;
+    if let Value::Bytes(bytes) = field.value { Some(bytes) } else { None }
 }
 
 /// Reads the elements of a repeated field of numbers that is packed.

@@ -88,6 +88,14 @@ fn lengths_are_those_of_what_is_written() {
             put_varint(&mut out, value);
             assert_eq!(out.len(), varint_len(value), "{value:#x}");
             assert_eq!(Reader::new(&out).varint(), Ok(value));
+            // A buffer with room is written in another way, and bytes that follow may be read together with the number.
+            let (mut roomy, mut expected) = (Vec::with_capacity(32), Vec::new());
+            put_varint(&mut roomy, value);
+            prost::encoding::encode_varint(value, &mut expected);
+            assert_eq!([&out, &roomy], [&expected; 2], "{value:#x}");
+            roomy.extend([0xff; 9]);
+            let mut reader = Reader::new(&roomy);
+            assert_eq!((reader.varint(), reader.left()), (Ok(value), 9));
             let number = 1 + (value as u32) % ((1 << 29) - 1);
             out.clear();
             put_int_field(&mut out, number, value.cast_signed());

@@ -23,23 +23,32 @@ pub fn put_varint(out: &mut Vec<u8>, value: u64) {
     match value {
         ..0x80 => out.push(value as u8),
         0x80..0x4000 => out.extend_from_slice(&[value as u8 | 0x80, (value >> 7) as u8]),
+        0x4000..0x20_0000 => {
+            out.extend_from_slice(&[value as u8 | 0x80, (value >> 7) as u8 | 0x80, (value >> 14) as u8]);
+        }
         _ => put_long_varint(out, value),
     }
 }
 
-/// Appends a varint without a loop over its bytes. Each response has two ids of nine or ten.
+/// Appends a varint of at least two bytes without a loop over them. Each response has two ids of nine or ten.
 #[inline(never)]
 fn put_long_varint(out: &mut Vec<u8>, value: u64) {
     // The lower 56 bits are moved apart in halves, until each byte has seven of them.
     let halves = value & 0x0fff_ffff | (value & 0x00ff_ffff_f000_0000) << 4;
     let quarters = halves & 0x0000_3fff_0000_3fff | (halves & 0x0fff_c000_0fff_c000) << 2;
     let low = quarters & 0x007f_007f_007f_007f | (quarters & 0x3f80_3f80_3f80_3f80) << 1;
-    let mut bytes = [0; 10];
-    bytes[..8].copy_from_slice(&(low | 0x8080_8080_8080_8080).to_le_bytes());
-    (bytes[8], bytes[9]) = ((value >> 56) as u8 | 0x80, (value >> 63) as u8);
     let length = varint_len(value);
-    bytes[length - 1] &= 0x7f;
-    out.extend_from_slice(&bytes[..length]);
+    let more = 0x8080_8080_8080_8080 >> (8 * 9_usize.saturating_sub(length));
+    let mut bytes = [0; 10];
+    bytes[..8].copy_from_slice(&(low | more).to_le_bytes());
+    // The highest bit is the tenth byte, and also tells in the ninth that one follows.
+    (bytes[8], bytes[9]) = ((value >> 56) as u8, (value >> 63) as u8);
+    if out.capacity() - out.len() < bytes.len() {
+        return out.extend_from_slice(&bytes[..length]);
+    }
+    // A copy of a fixed length needs no call.
+    out.extend_from_slice(&bytes);
+    out.truncate(out.len() - bytes.len() + length);
 }
 
 /// Bytes of a field's key.

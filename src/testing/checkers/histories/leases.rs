@@ -113,6 +113,13 @@ pub(super) const PAIRS: &[Pair] = &[
     ),
     pair(
         "C7",
+        "a lease gets more than one TTL for the time in which the disk stood still",
+        "is there until 6600000000",
+        |_, t| (t.unheard, t.leases[0].gone) = (5 * SECOND, Some(6 * SECOND)),
+        |_, t| t.leases[0].gone = Some(SECOND / 10 * 66),
+    ),
+    pair(
+        "C7",
         "a keepalive after the end",
         "and was renewed at 5000000000",
         |h, _| h.renewals.push(renewal(5 * SECOND, Some(0))),

@@ -120,14 +120,29 @@ const OTHERS: &[(&str, &str, TruthEdit, TruthEdit)] = &[
     ),
 ];
 
+/// Pairs for a modest client beside greedy ones, which may wait for a second.
+const SHARES: &[(&str, Edit, Edit)] = &[
+    ("the modest client waits a moment too long", |_, _| {}, |calls, _| calls[5].returned += 1),
+    (
+        "it is not a greedy one that waits",
+        |calls, _| (calls[5].client, calls[5].returned) = (1, u64::MAX),
+        |calls, _| calls[5].client = 0,
+    ),
+];
+
 pub(super) fn judge() -> Vec<Judged> {
+    let has_greedy = |calls: &mut Vec<Call>, truth: &mut GroundTruth| {
+        calls[0].outcome = answered();
+        (truth.modest_wait_max, truth.ended) = (Some(SECOND), 30 * SECOND);
+    };
+    let shares = SHARES.iter().map(|pair| judge_calls(pair, "modest client", has_greedy));
     let is_faulty = |calls: &mut Vec<Call>, truth: &mut GroundTruth| {
         calls[0].outcome = answered();
         (truth.faulty_lives, truth.ended) = ([3].into(), 30 * SECOND);
     };
     let calls = PAIRS.iter().map(|pair| judge_calls(pair, "nobody", |_, _| {}));
     let waits = WAITS.iter().map(|pair| judge_calls(pair, "has waited", is_faulty));
-    calls.chain(waits).chain(OTHERS.iter().map(judge_other)).collect()
+    calls.chain(waits).chain(shares).chain(OTHERS.iter().map(judge_other)).collect()
 }
 
 fn judge_other((name, says, legal, illegal): &(&'static str, &'static str, TruthEdit, TruthEdit)) -> Judged {

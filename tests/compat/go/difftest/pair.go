@@ -192,16 +192,17 @@ func (p *pair) runCall(op *Op) []diff {
 	if op.Kind == kindCompact && a.err == nil && b.err == nil {
 		both(p, func(s *side) bool { return s.swept(p.compact) })
 	}
-	if op.Kind == kindTimeToLive {
-		diffs = slices.DeleteFunc(diffs, func(d diff) bool { return d.field == "TTL" && closeTTL(a, b) })
-	}
-	return diffs
+	return withoutCloseTTL(diffs, a, b)
 }
 
-// closeTTL compares remaining times. Each side rounds them to whole seconds at a slightly different moment.
-func closeTTL(a, b answer) bool {
-	x, y := a.message.(*pb.LeaseTimeToLiveResponse).TTL, b.message.(*pb.LeaseTimeToLiveResponse).TTL
-	return x > 0 && y > 0 && x-y <= 2 && y-x <= 2
+// withoutCloseTTL drops the difference of remaining times that are close. Each side rounds them to whole seconds
+// at a slightly different moment, and etchd adds the time in which the machine or its disk stood still.
+func withoutCloseTTL(diffs []diff, a, b answer) []diff {
+	first, _ := a.message.(*pb.LeaseTimeToLiveResponse)
+	second, _ := b.message.(*pb.LeaseTimeToLiveResponse)
+	x, y := first.GetTTL(), second.GetTTL()
+	isClose := x > 0 && y > 0 && x-y <= 2 && y-x <= 10
+	return slices.DeleteFunc(diffs, func(d diff) bool { return d.field == "TTL" && isClose })
 }
 
 // ephemeral leases would expire during the run, or have different ids on the two sides. They are revoked at
@@ -280,7 +281,7 @@ func (p *pair) runRaw(op *Op) (string, []diff) {
 	if p.last.a.err == nil && p.last.b.err == nil && p.last.a.message == nil {
 		return kind, nil
 	}
-	return kind, compareAnswers(p.last.a, p.last.b)
+	return kind, withoutCloseTTL(compareAnswers(p.last.a, p.last.b), p.last.a, p.last.b)
 }
 
 // follow waits until the oracle's history has reached the newest revision, so that the next step starts from

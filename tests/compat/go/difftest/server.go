@@ -3,7 +3,6 @@ package main
 import (
 	"context"
 	"fmt"
-	"net"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -29,13 +28,20 @@ type server struct {
 // it, so that they are equal on both sides. Nothing ever connects to it.
 const advertised = "http://127.0.0.1:2380"
 
+// freePort reserves a port until this program ends, in the way that free_port of servers.py explains.
 func freePort() int {
-	l, err := net.Listen("tcp", "127.0.0.1:0")
-	if err != nil {
-		fatal("no free port: %v", err)
+	check := func(err error) {
+		if err != nil {
+			fatal("no free port: %v", err)
+		}
 	}
-	defer l.Close()
-	return l.Addr().(*net.TCPAddr).Port
+	holder, err := syscall.Socket(syscall.AF_INET, syscall.SOCK_STREAM|syscall.SOCK_CLOEXEC, 0)
+	check(err)
+	check(syscall.SetsockoptInt(holder, syscall.SOL_SOCKET, syscall.SO_REUSEADDR, 1))
+	check(syscall.Bind(holder, &syscall.SockaddrInet4{Addr: [4]byte{127, 0, 0, 1}}))
+	address, err := syscall.Getsockname(holder)
+	check(err)
+	return address.(*syscall.SockaddrInet4).Port
 }
 
 func startServer(name, template string) (*server, error) {
@@ -118,9 +124,7 @@ func (s *server) connect() (*grpc.ClientConn, error) {
 			status, err = pb.NewMaintenanceClient(conn).Status(ctx, &pb.StatusRequest{})
 		}
 		cancel()
-		// The storage version is decided a moment after the first election. It would otherwise change during the
-		// test.
-		if err == nil && (status.StorageVersion != "" || oldVersion(status.Version)) {
+		if err == nil && (hasOwnStorageVersion(status) || oldVersion(status.Version)) {
 			return conn, nil
 		}
 		if !s.alive() {
@@ -134,6 +138,12 @@ func (s *server) connect() (*grpc.ClientConn, error) {
 		case <-time.After(20 * time.Millisecond):
 		}
 	}
+}
+
+// hasOwnStorageVersion tells whether the storage version will stay as it is. etcd has none at first, may then show
+// 3.5.0, and reaches that of its release a moment after the first election.
+func hasOwnStorageVersion(status *pb.StatusResponse) bool {
+	return status.StorageVersion != "" && strings.HasPrefix(status.Version, strings.TrimSuffix(status.StorageVersion, "0"))
 }
 
 func oldVersion(v string) bool { return strings.HasPrefix(v, "3.4.") || strings.HasPrefix(v, "3.5.") }

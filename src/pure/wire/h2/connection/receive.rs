@@ -10,7 +10,7 @@ use crate::limits::http2::{
     CONTINUATION_FRAMES_MAX, CONTROL_REPLIES_MAX, FRAME_BYTES_MAX, HEADER_BLOCK_BYTES_MAX,
     STREAM_WINDOW_BYTES,
 };
-use crate::pure::wire::hpack::{FieldSink, Outline};
+use crate::pure::wire::hpack::FieldSink;
 use crate::stdx::slab::Key;
 use crate::stdx::time::Monotonic;
 
@@ -86,6 +86,7 @@ impl<T: Default> Connection<T> {
         &mut self,
         now: Monotonic,
         input: &mut &'a [u8],
+        sink: &mut impl FieldSink,
     ) -> Result<Step<'a, T>, Fault> {
         let head = if self.partial.is_empty()
             && let Some((bytes, rest)) = input.split_first_chunk::<HEAD_BYTES>()
@@ -103,11 +104,44 @@ impl<T: Default> Connection<T> {
         self.counters.frames_received += 1;
         self.check_order(head)?;
         self.reading = Reading::Payload(head);
-        if head.kind == kind::DATA {
-            let part = self.begin_data(now, head)?;
-            self.reading = Reading::Data(part);
+        if head.kind != kind::DATA {
+            return self.read_payload(now, head, input, sink);
         }
+        let part = self.begin_data(now, head)?;
+        self.reading = Reading::Data(part);
         Ok(Step::Done)
+    }
+
+    /// Reads the whole body of the stream that [`Received::Head`] has just reported, if it is one plain DATA frame at the front of
+    /// `input`, and `accept` returns something for it. Otherwise this changes nothing, and the frames are read as always.
+    ///
+    /// The bytes of the body have to be returned with `credit`, like those of [`Received::Data`].
+    #[inline]
+    pub fn read_whole_body<'a, R>(
+        &mut self,
+        key: Key,
+        input: &mut &'a [u8],
+        accept: impl FnOnce(&'a [u8]) -> Option<R>,
+    ) -> Option<R> {
+        let (head, rest) = input.split_first_chunk::<HEAD_BYTES>()?;
+        let head = FrameHead::parse(head);
+        let stream = self.streams.get_mut(key)?;
+        let is_body = head.kind == kind::DATA && head.flags == flag::END_STREAM && head.stream == stream.id;
+        let length = head.length as usize;
+        let fits = (1..=FRAME_BYTES_MAX).contains(&length)
+            && i64::from(head.length) <= self.receive_window.min(i64::from(stream.receive_window));
+        if !is_body || !fits || stream.state != State::Open || stream.body_left.is_some() {
+            return None;
+        }
+        let (body, rest) = rest.split_at_checked(length)?;
+        let accepted = accept(body)?;
+        *input = rest;
+        stream.state = State::HalfClosed;
+        self.receive_window -= i64::from(head.length);
+        self.cheap_frames.earn(FRAMES_WITHOUT_EFFECT_EARNED);
+        self.counters.frames_received += 1;
+        self.counters.data_bytes_received += u64::from(head.length);
+        Some(accepted)
     }
 
     /// Checks whether a frame may come at this point, whatever its contents are.
@@ -141,6 +175,7 @@ impl<T: Default> Connection<T> {
         self.partial.len() == bytes
     }
 
+    #[inline]
     pub(super) fn read_payload(
         &mut self,
         now: Monotonic,
@@ -381,11 +416,9 @@ impl<T: Default> Connection<T> {
             None if id > self.stream_last && !self.is_beyond_drain(id) => Part::Head,
             None => Part::Ignored,
         };
-        let mut outline = Outline::default();
-        let outlined =
-            if part == Part::Head { self.decoder.outline(block, S::VARYING, &mut outline) } else { None };
+        let outlined = if part == Part::Head { self.decoder.outline(block, S::VARYING) } else { None };
         if let Some(outlined) = outlined
-            && sink.repeat(&outline, self.decoder.varying_value(outlined))
+            && sink.repeat(self.decoder.last_outline(), self.decoder.varying_value(outlined))
         {
             self.decoder.pass_over(outlined, &HeaderValidator::new(sink, Part::Ignored));
             return self.open(id, end, Ok(None));
@@ -402,7 +435,7 @@ impl<T: Default> Connection<T> {
             }
         };
         if outlined.is_some() && matches!(verdict, Ok(None)) {
-            sink.remember(&outline);
+            sink.remember(self.decoder.last_outline());
         }
         match (part, live) {
             (Part::Head, _) => self.open(id, end, verdict),

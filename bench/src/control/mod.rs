@@ -4,8 +4,10 @@
 //! Always true: an endpoint that can't be used is named in the error, with the reason.
 //! Not here: anything that is measured.
 
+mod hints;
+
 use std::io::{ErrorKind, Read, Write};
-use std::net::{SocketAddr, TcpStream, ToSocketAddrs};
+use std::net::{IpAddr, SocketAddr, TcpStream, ToSocketAddrs};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -20,6 +22,7 @@ use rustls::{ClientConfig, RootCertStore};
 
 pub use etchd::edge::grpc_client::Login;
 pub use etchd::edge::tls::ClientSettings;
+use socket2::{Domain, Socket, Type};
 
 use crate::checks::Found;
 use crate::load::keys::{key_number, range_end};
@@ -30,6 +33,7 @@ use crate::wire::{Connection, Headers, Receiver, Refusal};
 const STATUS: &str = "/etcdserverpb.Maintenance/Status";
 const AUTHENTICATE: &str = "/etcdserverpb.Auth/Authenticate";
 const MEMBER_LIST: &str = "/etcdserverpb.Cluster/MemberList";
+const CLOSED: &str = "the server closed the connection";
 /// The time for a connection, and for answers that are short.
 const TIMEOUT: Duration = Duration::from_secs(5);
 /// The time for the next bytes of an answer that is much work, such as a page of keys.
@@ -51,9 +55,23 @@ pub struct Endpoint {
     pub address: SocketAddr,
     /// True if the connection is encrypted.
     pub is_secure: bool,
+    /// The address that connections come from, if the kernel is not to choose it.
+    pub source: Option<IpAddr>,
 }
 
 impl Endpoint {
+    /// Makes a socket that can be connected to the address.
+    ///
+    /// # Errors
+    /// The process has no descriptor left, or the machine does not have the source address.
+    pub fn socket(&self) -> std::io::Result<Socket> {
+        let socket = Socket::new(Domain::for_address(self.address), Type::STREAM, None)?;
+        if let Some(source) = self.source {
+            socket.bind(&SocketAddr::new(source, 0).into())?;
+        }
+        Ok(socket)
+    }
+
     /// The name that the server's certificate has to have.
     pub fn host(&self) -> &str {
         let host = self.authority.rsplit_once(':').map_or(self.authority.as_str(), |(host, _)| host);
@@ -75,7 +93,7 @@ impl std::str::FromStr for Endpoint {
         }
         let mut addresses = authority.to_socket_addrs().map_err(|error| format!("{text}: {error}"))?;
         let address = addresses.next().ok_or_else(|| format!("{text}: the name has no address"))?;
-        Ok(Endpoint { authority: authority.to_owned(), address, is_secure })
+        Ok(Endpoint { authority: authority.to_owned(), address, is_secure, source: None })
     }
 }
 
@@ -172,6 +190,9 @@ pub struct Control {
     /// The socket below the stream.
     socket: TcpStream,
     authority: String,
+    is_secure: bool,
+    /// True as soon as the server has sent a message or the end of a call.
+    has_answered: bool,
     token: Option<String>,
     buffer: Vec<u8>,
 }
@@ -221,11 +242,13 @@ impl Control {
 
     fn dial(endpoint: &Endpoint, access: &Access, token: Option<String>) -> Result<Control, String> {
         let authority = endpoint.authority.clone();
-        let socket =
-            TcpStream::connect_timeout(&endpoint.address, TIMEOUT).map_err(|error| match error.kind() {
-                ErrorKind::ConnectionRefused => format!("{authority}: connection refused"),
-                _ => format!("{authority}: {error}"),
-            })?;
+        let connect = |new: Socket| {
+            new.connect_timeout(&endpoint.address.into(), TIMEOUT).map(|()| TcpStream::from(new))
+        };
+        let socket = endpoint.socket().and_then(connect).map_err(|error| match error.kind() {
+            ErrorKind::ConnectionRefused => format!("{authority}: connection refused"),
+            _ => format!("{authority}: {error}"),
+        })?;
         let set = socket.set_read_timeout(Some(TIMEOUT)).and_then(|()| socket.set_nodelay(true));
         let kept = set.and_then(|()| socket.try_clone()).map_err(|error| format!("{authority}: {error}"))?;
         let stream: Box<dyn Stream> = match access.session(endpoint)? {
@@ -238,7 +261,17 @@ impl Control {
         };
         let headers = Headers::new(&authority, endpoint.is_secure, token.as_deref());
         let (connection, buffer) = (Connection::new(headers), vec![0; READ_BYTES]);
-        Ok(Control { connection, stream, socket: kept, authority, token, buffer })
+        let is_secure = endpoint.is_secure;
+        Ok(Control {
+            connection,
+            stream,
+            socket: kept,
+            authority,
+            is_secure,
+            has_answered: false,
+            token,
+            buffer,
+        })
     }
 
     fn set_timeout(&self, time: Duration) -> Result<(), String> {
@@ -251,6 +284,11 @@ impl Control {
     /// The connection is lost.
     pub fn with_patience(self) -> Result<Control, String> {
         self.set_timeout(LONG_TIMEOUT).map(|()| self)
+    }
+
+    /// Lets the server send only 64 KiB of each answer and each watch.
+    pub fn narrow_streams(&mut self) {
+        self.connection.narrow_streams();
     }
 
     /// The token that the server has given to the user.
@@ -269,9 +307,22 @@ impl Control {
     }
 
     fn failure(&self, error: &std::io::Error) -> String {
-        match error.kind() {
-            ErrorKind::WouldBlock => format!("{}: the server gives no answer", self.authority),
-            _ => format!("{}: {error}", self.authority),
+        let of_tls = error.get_ref().and_then(|inner| inner.downcast_ref());
+        match (error.kind(), of_tls.map(hints::for_error)) {
+            (ErrorKind::WouldBlock, _) => format!("{}: the server gives no answer", self.authority),
+            (_, Some(Some(hint))) => format!("{}: {error}. {hint}", self.authority),
+            (_, Some(None)) => format!("{}: {error}", self.authority),
+            (ErrorKind::UnexpectedEof, None) => self.loss(CLOSED),
+            (_, None) => self.loss(&error.to_string()),
+        }
+    }
+
+    /// Says why the connection is over.
+    fn loss(&self, why: &str) -> String {
+        if self.has_answered {
+            format!("{}: {why}", self.authority)
+        } else {
+            format!("{}: {why}. {}", self.authority, hints::for_early_end(self.is_secure))
         }
     }
 
@@ -279,13 +330,15 @@ impl Control {
     fn exchange(&mut self, answer: &mut Answer) -> Result<bool, String> {
         self.send()?;
         let count = match self.stream.read(&mut self.buffer) {
-            Ok(0) => return Err(format!("{}: the server closed the connection", self.authority)),
+            Ok(0) => return Err(self.loss(CLOSED)),
             Err(error) if error.kind() == ErrorKind::Interrupted => return Ok(true),
             Err(error) if error.kind() == ErrorKind::WouldBlock => return Ok(false),
             result => result.map_err(|error| self.failure(&error))?,
         };
-        match self.connection.receive(&self.buffer[..count], answer) {
-            Err(why) if answer.end.is_none() => Err(format!("{}: {why}", self.authority)),
+        let received = self.connection.receive(&self.buffer[..count], answer);
+        self.has_answered |= answer.messages > 0 || answer.end.is_some();
+        match received {
+            Err(why) if answer.end.is_none() => Err(self.loss(why)),
             _ => Ok(true),
         }
     }
@@ -452,6 +505,8 @@ impl Control {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::stub::{Stub, listen, listen_secure};
+    use crate::suite::certificates::{Certificates, Keys};
 
     #[test]
     fn endpoints() {
@@ -472,5 +527,24 @@ mod tests {
         let endpoint = address.parse().expect("an address");
         let mut control = Control::open(&endpoint, &Access::default()).expect("it connects");
         assert_eq!(control.version(), Err(format!("{address}: the server gives no answer")));
+    }
+
+    #[test]
+    fn mistakes_with_tls_get_a_hint() {
+        let certificates = Certificates::new(&std::env::temp_dir(), Keys::P256).expect("they can be written");
+        let plain = listen(Stub::new(0, &[], None));
+        let secure = listen_secure(Stub::new(0, &[], None), certificates.server_config());
+        for (scheme, server, authority, hint) in [
+            ("https", &plain, "ca.pem", "write http:// instead"),
+            ("http", &secure, "ca.pem", "write https:// before"),
+            ("https", &secure, "root.pem", "--cacert has to name"),
+        ] {
+            let endpoints = [format!("{scheme}://{}", server.endpoint).parse().expect("an address")];
+            let authorities = Some(certificates.file(authority));
+            let security = ClientSettings { authorities, ..ClientSettings::default() };
+            let access = Access::new(&endpoints, &security, None).expect("the file is there");
+            let version = Control::open(&endpoints[0], &access).and_then(|mut control| control.version());
+            assert!(version.as_ref().is_err_and(|why| why.contains(hint)), "{version:?}");
+        }
     }
 }

@@ -1,0 +1,49 @@
+//! The files that results are written to.
+
+use std::fs::{self, File};
+use std::io::{self, ErrorKind};
+use std::path::{Path, PathBuf};
+
+use clap::ArgMatches;
+
+/// Tries the files of these options, so that no measurement is lost to a typing error. Nothing is changed.
+///
+/// # Errors
+/// Says which file can't be written, and why.
+pub fn check(arguments: &ArgMatches, options: &[&str]) -> Result<(), String> {
+    options.iter().try_for_each(|option| match arguments.get_one::<PathBuf>(option) {
+        Some(file) => try_file(file).map_err(|error| format!("--{option} {}: {error}", file.display())),
+        None => Ok(()),
+    })
+}
+
+/// Finds out whether a file can be written, and leaves it as it is.
+///
+/// # Errors
+/// Writing it would fail for this reason.
+pub fn try_file(file: &Path) -> io::Result<()> {
+    match File::create_new(file) {
+        Ok(_) => fs::remove_file(file),
+        Err(error) if error.kind() != ErrorKind::AlreadyExists => Err(error),
+        Err(_) if file.is_file() || file.is_dir() => File::options().append(true).open(file).map(drop),
+        // The reader of a pipe would take a try for the end of the result.
+        Err(_) => Ok(()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::suite::folder::Folder;
+
+    #[test]
+    fn a_try_changes_nothing() {
+        let folder = Folder::new(&std::env::temp_dir()).expect("it can be made");
+        let tried = |name: &str| try_file(&folder.path().join(name)).map_err(|error| error.kind());
+        fs::write(folder.path().join("old"), "kept").expect("it can be written");
+        assert_eq!([tried("old"), tried("new")], [Ok(()), Ok(())]);
+        assert_eq!([tried("no/new"), tried(".")], [Err(ErrorKind::NotFound), Err(ErrorKind::IsADirectory)]);
+        let sizes: Vec<u64> = folder.files().iter().map(|(_, about)| about.len()).collect();
+        assert_eq!(sizes, [4]);
+    }
+}

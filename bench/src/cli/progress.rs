@@ -1,0 +1,150 @@
+//! What the terminal shows while a run goes on.
+
+use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, channel};
+use std::time::{Duration, Instant};
+
+use crate::load::Tick;
+use crate::report::escape::printable;
+use crate::report::table::{number, time};
+use crate::run::News;
+
+/// A step that brings no news for this time says that it still waits.
+const PATIENCE: Duration = Duration::from_secs(3);
+/// How often that is looked at.
+const LOOK: Duration = Duration::from_millis(100);
+/// The step that follows the load.
+const LAST_ANSWERS: &str = "waiting for the last answers and commands";
+
+/// How much is shown.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Shown {
+    /// Each step and each interval.
+    All,
+    /// Only that a step takes long.
+    Waits,
+    /// Nothing at all.
+    Nothing,
+}
+
+/// Does some work while its progress is printed to stderr.
+pub fn with_progress<R>(shown: Shown, work: impl FnOnce(&Sender<News>) -> R) -> R {
+    let (news, heard) = channel();
+    std::thread::scope(|scope| {
+        if shown != Shown::Nothing {
+            scope.spawn(move || show(&heard, shown));
+        }
+        let result = work(&news);
+        drop(news);
+        result
+    })
+}
+
+fn show(heard: &Receiver<News>, shown: Shown) {
+    let (began, mut progress) = (Instant::now(), Progress::default());
+    let mut is_interrupted = false;
+    loop {
+        if !is_interrupted && crate::system::is_interrupted() {
+            is_interrupted = true;
+            progress.since = progress.since.min(began.elapsed());
+            eprintln!("interrupted: the result so far follows, and another Ctrl-C ends at once");
+        }
+        let line = match heard.recv_timeout(LOOK) {
+            Ok(news) => progress.hear(news, began.elapsed()).filter(|_| shown == Shown::All),
+            Err(RecvTimeoutError::Timeout) => progress.remind(began.elapsed()),
+            Err(RecvTimeoutError::Disconnected) => return,
+        };
+        if let Some(line) = line {
+            eprintln!("{line}");
+        }
+    }
+}
+
+/// Makes the lines. Times count from any one moment.
+#[derive(Default)]
+struct Progress {
+    /// The names of the loads.
+    names: Vec<String>,
+    /// What the run does if nothing else is heard.
+    step: String,
+    /// When that step begins.
+    since: Duration,
+    reminders: u32,
+}
+
+impl Progress {
+    fn hear(&mut self, news: News, now: Duration) -> Option<String> {
+        let (step, since, is_shown) = match news {
+            News::Tick(tick) => return Some(self.interval(&tick)),
+            News::Connecting => ("waiting for the servers".to_owned(), now, false),
+            News::Filling(prefix) => (format!("filling {}*", printable(&prefix)), now, true),
+            News::Begins(names, duration) => {
+                self.names = names;
+                (LAST_ANSWERS.to_owned(), now + duration, false)
+            }
+            News::Checking => ("reading back what was written".to_owned(), now, true),
+        };
+        (self.step, self.since, self.reminders) = (step, since, 0);
+        is_shown.then(|| self.step.clone())
+    }
+
+    fn interval(&self, tick: &Tick) -> String {
+        let loads = self.names.iter().zip(&tick.latencies).map(|(name, times)| match times.len() {
+            0 => format!("{name} 0 p99 -"),
+            count => {
+                let p99 = time(times.value_at_quantile(0.99) as f64 / 1e3);
+                format!("{name} {} p99 {p99}", number(count as f64))
+            }
+        });
+        format!(
+            "{:4}  {}   waiting {}",
+            tick.interval + 1,
+            loads.collect::<Vec<_>>().join("   "),
+            tick.in_flight
+        )
+    }
+
+    /// Says now and then that a step goes on, so that a frozen server does not look like a frozen tool.
+    fn remind(&mut self, now: Duration) -> Option<String> {
+        let waited = now.saturating_sub(self.since);
+        (waited >= PATIENCE * (self.reminders + 1)).then(|| {
+            self.reminders += 1;
+            format!("still {} after {} s", self.step, waited.as_secs())
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use hdrhistogram::Histogram;
+
+    use super::*;
+
+    fn begun() -> Progress {
+        let mut progress = Progress::default();
+        progress
+            .hear(News::Begins(vec!["put".into(), "get".into()], Duration::from_secs(10)), Duration::ZERO);
+        progress
+    }
+
+    #[test]
+    fn an_interval_without_answers_has_no_percentile() {
+        let mut latencies = vec![Histogram::new(2).expect("two digits are valid"); 2];
+        latencies[1].record(250).expect("it grows");
+        let line = begun().hear(News::Tick(Tick { interval: 0, latencies, in_flight: 7 }), Duration::ZERO);
+        assert_eq!(line.as_deref(), Some("   1  put 0 p99 -   get 1 p99 0.25 us   waiting 7"));
+    }
+
+    #[test]
+    fn a_long_wait_is_not_silent() {
+        let (mut progress, at) = (begun(), Duration::from_secs);
+        let mut lines: Vec<String> = (0..=14).filter_map(|second| progress.remind(at(second))).collect();
+        progress.hear(News::Checking, at(20));
+        lines.extend((20..=26).filter_map(|second| progress.remind(at(second))));
+        let expected = [
+            "still waiting for the last answers and commands after 3 s",
+            "still reading back what was written after 3 s",
+            "still reading back what was written after 6 s",
+        ];
+        assert_eq!(lines, expected);
+    }
+}

@@ -1,0 +1,107 @@
+//! Asks a server for its metrics, on the port of its clients.
+
+use std::io::{self, Read, Write};
+use std::net::TcpStream;
+use std::time::Duration;
+
+use etchd::pure::wire::h2::frame::{
+    self, FrameHead, HEAD_BYTES, INITIAL_WINDOW, PREFACE, flag, kind, setting,
+};
+
+use crate::control::{Access, Endpoint};
+use crate::wire::get_block;
+
+const PATH: &str = "/metrics";
+/// The time for the connection, and for each part of the answer.
+const TIMEOUT: Duration = Duration::from_secs(2);
+/// Bytes of the longest answer that is read.
+const ANSWER_BYTES_MAX: u32 = 64 << 20;
+/// The only stream of a connection.
+const STREAM: u32 = 1;
+
+/// The text of a server's metrics.
+///
+/// # Errors
+/// The server can't be reached, or does not answer in time.
+pub fn read(endpoint: &Endpoint, access: &Access) -> io::Result<String> {
+    let socket = TcpStream::connect_timeout(&endpoint.address, TIMEOUT)?;
+    socket.set_read_timeout(Some(TIMEOUT))?;
+    // Without TLS etcd takes all HTTP/2 for gRPC, and with TLS the tool's sessions ask for nothing but HTTP/2.
+    let text = match access.session(endpoint).map_err(io::Error::other)? {
+        Some(session) => by_http2(rustls::StreamOwned::new(session, socket), &endpoint.authority)?,
+        None => by_http1(socket, &endpoint.authority)?,
+    };
+    Ok(String::from_utf8_lossy(&text).into_owned())
+}
+
+fn by_http1(mut socket: TcpStream, authority: &str) -> io::Result<Vec<u8>> {
+    write!(socket, "GET {PATH} HTTP/1.1\r\nHost: {authority}\r\nConnection: close\r\n\r\n")?;
+    let mut text = Vec::new();
+    socket.take(ANSWER_BYTES_MAX.into()).read_to_end(&mut text)?;
+    Ok(text)
+}
+
+fn by_http2(mut stream: impl Read + Write, authority: &str) -> io::Result<Vec<u8>> {
+    let mut request = PREFACE.to_vec();
+    frame::write_settings(&mut request, &[(setting::INITIAL_WINDOW_SIZE, ANSWER_BYTES_MAX)]);
+    frame::write_window_update(&mut request, 0, ANSWER_BYTES_MAX - INITIAL_WINDOW);
+    frame::write_headers(&mut request, STREAM, &get_block(authority, PATH), true);
+    stream.write_all(&request).and_then(|()| stream.flush())?;
+    let (mut answer, mut text) = (stream.take(ANSWER_BYTES_MAX.into()), Vec::new());
+    loop {
+        let mut head = [0; HEAD_BYTES];
+        answer.read_exact(&mut head)?;
+        let head = FrameHead::parse(&head);
+        let mut payload = vec![0; head.length as usize];
+        answer.read_exact(&mut payload)?;
+        match head.kind {
+            kind::DATA => {
+                text.extend(frame::without_padding(head, &payload).map_err(|_| io::ErrorKind::InvalidData)?);
+            }
+            kind::HEADERS => {}
+            kind::RST_STREAM | kind::GOAWAY => return Err(io::ErrorKind::ConnectionReset.into()),
+            _ => continue,
+        }
+        if head.has(flag::END_STREAM) {
+            return Ok(text);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::net::TcpListener;
+
+    use rustls::{ServerConnection, StreamOwned};
+
+    use super::*;
+    use crate::control::ClientSettings;
+    use crate::suite::certificates::{Certificates, Keys};
+
+    #[test]
+    fn metrics_over_tls_come_in_several_frames() {
+        let certificates = Certificates::new(&std::env::temp_dir(), Keys::P256).expect("they can be written");
+        let listener = TcpListener::bind("127.0.0.1:0").expect("a free port");
+        let url = format!("https://{}", listener.local_addr().expect("it has one"));
+        let session = ServerConnection::new(certificates.server_config()).expect("the settings are whole");
+        let server = std::thread::spawn(move || {
+            let mut stream = StreamOwned::new(session, listener.accept().expect("a client comes").0);
+            let (mut request, mut answer) = (vec![0; 1_000], Vec::new());
+            let count = stream.read(&mut request).expect("the request comes");
+            // This frame has the same flag as the end of a stream.
+            frame::write_settings_ack(&mut answer);
+            frame::write_headers(&mut answer, STREAM, &[0x88], false);
+            for (part, is_last) in [("syncs 1", false), ("2\n", true)] {
+                frame::write_data_head(&mut answer, STREAM, part.len(), is_last);
+                answer.extend(part.bytes());
+            }
+            stream.write_all(&answer).expect("the client waits");
+            String::from_utf8_lossy(&request[..count]).into_owned()
+        });
+        let endpoints = [url.parse().expect("an address")];
+        let security = ClientSettings { trusts_all: true, ..ClientSettings::default() };
+        let access = Access::new(&endpoints, &security, None).expect("it needs no file");
+        assert_eq!(read(&endpoints[0], &access).expect("the server answers"), "syncs 12\n");
+        assert!(server.join().expect("it has answered").contains(PATH));
+    }
+}

@@ -1,0 +1,38 @@
+//! The names by which a result tells its loads and its servers apart.
+
+use std::collections::BTreeSet;
+
+use super::escape::printable;
+
+/// Checks the names of things of one kind, such as `servers`.
+///
+/// # Errors
+/// A name is empty, has a character that a terminal obeys, or is there twice.
+pub fn check<'a>(kind: &str, names: impl IntoIterator<Item = &'a str>) -> Result<(), String> {
+    let mut known = BTreeSet::new();
+    for name in names {
+        if name.trim().is_empty() {
+            return Err(format!("one of the {kind} has an empty name"));
+        }
+        if name.contains(char::is_control) {
+            return Err(format!("the name `{}` has a control character", printable(name)));
+        }
+        if !known.insert(name.trim()) {
+            return Err(format!("two {kind} are called `{name}`: give each a name of its own"));
+        }
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn names_tell_things_apart() {
+        assert_eq!(check("servers", ["old", "new one"]), Ok(()));
+        for (name, why) in [("old", "two servers are called `old`"), (" ", "empty"), ("a\nb", "`a\\nb`")] {
+            assert!(check("servers", ["old", name]).is_err_and(|said| said.contains(why)), "{name}");
+        }
+    }
+}

@@ -1,0 +1,141 @@
+//! What modest clients get beside greedy ones. Each greedy client has a loopback address of its own, by which servers can
+//! tell it from the others.
+
+use std::net::Ipv4Addr;
+use std::time::{Duration, Instant};
+
+use super::beside::calls_during;
+use super::clients::warm;
+use super::{FILLING, MANY, Subject, Values};
+use crate::compare::quantile;
+use crate::control::Control;
+use crate::cost::Sample;
+use crate::run::Target;
+use crate::suite::drive::{self, Shape, Until};
+use crate::suite::requests::{self, List, NAMESPACES, Requests, VALUE_BYTES, Which, gets, puts};
+use crate::system;
+
+/// The bytes of the listed values, so that the usual number of keys makes a list of 1 GB.
+const LISTED_VALUE_BYTES: usize = 4_000;
+/// The time between two requests of a modest client.
+const MODEST_EVERY: Duration = Duration::from_millis(2);
+/// A greedy client opens so many watches after each interval, and closes them by the next one.
+const CHURN: (u64, Duration) = (100, Duration::from_millis(100));
+/// A writer that has a quarter of the requests of a greedy one under way.
+const MODEST_WRITER: Shape = Shape { connections: 1, streams: 256 };
+
+/// The time without writes after which a server's disk is at rest.
+const DISK_REST: Duration = Duration::from_millis(700);
+
+/// Work that runs on a thread of its own.
+type Job<'a, T> = Box<dyn FnOnce() -> Result<T, String> + Send + 'a>;
+
+fn together<T: Send, const N: usize>(jobs: [Job<'_, T>; N]) -> Result<Vec<T>, String> {
+    std::thread::scope(|scope| {
+        let threads = jobs.map(|job| scope.spawn(job));
+        threads.into_iter().map(|thread| thread.join().expect("a client's thread panicked")).collect()
+    })
+}
+
+/// The server as the client at 127.0.0.`host` reaches it.
+fn target_from(subject: &Subject<'_>, host: u8) -> Result<Target, String> {
+    let mut target = subject.cluster.target(0, 1)?;
+    target.endpoints[0].source = Some(Ipv4Addr::new(127, 0, 0, host).into());
+    Ok(target)
+}
+
+/// The p99 of each kind of request during some work. Each kind has a client of its own.
+fn p99s_during(subject: &Subject<'_>, kinds: &[Requests], work: Job<'_, ()>) -> Values {
+    let Some((first, rest)) = kinds.split_first() else { return work().map(|()| Vec::new()) };
+    let others = || p99s_during(subject, rest, work);
+    let (mut p99s, took) = calls_during(&mut warm(subject, first)?, first, Some(MODEST_EVERY), others)?;
+    p99s.insert(0, quantile(&took, 0.99));
+    Ok(p99s)
+}
+
+/// Waits until the servers are at rest and have written nothing for [`DISK_REST`], but at most for a minute.
+fn wait_for_disk(pids: &[u32]) {
+    let began = Instant::now();
+    while began.elapsed() < Duration::from_secs(60) {
+        let before = drive::at_rest(pids);
+        std::thread::sleep(DISK_REST);
+        if Sample::of(pids).since(&before).and_then(|used| used.written_bytes).is_none_or(|bytes| bytes == 0)
+        {
+            return;
+        }
+    }
+}
+
+/// Lets the calling thread give way to all others, so that what remains of a figure is the server's part.
+fn give_way() -> Result<(), String> {
+    system::give_way().map_err(|error| format!("nice 19: {error}"))
+}
+
+fn churn_watches(target: &Target, time: Duration) -> Result<(), String> {
+    let (began, (count, every)) = (Instant::now(), CHURN);
+    let creates: Vec<_> = (1..=count).map(requests::watch).collect();
+    for due in
+        std::iter::successors(Some(began), |due| Some(*due + every)).take_while(|_| began.elapsed() < time)
+    {
+        let mut control = Control::open(&target.endpoints[0], &target.access)?.with_patience()?;
+        control.watch(&creates, true)?;
+        std::thread::sleep((due + every).saturating_duration_since(Instant::now()));
+    }
+    Ok(())
+}
+
+/// The p99 of gets, keepalives and puts beside a client that lists everything in a loop, one that writes without a pause,
+/// and one that opens and closes watches.
+pub fn neighbours(subject: &mut Subject<'_>) -> Values {
+    let keys = subject.settings.keys / 2;
+    if subject.keys < keys {
+        let (fill, count) = requests::transactions(subject.keys..keys, LISTED_VALUE_BYTES);
+        subject.send(&fill, FILLING, Until::Count(count))?;
+        subject.keys = keys;
+    }
+    let (time, put) = (3 * subject.settings.time, puts(Which::Hot, VALUE_BYTES));
+    let kinds = [gets(Which::Hot), requests::keepalives(&mut subject.cluster.control(0)?)?, put.clone()];
+    let rest = || {
+        std::thread::sleep(time);
+        Ok(())
+    };
+    // The files of the work before are written with pauses, and would hold up the quiet puts.
+    wait_for_disk(&subject.cluster.pids());
+    let quiet = p99s_during(subject, &kinds, Box::new(rest))?;
+
+    let (lister, writer, watcher) =
+        (target_from(subject, 2)?, target_from(subject, 3)?, target_from(subject, 4)?);
+    let (list, one) =
+        (requests::lists(List::Last(NAMESPACES), keys, 0), Shape { connections: 1, streams: 1 });
+    let put = Requests { may_time_out: true, ..put };
+    let load = |target, requests, shape| {
+        give_way().and_then(|()| drive::exchange(target, &[], requests, shape, Until::Time(time))).map(drop)
+    };
+    let greedy: [Job<'_, ()>; 3] = [
+        Box::new(|| load(&lister, &list, one)),
+        Box::new(|| load(&writer, &put, MANY)),
+        Box::new(|| give_way().and_then(|()| churn_watches(&watcher, time))),
+    ];
+    let loud = p99s_during(subject, &kinds, Box::new(|| together(greedy).map(drop)))?;
+    subject.compact()?;
+    wait_for_disk(&subject.cluster.pids());
+    Ok(loud.iter().zip(quiet).map(|(loud, quiet)| loud / quiet).collect())
+}
+
+/// The puts of each of two greedy writers, as a multiple of those of a modest one.
+pub fn writers(subject: &mut Subject<'_>) -> Values {
+    let (put, until) = (puts(Which::Hot, VALUE_BYTES), subject.a_while());
+    let write = |host, is_greedy| -> Result<Job<'_, u64>, String> {
+        let (target, put) = (target_from(subject, host)?, &put);
+        let shape = if is_greedy { MANY } else { MODEST_WRITER };
+        Ok(Box::new(move || {
+            if is_greedy {
+                give_way()?;
+            }
+            Ok(drive::exchange(&target, &[], put, shape, until)?.0)
+        }))
+    };
+    let counts = together([write(1, false)?, write(2, true)?, write(3, true)?])?;
+    subject.compact()?;
+    Ok(vec![(counts[1] + counts[2]) as f64 / 2.0 / counts[0] as f64])
+}

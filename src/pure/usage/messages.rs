@@ -1,0 +1,125 @@
+//! The messages of the service `etchdpb.Usage`. `schema/etchd/usage.proto` describes their fields.
+#![allow(missing_docs, reason = "the schema has the descriptions")]
+
+use prost::Message;
+
+use super::{Latencies, Usage};
+
+#[derive(Clone, PartialEq, Message)]
+pub struct TopRequest {
+    #[prost(uint32, tag = "1")]
+    pub window: u32,
+}
+
+#[derive(Clone, PartialEq, Message)]
+pub struct TopResponse {
+    #[prost(uint64, tag = "1")]
+    pub member_id: u64,
+    #[prost(string, tag = "2")]
+    pub member_name: String,
+    #[prost(bool, tag = "3")]
+    pub is_leader: bool,
+    #[prost(uint64, tag = "4")]
+    pub nanoseconds: u64,
+    #[prost(uint64, repeated, tag = "5")]
+    pub core_nanoseconds: Vec<u64>,
+    #[prost(uint64, tag = "6")]
+    pub log_nanoseconds: u64,
+    #[prost(uint64, tag = "7")]
+    pub log_writes: u64,
+    #[prost(uint64, tag = "8")]
+    pub log_bytes: u64,
+    #[prost(message, optional, tag = "9")]
+    pub reads: Option<Latency>,
+    #[prost(message, optional, tag = "10")]
+    pub writes: Option<Latency>,
+    #[prost(message, optional, tag = "11")]
+    pub total: Option<UsageRow>,
+    #[prost(message, repeated, tag = "12")]
+    pub clients: Vec<UsageRow>,
+    #[prost(message, repeated, tag = "13")]
+    pub prefixes: Vec<UsageRow>,
+}
+
+#[derive(Clone, Copy, PartialEq, Message)]
+pub struct Latency {
+    #[prost(uint64, tag = "1")]
+    pub p50_nanoseconds: u64,
+    #[prost(uint64, tag = "2")]
+    pub p99_nanoseconds: u64,
+}
+
+impl Latency {
+    /// Returns `None` if no duration was counted.
+    pub(super) fn of(latencies: &Latencies) -> Option<Latency> {
+        let at = |quantile| u64::try_from(latencies.at(quantile)?.as_nanos()).ok();
+        Some(Latency { p50_nanoseconds: at(0.5)?, p99_nanoseconds: at(0.99)? })
+    }
+}
+
+#[derive(Clone, PartialEq, Message)]
+pub struct UsageRow {
+    #[prost(bytes = "vec", tag = "1")]
+    pub name: Vec<u8>,
+    #[prost(uint64, tag = "2")]
+    pub requests: u64,
+    #[prost(uint64, tag = "3")]
+    pub bytes: u64,
+    #[prost(uint64, tag = "4")]
+    pub nanoseconds: u64,
+    #[prost(uint64, tag = "5")]
+    pub watches: u64,
+    #[prost(uint64, tag = "6")]
+    pub events: u64,
+    #[prost(uint64, tag = "7")]
+    pub open_watches: u64,
+}
+
+impl UsageRow {
+    pub fn new(name: &[u8], [requests, bytes, nanoseconds, watches, events]: Usage) -> UsageRow {
+        UsageRow { name: name.to_vec(), requests, bytes, nanoseconds, watches, events, open_watches: 0 }
+    }
+
+    /// The measures for each second of a window of so many nanoseconds. The time is in seconds of a core.
+    pub fn per_second(&self, window: u64) -> [f64; 5] {
+        let [requests, bytes, watches, events] =
+            [self.requests, self.bytes, self.watches, self.events].map(|count| count as f64 * 1e9);
+        [requests, bytes, self.nanoseconds as f64, watches, events].map(|count| count / window.max(1) as f64)
+    }
+}
+
+#[derive(Clone, PartialEq, Message)]
+pub struct SizeRequest {
+    #[prost(bytes = "vec", tag = "1")]
+    pub prefix: Vec<u8>,
+    #[prost(uint32, tag = "2")]
+    pub levels: u32,
+    #[prost(bool, tag = "3")]
+    pub counts_keys: bool,
+}
+
+#[derive(Clone, PartialEq, Eq, Message)]
+pub struct SizeResponse {
+    #[prost(int64, tag = "1")]
+    pub revision: i64,
+    #[prost(message, optional, tag = "2")]
+    pub total: Option<SizeRow>,
+    #[prost(message, repeated, tag = "3")]
+    pub prefixes: Vec<SizeRow>,
+    #[prost(bool, tag = "4")]
+    pub is_complete: bool,
+}
+
+#[derive(Clone, PartialEq, Eq, Message)]
+pub struct SizeRow {
+    #[prost(bytes = "vec", tag = "1")]
+    pub prefix: Vec<u8>,
+    #[prost(uint64, tag = "2")]
+    pub bytes: u64,
+    #[prost(uint64, tag = "3")]
+    pub versions: u64,
+    #[prost(uint64, tag = "4")]
+    pub live_bytes: u64,
+    #[prost(uint64, tag = "5")]
+    pub keys: u64,
+}

@@ -1,0 +1,252 @@
+#!/usr/bin/env python3
+"""Tries `etchd top`, `etchd size`, the limits for clients and the access log as an operator would, and checks the dashboard.
+
+Usage: usage.py --server PATH
+"""
+
+import argparse
+import base64
+import contextlib
+import fcntl
+import http.client
+import json
+import os
+import pty
+import re
+import select
+import signal
+import struct
+import subprocess
+import termios
+import threading
+import time
+
+import servers
+
+HOG = "127.0.0.2"
+# This prefix would clear a terminal.
+HOSTILE, ESCAPED = "/hog/\x1b[2J\n/", r"/hog/\x1b[2J\n/"
+DASHBOARD = os.path.join(servers.ROOT, "docs", "dashboard.json")
+PATIENCE = 60
+
+
+def expect(holds, *shown):
+    if not holds:
+        raise SystemExit("usage: " + " ".join(map(str, shown)))
+
+
+def until(what, found):
+    """Returns the first true result of `found`."""
+    end = time.monotonic() + PATIENCE
+    while not (result := found()):
+        expect(time.monotonic() < end, "waited in vain for", what)
+        time.sleep(0.1)
+    return result
+
+
+def b64(text):
+    return base64.b64encode(text.encode()).decode()
+
+
+class Client:
+    """A client of the gateway, at an address of its own."""
+
+    def __init__(self, server, address="127.0.0.1", token=None):
+        self.connection = http.client.HTTPConnection(server.endpoint, timeout=PATIENCE, source_address=(address, 0))
+        self.fields = {"Authorization": token} if token else {}
+
+    def call(self, path, **body):
+        self.connection.request("POST", f"/v3/{path}", json.dumps(body), self.fields)
+        return json.load(self.connection.getresponse())
+
+    def put(self, key, value="v"):
+        return self.call("kv/put", key=b64(key), value=b64(value))
+
+    def metrics(self):
+        self.connection.request("GET", "/metrics", headers=self.fields)
+        return self.connection.getresponse().read().decode()
+
+
+def program(server, word, *more, code=0, typed=""):
+    """Runs a program of the server's binary against it, and returns what it has printed."""
+    command = [server.binary, word, "--endpoints", server.endpoint, *more]
+    done = subprocess.run(command, capture_output=True, text=True, input=typed, timeout=PATIENCE, check=False)
+    expect(done.returncode == code, command, done)
+    return done.stdout + done.stderr
+
+
+def top(server, *more):
+    return json.loads(program(server, "top", "--once", "-w", "json", *more))
+
+
+def ctl(server, *words):
+    return [servers.ETCDCTL, "--endpoints", server.endpoint, *words]
+
+
+def logged(server, message):
+    with open(os.path.join(server.folder, "log"), encoding="utf-8") as log:
+        lines = [json.loads(line) for line in log if line.startswith("{") and line.endswith("\n")]
+    return [line for line in lines if line["msg"].startswith(message)]
+
+
+@contextlib.contextmanager
+def hog(server):
+    """Writes without a pause below the hostile prefix, where a watcher gets the events."""
+    ends, client = threading.Event(), Client(server, HOG)
+
+    def write():
+        while not ends.is_set():
+            client.put(f"{HOSTILE}key", "x" * 100)
+
+    writer = threading.Thread(target=write)
+    with servers.popen(ctl(server, "watch", "--prefix", "/hog/"), stdout=subprocess.DEVNULL) as watcher:
+        writer.start()
+        try:
+            yield
+        finally:
+            ends.set()
+            writer.join()
+            watcher.kill()
+
+
+def live_view(server, is_killed):
+    """The view takes keys, and gives the terminal back, also after SIGTERM."""
+    ours, theirs = pty.openpty()
+    fcntl.ioctl(theirs, termios.TIOCSWINSZ, struct.pack("4H", 24, 80, 0, 0))
+    before, seen = termios.tcgetattr(theirs), bytearray()
+
+    def shows(text):
+        while select.select([ours], [], [], 0)[0]:
+            seen.extend(os.read(ours, 1 << 16))
+        return text.encode() in seen
+
+    with servers.popen([server.binary, "top", "--endpoints", server.endpoint], stdin=theirs, stdout=theirs) as view:
+        until("the hog in the view", lambda: shows(HOG) and shows(ESCAPED))
+        os.write(ours, b"bt")
+        until("another order", lambda: shows("the last minute, sorted by bytes"))
+        if is_killed:
+            view.terminate()
+        else:
+            os.write(ours, b"q")
+        until("the end of the view", lambda: shows("") and view.poll() is not None)
+    expect(view.returncode == -signal.SIGTERM * is_killed, "the view has ended with", view.returncode)
+    expect(termios.tcgetattr(theirs) == before and b"\x1b[2J" not in seen, seen[-2000:])
+
+
+def who_does_what(binary):
+    with servers.Server(binary) as server, servers.Server(servers.ETCD) as etcd, hog(server):
+        modest = Client(server)
+
+        def has_hog_first():
+            modest.put("/modest/key")
+            found = top(server, "--sort", "requests")
+            return [row["client"] for row in found["clients"][:1]] == [HOG] and found["prefixes"][0]["prefix"] == ESCAPED
+
+        until("the hog in the first lines", has_hog_first)
+        until("events", lambda: [row["prefix"] for row in top(server, "--sort", "events")["prefixes"]] == [ESCAPED])
+        mixed = top(server, "--endpoints", f"{etcd.endpoint},{server.endpoint}")
+        expect([member["server"] for member in mixed["members"]] == ["etcd", "etchd"], mixed)
+        expect(mixed["largest"][0]["prefix"] == ESCAPED and mixed["members"][1]["log"]["writes_per_second"] > 0, mixed)
+        expect(0 < mixed["clients"][0]["cores"] <= sum(mixed["members"][1]["core_loads"]), mixed)
+        sizes = json.loads(program(server, "size", "/hog/", "-w", "json"))
+        expect(sizes["total"]["keys"] == 1 < sizes["total"]["versions"] and sizes["prefixes"][0]["prefix"] == ESCAPED, sizes)
+        expect("\x1b" not in program(server, "size") + program(server, "top"), "a control character was printed")
+        for is_killed in (False, True):
+            live_view(server, is_killed)
+        check_dashboard(modest.metrics())
+
+
+def check_dashboard(metrics):
+    """Each query of the dashboard has series, and each family about usage has a query."""
+    with open(DASHBOARD, encoding="utf-8") as file:
+        targets = [target for panel in json.load(file)["panels"] for target in panel["targets"]]
+    labels = {name: set(re.findall(r'(\w+)="', text)) for name, text in re.findall(r"^(\w+)(\{.*\})? \S+$", metrics, re.MULTILINE)}
+    shown = set()
+    for target in targets:
+        for name in re.findall(r"\betchd?_\w+", target["expr"]):
+            expect(name in labels, "the dashboard asks for", name)
+            # Prometheus adds the label `instance`.
+            expect(set(re.findall(r"\{\{(\w+)\}\}", target["legendFormat"])) <= labels[name] | {"instance"}, target, labels[name])
+            shown.add(name)
+    left_out = {name for name in labels if "rank" in labels[name]} - shown
+    expect(len(shown) > 10 and not left_out, "the dashboard lacks", left_out)
+
+
+def limits_and_log(binary):
+    with servers.Server(binary, "--client-max-watches=1", "--quota-backend-bytes=1000000", "--bcrypt-cost=4") as server:
+        pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.DEVNULL, "stderr": subprocess.PIPE}
+        with servers.popen(ctl(server, "watch", "-i"), text=True, **pipes) as watcher:
+            print("watch a\nwatch b", file=watcher.stdin, flush=True)
+            said = select.select([watcher.stderr], [], [], PATIENCE)[0] and watcher.stderr.readline()
+            watcher.kill()
+        expect("(--client-max-watches=1)" in said, "the second watch got", said)
+        client, other = Client(server, HOG), Client(server)
+        program(server, "set", "client-max-requests-per-second=2")
+        refused = until("a refusal", lambda: [answer for answer in (client.put("k") for _ in range(9)) if "code" in answer])
+        expect(refused[0]["code"] == 8 and "--client-max-requests-per-second=2" in refused[0]["message"], refused)
+        expect("header" in other.put("k"), "another client was refused")
+        program(server, "set", "client-max-requests-per-second=0", "access-log-sample=1", "access-log-keys=whole")
+
+        other.call("auth/user/add", name="root", password="a-password")
+        other.call("auth/user/add", name="anna", password="a-password")
+        other.call("auth/user/grant", user="root", role="root")
+        other.call("auth/enable")
+        root, anna = (
+            Client(server, token=other.call("auth/authenticate", name=name, password="a-password")["token"]) for name in ("root", "anna")
+        )
+        revision = int(root.put(f"{HOSTILE}key", "a-value")["header"]["revision"])
+        (line,) = until("the line of the put", lambda: [line for line in logged(server, "access") if line.get("user") == "root"])
+        wanted = {"client": "user:root", "rpc": "/etcdserverpb.KV/Put", "key": f"{ESCAPED}key", "revision": revision, "code": "OK"}
+        expect(wanted.items() <= line.items() and line["disk-us"] > 0, line)
+        lines = json.dumps(logged(server, ""))
+        expect(not any(secret in lines for secret in ("a-value", "a-password", root.fields["Authorization"])), "a secret was logged")
+
+        until("names for root", lambda: 'client="user:root"' in root.metrics())
+        for stranger in (anna, other):
+            text = stranger.metrics()
+            expect("etchd_client_cores{rank=" in text and "user:root" not in text and "/hog/" not in text, "names were shown")
+        for word in ("top", "size"):
+            expect("permission denied" in program(server, word, "--user=anna:a-password", code=1), word)
+            expect("user name is empty" in program(server, word, code=1), word)
+
+        # Root can lift a limit although logins come from an address that is over it.
+        for limit in (1, 1, 1, 1, 0):
+            program(server, "set", f"client-max-requests-per-second={limit}", "--user=root", typed="a-password\n")
+
+        refused = until("the quota", lambda: root.put("/large/a/key", "x" * 200_000).get("message"))
+        expect(refused == "etcdserver: mvcc: database space exceeded", refused)
+        (line,) = until("the largest prefixes", lambda: logged(server, "the data has reached the quota"))
+        expect(line["largest-prefixes"].startswith('"/large/a/" '), line)
+
+
+def pause(binary):
+    """A lease outlives a pause of the server that is longer than its TTL, if its keepalives have waited in the socket."""
+    with servers.Server(binary) as server:
+        client = Client(server)
+        lease = client.call("lease/grant", TTL=4)["ID"]
+        with servers.popen(ctl(server, "--keepalive-time=60s", "lease", "keep-alive", f"{int(lease):x}"), stdout=subprocess.PIPE) as keeper:
+            keeper.stdout.readline()
+            server.process.send_signal(signal.SIGSTOP)
+            time.sleep(4.5)
+            server.process.send_signal(signal.SIGCONT)
+            until("the keepalive", lambda: "etcd_debugging_lease_renewed_total 1\n" not in client.metrics() or "TTL" not in left(client, lease))
+            expect(int(left(client, lease).get("TTL", 0)) > 0, "the lease has ended")
+            keeper.kill()
+
+
+def left(client, lease):
+    answer = client.call("lease/timetolive", ID=lease)
+    return {} if answer.get("TTL") == "-1" else answer
+
+
+def main():
+    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+    parser.add_argument("--server", required=True)
+    binary = os.path.abspath(parser.parse_args().server)
+    for scene in (who_does_what, limits_and_log, pause):
+        scene(binary)
+    print("usage: top, size, limits, the access log and the dashboard work, and a lease outlives a pause")
+
+
+if __name__ == "__main__":
+    main()
