@@ -140,6 +140,7 @@ class Cluster:
     def __enter__(self):
         for member in self.members:
             member.start("new", self.members)
+        self.await_members()
         self.await_leader()
         return self
 
@@ -171,6 +172,11 @@ class Cluster:
             if time.monotonic() > end:
                 raise RuntimeError(f"waited {PATIENCE} s for {what}")
             time.sleep(0.05)
+
+    def await_members(self):
+        """Waits until every member serves clients. By then each has published its name and its client URLs."""
+        for member in self.members:
+            self.until(f"the start of {member.name}", member.status)
 
     def await_leader(self):
         def leader():

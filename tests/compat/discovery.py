@@ -108,6 +108,7 @@ class ByRecords(Cluster):
         return f"--discovery-srv={DOMAIN}", f"--initial-cluster-state={state}"
 
     def check(self):
+        self.await_members()
         found = json.loads(self.ctl("member", "list", "-w", "json"))["members"]
         urls = sorted((member["name"], *member["peerURLs"]) for member in found)
         expected = [(m.name, f"{self.scheme}://{m.name}.{DOMAIN}:{m.peer.rpartition(':')[2]}") for m in self.members]
@@ -128,6 +129,7 @@ class ByService(Cluster):
         return self.finding
 
     def check(self):
+        self.await_members()
         found = json.loads(self.ctl("member", "list", "-w", "json"))["members"]
         assert sorted((m["name"], *m["peerURLs"]) for m in found) == [(m.name, m.peer) for m in self.members], found
         self.ctl("put", "key", "value")
