@@ -16,5 +16,6 @@ pub mod slab;
 pub mod sync;
 pub mod time;
 pub mod turns;
+pub mod varint;
 pub mod work;
 pub mod workers;

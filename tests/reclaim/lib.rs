@@ -14,6 +14,7 @@ pub mod stdx {
     pub mod prefetch;
     pub mod prng;
     pub mod sync;
+    pub mod varint;
     pub mod work;
     pub mod workers;
 }

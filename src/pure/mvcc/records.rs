@@ -13,7 +13,7 @@ use std::sync::Arc;
 
 use crate::pure::types::{LeaseId, Revision};
 use crate::stdx::append::{AppendBuf, Appender};
-use crate::stdx::crc;
+use crate::stdx::{crc, varint};
 
 use super::segments::Position;
 use super::{Addr, Version};
@@ -271,16 +271,12 @@ fn key_of(message: &[u8]) -> Option<(&[u8], &[u8])> {
 /// Returns the number at the front of `bytes`, and what follows it.
 #[inline]
 fn varint(bytes: &[u8]) -> Option<(u64, &[u8])> {
-    let low = |byte: u8| u64::from(byte & 0x7f);
-    match *bytes {
-        [a @ ..0x80, ref rest @ ..] => return Some((low(a), rest)),
-        [a, b @ ..0x80, ref rest @ ..] => return Some((low(a) | low(b) << 7, rest)),
-        [a, b, c @ ..0x80, ref rest @ ..] => return Some((low(a) | low(b) << 7 | low(c) << 14, rest)),
-        _ => {}
+    if let Some(found) = varint::short(bytes) {
+        return Some(found);
     }
     let mut number = 0;
     for (at, byte) in bytes.iter().enumerate().take(10) {
-        number |= low(*byte) << (7 * at);
+        number |= u64::from(byte & 0x7f) << (7 * at);
         if byte & 0x80 == 0 {
             return Some((number, &bytes[at + 1..]));
         }

@@ -18,6 +18,7 @@ use std::fmt;
 use std::num::NonZeroUsize;
 
 use crate::limits::request::{PROTOBUF_LEVELS_MAX, TXN_LEVELS_MAX};
+use crate::stdx::varint;
 
 pub use write::{
     BYTES, VARINT, bytes_field_len, int_field_len, key_len, message_field_len, put_bytes_field,
@@ -149,25 +150,13 @@ impl<'a> Reader<'a> {
     /// Reads a varint of up to ten bytes. Bits above the 64th are an error.
     #[cfg_attr(not(debug_assertions), inline(always))]
     pub fn varint(&mut self) -> Result<u64, DecodeError> {
-        match *self.rest {
-            [first, ref rest @ ..] if first < 0x80 => {
-                self.rest = rest;
-                Ok(u64::from(first))
-            }
-            [first, second, ref rest @ ..] if second < 0x80 => {
-                self.rest = rest;
-                Ok(u64::from(first & 0x7f) | u64::from(second) << 7)
-            }
-            [first, second, third, ref rest @ ..] if third < 0x80 => {
-                self.rest = rest;
-                Ok(u64::from(first & 0x7f) | u64::from(second & 0x7f) << 7 | u64::from(third) << 14)
-            }
-            _ => {
-                let (value, length) = long_varint(self.rest).ok_or(DecodeError::Malformed)?;
-                self.rest = &self.rest[length.get()..];
-                Ok(value)
-            }
+        if let Some((value, rest)) = varint::short(self.rest) {
+            self.rest = rest;
+            return Ok(value);
         }
+        let (value, length) = long_varint(self.rest).ok_or(DecodeError::Malformed)?;
+        self.rest = &self.rest[length.get()..];
+        Ok(value)
     }
 
     #[cfg_attr(not(debug_assertions), inline(always))]
