@@ -7,6 +7,7 @@ use std::path::Path;
 use std::thread::sleep;
 use std::time::Duration;
 
+use super::Syncs;
 use crate::edge::clock::Clock;
 use crate::limits::files::PAUSE_MILLISECONDS_MAX;
 use crate::limits::log::BLOCK_BYTES;
@@ -25,19 +26,19 @@ pub(super) struct Aside<'a> {
     file: &'a File,
     /// A second descriptor of `file`, with O_DIRECT, as long as that works.
     direct: Option<File>,
-    is_synced: bool,
+    syncs: Syncs,
 }
 
 impl Aside<'_> {
-    /// `file` is open for writing at `path`. `is_synced` is false if syncs are off.
-    pub(super) fn new<'a>(file: &'a File, path: &Path, cache: PageCache, is_synced: bool) -> Aside<'a> {
+    /// `file` is open for writing at `path`.
+    pub(super) fn new<'a>(file: &'a File, path: &Path, cache: PageCache, syncs: Syncs) -> Aside<'a> {
         let open_direct = || OpenOptions::new().write(true).custom_flags(libc::O_DIRECT).open(path).ok();
-        Aside { file, direct: (cache == PageCache::Bypass).then(open_direct).flatten(), is_synced }
+        Aside { file, direct: (cache == PageCache::Bypass).then(open_direct).flatten(), syncs }
     }
 
     /// Writes a part at an offset that is a multiple of [`BLOCK_BYTES`], and returns how long that took without the pause.
     pub(super) fn write(&mut self, part: &[u8], offset: u64) -> io::Result<Duration> {
-        give_way(self.is_synced, || {
+        give_way(self.syncs, || {
             if let Some(direct) = &self.direct {
                 // O_DIRECT takes only whole blocks. It leaves nothing in the cache that could pile up, and so needs no sync.
                 let (blocks, rest) = part.split_at(part.len() - part.len() % BLOCK_BYTES);
@@ -48,7 +49,7 @@ impl Aside<'_> {
                 }
             }
             self.file.write_all_at(part, offset)?;
-            if self.is_synced { self.file.sync_data() } else { Ok(()) }
+            if self.syncs == Syncs::On { self.file.sync_data() } else { Ok(()) }
         })
     }
 }
@@ -56,11 +57,11 @@ impl Aside<'_> {
 /// Transfers a part of something that nobody waits for, and then pauses for as long as that took, unless syncs are off. So
 /// no write of the log has to wait for more than one such part, and the log has half of the disk's time for itself. Returns
 /// how long the transfer took.
-pub(super) fn give_way(is_synced: bool, transfer: impl FnOnce() -> io::Result<()>) -> io::Result<Duration> {
+pub(super) fn give_way(syncs: Syncs, transfer: impl FnOnce() -> io::Result<()>) -> io::Result<Duration> {
     let begun = Clock.now();
     transfer()?;
     let took = Clock.now().since(begun);
-    if is_synced {
+    if syncs == Syncs::On {
         sleep(took.min(Duration::from_millis(PAUSE_MILLISECONDS_MAX)));
     }
     Ok(took)

@@ -20,9 +20,9 @@ use crate::limits::files::WRITE_BYTES;
 use crate::limits::log::{BLOCK_BYTES, LOCK_RETRY_MILLISECONDS, SHARED_LOCK_RETRY_MILLISECONDS};
 use crate::pure::files::FileName;
 
-/// How a segment is filled with zeros.
+/// How quickly a segment is filled with zeros.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Fill {
+enum Pace {
     /// Somebody waits for it.
     AtOnce,
     /// The running log gets its time on the disk.
@@ -370,7 +370,7 @@ impl LogFiles {
 
     /// Makes a segment of `bytes` zeros. When this returns, the segment is durable and has its name.
     pub fn create_segment(&self, number: u64, bytes: u64) -> Result<(), DiskError> {
-        self.make_segment(number, bytes, Fill::AtOnce).map_err(|error| DiskError::Failed {
+        self.make_segment(number, bytes, Pace::AtOnce).map_err(|error| DiskError::Failed {
             action: "create log segment",
             path: self.segment_path(number),
             error: error.into(),
@@ -409,13 +409,13 @@ impl LogFiles {
 
     /// Makes a segment like [`LogFiles::create_segment`], but leaves time for the writes of the running log.
     pub(crate) fn prepare_segment(&self, number: u64, bytes: u64) -> Result<(), FileError> {
-        self.make_segment(number, bytes, Fill::Aside)
+        self.make_segment(number, bytes, Pace::Aside)
     }
 
-    fn make_segment(&self, number: u64, bytes: u64, fill: Fill) -> Result<(), FileError> {
+    fn make_segment(&self, number: u64, bytes: u64, pace: Pace) -> Result<(), FileError> {
         let path = self.segment_path(number);
         let unfinished = path.with_extension("tmp");
-        let result = self.fill_and_name(&unfinished, &path, bytes, fill);
+        let result = self.fill_and_name(&unfinished, &path, bytes, pace);
         if result.is_err() {
             // Only the first error is reported. A file that can't be removed now is removed at the next
             // start.
@@ -448,7 +448,7 @@ impl LogFiles {
         fs::remove_file(self.segment_path(number)).map_err(no_space)
     }
 
-    fn fill_and_name(&self, unfinished: &Path, path: &Path, bytes: u64, fill: Fill) -> io::Result<()> {
+    fn fill_and_name(&self, unfinished: &Path, path: &Path, bytes: u64, pace: Pace) -> io::Result<()> {
         if path.exists() {
             return Err(io::ErrorKind::AlreadyExists.into());
         }
@@ -473,8 +473,7 @@ impl LogFiles {
         let mut zeros = AlignedBuffer::new(WRITE_BYTES);
         zeros.room().fill(0);
         let cache = if self.refuses_direct { PageCache::Fill } else { PageCache::Bypass };
-        let mut aside =
-            (fill == Fill::Aside).then(|| Aside::new(&file, unfinished, cache, self.syncs == Syncs::On));
+        let mut aside = (pace == Pace::Aside).then(|| Aside::new(&file, unfinished, cache, self.syncs));
         for offset in (0..bytes).step_by(WRITE_BYTES) {
             let part = &zeros.room()[..(bytes - offset).min(WRITE_BYTES as u64) as usize];
             match &mut aside {

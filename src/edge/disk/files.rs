@@ -138,7 +138,7 @@ impl DataFiles {
         let mut write = || {
             let begun = Clock.now();
             let file = self.create(name)?;
-            let mut aside = Aside::new(&file, &path, cache, self.syncs == Syncs::On);
+            let mut aside = Aside::new(&file, &path, cache, self.syncs);
             let created = Clock.now().since(begun);
             for (part, at) in bytes.chunks(WRITE_BYTES).zip((0..).step_by(WRITE_BYTES)) {
                 writes.push(aside.write(part, at)?);
@@ -189,7 +189,7 @@ impl DataFiles {
                 let part = WRITE_BYTES.min(bytes - at);
                 let mut fill =
                     || appender.append_with(|room| (&file).read_exact(&mut room[..part]).map(|()| part));
-                give_way(self.syncs == Syncs::On, &mut fill)?;
+                give_way(self.syncs, &mut fill)?;
             }
             Ok(Arc::clone(appender.buffer()))
         };
