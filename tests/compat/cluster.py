@@ -98,8 +98,12 @@ class Member:
             self.process = subprocess.Popen(command, stdout=log, stderr=log, preexec_fn=servers.die_with_parent)
 
     def kill(self):
+        was_running = self.process.poll() is None
         self.process.kill()
         self.process.wait()
+        if was_running and not self.host:
+            for url in (self.client, self.peer):
+                servers.await_release(int(url.rpartition(":")[2]))
 
     def log(self):
         with open(f"{self.cluster.folder}/{self.name}.log", encoding="utf-8", errors="replace") as log:

@@ -1,5 +1,6 @@
 """Starts and stops the servers that the compatibility tests use."""
 
+import contextlib
 import ctypes
 import os
 import shutil
@@ -50,6 +51,21 @@ def free_port():
     holder.bind(("127.0.0.1", 0))
     RESERVED.append(holder)
     return holder.getsockname()[1]
+
+
+def await_release(port, limit=5):
+    """Waits until nobody listens at a port, but for at most `limit` seconds.
+
+    The kernel closes the sockets of an io_uring a moment after their process has ended. etchd waits for that by itself,
+    but etcd and the tests do not.
+    """
+    until = time.monotonic() + limit
+    while time.monotonic() < until:
+        with socket.socket() as probe, contextlib.suppress(OSError):
+            probe.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+            probe.bind(("127.0.0.1", port))
+            return
+        time.sleep(0.005)
 
 
 def die_with_parent():
