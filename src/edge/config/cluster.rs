@@ -68,6 +68,11 @@ impl Cluster {
             timeouts: timeouts(options, notices),
         }
     }
+
+    /// True if SRV records name the members. Their peer URLs are then those of the records, and not those of the flags.
+    pub fn is_named_by_records(&self) -> bool {
+        matches!(self.discovery, Some(Discovery { source: Source::Records { .. }, .. }))
+    }
 }
 
 /// As in etcd, shorter times are raised to the default.

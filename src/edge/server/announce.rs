@@ -66,6 +66,7 @@ pub fn differences(config: &Config, own: &Member) {
     let has_other_name = !own.name.is_empty() && own.name != config.cluster.name;
     // If the flag has its default, the operator has not said where other members reach this one.
     let has_other_urls = config.addresses.advertise_peer_urls != [PEER_URL_DEFAULT]
+        && !config.cluster.is_named_by_records()
         && sorted(&own.peer_urls) != sorted(&config.addresses.advertise_peer_urls);
     if !has_other_name && !has_other_urls {
         return;
