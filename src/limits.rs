@@ -762,6 +762,11 @@ pub mod mvcc {
     pub const HUGE_PAGES_FROM_BYTES: usize = 16 << 20;
     /// Bytes of addresses that a thread maps at a time for that. Larger segments get a mapping of their own.
     pub const REGION_BYTES: usize = 128 << 20;
+    /// Microseconds of CPU time that the fault of a huge page may take while the store grows. Clearing the page takes about a
+    /// tenth of this, and the faults of its small pages about half. Beyond it the store grows in small pages for a while.
+    pub const HUGE_FAULT_MICROSECONDS_MAX: u64 = 2_000;
+    /// Bytes that a thread maps in small pages after such a fault, before it tries a huge page again.
+    pub const SMALL_BYTES_AFTER_SLOW_FAULT: usize = 64 << 20;
     /// Percentage of dead bytes above which a sealed segment is rewritten.
     pub const SEGMENT_DEAD_PERCENT: u64 = 50;
 }

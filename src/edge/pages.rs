@@ -8,13 +8,19 @@
 //! Requests read a large store at random, and with small pages most of their time goes into walks through page tables. Most
 //! segments and all blocks are too small for huge pages of their own, so they lie side by side. Segments of updates are rarely
 //! read, and stay in small pages: these are cheaper to get, and a request never waits while a whole huge page is cleared.
+//!
+//! A huge page can also cost many times as much as its small pages: the kernel may have to compact memory for it, and a virtual
+//! machine may have given it back to its host. Requests wait for such a fault, so a growing store then pauses its use of them.
 
 use std::cell::Cell;
 use std::ptr::NonNull;
 use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::Duration;
 
 use crate::edge::system;
-use crate::limits::mvcc::{HUGE_PAGES_FROM_BYTES, REGION_BYTES};
+use crate::limits::mvcc::{
+    HUGE_FAULT_MICROSECONDS_MAX, HUGE_PAGES_FROM_BYTES, REGION_BYTES, SMALL_BYTES_AFTER_SLOW_FAULT,
+};
 use crate::stdx::append::PageSource;
 
 /// The memory of a store.
@@ -62,6 +68,8 @@ impl Drop for Region {
 thread_local! {
     static IS_LOADING: Cell<bool> = const { Cell::new(false) };
     static REGION: Cell<Option<Region>> = const { Cell::new(None) };
+    /// The bytes that are still mapped in small pages because a huge page was slow.
+    static SMALL_BYTES_LEFT: Cell<usize> = const { Cell::new(0) };
 }
 
 fn whole_pages(bytes: usize) -> usize {
@@ -70,11 +78,29 @@ fn whole_pages(bytes: usize) -> usize {
 
 /// Maps zeros that begin with a page, or returns `None` if there is no memory.
 pub(crate) fn map(bytes: usize) -> Option<NonNull<u8>> {
-    let bytes = whole_pages(bytes);
-    let is_large = IS_LOADING.get() || MAPPED_BYTES.load(Ordering::Relaxed) >= HUGE_PAGES_FROM_BYTES;
-    let cut = (is_large && bytes <= REGION_BYTES).then(|| cut_from_region(bytes)).flatten();
+    map_with(bytes, fault_in)
+}
+
+/// Lets the kernel give memory to a page, and returns the CPU time that this took.
+fn fault_in(page: NonNull<u8>) -> Duration {
+    let before = system::thread_cpu_time();
+    system::populate(page, system::page_bytes());
+    system::thread_cpu_time().saturating_sub(before)
+}
+
+fn map_with(bytes: usize, fault_in: fn(NonNull<u8>) -> Duration) -> Option<NonNull<u8>> {
+    let (bytes, is_loading) = (whole_pages(bytes), IS_LOADING.get());
+    let is_paused = SMALL_BYTES_LEFT.replace(SMALL_BYTES_LEFT.get().saturating_sub(bytes)) > 0;
+    let is_huge = is_loading || !is_paused && MAPPED_BYTES.load(Ordering::Relaxed) >= HUGE_PAGES_FROM_BYTES;
+    let cut = (is_huge && bytes <= REGION_BYTES).then(|| cut_from_region(bytes)).flatten();
     let Some(start) = cut else { return map_small(bytes) };
     MAPPED_BYTES.fetch_add(bytes, Ordering::Relaxed);
+    // SAFETY: the mapping has at least one page.
+    let last_page = unsafe { start.add(bytes - system::page_bytes()) };
+    // No request waits for a load, and what it has loaded is read for a long time.
+    if !is_loading && fault_in(last_page) > Duration::from_micros(HUGE_FAULT_MICROSECONDS_MAX) {
+        SMALL_BYTES_LEFT.set(SMALL_BYTES_AFTER_SLOW_FAULT);
+    }
     Some(start)
 }
 
@@ -153,12 +179,26 @@ mod tests {
     }
 
     #[test]
-    fn a_large_store_grows_in_a_region() {
+    fn a_large_store_grows_in_a_region_but_not_after_a_slow_fault() {
         let _large = Appender::new(HUGE_PAGES_FROM_BYTES, STORE_PAGES);
-        let [first, second] = [1, 1].map(|bytes| Appender::new(bytes, STORE_PAGES));
-        let address = |appender: &Appender| appender.buffer().bytes().as_ptr().addr();
-        assert_eq!(address(&second) - address(&first), system::page_bytes());
-        assert!(REGION.take().is_some());
+        SMALL_BYTES_LEFT.set(0);
+        let page = system::page_bytes();
+        let room = || {
+            let region = REGION.take();
+            let bytes = region.as_ref().map(|region| region.bytes);
+            REGION.set(region);
+            bytes
+        };
+        let is_cut = |bytes, fault_in| {
+            let before = room();
+            unmap(map_with(bytes, fault_in).expect("there is memory"), bytes);
+            room() != before
+        };
+        let [quick, slow]: [fn(NonNull<u8>) -> Duration; 2] =
+            [|_| Duration::ZERO, |_| Duration::from_secs(1)];
+        assert!(is_cut(page, quick) && is_cut(page, slow));
+        assert!(!is_cut(SMALL_BYTES_AFTER_SLOW_FAULT - page, quick) && !is_cut(page, quick));
+        assert!(is_cut(page, quick));
     }
 
     #[test]
