@@ -740,9 +740,10 @@ fn gets_that_arrive_together_are_answered_like_single_ones() {
         store.put(format!("k{key:06}.long").as_bytes(), format!("of {key}").as_bytes(), 0);
     }
     store.end_txn();
-    store.delete(b"k000002.long");
+    store.delete(b"k010002.long");
     store.end_txn();
-    let keys = ["k000001.long", "k000001.lone", "k000002.long", "k019999.long", "z", "k000007.long"];
+    // The first and the last leaf skip no common bytes, so that their keys are not found ahead.
+    let keys = ["k010001.long", "k010001.lone", "k010002.long", "k000007.long", "z", "k015007.long"];
     let gets = (1..).step_by(2).zip(keys);
     let gets: Vec<_> = gets
         .map(|(id, key)| {
@@ -768,7 +769,7 @@ fn gets_that_arrive_together_are_answered_like_single_ones() {
     let mut waiting = new_lister(&mut store);
     waiting.view.local_read_ok = false;
     waiting.send(&gets.concat());
-    store.put(b"k000001.long", b"newer", 0);
+    store.put(b"k010001.long", b"newer", 0);
     store.end_txn();
     let ticket = waiting.front.poll_request().expect("the first get waits").ticket;
     waiting.front.handle_reply(FromSequencer::new(ticket, Reply::ReadIndex), &view(&mut store));
