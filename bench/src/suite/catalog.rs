@@ -211,6 +211,8 @@ pub const GROUPS: &[Group] = &[
                 "greedy-get", Multiple, "get p99 beside a lister of 2,000 B for each of --keys, a writer and a churn of watches, all at nice 19";
                 "greedy-keepalive", Multiple, "keepalive p99 beside them";
                 "greedy-put", Multiple, "put p99 beside them";
+                "greedy-list-rate", PerSecond, "keys of 4,000 B that the lister gets meanwhile";
+                "greedy-put-rate", PerSecond, "puts that the writer gets meanwhile";
             }
         },
         ..ONE_KEY

@@ -212,14 +212,19 @@ pub fn exchange(
 /// Makes the request with this number and waits for its answer. Gives the microseconds that it took.
 ///
 /// # Errors
-/// The request fails, or its answer is wrong.
+/// The request fails, unless it may time out and does, or its answer is wrong.
 pub fn call(control: &mut Control, requests: &Requests, number: u64) -> Result<f64, String> {
     let mut message = Vec::new();
     (requests.write)(number, &mut message);
     let began = Instant::now();
-    let answer = control.call(requests.path, &message)?;
+    let answer = control.call(requests.path, &message);
     let took = began.elapsed().as_secs_f64() * 1e6;
-    if (requests.is_right)(number, &answer) { Ok(took) } else { Err("an answer is wrong".to_owned()) }
+    match answer {
+        Ok(answer) if (requests.is_right)(number, &answer) => Ok(took),
+        Ok(_) => Err("an answer is wrong".to_owned()),
+        Err(why) if requests.may_time_out && why.ends_with(TIMED_OUT) => Ok(took),
+        Err(why) => Err(why),
+    }
 }
 
 #[cfg(test)]

@@ -50,7 +50,8 @@ pub struct Requests {
     pub is_right: Arc<Judge>,
     /// True if each of them makes a revision.
     pub are_writes: bool,
-    /// True if a write counts whose answer is a timeout, provided that the server has made it all the same.
+    /// True if a write counts whose answer is a timeout, provided that the server has made it all the same. For a single
+    /// call, its time counts in any case.
     pub may_time_out: bool,
 }
 

@@ -24,6 +24,11 @@ const CHURN: (u64, Duration) = (100, Duration::from_millis(100));
 /// A writer that has a quarter of the requests of a greedy one under way.
 const MODEST_WRITER: Shape = Shape { connections: 1, streams: 256 };
 
+/// The modest clients' requests count after this time, in which the greedy ones connect.
+const WARMUP: Duration = Duration::from_millis(500);
+/// They count for so many times the length of a load (`--time`), so that a p99 rests on some dozens of requests.
+const COUNTED_TIMES: u32 = 5;
+
 /// The time without writes after which a server's disk is at rest.
 const DISK_REST: Duration = Duration::from_millis(700);
 
@@ -44,12 +49,16 @@ fn target_from(subject: &Subject<'_>, host: u8) -> Result<Target, String> {
     Ok(target)
 }
 
-/// The p99 of each kind of request during some work. Each kind has a client of its own.
-fn p99s_during(subject: &Subject<'_>, kinds: &[Requests], work: Job<'_, ()>) -> Values {
+/// The p99 of each kind of request during some work, of those that are due between [`WARMUP`] and `time`. Each kind has a
+/// client of its own.
+fn p99s_during(subject: &Subject<'_>, kinds: &[Requests], time: Duration, work: Job<'_, ()>) -> Values {
     let Some((first, rest)) = kinds.split_first() else { return work().map(|()| Vec::new()) };
-    let others = || p99s_during(subject, rest, work);
+    let others = || p99s_during(subject, rest, time, work);
     let (mut p99s, took) = calls_during(&mut warm(subject, first)?, first, Some(MODEST_EVERY), others)?;
-    p99s.insert(0, quantile(&took, 0.99));
+    // A client that has fallen behind has made fewer requests.
+    let due_at = |time: Duration| time.div_duration_f64(MODEST_EVERY) as usize;
+    let end = due_at(time).min(took.len());
+    p99s.insert(0, quantile(&took[due_at(WARMUP).min(end / 2)..end], 0.99));
     Ok(p99s)
 }
 
@@ -85,7 +94,8 @@ fn churn_watches(target: &Target, time: Duration) -> Result<(), String> {
 }
 
 /// The p99 of gets, keepalives and puts beside a client that lists everything in a loop, one that writes without a pause,
-/// and one that opens and closes watches.
+/// and one that opens and closes watches. The keys a second of the first and the puts a second of the second follow. The
+/// modest clients go on until the last list has ended.
 pub fn neighbours(subject: &mut Subject<'_>) -> Values {
     let keys = subject.settings.keys / 2;
     if subject.keys < keys {
@@ -93,7 +103,8 @@ pub fn neighbours(subject: &mut Subject<'_>) -> Values {
         subject.send(&fill, FILLING, Until::Count(count))?;
         subject.keys = keys;
     }
-    let (time, put) = (3 * subject.settings.time, puts(Which::Hot, VALUE_BYTES));
+    let time = WARMUP + COUNTED_TIMES * subject.settings.time;
+    let put = Requests { may_time_out: true, ..puts(Which::Hot, VALUE_BYTES) };
     let kinds = [gets(Which::Hot), requests::keepalives(&mut subject.cluster.control(0)?)?, put.clone()];
     let rest = || {
         std::thread::sleep(time);
@@ -101,25 +112,27 @@ pub fn neighbours(subject: &mut Subject<'_>) -> Values {
     };
     // The files of the work before are written with pauses, and would hold up the quiet puts.
     wait_for_disk(&subject.cluster.pids());
-    let quiet = p99s_during(subject, &kinds, Box::new(rest))?;
+    let quiet = p99s_during(subject, &kinds, time, Box::new(rest))?;
 
     let (lister, writer, watcher) =
         (target_from(subject, 2)?, target_from(subject, 3)?, target_from(subject, 4)?);
     let (list, one) =
         (requests::lists(List::Last(NAMESPACES), keys, 0), Shape { connections: 1, streams: 1 });
-    let put = Requests { may_time_out: true, ..put };
-    let load = |target, requests, shape| {
-        give_way().and_then(|()| drive::exchange(target, &[], requests, shape, Until::Time(time))).map(drop)
+    let load = |target, requests, shape| -> Result<_, String> {
+        give_way()?;
+        let (answered, seconds, _) = drive::exchange(target, &[], requests, shape, Until::Time(time))?;
+        Ok(Some(answered as f64 / seconds))
     };
-    let greedy: [Job<'_, ()>; 3] = [
-        Box::new(|| load(&lister, &list, one)),
+    let greedy: [Job<'_, Option<f64>>; 3] = [
+        Box::new(|| Ok(load(&lister, &list, one)?.map(|lists| lists * keys as f64))),
         Box::new(|| load(&writer, &put, MANY)),
-        Box::new(|| give_way().and_then(|()| churn_watches(&watcher, time))),
+        Box::new(|| give_way().and_then(|()| churn_watches(&watcher, time)).map(|()| None)),
     ];
-    let loud = p99s_during(subject, &kinds, Box::new(|| together(greedy).map(drop)))?;
+    let mut rates = Vec::new();
+    let loud = p99s_during(subject, &kinds, time, Box::new(|| together(greedy).map(|all| rates = all)))?;
     subject.compact()?;
     wait_for_disk(&subject.cluster.pids());
-    Ok(loud.iter().zip(quiet).map(|(loud, quiet)| loud / quiet).collect())
+    Ok(loud.iter().zip(quiet).map(|(loud, quiet)| loud / quiet).chain(rates.into_iter().flatten()).collect())
 }
 
 /// The puts of each of two greedy writers, as a multiple of those of a modest one.
