@@ -308,6 +308,38 @@ pub mod shares {
     pub const CATCH_UP_MILLISECONDS: u64 = 100;
 }
 
+/// When greedy clients pause, and for how long (`pure::front::pace`, `pure::usage::crowding`).
+pub mod pace {
+    /// Units that a client may use on a shard beyond its rate before it is greedy. They are enough for a list of 8 MB or for
+    /// 1,000 puts.
+    pub const BURST_UNITS: u64 = 16_384;
+    /// Units that a proposal counts for beyond its request. They stand for the work of the sequencer and of the kernel.
+    pub const PROPOSAL_UNITS: u32 = 8;
+    /// Nanoseconds of CPU time that a client may use at a time while greedy ones pause.
+    pub const SLICE_NANOSECONDS: u64 = 80_000;
+    /// Nanoseconds of CPU time that a unit counts for at least.
+    pub const UNIT_NANOSECONDS_MIN: u64 = 50;
+    /// Nanoseconds that it counts for at most. The thread also works for watchers and for other members, and this bound keeps
+    /// that work from starving a greedy client.
+    pub const UNIT_NANOSECONDS_MAX: u64 = 1_500;
+    /// Units from which that time is measured at least.
+    pub const MEASURED_UNITS_MIN: u64 = 1_024;
+    /// Milliseconds between two readings of a thread's CPU time, and between two readings of its waits for a processor.
+    pub const LOOK_MILLISECONDS: u64 = 5;
+    /// Nanoseconds of each such wait that don't count, because an idle processor may need them to wake.
+    pub const WAKE_NANOSECONDS: u64 = 10_000;
+    /// Percent of the time for which a thread may wait beyond that.
+    pub const WAIT_PERCENT_MAX: u64 = 1;
+    /// Nanoseconds of further waits from which on the processors count as crowded.
+    pub const WAIT_NANOSECONDS_MAX: u64 = 2_000_000;
+    /// Milliseconds for which they do so. The pauses end the waits, so modest clients feel some waits once in this time.
+    pub const CROWDED_MILLISECONDS: u64 = 5_000;
+    /// Milliseconds for which a client counts as greedy after its bucket has overflowed.
+    pub const GREEDY_MILLISECONDS: u64 = 1_000;
+    /// Milliseconds for which one request of a modest client makes greedy ones pause. A probe once a second costs them little.
+    pub const MODEST_MILLISECONDS: u64 = 50;
+}
+
 /// Bounds on the figures about clients and prefixes (`pure::usage`).
 pub mod usage {
     /// Milliseconds between two reports of a busy core to the member's board.

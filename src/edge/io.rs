@@ -20,6 +20,7 @@ use crate::limits;
 use crate::pure::credentials::{CredentialJob, CredentialResult};
 use crate::pure::files::{FileJob, JobToken};
 use crate::pure::peers::DialFailed;
+use crate::pure::usage::ProcessorWaits;
 use crate::stdx::slab::Key;
 use crate::stdx::time::Monotonic;
 
@@ -335,6 +336,9 @@ pub trait Io: SocketIo + LogIo + FileIo + CredentialIo {
 
     /// Returns the CPU time that the loop's thread has used.
     fn cpu_time(&self) -> Duration;
+
+    /// Returns how long the loop's thread has waited for a processor. That takes some microseconds.
+    fn processor_waits(&self) -> ProcessorWaits;
 
     /// Returns the wall clock time in seconds since 1970.
     fn unix_seconds(&self) -> u64;

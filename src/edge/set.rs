@@ -17,7 +17,7 @@ const CHANGE: &str = "/etchdpb.Settings/Change";
 
 /// The settings that can be changed, and how their values are shown.
 type Show = fn(&SettingsMessage) -> String;
-const SETTINGS: [(&str, Show); 11] = [
+const SETTINGS: [(&str, Show); 12] = [
     ("log-level", |settings| settings.log_level.clone()),
     ("quota-backend-bytes", |settings| settings.quota_bytes.to_string()),
     ("warning-apply-duration", |settings| duration(settings.slow_apply)),
@@ -33,6 +33,7 @@ const SETTINGS: [(&str, Show); 11] = [
     ("client-max-requests-per-second", |settings| settings.client_requests.max(0).to_string()),
     ("client-max-watches", |settings| settings.client_watches.max(0).to_string()),
     ("client-max-bytes", |settings| settings.client_bytes.max(0).to_string()),
+    ("greedy-client-percent", |settings| settings.greedy_percent.max(0).to_string()),
     ("access-log-sample", |settings| settings.access_log_sample.max(0).to_string()),
     ("access-log-keys", |settings| settings.access_log_keys.clone()),
 ];
@@ -95,6 +96,7 @@ fn change(settings: &[&str]) -> Result<SettingsMessage, String> {
         ("client-max-requests-per-second", &mut all.client_requests),
         ("client-max-watches", &mut all.client_watches),
         ("client-max-bytes", &mut all.client_bytes),
+        ("greedy-client-percent", &mut all.greedy_percent),
         ("access-log-sample", &mut all.access_log_sample),
     ] {
         if !has(name) {
@@ -187,7 +189,7 @@ mod tests {
         let all = request(
             "log-level=warn quota-backend-bytes=9 warning-apply-duration=1s warning-unary-request-duration=1500ms \
              auto-compaction-retention=8h client-max-requests-per-second=1 client-max-watches=0 client-max-bytes=3 \
-             access-log-sample=4 access-log-keys=whole",
+             greedy-client-percent=30 access-log-sample=4 access-log-keys=whole",
         );
         let shown = show("a:1", &all);
         let values: Vec<&str> = shown.lines().filter_map(|line| line.strip_prefix("a:1 ")).collect();

@@ -8,7 +8,7 @@
 //! Not here: io_uring.
 
 use std::ffi::CString;
-use std::io::{self, IoSlice};
+use std::io::{self, IoSlice, Read};
 use std::net::SocketAddr;
 use std::os::fd::{AsFd, AsRawFd, BorrowedFd, FromRawFd, OwnedFd, RawFd};
 use std::os::unix::ffi::OsStrExt;
@@ -17,6 +17,7 @@ use std::ptr::NonNull;
 use std::sync::OnceLock;
 use std::time::Duration;
 
+use crate::pure::usage::ProcessorWaits;
 use crate::stdx::append::PageSource;
 
 /// The source of memory for segments of records. Each segment has a mapping of its own, so freed memory
@@ -117,6 +118,16 @@ pub(crate) fn thread_cpu_time() -> std::time::Duration {
     // SAFETY: the kernel writes one timespec into `time`, and leaves it at zero if it fails.
     unsafe { libc::clock_gettime(libc::CLOCK_THREAD_CPUTIME_ID, &raw mut time) };
     std::time::Duration::new(time.tv_sec.unsigned_abs(), time.tv_nsec as u32)
+}
+
+/// Returns how long the calling thread has waited for a processor. The numbers are zero if the kernel does not tell them.
+pub(crate) fn processor_waits() -> ProcessorWaits {
+    let mut text = [0; 64];
+    let length = std::fs::File::open("/proc/thread-self/schedstat").and_then(|mut file| file.read(&mut text));
+    // The first of the three numbers is the CPU time.
+    let words = str::from_utf8(&text[..length.unwrap_or(0)]).unwrap_or("").split_ascii_whitespace();
+    let mut numbers = words.skip(1).map(|word| word.parse().unwrap_or(0));
+    ProcessorWaits { nanoseconds: numbers.next().unwrap_or(0), count: numbers.next().unwrap_or(0) }
 }
 
 /// Fixes the size from which on the allocator maps a block by itself. Otherwise glibc raises it with each large block that is

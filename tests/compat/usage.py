@@ -1,11 +1,12 @@
 #!/usr/bin/env python3
-"""Tries `etchd top`, `etchd size`, the limits for clients and the access log as an operator would, and checks the dashboard.
+"""Tries `etchd top`, `etchd size`, the limits and the pace of clients, the access log and the dashboard as an operator would.
 
 Usage: usage.py --server PATH
 """
 
 import argparse
 import base64
+import concurrent.futures
 import contextlib
 import fcntl
 import http.client
@@ -17,6 +18,7 @@ import select
 import signal
 import struct
 import subprocess
+import sys
 import termios
 import threading
 import time
@@ -219,6 +221,47 @@ def limits_and_log(binary):
         expect(line["largest-prefixes"].startswith('"/large/a/" '), line)
 
 
+@contextlib.contextmanager
+def crowded():
+    """Lets all programs that are started meanwhile share one processor with a program that spins."""
+    processors = os.sched_getaffinity(0)
+    os.sched_setaffinity(0, {min(processors)})
+    with servers.popen([sys.executable, "-c", "while True: pass"]) as spinner:
+        try:
+            yield
+        finally:
+            spinner.kill()
+            os.sched_setaffinity(0, processors)
+
+
+def pace(binary):
+    """On a crowded machine a lister pauses beside a modest client, and gets whole answers."""
+    with crowded(), servers.Server(binary, "--shards=2") as server, concurrent.futures.ThreadPoolExecutor() as threads:
+        lister, modest, keys = Client(server, HOG), Client(server), 20_000
+        for first in range(0, keys, 100):
+            lister.call("kv/txn", success=[{"request_put": {"key": b64(f"/k/{key}")}} for key in range(first, first + 100)])
+
+        def paused():
+            return float(re.search(r"^etchd_greedy_client_pause_seconds_total (\S+)$", lister.metrics(), re.MULTILINE)[1])
+
+        def pauses_in_lists(other):
+            """Lists all keys some times, while another client asks for one key again and again."""
+            before, request = paused(), {"key": b64("/k/"), "range_end": b64("/k0"), "min_mod_revision": keys}
+            counts = threads.submit(lambda: {lister.call("kv/range", **request)["count"] for _ in range(20)})
+            while not concurrent.futures.wait([counts], timeout=0.01).done:
+                other.call("kv/range", key=b64("/k/1"))
+            expect(counts.result() == {str(keys)}, "the lists have", counts.result())
+            return paused() > before
+
+        expect(not pauses_in_lists(Client(server, HOG)), "a client that is alone has paused")
+        # Some sandboxes don't tell how long a thread waits.
+        if os.path.exists("/proc/thread-self/schedstat"):
+            until("a pause of the lister", lambda: pauses_in_lists(modest))
+        expect("at most 100" in program(server, "set", "greedy-client-percent=101", code=2), "101 percent were accepted")
+        program(server, "set", "greedy-client-percent=0")
+        expect(not pauses_in_lists(modest), "the lister has paused although that is turned off")
+
+
 def pause(binary):
     """A lease outlives a pause of the server that is longer than its TTL, if its keepalives have waited in the socket."""
     with servers.Server(binary) as server:
@@ -243,9 +286,9 @@ def main():
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--server", required=True)
     binary = os.path.abspath(parser.parse_args().server)
-    for scene in (who_does_what, limits_and_log, pause):
+    for scene in (who_does_what, limits_and_log, pace, pause):
         scene(binary)
-    print("usage: top, size, limits, the access log and the dashboard work, and a lease outlives a pause")
+    print("usage: top, size, limits, the pace of greedy clients, the access log and the dashboard work, and a lease outlives a pause")
 
 
 if __name__ == "__main__":

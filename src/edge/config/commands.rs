@@ -163,6 +163,11 @@ pub const COMMANDS: &[Command] = &[
                 "Bytes of memory for the requests and unread answers of each client; 0 sets no limit.",
             ),
             Word(
+                "greedy-client-percent",
+                "NUMBER",
+                "Percent of each core for a greedy client while modest ones would wait for a processor; 0 paces nobody.",
+            ),
+            Word(
                 "access-log-sample",
                 "NUMBER",
                 "Log one request in this many: 1 logs all of them, and 0 none.",

@@ -603,6 +603,13 @@ pub const FLAGS: &[Flag] = &[
     ),
     works(
         Etchd,
+        "greedy-client-percent",
+        Uint,
+        "10",
+        "Percent of each core for a greedy client while modest ones would wait for a processor; 0 paces nobody.",
+    ),
+    works(
+        Etchd,
         "access-log-sample",
         Uint,
         "0",

@@ -84,6 +84,7 @@ impl Config {
             quota_bytes: self.sequencer.quota_bytes,
             slow_apply: self.sequencer.slow_apply,
             slow_request: self.requests.slow_request,
+            greedy_percent: self.requests.greedy_percent,
             auto_compaction: self.sequencer.auto_compaction,
             client_limits: self.requests.client_limits,
             access_log: self.requests.access_log,

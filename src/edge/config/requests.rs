@@ -45,6 +45,8 @@ pub struct Requests {
     pub has_priorities: bool,
     /// The limits for each client (`--client-max-requests-per-second` and the like).
     pub client_limits: ClientLimits,
+    /// The part of each core that a greedy client gets while it is paced (`--greedy-client-percent`).
+    pub greedy_percent: Option<u64>,
     /// What the access log has (`--access-log-sample` and `--access-log-keys`).
     pub access_log: AccessLogSettings,
 }
@@ -82,6 +84,9 @@ impl Requests {
                  {REQUEST_BYTES_ADVISED_MAX}"
             )));
         }
+        if let percent @ 101.. = options.uint("greedy-client-percent") {
+            found.refuse(format!("--greedy-client-percent must be at most 100 (set to {percent})"));
+        }
         let limit = |flag: &str| Some(options.uint(flag)).filter(|most| *most > 0);
         Requests {
             limits: Limits {
@@ -102,6 +107,7 @@ impl Requests {
                 watches: limit("client-max-watches"),
                 bytes: limit("client-max-bytes"),
             },
+            greedy_percent: limit("greedy-client-percent"),
             access_log: AccessLogSettings {
                 one_in: options.uint("access-log-sample"),
                 has_whole_keys: options.text("access-log-keys") == "whole",
@@ -122,6 +128,7 @@ impl Requests {
             // These are in `Config::settings`.
             slow_request: _,
             client_limits: _,
+            greedy_percent: _,
             access_log: _,
         } = *self;
         let mut session = standard.session;

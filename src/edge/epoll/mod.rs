@@ -35,6 +35,7 @@ use crate::edge::wake::LoopWake;
 use crate::limits::shard::READINESS_PER_TURN;
 use crate::pure::credentials::CredentialJob;
 use crate::pure::files::{FileJob, JobToken};
+use crate::pure::usage::ProcessorWaits;
 use crate::stdx::time::Monotonic;
 
 /// An implementation of [`Io`] with epoll. It belongs to the thread that made it.
@@ -136,6 +137,10 @@ impl Io for Epoll {
 
     fn cpu_time(&self) -> Duration {
         system::thread_cpu_time()
+    }
+
+    fn processor_waits(&self) -> ProcessorWaits {
+        system::processor_waits()
     }
 
     fn unix_seconds(&self) -> u64 {

@@ -51,6 +51,7 @@ use crate::edge::wake::LoopWake;
 use crate::limits;
 use crate::pure::credentials::CredentialJob;
 use crate::pure::files::{FileJob, JobToken};
+use crate::pure::usage::ProcessorWaits;
 use crate::stdx::slab::Slab;
 use crate::stdx::time::Monotonic;
 
@@ -198,6 +199,10 @@ impl Io for Ring {
 
     fn cpu_time(&self) -> Duration {
         system::thread_cpu_time()
+    }
+
+    fn processor_waits(&self) -> ProcessorWaits {
+        system::processor_waits()
     }
 
     fn unix_seconds(&self) -> u64 {

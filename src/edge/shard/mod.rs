@@ -252,6 +252,7 @@ impl<I: Io> Loop<I> {
         let now = self.io.now();
         if let Some(shard) = &mut self.shard {
             shard.front.set_unix_seconds(|| self.io.unix_seconds());
+            shard.front.measure_thread(|| self.io.cpu_time(), || self.io.processor_waits(), now);
         }
         self.tell_if_blocked(due, now);
         for completion in completions.drain(..) {

@@ -41,6 +41,7 @@ flat_messages! {
     SettingsMessage {
         2 log_level 3 quota_bytes 4 slow_apply 5 slow_request 6 compaction_period 7 compaction_revisions
         8 client_requests 9 client_watches 10 client_bytes 11 access_log_sample 12 access_log_keys
+        13 greedy_percent
     }
     LockRequest { 1 name 2 lease }
     UnlockRequest { 1 key }
@@ -629,6 +630,7 @@ pub struct SettingsMessage {
     pub client_bytes: i64,
     pub access_log_sample: i64,
     pub access_log_keys: String,
+    pub greedy_percent: i64,
 }
 
 /// A request to the service Lock with the name of the lock and the lease that is to hold it. 0 means that the client has no

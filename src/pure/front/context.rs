@@ -93,7 +93,7 @@ impl Context {
             sequencer: SequencerLink::new(config.shard),
             watches: Watches::new(config.hub.clone(), config.seed),
             input: Input::default(),
-            shares: Shares::default(),
+            shares: Shares::new(&config.board),
             counters: Counters::new(config.is_timed),
             meter: Meter::new(config.seed),
             access_log: AccessLog::new(config.seed),
@@ -252,8 +252,14 @@ impl Context {
         let auth_revision = if username.is_empty() { 0 } else { view.auth.revision() };
         let payload = log_payload::encode_typed(&Header { id, username, auth_revision }, &withdrawal.txn());
         // It reduces the load, because others wait for it.
-        let proposal =
-            Proposal { id, payload: payload.into(), priority: Priority::High, cost: 0, until_clean: false };
+        let proposal = Proposal {
+            id,
+            payload: payload.into(),
+            priority: Priority::High,
+            cost: 0,
+            until_clean: false,
+            is_hurried: false,
+        };
         self.ask(key, Ask::Propose(proposal));
     }
 

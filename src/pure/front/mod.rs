@@ -4,7 +4,7 @@
 //!
 //! - `connections`: which there are, when each is woken, whose events are next, who sends next;
 //! - `context`: what requests use, such as `calls`, `sequencer`, `watches` and `counters`;
-//! - `shares`: who the clients are, and how much each may do while others wait;
+//! - `shares` and `pace`: who the clients are, how much each may do while others wait, and when greedy ones pause;
 //! - `meter`, `access_log` and `traces`: what is recorded about requests;
 //! - `request`: a request as a value, which is admitted (`identity`, `admission`) before it does anything;
 //! - `services`: the handlers of the RPCs, one file for each service.
@@ -30,6 +30,7 @@ mod gateway;
 mod identity;
 mod leaderless;
 mod meter;
+mod pace;
 mod reads;
 mod request;
 mod run;
@@ -59,7 +60,7 @@ use crate::pure::credentials::{CredentialJob, CredentialResult};
 use crate::pure::node::{FromSequencer, Refusal, ToSequencer, View};
 use crate::pure::session::{Bound, HttpRequest, Transmit};
 use crate::pure::types::Revision;
-use crate::pure::usage::LogLoad;
+use crate::pure::usage::{LogLoad, ProcessorWaits};
 use crate::pure::watch;
 use crate::pure::wire::otlp::Span;
 use crate::stdx::slab::Key;
@@ -141,6 +142,7 @@ impl Front {
     /// Sets the time for the replies that are handled next.
     pub fn set_time(&mut self, now: Monotonic) {
         self.context.now = now;
+        self.context.shares.pace.set_time(now);
     }
 
     /// Sets the wall clock's seconds since 1970. The clock is read only if signed tokens are accepted.
@@ -150,6 +152,16 @@ impl Front {
         }
     }
 
+    /// Lets the shard read the CPU time of its thread, and the thread's waits for a processor. It does so only now and then.
+    pub fn measure_thread(
+        &mut self,
+        cpu_time: impl FnOnce() -> Duration,
+        waits: impl FnOnce() -> ProcessorWaits,
+        now: Monotonic,
+    ) {
+        self.context.shares.pace.measure(cpu_time, waits, now);
+    }
+
     /// Does one turn: timers, the delivery of watch events, and input that waits. Returns true if more of it
     /// is left.
     pub fn turn(&mut self, view: &View, now: Monotonic) -> bool {
@@ -157,7 +169,7 @@ impl Front {
         self.context.counters.slow_after = view.settings.slow_request;
         self.context.limits_memory = view.settings.client_limits.bytes.is_some();
         self.context.input.begin_turn();
-        self.context.shares.begin_turn();
+        self.context.shares.begin_turn(view.settings.greedy_percent);
         for key in self.connections.take_due(now) {
             let connection = self.connections.get_mut(key);
             if connection.is_some_and(|connection| connection.linger_until.is_some_and(|until| until <= now))
@@ -223,7 +235,7 @@ impl Front {
 
     /// True if [`Front::read`] has something to do.
     pub fn is_reading(&self) -> bool {
-        self.context.calls.is_reading()
+        self.context.calls.is_reading(&self.context.shares)
     }
 
     /// Decides whether the rest of this turn belongs to long sends and to requests that wait, or to the long reads. It does
@@ -244,8 +256,9 @@ impl Front {
         let requests = self.context.input.take_units_used().min(limits::slice::EVENTS_UNITS_PER_TURN);
         let mut left =
             limits::slice::RANGE_UNITS.max(requests / limits::shares::REQUEST_UNITS_FOR_EACH_READ_UNIT);
+        left = left.min(self.context.shares.pace.slice_units().unwrap_or(left));
         while left > 0 {
-            let Some(key) = self.context.calls.next_to_read() else { return };
+            let Some(key) = self.context.calls.next_to_read(&self.context.shares) else { return };
             let mut work = Work::new(left.min(limits::slice::RANGE_QUANTUM_UNITS));
             // The call is gone if it was cancelled.
             if let Some(call) = self.context.calls.remove(key) {
@@ -264,8 +277,19 @@ impl Front {
             self.context.watches.hub.next_timeout(),
             self.context.leaderless.next_timeout(),
             self.context.meter.next_timeout(),
+            self.next_pause_end(),
         ];
         due.into_iter().flatten().min()
+    }
+
+    /// The earliest time at which the pause of a client ends whose work waits.
+    fn next_pause_end(&self) -> Option<Monotonic> {
+        let Context { input, calls, shares, .. } = &self.context;
+        input
+            .waiting_clients()
+            .chain(calls.listing_clients())
+            .filter_map(|client| shares.pause_end(client))
+            .min()
     }
 
     /// The lowest revision that running reads and watches need.
@@ -455,9 +479,10 @@ impl Front {
     /// True if the next turn has something to do for connections: they have much to send, or input or calls that wait.
     pub fn has_bulk(&self) -> bool {
         let Context { input, shares, sequencer, steps, .. } = &self.context;
+        let may_go = |client| shares.has_room(client, sequencer) && shares.pause_end(client).is_none();
         self.output.has_bulk()
             || !steps.is_empty() && sequencer.has_credit()
-            || input.waiting_clients().any(|client| shares.has_room(client, sequencer))
+            || input.waiting_clients().any(may_go)
     }
 
     /// The next HTTP request. The answer goes to [`Front::answer_http`].
@@ -535,6 +560,11 @@ impl Front {
     /// What the shard has counted since its start.
     pub fn counters(&self) -> &Counters {
         &self.context.counters
+    }
+
+    /// The sum of the pauses that greedy clients have made since the shard's start.
+    pub fn paused(&self) -> Duration {
+        self.context.shares.pace.paused()
     }
 
     /// The current numbers of the shard.

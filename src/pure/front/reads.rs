@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 
-use super::calls::{Call, Slice, State};
+use super::calls::{Call, Slice, State, is_list};
 use super::meter::{self, Occasion};
 use super::request::{Client, Responder};
 use super::services;
@@ -47,6 +47,9 @@ pub(super) fn go_on(client: &mut Client<'_>, mut call: Call, work: &mut Work) {
         client.context.meter.is_sample(Occasion::Slice).then(|| client.connection.session.unsent_bytes());
     let slice = services::read(&mut client.responder(call.origin), &mut call, work);
     client.connection.usage[Measure::Time as usize] += u64::from(work.used());
+    if is_list(call.origin.rpc) {
+        client.context.shares.listed(call.origin.client, work.used());
+    }
     if let Some(before) = unsent {
         let bytes = client.connection.session.unsent_bytes().saturating_sub(before);
         let usage = [0, bytes as u64, u64::from(work.used()), 0, 0];

@@ -292,7 +292,8 @@ impl Admitted<'_, '_> {
         let has_priorities = self.responder.context.config.has_priorities;
         let priority =
             if has_priorities { self.responder.origin.rpc.row().priority } else { Priority::Normal };
-        Proposal { id, payload: payload.into(), priority, cost, until_clean: false }
+        let is_hurried = self.responder.context.shares.is_spared(self.responder.origin.client);
+        Proposal { id, payload: payload.into(), priority, cost, until_clean: false, is_hurried }
     }
 
     /// An entry for an operation that is not itself the message of a client. It adds nothing to the data.

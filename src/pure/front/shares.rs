@@ -3,13 +3,16 @@
 //! A client is a user, or else a name in a certificate together with an address, or else an address. Its connections share
 //! what it gets.
 //! Always true: a client that is alone may use the whole core, and nearly all credits. No client can take the last credits.
-//! Not here: the queues in which clients take turns (`connections`, `calls`). Decision 0019 has the reasons.
+//! Not here: the queues in which clients take turns (`connections`, `calls`), and how long pauses are (`pace`).
+//! Decision 0019 has the reasons.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use super::config::Peer;
+use super::pace::{Bucket, Pace};
 use super::sequencer::{Outstanding, SequencerLink};
+use crate::limits::pace::PROPOSAL_UNITS;
 use crate::limits::shares::{
     BYTE_NANOSECONDS, CREDITS_FOR_EACH_FREE_ONE, PROPOSAL_NANOSECONDS, TURN_UNITS, WINDOW_BYTES_MIN,
     WINDOW_PROPOSALS_MIN,
@@ -41,11 +44,12 @@ struct Share {
     proposals: usize,
     /// The last turn in which the client's requests were handled, and their units of work in it.
     worked: (u64, u32),
+    bucket: Bucket,
 }
 
 /// The shares of all clients.
-#[derive(Default)]
 pub struct Shares {
+    pub pace: Pace,
     clients: Slab<Share>,
     by_name: BTreeMap<Arc<[u8]>, ClientKey>,
     turn: u64,
@@ -60,6 +64,20 @@ pub struct Shares {
 }
 
 impl Shares {
+    /// The shares of a shard without clients.
+    pub fn new(board: &Board) -> Shares {
+        Shares {
+            pace: Pace::new(Arc::clone(&board.crowding)),
+            clients: Slab::default(),
+            by_name: BTreeMap::new(),
+            turn: 0,
+            is_core_shared: false,
+            window: None,
+            quickest: None,
+            writers: Vec::new(),
+        }
+    }
+
     /// Adds a connection to the client with this name.
     pub fn join(&mut self, name: &[u8], board: &Board, now: Monotonic) -> (ClientKey, Arc<ClientTotals>) {
         let key = self.by_name.get(name).copied().unwrap_or_else(|| {
@@ -71,6 +89,7 @@ impl Shares {
                 outstanding: Outstanding::default(),
                 proposals: 0,
                 worked: (0, 0),
+                bucket: Bucket::default(),
             };
             let key = self.clients.insert(share);
             self.by_name.insert(name, key);
@@ -101,6 +120,7 @@ impl Shares {
         let Some(share) = self.clients.get_mut(client) else { return };
         share.outstanding.add(bytes);
         if bytes > 0 {
+            self.pace.charge(&mut share.bucket, &share.totals, PROPOSAL_UNITS);
             share.proposals += 1;
             if share.proposals == 1 {
                 share.totals.note_writing(true);
@@ -144,29 +164,53 @@ impl Shares {
             })
     }
 
-    /// Begins a turn.
-    pub fn begin_turn(&mut self) {
+    /// Begins a turn. `percent` is the part of the core that a greedy client gets while it is paced.
+    pub fn begin_turn(&mut self, percent: Option<u64>) {
         self.turn += 1;
+        self.pace.begin_turn(percent);
+    }
+
+    /// The end of the client's pause, if it makes one. A pause begins with a turn, so that the client's requests can't keep
+    /// its long reads from their part of the turn before.
+    #[inline]
+    pub fn pause_end(&self, client: ClientKey) -> Option<Monotonic> {
+        let share = self.clients.get(client).filter(|share| share.worked.0 != self.turn)?;
+        self.pace.pause_end(&share.bucket)
+    }
+
+    /// True if greedy clients pause in this turn, and this client is not one of them.
+    #[inline]
+    pub fn is_spared(&self, client: ClientKey) -> bool {
+        self.clients.get(client).is_some_and(|share| self.pace.spares(&share.totals))
     }
 
     /// The units of work that the client's requests may still take in this turn.
     #[inline]
     pub fn units_left(&self, client: ClientKey) -> u32 {
-        if !self.is_core_shared {
-            return u32::MAX;
-        }
+        let share = match self.pace.slice_units() {
+            Some(_) if self.pause_end(client).is_some() => return 0,
+            Some(slice) => slice.min(TURN_UNITS),
+            None if self.is_core_shared => TURN_UNITS,
+            None => return u32::MAX,
+        };
         let worked =
             self.clients.get(client).map(|share| share.worked).filter(|(turn, _)| *turn == self.turn);
-        TURN_UNITS.saturating_sub(worked.map_or(0, |(_, units)| units))
+        share.saturating_sub(worked.map_or(0, |(_, units)| units))
     }
 
     /// Notes work for the client's requests.
     #[inline]
     pub fn worked(&mut self, client: ClientKey, units: u32) {
-        if self.is_core_shared
-            && let Some(Share { worked, .. }) = self.clients.get_mut(client)
-        {
-            *worked = (self.turn, units + if worked.0 == self.turn { worked.1 } else { 0 });
+        let Some(share) = self.clients.get_mut(client).filter(|_| units > 0) else { return };
+        let before = if share.worked.0 == self.turn { share.worked.1 } else { 0 };
+        share.worked = (self.turn, before.saturating_add(units));
+        self.pace.charge(&mut share.bucket, &share.totals, units);
+    }
+
+    /// Notes work for a slice of one of the client's lists.
+    pub fn listed(&mut self, client: ClientKey, units: u32) {
+        if let Some(share) = self.clients.get_mut(client) {
+            self.pace.charge(&mut share.bucket, &share.totals, units);
         }
     }
 
@@ -209,7 +253,8 @@ mod tests {
 
     #[test]
     fn a_client_that_has_gone_keeps_its_share_until_its_requests_are_answered() {
-        let (mut shares, board, now) = (Shares::default(), Board::default(), Monotonic(0));
+        let (board, now) = (Board::default(), Monotonic(0));
+        let mut shares = Shares::new(&board);
         let (first, _) = shares.join(b"a", &board, now);
         shares.asked(first, 10);
         shares.leave(first);
@@ -222,7 +267,7 @@ mod tests {
     #[test]
     fn connections_on_more_shards_give_no_larger_window() {
         let (board, link) = (Board::default(), SequencerLink::new(0));
-        let mut shards = [Shares::default(), Shares::default()];
+        let mut shards = [Shares::new(&board), Shares::new(&board)];
         let clients = shards.each_mut().map(|shares| {
             shares.quickest = Some(0);
             shares.adapt(false, true);
@@ -237,7 +282,8 @@ mod tests {
 
     #[test]
     fn the_window_grows_with_the_time_of_the_quickest_write() {
-        let (mut shares, board) = (Shares::default(), Board::default());
+        let board = Board::default();
+        let mut shares = Shares::new(&board);
         let (client, _) = shares.join(b"a", &board, Monotonic(0));
         let mut window_after = |times: &[u64], is_shared| {
             for nanoseconds in times {

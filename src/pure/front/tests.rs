@@ -29,6 +29,7 @@ use crate::testing::request;
 mod admission;
 mod contests;
 mod gateway;
+mod pace;
 mod shares;
 mod snapshots;
 

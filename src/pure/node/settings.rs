@@ -21,6 +21,8 @@ pub struct Settings {
     pub auto_compaction: AutoCompaction,
     /// The limits for each client.
     pub client_limits: ClientLimits,
+    /// `--greedy-client-percent`: the part of each core that a greedy client gets while it is paced; `None` paces nobody.
+    pub greedy_percent: Option<u64>,
     /// What the access log has.
     pub access_log: AccessLogSettings,
 }
@@ -53,6 +55,7 @@ impl Settings {
         slow_request: Duration::MAX,
         auto_compaction: AutoCompaction::Off,
         client_limits: ClientLimits::NONE,
+        greedy_percent: None,
         access_log: AccessLogSettings { one_in: 0, has_whole_keys: false },
     };
 }
@@ -69,6 +72,7 @@ pub struct SettingsChange {
     pub client_requests: Option<Option<u64>>,
     pub client_watches: Option<Option<u64>>,
     pub client_bytes: Option<Option<u64>>,
+    pub greedy_percent: Option<Option<u64>>,
     pub access_log_sample: Option<u64>,
     pub logs_whole_keys: Option<bool>,
 }
@@ -87,6 +91,7 @@ impl Settings {
                 watches: change.client_watches.unwrap_or(self.client_limits.watches),
                 bytes: change.client_bytes.unwrap_or(self.client_limits.bytes),
             },
+            greedy_percent: change.greedy_percent.unwrap_or(self.greedy_percent),
             access_log: AccessLogSettings {
                 one_in: change.access_log_sample.unwrap_or(self.access_log.one_in),
                 has_whole_keys: change.logs_whole_keys.unwrap_or(self.access_log.has_whole_keys),
@@ -113,6 +118,7 @@ impl SettingsChange {
             client_bytes,
             access_log_sample,
             ref access_log_keys,
+            greedy_percent,
         } = *message;
         let refused = |text: String| Status::with(Code::InvalidArgument, format!("etchd: {text}"));
         let level = LogLevel::ALL.into_iter().find(|(_, name)| name == log_level).map(|(level, _)| level);
@@ -152,6 +158,7 @@ impl SettingsChange {
             client_requests: limit(client_requests),
             client_watches: limit(client_watches),
             client_bytes: limit(client_bytes),
+            greedy_percent: limit(greedy_percent),
             access_log_sample: limit(access_log_sample).map(Option::unwrap_or_default),
             logs_whole_keys: keys.map(|place| place == 1),
         })
@@ -182,6 +189,7 @@ impl From<&Settings> for SettingsMessage {
             client_requests: limit(client_limits.requests_per_second),
             client_watches: limit(client_limits.watches),
             client_bytes: limit(client_limits.bytes),
+            greedy_percent: limit(settings.greedy_percent),
             access_log_sample: limit(access_log.is_on().then_some(access_log.one_in)),
             access_log_keys: AccessLogSettings::KEYS[usize::from(access_log.has_whole_keys)].to_owned(),
         }
@@ -235,6 +243,7 @@ mod tests {
             slow_request: Duration::MAX,
             auto_compaction: AutoCompaction::Periodic(second),
             client_limits: ClientLimits { requests_per_second: Some(1), watches: Some(2), bytes: Some(3) },
+            greedy_percent: Some(30),
             access_log: AccessLogSettings { one_in: 4, has_whole_keys: true },
         };
         for auto_compaction in [settings.auto_compaction, AutoCompaction::Off, AutoCompaction::Revisions(9)] {

@@ -6,7 +6,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use super::messages::{Latency, TopResponse, UsageRow};
-use super::{ClientTotals, Held, Latencies, Measure, Sketch, Usage, add};
+use super::{ClientTotals, Crowding, Held, Latencies, Measure, Sketch, Usage, add};
 use crate::limits::usage::{COMPETITION_SECONDS, NAMES_KEPT, UNIT_NANOSECONDS_MAX};
 use crate::stdx::time::Monotonic;
 
@@ -161,7 +161,11 @@ impl Figures {
 
 /// The figures of a member.
 #[derive(Default)]
-pub struct Board(Mutex<Figures>);
+pub struct Board {
+    figures: Mutex<Figures>,
+    /// What decides whether greedy clients pause. It needs no lock.
+    pub crowding: Arc<Crowding>,
+}
 
 impl fmt::Debug for Board {
     /// Leaves out the figures, which have names of keys and users.
@@ -172,7 +176,7 @@ impl fmt::Debug for Board {
 
 impl Board {
     fn figures(&self) -> MutexGuard<'_, Figures> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.figures.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// The totals of the client with this name, which all shards share.

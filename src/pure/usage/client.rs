@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 
+use super::crowding::Lasting;
 use crate::pure::api::status::{Code, Status};
 use crate::stdx::time::Monotonic;
 
@@ -42,6 +43,8 @@ pub struct ClientTotals {
     paid_until: AtomicU64,
     held: [AtomicU64; 2],
     writing_shards: AtomicUsize,
+    /// The client uses more of some core than its part.
+    pub greedy: Lasting,
 }
 
 impl ClientTotals {
@@ -51,6 +54,7 @@ impl ClientTotals {
             paid_until: AtomicU64::new(0),
             held: Default::default(),
             writing_shards: AtomicUsize::new(0),
+            greedy: Lasting::default(),
         }
     }
 

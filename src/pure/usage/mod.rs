@@ -2,13 +2,15 @@
 //!
 //! Owns: the [`Board`] that all cores of a member share, with the heaviest clients and prefixes of the last hour and with
 //! what each client has open.
-//! Takes: what each core has counted, a few times a second. Gives: reports, and whether clients compete.
+//! Takes: what each core has counted, a few times a second. Gives: reports, whether clients compete, and whether the
+//! machine is crowded.
 //! Always true: memory is bounded by the connections, whatever clients send. No core takes the board's lock for a request
 //! of a client that it knows, unless the request asks for a report.
 //! Not here: counting requests, and who is served next (`pure::front`).
 
 mod board;
 mod client;
+mod crowding;
 mod latency;
 pub mod messages;
 pub mod prefixes;
@@ -17,6 +19,7 @@ mod sketch;
 
 pub use board::{Board, Competition, LogLoad, Period, Window};
 pub use client::{ClientLimits, ClientTotals, Held, Holding};
+pub use crowding::{Crowding, LOOK_INTERVAL, ProcessorWaits, WaitJudge};
 pub use latency::Latencies;
 pub use size::SizeWalk;
 pub use sketch::Sketch;

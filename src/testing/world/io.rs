@@ -16,6 +16,7 @@ use crate::edge::io::{
 };
 use crate::pure::credentials::CredentialJob;
 use crate::pure::files::{FileJob, JobToken};
+use crate::pure::usage::ProcessorWaits;
 use crate::pure::wal;
 use crate::stdx::time::Monotonic;
 use crate::testing::disk::{DiskError, SECTOR_BYTES};
@@ -68,6 +69,10 @@ impl Io for SimIo {
 
     fn cpu_time(&self) -> Duration {
         Duration::ZERO
+    }
+
+    fn processor_waits(&self) -> ProcessorWaits {
+        ProcessorWaits::default()
     }
 
     fn unix_seconds(&self) -> u64 {

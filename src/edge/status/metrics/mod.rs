@@ -479,6 +479,12 @@ fn clients(families: &mut Families, now: &Sources<'_>) {
         "Requests and watches that were refused because their client was over a limit.",
         now.shards.over_limits,
     );
+    families.add(
+        "etchd_greedy_client_pause_seconds_total",
+        "Time for which greedy clients have paused in favour of modest ones, summed over clients and cores.",
+        MetricType::COUNTER,
+        std::iter::once(counter_value(&[], now.shards.paused.as_secs_f64())),
+    );
     let watch = now.shards.watch;
     families.add(
         "etchd_client_bounds_reached_total",

@@ -1,5 +1,7 @@
 //! The counters of the shards. The metrics show the sums over all shards.
 
+use std::time::Duration;
+
 use crate::edge::status::http::HealthCounters;
 use crate::pure::api::rpcs::Rpc;
 use crate::pure::front::{self, ClientCount, Durations, RpcCounts};
@@ -32,6 +34,8 @@ pub struct ShardCounts {
     pub proposals_failed: u64,
     /// The number of requests and watches that a limit for clients has refused.
     pub over_limits: u64,
+    /// The sum of the pauses of greedy clients.
+    pub paused: Duration,
     /// The counters of watches.
     pub watch: watch::Counts,
     /// The results of health requests.
@@ -53,6 +57,7 @@ impl ShardCounts {
             outstanding: 0,
             proposals_failed: 0,
             over_limits: 0,
+            paused: Duration::ZERO,
             watch: watch::Counts::default(),
             health: HealthCounters::default(),
         }
@@ -85,6 +90,7 @@ impl ShardCounts {
         self.outstanding += other.outstanding;
         self.proposals_failed += other.proposals_failed;
         self.over_limits += other.over_limits;
+        self.paused += other.paused;
         self.watch.add(&other.watch);
         self.health.add(&other.health);
     }

@@ -30,7 +30,7 @@ use crate::pure::api::responses::Values;
 use crate::pure::api::rpcs::Rpc;
 use crate::pure::apply::TxnRun;
 use crate::pure::front::admission::Admission;
-use crate::pure::front::shares::ClientKey;
+use crate::pure::front::shares::{ClientKey, Shares};
 use crate::pure::mvcc::{HashWalk, RangeWalk};
 use crate::pure::session::{MemoryPurpose, Meta, StreamId};
 use crate::pure::types::{LeaseId, Revision};
@@ -38,7 +38,7 @@ use crate::pure::usage::{Holding, SizeWalk};
 use crate::pure::watch::StreamKey;
 use crate::stdx::slab::{Key, Slab};
 use crate::stdx::time::Monotonic;
-use crate::stdx::turns::{Queue, Turns};
+use crate::stdx::turns::Turns;
 
 /// The bytes of a call's entries in tables and of its state, without what the state refers to.
 const CALL_BYTES: usize = 512;
@@ -47,7 +47,8 @@ const CALL_BYTES: usize = 512;
 #[derive(Default)]
 pub struct Calls {
     all: Slab<Call>,
-    /// Long reads that wait for a slice. Clients take turns, and the snapshots of a client have a turn of their own.
+    /// Long reads that wait for a slice. Clients take turns. Each has one turn for its lists ([`is_list`]), and one for the
+    /// rest.
     reading: Turns<(ClientKey, bool), VecDeque<Key>>,
     /// The floors of snapshots, whether these are read or wait for their clients.
     pub snapshot_floors: Floors,
@@ -83,18 +84,23 @@ impl Calls {
     /// Puts a read at the end of the queue for slices.
     pub fn read_in_turn(&mut self, key: Key) {
         if let Some(Call { origin, .. }) = self.all.get(key) {
-            self.reading.of((origin.client, origin.rpc == Rpc::Snapshot)).push_back(key);
+            self.reading.of((origin.client, is_list(origin.rpc))).push_back(key);
         }
     }
 
-    /// The read that gets the next slice. Its call may have ended.
-    pub fn next_to_read(&mut self) -> Option<Key> {
-        self.reading.pop()
+    /// The read that gets the next slice, without the lists of clients that pause. Its call may have ended.
+    pub fn next_to_read(&mut self, shares: &Shares) -> Option<Key> {
+        self.reading.pop_of(|reader| may_read(reader, shares))
     }
 
-    /// True if a read waits for a slice.
-    pub fn is_reading(&self) -> bool {
-        !self.reading.is_empty()
+    /// True if [`Calls::next_to_read`] has a read.
+    pub fn is_reading(&self, shares: &Shares) -> bool {
+        self.reading.owners().any(|reader| may_read(reader, shares))
+    }
+
+    /// The clients whose lists wait for a slice.
+    pub fn listing_clients(&self) -> impl Iterator<Item = ClientKey> {
+        self.reading.owners().filter_map(|(client, is_list)| is_list.then_some(client))
     }
 
     /// The lowest revision that reads need.
@@ -102,6 +108,16 @@ impl Calls {
         let reads = self.reading.values().filter_map(|key| self.get(*key)).filter_map(Call::floor);
         reads.chain(self.snapshot_floors.least()).min()
     }
+}
+
+/// True if a long read of this RPC reads keys for a client. The others are snapshots, hashes and sizes. Operators ask for these,
+/// and they never pause, so that a backup takes no longer beside modest clients.
+pub fn is_list(rpc: Rpc) -> bool {
+    matches!(rpc, Rpc::Range | Rpc::RangeStream | Rpc::Txn)
+}
+
+fn may_read((client, is_list): (ClientKey, bool), shares: &Shares) -> bool {
+    !is_list || shares.pause_end(client).is_none()
 }
 
 /// The request that a call answers.

@@ -8,21 +8,21 @@ use crate::pure::apply::alarms::kind as alarm;
 use crate::pure::node::{AccessLogSettings, Stages};
 use crate::pure::usage::Window;
 
-const PUT: &str = "/etcdserverpb.KV/Put";
-const RANGE: &str = "/etcdserverpb.KV/Range";
+pub(super) const PUT: &str = "/etcdserverpb.KV/Put";
+pub(super) const RANGE: &str = "/etcdserverpb.KV/Range";
 
 /// So many calls for one key, on the streams from `first` on.
-fn calls(path: &str, key: &[u8], first: u32, count: u32) -> Vec<u8> {
+pub(super) fn calls(path: &str, key: &[u8], first: u32, count: u32) -> Vec<u8> {
     (0..count).flat_map(|nth| request(first + 2 * nth, path, [key, b""], 0)).collect()
 }
 
-fn open_stream(stream: u32, path: &str, messages: &[&[u8]]) -> Vec<u8> {
+pub(super) fn open_stream(stream: u32, path: &str, messages: &[&[u8]]) -> Vec<u8> {
     let messages = messages.iter().flat_map(|message| data(stream, false, &framed(message)));
     headers(stream, false, &request::fields(path, "localhost")).into_iter().chain(messages).collect()
 }
 
 impl World {
-    fn connect_from(&mut self, address: &str) -> Key {
+    pub(super) fn connect_from(&mut self, address: &str) -> Key {
         let key = self.keys.insert(());
         let peer = Peer { address: Some(address.into()), ..Peer::default() };
         assert!(self.front.handle_accepted(key, 0, peer, self.now));
@@ -31,12 +31,12 @@ impl World {
         key
     }
 
-    fn report(&mut self) {
+    pub(super) fn report(&mut self) {
         self.front.report_usage(0, Duration::from_millis(1), LogLoad::default(), &self.view, self.now);
     }
 
     /// Runs enough turns for all requests that may go, and returns those for the sequencer.
-    fn asked(&mut self) -> Vec<ToSequencer> {
+    pub(super) fn asked(&mut self) -> Vec<ToSequencer> {
         (0..100).for_each(|_| self.settle());
         std::iter::from_fn(|| self.front.poll_request()).collect()
     }
@@ -56,7 +56,7 @@ impl World {
         self.report();
     }
 
-    fn handled(&self, rpc: Rpc, code: Code) -> u64 {
+    pub(super) fn handled(&self, rpc: Rpc, code: Code) -> u64 {
         self.front.counters().rpcs()[rpc as usize].handled[code as usize]
     }
 }

@@ -1,7 +1,7 @@
 //! Decides whether a log write waits for more entries, which is known as group commit.
 //!
 //! Always true: no write waits for longer than [`WAIT`]. A single entry never waits if the write before it
-//! had a single entry, too. If waiting does not fill a block, it is tried less and less often.
+//! had a single entry, too, and neither does a hurried one. If waiting does not fill a block, it is tried less and less often.
 //!
 //! A write consists of whole blocks, and a block has room for some dozens of small requests. If many clients
 //! put at the same time, a fast disk would otherwise write a block for every three or four requests. That
@@ -29,9 +29,16 @@ pub(super) struct GroupCommit {
     /// The length of the pause after the next wait in vain. After the first such wait there is no pause,
     /// because clients pause too.
     next_pause: u32,
+    /// True if the next write that does not fill a block must not wait.
+    is_hurried: bool,
 }
 
 impl GroupCommit {
+    /// Lets the entries that were proposed so far be written without waiting for more.
+    pub(super) fn hurry(&mut self) {
+        self.is_hurried = true;
+    }
+
     /// True if the next write should wait for more entries. It could begin now, with `entries` entries.
     pub(super) fn waits(&mut self, entries: usize, fills_block: bool, now: Monotonic) -> bool {
         let waits = entries > 0 && self.is_worth_it(entries, fills_block, now);
@@ -43,7 +50,8 @@ impl GroupCommit {
 
     fn is_worth_it(&mut self, entries: usize, fills_block: bool, now: Monotonic) -> bool {
         let is_lone = entries == 1 && self.last <= 1;
-        if fills_block || is_lone {
+        // A write of full blocks may leave the hurried entry for the next one.
+        if fills_block || std::mem::take(&mut self.is_hurried) || is_lone {
             if self.since.take().is_some() {
                 self.next_pause = 0;
             }
@@ -71,6 +79,15 @@ impl GroupCommit {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_hurried_entry_does_not_wait_also_if_a_full_block_is_written_before_it() {
+        let (mut group_commit, now) = (GroupCommit::default(), Monotonic::default());
+        assert!(group_commit.waits(3, false, now));
+        group_commit.hurry();
+        assert!(!group_commit.waits(12, true, now) && !group_commit.waits(2, false, now));
+        assert!(group_commit.waits(2, false, now), "later entries wait again");
+    }
 
     #[test]
     fn many_fill_a_block_and_few_are_soon_left_alone() {

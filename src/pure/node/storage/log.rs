@@ -18,7 +18,7 @@ const SEGMENT_RETRY: Duration = Duration::from_secs(1);
 /// The writer of the log, with its timers.
 pub struct Log {
     pub(super) writer: Writer,
-    group_commit: GroupCommit,
+    pub(super) group_commit: GroupCommit,
     /// The time at which the write began that is under way.
     writing_since: Option<Monotonic>,
     /// The time at which the last write ended, if there was one.

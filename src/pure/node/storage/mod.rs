@@ -160,7 +160,10 @@ impl Storage {
     pub(super) fn propose(&mut self, core: &mut Core, ticket: Ticket, proposal: Proposal) {
         match self.may_write(core, &proposal) {
             MayWrite::Yes => {
-                let Proposal { id, payload, until_clean, .. } = proposal;
+                let Proposal { id, payload, until_clean, is_hurried, .. } = proposal;
+                if is_hurried {
+                    self.log.group_commit.hurry();
+                }
                 core.requests.push(id, payload);
                 let waiter =
                     if until_clean { Waiter::ClientAfterCleaning(ticket) } else { Waiter::Client(ticket) };
