@@ -17,6 +17,7 @@ use super::codec::{
 };
 use super::requests::*;
 use super::status::{self, Status};
+use crate::pure::types::LeaseId;
 use crate::pure::wire::protobuf::{self as pb, DecodeError, Depth, Field, Reader, Value};
 
 /// The header of an entry: who proposed it.
@@ -496,6 +497,15 @@ pub fn decode_put(payload: &[u8]) -> Option<(Header<'_>, PutView<'_>)> {
 #[inline]
 pub fn peek_put_key(payload: &[u8]) -> Option<&[u8]> {
     pb::first_bytes(pb::first_bytes(payload, field::PUT)?, 1)
+}
+
+/// The lease that an entry revokes, if it does. Other entries are not decoded.
+pub fn peek_revoked_lease(payload: &Bytes) -> Option<LeaseId> {
+    pb::find_bytes(payload, field::LEASE_REVOKE)?;
+    match decode(payload).ok()?.operation {
+        Operation::LeaseRevoke(revoke) => Some(revoke.id),
+        _ => None,
+    }
 }
 
 /// Generates the ids of a member's proposals in the way of etcd: 16 bits of the member's id, then 40 bits of

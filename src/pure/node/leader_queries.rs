@@ -2,7 +2,8 @@
 //! get a vote.
 //!
 //! A member that does not lead asks the leader for its clients. The leader first has to confirm that it still
-//! leads, and to apply everything that was committed when the question came.
+//! leads, and to apply everything that was committed when the question came. A keepalive for a lease that it knows waits only
+//! for a revoke of that lease.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -12,6 +13,7 @@ use super::effects::Effect;
 use super::leases::Leases;
 use super::membership::Membership;
 use super::messages::{Asker, Recipient, Refusal, Reply, Ticket};
+use super::pending_revokes::PendingRevokes;
 use super::read_index::{ReadIndex, Reader};
 use super::requests::Waiter;
 use crate::pure::api::requests::{LeaseCheckpoint, Operation};
@@ -27,7 +29,10 @@ const ASK_AGAIN: Duration = Duration::from_millis(50);
 /// Questions that wait, because another member leads, because there is no leader, or because this one has to
 /// confirm first that it leads.
 #[derive(Default)]
-pub(super) struct LeaderQueries(VecDeque<Waiting>);
+pub(super) struct LeaderQueries {
+    waiting: VecDeque<Waiting>,
+    revokes: PendingRevokes,
+}
 
 struct Waiting {
     recipient: Recipient,
@@ -48,11 +53,12 @@ struct Leader<'a> {
     leases: &'a mut Leases,
     reads: &'a mut ReadIndex,
     membership: &'a mut Membership,
+    revokes: &'a mut PendingRevokes,
 }
 
 impl LeaderQueries {
     pub(super) fn next_timeout(&self) -> Option<Monotonic> {
-        self.0.iter().flat_map(|waiting| [Some(waiting.until), waiting.ask_at]).flatten().min()
+        self.waiting.iter().flat_map(|waiting| [Some(waiting.until), waiting.ask_at]).flatten().min()
     }
 
     /// Answers the question if this member can. Otherwise keeps it until the leader has answered.
@@ -65,11 +71,11 @@ impl LeaderQueries {
         recipient: Recipient,
         question: Question,
     ) {
-        let mut leader = Leader { leases, reads, membership };
+        let mut leader = Leader { leases, reads, membership, revokes: &mut self.revokes };
         let (came, committed, until) = (core.now, core.raft.committed(), core.now + core.request_timeout());
         let waiting = Waiting { recipient, question, came, committed, until, ask_at: Some(came) };
         if !leader.answer(core, &waiting) {
-            self.0.push_back(waiting);
+            self.waiting.push_back(waiting);
         }
     }
 
@@ -81,13 +87,13 @@ impl LeaderQueries {
         reads: &mut ReadIndex,
         membership: &mut Membership,
     ) {
-        if self.0.is_empty() {
+        if self.waiting.is_empty() {
             return;
         }
-        let mut leader = Leader { leases, reads, membership };
+        let mut leader = Leader { leases, reads, membership, revokes: &mut self.revokes };
         let found = core.raft.leader();
         let other = found.filter(|found| *found != core.own_id());
-        for mut waiting in std::mem::take(&mut self.0) {
+        for mut waiting in std::mem::take(&mut self.waiting) {
             if waiting.ask_at.is_some() && leader.answer(core, &waiting) {
                 continue;
             }
@@ -112,7 +118,7 @@ impl LeaderQueries {
                     }
                 };
             }
-            self.0.push_back(waiting);
+            self.waiting.push_back(waiting);
         }
     }
 
@@ -125,16 +131,16 @@ impl LeaderQueries {
         answer: Result<peers::Reply, CallFailed>,
     ) {
         let recipient = Recipient::Client(ticket);
-        let Some(place) = self.0.iter().position(|waiting| waiting.recipient == recipient) else {
+        let Some(place) = self.waiting.iter().position(|waiting| waiting.recipient == recipient) else {
             // The question has timed out.
             return;
         };
-        let waiting = &mut self.0[place];
+        let waiting = &mut self.waiting[place];
         let Some(reply) = answer.ok().and_then(|answer| reply_of(&waiting.question, &answer)) else {
             waiting.ask_at = Some(core.now + ASK_AGAIN);
             return;
         };
-        self.0.remove(place);
+        self.waiting.remove(place);
         match reply {
             // The client gets the list of members, and this member may not have the new list yet.
             Reply::Done => reads.add(core, Reader::Client(ticket)),
@@ -147,9 +153,13 @@ impl Leader<'_> {
     /// Answers the question. Returns false if this member does not know the answer, or does not know it yet.
     fn answer(&mut self, core: &mut Core, waiting: &Waiting) -> bool {
         let Waiting { recipient, question, came, committed, .. } = waiting;
-        let Some(deadlines) = self.leases.deadlines.as_mut().filter(|_| core.applied >= *committed) else {
+        let Some(deadlines) = self.leases.deadlines.as_mut() else { return false };
+        let knows_enough = core.applied >= *committed
+            || matches!(question, Question::RenewLease(id) if core.applier.leases().get(*id).is_some()
+                && !self.revokes.may_revoke(*id, core.applied, &core.committed, *committed));
+        if !knows_enough {
             return false;
-        };
+        }
         let reply = match question {
             // A renewal by a former leader may be lost. etcd also asks the other members first.
             Question::RenewLease(_) if !self.reads.has_led_since(core, *came) => return false,

@@ -32,6 +32,7 @@ mod leases;
 mod membership;
 mod messages;
 mod outbox;
+mod pending_revokes;
 mod raft_clock;
 mod read_index;
 mod reported_alarms;
