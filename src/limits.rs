@@ -294,6 +294,11 @@ pub mod shares {
     pub const PROPOSAL_NANOSECONDS: u64 = 8_000;
     /// The time for each byte of those proposals, which is that of a disk with 200 MB/s.
     pub const BYTE_NANOSECONDS: u64 = 5;
+    /// Units for applying the proposals that a client has under way on a shard, going by its recent ones. They take some 50 ms.
+    /// One proposal is always allowed.
+    pub const APPLY_UNITS_MAX: usize = 1 << 19;
+    /// The same while others write, too. They take some milliseconds.
+    pub const SHARED_APPLY_UNITS_MAX: usize = 1 << 15;
     /// Keepalives, health checks and other urgent events that a connection may pass at a time when its client has no share left.
     pub const URGENT_EVENTS_MAX: u32 = 64;
     /// Bytes of the message of such an event.
@@ -313,7 +318,7 @@ pub mod pace {
     /// Units that a client may use on a shard beyond its rate before it is greedy. They are enough for a list of 8 MB or for
     /// 1,000 puts.
     pub const BURST_UNITS: u64 = 16_384;
-    /// Units that a proposal counts for beyond its request. They stand for the work of the sequencer and of the kernel.
+    /// Units that a proposal counts for at least, beyond its request. They stand for the work of the sequencer and of the kernel.
     pub const PROPOSAL_UNITS: u32 = 8;
     /// Nanoseconds of CPU time that a client may use at a time while greedy ones pause.
     pub const SLICE_NANOSECONDS: u64 = 80_000;

@@ -30,6 +30,7 @@ HOG = "127.0.0.2"
 HOSTILE, ESCAPED = "/hog/\x1b[2J\n/", r"/hog/\x1b[2J\n/"
 DASHBOARD = os.path.join(servers.ROOT, "docs", "dashboard.json")
 PATIENCE = 60
+KEYS = 20_000
 
 
 def expect(holds, *shown):
@@ -221,6 +222,15 @@ def limits_and_log(binary):
         expect(line["largest-prefixes"].startswith('"/large/a/" '), line)
 
 
+def fill(client):
+    for first in range(0, KEYS, 100):
+        client.call("kv/txn", success=[{"request_put": {"key": b64(f"/k/{key}")}} for key in range(first, first + 100)])
+
+
+def number_of(metric, text):
+    return float(re.search(rf"^{metric} (\S+)$", text, re.MULTILINE)[1])
+
+
 @contextlib.contextmanager
 def crowded():
     """Lets all programs that are started meanwhile share one processor with a program that spins."""
@@ -236,30 +246,66 @@ def crowded():
 
 def pace(binary):
     """On a crowded machine a lister pauses beside a modest client, and gets whole answers."""
-    with crowded(), servers.Server(binary, "--shards=2") as server, concurrent.futures.ThreadPoolExecutor() as threads:
-        lister, modest, keys = Client(server, HOG), Client(server), 20_000
-        for first in range(0, keys, 100):
-            lister.call("kv/txn", success=[{"request_put": {"key": b64(f"/k/{key}")}} for key in range(first, first + 100)])
+    with crowded(), servers.Server(binary, "--shards=2", "--bcrypt-cost=4") as server, concurrent.futures.ThreadPoolExecutor() as threads:
+        lister, modest = Client(server, HOG), Client(server)
+        fill(lister)
 
         def paused():
-            return float(re.search(r"^etchd_greedy_client_pause_seconds_total (\S+)$", lister.metrics(), re.MULTILINE)[1])
+            return number_of("etchd_greedy_client_pause_seconds_total", lister.metrics())
 
         def pauses_in_lists(other):
-            """Lists all keys some times, while another client asks for one key again and again."""
-            before, request = paused(), {"key": b64("/k/"), "range_end": b64("/k0"), "min_mod_revision": keys}
+            """Lists all keys some times, while the client from `other` asks for one key again and again."""
+            before, request = paused(), {"key": b64("/k/"), "range_end": b64("/k0"), "min_mod_revision": KEYS}
             counts = threads.submit(lambda: {lister.call("kv/range", **request)["count"] for _ in range(20)})
             while not concurrent.futures.wait([counts], timeout=0.01).done:
-                other.call("kv/range", key=b64("/k/1"))
-            expect(counts.result() == {str(keys)}, "the lists have", counts.result())
+                other().call("kv/range", key=b64("/k/1"))
+            expect(counts.result() == {str(KEYS)}, "the lists have", counts.result())
             return paused() > before
 
-        expect(not pauses_in_lists(Client(server, HOG)), "a client that is alone has paused")
+        expect(not pauses_in_lists(lambda: Client(server, HOG)), "a client that is alone has paused")
         # Some sandboxes don't tell how long a thread waits.
         if os.path.exists("/proc/thread-self/schedstat"):
-            until("a pause of the lister", lambda: pauses_in_lists(modest))
+            until("a pause of the lister", lambda: pauses_in_lists(lambda: modest))
         expect("at most 100" in program(server, "set", "greedy-client-percent=101", code=2), "101 percent were accepted")
         program(server, "set", "greedy-client-percent=0")
-        expect(not pauses_in_lists(modest), "the lister has paused although that is turned off")
+        expect(not pauses_in_lists(lambda: modest), "the lister has paused although that is turned off")
+
+        program(server, "set", "greedy-client-percent=10")
+        modest.call("auth/user/add", name="root", password="a-password")
+        modest.call("auth/user/grant", user="root", role="root")
+        modest.call("auth/enable")
+
+        def logged_in():
+            return Client(server, token=modest.call("auth/authenticate", name="root", password="a-password")["token"])
+
+        lister.fields = logged_in().fields
+        expect(not pauses_in_lists(logged_in), "a user has paused for its own logins and new connections")
+
+
+def expensive_writes(binary):
+    """A keepalive passes the writes of another client that wait to be applied."""
+    with servers.Server(binary) as server, concurrent.futures.ThreadPoolExecutor(100) as threads:
+        client = Client(server)
+        fill(client)
+        lease = client.call("lease/grant", TTL=PATIENCE)["ID"]
+        newest = {"key": b64("/k/"), "range_end": b64("/k0"), "limit": 1, "sort_order": "DESCEND", "sort_target": "MOD"}
+        txn = [{"request_put": {"key": b64("q")}}, *[{"request_range": newest}] * 3]
+
+        def backlog():
+            text = client.metrics()
+            committed, applied = (number_of(f"etcd_server_proposals_{word}_total", text) for word in ("committed", "applied"))
+            return applied, committed
+
+        def passes():
+            writes = [threads.submit(lambda: Client(server, HOG).call("kv/txn", success=txn)) for _ in range(100)]
+            has_passed = False
+            while not has_passed and not all(write.done() for write in writes):
+                _, committed = backlog()
+                expect(Client(server).call("lease/keepalive", ID=lease)["result"]["TTL"] == str(PATIENCE), "no renewal")
+                has_passed = backlog()[0] < committed
+            return all("header" in write.result() for write in writes) and has_passed
+
+        until("a keepalive that passes", passes)
 
 
 def pause(binary):
@@ -286,7 +332,7 @@ def main():
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--server", required=True)
     binary = os.path.abspath(parser.parse_args().server)
-    for scene in (who_does_what, limits_and_log, pace, pause):
+    for scene in (who_does_what, limits_and_log, pace, expensive_writes, pause):
         scene(binary)
     print("usage: top, size, limits, the pace of greedy clients, the access log and the dashboard work, and a lease outlives a pause")
 

@@ -251,8 +251,8 @@ impl<I: Io> Loop<I> {
         self.io.wait(timeout, &mut completions);
         let now = self.io.now();
         if let Some(shard) = &mut self.shard {
-            shard.front.set_unix_seconds(|| self.io.unix_seconds());
-            shard.front.measure_thread(|| self.io.cpu_time(), || self.io.processor_waits(), now);
+            let io = &self.io;
+            shard.front.read_clocks(|| io.unix_seconds(), || io.cpu_time(), || io.processor_waits(), now);
         }
         self.tell_if_blocked(due, now);
         for completion in completions.drain(..) {

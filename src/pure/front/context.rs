@@ -129,6 +129,12 @@ impl Context {
         !self.input.work.is_spent() && self.shares.has_room(connection.client, &self.sequencer)
     }
 
+    /// The earliest time at which the pause of a client ends whose work waits.
+    pub(super) fn next_pause_end(&self) -> Option<Monotonic> {
+        let waiting = self.input.waiting_clients().chain(self.calls.listing_clients());
+        waiting.filter_map(|client| self.shares.pause_end(client)).min()
+    }
+
     /// Lets a connection belong to the user of its latest request, or with `None` to its address again.
     #[cold]
     pub(super) fn change_client(&mut self, connection: &mut Connection, user: Option<&Arc<str>>) {

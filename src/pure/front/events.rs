@@ -47,6 +47,8 @@ pub(super) fn take(client: &mut Client<'_>, now: Monotonic) {
     }
     let units = client.context.input.end_part();
     client.context.shares.worked(owner, units);
+    // A request may have given the connection to another client.
+    client.context.shares.charge(client.connection.client, units);
     client.connection.usage[Measure::Time as usize] += u64::from(units);
     let connection = &mut *client.connection;
     if connection.session.is_closed() && connection.linger_until.is_none() {

@@ -100,6 +100,8 @@ pub struct Gauges {
     pub outstanding: usize,
     /// The numbers of watches and of their events.
     pub watch: watch::Counts,
+    /// The sum of the pauses that greedy clients have made.
+    pub paused: Duration,
 }
 
 /// What has to be logged or exported about requests that have ended.
@@ -145,20 +147,18 @@ impl Front {
         self.context.shares.pace.set_time(now);
     }
 
-    /// Sets the wall clock's seconds since 1970. The clock is read only if signed tokens are accepted.
-    pub fn set_unix_seconds(&mut self, read_clock: impl FnOnce() -> u64) {
-        if self.context.config.jwt.is_some() {
-            self.context.authenticator.set_unix_seconds(read_clock());
-        }
-    }
-
-    /// Lets the shard read the CPU time of its thread, and the thread's waits for a processor. It does so only now and then.
-    pub fn measure_thread(
+    /// Lets the shard read the wall clock's seconds since 1970, the CPU time of its thread, and the thread's waits for a
+    /// processor. It reads the first only if signed tokens are accepted, and the others only now and then.
+    pub fn read_clocks(
         &mut self,
+        unix_seconds: impl FnOnce() -> u64,
         cpu_time: impl FnOnce() -> Duration,
         waits: impl FnOnce() -> ProcessorWaits,
         now: Monotonic,
     ) {
+        if self.context.config.jwt.is_some() {
+            self.context.authenticator.set_unix_seconds(unix_seconds());
+        }
         self.context.shares.pace.measure(cpu_time, waits, now);
     }
 
@@ -169,7 +169,7 @@ impl Front {
         self.context.counters.slow_after = view.settings.slow_request;
         self.context.limits_memory = view.settings.client_limits.bytes.is_some();
         self.context.input.begin_turn();
-        self.context.shares.begin_turn(view.settings.greedy_percent);
+        self.context.shares.begin_turn(view);
         for key in self.connections.take_due(now) {
             let connection = self.connections.get_mut(key);
             if connection.is_some_and(|connection| connection.linger_until.is_some_and(|until| until <= now))
@@ -277,19 +277,9 @@ impl Front {
             self.context.watches.hub.next_timeout(),
             self.context.leaderless.next_timeout(),
             self.context.meter.next_timeout(),
-            self.next_pause_end(),
+            self.context.next_pause_end(),
         ];
         due.into_iter().flatten().min()
-    }
-
-    /// The earliest time at which the pause of a client ends whose work waits.
-    fn next_pause_end(&self) -> Option<Monotonic> {
-        let Context { input, calls, shares, .. } = &self.context;
-        input
-            .waiting_clients()
-            .chain(calls.listing_clients())
-            .filter_map(|client| shares.pause_end(client))
-            .min()
     }
 
     /// The lowest revision that running reads and watches need.
@@ -411,14 +401,7 @@ impl Front {
                 self.visit(other, |_, _| {});
             }
             let connection = self.connections.get_mut(call.origin.connection);
-            run::take_reply(
-                &mut self.context,
-                connection,
-                view,
-                &mut call,
-                message.reply,
-                message.stages.as_deref(),
-            );
+            run::take_reply(&mut self.context, connection, view, &mut call, message);
         }
         if let Some(last) = visited {
             self.visit(last, |_, _| {});
@@ -562,17 +545,13 @@ impl Front {
         &self.context.counters
     }
 
-    /// The sum of the pauses that greedy clients have made since the shard's start.
-    pub fn paused(&self) -> Duration {
-        self.context.shares.pace.paused()
-    }
-
     /// The current numbers of the shard.
     pub fn gauges(&self) -> Gauges {
         Gauges {
             held_bytes: self.connections.held_bytes(),
             outstanding: self.context.sequencer.outstanding(),
             watch: self.context.watches.hub.counts(),
+            paused: self.context.shares.pace.paused(),
         }
     }
 

@@ -129,16 +129,16 @@ impl Pace {
             }
             return;
         }
-        if self.is_on {
-            self.paused += Duration::from_nanos(overflow.min(units.into()) * self.drain_nanoseconds());
-        } else {
-            // A client does not pay later for work that it did while there was room.
-            bucket.0 -= overflow;
-        }
         if !client.greedy.holds(now) {
             // This client has counted as modest until now. Others that are modest say so again with their next request.
             self.crowding.modest.end();
+            self.is_on = false;
         }
+        // A client does not pay later for work that it did while there was room, and one large write causes no long pause.
+        let owed = if self.is_on { overflow.min(BURST_UNITS) } else { 0 };
+        bucket.0 -= overflow - owed;
+        let owed_before = overflow.saturating_sub(units.into());
+        self.paused += Duration::from_nanos(owed.saturating_sub(owed_before) * self.drain_nanoseconds());
         client.greedy.renew(GREEDY_MILLISECONDS, now);
         self.crowding.greedy.renew(GREEDY_MILLISECONDS, now);
     }

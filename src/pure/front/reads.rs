@@ -48,7 +48,7 @@ pub(super) fn go_on(client: &mut Client<'_>, mut call: Call, work: &mut Work) {
     let slice = services::read(&mut client.responder(call.origin), &mut call, work);
     client.connection.usage[Measure::Time as usize] += u64::from(work.used());
     if is_list(call.origin.rpc) {
-        client.context.shares.listed(call.origin.client, work.used());
+        client.context.shares.charge(call.origin.client, work.used());
     }
     if let Some(before) = unsent {
         let bytes = client.connection.session.unsent_bytes().saturating_sub(before);

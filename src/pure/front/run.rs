@@ -22,7 +22,7 @@ use crate::limits;
 use crate::limits::account::LONG_ANSWERS_MAX;
 use crate::pure::api::status;
 use crate::pure::credentials::CredentialResult;
-use crate::pure::node::{Ask, Reply, Stages, View};
+use crate::pure::node::{Ask, FromSequencer, Reply, View};
 use crate::pure::usage::Measure;
 use crate::stdx::slab::Key;
 use crate::stdx::time::Monotonic;
@@ -210,14 +210,13 @@ pub(super) fn take_reply(
     connection: Option<&mut Connection>,
     view: &View,
     call: &mut Call,
-    reply: Reply,
-    stages: Option<&Stages>,
+    FromSequencer { reply, stages, apply_units, .. }: FromSequencer,
 ) {
     context.sequencer.answered(call.outstanding_bytes);
     let took = context.now.0.saturating_sub(call.origin.begun.0);
-    context.shares.answered(call.origin.client, call.outstanding_bytes, took);
+    context.shares.answered(call.origin.client, call.outstanding_bytes, took, apply_units);
     if let Some(line) = context.access_log.of(&call.origin) {
-        match (&reply, stages) {
+        match (&reply, &stages) {
             (Reply::ReadIndex, _) => line.confirmed(context.now),
             (Reply::Applied(outcome), Some(stages)) => line.applied(stages, outcome.revision_of_write()),
             _ => {}
@@ -236,7 +235,8 @@ pub(super) fn take_reply(
     if let Some(connection) = connection {
         has_client = !connection.take_given_up(call.origin.stream);
         if is_proposal {
-            connection.usage[Measure::Time as usize] += meter::write_units(call.outstanding_bytes);
+            connection.usage[Measure::Time as usize] +=
+                meter::write_units(call.outstanding_bytes).max(apply_units.into());
         }
         handle_reply(&mut Client { context, connection, view }, call, reply);
     }

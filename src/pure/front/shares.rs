@@ -14,10 +14,11 @@ use super::pace::{Bucket, Pace};
 use super::sequencer::{Outstanding, SequencerLink};
 use crate::limits::pace::PROPOSAL_UNITS;
 use crate::limits::shares::{
-    BYTE_NANOSECONDS, CREDITS_FOR_EACH_FREE_ONE, PROPOSAL_NANOSECONDS, TURN_UNITS, WINDOW_BYTES_MIN,
-    WINDOW_PROPOSALS_MIN,
+    APPLY_UNITS_MAX, BYTE_NANOSECONDS, CREDITS_FOR_EACH_FREE_ONE, PROPOSAL_NANOSECONDS,
+    SHARED_APPLY_UNITS_MAX, TURN_UNITS, WINDOW_BYTES_MIN, WINDOW_PROPOSALS_MIN,
 };
 use crate::limits::usage::NAME_BYTES_MAX;
+use crate::pure::node::View;
 use crate::pure::usage::{Board, ClientTotals};
 use crate::stdx::slab::{Key, Slab};
 use crate::stdx::time::Monotonic;
@@ -25,12 +26,15 @@ use crate::stdx::time::Monotonic;
 /// A client of this shard. It is valid while the client has a connection here, or waits for the sequencer.
 pub type ClientKey = Key;
 
+/// The beginning of the name of a client that is a user.
+const USER_MARK: &[u8] = b"user:";
+
 /// The name of the client that a connection belongs to.
 pub fn name_of(user: Option<&str>, peer: &Peer) -> Vec<u8> {
     let cut = |name: &str| name.as_bytes()[..name.len().min(NAME_BYTES_MAX)].to_vec();
     let address = peer.address.as_deref().unwrap_or("local").as_bytes();
     match (user, peer.common_name.as_deref().filter(|name| !name.is_empty())) {
-        (Some(user), _) => [b"user:", &cut(user)[..]].concat(),
+        (Some(user), _) => [USER_MARK, &cut(user)[..]].concat(),
         (None, Some(name)) => [b"cn:", &cut(name)[..], b"@", address].concat(),
         (None, None) => address.to_vec(),
     }
@@ -45,6 +49,19 @@ struct Share {
     /// The last turn in which the client's requests were handled, and their units of work in it.
     worked: (u64, u32),
     bucket: Bucket,
+    /// The units of work that applying one of the client's recent proposals has taken, on average.
+    apply_units: usize,
+}
+
+impl Share {
+    /// Counts work for the client's pace. With authentication only users count, because a login or a new connection of a greedy
+    /// user would otherwise pass for a modest client.
+    #[inline]
+    fn charge(&mut self, pace: &mut Pace, has_users: bool, units: u32) {
+        if !has_users || self.totals.name().starts_with(USER_MARK) {
+            pace.charge(&mut self.bucket, &self.totals, units);
+        }
+    }
 }
 
 /// The shares of all clients.
@@ -53,10 +70,14 @@ pub struct Shares {
     clients: Slab<Share>,
     by_name: BTreeMap<Arc<[u8]>, ClientKey>,
     turn: u64,
+    /// True while authentication is on.
+    has_users: bool,
     /// True while several clients send requests to the member.
     is_core_shared: bool,
     /// While several clients write: the proposals that each may have under way. Its shards get equal parts of them.
     window: Option<Outstanding>,
+    /// The units of work for applying that the proposals of a client may be expected to take together.
+    apply_units_max: usize,
     /// The shortest time that a proposal took since the shares were last adapted, in nanoseconds.
     quickest: Option<u64>,
     /// The first two clients that have proposed since then.
@@ -71,8 +92,10 @@ impl Shares {
             clients: Slab::default(),
             by_name: BTreeMap::new(),
             turn: 0,
+            has_users: false,
             is_core_shared: false,
             window: None,
+            apply_units_max: usize::MAX,
             quickest: None,
             writers: Vec::new(),
         }
@@ -90,6 +113,7 @@ impl Shares {
                 proposals: 0,
                 worked: (0, 0),
                 bucket: Bucket::default(),
+                apply_units: 0,
             };
             let key = self.clients.insert(share);
             self.by_name.insert(name, key);
@@ -120,7 +144,7 @@ impl Shares {
         let Some(share) = self.clients.get_mut(client) else { return };
         share.outstanding.add(bytes);
         if bytes > 0 {
-            self.pace.charge(&mut share.bucket, &share.totals, PROPOSAL_UNITS);
+            share.charge(&mut self.pace, self.has_users, PROPOSAL_UNITS);
             share.proposals += 1;
             if share.proposals == 1 {
                 share.totals.note_writing(true);
@@ -132,12 +156,16 @@ impl Shares {
         }
     }
 
-    /// Notes the reply to such a request, which came after so many nanoseconds.
+    /// Notes the reply to such a request, which came after so many nanoseconds. Applying a proposal has taken `apply_units`.
     #[inline]
-    pub fn answered(&mut self, client: ClientKey, bytes: usize, nanoseconds: u64) {
+    pub fn answered(&mut self, client: ClientKey, bytes: usize, nanoseconds: u64, apply_units: u32) {
         let Some(share) = self.clients.get_mut(client) else { return };
         share.outstanding.remove(bytes);
         if bytes > 0 {
+            share.apply_units = (share.apply_units + apply_units as usize) / 2;
+            if apply_units > PROPOSAL_UNITS {
+                share.charge(&mut self.pace, self.has_users, apply_units - PROPOSAL_UNITS);
+            }
             share.proposals -= 1;
             if share.proposals == 0 {
                 share.totals.note_writing(false);
@@ -153,21 +181,23 @@ impl Shares {
     #[inline]
     pub fn has_room(&self, client: ClientKey, link: &SequencerLink) -> bool {
         let free = link.free();
-        let Some(Share { outstanding, proposals, totals, .. }) = self.clients.get(client) else {
+        let Some(Share { outstanding, proposals, totals, apply_units, .. }) = self.clients.get(client) else {
             return link.has_credit();
         };
         outstanding.requests < CREDITS_FOR_EACH_FREE_ONE * free.requests
             && outstanding.bytes < CREDITS_FOR_EACH_FREE_ONE * free.bytes
+            && proposals * apply_units < self.apply_units_max
             && self.window.is_none_or(|window| {
                 let parts = totals.writing_shards();
                 proposals * parts < window.requests && outstanding.bytes * parts < window.bytes
             })
     }
 
-    /// Begins a turn. `percent` is the part of the core that a greedy client gets while it is paced.
-    pub fn begin_turn(&mut self, percent: Option<u64>) {
+    /// Begins a turn.
+    pub fn begin_turn(&mut self, view: &View) {
         self.turn += 1;
-        self.pace.begin_turn(percent);
+        self.has_users = view.auth.is_enabled();
+        self.pace.begin_turn(view.settings.greedy_percent);
     }
 
     /// The end of the client's pause, if it makes one. A pause begins with a turn, so that the client's requests can't keep
@@ -198,19 +228,19 @@ impl Shares {
         share.saturating_sub(worked.map_or(0, |(_, units)| units))
     }
 
-    /// Notes work for the client's requests.
+    /// Notes work for the client's requests in this turn.
     #[inline]
     pub fn worked(&mut self, client: ClientKey, units: u32) {
-        let Some(share) = self.clients.get_mut(client).filter(|_| units > 0) else { return };
-        let before = if share.worked.0 == self.turn { share.worked.1 } else { 0 };
-        share.worked = (self.turn, before.saturating_add(units));
-        self.pace.charge(&mut share.bucket, &share.totals, units);
+        if let Some(Share { worked, .. }) = self.clients.get_mut(client).filter(|_| units > 0) {
+            *worked = (self.turn, units.saturating_add(if worked.0 == self.turn { worked.1 } else { 0 }));
+        }
     }
 
-    /// Notes work for a slice of one of the client's lists.
-    pub fn listed(&mut self, client: ClientKey, units: u32) {
-        if let Some(share) = self.clients.get_mut(client) {
-            self.pace.charge(&mut share.bucket, &share.totals, units);
+    /// Counts work for the client's pace.
+    #[inline]
+    pub fn charge(&mut self, client: ClientKey, units: u32) {
+        if let Some(share) = self.clients.get_mut(client).filter(|_| units > 0) {
+            share.charge(&mut self.pace, self.has_users, units);
         }
     }
 
@@ -233,6 +263,11 @@ impl Shares {
             bytes: WINDOW_BYTES_MIN.max((quickest / BYTE_NANOSECONDS) as usize),
         });
         // While no write ends, a window helps nobody and would hold back the client's reads.
+        self.apply_units_max = match window {
+            Some(_) if is_log_shared => SHARED_APPLY_UNITS_MAX,
+            Some(_) => APPLY_UNITS_MAX,
+            None => usize::MAX,
+        };
         self.window = window.filter(|_| is_log_shared);
     }
 }
@@ -260,7 +295,7 @@ mod tests {
         shares.leave(first);
         assert_eq!(shares.join(b"a", &board, now).0, first);
         shares.leave(first);
-        shares.answered(first, 10, 0);
+        shares.answered(first, 10, 0, 0);
         assert!(shares.clients.is_empty() && shares.by_name.is_empty());
     }
 
@@ -276,7 +311,7 @@ mod tests {
             client
         });
         assert!(!shards[0].has_room(clients[0], &link));
-        (0..WINDOW_PROPOSALS_MIN / 2).for_each(|_| shards[1].answered(clients[1], 1, 0));
+        (0..WINDOW_PROPOSALS_MIN / 2).for_each(|_| shards[1].answered(clients[1], 1, 0, 0));
         assert!(shards[0].has_room(clients[0], &link));
     }
 
@@ -288,7 +323,7 @@ mod tests {
         let mut window_after = |times: &[u64], is_shared| {
             for nanoseconds in times {
                 shares.asked(client, 1);
-                shares.answered(client, 1, *nanoseconds);
+                shares.answered(client, 1, *nanoseconds, 0);
             }
             shares.adapt(false, is_shared);
             shares.window.map(|window| window.requests)

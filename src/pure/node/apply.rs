@@ -43,6 +43,8 @@ pub(super) struct Apply {
     next: Option<(LogIndex, InternalRequest)>,
     /// The entry that is half applied.
     running: Option<Running>,
+    /// The units of work that the newest entry has taken so far.
+    units: u32,
 }
 
 /// An entry that has begun to be applied.
@@ -57,7 +59,7 @@ struct Running {
 
 impl Apply {
     pub(super) fn new(applied: LogIndex) -> Apply {
-        Apply { prefetched: applied, next: None, running: None }
+        Apply { prefetched: applied, next: None, running: None, units: 0 }
     }
 
     /// True while an entry is half applied.
@@ -65,9 +67,22 @@ impl Apply {
         self.running.is_some()
     }
 
+    /// The units of work that the entry has taken which was applied last.
+    pub(super) fn units(&self) -> u32 {
+        self.units
+    }
+
     /// Continues until something happens that the node has to handle. Returns `None` if the slice is over or
     /// no entry is left.
     pub(super) fn next(&mut self, core: &mut Core, work: &mut Work) -> Option<Next> {
+        let before = work.used();
+        let next = self.go_on(core, work);
+        self.units = self.units.saturating_add(work.used() - before);
+        next
+    }
+
+    #[inline]
+    fn go_on(&mut self, core: &mut Core, work: &mut Work) -> Option<Next> {
         if let Some((index, request)) = self.next.take()
             && let Some(applied) = self.begin(core, index, request)
         {
@@ -90,6 +105,7 @@ impl Apply {
         }
         let entry = core.committed.front().expect("it was just seen");
         core.applied_term = entry.term;
+        self.units = 0;
         work.charge(3);
         let put = match entry.kind {
             EntryKind::Normal => log_payload::decode_put(&entry.payload),

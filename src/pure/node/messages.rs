@@ -131,12 +131,14 @@ pub struct FromSequencer {
     pub reply: Reply,
     /// The way of the request's entry through the log, while the access log is on.
     pub stages: Option<Box<Stages>>,
+    /// The units of work that applying the request's entry has taken. A shard can't tell them from the request.
+    pub apply_units: u32,
 }
 
 impl FromSequencer {
-    /// A reply without stages.
+    /// A reply that is not about an applied entry.
     pub fn new(ticket: Ticket, reply: Reply) -> FromSequencer {
-        FromSequencer { ticket, reply, stages: None }
+        FromSequencer { ticket, reply, stages: None, apply_units: 0 }
     }
 }
 

@@ -787,7 +787,7 @@ impl Node {
         match waiter {
             Waiter::Client(ticket) => {
                 let (reply, stages) = (Reply::Applied(outcome), stages.map(Box::new));
-                core.replies.push(FromSequencer { ticket, reply, stages });
+                core.replies.push(FromSequencer { ticket, reply, stages, apply_units: self.apply.units() });
             }
             Waiter::ClientAfterCleaning(ticket) => match outcome {
                 Outcome::Compaction { .. } => self.storage.wait_for_cleaning(core, ticket, outcome),

@@ -47,7 +47,7 @@ impl Scene {
         world.now = world.now + MILLISECOND;
         (waits.nanoseconds, waits.count) =
             (waits.nanoseconds + u64::from(is_crowded) * 500_000, waits.count + 1);
-        world.front.measure_thread(|| Duration::from_nanos(world.now.0 * 1_000), || *waits, world.now);
+        world.front.read_clocks(|| 0, || Duration::from_nanos(world.now.0 * 1_000), || *waits, world.now);
         world.settle();
     }
 
@@ -57,7 +57,7 @@ impl Scene {
             self.tick(is_crowded);
             self.call(other, RANGE, 1);
             self.call(self.greedy, RANGE, 200);
-            !self.world.front.paused().is_zero()
+            !self.world.front.gauges().paused.is_zero()
         })
     }
 
@@ -76,7 +76,7 @@ impl Scene {
         for _ in 0..milliseconds {
             let (end, stream) = (self.world.now + MILLISECOND, self.stream(1));
             self.world.send(self.modest, &open_stream(stream, "/etcdserverpb.Lease/LeaseKeepAlive", &[]));
-            while let Some(at) = self.world.front.next_pause_end().filter(|at| *at <= end) {
+            while let Some(at) = self.world.front.context.next_pause_end().filter(|at| *at <= end) {
                 self.world.report();
                 assert!(at > self.world.now && self.world.front.next_timeout() == Some(at));
                 self.world.now = at;

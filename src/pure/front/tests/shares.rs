@@ -2,7 +2,9 @@
 
 use super::*;
 use crate::limits::request::PROPOSALS_OUTSTANDING_MAX;
-use crate::limits::shares::{TURN_UNITS, TURNS_WITHOUT_READS_MAX, WINDOW_PROPOSALS_MIN};
+use crate::limits::shares::{
+    APPLY_UNITS_MAX, SHARED_APPLY_UNITS_MAX, TURN_UNITS, TURNS_WITHOUT_READS_MAX, WINDOW_PROPOSALS_MIN,
+};
 use crate::pure::api::responses::AlarmMember;
 use crate::pure::apply::alarms::kind as alarm;
 use crate::pure::node::{AccessLogSettings, Stages};
@@ -92,6 +94,29 @@ fn a_writer_has_a_window_only_while_others_write() {
         assert_eq!(puts.len(), expected, "{other} {on_other_member}");
         world.apply(puts);
         assert_eq!(world.asked().len(), expected.min(300 - expected));
+    }
+}
+
+#[test]
+fn a_client_whose_writes_are_expensive_to_apply_has_few_under_way_and_is_charged_for_them() {
+    const AVERAGE: usize = SHARED_APPLY_UNITS_MAX / 2;
+    for (other, expected) in [("greedy", APPLY_UNITS_MAX / AVERAGE), ("modest", 2)] {
+        let mut world = World::new(usize::MAX);
+        let [greedy, other] = ["greedy", other].map(|address| world.connect_from(address));
+        world.introduce(&[greedy, other]);
+        world.send(greedy, &calls(PUT, b"k", 3, 1));
+        let reply = Reply::Applied(Outcome::Put { revision: 9, previous: None });
+        let reply = FromSequencer {
+            apply_units: 2 * AVERAGE as u32,
+            ..FromSequencer::new(world.asked()[0].ticket, reply)
+        };
+        world.front.handle_reply(reply, &world.view);
+        world.report();
+        let report = world.front.context.config.board.report(Window::Now, 9, world.now);
+        let greedy_row = report.clients.iter().find(|row| *row.name == *b"greedy").expect("it has written");
+        assert!(greedy_row.nanoseconds > 1_000_000, "it has caused most of the millisecond");
+        world.send(greedy, &calls(PUT, b"k", 5, 100));
+        assert_eq!(world.asked().len(), expected);
     }
 }
 
@@ -246,7 +271,7 @@ fn a_line_of_the_access_log_has_the_time_of_each_stage() {
     let (ticket, reply) =
         (world.asked()[0].ticket, Reply::Applied(Outcome::Put { revision: 9, previous: None }));
     world.front.set_time(at(10));
-    world.front.handle_reply(FromSequencer { ticket, reply, stages }, &world.view);
+    world.front.handle_reply(FromSequencer { ticket, reply, stages, apply_units: 0 }, &world.view);
     assert_eq!(world.front.take_records(at(10)).lines, [], "the answer has not left yet");
     world.now = at(15);
     world.settle();
