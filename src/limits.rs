@@ -297,7 +297,7 @@ pub mod shares {
     /// Units for applying the proposals that a client has under way on a shard, going by its recent ones. They take some 50 ms.
     /// One proposal is always allowed.
     pub const APPLY_UNITS_MAX: usize = 1 << 19;
-    /// The same while others write, too. They take some milliseconds.
+    /// Units for applying those proposals while other clients write, too. They take some milliseconds.
     pub const SHARED_APPLY_UNITS_MAX: usize = 1 << 15;
     /// Keepalives, health checks and other urgent events that a connection may pass at a time when its client has no share left.
     pub const URGENT_EVENTS_MAX: u32 = 64;
