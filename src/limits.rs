@@ -260,6 +260,8 @@ pub mod slice {
     /// Units for one event of a client, in addition to those for its bytes and for what is read because
     /// of it.
     pub const EVENT_UNITS: u32 = 8;
+    /// Units that a proposal counts for at least, beyond its request. They stand for the work of the sequencer and of the kernel.
+    pub const PROPOSAL_UNITS: u32 = 8;
     /// Units for the beginning of a read. They are enough to answer a page of 500 keys, as Kubernetes asks
     /// for, at once.
     pub const READ_BEGIN_UNITS: u32 = 600;
@@ -318,8 +320,6 @@ pub mod pace {
     /// Units that a client may use on a shard beyond its rate before it is greedy. They are enough for a list of 8 MB or for
     /// 1,000 puts.
     pub const BURST_UNITS: u64 = 16_384;
-    /// Units that a proposal counts for at least, beyond its request. They stand for the work of the sequencer and of the kernel.
-    pub const PROPOSAL_UNITS: u32 = 8;
     /// Nanoseconds of CPU time that a client may use at a time while greedy ones pause.
     pub const SLICE_NANOSECONDS: u64 = 80_000;
     /// Nanoseconds of CPU time that a unit counts for at least.

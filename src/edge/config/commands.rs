@@ -151,28 +151,12 @@ pub const COMMANDS: &[Command] = &[
                 "HISTORY",
                 "The history that is kept: 8h, or a number of revisions; 0 keeps all of it.",
             ),
-            Word(
-                "client-max-requests-per-second",
-                "NUMBER",
-                "Requests a second of each client; 0 sets no limit.",
-            ),
-            Word("client-max-watches", "NUMBER", "Open watches of each client; 0 sets no limit."),
-            Word(
-                "client-max-bytes",
-                "NUMBER",
-                "Bytes of memory for the requests and unread answers of each client; 0 sets no limit.",
-            ),
-            Word(
-                "greedy-client-percent",
-                "NUMBER",
-                "Percent of each core for a greedy client while modest ones would wait for a processor; 0 paces nobody.",
-            ),
-            Word(
-                "access-log-sample",
-                "NUMBER",
-                "Log one request in this many: 1 logs all of them, and 0 none.",
-            ),
-            Word("access-log-keys", "prefix|whole", "What the access log shows of a key."),
+            Word("client-max-requests-per-second", "NUMBER", ""),
+            Word("client-max-watches", "NUMBER", ""),
+            Word("client-max-bytes", "NUMBER", ""),
+            Word("greedy-client-percent", "NUMBER", ""),
+            Word("access-log-sample", "NUMBER", ""),
+            Word("access-log-keys", "prefix|whole", ""),
             REMOTE,
             Word(
                 "--endpoints",
@@ -288,7 +272,7 @@ pub fn help(name: &str) -> String {
 
 /// The meaning of a word in the table.
 pub fn meaning(word: &str, help: &str) -> String {
-    let of_server = word.strip_prefix("--").and_then(flags::find).filter(|_| help.is_empty());
+    let of_server = flags::find(word.trim_start_matches("--")).filter(|_| help.is_empty());
     of_server
         .map_or_else(|| help.to_owned(), |flag| format!("{} The default is '{}'.", flag.help, flag.default))
 }

@@ -201,7 +201,7 @@ impl Http {
             outstanding: gauges.outstanding,
             proposals_failed: counters.proposals_failed(),
             over_limits: counters.over_limits,
-            paused: front.gauges().paused,
+            paused: gauges.paused,
             watch: gauges.watch,
             health: self.health.clone(),
         }

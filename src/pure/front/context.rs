@@ -17,7 +17,7 @@ use super::identity::Authenticator;
 use super::leaderless::Leaderless;
 use super::meter::Meter;
 use super::sequencer::SequencerLink;
-use super::shares::{self, Shares};
+use super::shares::Shares;
 use super::traces::Tracer;
 use super::watches::Watches;
 use crate::limits::account::LONG_ANSWERS_MAX;
@@ -131,6 +131,9 @@ impl Context {
 
     /// The earliest time at which the pause of a client ends whose work waits.
     pub(super) fn next_pause_end(&self) -> Option<Monotonic> {
+        if !self.shares.pace.is_on() {
+            return None;
+        }
         let waiting = self.input.waiting_clients().chain(self.calls.listing_clients());
         waiting.filter_map(|client| self.shares.pause_end(client)).min()
     }
@@ -139,8 +142,8 @@ impl Context {
     #[cold]
     pub(super) fn change_client(&mut self, connection: &mut Connection, user: Option<&Arc<str>>) {
         self.meter.collect(connection);
-        let name = shares::name_of(user.map(|user| &**user), &connection.peer);
-        let (client, totals) = self.shares.join(&name, &self.config.board, self.now);
+        let (client, totals) =
+            self.shares.join(user.map(|user| &**user), &connection.peer, &self.config.board, self.now);
         self.shares.leave(std::mem::replace(&mut connection.client, client));
         (connection.user, connection.memory) = (user.cloned(), Holding::new(totals, Held::Bytes));
     }

@@ -6,6 +6,7 @@
 use std::time::Duration;
 
 use super::connections::connection::Connection;
+use crate::limits::slice::PROPOSAL_UNITS;
 use crate::limits::usage::{LEVELS_MAX, REPORT_MILLISECONDS, SAMPLES_PER_REPORT};
 use crate::pure::api::rpcs::Rpc;
 use crate::pure::usage::{Measure, Period, Usage, add, prefixes};
@@ -23,7 +24,7 @@ pub const EVENT_UNITS: u64 = 3;
 /// Units of work for writing and applying a proposal of so many bytes.
 #[inline]
 pub fn write_units(bytes: usize) -> u64 {
-    8 + bytes as u64 / 32
+    u64::from(PROPOSAL_UNITS) + bytes as u64 / 32
 }
 
 /// What is sampled. Each kind has its own rate, so that a flood of one does not hide the others.

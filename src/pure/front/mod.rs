@@ -323,7 +323,7 @@ impl Front {
         };
         let config = &self.context.config;
         let serves = config.listeners.get(listener).copied().unwrap_or_default();
-        let client = self.context.shares.join(&shares::name_of(None, &peer), &config.board, now);
+        let client = self.context.shares.join(None, &peer, &config.board, now);
         let connection = Connection::new(key, serves, peer, client, config.session, config.seed, now);
         self.connections.insert(Box::new(connection));
         while let Some(late) = self.connections.poll_late_handshake(now) {

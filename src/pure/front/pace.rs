@@ -96,6 +96,12 @@ impl Pace {
             && self.crowding.waiting.holds(self.now);
     }
 
+    /// True if greedy clients pause in this turn.
+    #[inline]
+    pub fn is_on(&self) -> bool {
+        self.is_on
+    }
+
     /// The time in which one unit drains from a bucket.
     fn drain_nanoseconds(&self) -> u64 {
         self.unit_nanoseconds * 100 / self.percent.unwrap_or(100)

@@ -12,11 +12,11 @@ use std::sync::Arc;
 use super::config::Peer;
 use super::pace::{Bucket, Pace};
 use super::sequencer::{Outstanding, SequencerLink};
-use crate::limits::pace::PROPOSAL_UNITS;
 use crate::limits::shares::{
     APPLY_UNITS_MAX, BYTE_NANOSECONDS, CREDITS_FOR_EACH_FREE_ONE, PROPOSAL_NANOSECONDS,
     SHARED_APPLY_UNITS_MAX, TURN_UNITS, WINDOW_BYTES_MIN, WINDOW_PROPOSALS_MIN,
 };
+use crate::limits::slice::PROPOSAL_UNITS;
 use crate::limits::usage::NAME_BYTES_MAX;
 use crate::pure::node::View;
 use crate::pure::usage::{Board, ClientTotals};
@@ -26,15 +26,12 @@ use crate::stdx::time::Monotonic;
 /// A client of this shard. It is valid while the client has a connection here, or waits for the sequencer.
 pub type ClientKey = Key;
 
-/// The beginning of the name of a client that is a user.
-const USER_MARK: &[u8] = b"user:";
-
 /// The name of the client that a connection belongs to.
-pub fn name_of(user: Option<&str>, peer: &Peer) -> Vec<u8> {
+fn name_of(user: Option<&str>, peer: &Peer) -> Vec<u8> {
     let cut = |name: &str| name.as_bytes()[..name.len().min(NAME_BYTES_MAX)].to_vec();
     let address = peer.address.as_deref().unwrap_or("local").as_bytes();
     match (user, peer.common_name.as_deref().filter(|name| !name.is_empty())) {
-        (Some(user), _) => [USER_MARK, &cut(user)[..]].concat(),
+        (Some(user), _) => [b"user:", &cut(user)[..]].concat(),
         (None, Some(name)) => [b"cn:", &cut(name)[..], b"@", address].concat(),
         (None, None) => address.to_vec(),
     }
@@ -42,6 +39,7 @@ pub fn name_of(user: Option<&str>, peer: &Peer) -> Vec<u8> {
 
 struct Share {
     totals: Arc<ClientTotals>,
+    is_user: bool,
     connections: usize,
     /// All requests that the sequencer has not answered, and the number of proposals among them.
     outstanding: Outstanding,
@@ -58,7 +56,7 @@ impl Share {
     /// user would otherwise pass for a modest client.
     #[inline]
     fn charge(&mut self, pace: &mut Pace, has_users: bool, units: u32) {
-        if !has_users || self.totals.name().starts_with(USER_MARK) {
+        if !has_users || self.is_user {
             pace.charge(&mut self.bucket, &self.totals, units);
         }
     }
@@ -101,13 +99,21 @@ impl Shares {
         }
     }
 
-    /// Adds a connection to the client with this name.
-    pub fn join(&mut self, name: &[u8], board: &Board, now: Monotonic) -> (ClientKey, Arc<ClientTotals>) {
-        let key = self.by_name.get(name).copied().unwrap_or_else(|| {
-            let totals = board.client(name, now);
+    /// Adds a connection to its client, which is `user` if there is one.
+    pub fn join(
+        &mut self,
+        user: Option<&str>,
+        peer: &Peer,
+        board: &Board,
+        now: Monotonic,
+    ) -> (ClientKey, Arc<ClientTotals>) {
+        let name = name_of(user, peer);
+        let key = self.by_name.get(&name[..]).copied().unwrap_or_else(|| {
+            let totals = board.client(&name, now);
             let name = Arc::clone(totals.name());
             let share = Share {
                 totals,
+                is_user: user.is_some(),
                 connections: 0,
                 outstanding: Outstanding::default(),
                 proposals: 0,
@@ -290,10 +296,10 @@ mod tests {
     fn a_client_that_has_gone_keeps_its_share_until_its_requests_are_answered() {
         let (board, now) = (Board::default(), Monotonic(0));
         let mut shares = Shares::new(&board);
-        let (first, _) = shares.join(b"a", &board, now);
+        let (first, _) = shares.join(None, &Peer::default(), &board, now);
         shares.asked(first, 10);
         shares.leave(first);
-        assert_eq!(shares.join(b"a", &board, now).0, first);
+        assert_eq!(shares.join(None, &Peer::default(), &board, now).0, first);
         shares.leave(first);
         shares.answered(first, 10, 0, 0);
         assert!(shares.clients.is_empty() && shares.by_name.is_empty());
@@ -306,7 +312,7 @@ mod tests {
         let clients = shards.each_mut().map(|shares| {
             shares.quickest = Some(0);
             shares.adapt(false, true);
-            let (client, _) = shares.join(b"a", &board, Monotonic(0));
+            let (client, _) = shares.join(None, &Peer::default(), &board, Monotonic(0));
             (0..WINDOW_PROPOSALS_MIN / 2).for_each(|_| shares.asked(client, 1));
             client
         });
@@ -319,7 +325,7 @@ mod tests {
     fn the_window_grows_with_the_time_of_the_quickest_write() {
         let board = Board::default();
         let mut shares = Shares::new(&board);
-        let (client, _) = shares.join(b"a", &board, Monotonic(0));
+        let (client, _) = shares.join(None, &Peer::default(), &board, Monotonic(0));
         let mut window_after = |times: &[u64], is_shared| {
             for nanoseconds in times {
                 shares.asked(client, 1);
