@@ -351,6 +351,8 @@ pub mod usage {
     pub const REPORT_MILLISECONDS: u64 = 250;
     /// Samples of each kind that a shard aims at for each report. With fewer requests, all are counted.
     pub const SAMPLES_PER_REPORT: u64 = 64;
+    /// Units for applying a write from which on they count for its prefix. A shorter write counts only by its size.
+    pub const LONG_APPLY_UNITS: u32 = 128;
     /// Clients that are kept for each measure and period, and as many prefixes.
     pub const NAMES_KEPT: usize = 32;
     /// Clients and prefixes that `/metrics` shows for each measure.

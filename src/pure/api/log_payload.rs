@@ -499,6 +499,11 @@ pub fn peek_put_key(payload: &[u8]) -> Option<&[u8]> {
     pb::first_bytes(pb::first_bytes(payload, field::PUT)?, 1)
 }
 
+/// The client's message in the payload of a transaction or of a delete. The rest is not decoded.
+pub fn peek_txn_or_delete(payload: &[u8]) -> Option<&[u8]> {
+    pb::first_bytes(payload, field::TXN).or_else(|| pb::first_bytes(payload, field::DELETE_RANGE))
+}
+
 /// The lease that an entry revokes, if it does. Other entries are not decoded.
 pub fn peek_revoked_lease(payload: &Bytes) -> Option<LeaseId> {
     pb::find_bytes(payload, field::LEASE_REVOKE)?;

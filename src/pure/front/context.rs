@@ -15,7 +15,7 @@ use super::connections::input::Input;
 use super::counters::Counters;
 use super::identity::Authenticator;
 use super::leaderless::Leaderless;
-use super::meter::Meter;
+use super::meter::{self, Meter};
 use super::sequencer::SequencerLink;
 use super::shares::Shares;
 use super::traces::Tracer;
@@ -115,12 +115,15 @@ impl Context {
     }
 
     /// Asks the sequencer on behalf of a call.
-    pub(super) fn ask(&mut self, call: Key, ask: Ask) {
-        let bytes = self.sequencer.ask(call, ask);
-        if let Some(call) = self.calls.get_mut(call) {
-            call.outstanding_bytes = bytes;
-            self.shares.asked(call.origin.client, bytes);
+    pub(super) fn ask(&mut self, key: Key, ask: Ask) {
+        let call = self.calls.get_mut(key).expect("only a call that is there can wait for a reply");
+        if let (Rpc::Txn | Rpc::DeleteRange, Ask::Propose(Proposal { payload, .. })) = (call.origin.rpc, &ask)
+        {
+            let message = log_payload::peek_txn_or_delete(payload);
+            call.prefix = message.and_then(|message| meter::prefix_of(call.origin.rpc, message));
         }
+        call.outstanding_bytes = self.sequencer.ask(key, ask);
+        self.shares.asked(call.origin.client, call.outstanding_bytes);
     }
 
     /// True while the turn has work for requests of the current connection, and its client has credits.

@@ -34,6 +34,8 @@ pub enum Occasion {
     Request,
     /// A long read gets a slice.
     Slice,
+    /// A write has taken long to apply.
+    LongApply,
     /// A watch is created.
     Watch,
     /// Events are sent to a watcher.
@@ -63,14 +65,14 @@ pub struct Meter {
     period: Box<Period>,
     /// The connections that may have counted something. Some may be gone.
     counting: Vec<Key>,
-    samplers: [Sampler; 4],
+    samplers: [Sampler; 5],
     prng: Prng,
     reported_at: Monotonic,
 }
 
 impl Meter {
     pub fn new(seed: u64) -> Meter {
-        let samplers = [Sampler { weight: 1, left: 1, samples: 0, occasions: 0 }; 4];
+        let samplers = [Sampler { weight: 1, left: 1, samples: 0, occasions: 0 }; 5];
         Meter {
             period: Box::default(),
             counting: Vec::new(),
@@ -179,6 +181,11 @@ pub fn key_of(rpc: Rpc, message: &[u8]) -> Option<&[u8]> {
         }
         _ => None,
     }
+}
+
+/// The longest prefix that a request is counted under, for work that follows when its message is gone.
+pub fn prefix_of(rpc: Rpc, message: &[u8]) -> Option<Box<[u8]>> {
+    key_of(rpc, message).map(|key| prefixes::longest(key, LEVELS_MAX).into())
 }
 
 #[cfg(test)]

@@ -8,7 +8,7 @@ use super::request::{Client, Responder};
 use super::services;
 use crate::limits;
 use crate::pure::session::Meta;
-use crate::pure::usage::{Measure, prefixes};
+use crate::pure::usage::Measure;
 use crate::stdx::work::Work;
 
 /// Begins a read. A short one is answered at once. A long one is answered when it has its turn among the
@@ -33,8 +33,7 @@ pub(super) fn begin(to: &mut Responder<'_>, state: State, meta: Meta, message: &
             to.wait_for_turn(meta, message.clone());
         }
         Slice::More | Slice::NoRoom => {
-            let key = meter::key_of(to.origin.rpc, message);
-            call.prefix = key.map(|key| prefixes::longest(key, limits::usage::LEVELS_MAX).into());
+            call.prefix = meter::prefix_of(to.origin.rpc, message);
             to.client().keep_read(call, &slice);
         }
     }

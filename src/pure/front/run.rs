@@ -215,6 +215,11 @@ pub(super) fn take_reply(
     context.sequencer.answered(call.outstanding_bytes);
     let took = context.now.0.saturating_sub(call.origin.begun.0);
     context.shares.answered(call.origin.client, call.outstanding_bytes, took, apply_units);
+    if apply_units >= limits::usage::LONG_APPLY_UNITS && context.meter.is_sample(Occasion::LongApply) {
+        // The usual work for a write of this size was counted with the request.
+        let units = u64::from(apply_units).saturating_sub(meter::write_units(call.outstanding_bytes));
+        context.meter.count_sample(Occasion::LongApply, call.prefix.as_deref(), [0, 0, units, 0, 0]);
+    }
     if let Some(line) = context.access_log.of(&call.origin) {
         match (&reply, &stages) {
             (Reply::ReadIndex, _) => line.confirmed(context.now),

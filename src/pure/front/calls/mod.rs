@@ -149,7 +149,7 @@ pub struct Call {
     pub charged_bytes: usize,
     /// The weight of the call among the long answers that the connection is being sent.
     pub weight: u32,
-    /// The prefix under which a long read is counted.
+    /// The prefix under which a long read is counted, or a write that may take long to apply.
     pub prefix: Option<Box<[u8]>>,
 }
 

@@ -121,6 +121,31 @@ fn a_client_whose_writes_are_expensive_to_apply_has_few_under_way_and_is_charged
 }
 
 #[test]
+fn the_work_of_applying_a_delete_or_a_transaction_counts_for_its_prefix() {
+    const TXN: &str = "/etcdserverpb.KV/Txn";
+    let delete = &b"\x0a\x05/d/e/"[..];
+    let txn = [b"\x12\x09\x1a\x07", delete].concat();
+    for (path, message) in [("/etcdserverpb.KV/DeleteRange", delete), (TXN, &txn)] {
+        let mut world = World::new(usize::MAX);
+        let client = world.connect_from("a");
+        world.send(client, &calls(RANGE, b"/r/1", 1, 20));
+        let head = headers(41, false, &request::fields(path, "localhost"));
+        world.send(client, &[head, data(41, true, &framed(message))].concat());
+        let reply = FromSequencer::new(
+            world.asked()[0].ticket,
+            Reply::Applied(Outcome::Put { revision: 9, previous: None }),
+        );
+        world.front.handle_reply(FromSequencer { apply_units: 100_000, ..reply }, &world.view);
+        world.report();
+        let report = world.front.context.config.board.report(Window::Now, 9, world.now);
+        let time_of = |prefix: &[u8]| {
+            report.prefixes.iter().find(|row| *row.name == *prefix).map(|row| row.nanoseconds)
+        };
+        assert!(time_of(b"/d/e/") > time_of(b"/r/").map(|time| 100 * time), "{path}");
+    }
+}
+
+#[test]
 fn keepalives_pass_their_own_clients_writes_and_so_do_deletes_during_an_alarm() {
     let mut world = World::new(usize::MAX);
     let [greedy, second, third, modest] =
