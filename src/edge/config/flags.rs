@@ -2,6 +2,8 @@
 //!
 //! A name that is not in the table is an error. [`super::options`] decides what the class of a flag means.
 
+use crate::pure::node::AccessLogSettings;
+
 /// The type of a flag's value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Kind {
@@ -618,8 +620,8 @@ pub const FLAGS: &[Flag] = &[
     works(
         Etchd,
         "access-log-keys",
-        OneOf(&["prefix", "whole"]),
-        "prefix",
+        OneOf(&AccessLogSettings::KEYS),
+        AccessLogSettings::KEYS[0],
         "What the access log shows of a key.",
     ),
     works(Etchd, "pin", Bool, "false", "Tie each thread to a core."),

@@ -110,7 +110,7 @@ impl Requests {
             greedy_percent: limit("greedy-client-percent"),
             access_log: AccessLogSettings {
                 one_in: options.uint("access-log-sample"),
-                has_whole_keys: options.text("access-log-keys") == "whole",
+                has_whole_keys: options.text("access-log-keys") == AccessLogSettings::KEYS[1],
             },
         }
     }
