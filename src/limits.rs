@@ -59,13 +59,13 @@ pub mod account {
     /// next long answer waits, while short ones are still made. The requests that wait for this reason may
     /// take half as much, too. When they take more, all requests of the connection wait.
     pub const ANSWERS_BYTES_MAX: usize = 1 << 20;
-    /// Long answers of a connection that are made at the same time. Further ones wait in the same way. The
-    /// long answer of a transaction is made in one piece, with no other long answer beside it.
+    /// Long answers of a connection that are made at the same time. Further ones wait in the same way. The long answer of a
+    /// transaction and the lists about leases are made in one piece, with no other long answer beside them.
     pub const LONG_ANSWERS_MAX: u32 = 4;
-    /// Milliseconds for which the other long answers of a connection wait for a transaction's. After that
+    /// Milliseconds for which the other long answers of a connection wait for such an answer. After that
     /// they are made beside it, because a proposal that was lost with its leader stays unanswered for a
     /// long time.
-    pub const TXN_HEAD_START_MILLISECONDS: u64 = 1_000;
+    pub const HEAD_START_MILLISECONDS: u64 = 1_000;
     /// A client that reads its answers gets additional memory for long answers: one byte for this many bytes
     /// that it was sent in the last seconds. So a client that lists a gigabyte can have its other lists made
     /// once a part of the gigabyte has left.
@@ -269,6 +269,9 @@ pub mod slice {
     pub const RANGE_UNITS: u32 = 128;
     /// Units that one long read may use before the next one has its turn.
     pub const RANGE_QUANTUM_UNITS: u32 = 128;
+    /// Units after which a turn of the sequencer begins no further list of leases, or of the keys of a lease. Each list is made
+    /// in one piece.
+    pub const LEASE_LIST_UNITS: u32 = 1_000;
     /// Units for one slice of cleaning behind a compaction, which takes about 100 us.
     pub const CLEAN_UNITS: u32 = 500;
     /// Nanoseconds from one such slice to the next. The pauses keep the scheduler willing to run the loop at

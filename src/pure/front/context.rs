@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use super::access_log::AccessLog;
 use super::calls::contender::Contender;
-use super::calls::{Call, Calls, Origin, State};
+use super::calls::{Call, Calls, Origin, State, is_made_in_one_piece};
 use super::config::{Config, Serves};
 use super::connections::connection::Connection;
 use super::connections::input::Input;
@@ -155,7 +155,7 @@ impl Context {
     pub(super) fn has_turn(&self, connection: &mut Connection) -> bool {
         let first = connection.long_answers.waiting.front();
         let Some(call) = first.and_then(|key| self.calls.get(*key)) else { return false };
-        let weight = if call.origin.rpc == Rpc::Txn { LONG_ANSWERS_MAX } else { 1 };
+        let weight = if is_made_in_one_piece(call.origin.rpc) { LONG_ANSWERS_MAX } else { 1 };
         connection.may_make(weight)
     }
 

@@ -12,13 +12,13 @@ use bytes::Bytes;
 
 use super::admission::{Admission, Wanted, admit};
 use super::apply_errors::status_of;
-use super::calls::{Call, Origin, Slice, State};
+use super::calls::{Call, Origin, Slice, State, is_made_in_one_piece};
 use super::config::Config;
 use super::connections::connection::Connection;
 use super::context::Context;
 use super::identity::Identity;
 use crate::limits;
-use crate::limits::account::{LONG_ANSWERS_MAX, TXN_HEAD_START_MILLISECONDS};
+use crate::limits::account::{HEAD_START_MILLISECONDS, LONG_ANSWERS_MAX};
 use crate::pure::api::codec::Encode;
 use crate::pure::api::log_payload::{self, Header};
 use crate::pure::api::requests::{InternalRequest, Operation};
@@ -91,8 +91,6 @@ pub(super) enum Next {
     Nothing,
     /// Run this read. A short one is answered at once.
     Read(State),
-    /// Propose a transaction whose answer may be long, as soon as the connection has room for one.
-    ProposeAlone(Proposal),
     /// Begin the request again when it has its turn among the connection's long answers.
     WaitForTurn,
 }
@@ -239,9 +237,22 @@ impl Admitted<'_, '_> {
         Handled(Next::Nothing)
     }
 
-    /// Proposes a transaction whose answer may have many records.
-    pub(super) fn propose_alone(self, proposal: Proposal) -> Handled {
-        Handled(Next::ProposeAlone(proposal))
+    /// Like [`Admitted::ask_for`], for an answer that may be long and is made in one piece. The request waits until its connection
+    /// has no other long answer. The next ones wait for it, but only for a limited time, because a request that is lost with
+    /// its leader is answered late.
+    pub(super) fn ask_alone(self, ask: Ask, state: impl FnOnce(Admission) -> State) -> Handled {
+        let Responder { context, connection, origin, .. } = self.responder;
+        debug_assert!(is_made_in_one_piece(origin.rpc));
+        if !connection.may_make(LONG_ANSWERS_MAX) {
+            return Handled(Next::WaitForTurn);
+        }
+        let call = Call { weight: LONG_ANSWERS_MAX, ..Call::new(*origin, state(self.admission)) };
+        let key = context.calls.insert(call);
+        let until = context.now + Duration::from_millis(HEAD_START_MILLISECONDS);
+        connection.long_answers.weight += LONG_ANSWERS_MAX;
+        connection.long_answers.alone = Some((key, until));
+        context.ask(key, ask);
+        Handled(Next::Nothing)
     }
 
     /// Starts a credential job. Its result goes to a new call, whose state gets the admission so that the
@@ -473,18 +484,6 @@ impl<'a> Responder<'a> {
     pub(super) fn wait_for_turn(&mut self, meta: Meta, message: Bytes) {
         let call = self.open_charged_call(State::Waiting { message, meta });
         self.connection.long_answers.waiting.push_back(call);
-    }
-
-    /// Proposes a transaction that may have a long answer. The other long answers of the connection wait for
-    /// it, but only for a limited time, because a proposal that is lost with its leader is answered late.
-    pub(super) fn propose_alone(&mut self, proposal: Proposal) {
-        let mut call = Call::new(self.origin, State::Asked);
-        call.weight = LONG_ANSWERS_MAX;
-        let key = self.context.calls.insert(call);
-        let until = self.context.now + Duration::from_millis(TXN_HEAD_START_MILLISECONDS);
-        self.connection.long_answers.weight += LONG_ANSWERS_MAX;
-        self.connection.long_answers.alone = Some((key, until));
-        self.context.ask(key, Ask::Propose(proposal));
     }
 }
 

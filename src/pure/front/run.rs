@@ -19,7 +19,6 @@ use super::reads;
 use super::request::{Client, Next, Request, Responder};
 use super::services::{self, Handler, auth, lease};
 use crate::limits;
-use crate::limits::account::LONG_ANSWERS_MAX;
 use crate::pure::api::status;
 use crate::pure::credentials::CredentialResult;
 use crate::pure::node::{Ask, FromSequencer, Reply, View};
@@ -90,10 +89,7 @@ fn call_handler(request: &mut Request<'_>) {
     match result.map(|handled| handled.next()) {
         Ok(Next::Nothing) => {}
         Ok(Next::Read(state)) => reads::begin(to, state, meta, message),
-        Ok(Next::ProposeAlone(proposal)) if to.connection.may_make(LONG_ANSWERS_MAX) => {
-            to.propose_alone(proposal);
-        }
-        Ok(Next::ProposeAlone(_) | Next::WaitForTurn) => to.wait_for_turn(meta, message.clone()),
+        Ok(Next::WaitForTurn) => to.wait_for_turn(meta, message.clone()),
         Err(status) => to.end(&status),
     }
 }
@@ -195,7 +191,7 @@ pub(super) fn run_waiting(client: &mut Client<'_>) {
     }
 }
 
-/// Ends the time for which the connection's other requests wait for a transaction.
+/// Ends the time for which the connection's other requests wait for an answer that is made in one piece.
 pub(super) fn end_late_turn(client: &mut Client<'_>, now: Monotonic) {
     let long_answers = &mut client.connection.long_answers;
     let late = long_answers.alone.take_if(|(_, until)| *until <= now);
@@ -210,15 +206,15 @@ pub(super) fn take_reply(
     connection: Option<&mut Connection>,
     view: &View,
     call: &mut Call,
-    FromSequencer { reply, stages, apply_units, .. }: FromSequencer,
+    FromSequencer { reply, stages, units, .. }: FromSequencer,
 ) {
     context.sequencer.answered(call.outstanding_bytes);
     let took = context.now.0.saturating_sub(call.origin.begun.0);
-    context.shares.answered(call.origin.client, call.outstanding_bytes, took, apply_units);
-    if apply_units >= limits::usage::LONG_APPLY_UNITS && context.meter.is_sample(Occasion::LongApply) {
+    context.shares.answered(call.origin.client, call.outstanding_bytes, took, units);
+    if units >= limits::usage::LONG_APPLY_UNITS && context.meter.is_sample(Occasion::LongApply) {
         // The usual work for a write of this size was counted with the request.
-        let units = u64::from(apply_units).saturating_sub(meter::write_units(call.outstanding_bytes));
-        context.meter.count_sample(Occasion::LongApply, call.prefix.as_deref(), [0, 0, units, 0, 0]);
+        let beyond = u64::from(units).saturating_sub(meter::write_units(call.outstanding_bytes));
+        context.meter.count_sample(Occasion::LongApply, call.prefix.as_deref(), [0, 0, beyond, 0, 0]);
     }
     if let Some(line) = context.access_log.of(&call.origin) {
         match (&reply, &stages) {
@@ -239,10 +235,8 @@ pub(super) fn take_reply(
     let mut has_client = false;
     if let Some(connection) = connection {
         has_client = !connection.take_given_up(call.origin.stream);
-        if is_proposal {
-            connection.usage[Measure::Time as usize] +=
-                meter::write_units(call.outstanding_bytes).max(apply_units.into());
-        }
+        let least = if is_proposal { meter::write_units(call.outstanding_bytes) } else { 0 };
+        connection.usage[Measure::Time as usize] += least.max(units.into());
         handle_reply(&mut Client { context, connection, view }, call, reply);
     }
     // As in etcd, a proposal has also failed if its client did not wait for the answer.

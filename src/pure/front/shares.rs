@@ -162,16 +162,16 @@ impl Shares {
         }
     }
 
-    /// Notes the reply to such a request, which came after so many nanoseconds. Applying a proposal has taken `apply_units`.
+    /// Notes the reply to such a request, which came after so many nanoseconds. The sequencer has done `units` of work for it.
     #[inline]
-    pub fn answered(&mut self, client: ClientKey, bytes: usize, nanoseconds: u64, apply_units: u32) {
+    pub fn answered(&mut self, client: ClientKey, bytes: usize, nanoseconds: u64, units: u32) {
         let Some(share) = self.clients.get_mut(client) else { return };
         share.outstanding.remove(bytes);
+        if units > PROPOSAL_UNITS {
+            share.charge(&mut self.pace, self.has_users, units - PROPOSAL_UNITS);
+        }
         if bytes > 0 {
-            share.apply_units = (share.apply_units + apply_units as usize) / 2;
-            if apply_units > PROPOSAL_UNITS {
-                share.charge(&mut self.pace, self.has_users, apply_units - PROPOSAL_UNITS);
-            }
+            share.apply_units = (share.apply_units + units as usize) / 2;
             share.proposals -= 1;
             if share.proposals == 0 {
                 share.totals.note_writing(false);

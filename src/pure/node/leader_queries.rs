@@ -3,7 +3,7 @@
 //!
 //! A member that does not lead asks the leader for its clients. The leader first has to confirm that it still
 //! leads, and to apply everything that was committed when the question came. A keepalive for a lease that it knows waits only
-//! for a revoke of that lease.
+//! for a revoke of that lease. A turn lists only so many keys of leases, so that such questions hold up nobody else.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -16,12 +16,14 @@ use super::messages::{Asker, Recipient, Refusal, Reply, Ticket};
 use super::pending_revokes::PendingRevokes;
 use super::read_index::{ReadIndex, Reader};
 use super::requests::Waiter;
+use crate::limits::slice::LEASE_LIST_UNITS;
 use crate::pure::api::requests::{LeaseCheckpoint, Operation};
 use crate::pure::api::status;
 use crate::pure::lease::Renewal;
 use crate::pure::peers::{self, Answer, CallFailed, LeaseLeft, Question};
 use crate::pure::types::{LeaseId, LogIndex};
 use crate::stdx::time::Monotonic;
+use crate::stdx::work::Work;
 
 /// If a leader has not answered, it is asked again after this time.
 const ASK_AGAIN: Duration = Duration::from_millis(50);
@@ -54,6 +56,8 @@ struct Leader<'a> {
     reads: &'a mut ReadIndex,
     membership: &'a mut Membership,
     revokes: &'a mut PendingRevokes,
+    /// The work that is left for listing the keys of leases.
+    listing: Work,
 }
 
 impl LeaderQueries {
@@ -71,7 +75,9 @@ impl LeaderQueries {
         recipient: Recipient,
         question: Question,
     ) {
-        let mut leader = Leader { leases, reads, membership, revokes: &mut self.revokes };
+        // Keys are listed only in turns, where earlier questions come first.
+        let mut leader =
+            Leader { leases, reads, membership, revokes: &mut self.revokes, listing: Work::new(0) };
         let (came, committed, until) = (core.now, core.raft.committed(), core.now + core.request_timeout());
         let waiting = Waiting { recipient, question, came, committed, until, ask_at: Some(came) };
         if !leader.answer(core, &waiting) {
@@ -79,18 +85,20 @@ impl LeaderQueries {
         }
     }
 
-    /// Asks the leader the questions that are due, or answers them if this member leads by now.
+    /// Asks the leader the questions that are due, or answers them if this member leads by now. Returns true if another
+    /// turn has to follow at once.
     pub(super) fn turn(
         &mut self,
         core: &mut Core,
         leases: &mut Leases,
         reads: &mut ReadIndex,
         membership: &mut Membership,
-    ) {
+    ) -> bool {
         if self.waiting.is_empty() {
-            return;
+            return false;
         }
-        let mut leader = Leader { leases, reads, membership, revokes: &mut self.revokes };
+        let listing = Work::new(LEASE_LIST_UNITS);
+        let mut leader = Leader { leases, reads, membership, revokes: &mut self.revokes, listing };
         let found = core.raft.leader();
         let other = found.filter(|found| *found != core.own_id());
         for mut waiting in std::mem::take(&mut self.waiting) {
@@ -120,6 +128,7 @@ impl LeaderQueries {
             }
             self.waiting.push_back(waiting);
         }
+        leader.listing.is_spent()
     }
 
     /// Handles the leader's answer to a client's question, or the failure to ask it.
@@ -184,13 +193,14 @@ impl Leader<'_> {
                 // The other member asks again until the lease was revoked.
                 (Renewal::Expiring, Recipient::Member(_)) => Reply::Refused(Refusal::NotLeader),
             },
+            Question::LeaseTimeToLive { with_keys: true, .. } if self.listing.is_spent() => return false,
             Question::LeaseTimeToLive { lease, with_keys } => {
                 let left = deadlines.remaining_seconds(*lease, core.lease_time());
                 let found = left.zip(core.applier.leases().get(*lease));
                 Reply::Remaining(found.map(|(ttl_seconds, lease)| LeaseLeft {
                     ttl_seconds,
                     granted_ttl_seconds: lease.ttl,
-                    keys: lease.keys.iter().filter(|_| *with_keys).map(|(key, _)| key.clone()).collect(),
+                    keys: lease.keys.iter().take_while(|_| *with_keys).map(|(key, _)| key.clone()).collect(),
                 }))
             }
             Question::Promote { member, .. } => {
@@ -200,6 +210,7 @@ impl Leader<'_> {
             }
             _ => unreachable!("nothing else is asked in a client's name"),
         };
+        self.listing.charge(reply.units());
         tell(core, *recipient, question, reply);
         true
     }

@@ -1,14 +1,17 @@
 //! The expiry of leases. Only the leader keeps their deadlines.
 
+use std::collections::VecDeque;
 use std::time::Duration;
 
 use super::core::Core;
 use super::messages::{Refusal, Reply, Ticket};
 use crate::limits::shares::DEAF_MILLISECONDS_MIN;
+use crate::limits::slice::LEASE_LIST_UNITS;
 use crate::pure::api::requests::{LeaseRevokeRequest, Operation};
 use crate::pure::lease::Deadlines;
 use crate::pure::types::LeaseId;
 use crate::stdx::time::Monotonic;
+use crate::stdx::work::Work;
 
 /// The deadlines of leases, and the requests that wait for their expiry.
 #[derive(Default)]
@@ -20,6 +23,8 @@ pub(super) struct Leases {
     /// Keepalives that came too late. They wait until the lease is revoked, so that no client is told that
     /// its lease lives.
     keepalives: Vec<(Ticket, LeaseId)>,
+    /// Requests for the ids of all leases, which wait for a turn.
+    listers: VecDeque<Ticket>,
     /// The end of the last time in which this member could not listen.
     deaf_until: Monotonic,
 }
@@ -122,12 +127,26 @@ impl Leases {
         }
     }
 
-    /// The ids of all leases. If this member knows their deadlines, they are sorted by these.
-    pub(super) fn ids(&self, core: &Core) -> Vec<LeaseId> {
-        match &self.deadlines {
-            Some(deadlines) => deadlines.soonest_first().collect(),
-            None => core.applier.leases().iter().map(|lease| lease.id).collect(),
+    /// Notes a request for the ids of all leases, which [`Leases::list_ids`] answers.
+    pub(super) fn ask_for_ids(&mut self, ticket: Ticket) {
+        self.listers.push_back(ticket);
+    }
+
+    /// Answers as many of those requests as a turn has work for, and returns true if some are left. If this member knows the
+    /// deadlines of the leases, the ids are sorted by these.
+    pub(super) fn list_ids(&mut self, core: &mut Core) -> bool {
+        let mut work = Work::new(LEASE_LIST_UNITS);
+        while !work.is_spent()
+            && let Some(ticket) = self.listers.pop_front()
+        {
+            let reply = Reply::Leases(match &self.deadlines {
+                Some(deadlines) => deadlines.soonest_first().collect(),
+                None => core.applier.leases().iter().map(|lease| lease.id).collect(),
+            });
+            work.charge(reply.units());
+            core.reply(ticket, reply);
         }
+        !self.listers.is_empty()
     }
 
     /// The number of keepalives that wait until their lease is revoked.

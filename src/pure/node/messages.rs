@@ -91,8 +91,8 @@ pub enum Ask {
 }
 
 impl Ask {
-    /// True if the answer depends only on what this member knows now, so that no turn is necessary.
-    pub(super) fn is_answered_at_once(&self) -> bool {
+    /// True if the answer depends only on what this member knows now, so that it can be given while a snapshot is installed.
+    pub(super) fn is_answered_locally(&self) -> bool {
         match self {
             Ask::Leases | Ask::GiveUpChange(_) | Ask::TokensUsed(_) => true,
             Ask::Propose(_)
@@ -131,14 +131,15 @@ pub struct FromSequencer {
     pub reply: Reply,
     /// The way of the request's entry through the log, while the access log is on.
     pub stages: Option<Box<Stages>>,
-    /// The units of work that applying the request's entry has taken. A shard can't tell them from the request.
-    pub apply_units: u32,
+    /// The units of work that the sequencer has done for the request, mostly to apply its entry. A shard can't tell them from
+    /// the request.
+    pub units: u32,
 }
 
 impl FromSequencer {
     /// A reply that is not about an applied entry.
     pub fn new(ticket: Ticket, reply: Reply) -> FromSequencer {
-        FromSequencer { ticket, reply, stages: None, apply_units: 0 }
+        FromSequencer { ticket, units: reply.units(), reply, stages: None }
     }
 }
 
@@ -158,6 +159,18 @@ pub enum Reply {
     Done,
     /// The request was refused, or its result is unknown.
     Refused(Refusal),
+}
+
+impl Reply {
+    /// The units of work for making the list in this reply: one for each key or lease.
+    pub(super) fn units(&self) -> u32 {
+        let listed = match self {
+            Reply::Remaining(Some(left)) => left.keys.len(),
+            Reply::Leases(ids) => ids.len(),
+            _ => 0,
+        };
+        u32::try_from(listed).unwrap_or(u32::MAX)
+    }
 }
 
 /// The reason why a request was refused, with the text for the client.

@@ -213,7 +213,7 @@ impl Node {
         self.core.now = now;
         let ToSequencer { ticket, ask } = request;
         let core = &mut self.core;
-        if self.install.has_begun() && !ask.is_answered_at_once() {
+        if self.install.has_begun() && !ask.is_answered_locally() {
             return self.install.hold(core, ticket);
         }
         match ask {
@@ -227,10 +227,7 @@ impl Node {
                 let question = Question::LeaseTimeToLive { lease, with_keys };
                 self.ask_leader(Recipient::Client(ticket), question);
             }
-            Ask::Leases => {
-                let ids = self.leases.ids(core);
-                core.reply(ticket, Reply::Leases(ids));
-            }
+            Ask::Leases => self.leases.ask_for_ids(ticket),
             Ask::ChangeMembers(change) => self.membership.change(core, change, Waiter::Client(ticket)),
             Ask::GiveUpChange(of) => {
                 self.membership.give_up(core, of);
@@ -392,11 +389,12 @@ impl Node {
     /// entries. Returns true if there is more to do at once.
     pub fn turn(&mut self, now: Monotonic) -> bool {
         self.core.now = now;
+        let lists_wait = self.leases.list_ids(&mut self.core);
         if self.install.has_begun() {
             // Readers still see what is committed, but nothing else begins.
             self.apply_entries();
             self.flush();
-            return !self.core.committed.is_empty() || self.apply.is_running();
+            return !self.core.committed.is_empty() || self.apply.is_running() || lists_wait;
         }
         self.do_what_is_due();
         self.feed_raft();
@@ -408,7 +406,7 @@ impl Node {
         while let Some(readers) = self.read_index.take_applied(self.core.applied) {
             readers.for_each(|reader| self.answer_read(reader));
         }
-        self.leader_queries.turn(
+        let questions_wait = self.leader_queries.turn(
             &mut self.core,
             &mut self.leases,
             &mut self.read_index,
@@ -426,6 +424,8 @@ impl Node {
             || self.apply.is_running()
             || self.core.requests.may_propose()
             || self.reported_alarms.is_measuring()
+            || lists_wait
+            || questions_wait
     }
 
     /// The time at which [`Node::turn`] has to be called if nothing else happens.
@@ -787,7 +787,7 @@ impl Node {
         match waiter {
             Waiter::Client(ticket) => {
                 let (reply, stages) = (Reply::Applied(outcome), stages.map(Box::new));
-                core.replies.push(FromSequencer { ticket, reply, stages, apply_units: self.apply.units() });
+                core.replies.push(FromSequencer { ticket, reply, stages, units: self.apply.units() });
             }
             Waiter::ClientAfterCleaning(ticket) => match outcome {
                 Outcome::Compaction { .. } => self.storage.wait_for_cleaning(core, ticket, outcome),

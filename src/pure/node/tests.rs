@@ -471,6 +471,28 @@ fn an_expired_lease_is_revoked_and_its_keepalive_waits_for_that() {
     assert!(matches!(desk.reply(6), Reply::Renewed(0)));
 }
 
+#[test]
+fn a_turn_makes_few_long_lists_about_leases_and_a_keepalive_passes_the_others() {
+    let mut desk = desk();
+    for id in 1..=i64::from(crate::limits::slice::LEASE_LIST_UNITS) {
+        desk.propose(0, Operation::LeaseGrant(LeaseGrantRequest { ttl: 60, id }));
+        let put = PutRequest { key: id.to_string().into(), lease: 1, ..PutRequest::default() };
+        desk.propose(0, Operation::Put(put));
+        desk.settle();
+    }
+    for (list, in_a_turn) in
+        [((|| Ask::Leases) as fn() -> Ask, 1), (|| Ask::TimeToLive { lease: 1, with_keys: true }, 2)]
+    {
+        desk.seen.clear();
+        (1..=9).for_each(|ticket| desk.ask(ticket, list()));
+        desk.ask(0, Ask::KeepAlive(1));
+        desk.turn();
+        assert_eq!(desk.replies(), (0..=in_a_turn).collect::<Vec<_>>());
+        desk.settle();
+        assert_eq!(desk.replies(), (0..=9).collect::<Vec<_>>());
+    }
+}
+
 /// Otherwise a leader that is elected before that could end the lease too early.
 #[test]
 fn a_keepalive_waits_until_the_noted_time_is_void() {

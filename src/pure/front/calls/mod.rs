@@ -116,6 +116,11 @@ pub fn is_list(rpc: Rpc) -> bool {
     matches!(rpc, Rpc::Range | Rpc::RangeStream | Rpc::Txn)
 }
 
+/// True if a long answer of this RPC is made in one piece, so that no other long answer of its connection may be beside it.
+pub fn is_made_in_one_piece(rpc: Rpc) -> bool {
+    matches!(rpc, Rpc::Txn | Rpc::LeaseTimeToLive | Rpc::LeaseLeases)
+}
+
 fn may_read((client, is_list): (ClientKey, bool), shares: &Shares) -> bool {
     !is_list || shares.pause_end(client).is_none()
 }

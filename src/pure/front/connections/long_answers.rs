@@ -23,8 +23,7 @@ const SOCKET_BYTES: u64 = 8 << 20;
 pub struct LongAnswers {
     /// The sum of the weights of the answers that are being made.
     pub weight: u32,
-    /// The last transaction that was proposed and may have a long answer. The other requests wait for it
-    /// until this time.
+    /// The last call whose answer the sequencer makes in one piece. The other requests wait for it until this time.
     pub alone: Option<(Key, Monotonic)>,
     /// Calls that wait for their turn, in the order in which they came. Some may have ended.
     pub waiting: VecDeque<Key>,
@@ -36,7 +35,7 @@ impl LongAnswers {
         self.weight > 0
     }
 
-    /// The time at which the other requests have waited long enough for a transaction.
+    /// The time at which the other requests have waited long enough for such an answer.
     pub fn next_timeout(&self) -> Option<Monotonic> {
         self.alone.filter(|_| !self.waiting.is_empty()).map(|(_, until)| until)
     }

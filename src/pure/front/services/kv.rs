@@ -27,6 +27,7 @@ use crate::pure::front::calls::range_stream::{Chunk, StreamRead};
 use crate::pure::front::calls::{Call, Slice, State};
 use crate::pure::front::request::{Admitted, HandlerResult, Request, Responder};
 use crate::pure::mvcc::{Access, KvView, OutOfReach, RangeWalk, RecordRef, Version};
+use crate::pure::node::Ask;
 use crate::pure::session::{Session, StreamId};
 use crate::pure::types::Revision;
 use crate::stdx::work::{Step, Work};
@@ -276,7 +277,11 @@ pub fn txn(request: &mut Request<'_>) -> HandlerResult {
     let mut admitted = request.admit(Wanted::Entry)?;
     let proposal =
         admitted.proposal(cost::of_txn(&txn), |header| log_payload::encode_raw(header, message, &txn))?;
-    Ok(if lists_keys(&txn) { admitted.propose_alone(proposal) } else { admitted.propose(proposal) })
+    Ok(if lists_keys(&txn) {
+        admitted.ask_alone(Ask::Propose(proposal), |_| State::Asked)
+    } else {
+        admitted.propose(proposal)
+    })
 }
 
 /// True if a transaction only reads, and has to show everything that any client was told before it.

@@ -53,7 +53,8 @@ pub fn time_to_live(request: &mut Request<'_>) -> HandlerResult {
     let LeaseTimeToLiveRequest { id: lease, keys } = decode_request(request.message)?;
     let wanted = if keys { Wanted::LeaseKeys(lease) } else { Wanted::Nothing };
     let ask = Ask::TimeToLive { lease, with_keys: keys };
-    Ok(request.admit(wanted)?.ask_for(ask, |admission| State::TimeToLive { lease, admission }))
+    let (admitted, state) = (request.admit(wanted)?, |admission| State::TimeToLive { lease, admission });
+    Ok(if keys { admitted.ask_alone(ask, state) } else { admitted.ask_for(ask, state) })
 }
 
 pub fn answer_time_to_live(to: &mut Responder<'_>, state: &State, left: Option<LeaseLeft>) {
@@ -72,7 +73,7 @@ pub fn answer_time_to_live(to: &mut Responder<'_>, state: &State, left: Option<L
 
 pub fn leases(request: &mut Request<'_>) -> HandlerResult {
     let EmptyRequest = decode_request(request.message)?;
-    Ok(request.admit(Wanted::AllLeases)?.ask(Ask::Leases, State::Asked))
+    Ok(request.admit(Wanted::AllLeases)?.ask_alone(Ask::Leases, |_| State::Asked))
 }
 
 pub fn answer_leases(to: &mut Responder<'_>, ids: &[LeaseId]) {

@@ -8,6 +8,7 @@ use crate::limits::shares::{
 use crate::pure::api::responses::AlarmMember;
 use crate::pure::apply::alarms::kind as alarm;
 use crate::pure::node::{AccessLogSettings, Stages};
+use crate::pure::peers::LeaseLeft;
 use crate::pure::usage::Window;
 
 pub(super) const PUT: &str = "/etcdserverpb.KV/Put";
@@ -106,10 +107,8 @@ fn a_client_whose_writes_are_expensive_to_apply_has_few_under_way_and_is_charged
         world.introduce(&[greedy, other]);
         world.send(greedy, &calls(PUT, b"k", 3, 1));
         let reply = Reply::Applied(Outcome::Put { revision: 9, previous: None });
-        let reply = FromSequencer {
-            apply_units: 2 * AVERAGE as u32,
-            ..FromSequencer::new(world.asked()[0].ticket, reply)
-        };
+        let reply =
+            FromSequencer { units: 2 * AVERAGE as u32, ..FromSequencer::new(world.asked()[0].ticket, reply) };
         world.front.handle_reply(reply, &world.view);
         world.report();
         let report = world.front.context.config.board.report(Window::Now, 9, world.now);
@@ -135,13 +134,40 @@ fn the_work_of_applying_a_delete_or_a_transaction_counts_for_its_prefix() {
             world.asked()[0].ticket,
             Reply::Applied(Outcome::Put { revision: 9, previous: None }),
         );
-        world.front.handle_reply(FromSequencer { apply_units: 100_000, ..reply }, &world.view);
+        world.front.handle_reply(FromSequencer { units: 100_000, ..reply }, &world.view);
         world.report();
         let report = world.front.context.config.board.report(Window::Now, 9, world.now);
         let time_of = |prefix: &[u8]| {
             report.prefixes.iter().find(|row| *row.name == *prefix).map(|row| row.nanoseconds)
         };
         assert!(time_of(b"/d/e/") > time_of(b"/r/").map(|time| 100 * time), "{path}");
+    }
+}
+
+#[test]
+fn a_connection_asks_for_one_list_about_leases_at_a_time_and_its_client_is_charged_for_it() {
+    let left = LeaseLeft { keys: vec![Bytes::new(); 5_000], ..LeaseLeft::default() };
+    for (method, message, reply) in [
+        ("LeaseLeases", &b""[..], Reply::Leases(vec![1; 5_000])),
+        ("LeaseTimeToLive", b"\x08\x07\x10\x01", Reply::Remaining(Some(left))),
+    ] {
+        let mut world = World::new(usize::MAX);
+        let [lister, other] = ["lister", "other"].map(|address| world.connect_from(address));
+        world.send(other, &calls(RANGE, b"k", 1, 20));
+        for stream in [1, 3, 5] {
+            let path = format!("/etcdserverpb.Lease/{method}");
+            let head = headers(stream, false, &request::fields(&path, "localhost"));
+            world.send(lister, &[head, data(stream, true, &framed(message))].concat());
+        }
+        let [ToSequencer { ticket, .. }] = world.asked()[..] else { panic!("{method}: only one is asked") };
+        world.front.handle_reply(FromSequencer::new(ticket, reply), &world.view);
+        assert_eq!(world.asked().len(), 1, "{method}");
+        world.report();
+        let clients = world.front.context.config.board.report(Window::Now, 9, world.now).clients;
+        assert!(
+            clients[0].name == b"lister" && clients[0].nanoseconds > 10 * clients[1].nanoseconds,
+            "{method}"
+        );
     }
 }
 
@@ -296,7 +322,7 @@ fn a_line_of_the_access_log_has_the_time_of_each_stage() {
     let (ticket, reply) =
         (world.asked()[0].ticket, Reply::Applied(Outcome::Put { revision: 9, previous: None }));
     world.front.set_time(at(10));
-    world.front.handle_reply(FromSequencer { ticket, reply, stages, apply_units: 0 }, &world.view);
+    world.front.handle_reply(FromSequencer { ticket, reply, stages, units: 0 }, &world.view);
     assert_eq!(world.front.take_records(at(10)).lines, [], "the answer has not left yet");
     world.now = at(15);
     world.settle();
