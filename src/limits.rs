@@ -290,6 +290,9 @@ pub mod shares {
     /// Requests that a client may have outstanding for each credit that is still free, and bytes for each free byte. A client
     /// that is alone thus gets seven eighths of the credits, and there are always some for another one.
     pub const CREDITS_FOR_EACH_FREE_ONE: usize = 7;
+    /// That number for keepalives and other urgent requests. They pass their client's other requests, and still leave a
+    /// sixteenth of the credits to other clients.
+    pub const URGENT_CREDITS_FOR_EACH_FREE_ONE: usize = 15;
     /// Proposals that a client may always have under way on a member while others write, too.
     pub const WINDOW_PROPOSALS_MIN: usize = 64;
     /// Bytes of those proposals. The last one may exceed them.

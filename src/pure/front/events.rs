@@ -71,7 +71,7 @@ fn may_go_first(Client { context, connection, view }: &Client<'_>) -> bool {
         }
         Upcoming::Rpc { .. } | Upcoming::Unknown => false,
     };
-    is_urgent && context.sequencer.has_credit()
+    is_urgent && context.shares.has_room_for_urgent(connection.client, &context.sequencer)
 }
 
 /// True for keepalives and health checks, on which it depends whether a client or this member counts as alive.

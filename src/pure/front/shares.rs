@@ -14,7 +14,8 @@ use super::pace::{Bucket, Pace};
 use super::sequencer::{Outstanding, SequencerLink};
 use crate::limits::shares::{
     APPLY_UNITS_MAX, BYTE_NANOSECONDS, CREDITS_FOR_EACH_FREE_ONE, PROPOSAL_NANOSECONDS,
-    SHARED_APPLY_UNITS_MAX, TURN_UNITS, WINDOW_BYTES_MIN, WINDOW_PROPOSALS_MIN,
+    SHARED_APPLY_UNITS_MAX, TURN_UNITS, URGENT_CREDITS_FOR_EACH_FREE_ONE, WINDOW_BYTES_MIN,
+    WINDOW_PROPOSALS_MIN,
 };
 use crate::limits::slice::PROPOSAL_UNITS;
 use crate::limits::usage::NAME_BYTES_MAX;
@@ -52,6 +53,14 @@ struct Share {
 }
 
 impl Share {
+    /// True if the client has fewer than so many credits for each one that is still free.
+    #[inline]
+    fn has_credit(&self, link: &SequencerLink, for_each_free_one: usize) -> bool {
+        let free = link.free();
+        self.outstanding.requests < for_each_free_one * free.requests
+            && self.outstanding.bytes < for_each_free_one * free.bytes
+    }
+
     /// Counts work for the client's pace. With authentication only users count, because a login or a new connection of a greedy
     /// user would otherwise pass for a modest client.
     #[inline]
@@ -186,17 +195,22 @@ impl Shares {
     /// True if the client may send another request to the sequencer.
     #[inline]
     pub fn has_room(&self, client: ClientKey, link: &SequencerLink) -> bool {
-        let free = link.free();
-        let Some(Share { outstanding, proposals, totals, apply_units, .. }) = self.clients.get(client) else {
+        let Some(share @ Share { outstanding, proposals, totals, apply_units, .. }) =
+            self.clients.get(client)
+        else {
             return link.has_credit();
         };
-        outstanding.requests < CREDITS_FOR_EACH_FREE_ONE * free.requests
-            && outstanding.bytes < CREDITS_FOR_EACH_FREE_ONE * free.bytes
+        share.has_credit(link, CREDITS_FOR_EACH_FREE_ONE)
             && proposals * apply_units < self.apply_units_max
             && self.window.is_none_or(|window| {
                 let parts = totals.writing_shards();
                 proposals * parts < window.requests && outstanding.bytes * parts < window.bytes
             })
+    }
+
+    /// True if the client may send an urgent request, for which it has more credits and no window.
+    pub fn has_room_for_urgent(&self, client: ClientKey, link: &SequencerLink) -> bool {
+        self.clients.get(client).is_some_and(|share| share.has_credit(link, URGENT_CREDITS_FOR_EACH_FREE_ONE))
     }
 
     /// Begins a turn.

@@ -79,6 +79,20 @@ fn a_client_that_is_alone_gets_most_credits_and_leaves_some_for_another() {
 }
 
 #[test]
+fn a_flood_of_keepalives_leaves_credits_for_another_client() {
+    let mut world = World::new(usize::MAX);
+    let keepalives = open_stream(1, "/etcdserverpb.Lease/LeaseKeepAlive", &[&b"\x08\x07"[..]; 100]);
+    for _ in 0..50 {
+        let greedy = world.connect_from("greedy");
+        world.send(greedy, &keepalives);
+    }
+    assert_eq!(world.asked().len(), PROPOSALS_OUTSTANDING_MAX / 16 * 15);
+    let modest = world.connect_from("modest");
+    world.send(modest, &calls(PUT, b"k", 1, 3));
+    assert_eq!(world.asked().len(), 3);
+}
+
+#[test]
 fn a_writer_has_a_window_only_while_others_write() {
     for (other, on_other_member, expected) in [
         ("greedy", false, 300),
