@@ -182,7 +182,7 @@ mod tests {
         };
         assert_eq!(
             below("CLIENT").split_whitespace().collect::<Vec<_>>(),
-            ["user:hog\\n", "40", "0", "B", "0%", "0", "0", "0"]
+            ["user:hog\\n", "40", "0", "B", "0%", "0", "0", "2"]
         );
         assert!(below("PREFIX").starts_with(" /a/\\x07xxx"), "{lines:#?}");
         assert!(

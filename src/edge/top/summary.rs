@@ -64,7 +64,8 @@ impl<'a> Summary<'a> {
         let mut seen = BTreeSet::new();
         let reports: Vec<&TopResponse> =
             answers.iter().flatten().filter(|report| seen.insert(report.member_id)).collect();
-        let weight = |row: &Row| row.rates[choice.measure as usize];
+        let open = |row: &Row| if choice.measure == Measure::Watches { row.open_watches as f64 } else { 0.0 };
+        let weight = |row: &Row| row.rates[choice.measure as usize] + open(row);
         let mut clients = add_up(&reports, |report| &report.clients);
         clients.sort_by(|a, b| weight(b).total_cmp(&weight(a)));
         let prefixes = add_up(&reports, |report| &report.prefixes);
@@ -183,7 +184,7 @@ pub(super) mod tests {
             core_nanoseconds: vec![500_000_000; 1 << (3 * member_id - 2)],
             clients: vec![
                 UsageRow::new(b"modest", [requests[0], 9, 0, 0, 0]),
-                UsageRow::new(b"user:hog\n", [requests[1], 0, 0, 0, 0]),
+                UsageRow { open_watches: 1, ..UsageRow::new(b"user:hog\n", [requests[1], 0, 0, 0, 0]) },
             ],
             prefixes: vec![
                 UsageRow::new(b"/a/", [10, 0, 0, 0, 0]),
@@ -214,5 +215,6 @@ pub(super) mod tests {
         assert_eq!(by_requests["members"][2]["core_loads"][0], 0.25);
         assert_eq!(by_requests["members"][3]["server"], "etcd");
         assert_eq!(json(Measure::Bytes)["clients"][0]["client"], "modest");
+        assert_eq!(json(Measure::Watches)["clients"][0]["open_watches"], 2);
     }
 }

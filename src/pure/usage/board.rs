@@ -1,5 +1,6 @@
 //! The figures that all cores of a member write to, and from which reports are made.
 
+use std::cmp::Reverse;
 use std::collections::{BTreeMap, VecDeque};
 use std::fmt;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -225,7 +226,8 @@ impl Board {
         figures.competition
     }
 
-    /// The figures of a window, with the `rows` heaviest clients and prefixes by each measure.
+    /// The figures of a window, with the `rows` heaviest clients and prefixes by each measure, and as many clients with the most
+    /// open watches.
     pub fn report(&self, window: Window, rows: usize, now: Monotonic) -> TopResponse {
         let figures = &mut *self.figures();
         figures.end_periods(now);
@@ -240,10 +242,21 @@ impl Board {
             |name: &[u8]| figures.clients.get(name).map_or(0, |client| client.held(Held::Watches));
         let client =
             |(name, usage)| UsageRow { open_watches: open_watches(name), ..UsageRow::new(name, usage) };
+        let mut clients = sum.clients.heaviest(rows);
+        // A client that only keeps its watches open has done nothing in the window.
+        let holders =
+            figures.clients.iter().map(|(name, client)| (Reverse(client.held(Held::Watches)), &name[..]));
+        let mut holders: Vec<_> = holders.filter(|(watches, _)| watches.0 > 0).collect();
+        holders.sort_unstable();
+        for (_, name) in holders.into_iter().take(rows) {
+            if clients.iter().all(|(listed, _)| *listed != name) {
+                clients.push((name, Usage::default()));
+            }
+        }
         TopResponse {
             nanoseconds: now.0.saturating_sub(begun.0).max(PERIODS[0].0),
             total: Some(UsageRow::new(b"", sum.total)),
-            clients: sum.clients.heaviest(rows).into_iter().map(client).collect(),
+            clients: clients.into_iter().map(client).collect(),
             prefixes: sum
                 .prefixes
                 .heaviest(rows)
@@ -264,7 +277,7 @@ impl Board {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::pure::usage::ClientLimits;
+    use crate::pure::usage::{ClientLimits, Holding};
 
     fn at(seconds: u64) -> Monotonic {
         Monotonic(seconds * 1_000_000_000)
@@ -292,6 +305,20 @@ mod tests {
         assert_eq!(board.report(Window::Hour, 1, at(5_000)).nanoseconds, at(3_800).0);
         assert_eq!(counted(at(5_035)), [0, 30, 3_800]);
         assert_eq!(counted(at(9_000)), [0, 0, 0]);
+    }
+
+    #[test]
+    fn the_clients_with_the_most_open_watches_are_reported_also_if_they_do_nothing() {
+        let board = Board::default();
+        let _held = [("a", 2), ("b", 9), ("c", 5), ("d", 0)].map(|(name, watches)| {
+            let mut holding = Holding::new(board.client(name.as_bytes(), at(1)), Held::Watches);
+            holding.set(watches);
+            holding
+        });
+        add(&board, &["c"], Duration::ZERO, at(1));
+        let clients = board.report(Window::Now, 2, at(1)).clients;
+        let shown: Vec<_> = clients.iter().map(|row| (row.name[0], row.requests, row.open_watches)).collect();
+        assert_eq!(shown, [(b'c', 1, 5), (b'b', 0, 9)]);
     }
 
     #[test]
