@@ -55,6 +55,8 @@ pub struct Raft {
     pub(super) effects: VecDeque<Effect>,
     /// Bytes of applied entries that stay in memory for other members.
     pub(super) log_bytes_kept: usize,
+    /// The members that were active before the leader's last check of the quorum. The engine forgets them at that check.
+    pub(super) were_active: Vec<u64>,
     #[cfg(any(test, feature = "testing"))]
     pub(super) injected_bugs: RaftBugs,
 }
@@ -223,6 +225,7 @@ impl Raft {
             news: VecDeque::new(),
             effects: VecDeque::new(),
             log_bytes_kept: LOG_BYTES_KEPT,
+            were_active: Vec::new(),
             #[cfg(any(test, feature = "testing"))]
             injected_bugs: RaftBugs::default(),
         }

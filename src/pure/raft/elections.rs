@@ -90,6 +90,10 @@ impl Raft {
         self.elections.now += 1;
         match self.role() {
             Role::Leader => {
+                if self.engine.election_elapsed as u64 + 1 >= self.elections.election_ticks {
+                    let active = self.engine.prs().iter().filter(|(_, progress)| progress.recent_active);
+                    self.were_active = active.map(|(id, _)| *id).collect();
+                }
                 self.engine.tick();
                 self.give_way_if_disk_is_late();
             }

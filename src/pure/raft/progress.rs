@@ -69,7 +69,8 @@ impl Raft {
     fn is_wanted(&self, index: LogIndex) -> bool {
         self.leads()
             && self.engine.prs().iter().any(|(id, progress)| {
-                let is_served = progress.recent_active || progress.state != ProgressState::Probe;
+                let is_active = progress.recent_active || self.were_active.contains(id);
+                let is_served = is_active || progress.state != ProgressState::Probe;
                 let has = progress.matched.max(progress.pending_snapshot);
                 *id != self.config.id.0 && is_served && has < index.0
             })

@@ -104,6 +104,7 @@ impl Scenario {
                 cluster.checkpoint(number(id)?);
                 cluster.release_log(number(id)?);
             }
+            ["keep", "no", "log", id] => self.raft(number(id)?)?.keep_log_bytes(0),
             ["expect", expected @ ..] => return self.expect(expected),
             _ => return Err("unknown command".to_owned()),
         }
@@ -169,6 +170,7 @@ impl Scenario {
             "learners" => ids(&raft.conf_state().learners),
             "log" => log,
             "last" => raft.last_index().0.to_string(),
+            "forgot" => raft.engine.raft_log.store.before().1.0.to_string(),
             "sends" => {
                 let [to, ..] = expected else { return Err("sends to whom?".to_owned()) };
                 let to = to.parse().map_err(|_| "a member is a number")?;
