@@ -302,6 +302,9 @@ pub mod shares {
     pub const PROPOSAL_NANOSECONDS: u64 = 8_000;
     /// The time for each byte of those proposals, which is that of a disk with 200 MB/s.
     pub const BYTE_NANOSECONDS: u64 = 5;
+    /// Bytes of the proposals that a client may have under way on a member of a cluster. The last one may exceed them. They leave
+    /// room on the streams between members, which drop everybody's messages when they are full.
+    pub const REPLICATED_BYTES_MAX: usize = super::peers::STREAM_BYTES_MAX / 4;
     /// Units for applying the proposals that a client has under way on a shard, going by its recent ones. They take some 50 ms.
     /// One proposal is always allowed.
     pub const APPLY_UNITS_MAX: usize = 1 << 19;

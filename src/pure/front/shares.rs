@@ -13,7 +13,7 @@ use super::config::Peer;
 use super::pace::{Bucket, Pace};
 use super::sequencer::{Outstanding, SequencerLink};
 use crate::limits::shares::{
-    APPLY_UNITS_MAX, BYTE_NANOSECONDS, CREDITS_FOR_EACH_FREE_ONE, PROPOSAL_NANOSECONDS,
+    APPLY_UNITS_MAX, BYTE_NANOSECONDS, CREDITS_FOR_EACH_FREE_ONE, PROPOSAL_NANOSECONDS, REPLICATED_BYTES_MAX,
     SHARED_APPLY_UNITS_MAX, TURN_UNITS, URGENT_CREDITS_FOR_EACH_FREE_ONE, WINDOW_BYTES_MIN,
     WINDOW_PROPOSALS_MIN,
 };
@@ -79,6 +79,8 @@ pub struct Shares {
     turn: u64,
     /// True while authentication is on.
     has_users: bool,
+    /// True if the cluster has other members.
+    has_peers: bool,
     /// True while several clients send requests to the member.
     is_core_shared: bool,
     /// While several clients write: the proposals that each may have under way. Its shards get equal parts of them.
@@ -100,6 +102,7 @@ impl Shares {
             by_name: BTreeMap::new(),
             turn: 0,
             has_users: false,
+            has_peers: false,
             is_core_shared: false,
             window: None,
             apply_units_max: usize::MAX,
@@ -195,16 +198,13 @@ impl Shares {
     /// True if the client may send another request to the sequencer.
     #[inline]
     pub fn has_room(&self, client: ClientKey, link: &SequencerLink) -> bool {
-        let Some(share @ Share { outstanding, proposals, totals, apply_units, .. }) =
-            self.clients.get(client)
-        else {
-            return link.has_credit();
-        };
+        let Some(share) = self.clients.get(client) else { return link.has_credit() };
+        let (parts, bytes) = (share.totals.writing_shards(), share.outstanding.bytes);
         share.has_credit(link, CREDITS_FOR_EACH_FREE_ONE)
-            && proposals * apply_units < self.apply_units_max
+            && share.proposals * share.apply_units < self.apply_units_max
+            && (!self.has_peers || bytes * parts < REPLICATED_BYTES_MAX)
             && self.window.is_none_or(|window| {
-                let parts = totals.writing_shards();
-                proposals * parts < window.requests && outstanding.bytes * parts < window.bytes
+                share.proposals * parts < window.requests && bytes * parts < window.bytes
             })
     }
 
@@ -217,6 +217,7 @@ impl Shares {
     pub fn begin_turn(&mut self, view: &View) {
         self.turn += 1;
         self.has_users = view.auth.is_enabled();
+        self.has_peers = view.members.len() > 1;
         self.pace.begin_turn(view.settings.greedy_percent);
     }
 

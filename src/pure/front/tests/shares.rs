@@ -3,13 +3,15 @@
 use super::*;
 use crate::limits::request::PROPOSALS_OUTSTANDING_MAX;
 use crate::limits::shares::{
-    APPLY_UNITS_MAX, SHARED_APPLY_UNITS_MAX, TURN_UNITS, TURNS_WITHOUT_READS_MAX, WINDOW_PROPOSALS_MIN,
+    APPLY_UNITS_MAX, REPLICATED_BYTES_MAX, SHARED_APPLY_UNITS_MAX, TURN_UNITS, TURNS_WITHOUT_READS_MAX,
+    WINDOW_PROPOSALS_MIN,
 };
 use crate::pure::api::responses::AlarmMember;
 use crate::pure::apply::alarms::kind as alarm;
 use crate::pure::node::{AccessLogSettings, Stages};
 use crate::pure::peers::LeaseLeft;
 use crate::pure::usage::Window;
+use crate::pure::wire::protobuf::put_bytes_field;
 
 pub(super) const PUT: &str = "/etcdserverpb.KV/Put";
 pub(super) const RANGE: &str = "/etcdserverpb.KV/Range";
@@ -113,6 +115,21 @@ fn a_writer_has_a_window_only_while_others_write() {
 }
 
 #[test]
+fn in_a_cluster_a_client_has_fewer_bytes_under_way_than_fill_a_stream_to_another_member() {
+    let mut put = Vec::new();
+    put_bytes_field(&mut put, 1, &[b'k'; 16_000]);
+    for (members, is_bounded) in [(1, false), (3, true)] {
+        let mut world = World::new(usize::MAX);
+        world.view.members = vec![Default::default(); members].into();
+        for _ in 0..300 {
+            let greedy = world.connect_from("greedy");
+            world.send(greedy, &[call(1, PUT, &put), call(3, PUT, &put)].concat());
+        }
+        assert_eq!(world.asked().len() <= REPLICATED_BYTES_MAX / put.len(), is_bounded);
+    }
+}
+
+#[test]
 fn a_client_whose_writes_are_expensive_to_apply_has_few_under_way_and_is_charged_for_them() {
     const AVERAGE: usize = SHARED_APPLY_UNITS_MAX / 2;
     for (other, expected) in [("greedy", APPLY_UNITS_MAX / AVERAGE), ("modest", 2)] {
@@ -142,8 +159,7 @@ fn the_work_of_applying_a_delete_or_a_transaction_counts_for_its_prefix() {
         let mut world = World::new(usize::MAX);
         let client = world.connect_from("a");
         world.send(client, &calls(RANGE, b"/r/1", 1, 20));
-        let head = headers(41, false, &request::fields(path, "localhost"));
-        world.send(client, &[head, data(41, true, &framed(message))].concat());
+        world.send(client, &call(41, path, message));
         let reply = FromSequencer::new(
             world.asked()[0].ticket,
             Reply::Applied(Outcome::Put { revision: 9, previous: None }),
@@ -169,9 +185,7 @@ fn a_connection_asks_for_one_list_about_leases_at_a_time_and_its_client_is_charg
         let [lister, other] = ["lister", "other"].map(|address| world.connect_from(address));
         world.send(other, &calls(RANGE, b"k", 1, 20));
         for stream in [1, 3, 5] {
-            let path = format!("/etcdserverpb.Lease/{method}");
-            let head = headers(stream, false, &request::fields(&path, "localhost"));
-            world.send(lister, &[head, data(stream, true, &framed(message))].concat());
+            world.send(lister, &call(stream, &format!("/etcdserverpb.Lease/{method}"), message));
         }
         let [ToSequencer { ticket, .. }] = world.asked()[..] else { panic!("{method}: only one is asked") };
         world.front.handle_reply(FromSequencer::new(ticket, reply), &world.view);
