@@ -305,6 +305,9 @@ pub mod shares {
     /// Bytes of the proposals that a client may have under way on a member of a cluster. The last one may exceed them. They leave
     /// room on the streams between members, which drop everybody's messages when they are full.
     pub const REPLICATED_BYTES_MAX: usize = super::peers::STREAM_BYTES_MAX / 4;
+    /// Keepalives and other questions about leases that a client may have under way on a shard of a cluster's member. A follower
+    /// opens a connection to the leader for each of them. Further ones wait, together with the client's other requests.
+    pub const LEASE_QUESTIONS_MAX: usize = 64;
     /// Units for applying the proposals that a client has under way on a shard, going by its recent ones. They take some 50 ms.
     /// One proposal is always allowed.
     pub const APPLY_UNITS_MAX: usize = 1 << 19;

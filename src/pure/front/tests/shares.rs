@@ -3,8 +3,8 @@
 use super::*;
 use crate::limits::request::PROPOSALS_OUTSTANDING_MAX;
 use crate::limits::shares::{
-    APPLY_UNITS_MAX, REPLICATED_BYTES_MAX, SHARED_APPLY_UNITS_MAX, TURN_UNITS, TURNS_WITHOUT_READS_MAX,
-    WINDOW_PROPOSALS_MIN,
+    APPLY_UNITS_MAX, LEASE_QUESTIONS_MAX, REPLICATED_BYTES_MAX, SHARED_APPLY_UNITS_MAX, TURN_UNITS,
+    TURNS_WITHOUT_READS_MAX, WINDOW_PROPOSALS_MIN,
 };
 use crate::pure::api::responses::AlarmMember;
 use crate::pure::apply::alarms::kind as alarm;
@@ -81,17 +81,26 @@ fn a_client_that_is_alone_gets_most_credits_and_leaves_some_for_another() {
 }
 
 #[test]
-fn a_flood_of_keepalives_leaves_credits_for_another_client() {
-    let mut world = World::new(usize::MAX);
+fn a_flood_of_keepalives_leaves_room_for_another_client() {
     let keepalives = open_stream(1, "/etcdserverpb.Lease/LeaseKeepAlive", &[&b"\x08\x07"[..]; 100]);
-    for _ in 0..50 {
-        let greedy = world.connect_from("greedy");
-        world.send(greedy, &keepalives);
+    let most = PROPOSALS_OUTSTANDING_MAX / 16 * 15;
+    for (members, leader, expected) in [(1, 2, most), (3, 2, LEASE_QUESTIONS_MAX), (3, 0, most)] {
+        let mut world = World::new(usize::MAX);
+        (world.view.members, world.view.leader) = (vec![Default::default(); members].into(), leader);
+        for _ in 0..80 {
+            let greedy = world.connect_from("greedy");
+            world.send(greedy, &keepalives);
+        }
+        let asked = world.asked();
+        assert_eq!(asked.len(), expected);
+        for ToSequencer { ticket, .. } in asked {
+            world.front.handle_reply(FromSequencer::new(ticket, Reply::Renewed(5)), &world.view);
+        }
+        assert!((LEASE_QUESTIONS_MAX..=expected).contains(&world.asked().len()), "the next ones follow");
+        let modest = world.connect_from("modest");
+        world.send(modest, &calls(PUT, b"k", 1, 3));
+        assert_eq!(world.asked().len(), 3);
     }
-    assert_eq!(world.asked().len(), PROPOSALS_OUTSTANDING_MAX / 16 * 15);
-    let modest = world.connect_from("modest");
-    world.send(modest, &calls(PUT, b"k", 1, 3));
-    assert_eq!(world.asked().len(), 3);
 }
 
 #[test]
