@@ -73,7 +73,7 @@ impl Place for EntryCell {
 pub(super) fn copy_all<P: Place>(to: &[P], from: &[P]) {
     let ((to, to_rest), (from, from_rest)) = (to.as_chunks::<4>(), from.as_chunks::<4>());
     for (to, from) in iter::zip(to, from) {
-        iter::zip(to, from).for_each(|(to, from)| to.copy(from));
+        (0..4).for_each(|at| to[at].copy(&from[at]));
     }
     iter::zip(to_rest, from_rest).for_each(|(to, from)| to.copy(from));
 }
