@@ -834,6 +834,9 @@ def probes(server, megabytes=120):
         late = next(member for member in cluster.members if member is not leader)
         late.process.send_signal(signal.SIGSTOP)
         fill(leader, megabytes)
+        # The leader keeps its log for a silent member for up to two election timeouts, and drops it with the next write.
+        with puts_to(leader):
+            time.sleep(5)
         due, failed, times = revision(leader), [], []
 
         def probe():
