@@ -302,12 +302,6 @@ pub mod shares {
     pub const PROPOSAL_NANOSECONDS: u64 = 8_000;
     /// The time for each byte of those proposals, which is that of a disk with 200 MB/s.
     pub const BYTE_NANOSECONDS: u64 = 5;
-    /// Bytes of the proposals that a client may have under way on a member of a cluster. The last one may exceed them. They leave
-    /// room on the streams between members, which drop everybody's messages when they are full.
-    pub const REPLICATED_BYTES_MAX: usize = super::peers::STREAM_BYTES_MAX / 4;
-    /// Keepalives and other questions about leases that a client may have under way on a shard of a cluster's member. A follower
-    /// opens a connection to the leader for each of them. Further ones wait, together with the client's other requests.
-    pub const LEASE_QUESTIONS_MAX: usize = 64;
     /// Units for applying the proposals that a client has under way on a shard, going by its recent ones. They take some 50 ms.
     /// One proposal is always allowed.
     pub const APPLY_UNITS_MAX: usize = 1 << 19;
@@ -528,13 +522,27 @@ pub mod raft {
     /// Messages with entries that a member may leave unanswered, as in etcd. It gets no more until
     /// it answers.
     pub const INFLIGHT_MESSAGES_MAX: usize = 512;
+    /// Bytes of payload in those messages. The last one may exceed them. They are more than TCP has under way with
+    /// Linux's default buffers, so that a distant member is no slower for them.
+    pub const INFLIGHT_BYTES_MAX: usize = 8 << 20;
+    /// Bytes of payload in a probe, with which the leader looks for the end of a member's log. A probe is repeated for
+    /// each answer to a heartbeat, so a longer one is sent without its entries.
+    pub const PROBE_BYTES_MAX: usize = 4 << 10;
+    /// Election timeouts of the longest pause after snapshots to a member have failed. The first pause is one
+    /// heartbeat interval, and each further one is about twice as long.
+    pub const SNAPSHOT_PAUSE_ELECTIONS_MAX: u32 = 3;
+    /// Bytes of payload that a leader has accepted and that are not committed yet. While there are more, its own
+    /// proposals wait, and those that other members forward are dropped.
+    pub const UNCOMMITTED_BYTES_MAX: usize = 128 << 20;
     /// Bytes of applied entries that stay in memory for members that are a little behind: about as much as is
     /// written between two checkpoints. A member that lacks more gets a snapshot. A member without others
     /// keeps none.
     pub const LOG_BYTES_KEPT: usize = 32 << 20;
-    /// Bytes of the whole log in memory. When it holds more, a member that is catching up needs another
-    /// snapshot, and a follower takes no more entries until it has applied some.
+    /// Bytes of the whole log in memory. When it holds more, and also more than `CATCH_UP_ENTRIES`, a member that is
+    /// catching up needs a snapshot. A follower with more bytes takes no more entries until it has applied some.
     pub const LOG_BYTES_MAX: usize = 256 << 20;
+    /// Entries that the leader keeps for a member that is catching up, however large they are, as in etcd.
+    pub const CATCH_UP_ENTRIES: u64 = 5_000;
     /// Members without a vote, the default of `--max-learners`. A further one is refused with `etcdserver:
     /// too many learner members in cluster`.
     pub const LEARNERS_MAX_DEFAULT: usize = 1;
@@ -549,7 +557,8 @@ pub mod raft {
     pub const LEADERLESS_ELECTIONS_MAX: u32 = 3;
 
     const _: () = assert!(MESSAGE_BYTES_MAX < LOG_BYTES_KEPT);
-    const _: () = assert!(LOG_BYTES_KEPT < LOG_BYTES_MAX);
+    // A follower has to take everything that precedes the first entry of a new leader.
+    const _: () = assert!(LOG_BYTES_KEPT + UNCOMMITTED_BYTES_MAX < LOG_BYTES_MAX);
 }
 
 /// Bounds on checkpoints and other file work that is done outside of the loop.
@@ -618,8 +627,8 @@ pub mod tls {
     /// Threads of a server for handshakes. There are as many as cores, but no more than this; the other cores
     /// are left to the shards.
     pub const THREADS_MAX: usize = 16;
-    /// Threads for handshakes with other members. There are two, because one may be waiting for a
-    /// name server.
+    /// Threads for handshakes with other members. A handshake that has to ask a name server gets a thread of its
+    /// own.
     pub const MEMBER_THREADS: usize = 2;
     /// Milliseconds that a client has to take the end of its connection. After that the connection is cut.
     pub const CLOSE_MILLISECONDS: u64 = 1_000;
@@ -735,9 +744,12 @@ pub mod peers {
     /// Entries of a message. An entry takes two bytes in the message and sixty in memory. More of them close
     /// the connection.
     pub const ENTRIES_MAX: usize = 1 << 18;
-    /// Bytes that wait on a stream to another member, in addition to one message. When there are more,
-    /// messages to that member are dropped, and Raft finds out again which entries it has.
+    /// Bytes that wait on a stream to another member, in addition to one message. Appends and proposals wait for room
+    /// long before. Beyond the bound, messages to that member are dropped, and Raft finds out again which entries it has.
     pub const STREAM_BYTES_MAX: usize = 32 << 20;
+    /// A follower forwards proposals while less than one part in this many of that bound waits on its stream to the
+    /// leader. Further ones wait, so that answers to heartbeats never have much in front of them.
+    pub const FORWARDING_PARTS: usize = 32;
     /// Bytes of one write, which has to be sent within `SILENCE_SECONDS`.
     pub const WRITE_BYTES_MAX: usize = 256 << 10;
     /// Seconds of silence after which a stream, a write or an unfinished request is considered dead and its
@@ -754,24 +766,43 @@ pub mod peers {
     pub const POSTS_AT_ONCE: usize = 4;
     /// POST requests that wait, as in etcd. Further ones are dropped and reported.
     pub const POSTS_WAITING_MAX: usize = 64;
-    /// Seconds for which an idle connection for POST requests is kept. etcd closes it
+    /// Seconds for which an idle connection for POST requests or questions is kept. etcd closes it
     /// after `SILENCE_SECONDS`.
-    pub const POST_IDLE_SECONDS: u64 = 2;
+    pub const CALL_IDLE_SECONDS: u64 = 4;
     /// Seconds that another member has to answer a request, after which the request is given up. Some
     /// requests wait there for a linearizable read, which takes up to 7 s.
     pub const CALL_SECONDS: u64 = 10;
-    /// Threads that connect to other members. Each may wait long for a machine that is gone; when all do,
-    /// further connections wait.
-    pub const DIAL_THREADS: usize = 4;
+    /// Connections to a member for each kind of question. They are opened one after the other, and only while the
+    /// existing ones are busy. Further questions wait.
+    pub const QUESTION_CONNECTIONS_MAX: usize = 16;
+    /// Questions with short answers that are unanswered on one connection. A member sends no more, and reads no more.
+    pub const PIPELINED_MAX: usize = 256;
+    /// Unanswered questions on each of the connections from which on another one is opened. A leader of etcd answers
+    /// those of one connection one after the other.
+    pub const PIPELINED_BUSY: usize = 8;
+    /// Bytes of requests that wait on a connection until earlier ones are answered. More of them close the connection.
+    pub const PIPELINED_BYTES_MAX: usize = 4 << 20;
+    /// Milliseconds for which another member's question about a lease waits until the leader has applied what is
+    /// committed, as in etcd. After that it is refused and asked again, so that the answers behind it can leave.
+    pub const APPLY_WAIT_MILLISECONDS: u64 = 1_000;
+    /// Milliseconds for which one address of a host name may be silent before the next one is tried beside it (RFC 8305).
+    pub const NEXT_ADDRESS_MILLISECONDS: u64 = 250;
+    /// Milliseconds by which the clock of another member may be behind before the log warns, as in etcd.
+    pub const CLOCK_DRIFT_MILLISECONDS_MAX: u64 = 1_000;
+    /// Seconds between two such warnings about a member, as in etcd.
+    pub const CLOCK_WARNING_SECONDS: u64 = 30;
+    /// Bytes of another member's error text that the log shows.
+    pub const REASON_BYTES_MAX: usize = 256;
     /// Seconds for which another member may leave its connection without a request. After that the connection
     /// is closed.
     pub const IDLE_SECONDS: u64 = 30;
     /// Seconds for which input after the last answer of a connection is still read and discarded. After that
     /// the connection is closed.
     pub const LINGER_SECONDS: u64 = 5;
-    /// Connections that others have opened. A member needs about ten. When there are more, the one that has
-    /// been without a request for longest is closed.
-    pub const ACCEPTED_MAX: usize = 256;
+    /// Connections that others have opened. A member of etchd needs some tens, and one of etcd one more for each
+    /// stream of keepalives that it serves. When there are more, the one that has been without a request for longest is
+    /// closed.
+    pub const ACCEPTED_MAX: usize = 4_096;
     /// Bytes of the body of a question from another member. A longer one is refused with 413, and the
     /// connection is closed.
     pub const QUESTION_BYTES_MAX: usize = 64 << 10;
@@ -781,6 +812,9 @@ pub mod peers {
     pub const URLS_MAX: usize = 16;
     /// Bytes of an incoming snapshot that are not written to disk yet. While there are more, reading pauses.
     pub const SNAPSHOT_BYTES_AHEAD: usize = 4 << 20;
+    /// Snapshots that a member refuses at their beginning after one did not fit, as long as its disk has too little
+    /// room for that one. They take about half a minute. The next one is received, because the store may have shrunk.
+    pub const SNAPSHOTS_REFUSED_UNSEEN_MAX: u32 = 12;
     /// Seconds for which a snapshot may make no progress, its last sync included. After that it is given up
     /// and started again.
     pub const SNAPSHOT_STALLED_SECONDS: u64 = 300;
@@ -788,7 +822,9 @@ pub mod peers {
     // Whatever a client can send fits into a message with the one entry that is made of it.
     const _: () = assert!(super::account::MESSAGES_BYTES_MAX + (1 << 20) < FRAME_BYTES_MAX);
     const _: () = assert!(3 * LINK_HEARTBEAT_MILLISECONDS <= 1_000 * SILENCE_SECONDS);
-    const _: () = assert!(POST_IDLE_SECONDS < SILENCE_SECONDS);
+    const _: () = assert!(CALL_IDLE_SECONDS < SILENCE_SECONDS);
+    // After a loss, the leader may send a second window behind the first one.
+    const _: () = assert!(3 * super::raft::INFLIGHT_BYTES_MAX < STREAM_BYTES_MAX);
 }
 
 /// Bounds of the key space.

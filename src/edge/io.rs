@@ -247,9 +247,12 @@ pub trait SocketIo {
     /// Makes the socket a connection of this loop, and starts to receive on it.
     fn adopt(&mut self, socket: Self::Socket) -> ConnId;
 
-    /// Connects to the host and port of a URL, or gives up after `timeout`. [`Completion::Dialled`] reports
-    /// the result.
-    fn dial(&mut self, token: u64, url: &str, timeout: Duration);
+    /// Connects to the host and port of a URL, without waiting for other attempts. [`Completion::Dialled`] reports
+    /// the result, however long that takes.
+    fn dial(&mut self, token: u64, url: &str);
+
+    /// Ends an attempt to connect. A result that was already on its way is still reported.
+    fn cancel_dial(&mut self, token: u64);
 
     /// Sends `pieces`, which must not be empty, and leaves the argument empty, ready to be filled again. Each
     /// connection may have one send at a time; the next one may follow after [`Completion::Sent`]. The call
@@ -340,8 +343,8 @@ pub trait Io: SocketIo + LogIo + FileIo + CredentialIo {
     /// Returns how long the loop's thread has waited for a processor. That takes some microseconds.
     fn processor_waits(&self) -> ProcessorWaits;
 
-    /// Returns the wall clock time in seconds since 1970.
-    fn unix_seconds(&self) -> u64;
+    /// Returns the wall clock time since 1970.
+    fn unix_time(&self) -> Duration;
 
     /// Submits the queued operations before the caller does something that takes long. [`Io::wait`] also does
     /// this.

@@ -176,8 +176,9 @@ pub enum FileJob {
 /// it has the mark.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ReceiveJob {
-    /// Begins an empty file. Everything that was received before is removed.
-    Begin,
+    /// Begins an empty file. Everything that was received before is removed. The job fails for lack of space if a
+    /// database of this many bytes could not be taken.
+    Begin(u64),
     /// Appends these parts to the file. They are durable only after [`ReceiveJob::Sync`].
     Add(Vec<Bytes>),
     /// Makes the file and its name durable.

@@ -140,6 +140,8 @@ impl Call {
 pub struct Renewal {
     /// The id of the lease.
     pub lease: LeaseId,
+    /// The life of the member that was asked.
+    pub life: usize,
     /// When the client sent the keepalive.
     pub sent: Time,
     /// When the answer arrived, or when the client gave up.
@@ -293,6 +295,12 @@ pub struct GroundTruth {
     /// Lives of members that stayed faulty. Their clients may wait for ever; all other clients have to be
     /// answered in time.
     pub faulty_lives: BTreeSet<usize>,
+    /// Lives of members whose machines were silent for a long time.
+    pub silent_lives: BTreeSet<usize>,
+    /// The times in which all other members reached each other meanwhile.
+    pub majorities: Vec<Majority>,
+    /// The most messages that a member behind a narrow link, or one that sends to it, has dropped from full streams.
+    pub dropped_messages: u64,
     /// The error of the clocks in nanoseconds per second, if it is larger than leases allow for.
     pub clock_error: Time,
     /// The remaining TTL of leases, whenever the log recorded it, in order. 0 means that the lease has its
@@ -342,6 +350,17 @@ pub struct Departure {
     pub removed: Time,
     /// When its process ended by itself, or when the run gave up waiting for that.
     pub ended: Time,
+}
+
+/// A time in which a majority of the members was healthy.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Majority {
+    /// When the others fell silent, or when the links within the majority worked again.
+    pub from: Time,
+    /// When the next fault began.
+    pub until: Time,
+    /// True if links within the majority were cut before this time.
+    pub was_parted: bool,
 }
 
 /// A log write for which a leader waited unusually long.

@@ -32,11 +32,13 @@ pub enum InjectedBug {
     M26,
     M27,
     M28,
+    M31,
+    M32,
 }
 
 impl InjectedBug {
     /// All injected bugs, in the order of their numbers.
-    pub const ALL: [InjectedBug; 28] = [
+    pub const ALL: [InjectedBug; 30] = [
         InjectedBug::M1,
         InjectedBug::M2,
         InjectedBug::M3,
@@ -65,6 +67,8 @@ impl InjectedBug {
         InjectedBug::M26,
         InjectedBug::M27,
         InjectedBug::M28,
+        InjectedBug::M31,
+        InjectedBug::M32,
     ];
 
     /// The name by which a run selects this bug, `M1` to `M28`.
@@ -84,8 +88,8 @@ impl InjectedBug {
 
     /// True if the bug shows only in a cluster of several members.
     pub fn is_of_clusters(self) -> bool {
-        use InjectedBug::{M2, M3, M5, M6, M7, M12, M14, M21, M22, M27};
-        matches!(self, M2 | M3 | M5 | M6 | M7 | M12 | M14 | M21 | M22 | M27)
+        use InjectedBug::{M2, M3, M5, M6, M7, M12, M14, M21, M22, M27, M31, M32};
+        matches!(self, M2 | M3 | M5 | M6 | M7 | M12 | M14 | M21 | M22 | M27 | M31 | M32)
     }
 
     /// Finds a bug by its name, as [`InjectedBug::name`] gives it.
@@ -131,6 +135,8 @@ impl InjectedBug {
             InjectedBug::M26 => ("M26", "C13", "answers are made although nobody reads them"),
             InjectedBug::M27 => ("M27", "C6", "the state that another member is sent lacks the leases"),
             InjectedBug::M28 => ("M28", "C12", "each connection gets the share of a whole client"),
+            InjectedBug::M31 => ("M31", "C16", "attempts to connect wait behind those to silent members"),
+            InjectedBug::M32 => ("M32", "C16", "the leader sends a slow member more than its stream holds"),
         }
     }
 }

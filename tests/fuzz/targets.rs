@@ -502,9 +502,8 @@ pub fn carry_out(peers: &mut Peers) -> (Vec<ConnectionId>, Vec<u8>) {
                 written.extend_from_slice(&bytes);
                 peers.handle_written(NOW, connection);
             }
-            Effect::Asked { connection, .. } | Effect::SnapshotEnds(connection) => {
-                peers.answer(NOW, connection, &Answer::Done);
-            }
+            Effect::Asked { request, .. } => peers.answer(NOW, request, &Answer::InternalError),
+            Effect::SnapshotEnds(connection) => peers.answer_snapshot(NOW, connection, Ok(())),
             Effect::SnapshotWanted(to) => peers.send_snapshot_part(to, &[]),
             Effect::SnapshotPart { connection, bytes } => {
                 peers.handle_snapshot_kept(NOW, connection, bytes.len());

@@ -258,7 +258,8 @@ fn difference(advertised: &[Url], listed: &[Url], host_address: Resolve<'_>) -> 
         return None;
     }
     let resolved = |urls: &[Url]| {
-        let mut texts: Vec<String> = urls.iter().map(|url| resolve(url, host_address)).collect();
+        let mut texts: Vec<String> =
+            urls.iter().map(|url| resolve(&url.normalized(), host_address)).collect();
         texts.sort_unstable();
         texts
     };
@@ -282,7 +283,7 @@ fn resolve(url: &Url, host_address: Resolve<'_>) -> String {
         return url.as_str().to_owned();
     };
     match host_address(name) {
-        Some(address) => url.with_host_port(&address.to_string(), port).as_str().to_owned(),
+        Some(address) => url.with_host_port(&address.to_canonical().to_string(), port).as_str().to_owned(),
         None => url.as_str().to_owned(),
     }
 }

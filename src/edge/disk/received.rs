@@ -42,7 +42,7 @@ impl ReceivedFiles {
 
     pub(crate) fn carry_out(&self, job: ReceiveJob) -> Result<(), FileError> {
         let done = match job {
-            ReceiveJob::Begin => self.begin(),
+            ReceiveJob::Begin(bytes) => self.begin(bytes),
             ReceiveJob::Add(parts) => self.add(&parts),
             ReceiveJob::Sync => self.sync(),
             ReceiveJob::Mark(text) => self.set_mark(&text),
@@ -50,14 +50,17 @@ impl ReceivedFiles {
         done.map_err(no_space)
     }
 
-    fn begin(&self) -> io::Result<()> {
+    fn begin(&self, expected_bytes: u64) -> io::Result<()> {
         self.remove()?;
         DirBuilder::new().mode(0o700).create(&self.folder)?;
-        File::create(self.database()).map(drop)
+        // The database is there twice while it is imported.
+        self.require_room(&File::create(self.database())?, 2 * expected_bytes)
     }
 
     fn add(&self, parts: &[impl AsRef<[u8]>]) -> io::Result<()> {
         let mut file = File::options().append(true).open(self.database())?;
+        // This ends a hopeless transfer before it has filled the disk that the log needs.
+        self.require_room(&file, file.metadata()?.len())?;
         parts.iter().try_for_each(|part| file.write_all(part.as_ref()))?;
         // A single sync at the end would block the log of every member on this disk for seconds.
         file.sync_data()
@@ -65,14 +68,20 @@ impl ReceivedFiles {
 
     fn sync(&self) -> io::Result<()> {
         let file = File::open(self.database())?;
-        // If a start had no space to import the database, this member would be left without any state.
-        if system::available_bytes(file.as_fd())? < file.metadata()?.len() + ROOM_BYTES {
-            self.remove()?;
-            return Err(io::Error::from_raw_os_error(libc::ENOSPC));
-        }
+        self.require_room(&file, file.metadata()?.len())?;
         file.sync_all()?;
         sync_directory(&self.folder)?;
         sync_parent(&self.folder)
+    }
+
+    /// Removes the folder and fails unless the disk has room for an import and this many bytes. If a start had no
+    /// space to import the database, this member would be left without any state.
+    fn require_room(&self, file: &File, bytes: u64) -> io::Result<()> {
+        if system::available_bytes(file.as_fd())? < bytes + ROOM_BYTES {
+            self.remove()?;
+            return Err(io::Error::from_raw_os_error(libc::ENOSPC));
+        }
+        Ok(())
     }
 
     fn set_mark(&self, text: &str) -> io::Result<()> {
@@ -109,7 +118,7 @@ mod tests {
         let received = ReceivedFiles::new(&scratch.0);
         let carry_out = |job| received.carry_out(job).expect("there is a disk");
         for _ in 0..2 {
-            carry_out(ReceiveJob::Begin);
+            carry_out(ReceiveJob::Begin(0));
             carry_out(ReceiveJob::Add(vec![Bytes::from_static(b"ab"), Bytes::from_static(b"c")]));
             carry_out(ReceiveJob::Add(vec![Bytes::from_static(b"d")]));
             carry_out(ReceiveJob::Sync);

@@ -143,8 +143,8 @@ impl Io for Epoll {
         system::processor_waits()
     }
 
-    fn unix_seconds(&self) -> u64 {
-        Clock.unix_time().as_secs()
+    fn unix_time(&self) -> Duration {
+        Clock.unix_time()
     }
 
     fn wait(&mut self, timeout: Option<Duration>, out: &mut Vec<Completion<OwnedFd>>) {
@@ -201,8 +201,12 @@ impl Io for Epoll {
 impl SocketIo for Epoll {
     type Socket = OwnedFd;
 
-    fn dial(&mut self, token: u64, url: &str, timeout: Duration) {
-        self.dialler.dial(token, url, timeout);
+    fn dial(&mut self, token: u64, url: &str) {
+        self.dialler.dial(token, url);
+    }
+
+    fn cancel_dial(&mut self, token: u64) {
+        self.dialler.cancel(token);
     }
 
     fn adopt(&mut self, socket: OwnedFd) -> ConnId {

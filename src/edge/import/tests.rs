@@ -267,7 +267,7 @@ fn a_start_that_was_killed_takes_the_received_state_once() {
     let mark = InstallMark { identity, term: Term(9), vote: MemberId(8) };
     let send = || {
         let carry_out = |job| files.received.carry_out(job).expect("there is room");
-        carry_out(ReceiveJob::Begin);
+        carry_out(ReceiveJob::Begin(0));
         carry_out(ReceiveJob::Add(vec![long_database(1).into()]));
         carry_out(ReceiveJob::Sync);
         carry_out(ReceiveJob::Mark(mark.to_string()));

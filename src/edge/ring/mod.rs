@@ -205,8 +205,8 @@ impl Io for Ring {
         system::processor_waits()
     }
 
-    fn unix_seconds(&self) -> u64 {
-        Clock.unix_time().as_secs()
+    fn unix_time(&self) -> Duration {
+        Clock.unix_time()
     }
 
     fn submit(&mut self) {
@@ -281,8 +281,12 @@ impl Io for Ring {
 impl SocketIo for Ring {
     type Socket = OwnedFd;
 
-    fn dial(&mut self, token: u64, url: &str, timeout: Duration) {
-        self.dialler.dial(token, url, timeout);
+    fn dial(&mut self, token: u64, url: &str) {
+        self.dialler.dial(token, url);
+    }
+
+    fn cancel_dial(&mut self, token: u64) {
+        self.dialler.cancel(token);
     }
 
     fn adopt(&mut self, socket: OwnedFd) -> ConnId {

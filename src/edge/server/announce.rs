@@ -1,12 +1,13 @@
 //! The log lines about a server's start and stop. Scripts wait for some of them.
 
-use std::net::SocketAddr;
+use std::net::{SocketAddr, ToSocketAddrs};
+use std::thread::Builder;
 
 use crate::edge::config::{Config, Listen, ListenTarget, PEER_URL_DEFAULT};
 use crate::edge::pick::Kind;
 use crate::edge::signals::Signal;
 use crate::edge::tls;
-use crate::pure::cluster::Member;
+use crate::pure::cluster::{Member, urls};
 use crate::pure::front::Serves;
 use crate::pure::types::LogIndex;
 use crate::pure::wal::Identity;
@@ -58,29 +59,47 @@ pub fn listening(config: &Config, member_id: u64, monitoring: &[String]) {
 
 /// Warns if the data seems to belong to another member. As with etcd, this member continues as that one.
 pub fn differences(config: &Config, own: &Member) {
-    let sorted = |urls: &[String]| {
-        let mut urls = urls.to_vec();
-        urls.sort_unstable();
-        urls
-    };
-    let has_other_name = !own.name.is_empty() && own.name != config.cluster.name;
+    let (own, name, advertised) =
+        (own.clone(), config.cluster.name.clone(), config.addresses.advertise_peer_urls.clone());
     // If the flag has its default, the operator has not said where other members reach this one.
-    let has_other_urls = config.addresses.advertise_peer_urls != [PEER_URL_DEFAULT]
-        && !config.cluster.is_named_by_records()
-        && sorted(&own.peer_urls) != sorted(&config.addresses.advertise_peer_urls);
-    if !has_other_name && !has_other_urls {
-        return;
+    let has_said = advertised != [PEER_URL_DEFAULT] && !config.cluster.is_named_by_records();
+    let has_other_name = !own.name.is_empty() && own.name != name;
+    let has_other_texts = has_said && own.peer_urls != advertised;
+    let warn = move || {
+        if !has_other_name && lead_to_same_places(&own.peer_urls, &advertised) {
+            return;
+        }
+        tracing::warn!(
+            local_member_id = %format_args!("{:x}", own.id),
+            name = %name,
+            name_in_data = %own.name,
+            initial_advertise_peer_urls = ?advertised,
+            peer_urls_in_data = ?own.peer_urls,
+            what_to_do = "if this is the data directory of another member, stop this one at once and correct --data-dir; if the member has \
+                          moved, tell the cluster with `etcdctl member update`",
+            "the data is that of a member with another name or other peer URLs, and this server goes on as that member"
+        );
+    };
+    if has_other_name {
+        warn();
+    } else if has_other_texts {
+        // The loop must not wait for a name server. Without a thread, only this warning is lost.
+        drop(Builder::new().name("etchd-lookup".into()).spawn(warn));
     }
-    tracing::warn!(
-        local_member_id = %format_args!("{:x}", own.id),
-        name = %config.cluster.name,
-        name_in_data = %own.name,
-        initial_advertise_peer_urls = ?config.addresses.advertise_peer_urls,
-        peer_urls_in_data = ?own.peer_urls,
-        what_to_do = "if this is the data directory of another member, stop this one at once and correct --data-dir; if the member has \
-                      moved, tell the cluster with `etcdctl member update`",
-        "the data is that of a member with another name or other peer URLs, and this server goes on as that member"
-    );
+}
+
+/// True if each URL of either list is another spelling of one in the other list, or has an address in common with it.
+fn lead_to_same_places(left: &[String], right: &[String]) -> bool {
+    let places = |url: &str| -> Vec<_> {
+        let Ok(url) = urls::parse(url) else { return Vec::new() };
+        let addresses = url.authority.to_socket_addrs().into_iter().flatten();
+        addresses.map(|address| (url.scheme, address)).collect()
+    };
+    let is_in = |url: &String, list: &[String]| {
+        list.iter().any(|other| urls::are_same(url, other))
+            || places(url).iter().any(|place| list.iter().any(|other| places(other).contains(place)))
+    };
+    left.iter().all(|url| is_in(url, right)) && right.iter().all(|url| is_in(url, left))
 }
 
 /// Logs that the cluster knows the addresses of this member.
@@ -175,4 +194,18 @@ fn shell_word(text: &str) -> String {
 /// Logs that a signal ends the server, and that the graceful stop begins.
 pub fn stop(signal: Signal) {
     tracing::info!(signal = signal.name(), "received signal; shutting down");
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_name_beside_its_address_is_no_other_member() {
+        let are_same = |left: &str, right: &str| lead_to_same_places(&[left.to_owned()], &[right.to_owned()]);
+        assert!(are_same("http://localhost:2380", "http://127.0.0.1:2380"));
+        assert!(are_same("http://[fd00::0e5f]:2380", "http://[FD00::e5f]:2380"));
+        assert!(!are_same("http://localhost:2380", "http://127.0.0.1:2381"));
+        assert!(!are_same("https://localhost:2380", "http://127.0.0.1:2380"));
+    }
 }

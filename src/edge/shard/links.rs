@@ -25,7 +25,7 @@ use crate::pure::etcd::snapshot::Snapshot;
 use crate::pure::files::{FileJob, JobToken};
 use crate::pure::node::{Asker, Event as NodeEvent, Node};
 use crate::pure::peers::{
-    self, Answer, CallFailed, ConnectionId, Contact, DialFailed, Effect, Peers, Question,
+    self, Answer, ConnectionId, Contact, DialFailed, Effect, PeerRequest, Peers, Question, QuestionId,
 };
 use crate::pure::raft::{HardState, MemberId, Message};
 use crate::pure::types::Revision;
@@ -42,29 +42,26 @@ const LEAVING: Duration = Duration::from_secs(1);
 /// The connections between this member and all others.
 pub(crate) struct Links {
     peers: Peers,
-    /// Connections that were given up before they were made.
-    given_up: HashSet<ConnectionId>,
+    /// The URLs of the connections that are being made, until the end of their handshakes.
+    dials: HashMap<ConnectionId, String>,
     /// The sockets of connections by their ids in `peers`, and the ids by socket.
     sockets: HashMap<ConnectionId, ConnId>,
     names: HashMap<Key, ConnectionId>,
-    /// The questions that other members were asked. Each has its own connection.
-    asked: HashMap<ConnectionId, (MemberId, Asker)>,
+    /// The questions that other members were asked.
+    asked: HashMap<QuestionId, (MemberId, Asker)>,
     /// Messages that the node wants to be sent.
     messages: Vec<Message>,
-    questions: Vec<(MemberId, Asker, Question)>,
-    answers: Vec<(ConnectionId, Answer)>,
     /// Connections with TLS that other members have made, with the rules that decide about them.
     accepted: Clients,
     /// `None` if there is no certificate.
     secure: Option<Members>,
     /// Checks the signed tokens that other members pass on. `None` if there are no signed tokens.
     jwt: Option<Arc<Jwt>>,
-    /// Connections with TLS to other members, and the URLs of those that are not ready yet.
+    /// Connections with TLS to other members.
     tunnels: HashMap<Key, Tunnel>,
-    secure_dials: HashMap<ConnectionId, String>,
     /// Connections that are closed as soon as the reason was sent to the other side.
     refused: HashSet<Key>,
-    /// Counts the failed TLS connections to other members, so that the log does not repeat each one.
+    /// Counts failed TLS connections and refused snapshots, so that the log does not repeat each one.
     failures: Repeats,
     identity: Identity,
     /// Requests for snapshots that were not begun yet, and snapshots that are being sent.
@@ -97,18 +94,15 @@ impl Links {
         let identity = Identity { cluster_id: config.cluster, member_id: config.member.0 };
         Links {
             peers: Peers::new(config),
-            given_up: HashSet::new(),
+            dials: HashMap::new(),
             sockets: HashMap::new(),
             names: HashMap::new(),
             asked: HashMap::new(),
             messages: Vec::new(),
-            questions: Vec::new(),
-            answers: Vec::new(),
             accepted,
             secure,
             jwt,
             tunnels: HashMap::new(),
-            secure_dials: HashMap::new(),
             refused: HashSet::new(),
             failures: Repeats::default(),
             identity,
@@ -190,7 +184,7 @@ impl Links {
             Ok(Received { plain, has_opened, records }) => {
                 send(&mut self.pieces, io, conn, records);
                 if has_opened {
-                    self.secure_dials.remove(&connection);
+                    self.dials.remove(&connection);
                     self.peers.handle_connected(now, connection);
                 }
                 if !plain.is_empty() {
@@ -246,7 +240,7 @@ impl Links {
 
     fn fail(&mut self, io: &mut impl Io, conn: ConnId, now: Monotonic) {
         let connection = self.close(io, conn);
-        if self.secure_dials.remove(&connection).is_some() {
+        if self.dials.remove(&connection).is_some() {
             self.peers.handle_dial_failed(now, connection, DialFailed::Other);
         } else {
             self.peers.handle_closed(now, connection);
@@ -273,8 +267,13 @@ impl Links {
     }
 
     /// Queues a question of the node to another member.
-    pub(super) fn ask(&mut self, member: MemberId, asker: Asker, question: Question) {
-        self.questions.push((member, asker, question));
+    pub(super) fn ask(&mut self, member: MemberId, asker: Asker, question: Question, now: Monotonic) {
+        self.asked.insert(self.peers.ask(now, member, question), (member, asker));
+    }
+
+    /// Gives up the questions to a former leader.
+    pub(super) fn withdraw_questions(&mut self, now: Monotonic) {
+        self.peers.withdraw_questions(now);
     }
 
     /// Handles the result of a connection attempt.
@@ -286,17 +285,17 @@ impl Links {
         now: Monotonic,
     ) {
         let connection = ConnectionId(token);
-        if self.given_up.remove(&connection) {
-            return;
-        }
+        // The attempt may have been given up.
+        let Some(url) = self.dials.get(&connection).cloned() else { return };
         match result {
             Ok(socket) => {
                 let conn = io.adopt(socket);
                 self.name(conn, connection);
-                let Some(url) = self.secure_dials.get(&connection) else {
+                if !urls::is_secure(&url) {
+                    self.dials.remove(&connection);
                     return self.peers.handle_connected(now, connection);
-                };
-                match self.secure.as_ref().map(|secure| secure.connect(url)) {
+                }
+                match self.secure.as_ref().map(|secure| secure.connect(&url)) {
                     Some(Ok(mut tunnel)) => {
                         send(&mut self.pieces, io, conn, tunnel.records(false));
                         self.tunnels.insert(conn.0, tunnel);
@@ -305,15 +304,15 @@ impl Links {
                 }
             }
             Err(why) => {
-                self.secure_dials.remove(&connection);
+                self.dials.remove(&connection);
                 self.peers.handle_dial_failed(now, connection, why);
             }
         }
     }
 
     /// Queues the node's answer to a question of another member.
-    pub(super) fn answer(&mut self, connection: ConnectionId, answer: Answer) {
-        self.answers.push((connection, answer));
+    pub(super) fn answer(&mut self, request: PeerRequest, answer: &Answer, now: Monotonic) {
+        self.peers.answer(now, request, answer);
     }
 
     /// Queues a snapshot for a member that needs entries which are no longer in the log.
@@ -331,6 +330,12 @@ impl Links {
     #[cfg(any(test, feature = "testing"))]
     pub(crate) fn queues(&self) -> peers::Queues {
         self.peers.queues()
+    }
+
+    /// Lowers the bound of the streams to other members.
+    #[cfg(any(test, feature = "testing"))]
+    pub(crate) fn set_stream_bytes_max(&mut self, bytes: usize) {
+        self.peers.set_stream_bytes_max(bytes);
     }
 
     /// The floor of cleaning that is needed for snapshots that are being sent.
@@ -382,7 +387,7 @@ impl Links {
     /// Handles the end of a step in storing a received snapshot.
     pub(super) fn received(&mut self, node: &mut Node, result: Result<(), FileError>, now: Monotonic) {
         let Some(news) = self.receiver.handle_done(result) else { return };
-        let answer = match (news, self.incoming.take()) {
+        let (connection, taken) = match (news, self.incoming.take()) {
             (Ok(JobResult::Kept(bytes)), Some((connection, message))) => {
                 self.incoming = Some((connection, message));
                 return self.peers.handle_snapshot_kept(now, connection, bytes);
@@ -406,23 +411,23 @@ impl Links {
                 return;
             }
         };
-        match answer {
-            (connection, Ok(())) => self.peers.answer(now, connection, &Answer::Done),
-            (connection, Err(text)) => {
-                tracing::error!(error = text, "a snapshot of another member can't be taken");
-                self.peers.refuse_snapshot(now, connection, &text);
-            }
+        if let Err(error) = &taken
+            && let Some(repeated) = self.failures.count(error.clone(), now)
+        {
+            let repeated = (repeated > 0).then_some(repeated);
+            tracing::error!(error, repeated, "a snapshot of another member can't be taken");
         }
+        self.peers.answer_snapshot(now, connection, taken.as_ref().copied().map_err(String::as_str));
     }
 
     /// Begins to receive a snapshot. An earlier one that is incomplete is given up, because its sender is no
     /// longer the leader, or has lost its connection.
     fn begin_incoming(&mut self, node: &Node, connection: ConnectionId, message: Message, now: Monotonic) {
         if node.is_replaced() {
-            return self.peers.refuse_snapshot(now, connection, "another snapshot was taken");
+            return self.peers.answer_snapshot(now, connection, Err("another snapshot was taken"));
         }
         if let Some((former, _)) = self.incoming.replace((connection, message)) {
-            self.peers.refuse_snapshot(now, former, "another snapshot comes");
+            self.peers.answer_snapshot(now, former, Err("another snapshot comes"));
         }
         self.receiver.begin();
     }
@@ -440,21 +445,8 @@ impl Links {
     ) -> Result<bool, Removed> {
         self.follow_members(node, now);
         node.handle_event(NodeEvent::Connected(self.connected()), now);
-        for (connection, answer) in std::mem::take(&mut self.answers) {
-            self.peers.answer(now, connection, &answer);
-        }
         if !self.messages.is_empty() {
             self.peers.send(now, std::mem::take(&mut self.messages));
-        }
-        for (member, asker, question) in std::mem::take(&mut self.questions) {
-            let found = self.members.iter().find(|other| other.id == member.0);
-            let Some(url) = found.and_then(|other| other.peer_urls.first()) else {
-                // The member was removed in the meantime.
-                node.handle_event(NodeEvent::Answered { member, asker, answer: Err(CallFailed::Lost) }, now);
-                continue;
-            };
-            let connection = self.peers.ask(now, url, &question);
-            self.asked.insert(connection, (member, asker));
         }
         let is_busy = self.turn_snapshots(node, now);
         self.accepted.turn(now);
@@ -465,7 +457,16 @@ impl Links {
         if let Some(job) = self.receiver.poll_job() {
             io.file_job(JobToken::Received, FileJob::Receive(job));
         }
-        Ok(has_news || is_busy)
+        let may_forward = self.tell_forwarding_room(node, now);
+        Ok(has_news || is_busy || may_forward)
+    }
+
+    /// Tells a follower how much the stream to its leader takes. Returns true if proposals have waited for this room.
+    fn tell_forwarding_room(&self, node: &mut Node, now: Monotonic) -> bool {
+        let Some(leader) = node.status().leader().filter(|_| !node.status().leads()) else { return false };
+        let bytes = self.peers.forwarding_room(leader);
+        node.handle_event(NodeEvent::ForwardingRoom(bytes), now);
+        bytes > 0 && node.status().holds_proposals() && !node.is_replaced()
     }
 
     /// Begins to connect to new members, and ends the connections to removed ones after a while.
@@ -495,18 +496,16 @@ impl Links {
         while let Some(effect) = self.peers.poll_effect(now) {
             match effect {
                 Effect::Dial { connection, url } => {
-                    io.dial(connection.0, &url, self.peers.dial_timeout());
-                    if urls::is_secure(&url) {
-                        self.secure_dials.insert(connection, url);
-                    }
+                    io.dial(connection.0, &url);
+                    self.dials.insert(connection, url);
                 }
                 Effect::Write { connection, bytes } => self.write(io, connection, bytes),
                 Effect::Close(connection) => {
-                    self.secure_dials.remove(&connection);
+                    let is_dialled = self.dials.remove(&connection).is_some();
                     if let Some(conn) = self.sockets.get(&connection).copied() {
                         self.close(io, conn);
-                    } else {
-                        self.given_up.insert(connection);
+                    } else if is_dialled {
+                        io.cancel_dial(connection.0);
                     }
                 }
                 Effect::Pause(connection) => self.with_socket(connection, |conn| io.pause_receive(conn)),
@@ -532,29 +531,30 @@ impl Links {
                     node.handle_event(NodeEvent::Gone(member), now);
                 }
                 Effect::Removed => return Err(Removed),
-                Effect::Asked { connection, question } => {
+                Effect::Asked { request, question } => {
                     let answer = match question {
-                        Question::Clock => Some(Answer::Clock(io.unix_seconds() * 1_000_000_000)),
+                        Question::Clock => Some(Answer::Clock(io.unix_time())),
                         question => {
                             let claims = match (&self.jwt, &question) {
                                 (Some(jwt), Question::Promote { token, .. }) => {
-                                    jwt.verify(token, io.unix_seconds())
+                                    jwt.verify(token, io.unix_time().as_secs())
                                 }
                                 _ => None,
                             };
                             let signed_for = claims.as_ref().map(|claims| &claims.name[..]);
-                            node.answer_member(connection, &question, signed_for, now)
+                            node.answer_member(request, &question, signed_for, now)
                         }
                     };
                     has_news |= answer.is_none();
-                    answer.iter().for_each(|answer| self.peers.answer(now, connection, answer));
+                    answer.iter().for_each(|answer| self.peers.answer(now, request, answer));
                 }
-                Effect::Answered { connection, reply } => {
+                Effect::Answered { question, reply } => {
                     has_news = true;
-                    if let Some((member, asker)) = self.asked.remove(&connection) {
+                    if let Some((member, asker)) = self.asked.remove(&question) {
                         node.handle_event(NodeEvent::Answered { member, asker, answer: reply }, now);
                     }
                 }
+                Effect::Probed(probe) => self.peers.compare_clock(now, probe, io.unix_time()),
                 Effect::SnapshotWanted(to) => {
                     has_news = true;
                     if let Some(outgoing) = self.outgoing.get_mut(&to) {

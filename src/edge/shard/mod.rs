@@ -252,7 +252,12 @@ impl<I: Io> Loop<I> {
         let now = self.io.now();
         if let Some(shard) = &mut self.shard {
             let io = &self.io;
-            shard.front.read_clocks(|| io.unix_seconds(), || io.cpu_time(), || io.processor_waits(), now);
+            shard.front.read_clocks(
+                || io.unix_time().as_secs(),
+                || io.cpu_time(),
+                || io.processor_waits(),
+                now,
+            );
         }
         self.tell_if_blocked(due, now);
         for completion in completions.drain(..) {

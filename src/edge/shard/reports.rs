@@ -50,6 +50,19 @@ pub(super) fn log_link(news: &News, own: &Identity) {
             local_member_cluster_id = cluster,
             "request cluster ID mismatch: a member of another cluster looks for its own here"
         ),
+        News::SnapshotFailed { member, reason } => tracing::warn!(
+            remote_peer_id = %format_args!("{:x}", member.0),
+            error = reason,
+            what_to_do = "look whether the member can be reached at its peer URL and has room on its disk; it is tried again after growing pauses",
+            "failed to send database snapshot"
+        ),
+        News::ClockBehind { probe, drift } => tracing::warn!(
+            round_tripper_name = "ROUND_TRIPPER_RAFT_MESSAGE",
+            remote_peer_id = %format_args!("{:x}", probe.member.0),
+            clock_drift = %go_duration(*drift),
+            rtt = %go_duration(probe.round_trip),
+            "prober found high clock drift"
+        ),
     }
 }
 

@@ -207,8 +207,11 @@ impl Sequencer {
                 Effect::Send(message) => self.links().send(message),
                 Effect::SendSnapshot(message) => self.links().send_snapshot(message),
                 Effect::Restore(hard_state) => self.links().restore(hard_state),
-                Effect::Answer(connection, answer) => self.links().answer(connection, answer),
-                Effect::Ask { member, asker, question } => self.links().ask(member, asker, question),
+                Effect::Answer(request, answer) => self.links().answer(request, &answer, io.now()),
+                Effect::Ask { member, asker, question } => {
+                    self.links().ask(member, asker, question, io.now())
+                }
+                Effect::WithdrawQuestions => self.links().withdraw_questions(io.now()),
                 Effect::Retire(garbage) => self.publisher.retire(garbage),
                 Effect::Replies(replies) => {
                     for reply in replies {

@@ -6,6 +6,12 @@ use std::net::{IpAddr, ToSocketAddrs};
 use super::certificate;
 use super::error_text::quoted;
 
+/// True if [`check`] has to ask name servers.
+pub(super) fn needs_lookup(certificate: &[u8], address: IpAddr) -> bool {
+    let (addresses, names) = certificate::hosts(certificate);
+    !names.is_empty() && !addresses.contains(&address.to_canonical())
+}
+
 /// Checks that a certificate (DER) that names hosts or addresses names the address of the connection. Names
 /// are resolved in both directions, because a pattern can only be compared with the names that belong to the
 /// address. This may take seconds.

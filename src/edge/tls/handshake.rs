@@ -48,7 +48,7 @@ pub(super) enum State {
 }
 
 impl Handshake {
-    /// Does the expensive work for the bytes that the client has sent.
+    /// Does the expensive work for the bytes that the client has sent. [`Handshake::admit`] has to follow.
     pub(super) fn advance(&mut self, server: &Server) -> Step {
         let mut output = Vec::new();
         let state = match self.try_advance(server, &mut output) {
@@ -72,12 +72,26 @@ impl Handshake {
         if connection.is_handshaking() {
             return Ok(State::Waiting);
         }
-        match server.admit(connection, self.client.map(|client| client.ip())) {
-            Ok(common_name) => Ok(State::Done { plain, is_over, common_name }),
-            Err(refusal) => {
-                records::close(connection, output);
-                Ok(State::Failed(refusal.into_text()))
+        Ok(State::Done { plain, is_over, common_name: None })
+    }
+
+    /// True if [`Handshake::admit`] may wait for a name server.
+    pub(super) fn needs_lookup(&self, server: &Server, step: &Step) -> bool {
+        let done = self.connection.as_ref().filter(|_| matches!(step.state, State::Done { .. }));
+        done.is_some_and(|connection| server.needs_lookup(connection, self.client.map(|client| client.ip())))
+    }
+
+    /// Decides whether the client is let in, if `step` has completed its handshake.
+    pub(super) fn admit(&mut self, server: &Server, mut step: Step) -> Step {
+        if let (State::Done { common_name, .. }, Some(connection)) = (&mut step.state, &mut self.connection) {
+            match server.admit(connection, self.client.map(|client| client.ip())) {
+                Ok(name) => *common_name = name,
+                Err(refusal) => {
+                    records::close(connection, &mut step.output);
+                    step.state = State::Failed(refusal.into_text());
+                }
             }
         }
+        step
     }
 }

@@ -119,6 +119,12 @@ impl Server {
         UnbufferedServerConnection::new(Arc::clone(&self.config))
     }
 
+    /// True if [`Server::admit`] may ask name servers about this client.
+    pub(super) fn needs_lookup(&self, connection: &CommonState, client: Option<IpAddr>) -> bool {
+        let leaf = connection.peer_certificates().and_then(<[_]>::first).filter(|_| self.checks_address);
+        leaf.zip(client).is_some_and(|(leaf, client)| address::needs_lookup(leaf, client))
+    }
+
     /// Decides whether a client that has finished its handshake is let in. Returns the common name of its
     /// certificate if that identifies the user. It may ask name servers about the client's address.
     ///

@@ -1,6 +1,7 @@
 //! The threads that make and check signatures, so that no core that serves clients has to.
 //!
-//! Always true: each job comes back once, as long as its shard exists. No thread waits for room in a queue.
+//! Always true: each job comes back once, as long as its shard exists. No thread waits for room in a queue, and
+//! no handshake waits for the name lookups of another one.
 
 use std::io;
 use std::sync::mpsc::{Receiver, Sender, SyncSender, channel, sync_channel};
@@ -71,10 +72,16 @@ impl HandshakeThreads {
                 let next = || asked.lock().unwrap_or_else(PoisonError::into_inner).recv();
                 while let Ok((mut handshake, reply)) = next() {
                     let step = handshake.advance(&server);
-                    // A shard that has ended does not take results any more.
-                    if reply.results.send((handshake, step)).is_ok() {
-                        reply.waker.wake();
-                    }
+                    let (needs_lookup, server) =
+                        (handshake.needs_lookup(&server, &step), Arc::clone(&server));
+                    let finish = move || {
+                        let step = handshake.admit(&server, step);
+                        // A shard that has ended does not take results any more.
+                        if reply.results.send((handshake, step)).is_ok() {
+                            reply.waker.wake();
+                        }
+                    };
+                    if needs_lookup { run_aside(finish) } else { finish() }
                 }
             };
             Builder::new().name("etchd-tls".into()).spawn(work)?;
@@ -87,6 +94,17 @@ impl HandshakeThreads {
         // The channel is bounded by the number of handshakes that the threads may have.
         let (results, back) = channel();
         HandshakeQueue { threads: self.clone(), reply: Reply { results, waker }, results: back, away: 0 }
+    }
+}
+
+/// Does work on a thread of its own, or on this one if the system allows no more threads. `HANDSHAKES_AT_ONCE` bounds
+/// their number, and only clients with a valid certificate get this far.
+fn run_aside<F: FnOnce() + Send + 'static>(work: F) {
+    let (give, take) = channel::<F>();
+    // A thread that was not started has dropped its receiver.
+    drop(Builder::new().name("etchd-lookup".into()).spawn(move || take.recv().map(|work| work())));
+    if let Err(refused) = give.send(work) {
+        refused.0();
     }
 }
 

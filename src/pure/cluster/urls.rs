@@ -2,6 +2,7 @@
 //! error texts are etcd's.
 
 use std::fmt;
+use std::net::IpAddr;
 
 /// Why a text is not a valid URL, in etcd's words.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -78,6 +79,19 @@ impl Url {
         format!("{}{}", self.authority, self.path)
     }
 
+    /// The URL in the one spelling by which it is compared: an address in its shortest form, a name in lower case, and
+    /// the port without leading zeros. Ids of members and clusters are made from [`Url::as_str`] instead, as in etcd.
+    pub fn normalized(&self) -> Url {
+        let Some((host, port)) = self.host_port().filter(|_| !self.scheme.is_unix()) else {
+            return self.clone();
+        };
+        // The zone names an interface, whose case matters.
+        let (host, zone) = host.split_at(host.find('%').unwrap_or(host.len()));
+        let address = host.parse::<IpAddr>().map(|address| address.to_canonical().to_string());
+        let port = port.parse::<u16>().map_or(port.to_owned(), |port| port.to_string());
+        self.with_host_port(&(address.unwrap_or_else(|_| host.to_ascii_lowercase()) + zone), &port)
+    }
+
     /// A URL with the same scheme and another host and port.
     pub fn with_host_port(&self, host: &str, port: &str) -> Url {
         let authority =
@@ -119,6 +133,13 @@ pub fn parse(text: &str) -> Result<Url, UrlError> {
         path: parts.path.to_owned(),
         text: format!("{}{}", scheme.name(), &text[parts.scheme.len()..]),
     })
+}
+
+/// True if two texts are spellings of one URL.
+pub fn are_same(left: &str, right: &str) -> bool {
+    left == right
+        || parse(left)
+            .is_ok_and(|left| parse(right).is_ok_and(|right| left.normalized() == right.normalized()))
 }
 
 /// True for a URL that needs TLS.
@@ -263,6 +284,23 @@ mod tests {
         assert_eq!(parse("unix:/run/x.sock").unwrap().socket_path(), "/run/x.sock");
         assert!(parse("unix://localhost:m1").unwrap_err().0.contains("invalid port"));
         assert_eq!(parse("unix://localhost:2379").unwrap().socket_path(), "localhost:2379");
+    }
+
+    #[test]
+    fn spellings_of_one_address_are_the_same() {
+        for (left, right, expected) in [
+            ("http://[::1]:2380", "http://[0:0:0:0:0:0:0:1]:2380", true),
+            ("http://[fd00::e5f]:2380", "HTTP://[FD00::0E5F]:02380", true),
+            ("http://[::ffff:10.0.0.1]:1", "http://10.0.0.1:1", true),
+            ("http://Host:1", "http://host:1", true),
+            ("http://[fe80::01%25eth0]:1", "http://[fe80::1%25eth0]:1", true),
+            ("http://[fe80::1%25eth0]:1", "http://[fe80::1%25eth1]:1", false),
+            ("http://[::1]:2380", "http://[::2]:2380", false),
+            ("http://[::1]:2380", "https://[::1]:2380", false),
+            ("unix://A:1", "unix://a:1", false),
+        ] {
+            assert_eq!(are_same(left, right), expected, "{left} {right}");
+        }
     }
 
     #[test]

@@ -19,6 +19,7 @@ use bytes::Bytes;
 
 use super::import::{self, Import, ImportAs};
 use super::source::{Identity, Source};
+use crate::limits::peers::SNAPSHOTS_REFUSED_UNSEEN_MAX;
 use crate::pure::files::ReceiveJob;
 use crate::pure::raft::{HardState, MemberId};
 use crate::pure::types::{LogIndex, Term};
@@ -45,13 +46,20 @@ pub struct Receiver {
     is_waiting: bool,
     /// What the end of that job means; `None` if the job belongs to a database that was given up.
     outcome: Option<JobResult>,
+    /// Bytes of the current database that have come.
+    bytes: u64,
+    /// Bytes that the last database had at least when it could not be kept, and the number of further ones that are
+    /// expected to have as many. They are refused at their beginning if the disk has too little room.
+    too_large: (u64, u32),
 }
 
 impl Receiver {
     /// Starts with a new database and gives up the one before.
     pub fn begin(&mut self) {
         self.give_up();
-        self.jobs.push_back(ReceiveJob::Begin);
+        let (bytes, times) = &mut self.too_large;
+        self.jobs.push_back(ReceiveJob::Begin(if *times > 0 { *bytes } else { 0 }));
+        (*times, self.bytes) = (times.saturating_sub(1), 0);
     }
 
     /// Adds the next part of the database.
@@ -86,11 +94,14 @@ impl Receiver {
         let job = self.jobs.pop_front()?;
         self.is_waiting = true;
         self.outcome = Some(match &job {
-            ReceiveJob::Begin => JobResult::Kept(0),
+            ReceiveJob::Begin(_) => JobResult::Kept(0),
             ReceiveJob::Add(parts) => JobResult::Kept(parts.iter().map(Bytes::len).sum()),
             ReceiveJob::Sync => JobResult::Durable,
             ReceiveJob::Mark(_) => JobResult::Marked,
         });
+        if let Some(JobResult::Kept(bytes)) = self.outcome {
+            self.bytes += bytes as u64;
+        }
         Some(job)
     }
 
@@ -101,6 +112,9 @@ impl Receiver {
         let outcome = self.outcome.take()?;
         if result.is_err() {
             self.give_up();
+            if self.bytes > 0 {
+                self.too_large = (self.bytes, SNAPSHOTS_REFUSED_UNSEEN_MAX);
+            }
         }
         Some(result.map(|()| outcome))
     }
@@ -194,7 +208,7 @@ mod tests {
     fn parts_that_wait_are_written_together() {
         let mut receiver = Receiver::default();
         receiver.begin();
-        assert_eq!(receiver.poll_job(), Some(ReceiveJob::Begin));
+        assert_eq!(receiver.poll_job(), Some(ReceiveJob::Begin(0)));
         (0..2).for_each(|_| receiver.add(PART));
         receiver.end();
         assert_eq!(receiver.poll_job(), None, "one at a time");
@@ -211,14 +225,35 @@ mod tests {
         let mut receiver = Receiver::default();
         receiver.begin();
         receiver.add(PART);
-        assert_eq!(receiver.poll_job(), Some(ReceiveJob::Begin));
+        assert_eq!(receiver.poll_job(), Some(ReceiveJob::Begin(0)));
         receiver.begin();
         assert_eq!(receiver.poll_job(), None, "the former one's job is not done");
         assert_eq!(receiver.handle_done(Err(())), None);
-        assert_eq!(receiver.poll_job(), Some(ReceiveJob::Begin));
+        assert_eq!(receiver.poll_job(), Some(ReceiveJob::Begin(0)));
         receiver.add(PART);
         assert_eq!(receiver.handle_done(Err("full")), Some(Err("full")));
         assert_eq!(receiver.poll_job(), None);
+    }
+
+    #[test]
+    fn after_a_failure_the_next_databases_need_room_from_the_beginning() {
+        let mut receiver = Receiver::default();
+        receiver.begin();
+        receiver.add(PART);
+        for result in [Ok(()), Err("full")] {
+            receiver.poll_job();
+            receiver.handle_done(result);
+        }
+        let refused = |_| {
+            receiver.begin();
+            receiver.add(PART);
+            let job = receiver.poll_job();
+            receiver.handle_done(Err("full"));
+            job
+        };
+        let mut jobs: Vec<_> = (0..=SNAPSHOTS_REFUSED_UNSEEN_MAX).map(refused).collect();
+        assert_eq!(jobs.pop(), Some(Some(ReceiveJob::Begin(0))), "the store may have shrunk");
+        assert!(jobs.iter().all(|job| *job == Some(ReceiveJob::Begin(3))), "{jobs:?}");
     }
 
     #[test]

@@ -123,7 +123,7 @@ impl Context {
             call.prefix = message.and_then(|message| meter::prefix_of(call.origin.rpc, message));
         }
         call.outstanding_bytes = self.sequencer.ask(key, ask);
-        self.shares.asked(call.origin.client, call.origin.rpc, call.outstanding_bytes);
+        self.shares.asked(call.origin.client, call.outstanding_bytes);
     }
 
     /// True while the turn has work for requests of the current connection, and its client has credits.

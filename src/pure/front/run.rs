@@ -210,7 +210,7 @@ pub(super) fn take_reply(
 ) {
     context.sequencer.answered(call.outstanding_bytes);
     let took = context.now.0.saturating_sub(call.origin.begun.0);
-    context.shares.answered(call.origin.client, call.origin.rpc, call.outstanding_bytes, took, units);
+    context.shares.answered(call.origin.client, call.outstanding_bytes, took, units);
     if units >= limits::usage::LONG_APPLY_UNITS && context.meter.is_sample(Occasion::LongApply) {
         // The usual work for a write of this size was counted with the request.
         let beyond = u64::from(units).saturating_sub(meter::write_units(call.outstanding_bytes));

@@ -13,13 +13,12 @@ use super::config::Peer;
 use super::pace::{Bucket, Pace};
 use super::sequencer::{Outstanding, SequencerLink};
 use crate::limits::shares::{
-    APPLY_UNITS_MAX, BYTE_NANOSECONDS, CREDITS_FOR_EACH_FREE_ONE, LEASE_QUESTIONS_MAX, PROPOSAL_NANOSECONDS,
-    REPLICATED_BYTES_MAX, SHARED_APPLY_UNITS_MAX, TURN_UNITS, URGENT_CREDITS_FOR_EACH_FREE_ONE,
-    WINDOW_BYTES_MIN, WINDOW_PROPOSALS_MIN,
+    APPLY_UNITS_MAX, BYTE_NANOSECONDS, CREDITS_FOR_EACH_FREE_ONE, PROPOSAL_NANOSECONDS,
+    SHARED_APPLY_UNITS_MAX, TURN_UNITS, URGENT_CREDITS_FOR_EACH_FREE_ONE, WINDOW_BYTES_MIN,
+    WINDOW_PROPOSALS_MIN,
 };
 use crate::limits::slice::PROPOSAL_UNITS;
 use crate::limits::usage::NAME_BYTES_MAX;
-use crate::pure::api::rpcs::Rpc;
 use crate::pure::node::View;
 use crate::pure::usage::{Board, ClientTotals};
 use crate::stdx::slab::{Key, Slab};
@@ -39,10 +38,6 @@ fn name_of(user: Option<&str>, peer: &Peer) -> Vec<u8> {
     }
 }
 
-fn is_lease_question(rpc: Rpc) -> bool {
-    matches!(rpc, Rpc::LeaseKeepAlive | Rpc::LeaseTimeToLive)
-}
-
 struct Share {
     totals: Arc<ClientTotals>,
     is_user: bool,
@@ -50,8 +45,6 @@ struct Share {
     /// All requests that the sequencer has not answered, and the number of proposals among them.
     outstanding: Outstanding,
     proposals: usize,
-    /// The number of questions about a lease among them, which only the leader can answer.
-    lease_questions: usize,
     /// The last turn in which the client's requests were handled, and their units of work in it.
     worked: (u64, u32),
     bucket: Bucket,
@@ -78,9 +71,6 @@ pub struct Shares {
     turn: u64,
     /// True while authentication is on.
     has_users: bool,
-    /// True if the cluster has other members and a leader. Without a leader no request ends, and bounds on them would hold back the
-    /// client's other requests, such as an operator's question for the status.
-    is_replicating: bool,
     /// True while several clients send requests to the member.
     is_core_shared: bool,
     /// While several clients write: the proposals that each may have under way. Its shards get equal parts of them.
@@ -102,7 +92,6 @@ impl Shares {
             by_name: BTreeMap::new(),
             turn: 0,
             has_users: false,
-            is_replicating: false,
             is_core_shared: false,
             window: None,
             apply_units_max: usize::MAX,
@@ -129,7 +118,6 @@ impl Shares {
                 connections: 0,
                 outstanding: Outstanding::default(),
                 proposals: 0,
-                lease_questions: 0,
                 worked: (0, 0),
                 bucket: Bucket::default(),
                 apply_units: 0,
@@ -159,7 +147,7 @@ impl Shares {
 
     /// Notes a request to the sequencer. Only proposals have `bytes`.
     #[inline]
-    pub fn asked(&mut self, client: ClientKey, rpc: Rpc, bytes: usize) {
+    pub fn asked(&mut self, client: ClientKey, bytes: usize) {
         let Some(share) = self.clients.get_mut(client) else { return };
         share.outstanding.add(bytes);
         if bytes > 0 {
@@ -172,14 +160,12 @@ impl Shares {
             if self.writers.len() < 2 && self.writers.first().is_none_or(|first| !Arc::ptr_eq(first, name)) {
                 self.writers.push(Arc::clone(name));
             }
-        } else {
-            share.lease_questions += usize::from(is_lease_question(rpc));
         }
     }
 
     /// Notes the reply to such a request, which came after so many nanoseconds. The sequencer has done `units` of work for it.
     #[inline]
-    pub fn answered(&mut self, client: ClientKey, rpc: Rpc, bytes: usize, nanoseconds: u64, units: u32) {
+    pub fn answered(&mut self, client: ClientKey, bytes: usize, nanoseconds: u64, units: u32) {
         let Some(share) = self.clients.get_mut(client) else { return };
         share.outstanding.remove(bytes);
         if units > PROPOSAL_UNITS {
@@ -192,8 +178,6 @@ impl Shares {
                 share.totals.note_writing(false);
             }
             self.quickest = Some(self.quickest.map_or(nanoseconds, |quickest| quickest.min(nanoseconds)));
-        } else {
-            share.lease_questions -= usize::from(is_lease_question(rpc));
         }
         if share.connections == 0 {
             self.forget_if_gone(client);
@@ -204,12 +188,11 @@ impl Shares {
     #[inline]
     pub fn has_room(&self, client: ClientKey, link: &SequencerLink) -> bool {
         let Some(share) = self.clients.get(client) else { return link.has_credit() };
-        let (parts, bytes) = (share.totals.writing_shards(), share.outstanding.bytes);
         self.has_credit(share, link, CREDITS_FOR_EACH_FREE_ONE)
             && share.proposals * share.apply_units < self.apply_units_max
-            && (!self.is_replicating || bytes * parts < REPLICATED_BYTES_MAX)
             && self.window.is_none_or(|window| {
-                share.proposals * parts < window.requests && bytes * parts < window.bytes
+                let parts = share.totals.writing_shards();
+                share.proposals * parts < window.requests && share.outstanding.bytes * parts < window.bytes
             })
     }
 
@@ -220,20 +203,18 @@ impl Shares {
             .is_some_and(|share| self.has_credit(share, link, URGENT_CREDITS_FOR_EACH_FREE_ONE))
     }
 
-    /// True if the client has fewer than so many credits for each one that is still free, and may ask the leader once more.
+    /// True if the client has fewer than so many credits for each one that is still free.
     #[inline]
     fn has_credit(&self, share: &Share, link: &SequencerLink, for_each_free_one: usize) -> bool {
         let free = link.free();
         share.outstanding.requests < for_each_free_one * free.requests
             && share.outstanding.bytes < for_each_free_one * free.bytes
-            && (!self.is_replicating || share.lease_questions < LEASE_QUESTIONS_MAX)
     }
 
     /// Begins a turn.
     pub fn begin_turn(&mut self, view: &View) {
         self.turn += 1;
         self.has_users = view.auth.is_enabled();
-        self.is_replicating = view.members.len() > 1 && view.leader != 0;
         self.pace.begin_turn(view.settings.greedy_percent);
     }
 
@@ -328,11 +309,11 @@ mod tests {
         let (board, now) = (Board::default(), Monotonic(0));
         let mut shares = Shares::new(&board);
         let (first, _) = shares.join(None, &Peer::default(), &board, now);
-        shares.asked(first, Rpc::Put, 10);
+        shares.asked(first, 10);
         shares.leave(first);
         assert_eq!(shares.join(None, &Peer::default(), &board, now).0, first);
         shares.leave(first);
-        shares.answered(first, Rpc::Put, 10, 0, 0);
+        shares.answered(first, 10, 0, 0);
         assert!(shares.clients.is_empty() && shares.by_name.is_empty());
     }
 
@@ -344,11 +325,11 @@ mod tests {
             shares.quickest = Some(0);
             shares.adapt(false, true);
             let (client, _) = shares.join(None, &Peer::default(), &board, Monotonic(0));
-            (0..WINDOW_PROPOSALS_MIN / 2).for_each(|_| shares.asked(client, Rpc::Put, 1));
+            (0..WINDOW_PROPOSALS_MIN / 2).for_each(|_| shares.asked(client, 1));
             client
         });
         assert!(!shards[0].has_room(clients[0], &link));
-        (0..WINDOW_PROPOSALS_MIN / 2).for_each(|_| shards[1].answered(clients[1], Rpc::Put, 1, 0, 0));
+        (0..WINDOW_PROPOSALS_MIN / 2).for_each(|_| shards[1].answered(clients[1], 1, 0, 0));
         assert!(shards[0].has_room(clients[0], &link));
     }
 
@@ -359,8 +340,8 @@ mod tests {
         let (client, _) = shares.join(None, &Peer::default(), &board, Monotonic(0));
         let mut window_after = |times: &[u64], is_shared| {
             for nanoseconds in times {
-                shares.asked(client, Rpc::Put, 1);
-                shares.answered(client, Rpc::Put, 1, *nanoseconds, 0);
+                shares.asked(client, 1);
+                shares.answered(client, 1, *nanoseconds, 0);
             }
             shares.adapt(false, is_shared);
             shares.window.map(|window| window.requests)

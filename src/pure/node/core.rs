@@ -101,6 +101,16 @@ impl Core {
         self.raft.role() == Role::Leader
     }
 
+    /// The leader, if it is known.
+    pub fn leader(&self) -> Option<MemberId> {
+        self.raft.leader()
+    }
+
+    /// True if proposals wait because Raft had no leader or no room for them.
+    pub fn holds_proposals(&self) -> bool {
+        self.requests.are_held()
+    }
+
     /// True if a leader is known.
     pub fn has_leader(&self) -> bool {
         self.raft.leader().is_some()

@@ -7,7 +7,7 @@ use super::reports::Report;
 use super::view::View;
 use crate::pure::files::{FileJob, FileName, JobToken};
 use crate::pure::mvcc::Retired;
-use crate::pure::peers::{self, Answer, CallFailed, ConnectionId, Question};
+use crate::pure::peers::{self, Answer, CallFailed, PeerRequest, Question};
 use crate::pure::raft::{HardState, MemberId, Message};
 use crate::stdx::time::Monotonic;
 
@@ -26,6 +26,8 @@ pub enum Event {
     /// For each of the other members, the time since which it has been heard without a break. Members that
     /// are away are not in the list.
     Connected(Vec<(MemberId, Monotonic)>),
+    /// The stream to the leader takes this many bytes of proposals now.
+    ForwardingRoom(usize),
     /// A message to this member was lost.
     Unreachable(MemberId),
     /// Nothing listens at this member's addresses: its process is gone.
@@ -78,8 +80,10 @@ pub enum Effect {
         /// The question.
         question: Question,
     },
+    /// Give up the questions to the leader, because it has changed. Each still gets its [`Event::Answered`].
+    WithdrawQuestions,
     /// Answer a question of another member that had to wait (see `Node::answer_member`).
-    Answer(ConnectionId, Answer),
+    Answer(PeerRequest, Answer),
     /// Send these replies to their shards, in this order.
     Replies(Vec<FromSequencer>),
     /// Write something into the operator's log.

@@ -10,7 +10,7 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 
 use crate::pure::mvcc::{CompactionHashWalk, HashKv, HashWalk, HistoryHash, OutOfReach, Store};
-use crate::pure::peers::{Answer, ConnectionId};
+use crate::pure::peers::{Answer, PeerRequest};
 use crate::pure::types::Revision;
 use crate::stdx::work::{Step, Work};
 
@@ -32,7 +32,7 @@ pub(super) struct Hashes {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Requester {
     /// Another member.
-    Member(ConnectionId),
+    Member(PeerRequest),
     /// The comparison of the members' data.
     Comparison,
 }

@@ -5,17 +5,18 @@
 //! leads, and to apply everything that was committed when the question came. A keepalive for a lease that it knows waits only
 //! for a revoke of that lease. A turn lists only so many keys of leases, so that such questions hold up nobody else.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
 use super::core::Core;
 use super::effects::Effect;
 use super::leases::Leases;
 use super::membership::Membership;
-use super::messages::{Asker, Recipient, Refusal, Reply, Ticket};
+use super::messages::{Asker, Recipient, Refusal, Reply};
 use super::pending_revokes::PendingRevokes;
 use super::read_index::{ReadIndex, Reader};
 use super::requests::Waiter;
+use crate::limits::peers::APPLY_WAIT_MILLISECONDS;
 use crate::limits::slice::LEASE_LIST_UNITS;
 use crate::pure::api::requests::{LeaseCheckpoint, Operation};
 use crate::pure::api::status;
@@ -33,10 +34,15 @@ const ASK_AGAIN: Duration = Duration::from_millis(50);
 #[derive(Default)]
 pub(super) struct LeaderQueries {
     waiting: VecDeque<Waiting>,
+    /// The questions of clients that the leader was asked, by their numbers. The first one is given up first.
+    asked: BTreeMap<u64, Waiting>,
+    /// The number of questions that have come.
+    count: u64,
     revokes: PendingRevokes,
 }
 
 struct Waiting {
+    number: u64,
     recipient: Recipient,
     question: Question,
     came: Monotonic,
@@ -45,9 +51,8 @@ struct Waiting {
     committed: LogIndex,
     /// The time at which the question is given up.
     until: Monotonic,
-    /// The time at which the leader is asked, for the first time or again. It is `None` while an answer is
-    /// expected.
-    ask_at: Option<Monotonic>,
+    /// The time at which the leader is asked, for the first time or again.
+    ask_at: Monotonic,
 }
 
 /// The parts of a leader that have the answers.
@@ -62,7 +67,15 @@ struct Leader<'a> {
 
 impl LeaderQueries {
     pub(super) fn next_timeout(&self) -> Option<Monotonic> {
-        self.waiting.iter().flat_map(|waiting| [Some(waiting.until), waiting.ask_at]).flatten().min()
+        let waiting = self.waiting.iter().map(|waiting| waiting.until.min(waiting.ask_at));
+        waiting.chain(self.asked.values().take(1).map(|asked| asked.until)).min()
+    }
+
+    /// Has the questions to the former leader given up, so that the next one is asked.
+    pub(super) fn leader_changed(&self, core: &mut Core) {
+        if !self.asked.is_empty() {
+            core.effects.push_back(Effect::WithdrawQuestions);
+        }
     }
 
     /// Answers the question if this member can. Otherwise keeps it until the leader has answered.
@@ -79,7 +92,9 @@ impl LeaderQueries {
         let mut leader =
             Leader { leases, reads, membership, revokes: &mut self.revokes, listing: Work::new(0) };
         let (came, committed, until) = (core.now, core.raft.committed(), core.now + core.request_timeout());
-        let waiting = Waiting { recipient, question, came, committed, until, ask_at: Some(came) };
+        self.count += 1;
+        let waiting =
+            Waiting { number: self.count, recipient, question, came, committed, until, ask_at: came };
         if !leader.answer(core, &waiting) {
             self.waiting.push_back(waiting);
         }
@@ -94,37 +109,36 @@ impl LeaderQueries {
         reads: &mut ReadIndex,
         membership: &mut Membership,
     ) -> bool {
+        while let Some(late) = self.asked.first_entry().filter(|first| first.get().until <= core.now) {
+            give_up(core, &late.remove());
+        }
         if self.waiting.is_empty() {
             return false;
         }
         let listing = Work::new(LEASE_LIST_UNITS);
         let mut leader = Leader { leases, reads, membership, revokes: &mut self.revokes, listing };
-        let found = core.raft.leader();
-        let other = found.filter(|found| *found != core.own_id());
+        let other = core.raft.leader().filter(|found| *found != core.own_id());
         for mut waiting in std::mem::take(&mut self.waiting) {
-            if waiting.ask_at.is_some() && leader.answer(core, &waiting) {
+            if leader.answer(core, &waiting) {
                 continue;
             }
             // Raft may already know that another member leads, while the leases do not.
             let leads = leader.leases.deadlines.is_some() && core.leads();
-            let is_misled = matches!(waiting.recipient, Recipient::Member(_)) && !leads;
-            if waiting.until <= core.now || is_misled {
-                let refusal = if found.is_none() { Refusal::NoLeader } else { Refusal::TimedOut };
-                tell(core, waiting.recipient, &waiting.question, Reply::Refused(refusal));
+            let is_slow = core.applied < waiting.committed
+                && core.now.since(waiting.came) >= Duration::from_millis(APPLY_WAIT_MILLISECONDS);
+            let is_sent_away = matches!(waiting.recipient, Recipient::Member(_)) && (!leads || is_slow);
+            if waiting.until <= core.now || is_sent_away {
+                give_up(core, &waiting);
                 continue;
             }
-            if waiting.ask_at.is_some_and(|at| at <= core.now) {
-                waiting.ask_at = match other {
-                    None => Some(core.now + ASK_AGAIN),
-                    Some(member) => {
-                        let Recipient::Client(ticket) = waiting.recipient else {
-                            unreachable!("it was misled")
-                        };
-                        let (asker, question) = (Asker::Client(ticket), waiting.question.clone());
-                        core.effects.push_back(Effect::Ask { member, asker, question });
-                        None
-                    }
-                };
+            if waiting.ask_at <= core.now {
+                waiting.ask_at = core.now + ASK_AGAIN;
+                if let Some(member) = other {
+                    let (asker, question) = (Asker::Client(waiting.number), waiting.question.clone());
+                    core.effects.push_back(Effect::Ask { member, asker, question });
+                    self.asked.insert(waiting.number, waiting);
+                    continue;
+                }
             }
             self.waiting.push_back(waiting);
         }
@@ -136,20 +150,15 @@ impl LeaderQueries {
         &mut self,
         core: &mut Core,
         reads: &mut ReadIndex,
-        ticket: Ticket,
+        number: u64,
         answer: Result<peers::Reply, CallFailed>,
     ) {
-        let recipient = Recipient::Client(ticket);
-        let Some(place) = self.waiting.iter().position(|waiting| waiting.recipient == recipient) else {
-            // The question has timed out.
-            return;
+        // The question may have timed out.
+        let Some(asked) = self.asked.remove(&number) else { return };
+        let Recipient::Client(ticket) = asked.recipient else { unreachable!("other members are sent away") };
+        let Some(reply) = answer.ok().and_then(|answer| reply_of(&asked.question, &answer)) else {
+            return self.waiting.push_back(Waiting { ask_at: core.now + ASK_AGAIN, ..asked });
         };
-        let waiting = &mut self.waiting[place];
-        let Some(reply) = answer.ok().and_then(|answer| reply_of(&waiting.question, &answer)) else {
-            waiting.ask_at = Some(core.now + ASK_AGAIN);
-            return;
-        };
-        self.waiting.remove(place);
         match reply {
             // The client gets the list of members, and this member may not have the new list yet.
             Reply::Done => reads.add(core, Reader::Client(ticket)),
@@ -216,13 +225,18 @@ impl Leader<'_> {
     }
 }
 
+fn give_up(core: &mut Core, waiting: &Waiting) {
+    let refusal = if core.has_leader() { Refusal::TimedOut } else { Refusal::NoLeader };
+    tell(core, waiting.recipient, &waiting.question, Reply::Refused(refusal));
+}
+
 /// Sends an answer to a client or to another member.
 pub(super) fn tell(core: &mut Core, recipient: Recipient, question: &Question, reply: Reply) {
     match recipient {
         Recipient::Client(ticket) => core.reply(ticket, reply),
-        Recipient::Member(connection) => {
+        Recipient::Member(request) => {
             let answer = answer_of(question, reply);
-            core.effects.push_back(Effect::Answer(connection, answer));
+            core.effects.push_back(Effect::Answer(request, answer));
         }
     }
 }

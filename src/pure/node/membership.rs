@@ -14,8 +14,8 @@ use super::reports::Report;
 use super::requests::Waiter;
 use crate::pure::apply::{ApplyError, Outcome};
 use crate::pure::cluster::change::MembershipError;
-use crate::pure::cluster::{Member, context};
-use crate::pure::peers::{Answer, ConnectionId};
+use crate::pure::cluster::{Member, context, urls};
+use crate::pure::peers::{Answer, PeerRequest};
 use crate::pure::raft::{
     ConfChange, ConfChangeKind, Entry, EntryKind, MemberId, Message, MessageKind, ProposeRefused,
     TransferRefused,
@@ -103,10 +103,10 @@ impl Membership {
         }
         match waiter {
             Waiter::Client(ticket) => core.refuse(ticket, refusal),
-            Waiter::Member(connection) => {
+            Waiter::Member(request) => {
                 let status = if refusal == Refusal::MemberNotFound { 404 } else { 412 };
                 let text = refusal.status().message.into_owned();
-                core.effects.push_back(Effect::Answer(connection, Answer::Failed { status, text }));
+                core.effects.push_back(Effect::Answer(request, Answer::Failed { status, text }));
             }
             Waiter::Vote => self.vote_refused(core),
             _ => unreachable!("a member wants no other changes of its own"),
@@ -174,7 +174,10 @@ impl Membership {
         let known = core.members().iter().find(|member| member.id == change.member.0);
         let majority = |members: usize| members / 2 + 1;
         let context = context::decode(change.member.0, &change.context);
-        let is_promotion = context.is_some_and(|context| context.is_promotion);
+        let is_promotion = context.as_ref().is_some_and(|context| context.is_promotion);
+        if !is_promotion && context.is_some_and(|context| respells_url(&context.member, core.members())) {
+            return Err(Refusal::UrlTaken);
+        }
         if is_promotion && known.is_none() {
             return Err(Refusal::MemberNotFound);
         }
@@ -384,7 +387,7 @@ fn hand_to_leader(core: &mut Core, wanted: &mut Wanted) {
 }
 
 /// Tells another member the result of the promotion that it has requested.
-pub(super) fn answer_promotion(core: &mut Core, connection: ConnectionId, outcome: &Outcome) {
+pub(super) fn answer_promotion(core: &mut Core, request: PeerRequest, outcome: &Outcome) {
     let answer = match outcome {
         Outcome::Failed(ApplyError::Members(MembershipError::NotLearner)) => {
             Answer::Failed { status: 412, text: NOT_LEARNER.to_owned() }
@@ -392,5 +395,12 @@ pub(super) fn answer_promotion(core: &mut Core, connection: ConnectionId, outcom
         Outcome::Failed(_) => Answer::Failed { status: 404, text: NOT_FOUND.to_owned() },
         _ => Answer::Members(core.members().to_vec()),
     };
-    core.effects.push_back(Effect::Answer(connection, answer));
+    core.effects.push_back(Effect::Answer(request, answer));
+}
+
+/// True if another member has one of this member's peer URLs in another spelling. The check of an applied change finds
+/// only equal texts, because members of etcd have to come to the same result.
+fn respells_url(member: &Member, members: &[Member]) -> bool {
+    let mut taken = members.iter().filter(|other| other.id != member.id).flat_map(|other| &other.peer_urls);
+    taken.any(|taken| member.peer_urls.iter().any(|url| url != taken && urls::are_same(url, taken)))
 }

@@ -9,7 +9,7 @@ use super::stages::Stages;
 use crate::pure::api::rpcs::Priority;
 use crate::pure::api::status::{self, Status};
 use crate::pure::apply::Outcome;
-use crate::pure::peers::{ConnectionId, LeaseLeft};
+use crate::pure::peers::{LeaseLeft, PeerRequest};
 use crate::pure::raft::{ConfChange, MemberId};
 use crate::pure::types::LeaseId;
 
@@ -25,8 +25,8 @@ pub struct Ticket {
 /// The part of this member that has asked another member.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Asker {
-    /// A client's question that only the leader can answer.
-    Client(Ticket),
+    /// A client's question that only the leader can answer, by its number among those questions.
+    Client(u64),
     /// The decision of the leader about the cluster's version, which depends on the versions of the members.
     Version,
     /// The comparison of the members' data.
@@ -38,7 +38,7 @@ pub enum Asker {
 pub(super) enum Recipient {
     Client(Ticket),
     /// Another member, which regards this one as the leader.
-    Member(ConnectionId),
+    Member(PeerRequest),
 }
 
 /// A shard's request.
@@ -203,6 +203,8 @@ pub enum Refusal {
     LearnerNotReady,
     /// The leader knows no such member.
     MemberNotFound,
+    /// Another member has one of the peer URLs, in another spelling.
+    UrlTaken,
     /// The member has a vote already.
     NotLearner,
     /// Another member leads.
@@ -233,6 +235,7 @@ impl Refusal {
             Refusal::Unhealthy => status::UNHEALTHY,
             Refusal::LearnerNotReady => status::LEARNER_NOT_READY,
             Refusal::MemberNotFound => status::MEMBER_NOT_FOUND,
+            Refusal::UrlTaken => status::PEER_URL_EXIST,
             Refusal::NotLearner => status::MEMBER_NOT_LEARNER,
             Refusal::NotLeader => status::NOT_LEADER,
             Refusal::BadTransferee => status::BAD_LEADER_TRANSFEREE,

@@ -101,7 +101,7 @@ use crate::pure::checkpoint::Restored;
 use crate::pure::credentials::SimpleTokens;
 use crate::pure::files::{JobToken, NoSpace};
 use crate::pure::mvcc::{KvView, OutOfReach};
-use crate::pure::peers::{Answer, ConnectionId, Question};
+use crate::pure::peers::{Answer, PeerRequest, Question};
 use crate::pure::raft::{
     Effect as RaftEffect, HardState, MemberId, Message, MessageRefused, Persisted, Raft, SnapshotMeta,
 };
@@ -278,10 +278,10 @@ impl Node {
     }
 
     /// Answers another member. Returns `None` if the answer follows later as an [`Effect::Answer`] that names
-    /// `connection`. `signed_for` is the user of the signed token that came with the question.
+    /// `request`. `signed_for` is the user of the signed token that came with the question.
     pub fn answer_member(
         &mut self,
-        connection: ConnectionId,
+        request: PeerRequest,
         question: &Question,
         signed_for: Option<&str>,
         now: Monotonic,
@@ -293,15 +293,15 @@ impl Node {
                 if !core.leads() || !self.tokens.is_admin(core, signed_for, token) {
                     return Some(Answer::InternalError);
                 }
-                self.membership.promote(core, *member, Waiter::Member(connection));
+                self.membership.promote(core, *member, Waiter::Member(request));
             }
             Question::RenewLease(_) | Question::LeaseTimeToLive { .. } => {
                 if self.leases.deadlines.is_none() {
                     return Some(leader_queries::not_primary());
                 }
-                self.ask_leader(Recipient::Member(connection), question.clone());
+                self.ask_leader(Recipient::Member(request), question.clone());
             }
-            Question::HashKv { revision } => self.hashes.ask(Requester::Member(connection), *revision),
+            Question::HashKv { revision } => self.hashes.ask(Requester::Member(request), *revision),
             Question::Clock | Question::Members | Question::Versions | Question::IsDowngradeEnabled => {
                 return Some(leader_queries::answer_at_once(core, question));
             }
@@ -314,8 +314,8 @@ impl Node {
         self.core.now = now;
         let core = &mut self.core;
         match event {
-            Event::Answered { asker: Asker::Client(ticket), answer, .. } => {
-                self.leader_queries.handle_answer(core, &mut self.read_index, ticket, answer);
+            Event::Answered { asker: Asker::Client(number), answer, .. } => {
+                self.leader_queries.handle_answer(core, &mut self.read_index, number, answer);
             }
             Event::Answered { asker: Asker::Version, member, answer } => {
                 if let Some(version) = answer.ok().and_then(|answer| answer.server_version()) {
@@ -327,6 +327,7 @@ impl Node {
                 self.publish_if(Startup::DataCompared);
             }
             Event::Connected(connected) => self.membership.set_connected(connected),
+            Event::ForwardingRoom(bytes) => core.raft.set_forwarding_room(bytes),
             Event::Unreachable(member) => core.raft.handle_unreachable(member),
             Event::Gone(member) => core.raft.handle_peer_dead(member),
             Event::SnapshotSent { member, has_arrived } => {
@@ -557,12 +558,12 @@ impl Node {
         }
         let newest = self.hashes.taken().last().copied();
         match self.hashes.step(core.applier.store_mut(), &mut Work::new(limits::slice::CLEAN_UNITS)) {
-            Some((Requester::Member(connection), found)) => {
+            Some((Requester::Member(request), found)) => {
                 // This state is no longer that of the cluster. If a compaction has left no key, a member that
                 // compares hashes may find another one, as with etcd.
                 let found = if self.install.has_begun() { Err(OutOfReach::Compacted) } else { found };
                 let answer = hashes::answer(found, core.applier.store().revision());
-                core.effects.push_back(Effect::Answer(connection, answer));
+                core.effects.push_back(Effect::Answer(request, answer));
             }
             Some((Requester::Comparison, found)) => {
                 self.corruption.compare(core, found.expect("the present is there"));
@@ -693,6 +694,7 @@ impl Node {
             self.read_index.leader_found(core);
         }
         self.leases.leader_changed(core);
+        self.leader_queries.leader_changed(core);
         self.hand_over.leader_changed(leader.is_some(), core.now);
         let late = self.read_index.turn(core);
         self.give_up_reads(late);
@@ -793,7 +795,7 @@ impl Node {
                 Outcome::Compaction { .. } => self.storage.wait_for_cleaning(core, ticket, outcome),
                 other => core.reply(ticket, Reply::Applied(other)),
             },
-            Waiter::Member(connection) => membership::answer_promotion(core, connection, &outcome),
+            Waiter::Member(request) => membership::answer_promotion(core, request, &outcome),
             Waiter::OwnRemoval => {}
             Waiter::NoSpaceAlarm => self.storage.quota.alarm_raised(core),
             Waiter::Vote => self.membership.vote_refused(core),
@@ -839,10 +841,10 @@ impl Node {
                 Waiter::AutoCompaction(..) => core.counters.proposals_failed += 1,
                 Waiter::OwnRemoval => {}
                 Waiter::FormerMemberRemoved => unreachable!("a member that goes on alone waits for no other"),
-                Waiter::Member(connection) => {
+                Waiter::Member(request) => {
                     let text = status::TIMEOUT.message.into_owned();
                     let answer = Answer::Failed { status: 408, text };
-                    core.effects.push_back(Effect::Answer(connection, answer));
+                    core.effects.push_back(Effect::Answer(request, answer));
                 }
                 Waiter::NoSpaceAlarm => {
                     core.counters.proposals_failed += 1;

@@ -10,7 +10,7 @@ use hashbrown::HashMap;
 use super::messages::{Recipient, Ticket};
 use super::request_timeouts::RequestTimeouts;
 use crate::pure::api::log_payload::RequestIds;
-use crate::pure::peers::ConnectionId;
+use crate::pure::peers::PeerRequest;
 use crate::pure::raft::Raft;
 use crate::pure::types::{LeaseId, Revision};
 use crate::stdx::time::Monotonic;
@@ -22,8 +22,8 @@ pub(super) enum Waiter {
     Client(Ticket),
     /// Answer the client when the space that its compaction frees is available.
     ClientAfterCleaning(Ticket),
-    /// Answer the member that has asked on this connection.
-    Member(ConnectionId),
+    /// Answer the member that has sent this request.
+    Member(PeerRequest),
     /// Continue the start, because this member's attributes or the cluster version are in the log.
     Published,
     /// Answer a keepalive, because the lease has its full TTL again. The number is this TTL in seconds.
@@ -66,7 +66,7 @@ pub(super) struct Requests {
     ids: RequestIds,
     /// Encoded requests that Raft has not taken yet, with their ids.
     queue: VecDeque<(u64, Bytes)>,
-    /// True if Raft accepts nothing before something is committed.
+    /// True if Raft has accepted nothing the last time, for lack of a leader or of room.
     is_raft_full: bool,
     waiters: HashMap<u64, Waiter, BuildHasherDefault<IdHasher>>,
     pub(super) timeouts: RequestTimeouts,
@@ -144,6 +144,11 @@ impl Requests {
     /// True if the next turn has something to propose that Raft may accept.
     pub(super) fn may_propose(&self) -> bool {
         !self.queue.is_empty() && !self.is_raft_full
+    }
+
+    /// True if Raft has refused the requests that wait.
+    pub(super) fn are_held(&self) -> bool {
+        !self.queue.is_empty() && self.is_raft_full
     }
 
     /// True if nothing waits to be proposed or to be applied.

@@ -75,6 +75,11 @@ impl<'a> Testing<'a> {
         self.core.raft.keep_log_bytes(bytes);
     }
 
+    /// Reduces what the leader sends a member before it has to answer; see [`Raft::set_window`].
+    pub fn set_window(self, bytes: usize, message_bytes: usize) {
+        self.core.raft.set_window(bytes, message_bytes);
+    }
+
     /// Sets the size of record segments. This has to be called before the first record.
     pub fn set_record_segment_bytes(self, bytes: usize) {
         self.core.applier.store_mut().set_segment_bytes(bytes);

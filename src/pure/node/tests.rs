@@ -20,6 +20,7 @@ use crate::stdx::append::PageSource;
 mod policies;
 mod told;
 
+const PEER_REQUEST: PeerRequest = PeerRequest { connection: peers::ConnectionId(1), number: 0 };
 const MEMBER: u64 = 7;
 
 /// A node with its environment.
@@ -142,7 +143,7 @@ impl Desk {
                 Effect::Send(message) => self.sent.push(message.kind),
                 Effect::SendSnapshot(_) | Effect::Restore(_) => unreachable!("nobody lacks so much"),
                 // The other members do not answer.
-                Effect::Ask { .. } => {}
+                Effect::Ask { .. } | Effect::WithdrawQuestions => {}
                 Effect::Answer(_, answer) => self.answers.push(answer),
                 Effect::Report(report) => self.reports.push(report),
                 Effect::Replies(replies) => {
@@ -521,7 +522,7 @@ fn who_leads_no_more_sends_other_members_away() {
     desk.put(1, "a");
     desk.turn();
     assert!(desk.complete_write(), "it is committed and not applied");
-    let waits = desk.node.answer_member(ConnectionId(1), &Question::RenewLease(5), None, desk.now);
+    let waits = desk.node.answer_member(PEER_REQUEST, &Question::RenewLease(5), None, desk.now);
     assert_eq!(waits, None);
     let heartbeat = Message {
         kind: MessageKind::Heartbeat,
@@ -558,6 +559,32 @@ fn a_follower_passes_on_what_the_leader_knows_of_a_lease() {
     desk.settle();
     let left = LeaseLeft { ttl_seconds: 42, granted_ttl_seconds: 60, keys: vec!["a".into(), "b".into()] };
     assert!(matches!(desk.reply(1), Reply::Remaining(Some(of)) if *of == left));
+}
+
+#[test]
+fn questions_to_a_former_leader_are_withdrawn_and_put_to_the_next_one() {
+    let mut desk = desk_among(&[MEMBER, 8, 9], wal::Config::standard(), |_| {});
+    desk.settle();
+    desk.is_led_by(8);
+    desk.ask(1, Ask::KeepAlive(5));
+    let turn = |desk: &mut Desk| {
+        desk.node.turn(desk.now);
+        std::iter::from_fn(|| desk.node.poll_effect()).collect::<Vec<_>>()
+    };
+    let asked = |effects: Vec<Effect>| {
+        effects.into_iter().find_map(|effect| match effect {
+            Effect::Ask { member, asker, .. } => Some((member, asker)),
+            _ => None,
+        })
+    };
+    let (member, asker) = asked(turn(&mut desk)).expect("the leader is asked");
+    let term = Term(desk.node.core.raft.term().0 + 1);
+    let (kind, from, to) = (MessageKind::Heartbeat, MemberId(9), MemberId(MEMBER));
+    desk.node.handle_message(Message { kind, from, to, term, ..Message::default() }).expect("it may lead");
+    assert!(turn(&mut desk).iter().any(|effect| matches!(effect, Effect::WithdrawQuestions)));
+    desk.node.handle_event(Event::Answered { asker, member, answer: Err(peers::CallFailed::Lost) }, desk.now);
+    desk.now = desk.now + Duration::from_millis(50);
+    assert_eq!(asked(turn(&mut desk)), Some((MemberId(9), asker)));
 }
 
 /// A client that waits for the full timeout of a request learns nothing more.

@@ -1,8 +1,11 @@
 //! The answers to requests of other members, with the same bytes as etcd's.
 
 use std::io::Write;
+use std::time::Duration;
 
 use bytes::Bytes;
+use time::OffsetDateTime;
+use time::format_description::well_known::Rfc3339;
 
 use super::calls::Reply;
 use crate::pure::cluster::{Member, context, versions};
@@ -14,13 +17,11 @@ use crate::pure::wire::protobuf::{
 };
 use crate::stdx::time::civil_date;
 
-/// The node's answer to a [`super::Question`], or to a snapshot.
+/// The node's answer to a [`super::Question`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Answer {
-    /// The snapshot is durable, and Raft has its message.
-    Done,
-    /// The time in nanoseconds since 1970.
-    Clock(u64),
+    /// The time since 1970.
+    Clock(Duration),
     /// The members. This is also the answer to a promotion.
     Members(Vec<Member>),
     /// The cluster's version, as in `3.7.0`, or `None` until it is decided.
@@ -67,9 +68,8 @@ impl Answer {
     /// Makes the HTTP response. `version` is this member's.
     pub(super) fn to_response(&self, version: &str) -> Response {
         match self {
-            Answer::Done => Response::empty(204),
-            Answer::Clock(nanoseconds) => {
-                let body = format!("{{\"OK\":true,\"Now\":\"{}\"}}\n", rfc3339(*nanoseconds));
+            Answer::Clock(time) => {
+                let body = format!("{{\"OK\":true,\"Now\":\"{}\"}}\n", rfc3339(*time));
                 Response::ok("text/plain; charset=utf-8", body.into_bytes())
             }
             Answer::Members(members) => Response::ok("application/json", listed(members)),
@@ -205,9 +205,16 @@ fn time_to_live(numbers: [(u32, i64); 3], keys: &[Bytes]) -> Vec<u8> {
     out
 }
 
+/// Reads the time since 1970 from the answer to a probe. etcd writes it in its local time zone.
+pub(super) fn read_clock(body: &[u8]) -> Option<Duration> {
+    let answer: serde_json::Value = serde_json::from_slice(body).ok()?;
+    let time = OffsetDateTime::parse(answer.get("Now")?.as_str()?, &Rfc3339).ok()?;
+    Some((time - OffsetDateTime::UNIX_EPOCH).try_into().unwrap_or_default())
+}
+
 /// Formats a time as Go does, without trailing zeros in the fraction.
-fn rfc3339(unix_nanoseconds: u64) -> String {
-    let (seconds, nanoseconds) = (unix_nanoseconds / 1_000_000_000, unix_nanoseconds % 1_000_000_000);
+fn rfc3339(unix_time: Duration) -> String {
+    let (seconds, nanoseconds) = (unix_time.as_secs(), unix_time.subsec_nanos());
     let (year, month, day) = civil_date(seconds / 86_400);
     let (hour, minute, second) = (seconds / 3600 % 24, seconds / 60 % 60, seconds % 60);
     let fraction = format!(".{nanoseconds:09}");

@@ -1,17 +1,18 @@
-//! Requests to other members and their responses. A connection carries one request at a time.
+//! Requests to other members and their responses.
 
 use std::io::Write;
 use std::time::Duration;
 
 use bytes::Bytes;
 
+use super::answers::read_clock;
 use super::connections::Role;
 use super::gate::{MIN_CLUSTER_VERSION, cluster_of};
 use super::output::Output;
-use super::questions::{HttpRequest, Question};
+use super::questions::{HttpRequest, Kind, Question};
 use super::snapshots::Source;
-use super::{ConnectionId, DialFailed, Effect, Peers};
-use crate::limits::peers::{CALL_SECONDS, FRAME_BYTES_MAX, POST_IDLE_SECONDS};
+use super::{ConnectionId, DialFailed, Effect, Peers, Probe};
+use crate::limits::peers::{CALL_IDLE_SECONDS, CALL_SECONDS, FRAME_BYTES_MAX, REASON_BYTES_MAX};
 use crate::pure::cluster::urls::authority;
 use crate::pure::raft::MemberId;
 use crate::pure::wire::http1::{self, Body, Refused, take_response};
@@ -46,8 +47,8 @@ pub(super) enum Purpose {
     Probe(MemberId),
     /// Sends the member a snapshot.
     Snapshot { to: MemberId, source: Source },
-    /// Asks a question of the node.
-    Ask,
+    /// Asks the member questions of one kind.
+    Ask { to: MemberId, kind: Kind },
 }
 
 /// A request in progress, or the pause between two requests.
@@ -79,15 +80,17 @@ impl Call {
         }
     }
 
-    /// Returns the member that the request is for. A question of the node is for a URL instead.
-    pub(super) fn member(&self) -> Option<MemberId> {
+    /// Returns the member that the request is for.
+    pub(super) fn member(&self) -> MemberId {
         match self.purpose {
-            Purpose::Post(id) | Purpose::Probe(id) | Purpose::Snapshot { to: id, .. } => Some(id),
-            Purpose::Ask => None,
+            Purpose::Post(to)
+            | Purpose::Probe(to)
+            | Purpose::Snapshot { to, .. }
+            | Purpose::Ask { to, .. } => to,
         }
     }
 
-    /// Takes received bytes, and returns the response once it is complete.
+    /// Takes received bytes, and returns the next response once it is complete.
     fn take(&mut self, bytes: &[u8]) -> Result<Option<http1::Response>, Refused> {
         self.input.extend_from_slice(bytes);
         if self.response.is_none() {
@@ -101,13 +104,6 @@ impl Call {
 }
 
 impl Peers {
-    /// Asks a member a question. The member is named by its URL because it may not be known yet. The answer
-    /// arrives as an [`Effect::Answered`].
-    pub fn ask(&mut self, now: Monotonic, url: &str, question: &Question) -> ConnectionId {
-        let request = self.request(url, &question.http_request());
-        self.dial(now, url, request, Role::Calling(Call::new(Purpose::Ask, now)))
-    }
-
     pub(super) fn probe(&mut self, now: Monotonic, id: MemberId) {
         self.call_member(now, id, Purpose::Probe(id), &Question::Clock.http_request());
     }
@@ -139,19 +135,22 @@ impl Peers {
         state.output.buffer().extend_from_slice(&request);
     }
 
-    pub(super) fn handle_call_bytes(&mut self, now: Monotonic, connection: ConnectionId, bytes: &[u8]) {
-        let Role::Calling(call) = &mut self.touch(connection).role else {
-            unreachable!("told by the caller")
-        };
-        match call.take(bytes) {
-            Ok(Some(response)) => self.handle_response(now, connection, &response),
-            Ok(None) => {}
-            Err(_) => self.close(now, connection),
+    pub(super) fn handle_call_bytes(&mut self, now: Monotonic, connection: ConnectionId, mut bytes: &[u8]) {
+        while let Some(Role::Calling(call)) =
+            self.connections.get_mut(&connection).map(|state| &mut state.role)
+        {
+            match call.take(std::mem::take(&mut bytes)) {
+                Ok(Some(response)) => self.handle_response(now, connection, &response),
+                Ok(None) => return,
+                Err(_) => self.close(now, connection),
+            }
         }
     }
 
     fn handle_response(&mut self, now: Monotonic, connection: ConnectionId, response: &http1::Response) {
-        let Role::Calling(call) = &mut self.touch(connection).role else { unreachable!("as above") };
+        let Role::Calling(call) = &mut self.touch(connection).role else {
+            unreachable!("told by the caller")
+        };
         // Any other status in response to a message counts as a failure. This includes 403, which makes
         // etcd's senders believe that they were removed. It also comes from a member that has taken over
         // another one's URL; the streams report a removal reliably.
@@ -159,7 +158,9 @@ impl Peers {
         let (purpose, took, body) = (call.purpose, now.since(call.began_at), std::mem::take(&mut call.body));
         match purpose {
             Purpose::Post(to) if call.is_answered && response.keeps_connection() => {
-                call.until = now + Duration::from_secs(POST_IDLE_SECONDS);
+                call.until = now + Duration::from_secs(CALL_IDLE_SECONDS);
+                // Nothing else was asked, so that further bytes could only pass for the next response.
+                call.input.clear();
                 return self.handle_posted(now, connection, to);
             }
             Purpose::Post(_) => {}
@@ -167,14 +168,21 @@ impl Peers {
                 if let Some(counts) = self.count(id) {
                     counts.round_trip_seconds.observe_duration(took);
                 }
+                let probe = read_clock(&body).map(|clock| Probe { member: id, clock, round_trip: took });
+                self.effects.extend(probe.map(Effect::Probed));
             }
+            Purpose::Snapshot { to, .. } if response.status == 204 => self.finish_snapshot(to, Ok(took)),
             Purpose::Snapshot { to, .. } => {
-                self.finish_snapshot(to, Some(took).filter(|_| response.status == 204));
+                let text = String::from_utf8_lossy(&body[..body.len().min(REASON_BYTES_MAX)]);
+                self.finish_snapshot(
+                    to,
+                    Err(format!("the member answered {}: {}", response.status, text.trim())),
+                );
             }
-            Purpose::Ask => {
+            Purpose::Ask { to, kind } => {
                 let cluster = cluster_of(response.field("x-etcd-cluster-id"));
-                let reply = Ok(Reply { status: response.status, cluster, body: body.into() });
-                self.effects.push_back(Effect::Answered { connection, reply });
+                let reply = Reply { status: response.status, cluster, body: body.into() };
+                return self.handle_reply(now, connection, (to, kind), reply, !response.keeps_connection());
             }
         }
         self.close(now, connection);
@@ -184,12 +192,18 @@ impl Peers {
     pub(super) fn end_call(&mut self, connection: ConnectionId, call: &Call, why: DialFailed) {
         match call.purpose {
             Purpose::Post(to) => self.end_post(connection, to),
-            Purpose::Snapshot { to, .. } if !call.is_answered => self.finish_snapshot(to, None),
-            Purpose::Ask if !call.is_answered => {
-                let failed = if why == DialFailed::Refused { CallFailed::Refused } else { CallFailed::Lost };
-                self.effects.push_back(Effect::Answered { connection, reply: Err(failed) });
+            Purpose::Snapshot { to, .. } if !call.is_answered => {
+                let text = match why {
+                    DialFailed::Refused => "the member's peer URL refuses connections",
+                    DialFailed::Other => "the connection to the member failed",
+                };
+                self.finish_snapshot(to, Err(text.to_owned()));
             }
-            Purpose::Snapshot { .. } | Purpose::Ask | Purpose::Probe(_) => {}
+            Purpose::Ask { to, kind } => {
+                let failed = if why == DialFailed::Refused { CallFailed::Refused } else { CallFailed::Lost };
+                self.end_questions(connection, (to, kind), failed);
+            }
+            Purpose::Snapshot { .. } | Purpose::Probe(_) => {}
         }
     }
 
@@ -213,18 +227,21 @@ impl Peers {
         let host = authority(url);
         let config = &self.config;
         let mut out = Vec::with_capacity(512 + http_request.body.len());
-        write!(
-            out,
-            "{} {} HTTP/1.1\r\nHost: {host}\r\nX-Server-From: {:x}\r\nX-Server-Version: {}\r\n\
-             X-Min-Cluster-Version: {MIN_CLUSTER_VERSION}\r\nX-Etcd-Cluster-ID: {:x}\r\nX-PeerURLs: {}\r\n",
-            http_request.method,
-            http_request.path,
-            config.member.0,
-            config.version,
-            config.cluster,
-            config.urls.join(","),
-        )
-        .expect("memory takes all");
+        let HttpRequest { method, path, .. } = http_request;
+        write!(out, "{method} {path} HTTP/1.1\r\nHost: {host}\r\n").expect("memory takes all");
+        // Nobody looks at these fields in questions about leases, of which there are thousands a second.
+        if !path.starts_with("/leases") {
+            write!(
+                out,
+                "X-Server-From: {:x}\r\nX-Server-Version: {}\r\nX-Min-Cluster-Version: {MIN_CLUSTER_VERSION}\r\n\
+                 X-Etcd-Cluster-ID: {:x}\r\nX-PeerURLs: {}\r\n",
+                config.member.0,
+                config.version,
+                config.cluster,
+                config.urls.join(","),
+            )
+            .expect("memory takes all");
+        }
         for (name, value) in &http_request.fields {
             write!(out, "{name}: {value}\r\n").expect("memory takes all");
         }

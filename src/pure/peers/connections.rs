@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use super::calls::Call;
+use super::calls::{Call, Purpose};
 use super::output::Output;
 use super::receiving::Inbound;
 use super::sending::{LINK_HEARTBEAT, Outbound};
@@ -45,6 +45,12 @@ impl Connection {
         }
     }
 
+    /// Returns true while this member tries to open the connection to that one.
+    #[cfg(any(test, feature = "testing"))]
+    pub(super) fn is_being_opened_to(&self, member: MemberId) -> bool {
+        !self.is_open && self.role.member() == Some(member)
+    }
+
     /// Returns when the connection needs attention if nothing happens until then.
     fn due_at(&self, dial_timeout: Duration, timeouts: Timeouts) -> Option<Monotonic> {
         let limit = match &self.role {
@@ -56,10 +62,11 @@ impl Connection {
         let written = self.output.busy_since.zip(limit).map(|(since, limit)| since + limit);
         let heard = match &self.role {
             Role::Serving(serving) => match &serving.phase {
+                Phase::Head if serving.has_questions() => None,
                 Phase::Head => Some(self.heard_at + Duration::from_secs(IDLE_SECONDS)),
                 Phase::Body(_) => Some(self.heard_at + timeouts.read),
                 Phase::Snapshot(incoming) => incoming.due_at(self.heard_at),
-                Phase::Asked { .. } => None,
+                Phase::Storing => None,
                 Phase::Over { until } => Some(*until),
             },
             Role::Sending(_) => Some(self.output.written_at + LINK_HEARTBEAT).filter(|_| written.is_none()),
@@ -88,11 +95,14 @@ impl Peers {
         let Some(state) = self.connections.get_mut(&connection) else { return };
         (state.is_open, state.heard_at) = (true, now);
         state.output.handle_written();
+        let (to, url) = (state.role.member(), state.url.clone());
         if let Role::Calling(call) = &mut state.role {
             // Opening a connection takes round trips of its own, with TLS several.
             call.began_at = now;
+            if let Purpose::Ask { to, kind } = call.purpose {
+                self.begin_questions(now, connection, to, kind);
+            }
         }
-        let (to, url) = (state.role.member(), state.url.clone());
         self.touched.insert(connection);
         if let Some(to) = to {
             self.note_listener(to, &url);
@@ -235,7 +245,7 @@ impl Peers {
     }
 
     /// Returns how long the opening of a connection may take, as in etcd.
-    pub fn dial_timeout(&self) -> Duration {
+    fn dial_timeout(&self) -> Duration {
         self.config.election_timeout + Duration::from_secs(1)
     }
 }
@@ -247,13 +257,13 @@ impl Role {
             Role::Serving(_) => None,
             Role::Sending(stream) => Some(stream.to),
             Role::Receiving(stream) => Some(stream.from),
-            Role::Calling(call) => call.member(),
+            Role::Calling(call) => Some(call.member()),
         }
     }
 
     /// Returns true if the other side may send a request but has not begun one.
     fn is_idle(&self) -> bool {
-        matches!(self, Role::Serving(Serving { phase: Phase::Head, .. }))
+        matches!(self, Role::Serving(serving @ Serving { phase: Phase::Head, .. }) if !serving.has_questions())
     }
 
     /// Returns false if the connection may have ended because of the URL by which it was opened.

@@ -29,6 +29,10 @@ pub(super) struct Peer {
     /// time.
     pub(super) connected_since: Option<Monotonic>,
     pub(super) probe_at: Monotonic,
+    /// The member's clock is not reported again before this time.
+    pub(super) warn_at: Monotonic,
+    /// Why the last snapshot to the member has failed, if it has.
+    pub(super) snapshot_failure: Option<String>,
     /// The last news that was reported about the member.
     pub(super) told: Option<News>,
 }
@@ -55,6 +59,8 @@ impl Peer {
             snapshot: None,
             connected_since: None,
             probe_at: Monotonic::default(),
+            warn_at: Monotonic::default(),
+            snapshot_failure: None,
             told: None,
         }
     }

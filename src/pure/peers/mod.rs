@@ -22,11 +22,13 @@
 //! |<- GET /raft/stream/msgapp/B, GET /raft/stream/message/B --|   A's messages to B leave on these
 //! |-- POST /raft -------------------------------------------->|   one message, while B has not connected yet
 //! |-- POST /raft/snapshot ----------------------------------->|   a snapshot, on a connection of its own
+//! |-- POST /leases, GET /version ... ------------------------>|   questions, on a few connections of each kind
 //! ```
 //!
 //! A stream that is silent for 5 s counts as dead, so it carries heartbeats, which Raft never sees. A member
 //! that has lost a stream connects again at once, but not twice within 100 ms. If a URL fails, it tries the
-//! next one.
+//! next one. Each purpose has a fixed number of connections to each member, and an attempt counts among them
+//! until it has failed or was closed. So a silent member takes nothing from the others.
 //!
 //! # How to drive it
 //!
@@ -42,7 +44,8 @@
 //! | `serving` | connections that others have opened, until their purpose is known |
 //! | `gate` | which requests are accepted, with etcd's checks in etcd's order |
 //! | `questions`, `answers` | requests other than messages, and responses with etcd's bytes |
-//! | `calls` | one request to another member and its response |
+//! | `asking` | the node's questions, and the connections that they share |
+//! | `calls` | requests to another member and their responses |
 //! | `snapshots` | the transfer of snapshots in both directions, part by part |
 //! | `connections` | each connection: its purpose, its bytes, its deadline, its end |
 //! | `output` | the outgoing bytes of one connection |
@@ -50,6 +53,7 @@
 //! | `news` | changes that an operator may want to know of |
 
 mod answers;
+mod asking;
 mod calls;
 mod connections;
 mod counts;
@@ -68,18 +72,22 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use crate::limits::peers::SILENCE_SECONDS;
+use crate::limits::peers::{SILENCE_SECONDS, STREAM_BYTES_MAX};
 use crate::pure::raft::{MemberId, Message};
 use crate::stdx::time::Monotonic;
 
+use asking::Pool;
 use connections::Connection;
 use members::Peer;
+use questions::Kind;
 
 pub use answers::{Answer, LeaseLeft};
+pub use asking::QuestionId;
 pub use calls::{CallFailed, Reply};
 pub use counts::{Counts, Transfers};
-pub use news::News;
+pub use news::{News, Probe};
 pub use questions::Question;
+pub use serving::PeerRequest;
 
 /// Settings that do not change while a member runs.
 #[derive(Clone, Debug)]
@@ -142,7 +150,8 @@ pub enum DialFailed {
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[must_use]
 pub enum Effect {
-    /// Open a connection, then call [`Peers::handle_connected`] or [`Peers::handle_dial_failed`].
+    /// Open a connection, then call [`Peers::handle_connected`] or [`Peers::handle_dial_failed`]. The attempt must
+    /// not wait for another one. It needs no timeout, because an [`Effect::Close`] ends it.
     Dial {
         /// The id that the connection has from now on.
         connection: ConnectionId,
@@ -175,18 +184,20 @@ pub enum Effect {
     Removed,
     /// Another member asks the node a question. Answer it with [`Peers::answer`].
     Asked {
-        /// The connection that waits for the answer.
-        connection: ConnectionId,
+        /// The request that waits for the answer.
+        request: PeerRequest,
         /// The question that the node has to answer.
         question: Question,
     },
     /// The result of a [`Peers::ask`].
     Answered {
         /// The id that [`Peers::ask`] returned.
-        connection: ConnectionId,
+        question: QuestionId,
         /// The response, whatever its status.
         reply: Result<Reply, CallFailed>,
     },
+    /// A member has answered a probe. Pass the result to [`Peers::compare_clock`], with this member's time.
+    Probed(Probe),
     /// There is room for the next part of the snapshot that is being sent to this member. Pass it to
     /// [`Peers::send_snapshot_part`].
     SnapshotWanted(MemberId),
@@ -213,8 +224,7 @@ pub enum Effect {
         /// The bytes of this part.
         bytes: Bytes,
     },
-    /// The snapshot is complete. Call [`Peers::answer`] with [`Answer::Done`] when it is durable and Raft has
-    /// the message.
+    /// The snapshot is complete. Call [`Peers::answer_snapshot`] when it is durable and Raft has the message.
     SnapshotEnds(ConnectionId),
     /// The rest of the snapshot will not arrive. Delete its parts.
     SnapshotLost(ConnectionId),
@@ -229,6 +239,13 @@ pub struct Peers {
     counts: BTreeMap<MemberId, Counts>,
     connections: BTreeMap<ConnectionId, Connection>,
     last_connection: ConnectionId,
+    pools: BTreeMap<(MemberId, Kind), Pool>,
+    last_question: QuestionId,
+    /// `STREAM_BYTES_MAX`, unless a test has lowered it.
+    stream_bytes_max: usize,
+    /// The number of messages that were dropped because their stream was full.
+    #[cfg(any(test, feature = "testing"))]
+    dropped: u64,
     /// Connections that may have something to write, or a new deadline.
     touched: BTreeSet<ConnectionId>,
     effects: VecDeque<Effect>,
@@ -248,6 +265,10 @@ pub struct Queues {
     pub posts: usize,
     /// Bytes of an arriving snapshot that are not written to disk yet.
     pub snapshot_bytes: usize,
+    /// Number of connections to a member that are being opened.
+    pub attempts: usize,
+    /// Number of messages that were dropped so far because their stream was full.
+    pub dropped: u64,
 }
 
 impl Peers {
@@ -260,6 +281,11 @@ impl Peers {
             counts: BTreeMap::new(),
             connections: BTreeMap::new(),
             last_connection: ConnectionId(0),
+            pools: BTreeMap::new(),
+            last_question: QuestionId::default(),
+            stream_bytes_max: STREAM_BYTES_MAX,
+            #[cfg(any(test, feature = "testing"))]
+            dropped: 0,
             touched: BTreeSet::new(),
             effects: VecDeque::new(),
             news: VecDeque::new(),
@@ -305,11 +331,20 @@ impl Peers {
     #[cfg(any(test, feature = "testing"))]
     pub fn queues(&self) -> Queues {
         let (connections, members) = (|| self.connections.values(), self.members.values());
+        let attempts = |to: &MemberId| connections().filter(|one| one.is_being_opened_to(*to)).count();
         Queues {
             output_bytes: connections().map(|one| one.output.waiting_bytes()).max().unwrap_or(0),
             posts: members.map(|member| member.posts.waiting()).max().unwrap_or(0),
             snapshot_bytes: connections().map(Connection::unkept_bytes).max().unwrap_or(0),
+            attempts: self.members.keys().map(attempts).max().unwrap_or(0),
+            dropped: self.dropped,
         }
+    }
+
+    /// Lowers the bound of the streams, so that a test reaches it with little data.
+    #[cfg(any(test, feature = "testing"))]
+    pub fn set_stream_bytes_max(&mut self, bytes: usize) {
+        self.stream_bytes_max = bytes;
     }
 
     fn wake(&mut self, at: Monotonic) {

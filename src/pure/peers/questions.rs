@@ -46,6 +46,31 @@ pub enum Question {
     },
 }
 
+/// The questions that may share a connection.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Kind {
+    Renewal,
+    TimeToLive,
+    /// The remaining time of a lease together with its keys, which can be many.
+    LeaseKeys,
+    Promotion,
+    Hash,
+    /// What every member knows at once, such as its version.
+    Fact,
+}
+
+impl Kind {
+    /// True if the next question may be sent and read before this one is answered. Its answer is short and quick.
+    pub(super) fn is_pipelined(self) -> bool {
+        matches!(self, Kind::Renewal | Kind::TimeToLive)
+    }
+
+    /// True if only the leader can answer.
+    pub(super) fn is_for_leader(self) -> bool {
+        !matches!(self, Kind::Hash | Kind::Fact)
+    }
+}
+
 /// The kind of a question whose body has not arrived yet.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Asks {
@@ -111,6 +136,19 @@ pub(super) struct HttpRequest {
 }
 
 impl Question {
+    pub(super) fn kind(&self) -> Kind {
+        match self {
+            Question::RenewLease(_) => Kind::Renewal,
+            Question::LeaseTimeToLive { with_keys: false, .. } => Kind::TimeToLive,
+            Question::LeaseTimeToLive { with_keys: true, .. } => Kind::LeaseKeys,
+            Question::Promote { .. } => Kind::Promotion,
+            Question::HashKv { .. } => Kind::Hash,
+            Question::Clock | Question::Members | Question::Versions | Question::IsDowngradeEnabled => {
+                Kind::Fact
+            }
+        }
+    }
+
     /// Returns whether the answer names the cluster.
     pub(super) fn concerns_cluster(&self) -> bool {
         match self {

@@ -10,7 +10,7 @@ use super::connections::Role;
 use super::members::Peer;
 use super::questions::HttpRequest;
 use super::{ConnectionId, Effect, Peers};
-use crate::limits::peers::{LINK_HEARTBEAT_MILLISECONDS, POSTS_AT_ONCE, POSTS_WAITING_MAX, STREAM_BYTES_MAX};
+use crate::limits::peers::{FORWARDING_PARTS, LINK_HEARTBEAT_MILLISECONDS, POSTS_AT_ONCE, POSTS_WAITING_MAX};
 use crate::pure::raft::{MemberId, Message, MessageKind};
 use crate::pure::wire::peer::{Channel, Encoder, encode_message, message_len};
 use crate::stdx::time::Monotonic;
@@ -59,6 +59,18 @@ impl Peers {
         }
     }
 
+    /// Returns the bytes of proposals that may be forwarded to a member now. Further ones have to wait until more
+    /// has been written, because they would be dropped in the end.
+    pub fn forwarding_room(&self, to: MemberId) -> usize {
+        let room = self.stream_bytes_max / FORWARDING_PARTS;
+        let Some(peer) = self.members.get(&to) else { return room };
+        match peer.sending.get(&Channel::Message) {
+            Some(stream) => room.saturating_sub(self.connections[stream].output.waiting_bytes()),
+            None if peer.posts.waiting.len() < POSTS_WAITING_MAX / 2 => room,
+            None => 0,
+        }
+    }
+
     fn send_one(&mut self, now: Monotonic, message: Message) {
         let to = message.to;
         // The member may have been removed, or may not be known yet.
@@ -67,8 +79,13 @@ impl Peers {
         let Some(connection) = append.or(peer.sending.get(&Channel::Message)).copied() else {
             return self.post(now, message);
         };
+        let bytes_max = self.stream_bytes_max;
         let state = self.touch(connection);
-        if state.output.waiting_bytes() > STREAM_BYTES_MAX {
+        if state.output.waiting_bytes() > bytes_max {
+            #[cfg(any(test, feature = "testing"))]
+            {
+                self.dropped += 1;
+            }
             return self.report_unreachable(to);
         }
         let Role::Sending(stream) = &mut state.role else { unreachable!("only streams are listed there") };

@@ -1,6 +1,6 @@
 //! Connections that others have opened, until their purpose is known.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -10,7 +10,7 @@ use super::connections::{Connection, Role};
 use super::gate::Route;
 use super::snapshots::Incoming;
 use super::{ConnectionId, Effect, Peers};
-use crate::limits::peers::LINGER_SECONDS;
+use crate::limits::peers::{LINGER_SECONDS, PIPELINED_BYTES_MAX, PIPELINED_MAX};
 use crate::pure::raft::MemberId;
 use crate::pure::wire::http1::{Body, Refused, Request, reason, take_request};
 use crate::pure::wire::peer::decode_message;
@@ -24,14 +24,61 @@ pub(super) struct Serving {
     pub(super) phase: Phase,
     /// The member that sends a snapshot on this connection, and since when.
     pub(super) snapshot: Option<(MemberId, Monotonic)>,
+    /// The requests whose responses were not written yet, in their order. The first one waits for the node.
+    pending: VecDeque<Pending>,
+    /// The number of responses that were written.
+    written: u64,
+}
+
+/// Identifies a request of another member that waits for the node's answer.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct PeerRequest {
+    /// The connection on which the request came.
+    pub connection: ConnectionId,
+    /// The number of earlier requests on that connection.
+    pub number: u64,
+}
+
+/// A request whose response waits for the node, or for earlier responses.
+#[derive(Debug)]
+struct Pending {
+    response: Option<Response>,
+    keeps_connection: bool,
+    /// True if the response has to name the cluster.
+    is_named: bool,
+    /// True if the next request may be handled before this one is answered.
+    is_pipelined: bool,
+}
+
+impl Serving {
+    /// Returns true while a request waits for the node.
+    pub(super) fn has_questions(&self) -> bool {
+        !self.pending.is_empty()
+    }
+
+    fn takes_request(&self) -> bool {
+        self.pending.len() < PIPELINED_MAX
+            && self.pending.back().is_none_or(|last| last.is_pipelined && last.keeps_connection)
+    }
+
+    /// Appends the responses whose turn it is.
+    fn write_responses(&mut self, now: Monotonic, out: &mut Vec<u8>) {
+        while let Some(Pending { response: Some(response), keeps_connection, .. }) = self.pending.front() {
+            response.write(*keeps_connection, out);
+            if !keeps_connection {
+                self.phase = Phase::over(now);
+            }
+            self.pending.pop_front();
+            self.written += 1;
+        }
+    }
 }
 
 /// The state of a connection:
 ///
 /// ```text
-/// Head --> Body --> Asked --answer--> Head
-///   |                 ^  \--last answer--> Over
-///   +--> Snapshot ----+
+/// Head --> Body --> Head ... --last response--> Over
+///   +--> Snapshot --> Storing --> Over
 ///   +--> a stream: the connection leaves this state machine
 /// ```
 #[derive(Debug, Default)]
@@ -43,11 +90,17 @@ pub(super) enum Phase {
     Body(Box<Begun>),
     /// Receives a snapshot.
     Snapshot(Box<Incoming>),
-    /// Waits for the node's answer.
-    Asked { keeps_connection: bool, is_named: bool },
+    /// Waits until the node has stored a snapshot.
+    Storing,
     /// The last response is being sent. Further input is read and discarded for a while, because closing a
     /// connection with unread bytes would also discard the response.
     Over { until: Monotonic },
+}
+
+impl Phase {
+    fn over(now: Monotonic) -> Phase {
+        Phase::Over { until: now + Duration::from_secs(LINGER_SECONDS) }
+    }
 }
 
 /// A request whose body is not complete.
@@ -62,7 +115,9 @@ pub(super) struct Begun {
 impl Peers {
     pub(super) fn handle_request_bytes(&mut self, now: Monotonic, connection: ConnectionId, bytes: &[u8]) {
         let serving = serving(&mut self.connections, connection);
-        if !matches!(serving.phase, Phase::Over { .. }) {
+        if serving.has_questions() && serving.input.len() > PIPELINED_BYTES_MAX {
+            self.close(now, connection);
+        } else if !matches!(serving.phase, Phase::Over { .. }) {
             serving.input.extend_from_slice(bytes);
             self.serve(now, connection);
         }
@@ -74,17 +129,18 @@ impl Peers {
             self.connections.get_mut(&connection)
         {
             let step = match &serving.phase {
+                Phase::Head if !serving.takes_request() => return,
                 Phase::Head => self.serve_head(now, connection),
                 Phase::Body(_) => self.serve_body(now, connection),
                 Phase::Snapshot(_) => {
                     self.receive_snapshot(now, connection).map_err(|refused| self.named(refused))
                 }
-                Phase::Asked { .. } | Phase::Over { .. } => return,
+                Phase::Storing | Phase::Over { .. } => return,
             };
             match step {
                 Ok(true) => {}
                 Ok(false) => return,
-                Err(response) => return self.respond(now, connection, &response, false),
+                Err(response) => return self.respond(now, connection, response, false),
             }
         }
     }
@@ -101,11 +157,16 @@ impl Peers {
             // There is no need to wait for the body of a refused request.
             Err(response) => {
                 let keeps_connection = body == Body::NONE && request.keeps_connection();
-                self.respond(now, connection, &response, keeps_connection);
+                self.respond(now, connection, response, keeps_connection);
                 return Ok(true);
             }
         };
-        serving(&mut self.connections, connection).phase = match route {
+        let serving = serving(&mut self.connections, connection);
+        serving.phase = match route {
+            // They take the whole connection.
+            Route::Stream { .. } | Route::Snapshot if serving.has_questions() => {
+                return Err(refusal(Refused(400)));
+            }
             Route::Stream { to, channel } => {
                 self.begin_outbound(now, connection, to, channel);
                 return Ok(false);
@@ -133,19 +194,22 @@ impl Peers {
             Route::Asks(asks) => match asks.read(&body) {
                 Ok(question) => question,
                 Err(response) => {
-                    self.respond(now, connection, &response, keeps_connection);
+                    self.respond(now, connection, response, keeps_connection);
                     return Ok(true);
                 }
             },
             Route::Message => {
                 let response = self.take_message(&body)?;
-                self.respond(now, connection, &response, keeps_connection);
+                self.respond(now, connection, response, keeps_connection);
                 return Ok(true);
             }
             Route::Stream { .. } | Route::Snapshot => unreachable!("they have phases of their own"),
         };
-        serving.phase = Phase::Asked { keeps_connection, is_named: question.concerns_cluster() };
-        self.effects.push_back(Effect::Asked { connection, question });
+        let request = PeerRequest { connection, number: serving.written + serving.pending.len() as u64 };
+        let (is_named, is_pipelined) = (question.concerns_cluster(), question.kind().is_pipelined());
+        serving.pending.push_back(Pending { response: None, keeps_connection, is_named, is_pipelined });
+        serving.phase = Phase::Head;
+        self.effects.push_back(Effect::Asked { request, question });
         Ok(true)
     }
 
@@ -169,37 +233,47 @@ impl Peers {
         }
     }
 
-    /// Answers an [`Effect::Asked`] or [`Effect::SnapshotEnds`]. Does nothing if the connection is gone.
-    pub fn answer(&mut self, now: Monotonic, connection: ConnectionId, answer: &Answer) {
+    /// Answers an [`Effect::Asked`]. The response leaves after those to earlier requests of the connection. Does
+    /// nothing if the connection is gone.
+    pub fn answer(&mut self, now: Monotonic, request: PeerRequest, answer: &Answer) {
+        let PeerRequest { connection, number } = request;
         let Some(Connection { role: Role::Serving(serving), .. }) = self.connections.get(&connection) else {
             return;
         };
-        let (keeps_connection, is_named) = match serving.phase {
-            Phase::Asked { keeps_connection, is_named } => (keeps_connection, is_named),
-            // The snapshot can't be stored, which became clear before all of it arrived.
-            Phase::Snapshot(_) => (false, true),
-            _ => panic!("nothing was asked"),
-        };
+        let place = (number - serving.written) as usize;
         let response = answer.to_response(&self.config.version);
-        let response = if is_named { self.named(response) } else { response };
-        self.respond(now, connection, &response, keeps_connection);
+        let response = if serving.pending[place].is_named { self.named(response) } else { response };
+        let Connection { role: Role::Serving(serving), output, .. } = self.touch(connection) else {
+            unreachable!("it was just seen")
+        };
+        serving.pending[place].response = Some(response);
+        serving.write_responses(now, output.buffer());
         self.serve(now, connection);
     }
 
-    fn respond(
+    /// Ends the request that is being read with a response.
+    pub(super) fn respond(
         &mut self,
         now: Monotonic,
         connection: ConnectionId,
-        response: &Response,
+        response: Response,
         keeps_connection: bool,
     ) {
-        response.write(keeps_connection, self.touch(connection).output.buffer());
-        let until = now + Duration::from_secs(LINGER_SECONDS);
-        let next = if keeps_connection { Phase::Head } else { Phase::Over { until } };
-        let serving = serving(&mut self.connections, connection);
-        let (phase, snapshot) = (std::mem::replace(&mut serving.phase, next), serving.snapshot.take());
-        self.end_request(connection, &phase);
+        let Connection { role: Role::Serving(serving), output, .. } = self.touch(connection) else {
+            unreachable!("told by the caller")
+        };
         let is_taken = response.status == 204;
+        let next = if keeps_connection { Phase::Head } else { Phase::over(now) };
+        let (phase, snapshot) = (std::mem::replace(&mut serving.phase, next), serving.snapshot.take());
+        let response = Some(response);
+        serving.pending.push_back(Pending {
+            response,
+            keeps_connection,
+            is_named: false,
+            is_pipelined: false,
+        });
+        serving.write_responses(now, output.buffer());
+        self.end_request(connection, &phase);
         self.count_received(snapshot, |since| is_taken.then(|| now.since(since)));
     }
 

@@ -5,14 +5,14 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use super::answers::{Answer, Response};
+use super::answers::Response;
 use super::calls::{Call, Purpose};
 use super::connections::{Connection, Role};
 use super::questions::HttpRequest;
 use super::receiving::is_welcome;
 use super::sending::put_chunk;
 use super::serving::{Phase, Serving, refusal, serving};
-use super::{ConnectionId, Effect, Peers};
+use super::{ConnectionId, Effect, News, Peers};
 use crate::limits::peers::{SNAPSHOT_BYTES_AHEAD, SNAPSHOT_STALLED_SECONDS};
 use crate::pure::raft::{MemberId, Message, MessageKind};
 use crate::pure::wire::http1::Body;
@@ -154,13 +154,20 @@ impl Peers {
         }
     }
 
-    /// Handles the end of a snapshot. `took` is its duration, or `None` if it did not arrive.
-    pub(super) fn finish_snapshot(&mut self, to: MemberId, took: Option<Duration>) {
+    /// Handles the end of a snapshot, with its duration or with the reason why it did not arrive.
+    pub(super) fn finish_snapshot(&mut self, to: MemberId, result: Result<Duration, String>) {
+        let took = result.as_ref().ok().copied();
         let counts = self.count(to).expect("it is known");
         counts.snapshots_sent.end(took);
         counts.send_failures += u64::from(took.is_none());
         if let Some(peer) = self.members.get_mut(&to) {
             peer.snapshot = None;
+            let before = std::mem::replace(&mut peer.snapshot_failure, result.err());
+            if let Some(reason) =
+                peer.snapshot_failure.clone().filter(|reason| Some(reason) != before.as_ref())
+            {
+                self.news.push_back(News::SnapshotFailed { member: to, reason });
+            }
         }
         self.effects.push_back(Effect::SnapshotSent { to, is_done: took.is_some() });
     }
@@ -197,7 +204,7 @@ impl Peers {
             }
             Ok(false) => Ok(false),
             Ok(true) if incoming.has_begun() => {
-                serving.phase = Phase::Asked { keeps_connection: false, is_named: true };
+                serving.phase = Phase::Storing;
                 self.effects.push_back(Effect::SnapshotEnds(connection));
                 Ok(true)
             }
@@ -218,15 +225,14 @@ impl Peers {
         }
     }
 
-    /// Refuses a snapshot, whether all of it has arrived or not. Does nothing if the transfer has already
-    /// ended.
-    pub fn refuse_snapshot(&mut self, now: Monotonic, connection: ConnectionId, text: &str) {
+    /// Confirms a snapshot, or refuses it with a text. It may be refused before all of it has arrived. Does nothing if
+    /// the transfer has already ended.
+    pub fn answer_snapshot(&mut self, now: Monotonic, connection: ConnectionId, result: Result<(), &str>) {
         let role = self.connections.get(&connection).map(|connection| &connection.role);
-        let Some(Role::Serving(Serving { phase: Phase::Snapshot(_) | Phase::Asked { .. }, .. })) = role
-        else {
-            return;
-        };
-        self.answer(now, connection, &Answer::Failed { status: 500, text: text.to_owned() });
+        if let Some(Role::Serving(Serving { phase: Phase::Snapshot(_) | Phase::Storing, .. })) = role {
+            let response = result.map_or_else(|text| Response::error(500, text), |()| Response::empty(204));
+            self.respond(now, connection, self.named(response), false);
+        }
     }
 
     /// Notes that this many bytes of a snapshot were written to disk. The transfer continues once all bytes

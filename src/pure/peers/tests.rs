@@ -1,3 +1,4 @@
+mod asking;
 mod gate;
 mod network;
 
@@ -355,10 +356,59 @@ fn a_snapshot_that_can_not_be_kept_is_refused_before_its_end() {
         Effect::SnapshotBegins { connection, .. } => Some(*connection),
         _ => None,
     });
-    let refusal = Answer::Failed { status: 500, text: "no space left on device".to_owned() };
-    network.members[1].answer(network.now, begun.expect("it has begun"), &refusal);
+    network.members[1].answer_snapshot(
+        network.now,
+        begun.expect("it has begun"),
+        Err("no space left on device"),
+    );
+    network.keep(1);
     network.run(Duration::from_secs(10));
     assert!(network.was_told(0, &Effect::SnapshotSent { to: id(1), is_done: false }));
+    let reason = "the member answered 500: no space left on device".to_owned();
+    assert!(news(&mut network, 0).contains(&News::SnapshotFailed { member: id(1), reason }));
+}
+
+#[test]
+fn the_reason_for_failed_snapshots_is_told_once() {
+    let mut network = Network::new(2, 14);
+    network.stop(1);
+    for _ in 0..3 {
+        assert!(network.members[0].send_snapshot(network.now, &snapshot(1), b""));
+        network.run(MOMENT);
+    }
+    let reason = "the member's peer URL refuses connections".to_owned();
+    assert_eq!(news(&mut network, 0), [News::SnapshotFailed { member: id(1), reason }]);
+}
+
+#[test]
+fn a_clock_that_is_more_than_a_second_behind_is_reported_twice_a_minute() {
+    for (milliseconds, expected) in [(990, 0), (1_010, 2), (3_600_000, 2)] {
+        let mut network = Network::new(2, 15);
+        network.others_ahead = Duration::from_millis(milliseconds);
+        network.run(Duration::from_secs(60));
+        let mut warnings = |member| {
+            let is_right = |drift: &Duration| drift.abs_diff(Duration::from_millis(milliseconds)) < LATENCY;
+            let told = news(&mut network, member);
+            told.iter()
+                .filter(|news| matches!(news, News::ClockBehind { drift, .. } if is_right(drift)))
+                .count()
+        };
+        assert_eq!((warnings(0), warnings(1)), (0, expected), "{milliseconds}");
+    }
+    let east = br#"{"OK":true,"Now":"1970-01-01T02:00:01.5+02:00"}"#;
+    assert_eq!(answers::read_clock(east), Some(Duration::from_millis(1_500)));
+}
+
+#[test]
+fn proposals_wait_while_the_stream_to_the_leader_is_busy() {
+    let mut network = Network::new(2, 16);
+    network.run(MOMENT);
+    let room = network.members[0].forwarding_room(id(1));
+    let proposal = Message { kind: MessageKind::Propose, ..append(0, 1, 0, room) };
+    network.members[0].send(network.now, vec![proposal]);
+    assert_eq!(network.members[0].forwarding_room(id(1)), 0);
+    network.run(MOMENT);
+    assert!(room > 0 && network.members[0].forwarding_room(id(1)) == room);
 }
 
 /// A member has taken over the address of another one, and a third member still looks for the other one

@@ -12,13 +12,13 @@ use super::convert;
 use super::disk::Disk;
 use super::effects::Effect;
 use super::elections::{self, Elections};
+use super::flow::Flow;
 use super::log::Log;
 use super::message::{Message, MessageKind, SnapshotMeta};
 use super::proposals::Stranded;
 use super::reads::Reads;
 use super::types::{Entry, EntryKind, HardState, MemberId};
-use crate::limits::raft::{LOG_BYTES_KEPT, LOG_BYTES_MAX};
-use crate::limits::request::PROPOSAL_BYTES_OUTSTANDING_MAX;
+use crate::limits::raft::{LOG_BYTES_KEPT, LOG_BYTES_MAX, UNCOMMITTED_BYTES_MAX};
 use crate::pure::types::{LogIndex, Term};
 
 /// Raft for one member of a cluster of one to seven.
@@ -33,6 +33,9 @@ pub struct Raft {
     pub(super) elections: Elections,
     pub(super) reads: Reads,
     pub(super) stranded: Stranded,
+    pub(super) flow: Flow,
+    /// Bytes of proposals that the stream to the leader still takes.
+    pub(super) forwarding_room: usize,
     /// The term, leader and role that were reported last.
     standing: Standing,
     /// While this member leads: index of the entry that began its term.
@@ -92,13 +95,7 @@ pub struct Config {
 impl Config {
     /// Returns the configuration of a member with etcd's default timing: ten ticks to an election timeout.
     pub fn standard(id: MemberId, seed: u64) -> Config {
-        Config {
-            id,
-            election_ticks: 10,
-            pre_vote: true,
-            uncommitted_bytes_max: PROPOSAL_BYTES_OUTSTANDING_MAX,
-            seed,
-        }
+        Config { id, election_ticks: 10, pre_vote: true, uncommitted_bytes_max: UNCOMMITTED_BYTES_MAX, seed }
     }
 }
 
@@ -215,6 +212,8 @@ impl Raft {
             elections,
             reads: Reads::default(),
             stranded: Stranded::default(),
+            flow: Flow::default(),
+            forwarding_room: usize::MAX,
             standing,
             term_start: LogIndex(0),
             given: last,
@@ -252,6 +251,12 @@ impl Raft {
         self.log_bytes_kept = bytes;
     }
 
+    /// Sends a member this many bytes before it has to answer, in messages of at most `message_bytes`.
+    #[cfg(any(test, feature = "testing"))]
+    pub fn set_window(&mut self, bytes: usize, message_bytes: usize) {
+        (self.flow.bytes_max, self.engine.max_msg_size) = (bytes, message_bytes as u64);
+    }
+
     /// Handles a message that came from `sender`.
     ///
     /// # Errors
@@ -279,6 +284,7 @@ impl Raft {
             }
             _ => {}
         }
+        self.take_accepted_probe(&message);
         self.step(convert::message(message));
         self.settle();
         Ok(())
@@ -342,13 +348,8 @@ impl Raft {
         self.tell_engine(MessageType::MsgUnreachable, member, false);
     }
 
-    /// Reports whether a snapshot has arrived. Every [`Effect::SendSnapshot`] needs such a report.
-    pub fn handle_snapshot_sent(&mut self, member: MemberId, arrived: bool) {
-        self.tell_engine(MessageType::MsgSnapStatus, member, !arrived);
-    }
-
     /// Passes to the engine what it expects as a message from a member to itself.
-    fn tell_engine(&mut self, kind: MessageType, about: MemberId, reject: bool) {
+    pub(super) fn tell_engine(&mut self, kind: MessageType, about: MemberId, reject: bool) {
         let mut message = eraftpb::Message::default();
         (message.msg_type, message.from, message.reject) = (kind, about.0, reject);
         self.step(message);
@@ -370,6 +371,8 @@ impl Raft {
         self.pass_on_stranded();
         if !self.leads() {
             self.campaign_if_sole();
+        } else if !self.is_alone() {
+            self.fill_windows();
         }
         self.check_invariants();
     }
@@ -395,6 +398,7 @@ impl Raft {
             self.uncommitted_bytes = 0;
         }
         if (before.leader, before.term) != (now.leader, now.term) {
+            self.flow.restart();
             self.drop_reads();
             if before.leader != 0 || now.leader != 0 {
                 self.news.push_back(Effect::LeaderChanged { term: self.term(), leader: self.leader() });

@@ -44,6 +44,8 @@ pub(super) struct Write {
     pub(super) bytes: usize,
     /// The tick at which the order was given.
     pub(super) now: u64,
+    /// The tick at which another voter was first known to have its entries on disk.
+    pub(super) copied: Option<u64>,
 }
 
 /// What follows from a report of the disk.
@@ -109,11 +111,20 @@ impl Disk {
         (self.done < self.given).then_some(self.given)
     }
 
-    /// Returns true if the disk has had work for more than `patience` ticks and has not reported anything. It gets more
-    /// time for large entries.
+    /// Notes that another voter has the entries up to `index` on its disk at the tick `now`.
+    pub(super) fn note_copied(&mut self, index: LogIndex, now: u64) {
+        for (_, write) in self.open.iter_mut().filter(|(_, write)| write.last <= index) {
+            write.copied.get_or_insert(now);
+        }
+    }
+
+    /// Returns true if the disk has had work for more than `patience` ticks and has not reported anything, and for
+    /// more than twice as long as another voter needed for that work. It gets more time for large entries.
     pub(super) fn is_stuck(&self, now: u64, patience: u64) -> bool {
         let Some((_, oldest)) = self.open.front() else { return false };
+        let Some(copied) = oldest.copied else { return false };
         let bytes: usize = self.open.iter().map(|(_, write)| write.bytes).sum();
-        now - oldest.now.max(self.reported) > patience + (bytes / DISK_BYTES_PER_TICK_MIN) as u64
+        let silence = now - oldest.now.max(self.reported);
+        silence > patience + (bytes / DISK_BYTES_PER_TICK_MIN) as u64 && silence > 2 * (copied - oldest.now)
     }
 }

@@ -9,7 +9,7 @@ use ::raft::eraftpb::{self, MessageType};
 use super::core::{Config, Raft, Role};
 use super::log::Log;
 use super::types::MemberId;
-use crate::limits::raft::{INFLIGHT_MESSAGES_MAX, MESSAGE_BYTES_MAX};
+use crate::limits::raft::MESSAGE_BYTES_MAX;
 use crate::stdx::prng::Prng;
 
 /// Ticks between the first campaigns of the members that survive a dead leader. They campaign one after the
@@ -72,7 +72,8 @@ pub(super) fn engine(config: &Config, log: Log) -> ::raft::Raft<Log> {
         election_tick: config.election_ticks.max(2) as usize,
         heartbeat_tick: 1,
         max_size_per_msg: MESSAGE_BYTES_MAX as u64,
-        max_inflight_msgs: INFLIGHT_MESSAGES_MAX,
+        // The windows are kept in `flow`.
+        max_inflight_msgs: 1,
         check_quorum: true,
         pre_vote: config.pre_vote,
         min_election_tick: never - 1,
@@ -96,6 +97,9 @@ impl Raft {
                 }
                 self.engine.tick();
                 self.give_way_if_disk_is_late();
+                if self.leads() {
+                    self.tick_windows();
+                }
             }
             // A slow disk is no reason to raise the term again, which would only give the disk more to write.
             Role::PreCandidate | Role::Candidate if !self.is_quiet() => {}
@@ -103,10 +107,21 @@ impl Raft {
                 self.engine.tick();
                 if self.engine.election_elapsed as u64 >= self.elections.patience {
                     self.campaign();
+                    self.forget_silent_leader();
                 }
             }
         }
         self.settle();
+        // A member for which entries were kept may have caught up since the last one was applied.
+        self.forget_applied();
+    }
+
+    /// Forgets the leader on a member that could not stand for election: a learner, or a voter whose disk is behind.
+    /// Its clients would otherwise take old data for current.
+    fn forget_silent_leader(&mut self) {
+        if self.role() == Role::Follower {
+            self.engine.leader_id = 0;
+        }
     }
 
     /// Reports that a member is gone: its host refuses connections, or it was removed. If it was the leader,
@@ -158,11 +173,16 @@ impl Raft {
     }
 
     /// Gives up leadership if this member's disk is stuck. This leader can't answer clients meanwhile, but
-    /// another one can.
+    /// another one can. If all disks are slow, nothing is gained, and each change of the leader would fail requests
+    /// and extend all leases.
     fn give_way_if_disk_is_late(&mut self) {
         #[cfg(any(test, feature = "testing"))]
         if self.injected_bugs.ignores_late_disk {
             return;
+        }
+        let others = self.conf_state().voters.iter().filter(|voter| **voter != self.config.id);
+        if let Some(copied) = others.filter_map(|voter| self.match_index(*voter)).max() {
+            self.disk.note_copied(copied, self.elections.now);
         }
         if self.disk.is_stuck(self.elections.now(), self.elections.election_ticks / 2) {
             self.give_way();

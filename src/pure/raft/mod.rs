@@ -20,6 +20,7 @@
 //! | an entry was applied (after the call above, if any) | [`Raft::handle_applied`] |
 //! | leadership is to be transferred | [`Raft::transfer_leader`] |
 //! | a message to a member was lost | [`Raft::handle_unreachable`] |
+//! | the stream to the leader has more or less room | [`Raft::set_forwarding_room`] |
 //! | a snapshot to a member arrived or was lost | [`Raft::handle_snapshot_sent`] |
 //! | another member's process is dead, not only silent | [`Raft::handle_peer_dead`] |
 //!
@@ -31,8 +32,8 @@
 //! bytes of applied entries for members that are a little behind. That is as much as the log on disk keeps,
 //! which goes back to the last checkpoint, so entries are never read back from disk: a member that needs
 //! older ones gets a snapshot. While a member catches up, with or without a snapshot, the entries that it
-//! still needs stay in memory, up to `LOG_BYTES_MAX`. A single member keeps no entry that it has handed out
-//! to be applied; the first member that joins it gets a snapshot.
+//! still needs stay in memory, up to `LOG_BYTES_MAX` or `CATCH_UP_ENTRIES`. A single member keeps no entry that
+//! it has handed out to be applied; the first member that joins it gets a snapshot.
 //!
 //! Always true: there is at most one leader in a term. An entry that was applied anywhere is in the log of
 //! every later leader. Only entries that are committed and on this member's disk are applied. No message is
@@ -50,6 +51,7 @@ mod core;
 mod disk;
 mod effects;
 mod elections;
+mod flow;
 mod log;
 mod message;
 mod progress;

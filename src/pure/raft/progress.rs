@@ -9,7 +9,7 @@ use super::effects::{Effect, Persist};
 use super::message::{Message, MessageKind};
 use super::reads;
 use super::types::{Entry, Persisted, Ticket};
-use crate::limits::raft::LOG_BYTES_MAX;
+use crate::limits::raft::{CATCH_UP_ENTRIES, LOG_BYTES_MAX};
 use crate::pure::types::LogIndex;
 
 impl Raft {
@@ -53,12 +53,14 @@ impl Raft {
         }
     }
 
-    /// Removes applied entries that no member needs any more: those beyond `LOG_BYTES_KEPT`, or beyond
-    /// `LOG_BYTES_MAX` while a member catches up.
+    /// Removes applied entries that no member needs any more: those beyond `LOG_BYTES_KEPT`, or, while a
+    /// member catches up, those beyond both `LOG_BYTES_MAX` and `CATCH_UP_ENTRIES`.
     pub(super) fn forget_applied(&mut self) {
         while self.engine.raft_log.store.bytes() > self.log_bytes_kept {
             let log = &self.engine.raft_log.store;
-            let is_held = log.bytes() <= LOG_BYTES_MAX && self.is_wanted(log.before().1.next());
+            let has_room =
+                log.bytes() <= LOG_BYTES_MAX || log.last().1.0 - log.before().1.0 <= CATCH_UP_ENTRIES;
+            let is_held = has_room && self.is_wanted(log.before().1.next());
             if is_held || !self.engine.raft_log.store.forget_first() {
                 break;
             }
@@ -151,6 +153,7 @@ impl Raft {
             snapshot: snapshot.as_ref().map(|meta| meta.index),
             bytes: entries.iter().map(|entry| entry.payload.len()).sum(),
             now: self.elections.now(),
+            copied: None,
         };
         let ticket = self.disk.give(write, promises);
         let hard_state = self.hard_state();
@@ -189,6 +192,7 @@ impl Raft {
         if self.engine.msgs.is_empty() {
             return;
         }
+        self.flow.seen = 0;
         for message in std::mem::take(&mut self.engine.msgs) {
             let mut message = convert::message_back(message);
             if message.kind == MessageKind::ReadIndexResponse {

@@ -15,7 +15,7 @@ use crate::limits::raft::MESSAGE_BYTES_MAX;
 pub enum ProposeRefused {
     /// There is no leader, or leadership is being transferred. Try again.
     NoLeader,
-    /// Too many bytes wait to be committed.
+    /// Too many bytes wait to be committed, or to be sent to the leader.
     Full,
     /// An earlier change of members has not been applied yet.
     ConfChangePending,
@@ -102,23 +102,31 @@ impl Raft {
         Ok(())
     }
 
-    /// Appends requests in order and in one step. A follower forwards them to the leader instead. They may be
-    /// lost on the way, and no error reports that.
+    /// Notes how many bytes of proposals the stream to the leader takes now.
+    pub fn set_forwarding_room(&mut self, bytes: usize) {
+        self.forwarding_room = bytes;
+    }
+
+    /// Appends requests in order and in one step. A follower forwards them to the leader instead, and leaves those in
+    /// the iterator for which the stream has no room. They may be lost on the way, and no error reports that.
     ///
     /// # Errors
-    /// There is no leader, or too many bytes are uncommitted.
+    /// There is no leader, too many bytes are uncommitted, or the stream to the leader is full.
     pub fn propose(&mut self, payloads: impl IntoIterator<Item = Bytes>) -> Result<(), ProposeRefused> {
         let entry = |payload: Bytes| {
             assert!(!payload.is_empty(), "an empty entry is the leader's own");
             Entry { payload, ..Entry::default() }
         };
+        if self.forwarding_room == 0 && !self.leads() {
+            return Err(ProposeRefused::Full);
+        }
         self.propose_entries(payloads.into_iter().map(entry))
     }
 
     /// Appends a change of members, or forwards it to the leader. Only one change can be under way at a time.
     ///
     /// # Errors
-    /// Those of [`Raft::propose`], or an earlier change has not been applied yet.
+    /// There is no leader, too many bytes are uncommitted, or an earlier change has not been applied yet.
     pub fn propose_conf_change(&mut self, change: &ConfChange) -> Result<(), ProposeRefused> {
         if self.leads() && self.engine.has_pending_conf() {
             return Err(ProposeRefused::ConfChangePending);
@@ -143,7 +151,11 @@ impl Raft {
                 bytes = 0;
             }
             bytes += entry.payload.len();
+            self.forwarding_room = self.forwarding_room.saturating_sub(entry.payload.len());
             some.push(entry);
+            if self.forwarding_room == 0 {
+                break;
+            }
         }
         if !some.is_empty() {
             self.news.push_back(Effect::Send { message: Message { entries: some, ..message }, after: None });

@@ -1,6 +1,7 @@
 //! Tests of a single member, of clusters described by text files, and of clusters with random events.
 
 mod cluster;
+mod flow;
 mod member;
 mod random;
 mod scenarios;

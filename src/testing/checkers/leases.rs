@@ -52,11 +52,16 @@ fn left(life: &LeaseLife, ready: Time, ttl: Time, truth: &GroundTruth) -> Time {
 }
 
 /// True if a client had asked to revoke the lease by then.
-fn is_revoked(history: &History, lease: LeaseId, by: Time) -> bool {
+pub(super) fn is_revoked(history: &History, lease: LeaseId, by: Time) -> bool {
     history.calls.iter().any(|call| {
         let revokes = matches!(&call.request, Request::Revoke(revoke) if revoke.id == lease);
         revokes && call.invoked <= by && !matches!(call.outcome, Outcome::Refused(_))
     })
+}
+
+/// The shortest true time for which a lease lives after a renewal.
+pub(super) fn shortest_life(life: &LeaseLife, truth: &GroundTruth) -> Time {
+    nanos(life.ttl) - error(nanos(life.ttl), truth)
 }
 
 fn early(history: &History, truth: &GroundTruth, life: &LeaseLife) -> Option<Violation> {
@@ -69,7 +74,7 @@ fn early(history: &History, truth: &GroundTruth, life: &LeaseLife) -> Option<Vio
         renewal.lease == life.id && renewal.ttl.is_some_and(|ttl| ttl > 0) && renewal.sent <= gone
     });
     let sent = grants.map(|call| call.invoked).chain(renewals.map(|renewal| renewal.sent)).max()?;
-    (gone < sent + nanos(life.ttl) - error(nanos(life.ttl), truth)).then(|| {
+    (gone < sent + shortest_life(life, truth)).then(|| {
         let text = format!("lease {} of {} s was renewed at {sent} and ended at {gone}", life.id, life.ttl);
         Violation::new("C7", text)
     })

@@ -11,6 +11,7 @@ pub mod histories;
 pub mod leases;
 pub mod liveness;
 pub mod log;
+pub mod majority;
 pub mod permissions;
 pub mod queues;
 pub mod replay;
@@ -29,6 +30,7 @@ pub fn all(history: &History, truth: &GroundTruth) -> Vec<Violation> {
     violations.extend(durable::ledger(history, truth));
     violations.extend(durable::monotone(history, truth));
     violations.extend(liveness::check(history, truth));
+    violations.extend(majority::check(history, truth));
     violations.extend(permissions::check(history, truth));
     violations.extend(queues::check(&truth.queues));
     violations.extend(log::check(&truth.statuses));

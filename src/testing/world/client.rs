@@ -381,7 +381,8 @@ impl World {
         client.keepalive_stream = Some(stream);
         client.wire().message(stream, &encode(&LeaseKeepAliveRequest { id: lease }), false);
         client.renewals.push(self.history.renewals.len());
-        self.history.renewals.push(Renewal { lease, sent: now, returned: Time::MAX, ttl: None });
+        let life = self.network.life(client.link.expect("the client is connected"));
+        self.history.renewals.push(Renewal { lease, life, sent: now, returned: Time::MAX, ttl: None });
     }
 
     /// Takes a watch that the last connection had and that is to be opened again.

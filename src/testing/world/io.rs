@@ -75,8 +75,8 @@ impl Io for SimIo {
         ProcessorWaits::default()
     }
 
-    fn unix_seconds(&self) -> u64 {
-        self.now.0 / 1_000_000_000
+    fn unix_time(&self) -> Duration {
+        Duration::from_nanos(self.now.0)
     }
 
     /// Never waits, because a core gets a turn only when it has something to do ([`super::cores`]).
@@ -107,8 +107,12 @@ impl Io for SimIo {
 impl SocketIo for SimIo {
     type Socket = SimSocket;
 
-    fn dial(&mut self, token: u64, url: &str, timeout: Duration) {
-        self.alive(|world, process| world.member_dials(process, token, url, timeout));
+    fn dial(&mut self, token: u64, url: &str) {
+        self.alive(|world, process| world.member_dials(process, token, url));
+    }
+
+    fn cancel_dial(&mut self, token: u64) {
+        self.alive(|world, process| world.member_cancels_dial(process, token));
     }
 
     fn adopt(&mut self, socket: SimSocket) -> ConnId {

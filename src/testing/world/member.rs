@@ -9,7 +9,7 @@ use bytes::Bytes;
 use super::cores::Cores;
 use super::forgetful::Memory;
 use super::start::{NotStarted, start};
-use super::{Death, FIRST, Options, Phase, SECOND, World};
+use super::{Death, FIRST, Options, Outage, Phase, SECOND, World};
 use crate::edge::shard::Stopped;
 use crate::limits;
 use crate::pure::apply::alarms::kind;
@@ -319,6 +319,10 @@ fn repeat(world: &mut World, cores: &mut Cores) {
 /// Records for checker C13 how full all queues are after a turn.
 fn look_at_queues(world: &Rc<RefCell<World>>, member: usize, cores: &mut Cores) {
     let links = cores.links().map(|links| links.queues()).unwrap_or_default();
+    if matches!(world.borrow().plan.outage, Some(Outage::Narrow { .. })) {
+        let truth = &mut world.borrow_mut().truth;
+        truth.dropped_messages = truth.dropped_messages.max(links.dropped);
+    }
     let file_jobs = world.borrow().machines[member].file_jobs as usize;
     let node = cores.node();
     let raft = node.testing().raft();
@@ -363,7 +367,10 @@ fn look_at_shard(world: &mut World, front: front::Queues, shared: &Shared) {
         + limits::request::REQUEST_BYTES_MAX_DEFAULT;
     // The data that reached the bound, and the data that was received before reading paused.
     let snapshot = limits::peers::SNAPSHOT_BYTES_AHEAD + 2 * limits::shard::RECEIVE_BUFFER_BYTES;
-    let proposals = limits::request::PROPOSAL_BYTES_OUTSTANDING_MAX;
+    let proposals = limits::raft::UNCOMMITTED_BYTES_MAX;
+    // Two streams, the posts, a probe, a snapshot, and one for each of six kinds of
+    // questions.
+    let attempts = 2 + limits::peers::POSTS_AT_ONCE + 1 + 1 + 6;
     let marks = [
         ("requests to the sequencer", front.requests, credits),
         ("bytes of requests", front.request_bytes, request_bytes),
@@ -381,6 +388,7 @@ fn look_at_shard(world: &mut World, front: front::Queues, shared: &Shared) {
         ("reads that wait for an index", reads, limits::raft::READS_WAITING_MAX as u64),
         ("bytes of proposals that wait for a leader", stranded_bytes, proposals as u64),
         ("bytes to another member", links.output_bytes, output as u64),
+        ("attempts to connect to another member", links.attempts, attempts as u64),
         ("posts to another member", links.posts, limits::peers::POSTS_WAITING_MAX as u64),
         ("bytes of another member's snapshot", links.snapshot_bytes, snapshot as u64),
     ];

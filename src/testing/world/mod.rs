@@ -11,6 +11,7 @@
 pub mod answers;
 mod client;
 mod cores;
+mod dials;
 mod forgetful;
 mod io;
 mod lives;
@@ -20,6 +21,7 @@ mod member;
 mod minority;
 mod network;
 mod operator;
+mod outages;
 mod plan;
 mod received;
 mod start;
@@ -31,12 +33,14 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use client::Client;
+use dials::Dials;
 pub use forgetful::Forgets;
 pub use lives::run;
 use machine::{Machine, Process};
 pub use minority::LastingFault;
 use network::{LinkFault, Network};
 use operator::MemberConfig;
+pub use outages::{FlowLimits, Outage};
 pub use plan::{Plan, REMOVABLE_FAULTS};
 
 use super::disk::{DiskError, Faults};
@@ -147,6 +151,10 @@ enum Event {
     Wake { process: Process, core: usize },
     /// The next fault happens.
     Fault,
+    /// This many machines fall silent.
+    Silence { machines: usize },
+    /// One of the members that are not silent is cut off for some seconds.
+    Interruption,
     /// The process of a member dies.
     Death { member: usize, death: Death },
     /// The leader's disk hangs while all other members work.
@@ -198,6 +206,8 @@ struct World {
     /// The number of the next life of any member.
     next_life: usize,
     network: Network,
+    /// The attempts to connect, by the life of their member.
+    dials: BTreeMap<usize, Dials>,
     clients: Vec<Client>,
     history: History,
     truth: GroundTruth,
@@ -248,6 +258,8 @@ struct Counts {
     no_space: u64,
     jumps: u64,
     lasting_faults: u64,
+    silent_machines: u64,
+    narrow_links: u64,
     forgotten: u64,
     forgotten_found: u64,
     read_errors: u64,
@@ -270,6 +282,8 @@ impl Counts {
         ];
         let of_minorities = [
             ("members ill to the end", self.lasting_faults),
+            ("machines silent for minutes", self.silent_machines),
+            ("members behind narrow links", self.narrow_links),
             ("disks that forgot", self.forgotten),
             ("greedy calls", self.greedy_calls),
         ];
@@ -327,6 +341,7 @@ fn begin(seed: u64, options: Options) -> (Prng, Plan) {
     }
     plan.draw_users(&mut Prng::new(seed ^ 0x0000_05E2_5000), options.injected_bug);
     plan.draw_greed(&mut Prng::new(seed ^ 0x0000_62EE_D000), options.injected_bug);
+    plan.draw_outage(&mut Prng::new(seed ^ 0x0000_007A_6E00), options.injected_bug);
     plan.leave_out(options.without);
     (prng, plan)
 }
@@ -348,6 +363,7 @@ impl World {
             events: BTreeMap::new(),
             clients: (0..plan.clients).map(|id| Client::new(id, prng.next_u64())).collect(),
             network: Network::default(),
+            dials: BTreeMap::new(),
             prng,
             later: Prng::new(seed ^ 0x001A_7E12_5000),
             injected_bug: options.injected_bug,
@@ -404,6 +420,7 @@ impl World {
         world.at(rest + world.plan.rest_time, Event::LastWords);
         world.at(rest + world.plan.rest_time + 2 * SECOND, Event::End);
         world.schedule_fault();
+        world.begin_outage();
         world
     }
 
@@ -467,6 +484,8 @@ impl World {
             }
             Event::Wake { process, core } => self.tell(process, core, Completion::Woken),
             Event::Fault => self.fault(),
+            Event::Silence { machines } => self.fall_silent(machines),
+            Event::Interruption => self.interrupt_majority(),
             Event::Death { member, death } => self.die(member, death),
             Event::LeaderSticks => self.stick_leader(),
             Event::Operator => self.operate(),

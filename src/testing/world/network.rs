@@ -1,15 +1,14 @@
 //! The network between clients and members, and between members. Each link has two directions with separate
-//! delays, and may be cut, reset or refused.
+//! delays, and may be cut, reset or refused. Links between members also have a bandwidth.
 //!
 //! The two ends of a link learn of its end at different times. Lost data is never sent again. A half-open
 //! connection therefore looks as it does to a real socket: nothing arrives until one side times out, or until
 //! a reset comes.
 
 use std::collections::VecDeque;
-use std::time::Duration;
 
 use super::machine::Process;
-use super::{Event, FIRST, MILLI, Phase, SECOND, World};
+use super::{Event, FIRST, FOREVER, MILLI, Phase, SECOND, World};
 use crate::edge::io::{CloseCause, Completion, ConnId, ReceivedBytes};
 use crate::pure::peers::DialFailed;
 use crate::stdx::prng::Prng;
@@ -38,6 +37,8 @@ pub(super) struct Network {
     /// Pairs of members between which nothing passes before a time, in the direction from the first to the
     /// second.
     cuts: Vec<(usize, usize, Time)>,
+    /// Members between which and their clients nothing passes.
+    unreachable: Vec<usize>,
 }
 
 /// The URL at which a member listens for the others.
@@ -63,6 +64,10 @@ struct Pipe {
     /// True if the next arrival is scheduled.
     is_scheduled: bool,
     delay: Time,
+    /// Bytes a second; `None` for no limit.
+    bandwidth: Option<u64>,
+    /// When the last byte so far has left.
+    busy_until: Time,
     cut: Cut,
     /// Nothing arrives any more, and the sender does not know it.
     is_lost: bool,
@@ -91,7 +96,9 @@ impl Pipe {
             };
             let (segment, after) = rest.split_at(length.min(rest.len()));
             let last = self.segments.back().map_or(0, |(at, _)| *at);
-            let arrival = (now + super::delay(prng, MILLI / 20, self.delay)).max(last);
+            let sending = self.bandwidth.map_or(0, |bandwidth| segment.len() as u64 * SECOND / bandwidth);
+            self.busy_until = self.busy_until.max(now) + sending;
+            let arrival = (self.busy_until + super::delay(prng, MILLI / 20, self.delay)).max(last);
             self.bytes.extend(segment);
             self.segments.push_back((arrival, segment.len()));
             rest = after;
@@ -137,8 +144,6 @@ impl Pipe {
 /// One link. Its number is never used again.
 struct Link {
     ends: [End; 2],
-    /// The token with which a member asked for this connection, until the member has the result.
-    dial: Option<u64>,
 }
 
 /// The owner of one end of a link.
@@ -248,7 +253,7 @@ impl World {
         let delay = super::delay(&mut self.prng, MILLI / 20, there.delay);
         let dialled = LinkOwner::Member(Process { member, life: self.machines[member].life });
         let ends = [End::new(dialler, there), End::new(dialled, back)];
-        self.network.links.push(Link { ends, dial: None });
+        self.network.links.push(Link { ends });
         self.after(delay, Event::Connect { link });
         link
     }
@@ -262,13 +267,12 @@ impl World {
         self.new_link(LinkOwner::Client(client), member)
     }
 
-    /// A member opens a connection to another member.
-    pub(super) fn member_dials(&mut self, process: Process, token: u64, url: &str, timeout: Duration) {
-        let member = (0..self.machines.len()).find(|member| peer_url(*member) == url);
-        let link = self.new_link(LinkOwner::Member(process), member.expect("members know only each other"));
-        self.network.links[link].dial = Some(token);
-        let timeout = u64::try_from(timeout.as_nanos()).expect("a short time");
-        self.after(timeout, Event::DialEnds { link, result: Err(DialFailed::Other) });
+    /// Begins a link from a member to another one.
+    pub(super) fn new_member_link(&mut self, from: Process, to: usize) -> usize {
+        let link = self.new_link(LinkOwner::Member(from), to);
+        let bandwidth = self.plan.bandwidth_between([from.member, to], self.phase);
+        self.network.links[link].ends.iter_mut().for_each(|end| end.out.bandwidth = Some(bandwidth));
+        link
     }
 
     pub(super) fn connect(&mut self, link: usize) {
@@ -278,7 +282,7 @@ impl World {
         };
         let machine = &self.machines[process.member];
         let (is_served, is_cut) = match dialler.owner {
-            LinkOwner::Client(_) => (machine.serving, false),
+            LinkOwner::Client(_) => (machine.serving, self.network.unreachable.contains(&process.member)),
             LinkOwner::Member(Process { member, .. }) => {
                 let cut = |from, to| self.network.is_cut(from, to, self.now);
                 (true, cut(member, process.member) || cut(process.member, member))
@@ -320,10 +324,9 @@ impl World {
 
     /// Tells a member the result of its attempt to connect, unless it already has one.
     pub(super) fn dial_ends(&mut self, link: usize, result: Result<(), DialFailed>) {
+        let LinkOwner::Member(process) = self.network.links[link].ends[DIALLER].owner else { return };
+        let Some(token) = self.take_dial(process, link) else { return };
         let state = &mut self.network.links[link];
-        let (Some(token), LinkOwner::Member(process)) = (state.dial.take(), state.ends[DIALLER].owner) else {
-            return;
-        };
         if result.is_err() {
             state.ends[DIALLER].is_gone = true;
             state.ends[DIALLER].out.is_closed = true;
@@ -379,6 +382,16 @@ impl World {
         self.cut(&[member], &others, direction, until);
     }
 
+    /// Lets nothing pass between a member and its clients until the network is repaired.
+    pub(super) fn cut_off_clients(&mut self, member: usize) {
+        self.network.unreachable.push(member);
+        let dialled = LinkOwner::Member(Process { member, life: self.machines[member].life });
+        for Link { ends } in self.network.links.iter_mut().filter(|link| link.ends[DIALLED].owner == dialled)
+        {
+            ends.iter_mut().for_each(|end| end.out.stuck_until = FOREVER);
+        }
+    }
+
     /// Cuts the network between two groups of members. Direction 0 cuts from the inside to the outside, 1 the
     /// opposite, and any other number both.
     fn cut(&mut self, inside: &[usize], outside: &[usize], direction: u64, until: Time) {
@@ -393,14 +406,14 @@ impl World {
             }
         }
         let Network { links, cuts, .. } = &mut self.network;
-        for Link { ends, .. } in links {
+        for Link { ends } in links {
             let (LinkOwner::Member(a), LinkOwner::Member(b)) = (ends[DIALLER].owner, ends[DIALLED].owner)
             else {
                 continue;
             };
             for (from, to, end) in [(a.member, b.member, DIALLER), (b.member, a.member, DIALLED)] {
                 if cuts.contains(&(from, to, until)) {
-                    ends[end].out.stuck_until = until;
+                    ends[end].out.stuck_until = ends[end].out.stuck_until.max(until);
                 }
             }
         }
@@ -660,11 +673,13 @@ impl World {
     pub(super) fn mend_network(&mut self) {
         self.network.refuses_until = 0;
         self.network.cuts.clear();
+        self.network.unreachable.clear();
         for link in 0..self.network.links.len() {
             let ends = &mut self.network.links[link].ends;
             let is_lost = ends.iter().any(|end| end.out.is_lost);
             for end in ends.iter_mut() {
                 (end.out.reset_after, end.out.is_lost, end.out.stuck_until) = (None, false, 0);
+                end.out.bandwidth = end.out.bandwidth.map(|_| self.plan.bandwidth);
             }
             if is_lost {
                 self.reset(link);
@@ -725,7 +740,7 @@ impl World {
 
     /// Ends all actions of the clients.
     pub(super) fn dismiss_clients(&mut self) {
-        for Link { ends, .. } in &mut self.network.links {
+        for Link { ends } in &mut self.network.links {
             let is_client = |end: &&mut End| matches!(end.owner, LinkOwner::Client(_));
             ends.iter_mut().filter(is_client).for_each(|end| end.is_gone = true);
         }

@@ -5,6 +5,7 @@ use bytes::Bytes;
 use super::forgetful::Forgets;
 use super::lives::DOWN_TIME;
 use super::minority::{self, LastingFault};
+use super::outages::{FlowLimits, Outage};
 use super::{GAIN_MAX, LEADER_BACK, MILLI, SECOND, workload};
 use crate::limits::raft::LOG_BYTES_KEPT;
 use crate::pure::api::requests::Permission;
@@ -27,6 +28,12 @@ pub struct Plan {
     /// Members that stay faulty after the other faults, and what is wrong with each. They are fewer than
     /// half.
     pub lasting_faults: Vec<(usize, LastingFault)>,
+    /// The fault of the network that lasts as long as the time of faults, in a run without other faults.
+    pub outage: Option<Outage>,
+    /// The bytes a second that a connection between members carries in each direction.
+    pub bandwidth: u64,
+    /// The bounds on what members send each other: the real ones, or small ones that a run can reach.
+    pub flow: FlowLimits,
     /// True if a partition may leave one member that reaches both sides.
     pub has_bridges: bool,
     /// True if new members stay learners, and no member is removed.
@@ -196,6 +203,8 @@ pub const REMOVABLE_FAULTS: &[RemovableFault] = &[
     ("forgetful-disk", |plan| plan.forgetful = None),
     ("stuck-leader", |plan| plan.leader_sticks = false),
     ("illness", |plan| plan.lasting_faults.clear()),
+    ("outage", |plan| plan.outage = None),
+    ("small-windows", |plan| plan.flow = FlowLimits::REAL),
     ("bridges", |plan| plan.has_bridges = false),
     ("stalled-watches", |plan| plan.stalls = false),
     ("compactions", |plan| plan.compact_every = 0),
@@ -207,7 +216,11 @@ pub const REMOVABLE_FAULTS: &[RemovableFault] = &[
     ("greed", |plan| plan.greed = 0),
     ("users", |plan| plan.grants.clear()),
     ("more-cores", |plan| plan.cores = 1),
-    ("more-members", |plan| plan.members = plan.members.min(3)),
+    ("more-members", |plan| {
+        if plan.outage.is_none() {
+            plan.members = plan.members.min(3);
+        }
+    }),
     ("more-clients", |plan| plan.clients = plan.clients.min(2)),
 ];
 
@@ -237,6 +250,9 @@ impl Plan {
             leader_sticks: false,
             leader_sticks_for: LEADER_BACK,
             lasting_faults: Vec::new(),
+            outage: None,
+            bandwidth: u64::MAX,
+            flow: FlowLimits::REAL,
             has_bridges: true,
             only_learners_join: false,
             clients: 1 + prng.below(5) as usize,
@@ -550,7 +566,9 @@ impl Plan {
                 | InjectedBug::M19
                 | InjectedBug::M20
                 | InjectedBug::M24
-                | InjectedBug::M28,
+                | InjectedBug::M28
+                | InjectedBug::M31
+                | InjectedBug::M32,
             )
             | None => {}
         }

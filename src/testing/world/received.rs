@@ -30,7 +30,7 @@ impl Machine {
     /// Stores the snapshot that another member sends.
     pub(super) fn receive(&mut self, job: ReceiveJob) -> Result<(), DiskError> {
         match job {
-            ReceiveJob::Begin => {
+            ReceiveJob::Begin(_) => {
                 self.remove_folder(RECEIVED)?;
                 self.disk.create(DATABASE, 0)
             }

@@ -293,7 +293,9 @@ pub(super) fn start(
     };
     let mut cores = Cores::new(world, number, parts, Box::new(move || asked.load(Ordering::Relaxed)));
     if plan.has_others() {
-        cores.link(links(identity, number, &member_config), seeds.below(10));
+        let mut links = links(identity, number, &member_config);
+        links.set_stream_bytes_max(plan.flow.stream);
+        cores.link(links, seeds.below(10));
     }
     for front in cores.fronts() {
         if plan.guest().is_some() {
@@ -313,6 +315,7 @@ pub(super) fn start(
     cores.node().testing().log_messages();
     cores.node().testing().set_record_segment_bytes(plan.record_segment_bytes);
     cores.node().testing().keep_log_bytes(plan.log_bytes_kept);
+    cores.node().testing().set_window(plan.flow.window, plan.flow.message);
     Ok(cores)
 }
 

@@ -3,15 +3,13 @@
 use super::*;
 use crate::limits::request::PROPOSALS_OUTSTANDING_MAX;
 use crate::limits::shares::{
-    APPLY_UNITS_MAX, LEASE_QUESTIONS_MAX, REPLICATED_BYTES_MAX, SHARED_APPLY_UNITS_MAX, TURN_UNITS,
-    TURNS_WITHOUT_READS_MAX, WINDOW_PROPOSALS_MIN,
+    APPLY_UNITS_MAX, SHARED_APPLY_UNITS_MAX, TURN_UNITS, TURNS_WITHOUT_READS_MAX, WINDOW_PROPOSALS_MIN,
 };
 use crate::pure::api::responses::AlarmMember;
 use crate::pure::apply::alarms::kind as alarm;
 use crate::pure::node::{AccessLogSettings, Stages};
 use crate::pure::peers::LeaseLeft;
 use crate::pure::usage::Window;
-use crate::pure::wire::protobuf::put_bytes_field;
 
 pub(super) const PUT: &str = "/etcdserverpb.KV/Put";
 pub(super) const RANGE: &str = "/etcdserverpb.KV/Range";
@@ -84,23 +82,20 @@ fn a_client_that_is_alone_gets_most_credits_and_leaves_some_for_another() {
 fn a_flood_of_keepalives_leaves_room_for_another_client() {
     let keepalives = open_stream(1, "/etcdserverpb.Lease/LeaseKeepAlive", &[&b"\x08\x07"[..]; 100]);
     let most = PROPOSALS_OUTSTANDING_MAX / 16 * 15;
-    for (members, leader, expected) in [(1, 2, most), (3, 2, LEASE_QUESTIONS_MAX), (3, 0, most)] {
-        let mut world = World::new(usize::MAX);
-        (world.view.members, world.view.leader) = (vec![Default::default(); members].into(), leader);
-        for _ in 0..80 {
-            let greedy = world.connect_from("greedy");
-            world.send(greedy, &keepalives);
-        }
-        let asked = world.asked();
-        assert_eq!(asked.len(), expected);
-        for ToSequencer { ticket, .. } in asked {
-            world.front.handle_reply(FromSequencer::new(ticket, Reply::Renewed(5)), &world.view);
-        }
-        assert!((LEASE_QUESTIONS_MAX..=expected).contains(&world.asked().len()), "the next ones follow");
-        let modest = world.connect_from("modest");
-        world.send(modest, &calls(PUT, b"k", 1, 3));
-        assert_eq!(world.asked().len(), 3);
+    let mut world = World::new(usize::MAX);
+    for _ in 0..80 {
+        let greedy = world.connect_from("greedy");
+        world.send(greedy, &keepalives);
     }
+    let asked = world.asked();
+    assert_eq!(asked.len(), most);
+    for ToSequencer { ticket, .. } in asked {
+        world.front.handle_reply(FromSequencer::new(ticket, Reply::Renewed(5)), &world.view);
+    }
+    assert!((1..=most).contains(&world.asked().len()), "the next ones follow");
+    let modest = world.connect_from("modest");
+    world.send(modest, &calls(PUT, b"k", 1, 3));
+    assert_eq!(world.asked().len(), 3);
 }
 
 #[test]
@@ -120,21 +115,6 @@ fn a_writer_has_a_window_only_while_others_write() {
         assert_eq!(puts.len(), expected, "{other} {on_other_member}");
         world.apply(puts);
         assert_eq!(world.asked().len(), expected.min(300 - expected));
-    }
-}
-
-#[test]
-fn in_a_cluster_a_client_has_fewer_bytes_under_way_than_fill_a_stream_to_another_member() {
-    let mut put = Vec::new();
-    put_bytes_field(&mut put, 1, &[b'k'; 16_000]);
-    for (members, is_bounded) in [(1, false), (3, true)] {
-        let mut world = World::new(usize::MAX);
-        world.view.members = vec![Default::default(); members].into();
-        for _ in 0..300 {
-            let greedy = world.connect_from("greedy");
-            world.send(greedy, &[call(1, PUT, &put), call(3, PUT, &put)].concat());
-        }
-        assert_eq!(world.asked().len() <= REPLICATED_BYTES_MAX / put.len(), is_bounded);
     }
 }
 

@@ -212,7 +212,7 @@ fn other_members_are_told_hashes_as_etcd_tells_them() {
     }
     desk.settle();
     let mut ask = |revision| {
-        let waits = desk.node.answer_member(ConnectionId(1), &Question::HashKv { revision }, None, desk.now);
+        let waits = desk.node.answer_member(PEER_REQUEST, &Question::HashKv { revision }, None, desk.now);
         assert_eq!(waits, None);
         desk.clean();
         desk.answers.pop().expect("it is told")
@@ -229,7 +229,7 @@ fn other_members_are_told_hashes_as_etcd_tells_them() {
     desk.propose(100, Operation::Compaction(CompactionRequest { revision: 5, physical: false }));
     desk.settle();
     let mut ask = |revision| {
-        desk.node.answer_member(ConnectionId(1), &Question::HashKv { revision }, None, desk.now);
+        desk.node.answer_member(PEER_REQUEST, &Question::HashKv { revision }, None, desk.now);
         desk.clean();
         desk.answers.pop().expect("it is told")
     };

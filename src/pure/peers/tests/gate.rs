@@ -1,6 +1,6 @@
 //! Tests of requests as bytes, with the answers that etcd gives.
 
-use super::network::{Network, config, contact, id, url};
+use super::network::{Network, config, contact, id};
 use super::*;
 use crate::limits::peers::ACCEPTED_MAX;
 
@@ -20,9 +20,9 @@ fn answer(request: &[u8]) -> String {
                 written.extend_from_slice(&bytes);
                 peers.handle_written(now, connection);
             }
-            Effect::Asked { connection, question } => {
+            Effect::Asked { request, question } => {
                 let text = format!("{question:?}");
-                peers.answer(now, connection, &Answer::Failed { status: 408, text });
+                peers.answer(now, request, &Answer::Failed { status: 408, text });
             }
             _ => {}
         }
@@ -164,11 +164,11 @@ fn questions_are_understood() {
         ),
     ] {
         let mut network = Network::new(2, 1);
-        let connection = network.members[1].ask(network.now, &url(0), &question);
+        let asked = network.members[1].ask(network.now, id(0), question.clone());
         network.run(SECOND);
         let cluster = question.concerns_cluster().then_some(0xc1);
         let reply = Ok(Reply { status, cluster, body: Bytes::copy_from_slice(body) });
-        let answered = Effect::Answered { connection, reply };
+        let answered = Effect::Answered { question: asked, reply };
         assert!(network.was_told(1, &answered), "{question:?}: {:?}", network.told[1]);
     }
 }
@@ -177,14 +177,14 @@ fn questions_are_understood() {
 fn a_question_to_nobody_fails() {
     let mut network = Network::new(2, 1);
     network.stop(0);
-    let refused = network.members[1].ask(network.now, &url(0), &Question::Members);
+    let refused = network.members[1].ask(network.now, id(0), Question::Members);
     network.run(SECOND);
-    assert!(network.was_told(1, &Effect::Answered { connection: refused, reply: Err(CallFailed::Refused) }));
+    assert!(network.was_told(1, &Effect::Answered { question: refused, reply: Err(CallFailed::Refused) }));
     network.start(0, &[]);
     network.cut = [(0, 1)].into();
-    let lost = network.members[1].ask(network.now, &url(0), &Question::Members);
+    let lost = network.members[1].ask(network.now, id(0), Question::Members);
     network.run(10 * SECOND);
-    assert!(network.was_told(1, &Effect::Answered { connection: lost, reply: Err(CallFailed::Lost) }));
+    assert!(network.was_told(1, &Effect::Answered { question: lost, reply: Err(CallFailed::Lost) }));
 }
 
 /// Clients that connect and send nothing do not block others for long.
@@ -221,8 +221,10 @@ fn members_are_listed_as_etcd_does() {
                     {\"id\":7,\"peerURLs\":[\"http://b:1\"],\"name\":\"m\\\"7\",\"clientURLs\":[\"http://b:2\"]}]\n";
     assert_eq!(String::from_utf8(listed).expect("JSON"), expected);
     assert!(
-        String::from_utf8_lossy(&Answer::Clock(1_795_231_690_120_000_000).to_response("").body)
-            .contains("\"2026-11-21T03:28:10.12Z\"")
+        String::from_utf8_lossy(
+            &Answer::Clock(Duration::from_millis(1_795_231_690_120)).to_response("").body
+        )
+        .contains("\"2026-11-21T03:28:10.12Z\"")
     );
 }
 

@@ -36,6 +36,10 @@ pub struct Network {
     pub resets: u64,
     /// If true, the receiver of a snapshot writes to disk only when the test calls [`Network::keep`].
     pub is_disk_stuck: bool,
+    /// If true, questions are among the effects in `told`, and the test answers them.
+    pub holds_answers: bool,
+    /// By how much the clocks of all other members are ahead of the first one's.
+    pub others_ahead: Duration,
     /// Bytes that wait to be written to disk.
     pub unkept: Vec<(ConnectionId, usize)>,
     /// The bytes of snapshots that were received.
@@ -87,6 +91,8 @@ impl Network {
             cut: BTreeSet::new(),
             resets: 0,
             is_disk_stuck: false,
+            holds_answers: false,
+            others_ahead: Duration::ZERO,
             unkept: Vec::new(),
             snapshots: Vec::new(),
             database: Vec::new(),
@@ -173,9 +179,12 @@ impl Network {
                     let waiting = self.paused.remove(&(member, connection)).expect("it was paused");
                     waiting.iter().for_each(|(from, bytes)| self.write(*from, bytes));
                 }
-                Effect::Asked { connection, question } => {
-                    let answer = self.reply(member, &question);
-                    self.members[member].answer(self.now, connection, &answer);
+                Effect::Asked { request, question } if !self.holds_answers => {
+                    self.answer(member, request, &question);
+                }
+                Effect::Probed(probe) => {
+                    let own = self.clock(member);
+                    self.members[member].compare_clock(self.now, probe, own);
                 }
                 Effect::SnapshotWanted(to) => {
                     let part = self.database.split_off(self.database.len().saturating_sub(50_000));
@@ -189,7 +198,7 @@ impl Network {
                     }
                 }
                 Effect::SnapshotEnds(connection) => {
-                    self.members[member].answer(self.now, connection, &Answer::Done);
+                    self.members[member].answer_snapshot(self.now, connection, Ok(()));
                 }
                 told => self.told[member].push((self.now, told)),
             }
@@ -203,10 +212,19 @@ impl Network {
         }
     }
 
+    pub fn answer(&mut self, member: usize, request: PeerRequest, question: &Question) {
+        let answer = self.reply(member, question);
+        self.members[member].answer(self.now, request, &answer);
+    }
+
+    fn clock(&self, member: usize) -> Duration {
+        Duration::from_nanos(self.now.0) + if member == 0 { Duration::ZERO } else { self.others_ahead }
+    }
+
     fn reply(&self, member: usize, question: &Question) -> Answer {
         let listed = Member { id: id(member).0, peer_urls: vec![url(member)], ..Member::default() };
         match question {
-            Question::Clock => Answer::Clock(1_000_000_000),
+            Question::Clock => Answer::Clock(self.clock(member)),
             Question::Members | Question::Promote { .. } => Answer::Members(vec![listed]),
             Question::Versions => Answer::ClusterVersion(None),
             Question::IsDowngradeEnabled => Answer::IsDowngradeEnabled(false),

@@ -7,11 +7,11 @@ use crate::pure::raft::*;
 use crate::pure::types::{LogIndex, Term};
 use crate::stdx::prng::Prng;
 
-const ME: MemberId = MemberId(7);
-const OTHER: MemberId = MemberId(8);
-const THIRD: MemberId = MemberId(9);
+pub(super) const ME: MemberId = MemberId(7);
+pub(super) const OTHER: MemberId = MemberId(8);
+pub(super) const THIRD: MemberId = MemberId(9);
 
-fn config() -> Config {
+pub(super) fn config() -> Config {
     Config { id: ME, election_ticks: 10, pre_vote: true, uncommitted_bytes_max: 1_000, seed: 1 }
 }
 
@@ -23,12 +23,12 @@ fn state(term: u64, vote: MemberId, commit: u64) -> HardState {
     HardState { term: Term(term), vote, commit: LogIndex(commit) }
 }
 
-fn on_disk(ticket: u64, term: u64, index: u64) -> Persisted {
+pub(super) fn on_disk(ticket: u64, term: u64, index: u64) -> Persisted {
     Persisted { ticket: Ticket(ticket), term: Term(term), index: LogIndex(index) }
 }
 
 /// Returns one line for each effect, so that a test reads as a list.
-fn poll(raft: &mut Raft) -> Vec<String> {
+pub(super) fn poll(raft: &mut Raft) -> Vec<String> {
     std::iter::from_fn(|| raft.poll_effect()).map(|effect| show(&effect)).collect()
 }
 
@@ -81,12 +81,12 @@ fn leader() -> Raft {
 }
 
 /// Makes one of three members, with two entries of term 1 that are committed and applied.
-fn one_of_three() -> Raft {
+pub(super) fn one_of_three() -> Raft {
     let entries = vec![entry(1, 1, b"a"), entry(1, 2, b"b")];
     Raft::restart(config(), Start { entries, ..start_of_three() }).unwrap()
 }
 
-fn start_of_three() -> Start {
+pub(super) fn start_of_three() -> Start {
     Start {
         conf_state: ConfState { voters: vec![ME, OTHER, THIRD], learners: vec![] },
         hard_state: state(1, MemberId::NONE, 2),
@@ -95,7 +95,7 @@ fn start_of_three() -> Start {
     }
 }
 
-fn from_other(kind: MessageKind, term: u64) -> Message {
+pub(super) fn from_other(kind: MessageKind, term: u64) -> Message {
     Message { kind, to: ME, from: OTHER, term: Term(term), ..Message::default() }
 }
 
@@ -105,11 +105,11 @@ fn append(term: u64, log_term: u64, index: u64, entries: Vec<Entry>) -> Message 
 }
 
 /// Makes the leader of three members in term 2, whose own entry is committed and applied.
-fn leader_of_three() -> Raft {
+pub(super) fn leader_of_three() -> Raft {
     elected(one_of_three())
 }
 
-fn elected(mut raft: Raft) -> Raft {
+pub(super) fn elected(mut raft: Raft) -> Raft {
     while raft.role() == Role::Follower {
         raft.handle_tick();
     }

@@ -11,7 +11,7 @@ fn revoked(history: &mut History, truth: &mut GroundTruth) {
 }
 
 fn renewal(sent: u64, ttl: Option<i64>) -> Renewal {
-    Renewal { lease: 9, sent, returned: sent + 5, ttl }
+    Renewal { lease: 9, life: 0, sent, returned: sent + 5, ttl }
 }
 
 pub(super) const PAIRS: &[Pair] = &[

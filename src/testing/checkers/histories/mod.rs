@@ -11,6 +11,7 @@ mod durable;
 mod leases;
 mod liveness;
 mod log;
+mod majority;
 mod permissions;
 mod queues;
 mod reads;
@@ -134,6 +135,7 @@ pub fn judge_all() -> Vec<Judged> {
     judged.extend(states::judge());
     judged.extend(liveness::judge());
     judged.extend(log::judge());
+    judged.extend(majority::judge());
     judged.extend(permissions::judge());
     judged
 }
@@ -275,7 +277,7 @@ fn base() -> (History, GroundTruth) {
             ],
         )
     };
-    let renewals = vec![Renewal { lease: 9, sent: SECOND, returned: SECOND + 5, ttl: Some(2) }];
+    let renewals = vec![Renewal { lease: 9, life: 0, sent: SECOND, returned: SECOND + 5, ttl: Some(2) }];
     let changes = [(15, a2), (35, a3), (75, b4)];
     let revisions = changes.map(|(at, kv)| Published { at, changes: vec![wrote(kv)] });
     let seen = [(5, 1, -1), (15, 2, -1), (35, 3, -1), (75, 4, -1), (95, 4, 2)];
@@ -373,7 +375,7 @@ mod tests {
         let checkers: Vec<&str> = counts.keys().copied().collect();
         assert_eq!(
             checkers,
-            ["C1", "C10", "C11", "C12", "C13", "C14", "C2", "C3", "C4", "C5", "C6", "C7", "C8", "C9"]
+            ["C1", "C10", "C11", "C12", "C13", "C14", "C16", "C2", "C3", "C4", "C5", "C6", "C7", "C8", "C9"]
         );
         assert!(counts.values().all(|count| *count >= 10), "{counts:?}");
     }

@@ -1,0 +1,95 @@
+//! Pairs for checker C16: a healthy majority that takes writes and keeps leases, and one that does not.
+
+use super::{Edit, Judged, SECOND, judge_pair, put};
+use crate::pure::api::requests::LeaseRevokeRequest;
+use crate::testing::checkers::majority::check;
+use crate::testing::history::{
+    Answer, Call, GroundTruth, History, LeaseLife, Majority, Outcome, Refusal, Renewal, Request,
+};
+
+const WRITE: &str = "was not taken";
+const LEASE: &str = "got a keepalive";
+
+/// Each row has the name of the fault, the text that reports it, the change that makes the legal history, and the
+/// change that makes the illegal one from it.
+const PAIRS: &[(&str, &str, Edit, Edit)] = &[
+    ("a put has no answer", WRITE, |_, _| {}, |h, _| h.calls[0].outcome = Outcome::Unknown),
+    (
+        "a put is not even refused",
+        WRITE,
+        |h, _| h.calls[0].outcome = Outcome::Refused(Refusal::LeaseNotFound),
+        |h, _| h.calls[0].outcome = Outcome::Unknown,
+    ),
+    (
+        "ten election timeouts are over",
+        WRITE,
+        |h, _| (h.calls[0].outcome, h.calls[0].invoked) = (Outcome::Unknown, 20 * SECOND - 1),
+        |h, _| h.calls[0].invoked += 1,
+    ),
+    (
+        "the next fault came only after the put's time",
+        WRITE,
+        |h, t| (h.calls[0].outcome, t.majorities[0].until) = (Outcome::Unknown, 33 * SECOND),
+        |_, t| t.majorities[0].until = 34 * SECOND,
+    ),
+    (
+        "the member of the put is not silent",
+        WRITE,
+        |h, _| (h.calls[0].outcome, h.calls[0].life) = (Outcome::Unknown, 9),
+        |h, _| h.calls[0].life = 1,
+    ),
+    ("a keepalive has no effect", LEASE, |_, _| {}, |_, t| t.leases[0].gone = Some(15 * SECOND)),
+    (
+        "the member of the keepalive is not silent",
+        LEASE,
+        |h, t| (h.renewals[0].life, t.leases[0].gone) = (9, Some(15 * SECOND)),
+        |h, _| h.renewals[0].life = 1,
+    ),
+    (
+        "the keepalive came in time",
+        LEASE,
+        |_, t| t.leases[0].gone = Some(13 * SECOND - 1),
+        |_, t| t.leases[0].gone = Some(13 * SECOND),
+    ),
+    (
+        "the majority never lost its links",
+        LEASE,
+        |_, t| (t.majorities[0].was_parted, t.leases[0].gone) = (true, Some(15 * SECOND)),
+        |_, t| t.majorities[0].was_parted = false,
+    ),
+    (
+        "nobody has revoked the lease",
+        LEASE,
+        |h, t| {
+            let request = Request::Revoke(LeaseRevokeRequest { id: 7 });
+            h.calls.push(Call { request, invoked: 14 * SECOND, ..h.calls[0].clone() });
+            t.leases[0].gone = Some(15 * SECOND);
+        },
+        |h, _| h.calls.truncate(1),
+    ),
+    ("a stream has overflowed", "dropped 1 messages", |_, _| {}, |_, t| t.dropped_messages = 1),
+];
+
+/// A majority is healthy from second 10 on, while life 9 is silent. A put at second 30 is answered. A keepalive at
+/// second 12 gets no answer, and its lease of 5 s ends at second 17.
+fn base() -> (History, GroundTruth) {
+    let (invoked, outcome) = (30 * SECOND, Outcome::Answered { revision: 2, answer: Answer::Put(None) });
+    let call =
+        Call { client: 0, life: 1, invoked, returned: invoked + SECOND, request: put("a", "1"), outcome };
+    let renewal = Renewal { lease: 7, life: 1, sent: 12 * SECOND, returned: 19 * SECOND, ttl: None };
+    let truth = GroundTruth {
+        majorities: vec![Majority { from: 10 * SECOND, until: 60 * SECOND, was_parted: false }],
+        silent_lives: [9].into(),
+        leases: vec![LeaseLife { id: 7, ttl: 5, from: 9 * SECOND, gone: Some(17 * SECOND) }],
+        ..GroundTruth::default()
+    };
+    (History { calls: vec![call], renewals: vec![renewal], ..History::default() }, truth)
+}
+
+pub(super) fn judge() -> Vec<Judged> {
+    let judge = |(name, says, legal, illegal): &(_, _, Edit, Edit)| {
+        let (legal, illegal) = (|(h, t): &mut _| legal(h, t), |(h, t): &mut _| illegal(h, t));
+        judge_pair(["C16", *name, *says], base(), legal, illegal, |(history, truth)| check(history, truth))
+    };
+    PAIRS.iter().map(judge).collect()
+}

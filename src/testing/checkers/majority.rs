@@ -1,0 +1,60 @@
+//! C16: members that form a majority and reach each other take writes within ten election timeouts, however long the
+//! others have been silent. A lease that is renewed at such a member does not end. A slow member makes the leader
+//! wait, and loses no message.
+
+use super::leases::{is_revoked, shortest_life};
+use super::liveness::ANSWER_MAX;
+use crate::testing::history::{
+    Call, GroundTruth, History, Majority, Outcome, Renewal, Request, Time, Violation,
+};
+
+const SECOND: Time = 1_000_000_000;
+/// Ten election timeouts.
+const RECOVERY_MAX: Time = 10 * SECOND;
+/// A keepalive is in time if it was sent this long before the end of its lease.
+const RENEWAL_MAX: Time = SECOND;
+
+/// Judges the times in which a majority was healthy.
+pub fn check(history: &History, truth: &GroundTruth) -> Vec<Violation> {
+    let broken = truth.majorities.iter().flat_map(|majority| {
+        [takes_no_write(history, truth, majority), loses_lease(history, truth, majority)]
+    });
+    let dropped = (truth.dropped_messages > 0).then(|| {
+        format!("a member has dropped {} messages because a stream was full", truth.dropped_messages)
+    });
+    broken.chain([dropped]).flatten().map(|text| Violation::new("C16", text)).collect()
+}
+
+fn takes_no_write(history: &History, truth: &GroundTruth, majority: &Majority) -> Option<String> {
+    let is_judged = |call: &&Call| {
+        let is_in_time =
+            call.invoked >= majority.from + RECOVERY_MAX && call.invoked + ANSWER_MAX <= majority.until;
+        is_in_time && matches!(call.request, Request::Put(_)) && !truth.silent_lives.contains(&call.life)
+    };
+    let call = history.calls.iter().filter(is_judged).find(|call| call.outcome == Outcome::Unknown)?;
+    Some(format!(
+        "a put at {} was not taken, although a majority was healthy since {}",
+        call.invoked, majority.from
+    ))
+}
+
+fn loses_lease(history: &History, truth: &GroundTruth, majority: &Majority) -> Option<String> {
+    // If only the others have fallen silent, a new leader gives each lease its whole time again.
+    let from = majority.from + if majority.was_parted { RECOVERY_MAX } else { 0 };
+    truth.leases.iter().find_map(|life| {
+        let gone =
+            life.gone.filter(|gone| *gone <= majority.until && !is_revoked(history, life.id, *gone))?;
+        let is_in_time = |renewal: &&Renewal| {
+            let has_waited = renewal.ttl.is_some() || renewal.returned >= renewal.sent + RENEWAL_MAX;
+            let is_heard = has_waited && !truth.silent_lives.contains(&renewal.life);
+            is_heard && renewal.sent >= from.max(life.from) && renewal.sent + RENEWAL_MAX <= gone
+        };
+        let sent = history.renewals.iter().filter(|renewal| renewal.lease == life.id).rfind(is_in_time)?.sent;
+        (gone < sent + shortest_life(life, truth)).then(|| {
+            format!(
+                "lease {} of {} s ended at {gone}, although a healthy member got a keepalive of {sent}",
+                life.id, life.ttl
+            )
+        })
+    })
+}

@@ -1,0 +1,64 @@
+//! The attempts of members to connect to each other. As in the real `Io`, each one goes on until it has a result or
+//! its member gives it up.
+
+use std::collections::{BTreeMap, VecDeque};
+
+use super::machine::Process;
+use super::network::peer_url;
+use super::{Event, SECOND, World};
+use crate::pure::peers::DialFailed;
+use crate::testing::history::Time;
+use crate::testing::injected_bug::InjectedBug;
+
+/// With the injected bug M31, a member makes this many attempts at a time, and each of them for this long.
+const THREADS: usize = 4;
+const BLOCKED: Time = 2 * SECOND;
+
+/// The attempts of one life of a member.
+#[derive(Default)]
+pub(super) struct Dials {
+    /// The token of each attempt under way, by its link.
+    under_way: BTreeMap<usize, u64>,
+    /// The tokens and the members of attempts that wait for others, which happens only with M31.
+    waiting: VecDeque<(u64, usize)>,
+}
+
+impl World {
+    /// A member opens a connection to another member.
+    pub(super) fn member_dials(&mut self, process: Process, token: u64, url: &str) {
+        let member = (0..self.machines.len()).find(|member| peer_url(*member) == url);
+        let member = member.expect("members know only each other");
+        self.dials.entry(process.life).or_default().waiting.push_back((token, member));
+        self.begin_dials(process);
+    }
+
+    fn begin_dials(&mut self, process: Process) {
+        let has_threads = self.injected_bug == Some(InjectedBug::M31);
+        while let Some(dials) = self.dials.get_mut(&process.life)
+            && (!has_threads || dials.under_way.len() < THREADS)
+            && let Some((token, member)) = dials.waiting.pop_front()
+        {
+            let link = self.new_member_link(process, member);
+            self.dials.entry(process.life).or_default().under_way.insert(link, token);
+            if has_threads {
+                self.after(BLOCKED, Event::DialEnds { link, result: Err(DialFailed::Other) });
+            }
+        }
+    }
+
+    /// A member gives an attempt up.
+    pub(super) fn member_cancels_dial(&mut self, process: Process, token: u64) {
+        let mut under_way = self.dials[&process.life].under_way.iter();
+        let link = under_way.find(|(_, of)| **of == token).map(|(link, _)| *link);
+        if let Some(link) = link.filter(|_| self.injected_bug != Some(InjectedBug::M31)) {
+            self.dial_ends(link, Err(DialFailed::Other));
+        }
+    }
+
+    /// Ends the attempt of a link. Returns its token, unless it had ended before.
+    pub(super) fn take_dial(&mut self, process: Process, link: usize) -> Option<u64> {
+        let token = self.dials.get_mut(&process.life)?.under_way.remove(&link)?;
+        self.begin_dials(process);
+        Some(token)
+    }
+}

@@ -1,0 +1,151 @@
+//! Faults of the network that last: machines that are silent for minutes, and a member behind a narrow link. A run
+//! with one of them has no other faults, so that the healthy majority can be held to its promises all the time.
+
+use super::plan::Plan;
+use super::{Event, FOREVER, MILLI, Phase, SECOND, World};
+use crate::limits::peers::STREAM_BYTES_MAX;
+use crate::limits::raft::{INFLIGHT_BYTES_MAX, MESSAGE_BYTES_MAX};
+use crate::stdx::prng::Prng;
+use crate::testing::checkers::liveness::ANSWER_MAX;
+use crate::testing::history::{Majority, Time};
+use crate::testing::injected_bug::InjectedBug;
+
+/// The machines fall silent when the cluster has worked for this long.
+const SILENT_AFTER: Time = 6 * SECOND;
+/// Behind a narrow link, windows, messages and streams are smaller by this factor, so that a run can fill them.
+const SCALE: usize = 64;
+
+/// A fault of the network that lasts as long as the time of faults.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Outage {
+    /// This many machines, fewer than half, neither send nor receive a packet. Now and then one of the others is cut
+    /// off for some seconds.
+    Silence(usize),
+    /// Each connection of a member to the others carries less than the clients write.
+    Narrow {
+        /// The number of the member.
+        member: usize,
+        /// The bandwidth in bytes a second.
+        bandwidth: u64,
+    },
+}
+
+/// The bounds on what members send each other, in bytes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct FlowLimits {
+    /// What the leader sends a member before it has to answer.
+    pub window: usize,
+    /// The entries of one message.
+    pub message: usize,
+    /// What may wait on a stream.
+    pub stream: usize,
+}
+
+impl FlowLimits {
+    pub(super) const REAL: FlowLimits =
+        FlowLimits { window: INFLIGHT_BYTES_MAX, message: MESSAGE_BYTES_MAX, stream: STREAM_BYTES_MAX };
+}
+
+impl Plan {
+    /// Draws the bandwidth between members, and an outage for some clusters, with a generator of their own.
+    pub(super) fn draw_outage(&mut self, prng: &mut Prng, injected_bug: Option<InjectedBug>) {
+        self.bandwidth = 10_000_000 << prng.below(7);
+        if self.value_bytes < 1_000 && prng.chance(1, 3) {
+            // Any fault of some seconds fills such a window.
+            self.flow = FlowLimits { window: 32 << 10, message: 4 << 10, ..FlowLimits::REAL };
+        }
+        let is_silence = match injected_bug {
+            Some(InjectedBug::M31) => true,
+            Some(InjectedBug::M32) => false,
+            None if self.members > 2 && self.spares == 0 && prng.chance(1, 5) => prng.chance(2, 3),
+            _ => return,
+        };
+        (self.fault_every, self.flood, self.leader_sticks, self.forgetful) = (0, 0, false, None);
+        (self.cut_recovery, self.read_errors, self.clients) = (false, false, 4);
+        (self.credits, self.streams_max, self.calls_at_once) = (4_096, u32::MAX, 8);
+        self.lasting_faults.clear();
+        if is_silence {
+            if injected_bug.is_some() {
+                self.members = 5;
+            }
+            let most = (self.members - 1) / 2;
+            self.outage = Some(Outage::Silence(most - prng.below(2 * most as u64) as usize / (most + 1)));
+            (self.fault_time, self.call_timeout) = ((70 + prng.below(110)) * SECOND, ANSWER_MAX);
+            (self.call_every, self.value_bytes) =
+                ((150 + prng.below(200)) * MILLI, self.value_bytes.min(600));
+            self.compact_every = self.compact_every.max(100);
+        } else {
+            let (member, bandwidth) =
+                (prng.below(self.members as u64) as usize, 100_000 + prng.below(200_000));
+            self.outage = Some(Outage::Narrow { member, bandwidth });
+            let FlowLimits { window, message, stream } = FlowLimits::REAL;
+            self.flow =
+                FlowLimits { window: window / SCALE, message: message / SCALE, stream: stream / SCALE };
+            (self.fault_time, self.call_every, self.value_bytes) = (7 * SECOND, 20 * MILLI, 16 << 10);
+            (self.keys, self.window, self.rest_time) = (self.keys.min(4), 1 << 20, 180 * SECOND);
+            // A repeated rejection makes the leader send a window again, any number of times.
+            self.repeat_every = 0;
+            if injected_bug.is_some() {
+                self.flow.window = usize::MAX;
+            }
+        }
+    }
+
+    /// The bytes a second that a new connection between two members carries in each direction.
+    pub(super) fn bandwidth_between(&self, members: [usize; 2], phase: Phase) -> u64 {
+        match self.outage {
+            Some(Outage::Narrow { member, bandwidth })
+                if members.contains(&member) && phase == Phase::Faults =>
+            {
+                bandwidth
+            }
+            _ => self.bandwidth,
+        }
+    }
+}
+
+impl World {
+    /// Schedules the outage of the plan, if it has one.
+    pub(super) fn begin_outage(&mut self) {
+        match self.plan.outage {
+            Some(Outage::Silence(machines)) => self.after(SILENT_AFTER, Event::Silence { machines }),
+            Some(Outage::Narrow { .. }) => self.counts.narrow_links += 1,
+            None => {}
+        }
+    }
+
+    /// Lets machines fall silent, often the leader's.
+    pub(super) fn fall_silent(&mut self, machines: usize) {
+        let all = self.machines.len();
+        let first = if self.later.chance(1, 2) { self.leader } else { self.later.below(all as u64) as usize };
+        for member in (first..first + machines).map(|member| member % all) {
+            self.counts.silent_machines += 1;
+            self.cut_off(member, 2, FOREVER);
+            self.cut_off_clients(member);
+            self.truth.silent_lives.insert(self.machines[member].life);
+        }
+        self.expect_majority(self.now, false);
+    }
+
+    /// Cuts one of the other members off, for long enough that its connections have to be opened again.
+    pub(super) fn interrupt_majority(&mut self) {
+        let is_well = |member: &usize| !self.truth.silent_lives.contains(&self.machines[*member].life);
+        let well: Vec<usize> = (0..self.machines.len()).filter(is_well).collect();
+        let member = well[self.later.below(well.len() as u64) as usize];
+        let until = self.now + SECOND + self.later.below(9 * SECOND);
+        self.counts.partitions += 1;
+        self.cut_off(member, 2, until);
+        self.expect_majority(until, true);
+    }
+
+    /// Notes that the members that are not silent reach each other from that time on, and schedules the end of it.
+    fn expect_majority(&mut self, from: Time, was_parted: bool) {
+        let mut until = from + 20 * SECOND + self.later.below(25 * SECOND);
+        if until + 10 * SECOND < self.truth.calm {
+            self.at(until, Event::Interruption);
+        } else {
+            until = self.truth.calm;
+        }
+        self.truth.majorities.push(Majority { from, until, was_parted });
+    }
+}
