@@ -6,6 +6,7 @@ without the sender noticing, and needs only ip(8).
 """
 
 import contextlib
+import ctypes
 import errno
 import fcntl
 import os
@@ -16,7 +17,10 @@ import sys
 import tempfile
 import time
 
-CONFINED = "ETCHD_TEST_CONFINED"
+# From linux/sched.h and linux/prctl.h.
+NEW_MOUNTS, NEW_NETWORK, NEW_PIDS, SET_PARENT_DEATH_SIGNAL = 0x20000, 0x40000000, 0x20000000, 1
+# The signals that end a test, and how long it may take to clean up after one.
+ENDINGS, ENDING_SECONDS = (signal.SIGTERM, signal.SIGINT, signal.SIGHUP), 60
 # Enough space for log segments and for the snapshots of long runs. The image files take only the space that is written.
 DISK_BYTES = 8 << 30
 NOBODY = "02:00:00:00:00:ff"
@@ -26,26 +30,47 @@ FIFREEZE, FITHAW, SHUTDOWN = 0xC0045877, 0xC0045878, 0x8004587D
 WITHOUT_FLUSH = struct.pack("I", 2)
 
 
-def confine():
-    """Starts this program again in namespaces of its own, and returns only there. Ends the program if that is not
-    possible.
-    """
-    if os.environ.get(CONFINED):
-        # The first process of a PID namespace gets only signals that it handles.
-        signal.signal(signal.SIGTERM, lambda *_: sys.exit(128 + signal.SIGTERM))
-        return
-    command = ["unshare", "--mount", "--net", "--pid", "--fork", "--kill-child", "--mount-proc"]
-    needs = "ip link add name hub type bridge && losetup --find && type mkfs.ext4 nsenter ss"
+def obstacle(needs="true"):
+    """Returns why hosts can't be made on this machine, or an empty text. `needs` is a command that has to work, too."""
+    command = ["unshare", "--mount", "--net", "--pid", "--fork", "sh", "-c"]
+    needs = f"ip link add name hub type bridge && losetup --find && type mkfs.ext4 nsenter ss && {needs}"
     try:
-        tried = subprocess.run([*command, "sh", "-c", needs], capture_output=True, text=True, check=False)
+        tried = subprocess.run([*command, needs], capture_output=True, text=True, check=False)
         refusal = (tried.stderr or tried.stdout or str(tried.returncode)).strip() if tried.returncode else ""
     except OSError as error:
         refusal = str(error)
-    if refusal:
-        print(f"skipped: this needs root, network namespaces, bridges and loop devices: {refusal}")
+    return refusal and f"this needs root, network namespaces, bridges and loop devices: {refusal}"
+
+
+def end_in_order(number, _frame):
+    """Leaves all `with` blocks, which thaw disks: the kernel can't remove a process that waits for a frozen one."""
+    for ending in ENDINGS:
+        signal.signal(ending, signal.SIG_IGN)
+    signal.signal(signal.SIGALRM, lambda *_: os._exit(128 + number))
+    signal.alarm(ENDING_SECONDS)
+    sys.exit(128 + number)
+
+
+def confine(needs="true"):
+    """Goes on as the first process of new namespaces, and ends the program if that is not possible.
+
+    The original process stays outside and passes signals on. When it is killed, the one inside gets SIGTERM.
+    """
+    if why := obstacle(needs):
+        print(f"skipped: {why}")
         sys.exit(0)
-    os.environ[CONFINED] = "1"
-    os.execvp(command[0], [*command, sys.executable, *sys.argv])
+    libc = ctypes.CDLL(None, use_errno=True)
+    if libc.unshare(NEW_MOUNTS | NEW_NETWORK | NEW_PIDS):
+        raise OSError(ctypes.get_errno(), "unshare")
+    sys.stdout.flush()
+    inside = os.fork()
+    for ending in ENDINGS:
+        signal.signal(ending, (lambda number, _: os.kill(inside, number)) if inside else end_in_order)
+    if inside:
+        os._exit(os.waitstatus_to_exitcode(os.waitpid(inside, 0)[1]))
+    libc.prctl(SET_PARENT_DEATH_SIGNAL, signal.SIGTERM)
+    run("mount", "--make-rprivate", "/")
+    run("mount", "-t", "proc", "proc", "/proc")
 
 
 def run(*command, text=None):
@@ -66,7 +91,8 @@ class Place:
 class Host(Place):
     """A host for one process. The command line of the process begins with `within`, and its files are below `disk`."""
 
-    def __init__(self, number, folder):
+    def __init__(self, number, folder, options):
+        self.options = options
         self.name = name = f"h{number}"
         super().__init__(number, "eth0", ["ip", "-n", name])
         self.within, self.disk, self.image = ["nsenter", f"--net=/run/netns/{name}"], f"{folder}/{name}", f"{folder}/{name}.ext4"
@@ -82,7 +108,7 @@ class Host(Place):
         self.mount()
 
     def mount(self):
-        run("mount", "-o", "loop", self.image, self.disk)
+        run("mount", "-o", self.options, self.image, self.disk)
 
     def unmount(self):
         """Unmounts the disk after the end of its processes. io_uring releases their files a moment later."""
@@ -129,30 +155,57 @@ class Host(Place):
         finally:
             os.remove(path)
 
+    @contextlib.contextmanager
+    def filtered(self, *rules):
+        """Applies rules of nft(8) to the packets that arrive."""
+        chain = "\n".join(["type filter hook input priority 0", *rules])
+        run(*self.within, "nft", "-f", "-", text=f"table ip faults {{\nchain input {{\n{chain}\n}}\n}}\n")
+        try:
+            yield
+        finally:
+            run(*self.within, "nft", "delete", "table", "ip", "faults")
+
+    @contextlib.contextmanager
+    def narrow(self, megabits):
+        """Limits the link in both directions. Packets that would wait for more than a tenth of a second are lost."""
+        ends = (((), self.name), (self.within, self.device))
+        queue = f"tbf rate {megabits}mbit burst 64k latency 100ms".split()
+        for within, device in ends:
+            run(*within, "tc", "qdisc", "add", "dev", device, "root", *queue)
+        try:
+            yield
+        finally:
+            for within, device in ends:
+                run(*within, "tc", "qdisc", "delete", "dev", device, "root")
+
     def reset(self):
         """Resets all connections at both ends, and returns their number."""
         return len(run(*self.within, "ss", "-HKtn", "state", "established").splitlines())
 
 
 class Hosts:
-    """Some hosts, and the test itself as `outside`, on one bridge."""
+    """Some hosts, and the test itself as `outside`, on one bridge. `options` are those of mount(8) for the disks."""
 
-    def __init__(self, count):
+    def __init__(self, count, options="loop"):
         self.scratch = tempfile.TemporaryDirectory(prefix="etchd-hosts-")
         run("mount", "-t", "tmpfs", "none", "/run")  # ip(8) keeps the names of namespaces there
         self.outside = Place(count, "hub", ["ip"])
         run("ip", "link", "add", "name", "hub", "address", self.outside.hardware, "type", "bridge")
         run("ip", "link", "set", "lo", "up")
-        self.all = [Host(number, self.scratch.name) for number in range(count)]
+        self.all = [Host(number, self.scratch.name, options) for number in range(count)]
         for place in (*self.all, self.outside):
             run(*place.ip, "address", "add", f"{place.address}/24", "dev", place.device)
             run(*place.ip, "link", "set", place.device, "up")
+        self.lost = None
         self.lose(())
 
     def lose(self, ways):
         """Cuts these links, which are pairs of a source and a target, and restores all others."""
         places = (*self.all, self.outside)
-        for source in places:
+        ways = set(ways)
+        changed = places if self.lost is None else {source for source, _ in ways ^ self.lost}
+        self.lost = ways
+        for source in changed:
             lines = [
                 f"neighbour replace {target.address} dev {source.device} nud permanent "
                 f"lladdr {NOBODY if (source, target) in ways else target.hardware}\n"
