@@ -1,5 +1,7 @@
 #!/usr/bin/env python3
-"""Upgrades a cluster from the last release, member by member while clients write, and back again.
+"""Upgrades a cluster from the last release, member by member under load, and back again.
+
+The clients of witness.py write, watch, and hold locks and leases at all members meanwhile, and are judged after each round.
 
 Usage: upgrade.py --server PATH [--released PATH]
 
@@ -12,13 +14,17 @@ import os
 import pathlib
 import shutil
 import subprocess
+import time
 
 import servers
 from cluster import Furnished, Writers
+from witness import Witness
 
 # The release from which clusters are upgraded.
-RELEASED = "41adab2137a8"
+RELEASED = "aa04e7703a75"
 PROFILE = "checked"
+# For how long the clients use each mixture of versions. Every kind of client has to get some answers.
+LOAD_SECONDS = 2
 
 
 def build():
@@ -56,12 +62,17 @@ def upgrade(released, server):
     """Upgrades all members, goes back to the release, and upgrades again. The leader always comes last."""
     with Furnished(released, released, released) as cluster:
         for program in (server, released, server):
-            with Writers(cluster):
+            # The release loses locks whose calls are repeated.
+            with Writers(cluster), Witness(cluster, "-lenient") as witness:
+                time.sleep(LOAD_SECONDS)
                 leader = cluster.await_leader()
                 for member in sorted(cluster.members, key=lambda member: member is leader):
                     replace(cluster, member, program)
+                    time.sleep(LOAD_SECONDS)
+            counts = witness.check()
             cluster.check_equal()
-            print(f"all members are {program}", flush=True)
+            seen = ", ".join(f"{counts[what]:,} {what}" for what in ("acknowledged writes", "events", "renewals"))
+            print(f"all members are {program}: {seen}", flush=True)
 
 
 def main():

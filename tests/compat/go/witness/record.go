@@ -173,7 +173,7 @@ func (r *recorder) start() {
 	r.repeat(3*time.Second, r.compact)
 	r.repeat(3*time.Second, func(*rand.Rand) { r.askHashes(r.watchedByAny(), timeout) })
 	for range contenders {
-		r.repeat(150*time.Millisecond, r.takeTurn)
+		r.repeat(300*time.Millisecond, r.takeTurn)
 	}
 	for _, c := range r.members {
 		for range briefLeases {
