@@ -33,6 +33,8 @@ NEEDS = (
 # The disks are in memory, because other programs' use of a real one would be a fault that nobody has asked for. They
 # give back what is deleted.
 MEMORY, MOUNT_OPTIONS = "/dev/shm", "loop,discard"
+# Seconds before the first fault, in which every kind of client gets some answers.
+CALM = 3
 FAULTS = {fault.__name__: fault for group in troubles.GROUPS.values() for fault in group}
 
 
@@ -110,7 +112,7 @@ def run(options, seed):
     try:
         with make_cluster(options, seed) as bed:
             with make_witness(bed, seed) as witness:
-                time.sleep(1)
+                time.sleep(CALM)
                 end = time.monotonic() + options.seconds
                 while time.monotonic() < end:
                     strike_with(next(deck), bed, witness, random.Random(dice.random()), options.silence, tally)
@@ -141,7 +143,7 @@ def try_checkers(options):
     tally = Tally()
     with make_cluster(options, options.seed) as bed:
         with make_witness(bed, options.seed) as witness:
-            time.sleep(3)
+            time.sleep(CALM)
             strike_with(falsely_spared, bed, witness, random.Random(options.seed), 0, tally)
         are_found = witness.forge()
     print(f"found out by {tally.complaints[0]}" if tally.complaints else "NOT FOUND OUT by progress")

@@ -45,11 +45,9 @@ func someEvents(h *History) *Report {
 	})
 }
 
-// provenTurn returns the last turn at the lock that was checked.
-func provenTurn(h *History) *Turn {
-	return last(h.Turns, func(turn Turn) bool {
-		return turn.Name == lock && turn.Proofs != nil && (!h.Lenient || turn.Calls == 1)
-	})
+// hold adds a turn that has begun at its first call.
+func hold(h *History, told int64, proof Proof) {
+	h.Turns = append(h.Turns, Turn{Name: lock, Key: "holder", Calls: 1, Begin: now(), Told: told, Proofs: []Proof{proof}})
 }
 
 // endLease adds a lease that was found missing some time after its renewal, in a healthy cluster.
@@ -91,9 +89,12 @@ var forgeries = []forgery{
 	}},
 	{"watches", "ends for a compaction", func(h *History) { someEvents(h).Compacted = h.First }},
 	{"watches", "never gets to", func(h *History) { h.Last += 1000 }},
-	{"locks", "is gone", func(h *History) { provenTurn(h).Proofs[0] = Proof{} }},
-	{"locks", "stands behind", func(h *History) { provenTurn(h).Proofs[0].Oldest = "other" }},
-	{"locks", "is not higher", func(h *History) { provenTurn(h).Told = h.First }},
+	{"locks", "is gone", func(h *History) { hold(h, 5, Proof{Revision: 6}) }},
+	{"locks", "stands behind", func(h *History) { hold(h, 5, Proof{6, true, "other"}) }},
+	{"locks", "is not higher", func(h *History) {
+		hold(h, 5, Proof{6, true, "holder"})
+		hold(h, 4, Proof{8, true, "holder"})
+	}},
 	{"locks", "has no turns", func(h *History) { h.Turns = nil }},
 	{"leases", "has ended early", func(h *History) { endLease(h, (steadyTTL-1)*time.Second) }},
 	{"leases", "in a healthy majority", func(h *History) { endLease(h, (steadyTTL+1)*time.Second) }},

@@ -7,6 +7,7 @@ import (
 	"math"
 	"math/rand/v2"
 	"slices"
+	"strings"
 	"time"
 
 	clientv3 "go.etcd.io/etcd/client/v3"
@@ -15,11 +16,11 @@ import (
 )
 
 const (
-	// The names of the lock and of the election.
+	// What the names of the two locks and of the two elections begin with.
 	lock     = prefix + "lock"
 	election = prefix + "election"
-	// So many clients compete for the two.
-	contenders = 5
+	// So many clients compete for the four. During a fault many of them wait for a member that is gone.
+	contenders = 10
 	// In seconds. It is short, because others wait for so long when a holder can't give the lock back.
 	holderTTL = 3
 	// A client gives up after so many calls.
@@ -48,7 +49,7 @@ func (t Turn) String() string {
 	return fmt.Sprintf("%s, which call %d got at %v with the revision %d,", t.Key, t.Calls, t.Begin, t.Told)
 }
 
-// takeTurn competes for the lock or the election. It often changes the member. Most of its calls have
+// takeTurn competes for a lock or an election. It often changes the member. Most of its calls have
 // deadlines from a millisecond to a second, so that they end at every step. It repeats them with the same lease.
 func (r *recorder) takeTurn(dice *rand.Rand) {
 	anyone := func() *client { return r.clients[dice.IntN(len(r.clients))] }
@@ -67,7 +68,7 @@ func (r *recorder) takeTurn(dice *rand.Rand) {
 		for range renewals {
 		}
 	}()
-	turn, c := Turn{Name: []string{lock, election}[dice.IntN(2)]}, home
+	turn, c := Turn{Name: fmt.Sprint([]string{lock, election}[dice.IntN(2)], dice.IntN(2))}, home
 	defer func() { revoke(c, lease.ID) }()
 	var giveBack func(context.Context) (any, error)
 	for giveBack == nil {
@@ -102,7 +103,7 @@ func (r *recorder) takeTurn(dice *rand.Rand) {
 func (t *Turn) call(c *client, lease clientv3.LeaseID, deadline time.Duration) func(context.Context) (any, error) {
 	ctx, cancel := context.WithTimeout(context.Background(), deadline)
 	defer cancel()
-	if t.Name == lock {
+	if strings.HasPrefix(t.Name, lock) {
 		service := lockpb.NewLockClient(c.ActiveConnection())
 		answer, err := service.Lock(ctx, &lockpb.LockRequest{Name: []byte(t.Name), Lease: int64(lease)})
 		if err != nil {
@@ -151,11 +152,14 @@ func checkLocks(h *History, v *verdict) {
 	}
 	var held []Turn
 	for _, turn := range h.Turns {
-		if len(turn.Proofs) == 0 || h.Lenient && turn.Calls > 1 {
+		if len(turn.Proofs) == 0 {
 			continue
 		}
 		v.count("turns at locks", 1)
-		if turn.Calls > 1 {
+		if turn.Calls > 1 && h.Lenient {
+			v.count("turns excused by repeated calls", 1)
+			continue
+		} else if turn.Calls > 1 {
 			v.count("turns after repeated calls", 1)
 		}
 		lost := slices.IndexFunc(turn.Proofs, func(proof Proof) bool { return proof.Oldest != turn.Key })

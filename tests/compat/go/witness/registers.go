@@ -155,7 +155,12 @@ var register = porcupine.Model{
 func decisive(all []Operation) (kept []Operation) {
 	type pair struct{ key, value string }
 	findings := map[pair]Span{} // the last beginning and the first end
+	// Stale gets count here, because a swap may expect a value that only one of them has found.
+	firstFound := map[pair]Moment{}
 	for _, op := range all {
+		if at, ok := firstFound[pair{op.Key, op.Found}]; !op.isInDoubt() && (!ok || op.End < at) {
+			firstFound[pair{op.Key, op.Found}] = op.End
+		}
 		if op.Kind != staleGet && !op.isInDoubt() {
 			span, ok := findings[pair{op.Key, op.Found}]
 			if !ok {
@@ -166,8 +171,8 @@ func decisive(all []Operation) (kept []Operation) {
 	}
 	for _, op := range all {
 		if op.isInDoubt() {
-			if span, ok := findings[pair{op.Key, op.Value}]; ok && op.Value != "" {
-				op.End = max(op.Begin, span.End)
+			if at, ok := firstFound[pair{op.Key, op.Value}]; ok && op.Value != "" {
+				op.End = max(op.Begin, at)
 				kept = append(kept, op)
 			}
 			continue
@@ -221,7 +226,8 @@ func checkRevisions(h *History, v *verdict) {
 		if op.Kind != staleGet && viewed < known {
 			v.complain("%v is stale: revision %d was known before it began", op, known)
 		}
-		if due := told.valueAt(op.Key, viewed); op.Found != due {
+		// A member that is behind may still have the keys of an earlier run.
+		if due := told.valueAt(op.Key, viewed); op.Found != due && viewed >= h.First {
 			v.complain("%v should have found %q", op, due)
 		}
 	}
