@@ -7,6 +7,7 @@
 //! | `cli` | the command line |
 //! | `scenario` | the text file that says what is measured |
 //! | `control` | what one careful client does before and after: log in, ask for versions, read keys |
+//! | `footprint` | where a scenario must not write, and how its keys are removed |
 //! | `run` | the order of a run, and the report that is made of what the threads have recorded |
 //! | `load` | decides what a thread sends when, and records the answers, without sockets and clocks |
 //! | `threads` | sockets, timers and threads, which move the bytes of `load` |
@@ -30,6 +31,7 @@ pub mod compare;
 pub mod control;
 pub mod cost;
 pub mod disk;
+pub mod footprint;
 pub mod in_process;
 pub mod load;
 pub mod metrics;

@@ -6,7 +6,7 @@ use clap::{Arg, ArgAction, ArgMatches, Command, value_parser};
 
 use super::files;
 use super::progress::{Shown, with_progress};
-use super::run::{read_scenario, scenario_options, target_of, target_options};
+use super::run::{admit, read_scenario, scenario_options, target_of, target_options};
 use crate::compare::{Contender, ROUNDS_MIN, compare};
 use crate::report::names;
 use crate::report::table::number;
@@ -61,6 +61,7 @@ pub fn main(arguments: &ArgMatches) -> Result<(), String> {
         return Err("a comparison needs two `--server` or more".to_owned());
     }
     files::check(arguments, &["json"])?;
+    admit(&scenario, contenders.iter().map(|one| &one.target), arguments)?;
     let rounds = *arguments.get_one::<u32>("rounds").expect("it has a default");
     crate::system::note_interrupts();
     let lines = with_progress(Shown::Waits, |news| {

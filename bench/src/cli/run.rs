@@ -8,10 +8,10 @@ use hdrhistogram::Histogram;
 use super::files;
 use super::progress::{Shown, with_progress};
 use crate::control::{Access, ClientSettings, Endpoint, Login};
-use crate::disk;
 use crate::report::{Disk, Distribution, Report, hdrlog, html, table};
 use crate::run::{Target, run};
 use crate::scenario::Scenario;
+use crate::{disk, footprint};
 
 /// The options.
 pub fn command() -> Command {
@@ -36,8 +36,8 @@ fn output_options() -> [Arg; 4] {
     ]
 }
 
-/// The argument that names the scenario, and the option for its size.
-pub fn scenario_options() -> [Arg; 2] {
+/// The argument that names the scenario, and the options for its size and its keys.
+pub fn scenario_options() -> [Arg; 3] {
     [
         Arg::new("scenario")
             .value_name("SCENARIO.toml")
@@ -49,7 +49,30 @@ pub fn scenario_options() -> [Arg; 2] {
             .value_name("N")
             .value_parser(value_parser!(u32).range(1..=1_000_000))
             .help("Run the scenario for a system of this size, such as N nodes of Kubernetes"),
+        Arg::new(footprint::ALLOWANCE)
+            .long(footprint::ALLOWANCE)
+            .action(ArgAction::SetTrue)
+            .help("Write under /registry/ even if keys of others are there. That damages a Kubernetes"),
     ]
+}
+
+/// Makes sure that the scenario may write at these targets, and says how its keys are removed. It says so before the
+/// run, because one that fails or is interrupted leaves keys, too.
+///
+/// # Errors
+/// As [`footprint::check`].
+pub fn admit<'a>(
+    scenario: &Scenario,
+    targets: impl IntoIterator<Item = &'a Target>,
+    arguments: &ArgMatches,
+) -> Result<(), String> {
+    if !arguments.get_flag(footprint::ALLOWANCE) {
+        targets.into_iter().try_for_each(|target| footprint::check(scenario, target))?;
+    }
+    if let Some(removal) = footprint::removal(scenario) {
+        eprintln!("{removal}");
+    }
+    Ok(())
 }
 
 /// Reads the scenario, and gives its text, too.
@@ -146,6 +169,7 @@ pub fn main(arguments: &ArgMatches) -> Result<(), String> {
     let (scenario, text) = read_scenario(arguments)?;
     let target = target(arguments)?;
     files::check(arguments, &["html", "json", "hdr"])?;
+    admit(&scenario, [&target], arguments)?;
     let file = |name: &str| arguments.get_one::<PathBuf>(name);
     let mut syncs = Histogram::new_with_max(60_000_000_000, 3).expect("the bounds are valid");
     let mut measure_disk = || match file("disk") {

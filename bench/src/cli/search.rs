@@ -3,7 +3,7 @@
 use clap::{Arg, ArgMatches, Command, value_parser};
 
 use super::progress::{Shown, with_progress};
-use super::run::{read_scenario, scenario_options, target, target_options};
+use super::run::{admit, read_scenario, scenario_options, target, target_options};
 use crate::report::table::{number, time};
 use crate::search::{Promise, search};
 use crate::system;
@@ -33,6 +33,7 @@ pub fn main(arguments: &ArgMatches) -> Result<(), String> {
     let (scenario, text) = read_scenario(arguments)?;
     let promise = arguments.get_one::<Promise>("promise").expect("it is required");
     let target = target(arguments)?;
+    admit(&scenario, [&target], arguments)?;
     system::note_interrupts();
     let mut kept: Option<f64> = None;
     let found = with_progress(Shown::Waits, |news| {

@@ -13,7 +13,7 @@ use std::time::{Duration, Instant};
 
 use etchd::edge::tls;
 use etchd::pure::api::login;
-use etchd::pure::api::status::AUTH_NOT_ENABLED;
+use etchd::pure::api::status::{AUTH_NOT_ENABLED, PERMISSION_DENIED};
 use etchd::pure::wire::protobuf::{Value, put_bytes_field, put_int_field, put_uint_field};
 use rustls::crypto::aws_lc_rs;
 use rustls::pki_types::pem::PemObject;
@@ -452,6 +452,37 @@ impl Control {
         Ok(urls)
     }
 
+    /// The first key with this prefix that fits. It finds none if the user may not read all keys with the prefix.
+    ///
+    /// # Errors
+    /// The server gives no answer, or refuses the call for another reason.
+    pub fn find_key(
+        &mut self,
+        prefix: &str,
+        fits: impl Fn(&[u8]) -> bool,
+    ) -> Result<Option<Vec<u8>>, String> {
+        self.set_timeout(LONG_TIMEOUT)?;
+        let mut from = prefix.as_bytes().to_vec();
+        loop {
+            let answer = match self.try_call(path::RANGE, &ask_page(prefix, &from, PAGE_KEYS, 0, true))? {
+                Ok(answer) => answer,
+                Err(refusal) if refusal.text == PERMISSION_DENIED.message => return Ok(None),
+                Err(refusal) => return Err(format!("{}: {}", self.authority, refusal.text)),
+            };
+            let mut found = None;
+            let next = read_page(&answer, |kv| {
+                let key = bytes_field(kv, 1);
+                if found.is_none() && fits(key) {
+                    found = Some(key.to_vec());
+                }
+            });
+            match next.filter(|_| found.is_none()) {
+                Some(next) => from = next,
+                None => return Ok(found),
+            }
+        }
+    }
+
     /// Reads the versions of all keys with this prefix and a number. With `value_bytes`, the size of their values, it reads
     /// these, too, and shows each key to `look`.
     ///
@@ -469,37 +500,49 @@ impl Control {
             (PAGE_BYTES / (bytes + prefix.len() + KEY_OVERHEAD_BYTES)).clamp(1, PAGE_KEYS)
         });
         loop {
-            let mut request = Vec::new();
-            put_bytes_field(&mut request, 1, &from);
-            put_bytes_field(&mut request, 2, &range_end(prefix.as_bytes()));
-            put_uint_field(&mut request, 3, page as u64);
-            put_int_field(&mut request, 4, baseline.revision);
-            // Only the keys.
-            put_uint_field(&mut request, 8, u64::from(value_bytes.is_none()));
+            let request = ask_page(prefix, &from, page, baseline.revision, value_bytes.is_none());
             let answer = self.call(path::RANGE, &request)?;
             if baseline.revision == 0 {
                 baseline.revision = revision(&answer);
             }
-            let (mut has_more, mut last) = (false, None);
-            for_each_field(&answer, |number, value| match (number, value) {
-                (2, Value::Bytes(kv)) => {
-                    let name = bytes_field(kv, 1);
-                    last = Some(name.to_vec());
-                    if let Some(key) = key_number(prefix, name) {
-                        let version = int_field(kv, 4);
-                        baseline.versions.insert(key, version);
-                        look(Found { key, revision: int_field(kv, 3), version, value: bytes_field(kv, 5) });
-                    }
+            let next = read_page(&answer, |kv| {
+                if let Some(key) = key_number(prefix, bytes_field(kv, 1)) {
+                    let version = int_field(kv, 4);
+                    baseline.versions.insert(key, version);
+                    look(Found { key, revision: int_field(kv, 3), version, value: bytes_field(kv, 5) });
                 }
-                (3, Value::Varint(more)) => has_more = more != 0,
-                _ => {}
             });
-            match last.filter(|_| has_more) {
-                Some(key) => from = [&key[..], &[0]].concat(),
+            match next {
+                Some(next) => from = next,
                 None => return Ok(baseline),
             }
         }
     }
+}
+
+/// The request for up to `count` keys with a prefix, beginning at `from`. The revision 0 is the newest.
+fn ask_page(prefix: &str, from: &[u8], count: usize, revision: i64, is_keys_only: bool) -> Vec<u8> {
+    let mut request = Vec::new();
+    put_bytes_field(&mut request, 1, from);
+    put_bytes_field(&mut request, 2, &range_end(prefix.as_bytes()));
+    put_uint_field(&mut request, 3, count as u64);
+    put_int_field(&mut request, 4, revision);
+    put_uint_field(&mut request, 8, u64::from(is_keys_only));
+    request
+}
+
+/// Shows each pair of a page to `look`, and gives the key at which the next page begins, if there is one.
+fn read_page(answer: &[u8], mut look: impl FnMut(&[u8])) -> Option<Vec<u8>> {
+    let (mut has_more, mut next) = (false, None);
+    for_each_field(answer, |number, value| match (number, value) {
+        (2, Value::Bytes(kv)) => {
+            next = Some([bytes_field(kv, 1), &[0]].concat());
+            look(kv);
+        }
+        (3, Value::Varint(more)) => has_more = more != 0,
+        _ => {}
+    });
+    next.filter(|_| has_more)
 }
 
 #[cfg(test)]

@@ -12,7 +12,7 @@ const ADDED_WEIGHTS: u64 = 10_000;
 const FRACTION_BITS: u32 = 53;
 
 /// Digits that every key has at least.
-const DIGITS_MIN: usize = 8;
+pub const DIGITS_MIN: usize = 8;
 
 /// Bytes of the key with this number.
 pub fn key_bytes(prefix: &str, number: u64) -> usize {

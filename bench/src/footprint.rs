@@ -1,0 +1,131 @@
+//! The keys that a scenario leaves in a store: where it must not write them, and how they are removed.
+
+use crate::control::Control;
+use crate::load::keys::DIGITS_MIN;
+use crate::report::escape::printable;
+use crate::run::Target;
+use crate::scenario::Scenario;
+
+/// The ready-made scenarios write only below this.
+pub const OWN_PREFIX: &str = "/etchd-bench/";
+/// Kubernetes keeps its objects below this. It can't list a kind of object if one value there is something else.
+const KUBERNETES: &str = "/registry/";
+/// The option that lets a scenario write there all the same.
+pub const ALLOWANCE: &str = "allow-foreign-keys";
+
+/// The prefixes under which a scenario puts keys.
+fn written(scenario: &Scenario) -> impl Iterator<Item = &str> {
+    let Scenario { put, txn, update, lease, lock, keys, .. } = scenario;
+    let names: Vec<&String> = (put.iter().map(|load| &load.keys))
+        .chain(txn.iter().filter(|load| load.puts > 0).map(|load| &load.keys))
+        .chain(update.iter().map(|load| &load.keys))
+        .chain(lease.iter().map(|load| &load.keys))
+        .chain(lock.iter().map(|load| &load.keys))
+        .collect();
+    keys.iter().filter(move |(name, keys)| keys.fill || names.contains(name)).map(|(_, keys)| &*keys.prefix)
+}
+
+/// True if any scenario could have written this key, so that what earlier runs have left does not count as foreign.
+/// Such a key ends with a number. In the key of a lock, a slash and a lease follow.
+fn is_of_a_scenario(key: &[u8]) -> bool {
+    let is_numbered =
+        |key: &[u8]| key.last_chunk::<DIGITS_MIN>().is_some_and(|end| end.iter().all(u8::is_ascii_digit));
+    let is_of_a_lock =
+        |slash: usize| is_numbered(&key[..slash]) && key[slash + 1..].iter().all(u8::is_ascii_hexdigit);
+    is_numbered(key) || key.iter().rposition(|byte| *byte == b'/').is_some_and(is_of_a_lock)
+}
+
+/// Makes sure that a scenario would not write among the objects of a Kubernetes.
+///
+/// # Errors
+/// Names a foreign key and the way out, or says why the server can't be asked.
+pub fn check(scenario: &Scenario, target: &Target) -> Result<(), String> {
+    let risky: Vec<&str> = written(scenario).filter(|prefix| prefix.starts_with(KUBERNETES)).collect();
+    let (Some(first), Some(endpoint)) = (risky.first(), target.endpoints.first()) else { return Ok(()) };
+    let mut control = Control::open(endpoint, &target.access)?;
+    // A user may be allowed to read nothing but the keys of the scenario.
+    for prefix in [KUBERNETES].iter().chain(&risky) {
+        if let Some(key) = control.find_key(prefix, |key| !is_of_a_scenario(key))? {
+            return Err(format!(
+                "the scenario writes under {}, and {} has keys of others under {KUBERNETES}, such as {}. A Kubernetes \
+                 that uses them could no longer list its objects. Choose a `prefix` below {OWN_PREFIX}, or give --{ALLOWANCE}",
+                printable(first),
+                endpoint.authority,
+                key.escape_ascii(),
+            ));
+        }
+    }
+    Ok(())
+}
+
+/// Says how the keys below the tool's own prefix are removed, if the scenario writes any.
+pub fn removal(scenario: &Scenario) -> Option<String> {
+    let has_own = written(scenario).any(|prefix| prefix.starts_with(OWN_PREFIX));
+    has_own.then(|| {
+        format!(
+            "The keys of the scenario stay in the store. To remove them: etcdctl del --prefix {OWN_PREFIX}"
+        )
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use etchd::pure::wire::protobuf::put_bytes_field;
+
+    use super::*;
+    use crate::control::Access;
+    use crate::load::kinds::path;
+    use crate::stub::{Stub, listen};
+
+    fn scenario(prefix: &str, rest: &str) -> Scenario {
+        Scenario::parse(&format!("duration = '1s'\n[keys.a]\nprefix = '{prefix}'\ncount = 3\n{rest}"))
+            .expect("it is right")
+    }
+
+    #[test]
+    fn writing_among_the_objects_of_kubernetes_is_refused() {
+        const PUTS: &str = "fill = false\n[[put]]\nkeys = 'a'\nrate = 1\n";
+        const GETS: &str = "[[get]]\nkeys = 'a'\nrate = 1\n";
+        let server = listen(Stub::new(0, &[], None));
+        let endpoints = vec![server.endpoint.parse().expect("an address")];
+        let target = Target { endpoints, access: Access::default(), threads: 1 };
+        let mut control = Control::open(&target.endpoints[0], &target.access).expect("it connects");
+        let mut put = |key: &str| {
+            let mut request = Vec::new();
+            put_bytes_field(&mut request, 1, key.as_bytes());
+            control.call(path::PUT, &request).expect("the stub takes it");
+        };
+        // Earlier runs have left more than a page of keys.
+        (0..2_100).for_each(|number| put(&format!("/registry/minions/node-{number:08}")));
+        put("/registry/locks/00000001/694d7f");
+        put("/elsewhere/foreign");
+        let pods = scenario("/registry/pods/default/pod-", PUTS);
+        assert_eq!(check(&pods, &target), Ok(()));
+
+        put("/registry/namespaces/\x1b[2Jdefault");
+        let why = check(&pods, &target).expect_err("a Kubernetes is there");
+        assert!(
+            why.contains(r"/registry/namespaces/\x1b[2Jdefault") && why.ends_with("--allow-foreign-keys"),
+            "{why}"
+        );
+        assert!(check(&scenario("/registry/pods/", GETS), &target).is_err(), "filling writes, too");
+        assert_eq!(check(&scenario("/registry/pods/", &format!("fill = false\n{GETS}")), &target), Ok(()));
+        assert_eq!(check(&scenario("/elsewhere/", PUTS), &target), Ok(()));
+        assert_eq!(removal(&pods), None, "nobody is told to delete under a prefix that others may use");
+    }
+
+    #[test]
+    fn ready_made_scenarios_keep_to_the_own_prefix() {
+        for file in std::fs::read_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/scenarios")).expect("it is there")
+        {
+            let text = std::fs::read_to_string(file.expect("it can be read").path()).expect("it is text");
+            let scenario = Scenario::parse(&text).expect("it is right");
+            assert!(
+                scenario.keys.values().all(|keys| keys.prefix.starts_with(OWN_PREFIX)),
+                "{}",
+                scenario.name
+            );
+            assert!(removal(&scenario).is_some_and(|text| text.ends_with("del --prefix /etchd-bench/")));
+        }
+    }
+}
