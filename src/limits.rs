@@ -321,7 +321,8 @@ pub mod shares {
     pub const REQUEST_UNITS_FOR_EACH_READ_UNIT: u32 = 8;
     /// Turns in a row in which long reads may give way to requests and to long sends.
     pub const TURNS_WITHOUT_READS_MAX: u32 = 3;
-    /// Milliseconds from which on a late turn or a slow log write counts as a time in which keepalives were not heard.
+    /// Milliseconds from which on a late turn counts as a time in which keepalives were not heard, and so does a slow log write
+    /// behind which they wait.
     pub const DEAF_MILLISECONDS_MIN: u64 = 200;
     /// Milliseconds that leases get beyond a late turn, in which the keepalives that wait in sockets are read.
     pub const CATCH_UP_MILLISECONDS: u64 = 100;
@@ -383,6 +384,38 @@ pub mod usage {
     pub const COMPETITION_SECONDS: u64 = 10;
     /// Nanoseconds of a core's time that one unit of a client's work is charged with at most.
     pub const UNIT_NANOSECONDS_MAX: u64 = 4_000;
+}
+
+/// Bounds on the expiry of leases (`pure::lease`, `pure::node::leases`).
+pub mod leases {
+    /// Leases and keys whose revokes the leader has under way together, which take about a millisecond to apply. Other expired
+    /// leases wait for them, so that the writes of clients come in between.
+    pub const REVOKE_UNITS_MAX: usize = 1_024;
+    /// Revokes that it may have under way however many keys they have, as in etcd.
+    pub const REVOKES_MIN: usize = 16;
+    /// Deadlines that one turn looks at. The next turn goes on with the others.
+    pub const DEADLINES_PER_TURN_MAX: usize = 1_024;
+    /// Entries that wait in the leader's log, from which on a client of another member may have used up its credits. Its
+    /// keepalives then wait behind its writes, which the leader can't see.
+    pub const BACKLOG_ENTRIES_MIN: u64 = super::request::PROPOSALS_OUTSTANDING_MAX as u64 / 4;
+    /// Bytes of uncommitted entries from which on that may be so.
+    pub const BACKLOG_BYTES_MIN: usize = super::request::PROPOSAL_BYTES_OUTSTANDING_MAX / 8;
+}
+
+/// Bounds on what the services Lock and Election keep.
+pub mod locks {
+    /// Bytes of the sorted keys that a shard keeps for the waiters of all locks, enough for about 250,000 keys. Each waiter of
+    /// a lock that does not fit walks all its keys, as in etcd.
+    pub const LINE_BYTES_MAX: usize = 32 << 20;
+    /// Keys of a lock that are listed in one step, which takes about 20 us. Further ones follow in the next step.
+    pub const LISTED_KEYS_MAX: usize = 64;
+    /// Keys of which a shard remembers that their creators hold them. A call that is repeated for an older one marks it.
+    pub const TOLD_KEYS_MAX: usize = 4_096;
+    /// Marks that a member remembers. An observer that lags behind by more hears the leader's value once again.
+    pub const MARKS_MAX: usize = 1_024;
+    /// Seconds for which the deletion of an abandoned key is repeated if it is lost. They cover several elections. After that
+    /// the key stays until Unlock or the end of its lease.
+    pub const WITHDRAWAL_SECONDS: u64 = 30;
 }
 
 /// Bounds on watches.

@@ -149,6 +149,32 @@ pub struct Renewal {
     pub ttl: Option<i64>,
 }
 
+/// What a call of the services Lock and Election asks for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum LockRpc {
+    /// Lock.
+    Lock,
+    /// Campaign.
+    Campaign,
+    /// Unlock or Resign.
+    Release,
+}
+
+/// One call of those services.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct LockCall {
+    /// What the call asks for.
+    pub rpc: LockRpc,
+    /// The key that the call competes with, or releases.
+    pub key: Bytes,
+    /// When the client sent the request.
+    pub invoked: Time,
+    /// When the answer arrived, or when the client gave up.
+    pub returned: Time,
+    /// The revision of the answer, if there was one: that of the leader's key for Campaign, and otherwise that of the header.
+    pub told: Option<Revision>,
+}
+
 /// A change that a watch reports.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Event {
@@ -218,6 +244,8 @@ pub struct History {
     pub renewals: Vec<Renewal>,
     /// Watches, in the order in which they were created.
     pub watches: Vec<Watch>,
+    /// Calls of the services Lock and Election, in the order in which they began.
+    pub lock_calls: Vec<LockCall>,
 }
 
 /// A change of one key, as a member stores it.
@@ -509,7 +537,7 @@ impl Trace {
 /// A broken promise that a checker has found.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Violation {
-    /// The name of the checker, `C1` to `C14`.
+    /// The name of the checker, such as `C1`.
     pub checker: &'static str,
     /// A description of what is wrong.
     pub text: String,

@@ -32,11 +32,13 @@ pub enum InjectedBug {
     M26,
     M27,
     M28,
+    M29,
+    M30,
 }
 
 impl InjectedBug {
     /// All injected bugs, in the order of their numbers.
-    pub const ALL: [InjectedBug; 28] = [
+    pub const ALL: [InjectedBug; 30] = [
         InjectedBug::M1,
         InjectedBug::M2,
         InjectedBug::M3,
@@ -65,14 +67,16 @@ impl InjectedBug {
         InjectedBug::M26,
         InjectedBug::M27,
         InjectedBug::M28,
+        InjectedBug::M29,
+        InjectedBug::M30,
     ];
 
-    /// The name by which a run selects this bug, `M1` to `M28`.
+    /// The name by which a run selects this bug, such as `M1`.
     pub fn name(self) -> &'static str {
         self.row().0
     }
 
-    /// The name of the checker that has to report this bug, `C1` to `C14`.
+    /// The name of the checker that has to report this bug, such as `C1`.
     pub fn checker(self) -> &'static str {
         self.row().1
     }
@@ -84,8 +88,8 @@ impl InjectedBug {
 
     /// True if the bug shows only in a cluster of several members.
     pub fn is_of_clusters(self) -> bool {
-        use InjectedBug::{M2, M3, M5, M6, M7, M12, M14, M21, M22, M27};
-        matches!(self, M2 | M3 | M5 | M6 | M7 | M12 | M14 | M21 | M22 | M27)
+        use InjectedBug::{M2, M3, M5, M6, M7, M12, M14, M21, M22, M27, M29};
+        matches!(self, M2 | M3 | M5 | M6 | M7 | M12 | M14 | M21 | M22 | M27 | M29)
     }
 
     /// Finds a bug by its name, as [`InjectedBug::name`] gives it.
@@ -131,6 +135,12 @@ impl InjectedBug {
             InjectedBug::M26 => ("M26", "C13", "answers are made although nobody reads them"),
             InjectedBug::M27 => ("M27", "C6", "the state that another member is sent lacks the leases"),
             InjectedBug::M28 => ("M28", "C12", "each connection gets the share of a whole client"),
+            InjectedBug::M29 => {
+                ("M29", "C15", "the clean-up of a call deletes a key that another call has used")
+            }
+            InjectedBug::M30 => {
+                ("M30", "C15", "a client that had to wait for a lock is told the revision of its entry")
+            }
         }
     }
 }

@@ -245,7 +245,7 @@ def crowded():
 
 
 def pace(binary):
-    """On a crowded machine a lister pauses beside a modest client, and gets whole answers."""
+    """On a crowded machine a lister pauses beside a modest client once the pace is on, and gets whole answers."""
     with crowded(), servers.Server(binary, "--shards=2", "--bcrypt-cost=4") as server, concurrent.futures.ThreadPoolExecutor() as threads:
         lister, modest = Client(server, HOG), Client(server)
         fill(lister)
@@ -262,6 +262,8 @@ def pace(binary):
             expect(counts.result() == {str(KEYS)}, "the lists have", counts.result())
             return paused() > before
 
+        expect(not pauses_in_lists(lambda: modest), "the lister has paused although the pace is off by default")
+        program(server, "set", "greedy-client-percent=10")
         expect(not pauses_in_lists(lambda: Client(server, HOG)), "a client that is alone has paused")
         # Some sandboxes don't tell how long a thread waits.
         if os.path.exists("/proc/thread-self/schedstat"):
@@ -309,18 +311,18 @@ def expensive_writes(binary):
 
 
 def pause(binary):
-    """A lease outlives a pause of the server that is longer than its TTL, if its keepalives have waited in the socket."""
+    """A lease that would have ended during a pause of the server outlives it, unless the pause was longer than its TTL."""
     with servers.Server(binary) as server:
         client = Client(server)
-        lease = client.call("lease/grant", TTL=4)["ID"]
-        with servers.popen(ctl(server, "--keepalive-time=60s", "lease", "keep-alive", f"{int(lease):x}"), stdout=subprocess.PIPE) as keeper:
-            keeper.stdout.readline()
-            server.process.send_signal(signal.SIGSTOP)
-            time.sleep(4.5)
-            server.process.send_signal(signal.SIGCONT)
-            until("the keepalive", lambda: "etcd_debugging_lease_renewed_total 1\n" not in client.metrics() or "TTL" not in left(client, lease))
-            expect(int(left(client, lease).get("TTL", 0)) > 0, "the lease has ended")
-            keeper.kill()
+        long = client.call("lease/grant", TTL=8)["ID"]
+        time.sleep(4)
+        short = client.call("lease/grant", TTL=4)["ID"]
+        server.process.send_signal(signal.SIGSTOP)
+        time.sleep(4.5)
+        server.process.send_signal(signal.SIGCONT)
+        for lease, ttl in ((long, "8"), (short, None)):
+            renewed = client.call("lease/keepalive", ID=lease)["result"].get("TTL")
+            expect(renewed == ttl, f"a keepalive after the pause has got {renewed}, and not {ttl}")
 
 
 def left(client, lease):

@@ -607,8 +607,8 @@ pub const FLAGS: &[Flag] = &[
         Etchd,
         "greedy-client-percent",
         Uint,
-        "10",
-        "Percent of each core for a greedy client while modest ones would wait for a processor; 0 paces nobody.",
+        "0",
+        "Slows a greedy client down to this percent of each core while modest ones would wait for a processor; 0 paces nobody.",
     ),
     works(
         Etchd,

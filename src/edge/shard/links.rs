@@ -440,6 +440,9 @@ impl Links {
     ) -> Result<bool, Removed> {
         self.follow_members(node, now);
         node.handle_event(NodeEvent::Connected(self.connected()), now);
+        let mut voters = self.members.iter().filter(|member| !member.is_learner);
+        let all_mark = voters.all(|member| self.peers.marks_locks(MemberId(member.id)));
+        node.handle_event(NodeEvent::OthersMarkLocks(all_mark), now);
         for (connection, answer) in std::mem::take(&mut self.answers) {
             self.peers.answer(now, connection, &answer);
         }

@@ -521,6 +521,7 @@ impl<I: Io> Loop<I> {
     /// was `due`, because the last one took long or the thread did not get a processor.
     fn tell_if_blocked(&mut self, due: Option<Monotonic>, now: Monotonic) {
         let Some(first) = &mut self.first else { return };
+        first.sequencer.node.handle_event(Event::KeepAlivesHeld(self.load.board.holds_keepalives()), now);
         let mut blocked = self.io.blocked();
         let late = due.map_or(Duration::ZERO, |due| now.since(due));
         if late >= Duration::from_millis(limits::shares::DEAF_MILLISECONDS_MIN) {

@@ -9,6 +9,7 @@
 pub mod alarms;
 pub mod align;
 pub mod entries;
+mod marks;
 mod outcome;
 pub mod replay;
 #[cfg(test)]
@@ -20,6 +21,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 pub use alarms::Alarms;
+pub use marks::Marks;
 pub use outcome::{ApplyError, Outcome};
 pub use txn::{ReadState, TxnRun, TxnState};
 
@@ -53,6 +55,7 @@ pub struct Applier {
     removed_members: Arc<RemovedMembers>,
     ttl_seconds_min: i64,
     running: Option<Running>,
+    marks: Marks,
     /// Injected bug M19: the seed of the order in which deletes walk their keys.
     #[cfg(any(test, feature = "testing"))]
     delete_order_seed: Option<u64>,
@@ -81,6 +84,7 @@ impl Applier {
             removed_members,
             ttl_seconds_min,
             running: None,
+            marks: Marks::default(),
             #[cfg(any(test, feature = "testing"))]
             delete_order_seed: None,
         }
@@ -125,6 +129,11 @@ impl Applier {
     /// The current leases.
     pub fn leases(&self) -> &LeaseTable {
         &self.leases
+    }
+
+    /// The newest revisions that have only marked the key of a lock.
+    pub fn marks(&self) -> &Marks {
+        &self.marks
     }
 
     /// The current members.

@@ -75,6 +75,10 @@ impl TxnState for Applier {
     }
 
     fn put(&mut self, put: &PutRequest) -> Option<RecordRef> {
+        let is_new = || self.store.live(&put.key).is_some_and(|version| version.version == 1);
+        if put.ignore_value && put.ignore_lease && is_new() {
+            self.marks.add(self.store.revision() + 1);
+        }
         self.write_put(&PutView::from(put))
     }
 

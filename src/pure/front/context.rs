@@ -5,9 +5,13 @@
 
 use std::collections::VecDeque;
 use std::sync::Arc;
+use std::time::Duration;
 
 use super::access_log::AccessLog;
 use super::calls::contender::Contender;
+use super::calls::early_reads::EarlyReads;
+use super::calls::waiting_lines::WaitingLines;
+use super::calls::withdrawal::{ToldKeys, Withdrawal};
 use super::calls::{Call, Calls, Origin, State, is_made_in_one_piece};
 use super::config::{Config, Serves};
 use super::connections::connection::Connection;
@@ -21,6 +25,7 @@ use super::shares::Shares;
 use super::traces::Tracer;
 use super::watches::Watches;
 use crate::limits::account::LONG_ANSWERS_MAX;
+use crate::limits::locks::WITHDRAWAL_SECONDS;
 use crate::pure::api::log_payload::{self, Header};
 use crate::pure::api::rpcs::{Priority, Rpc};
 use crate::pure::api::status::{self, Status};
@@ -54,6 +59,9 @@ pub(super) struct Context {
     pub(super) calls: Calls,
     pub(super) sequencer: SequencerLink,
     pub(super) watches: Watches,
+    pub(super) early_reads: EarlyReads,
+    pub(super) waiting_lines: WaitingLines,
+    pub(super) told_keys: ToldKeys,
     pub(super) input: Input,
     pub(super) shares: Shares,
     pub(super) counters: Counters,
@@ -84,6 +92,18 @@ pub(super) struct Context {
     /// never.
     #[cfg(any(test, feature = "testing"))]
     pub(super) deny_every: u64,
+    #[cfg(any(test, feature = "testing"))]
+    pub(super) lock_bug: Option<LockBug>,
+}
+
+/// A bug in the services Lock and Election that a test injects.
+#[cfg(any(test, feature = "testing"))]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum LockBug {
+    /// M29: the clean-up of a call deletes its key although another call has used it.
+    DeletesUsedKey,
+    /// M30: a client that had to wait is told the revision of its entry.
+    TellsOldRevision,
 }
 
 impl Context {
@@ -92,6 +112,9 @@ impl Context {
             calls: Calls::default(),
             sequencer: SequencerLink::new(config.shard),
             watches: Watches::new(config.hub.clone(), config.seed),
+            early_reads: EarlyReads::default(),
+            waiting_lines: WaitingLines::default(),
+            told_keys: ToldKeys::default(),
             input: Input::default(),
             shares: Shares::new(&config.board),
             counters: Counters::new(config.is_timed),
@@ -110,6 +133,8 @@ impl Context {
             is_draining: false,
             #[cfg(any(test, feature = "testing"))]
             deny_every: 0,
+            #[cfg(any(test, feature = "testing"))]
+            lock_bug: None,
             config,
         }
     }
@@ -124,6 +149,14 @@ impl Context {
         }
         call.outstanding_bytes = self.sequencer.ask(key, ask);
         self.shares.asked(call.origin.client, call.origin.rpc, call.outstanding_bytes);
+    }
+
+    /// Begins the ReadIndex that early reads wait for, if none is under way. It counts for the client of `origin`.
+    pub(super) fn catch_up(&mut self, origin: Origin) {
+        if self.early_reads.poll_read_index() {
+            let call = self.calls.insert(Call::new(origin, State::CatchUp));
+            self.ask(call, Ask::ReadIndex);
+        }
     }
 
     /// True while the turn has work for requests of the current connection, and its client has credits.
@@ -166,6 +199,10 @@ impl Context {
         connection.session.drain_bounds(&mut self.counters.bounds_reached);
         if connection.session.has_calls() || self.has_turn(connection) {
             self.input.wait(connection);
+        }
+        if connection.renews_leases && connection.is_in_input != connection.held_keepalives.is_some() {
+            let held = &self.config.board.held_keepalives;
+            connection.held_keepalives = connection.is_in_input.then(|| Arc::clone(held));
         }
     }
 
@@ -247,22 +284,64 @@ impl Context {
         }
     }
 
-    /// Has the key of a contender deleted, whose request has failed or whose client has gone.
+    /// Takes a contender whose call ends out of its waiting line.
+    pub(super) fn leave_line(&mut self, contender: &mut Contender) {
+        if std::mem::take(&mut contender.has_rivals) {
+            self.waiting_lines.leave(&contender.name);
+        }
+    }
+
+    /// Cleans up after a contender whose request has failed or whose client has gone. A key that it has created is deleted.
     pub(super) fn withdraw(&mut self, origin: Origin, contender: &mut Contender) {
-        if let Some(withdrawal) = contender.withdraw() {
-            let call = self.calls.insert(Call::new(origin, State::Withdrawal(Box::new(withdrawal))));
-            self.steps.push_back(call);
+        let has_waited = contender.has_rivals;
+        self.leave_line(contender);
+        let Some(admission) = contender.admission.take_if(|_| contender.is_creator) else { return };
+        let withdrawal = Withdrawal {
+            is_as_in_etcd: has_waited && admission.caller().name.is_empty(),
+            admission,
+            key: contender.key(),
+            created: contender.created,
+            until: self.now + Duration::from_secs(WITHDRAWAL_SECONDS),
+        };
+        let call = self.calls.insert(Call::new(origin, State::Withdrawal(Box::new(withdrawal))));
+        self.steps.push_back(call);
+    }
+
+    /// Proposes the withdrawal of a call that was just given up, so that it comes before the client's next request. If that
+    /// repeats the call, it then gets a key of its own, which it can withdraw in its turn.
+    pub(super) fn hurry_withdrawal(&mut self, view: &View) {
+        let is_withdrawal =
+            |key: &Key| matches!(self.calls.get(*key), Some(Call { state: State::Withdrawal(_), .. }));
+        if self.steps.back().is_some_and(is_withdrawal)
+            && self.sequencer.has_credit()
+            && let Some(key) = self.steps.pop_back()
+        {
+            self.propose_withdrawal(key, view);
         }
     }
 
     /// Proposes to delete a key that a client has left behind.
     pub(super) fn propose_withdrawal(&mut self, key: Key, view: &View) {
         let Some(Call { state: State::Withdrawal(withdrawal), .. }) = self.calls.get(key) else { return };
+        if !view.others_mark_locks && !withdrawal.is_as_in_etcd {
+            self.calls.remove(key);
+            return;
+        }
+        let txn = withdrawal.txn();
+        #[cfg(any(test, feature = "testing"))]
+        let txn = match self.lock_bug {
+            Some(LockBug::DeletesUsedKey) => super::calls::contender::if_created(
+                &withdrawal.key,
+                withdrawal.created,
+                txn.success[0].clone(),
+            ),
+            _ => txn,
+        };
         let id = self.config.ids.next();
         let username = withdrawal.admission.caller().name;
         // The user may have been changed since the client's request. Apply checks what the user may do now.
         let auth_revision = if username.is_empty() { 0 } else { view.auth.revision() };
-        let payload = log_payload::encode_typed(&Header { id, username, auth_revision }, &withdrawal.txn());
+        let payload = log_payload::encode_typed(&Header { id, username, auth_revision }, &txn);
         // It reduces the load, because others wait for it.
         let proposal = Proposal {
             id,
@@ -275,29 +354,35 @@ impl Context {
         self.ask(key, Ask::Propose(proposal));
     }
 
-    /// Handles a reply that no client waits for, because it is about a key that a client has left behind. Returns
-    /// false for other replies.
+    /// Handles a reply that no client waits for, because it is about a key that a client has left behind, or is
+    /// shared by early reads. Returns false for other replies.
     pub(super) fn handle_late_reply(&mut self, call: &mut Call, reply: &Reply) -> bool {
         match &mut call.state {
             State::Contender(contender) if contender.is_abandoned => {
                 if let Reply::Applied(Outcome::Txn(txn)) = reply
                     && txn.succeeded
                 {
-                    contender.created = txn.header.revision;
+                    (contender.created, contender.is_creator) = (txn.header.revision, true);
                 }
                 self.withdraw(call.origin, contender);
             }
-            State::Withdrawal(_) => {
+            State::Withdrawal(withdrawal) => {
                 // The lease of the key may live for long, and others would wait for its end.
                 let is_lost = matches!(
                     reply,
                     Reply::Refused(Refusal::TimedOut | Refusal::NotProposed | Refusal::LeaderFailed)
                 );
-                if is_lost {
+                if is_lost && self.now < withdrawal.until {
+                    withdrawal.is_as_in_etcd = false;
                     let state = std::mem::replace(&mut call.state, State::Asked);
                     let again = self.calls.insert(Call::new(call.origin, state));
                     self.steps.push_back(again);
                 }
+            }
+            State::CatchUp => {
+                self.early_reads.handle_read_index(&mut self.steps);
+                // The reply has just freed the credit for the next one.
+                self.catch_up(call.origin);
             }
             _ => return false,
         }

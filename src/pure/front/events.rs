@@ -146,7 +146,10 @@ fn may_see_usage(Client { context, connection, view }: &mut Client<'_>, request:
 
 fn give_up(client: &mut Client<'_>, stream: StreamId, status: &Status) {
     match client.connection.calls.remove(&stream) {
-        Some(call) => client.context.give_up(client.connection, call, status),
+        Some(call) => {
+            client.context.give_up(client.connection, call, status);
+            client.context.hurry_withdrawal(client.view);
+        }
         // The sequencer still has to answer. Its answer decides whether a proposal has failed.
         None => client.connection.given_up.push(stream),
     }

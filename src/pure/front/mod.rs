@@ -73,6 +73,8 @@ pub use apply_errors::status_of;
 pub use config::{Config, Peer, Serves, resolve};
 pub use connections::output::Outgoing;
 pub use context::HttpOrigin;
+#[cfg(any(test, feature = "testing"))]
+pub use context::LockBug;
 pub use counters::{ClientCount, Counters, Durations, RpcCounts, SlowRequests, seconds};
 pub use meter::REPORT_INTERVAL;
 
@@ -195,6 +197,7 @@ impl Front {
         if let Some((ending, status)) = leaderless.turn(calls, view, config.leaderless_max, now) {
             self.end_streams(ending, &status);
         }
+        self.context.early_reads.handle_timeout(now, &mut self.context.steps);
         self.take_steps(view);
         self.context.watches.turn(&view.kv, now);
         while let Some(call) = self.context.watches.poll_ready() {
@@ -276,6 +279,7 @@ impl Front {
             self.connections.next_timeout(),
             self.context.watches.hub.next_timeout(),
             self.context.leaderless.next_timeout(),
+            self.context.early_reads.next_timeout(),
             self.context.meter.next_timeout(),
             self.context.next_pause_end(),
         ];
@@ -646,6 +650,12 @@ impl Front {
     #[cfg(any(test, feature = "testing"))]
     pub fn deny_every(&mut self, writes: u64) {
         self.context.deny_every = writes;
+    }
+
+    /// Turns on the injected bug M29 or M30.
+    #[cfg(any(test, feature = "testing"))]
+    pub fn inject_lock_bug(&mut self, bug: Option<LockBug>) {
+        self.context.lock_bug = bug;
     }
 
     /// How full the queues are now, for the checker of bounded memory.

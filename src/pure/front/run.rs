@@ -8,6 +8,8 @@
 //! A request also waits for ReadIndex if its token comes from a login that this member has not applied yet.
 //! etcd waits until it has applied the index in the token, which may be any number. With ReadIndex, a wrong
 //! token is found out at once.
+//!
+//! A serializable read of a revision that the member lacks waits only for a limited time (`calls::early_reads`).
 
 use bytes::Bytes;
 
@@ -17,7 +19,7 @@ use super::context::Context;
 use super::meter::{self, Occasion};
 use super::reads;
 use super::request::{Client, Next, Request, Responder};
-use super::services::{self, Handler, auth, lease};
+use super::services::{self, Freshness, Handler, auth, lease};
 use crate::limits;
 use crate::pure::api::status;
 use crate::pure::credentials::CredentialResult;
@@ -36,14 +38,18 @@ pub(super) fn begin(request: &mut Request<'_>) {
     }
     let is_ahead = request.is_ahead();
     let to = request.without_admission();
-    let is_linearizable = || match services::handler(to.origin.rpc) {
-        Handler::Read(_, is_linearizable) => is_linearizable(message, ops_max),
-        Handler::Call(_) | Handler::Stream(..) => false,
-    };
-    if to.view.local_read_ok || !is_ahead && !is_linearizable() {
+    if to.view.local_read_ok {
         return run(request);
     }
-    if to.view.is_learner && is_linearizable() {
+    let freshness = match services::handler(to.origin.rpc) {
+        Handler::Read(_, freshness) => freshness(message, ops_max),
+        Handler::Call(_) | Handler::Stream(..) => Freshness::ANY,
+    };
+    if let (Freshness::Revision(revision), false) = (freshness, is_ahead) {
+        let may_catch_up = revision > to.view.kv.revision() && to.view.leader != 0 && !to.view.is_left_behind;
+        return if may_catch_up { wait_for_revision(request) } else { run(request) };
+    }
+    if to.view.is_learner && freshness == Freshness::Linearizable {
         return to.end(&status::NOT_SUPPORTED_FOR_LEARNER);
     }
     let meta = std::mem::take(&mut request.meta);
@@ -54,8 +60,18 @@ pub(super) fn begin(request: &mut Request<'_>) {
     to.context.ask(key, Ask::ReadIndex);
 }
 
+/// Lets a serializable read wait for one ReadIndex, and for an election timeout at most.
+fn wait_for_revision(request: &mut Request<'_>) {
+    let election_timeout = request.config().leaderless_max / limits::raft::LEADERLESS_ELECTIONS_MAX;
+    let state = State::Early { message: request.message.clone(), meta: std::mem::take(&mut request.meta) };
+    let to = request.without_admission();
+    let call = to.open_charged_call(state);
+    to.context.early_reads.add(call, to.context.now + election_timeout);
+    to.context.catch_up(to.origin);
+}
+
 /// Runs a request with one message, and counts it for its key.
-fn run(request: &mut Request<'_>) {
+pub(super) fn run(request: &mut Request<'_>) {
     let message = request.message;
     let Responder { context, connection, view, origin } = request.without_admission();
     let key = {
@@ -119,13 +135,17 @@ pub(super) fn take_message(client: &mut Client<'_>, stream: Key, message: Bytes)
     context.ask(key, Ask::ReadIndex);
 }
 
-/// Handles a message that has waited for ReadIndex. If ReadIndex failed, the handler runs all the same, and
-/// refuses a message whose sender is not known.
-fn go_on_with_message(client: &mut Client<'_>, stream: Key, message: &Bytes) {
+/// Handles a message that has waited for ReadIndex. If ReadIndex failed and the token may still be a good one, the stream
+/// ends with that failure. Clients open it again then, while they give up a watch whose token is refused.
+fn go_on_with_message(client: &mut Client<'_>, stream: Key, message: &Bytes, reply: &Reply) {
     let Some(call) = client.context.calls.get_mut(stream) else { return };
     call.messages_waiting -= 1;
     let (is_last, id) = (call.messages_waiting == 0, call.origin.stream);
-    handle_message(&mut stream_request(client, stream, message), stream);
+    let mut request = stream_request(client, stream, message);
+    if let (Reply::Refused(refusal), true) = (reply, request.is_ahead()) {
+        return client.context.end_stream(client.connection, stream, &refusal.status());
+    }
+    handle_message(&mut request, stream);
     if is_last && client.connection.session.release_messages(id) {
         client.context.input.wait(client.connection);
     }
@@ -260,7 +280,7 @@ fn handle_reply(client: &mut Client<'_>, call: &mut Call, reply: Reply) {
         return;
     }
     if let State::Message { message, of } = &call.state {
-        return go_on_with_message(client, *of, message);
+        return go_on_with_message(client, *of, message, &reply);
     }
     if let (State::ReadIndex { message, meta }, Reply::ReadIndex) = (&mut call.state, &reply) {
         return run(&mut Request::new(client.responder(call.origin), std::mem::take(meta), message));

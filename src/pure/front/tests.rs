@@ -28,6 +28,7 @@ use crate::testing::request;
 
 mod admission;
 mod contests;
+mod early_reads;
 mod gateway;
 mod pace;
 mod shares;
@@ -87,6 +88,8 @@ fn view(store: &mut Store) -> View {
         db_bytes_in_use: 0,
         settings: crate::pure::node::Settings::STANDARD,
         others_wrote_at: None,
+        marks: Default::default(),
+        others_mark_locks: true,
     }
 }
 

@@ -4,18 +4,18 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use super::LeaseTable;
+use super::pauses::Pauses;
+use crate::limits::leases::{DEADLINES_PER_TURN_MAX, REVOKE_UNITS_MAX, REVOKES_MIN};
 use crate::pure::api::requests::LeaseCheckpoint;
 use crate::pure::types::LeaseId;
 use crate::stdx::time::Monotonic;
 
-/// How often the leader looks for expired leases, as in etcd's lessor.
-const PASS_INTERVAL: Duration = Duration::from_millis(500);
-/// The largest number of revokes that one pass proposes. This is half of etcd's rate of 1,000 a second.
-const REVOKES_PER_PASS_MAX: usize = 500;
-/// The largest number of proposed revokes that are not applied yet, as in etcd.
-const REVOKES_IN_FLIGHT_MAX: usize = 16;
-/// The largest number of delayed deadlines that one turn moves.
-const MOVES_AT_ONCE: usize = 1_024;
+/// How often a lease is looked at that lives on the time of pauses, because a pause that goes on takes that time away again.
+const LOOK_AGAIN: Duration = Duration::from_millis(500);
+/// The number of leases from which on a new leader spreads their deadlines, as in etcd.
+const SPREAD_FROM: usize = 1_000;
+/// The number of deadlines that it then gives to each second, as in etcd.
+const SPREAD_PER_SECOND: usize = 750;
 /// A revoke that was not applied is proposed again after this time.
 const REVOKE_RETRY: Duration = Duration::from_secs(3);
 /// How often the leader records the remaining TTLs in the log, as in etcd.
@@ -38,40 +38,40 @@ pub enum Renewal {
 
 #[derive(Clone, Copy, Debug)]
 struct Deadline {
-    at: Monotonic,
+    /// The end of the lease without pauses.
+    due: Monotonic,
     ttl: i64,
-    /// When its revoke was last proposed.
-    proposed: Option<Monotonic>,
-    /// The part of [`Deadlines::delayed`] that `at` has taken into account, or that came before it was set.
-    delayed: u64,
-    /// Delays move the deadline no further than this, which is one TTL after the deadline that was set.
-    latest: Monotonic,
+    /// The clock of pauses when the deadline was set.
+    paused: u64,
+    /// When the lease is looked at next. This is its key in `by_time` or in `revoking`.
+    look_at: Monotonic,
+    /// The units of work of its revoke once that is proposed, and 0 before.
+    revoke_units: usize,
 }
 
 impl Deadline {
-    /// The time at which the lease ends after all delays, whose sum is given in nanoseconds.
-    fn end(&self, delayed: u64) -> Monotonic {
-        if self.proposed.is_some() {
-            return self.at;
+    /// The time at which the lease ends after all pauses so far.
+    fn end(&self, pauses: &Pauses) -> Monotonic {
+        if self.revoke_units > 0 {
+            self.due
+        } else {
+            self.due + pauses.earned(self.paused, time_of(self.ttl))
         }
-        (self.at + Duration::from_nanos(delayed - self.delayed)).min(self.latest)
     }
 }
 
 /// The deadlines of all leases, which the leader keeps.
 ///
-/// Always true: `by_time` contains each lease of `by_id` exactly once.
+/// Always true: each lease of `by_id` is either in `by_time` or in `revoking`, exactly once.
 #[derive(Debug, Default)]
 pub struct Deadlines {
     by_id: BTreeMap<LeaseId, Deadline>,
     by_time: BTreeSet<(Monotonic, LeaseId)>,
-    /// The sum of all delays in nanoseconds. A deadline is moved only when it is reached, so that a delay costs O(1).
-    delayed: u64,
-    next_pass: Monotonic,
-    /// The number of revokes that this pass may still start.
-    pass_left: usize,
-    /// The number of leases whose revoke is proposed and not applied yet.
-    in_flight: usize,
+    /// The leases whose revoke is proposed and not applied yet, by the time at which it is proposed again.
+    revoking: BTreeSet<(Monotonic, LeaseId)>,
+    /// The sum of their units of work.
+    revoke_units: usize,
+    pauses: Pauses,
     /// When remaining TTLs are to be recorded next, and the first lease id for that. `None` if they are not
     /// recorded.
     checkpoints: Option<(Monotonic, LeaseId)>,
@@ -81,10 +81,10 @@ pub struct Deadlines {
 
 impl Deadlines {
     /// The deadlines for a new leader. Every lease gets its full or recorded remaining TTL plus `extend`. The
-    /// deadlines are spread so that no more leases expire at once than can be revoked, as in etcd's
-    /// `lessor.Promote`.
+    /// deadlines are spread as in etcd's `lessor.Promote`, so that many clients have as long as there to find
+    /// the new leader.
     pub fn promote(table: &LeaseTable, now: Monotonic, extend: Duration) -> Deadlines {
-        let mut deadlines = Deadlines { pass_left: REVOKES_PER_PASS_MAX, ..Deadlines::default() };
+        let mut deadlines = Deadlines::default();
         for lease in table.iter() {
             let seconds = if lease.remaining_ttl > 0 { lease.remaining_ttl } else { lease.ttl };
             deadlines.set(lease.id, lease.ttl, now + time_of(seconds) + extend);
@@ -112,7 +112,7 @@ impl Deadlines {
         let is_long = |ttl: i64| ttl.unsigned_abs() > self.checkpoint_interval.as_secs();
         let long = some
             .into_iter()
-            .filter(|(_, deadline)| deadline.end(self.delayed) > now && is_long(deadline.ttl));
+            .filter(|(_, deadline)| deadline.end(&self.pauses) > now && is_long(deadline.ttl));
         let noted = long.filter_map(|(id, deadline)| {
             let remaining_ttl = self.remaining_seconds(*id, now)? + 1;
             (remaining_ttl < deadline.ttl).then_some(LeaseCheckpoint { id: *id, remaining_ttl })
@@ -120,11 +120,9 @@ impl Deadlines {
         noted.collect()
     }
 
-    /// Moves deadlines apart, so that no second has more expiries than three quarters of the revokes that are
-    /// possible in it.
+    /// Moves deadlines apart, so that no second has more than [`SPREAD_PER_SECOND`].
     fn spread(&mut self, now: Monotonic) {
-        let per_second = u64::try_from(REVOKES_PER_PASS_MAX * 2 * 3 / 4).expect("small");
-        if self.by_id.len() < REVOKES_PER_PASS_MAX * 2 {
+        if self.by_id.len() < SPREAD_FROM {
             return;
         }
         let order: Vec<(Monotonic, LeaseId)> = self.by_time.iter().copied().collect();
@@ -136,7 +134,7 @@ impl Deadlines {
                 (second, count) = (at.0 / 1_000_000_000, 0);
             }
             count += 1;
-            if count > per_second {
+            if count > SPREAD_PER_SECOND {
                 earliest = Monotonic((second + 1) * 1_000_000_000);
             }
             let ttl = self.by_id[&id].ttl;
@@ -146,17 +144,16 @@ impl Deadlines {
 
     fn set(&mut self, id: LeaseId, ttl: i64, at: Monotonic) {
         self.forget(id);
-        self.by_id.insert(
-            id,
-            Deadline { at, ttl, proposed: None, delayed: self.delayed, latest: at + time_of(ttl) },
-        );
+        self.by_id
+            .insert(id, Deadline { due: at, ttl, paused: self.pauses.clock(), look_at: at, revoke_units: 0 });
         self.by_time.insert((at, id));
     }
 
     fn forget(&mut self, id: LeaseId) {
         if let Some(deadline) = self.by_id.remove(&id) {
-            self.by_time.remove(&(deadline.at, id));
-            self.in_flight -= usize::from(deadline.proposed.is_some());
+            let times = if deadline.revoke_units > 0 { &mut self.revoking } else { &mut self.by_time };
+            times.remove(&(deadline.look_at, id));
+            self.revoke_units -= deadline.revoke_units;
         }
     }
 
@@ -174,7 +171,7 @@ impl Deadlines {
     pub fn renew(&mut self, id: LeaseId, now: Monotonic) -> Renewal {
         match self.by_id.get(&id).copied() {
             None => Renewal::Unknown,
-            Some(deadline) if deadline.end(self.delayed) <= now || deadline.proposed.is_some() => {
+            Some(deadline) if deadline.end(&self.pauses) <= now || deadline.revoke_units > 0 => {
                 Renewal::Expiring
             }
             Some(deadline) => {
@@ -184,77 +181,64 @@ impl Deadlines {
         }
     }
 
-    /// Delays all deadlines by `time`, except those of leases whose revoke is proposed. All delays between two renewals of a
-    /// lease add at most one TTL.
-    pub fn delay(&mut self, time: Duration) {
-        self.delayed += u64::try_from(time.as_nanos()).expect("a process lives less than 584 years");
-    }
-
-    /// Moves some of the deadlines that were reached and have been delayed. Returns true if there were any among the first.
-    fn move_delayed(&mut self, now: Monotonic) -> bool {
-        let due = self.by_time.range(..=(now, LeaseId::MAX));
-        let is_delayed = |(at, id): &&(Monotonic, LeaseId)| self.by_id[id].end(self.delayed) > *at;
-        if !due.clone().take(REVOKES_IN_FLIGHT_MAX * 2).any(|due| is_delayed(&due)) {
-            return false;
-        }
-        for (at, id) in due.take(MOVES_AT_ONCE).filter(is_delayed).copied().collect::<Vec<_>>() {
-            let deadline = self.by_id.get_mut(&id).expect("both hold the same leases");
-            (deadline.at, deadline.delayed) = (deadline.end(self.delayed), self.delayed);
-            self.by_time.remove(&(at, id));
-            self.by_time.insert((deadline.at, id));
-        }
-        true
+    /// Notes that keepalives could not be heard for this long. `is_continued` is true if that directly follows the last such
+    /// time. All leases whose revoke is not proposed yet get the time in addition, but one TTL at most between two renewals, and
+    /// nothing if a pause was longer than their TTL.
+    pub fn pause(&mut self, time: Duration, is_continued: bool) {
+        self.pauses.add(time, is_continued);
     }
 
     /// The remaining TTL in whole seconds, rounded down as in etcd; `None` if the lease is unknown.
     pub fn remaining_seconds(&self, id: LeaseId, now: Monotonic) -> Option<i64> {
         let deadline = self.by_id.get(&id)?;
-        let without_margin = without_margin(deadline.end(self.delayed).since(now));
+        let without_margin = without_margin(deadline.end(&self.pauses).since(now));
         Some(i64::try_from(without_margin.as_secs()).expect("at most 9e9 seconds"))
     }
 
     /// The ids of all leases, in the order in which they expire.
     pub fn soonest_first(&self) -> impl Iterator<Item = LeaseId> {
-        self.by_time.iter().map(|(_, id)| *id)
+        self.revoking.iter().chain(&self.by_time).map(|(_, id)| *id)
     }
 
-    /// The leases whose revoke has to be proposed now, at most as many as a pass allows. A lease comes again
-    /// if its revoke was not applied within 3 s. This is cheap enough to be called in every turn.
-    pub fn poll_due(&mut self, now: Monotonic) -> Vec<LeaseId> {
-        if self.by_time.first().is_none_or(|(at, _)| *at > now) || self.move_delayed(now) {
-            return Vec::new();
-        }
-        if now >= self.next_pass {
-            self.pass_left = REVOKES_PER_PASS_MAX;
-            self.next_pass = now + PASS_INTERVAL;
-        }
+    fn may_revoke_more(&self) -> bool {
+        self.revoking.len() < REVOKES_MIN || self.revoke_units < REVOKE_UNITS_MAX
+    }
+
+    /// The leases whose revoke has to be proposed now, as far as the revokes under way leave room. `keys_of` counts the keys
+    /// of a lease. A lease comes again if its revoke was not applied within 3 s. This is cheap enough to be called in every turn.
+    pub fn poll_due(&mut self, now: Monotonic, keys_of: impl Fn(LeaseId) -> usize) -> Vec<LeaseId> {
         let mut due = Vec::new();
-        let mut started = 0;
-        for (_, id) in self.by_time.range(..=(now, LeaseId::MAX)).take(REVOKES_IN_FLIGHT_MAX * 2) {
-            match self.by_id[id].proposed {
-                Some(then) if now.since(then) < REVOKE_RETRY => continue,
-                Some(_) => {}
-                None if self.in_flight + started >= REVOKES_IN_FLIGHT_MAX || started == self.pass_left => {
+        for _ in 0..DEADLINES_PER_TURN_MAX {
+            let Some((at, id)) = self.next_look().filter(|(at, _)| *at <= now) else { break };
+            let deadline = self.by_id.get_mut(&id).expect("all hold the same leases");
+            if !self.revoking.remove(&(at, id)) {
+                self.by_time.remove(&(at, id));
+                let end = deadline.end(&self.pauses);
+                if end > now {
+                    deadline.look_at = end.min(now + LOOK_AGAIN);
+                    self.by_time.insert((deadline.look_at, id));
                     continue;
                 }
-                None => started += 1,
+                deadline.revoke_units = 1 + keys_of(id);
+                self.revoke_units += deadline.revoke_units;
             }
-            due.push(*id);
+            deadline.look_at = now + REVOKE_RETRY;
+            self.revoking.insert((deadline.look_at, id));
+            due.push(id);
         }
-        for id in &due {
-            self.by_id.get_mut(id).expect("due leases are known").proposed = Some(now);
-        }
-        self.in_flight += started;
-        self.pass_left -= started;
         due
+    }
+
+    /// The lease that [`Deadlines::poll_due`] has to look at next, and when.
+    fn next_look(&self) -> Option<(Monotonic, LeaseId)> {
+        let expiring = self.by_time.first().filter(|_| self.may_revoke_more());
+        expiring.into_iter().chain(self.revoking.first()).min().copied()
     }
 
     /// When [`Deadlines::poll_due`] or [`Deadlines::poll_checkpoints`] has to be called next, unless
     /// something else happens before.
     pub fn next_timeout(&self) -> Option<Monotonic> {
-        let (first, _) = self.by_time.first()?;
-        let due =
-            if self.in_flight > 0 || self.pass_left == 0 { (*first).max(self.next_pass) } else { *first };
+        let (due, _) = self.next_look()?;
         Some(self.checkpoints.map_or(due, |(at, _)| due.min(at)))
     }
 }
@@ -279,15 +263,15 @@ mod tests {
     }
 
     #[test]
-    fn delays_add_one_ttl_at_most_and_only_those_since_the_last_renewal() {
+    fn pauses_add_one_ttl_at_most_and_only_those_since_the_last_renewal() {
         let mut deadlines = Deadlines::default();
-        deadlines.delay(Duration::from_secs(1));
+        deadlines.pause(Duration::from_secs(1), false);
         deadlines.granted(1, 2, at(0));
         deadlines.granted(2, 10, at(0));
-        let mut first_due = |delay_seconds| {
-            deadlines.delay(Duration::from_secs(delay_seconds));
+        let mut first_due = |pauses| {
+            (0..pauses).for_each(|_| deadlines.pause(Duration::from_secs(1), false));
             let (time, due) = (0..30_000)
-                .map(|time| (time, deadlines.poll_due(at(time))))
+                .map(|time| (time, deadlines.poll_due(at(time), |_| 0)))
                 .find(|(_, due)| !due.is_empty())?;
             deadlines.revoked(due[0]);
             Some((time / 100, due))
@@ -297,14 +281,26 @@ mod tests {
     }
 
     #[test]
+    fn a_pause_that_outgrows_the_ttl_takes_its_time_back() {
+        let mut deadlines = Deadlines::default();
+        deadlines.granted(1, 8, at(0));
+        let mut pause_until = |second: u64| {
+            deadlines.pause(Duration::from_secs(1), true);
+            !deadlines.poll_due(at(second * 1_000), |_| 0).is_empty()
+        };
+        // The pause begins three seconds after the grant.
+        assert_eq!((4..20).find(|second| pause_until(*second)), Some(12));
+    }
+
+    #[test]
     fn a_lease_is_never_due_early_and_is_retried() {
         let mut deadlines = Deadlines::default();
         deadlines.granted(1, 2, at(0));
-        assert!(deadlines.poll_due(at(2_000)).is_empty(), "the clock may run fast");
-        assert_eq!(deadlines.poll_due(at(2_001)), [1]);
+        assert!(deadlines.poll_due(at(2_000), |_| 0).is_empty(), "the clock may run fast");
+        assert_eq!(deadlines.poll_due(at(2_001), |_| 0), [1]);
         assert_eq!(deadlines.renew(1, at(2_002)), Renewal::Expiring);
-        assert!(deadlines.poll_due(at(3_000)).is_empty(), "in flight");
-        assert_eq!(deadlines.poll_due(at(5_001)), [1], "again after 3 s");
+        assert!(deadlines.poll_due(at(3_000), |_| 0).is_empty(), "in flight");
+        assert_eq!(deadlines.poll_due(at(5_001), |_| 0), [1], "again after 3 s");
         deadlines.revoked(1);
         assert_eq!(deadlines.renew(1, at(5_002)), Renewal::Unknown);
         assert_eq!(deadlines.next_timeout(), None);
@@ -346,17 +342,17 @@ mod tests {
     }
 
     #[test]
-    fn a_delay_moves_what_is_not_on_its_way_out() {
+    fn a_pause_moves_what_is_not_on_its_way_out() {
         let mut deadlines = Deadlines::default();
         deadlines.granted(1, 2, at(0));
         deadlines.granted(2, 3, at(0));
-        assert_eq!(deadlines.poll_due(at(2_500)), [1]);
-        deadlines.delay(Duration::from_secs(4));
+        assert_eq!(deadlines.poll_due(at(2_500), |_| 0), [1]);
+        (0..2).for_each(|_| deadlines.pause(Duration::from_secs(2), false));
         assert_eq!(deadlines.renew(1, at(2_600)), Renewal::Expiring);
         assert_eq!(deadlines.remaining_seconds(2, at(3_500)), Some(2), "one more TTL at most");
         assert_eq!(deadlines.renew(2, at(5_900)), Renewal::Renewed(3));
-        assert!(deadlines.poll_due(at(5_000)).is_empty(), "in flight");
-        assert_eq!(deadlines.poll_due(at(5_600)), [1], "again after 3 s");
+        assert!(deadlines.poll_due(at(5_000), |_| 0).is_empty(), "in flight");
+        assert_eq!(deadlines.poll_due(at(5_600), |_| 0), [1], "again after 3 s");
         deadlines.revoked(1);
         assert_eq!(deadlines.next_timeout(), Some(at(5_900) + time_of(3)));
         deadlines.revoked(2);
@@ -364,16 +360,20 @@ mod tests {
     }
 
     #[test]
-    fn at_most_sixteen_revokes_are_in_flight() {
-        let mut deadlines = Deadlines::default();
-        for id in 1..=40 {
-            deadlines.granted(id, 2, at(0));
+    fn revokes_are_bounded_by_their_work_and_not_by_a_rate() {
+        for (keys, at_once) in [(0, REVOKE_UNITS_MAX), (7, REVOKE_UNITS_MAX / 8), (5_000, REVOKES_MIN)] {
+            let mut deadlines = Deadlines::default();
+            (1..=3 * at_once).for_each(|id| deadlines.granted(id as LeaseId, 2, at(0)));
+            for _ in 0..3 {
+                assert_eq!(deadlines.next_timeout(), Some(at(0) + time_of(2)));
+                let due = deadlines.poll_due(at(3_000), |_| keys);
+                assert_eq!(due.len(), at_once);
+                assert_eq!(deadlines.poll_due(at(3_000), |_| keys), [0; 0]);
+                assert_eq!(deadlines.next_timeout(), Some(at(3_000) + REVOKE_RETRY));
+                due.into_iter().for_each(|id| deadlines.revoked(id));
+            }
+            assert_eq!(deadlines.next_timeout(), None);
         }
-        let first = deadlines.poll_due(at(3_000));
-        assert_eq!(first.len(), REVOKES_IN_FLIGHT_MAX);
-        assert!(deadlines.poll_due(at(3_600)).is_empty());
-        deadlines.revoked(first[0]);
-        assert_eq!(deadlines.poll_due(at(4_200)).len(), 1);
     }
 
     #[test]

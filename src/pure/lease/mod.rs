@@ -7,6 +7,7 @@
 //! Not here: deleting the keys of a revoked lease (`apply`), and proposing the revoke (`node`).
 
 mod deadlines;
+mod pauses;
 mod table;
 
 pub use deadlines::{CHECKPOINT_INTERVAL, Deadlines, Renewal};

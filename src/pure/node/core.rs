@@ -53,6 +53,8 @@ pub struct Core {
     pub(super) startup: Startup,
     /// The time at which a write of another member's client was last applied.
     pub(super) others_wrote_at: Option<Monotonic>,
+    /// False while a voter is not known to mark the key of a lock for a repeated call.
+    pub(super) others_mark_locks: bool,
     /// The time that was passed with the last call.
     pub(super) now: Monotonic,
     /// True if this member was the whole cluster when the last turn began, so that there is no other member

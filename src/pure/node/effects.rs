@@ -26,6 +26,8 @@ pub enum Event {
     /// For each of the other members, the time since which it has been heard without a break. Members that
     /// are away are not in the list.
     Connected(Vec<(MemberId, Monotonic)>),
+    /// Whether all other voters have said that they mark the key of a lock for a repeated call.
+    OthersMarkLocks(bool),
     /// A message to this member was lost.
     Unreachable(MemberId),
     /// Nothing listens at this member's addresses: its process is gone.
@@ -45,6 +47,8 @@ pub enum Event {
     FileDamaged(FileName),
     /// The loop has not handled clients for this long.
     Blocked(Duration),
+    /// Whether a shard does not read a connection that renews leases, because its earlier requests wait.
+    KeepAlivesHeld(bool),
     /// Each entry of the last turn took this long to be applied.
     ApplyTimed(Duration),
     /// The server begins to stop.

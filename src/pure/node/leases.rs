@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use super::core::Core;
 use super::messages::{Refusal, Reply, Ticket};
+use crate::limits::leases::{BACKLOG_BYTES_MIN, BACKLOG_ENTRIES_MIN};
 use crate::limits::shares::DEAF_MILLISECONDS_MIN;
 use crate::limits::slice::LEASE_LIST_UNITS;
 use crate::pure::api::requests::{LeaseRevokeRequest, Operation};
@@ -27,6 +28,8 @@ pub(super) struct Leases {
     listers: VecDeque<Ticket>,
     /// The end of the last time in which this member could not listen.
     deaf_until: Monotonic,
+    /// True while a connection of this member that renews leases is not read, because its earlier requests wait.
+    pub(super) are_keepalives_held: bool,
 }
 
 impl Leases {
@@ -39,7 +42,8 @@ impl Leases {
     pub(super) fn turn(&mut self, core: &mut Core) {
         let Some(deadlines) = &mut self.deadlines else { return };
         let now = core.lease_time();
-        self.expired.extend(deadlines.poll_due(now));
+        let keys_of = |id| core.applier.leases().get(id).map_or(0, |lease| lease.keys.len());
+        self.expired.extend(deadlines.poll_due(now, keys_of));
         let noted = deadlines.poll_checkpoints(now);
         if !noted.is_empty() {
             core.propose(Operation::LeaseCheckpoint(noted), None);
@@ -114,16 +118,32 @@ impl Leases {
     /// Extends all leases, because this member has not handled clients for this long, and keepalives that
     /// came in time may still be waiting. A time that has several such causes counts once.
     pub(super) fn did_not_listen(&mut self, time: Duration, now: Monotonic) {
-        let time = time.min(now.since(std::mem::replace(&mut self.deaf_until, now)));
+        let since_last = now.since(std::mem::replace(&mut self.deaf_until, now));
         if let Some(deadlines) = &mut self.deadlines {
-            deadlines.delay(time);
+            deadlines.pause(time.min(since_last), time >= since_last);
         }
     }
 
-    /// Notes a log write that has lasted until now. While a slow one lasts, keepalives wait behind the writes of their clients.
-    pub(super) fn note_write(&mut self, began: Monotonic, now: Monotonic) {
-        if now.since(began) >= Duration::from_millis(DEAF_MILLISECONDS_MIN) {
-            self.did_not_listen(now.since(began), now);
+    /// Notes a log write that has lasted until now. A slow one counts only if keepalives wait behind the writes of their
+    /// connections. For the clients of other members, a long backlog in the log is the only sign of that.
+    pub(super) fn note_write(&mut self, core: &Core, began: Monotonic) {
+        let time = core.now.since(began);
+        let has_backlog = || {
+            core.raft.last_index().0.saturating_sub(core.applied.0) >= BACKLOG_ENTRIES_MIN
+                || core.raft.uncommitted_bytes() >= BACKLOG_BYTES_MIN
+        };
+        if time >= Duration::from_millis(DEAF_MILLISECONDS_MIN)
+            && (self.are_keepalives_held || !core.is_alone && has_backlog())
+        {
+            self.did_not_listen(time, core.now);
+        }
+    }
+
+    /// Renews a lease as soon as its keepalive has come, because the answer may have to wait for other members and their disks.
+    /// That is safe even if this member no longer leads: a lease may always last longer than its client was told.
+    pub(super) fn keepalive_came(&mut self, core: &Core, id: LeaseId) {
+        if let Some(deadlines) = self.deadlines.as_mut().filter(|_| !core.is_alone) {
+            deadlines.renew(id, core.lease_time());
         }
     }
 

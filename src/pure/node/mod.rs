@@ -154,6 +154,7 @@ impl Node {
                 requests: Requests::new(ids),
                 committed: VecDeque::new(),
                 others_wrote_at: None,
+                others_mark_locks: true,
                 reported_to,
                 applied,
                 applied_term,
@@ -327,6 +328,9 @@ impl Node {
                 self.publish_if(Startup::DataCompared);
             }
             Event::Connected(connected) => self.membership.set_connected(connected),
+            Event::OthersMarkLocks(all) => {
+                core.is_view_outdated |= std::mem::replace(&mut core.others_mark_locks, all) != all;
+            }
             Event::Unreachable(member) => core.raft.handle_unreachable(member),
             Event::Gone(member) => core.raft.handle_peer_dead(member),
             Event::SnapshotSent { member, has_arrived } => {
@@ -336,6 +340,7 @@ impl Node {
             Event::Restarting => self.install.restart(core),
             Event::FileDamaged(name) => self.storage.file_damaged(core, name),
             Event::Blocked(time) => self.leases.did_not_listen(time, now),
+            Event::KeepAlivesHeld(are_held) => self.leases.are_keepalives_held = are_held,
             Event::ApplyTimed(time) => core.counters.apply_times.set_short_apply(time),
             Event::Stopping => self.hand_over.begin(core),
             Event::Stopped => core.is_stopping = true,
@@ -349,7 +354,7 @@ impl Node {
     pub fn handle_log_written(&mut self, token: u64, bytes: usize, now: Monotonic) {
         self.core.now = now;
         let began = self.storage.log.writing_since().unwrap_or(now);
-        self.leases.note_write(began, now);
+        self.leases.note_write(&self.core, began);
         let persisted = self.storage.log.written(token, bytes, now);
         if self.core.config.settings.access_log.is_on() {
             self.timeline.written(persisted.index, began, now);
@@ -508,6 +513,8 @@ impl Node {
             db_bytes_in_use: bytes.retained,
             settings: core.config.settings,
             others_wrote_at: core.others_wrote_at,
+            marks: core.applier.marks().clone(),
+            others_mark_locks: core.others_mark_locks,
         }
     }
 
@@ -615,7 +622,7 @@ impl Node {
         core.is_alone = core.raft.is_alone();
         core.requests.timeouts.begin_turn(core.now);
         if let Some(began) = self.storage.log.writing_since() {
-            self.leases.note_write(began, core.now);
+            self.leases.note_write(core, began);
         }
         self.leases.turn(core);
         self.tokens.turn(core);
@@ -711,6 +718,9 @@ impl Node {
 
     fn ask_leader(&mut self, recipient: Recipient, question: Question) {
         let Node { core, leader_queries, leases, read_index, membership, .. } = self;
+        if let Question::RenewLease(id) = question {
+            leases.keepalive_came(core, id);
+        }
         leader_queries.ask(core, leases, read_index, membership, recipient, question);
     }
 

@@ -667,20 +667,54 @@ fn a_keepalive_that_could_not_be_heard_in_time_counts() {
         desk.propose(id, Operation::LeaseGrant(LeaseGrantRequest { ttl: 2, id: id as i64 }));
     }
     desk.settle();
-    let blocked = Duration::from_secs(3);
-    desk.now = desk.now + blocked;
+    let blocked = Duration::from_millis(1_900);
+    desk.now = desk.now + Duration::from_secs(3);
     desk.node.handle_event(Event::Blocked(blocked), desk.now);
     desk.ask(1, Ask::KeepAlive(5));
     desk.settle();
     assert!(matches!(desk.reply(1), Reply::Renewed(2)));
-    // The other lease was not renewed, and has got one more TTL.
-    for (ticket, milliseconds, left) in [(2, 900, 2), (3, 700, 1)] {
+    // The other lease was not renewed, and has got the time of the pause.
+    for (ticket, milliseconds, left) in [(2, 800, 2), (3, 700, 1)] {
         desk.now = desk.now + Duration::from_millis(milliseconds);
         desk.settle();
         desk.ask(ticket, Ask::Leases);
         desk.settle();
         assert!(matches!(desk.reply(ticket), Reply::Leases(ids) if ids.len() == left));
     }
+}
+
+#[test]
+fn slow_writes_extend_leases_only_while_keepalives_wait_behind_them() {
+    for are_held in [false, true] {
+        let mut desk = desk();
+        desk.propose(1, Operation::LeaseGrant(LeaseGrantRequest { ttl: 2, id: 5 }));
+        desk.settle();
+        desk.node.handle_event(Event::KeepAlivesHeld(are_held), desk.now);
+        for ticket in 2..8 {
+            desk.now = desk.now + Duration::from_millis(200);
+            desk.put(ticket, "a");
+            desk.turn();
+            assert!(desk.in_flight.is_some());
+            desk.now = desk.now + Duration::from_millis(300);
+            desk.settle();
+        }
+        assert_eq!(desk.view().leases.len(), usize::from(are_held));
+    }
+}
+
+/// A client logs in at another member while this one is down, and then opens its watch here.
+#[test]
+fn a_member_that_catches_up_takes_the_tokens_that_are_new_to_it() {
+    use crate::pure::api::{requests::Secret, responses::AuthAnswer};
+    let mut desk = desk_among(&[MEMBER, 8, 9], wal::Config::standard(), |_| {});
+    let Node { core, tokens, .. } = &mut desk.node;
+    assert!(!core.is_ready());
+    core.reported_to = LogIndex(5);
+    for index in [5, 6] {
+        let mut login = AuthAnswer::Authenticated { user: "anna".into(), token: Secret("t".to_owned()) };
+        tokens.auth_applied(core, LogIndex(index), &mut login);
+    }
+    assert_eq!(["t.4", "t.5"].map(|token| tokens.table().find(token).is_some()), [false, true]);
 }
 
 #[test]

@@ -6,7 +6,7 @@ use super::reports::Disk;
 use super::settings::Settings;
 use crate::pure::api::responses::AlarmMember;
 use crate::pure::apply::alarms::kind;
-use crate::pure::apply::{Alarms, Applier};
+use crate::pure::apply::{Alarms, Applier, Marks};
 use crate::pure::auth::Auth;
 use crate::pure::cluster::{Member, RemovedMembers};
 use crate::pure::credentials::TokenTable;
@@ -64,6 +64,10 @@ pub struct View {
     pub settings: Settings,
     /// The time at which a write of another member's client was last applied here.
     pub others_wrote_at: Option<Monotonic>,
+    /// The newest revisions that have only marked the key of a lock.
+    pub marks: Marks,
+    /// True if all other voters are known to mark the key of a lock for a repeated call.
+    pub others_mark_locks: bool,
 }
 
 impl View {
@@ -93,6 +97,8 @@ impl View {
             db_bytes_in_use: bytes.retained,
             settings: Settings::STANDARD,
             others_wrote_at: None,
+            marks: Marks::default(),
+            others_mark_locks: false,
         }
     }
 

@@ -28,6 +28,8 @@ pub(super) struct Peer {
     /// Since when there has been a stream from the member. Without one, messages to it may be lost for a long
     /// time.
     pub(super) connected_since: Option<Monotonic>,
+    /// True if the member's last stream has said that it marks the key of a lock for a repeated call.
+    pub(super) marks_locks: bool,
     pub(super) probe_at: Monotonic,
     /// The last news that was reported about the member.
     pub(super) told: Option<News>,
@@ -54,6 +56,7 @@ impl Peer {
             posts: Posts::default(),
             snapshot: None,
             connected_since: None,
+            marks_locks: false,
             probe_at: Monotonic::default(),
             told: None,
         }
@@ -168,6 +171,11 @@ impl Peers {
     /// Returns since when a member has been connected without interruption.
     pub fn connected_since(&self, id: MemberId) -> Option<Monotonic> {
         self.members.get(&id)?.connected_since
+    }
+
+    /// Returns true if a member is known to mark the key of a lock for a repeated call, as this one does.
+    pub fn marks_locks(&self, id: MemberId) -> bool {
+        id == self.config.member || self.members.get(&id).is_some_and(|peer| peer.marks_locks)
     }
 
     /// Asks for missing streams and sends probes, as far as they are due.

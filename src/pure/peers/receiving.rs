@@ -60,11 +60,12 @@ impl Peers {
         };
         stream.input.extend_from_slice(bytes);
         if stream.body.is_none() {
-            let (status, cluster) = match take_response(&mut stream.input) {
+            let (status, cluster, marks_locks) = match take_response(&mut stream.input) {
                 Ok(None) => return,
                 Ok(Some((response, body))) => {
                     stream.body = Some(body);
-                    (response.status, cluster_of(response.field("x-etcd-cluster-id")))
+                    let marks_locks = response.field("x-etchd-marks-locks").is_some();
+                    (response.status, cluster_of(response.field("x-etcd-cluster-id")), marks_locks)
                 }
                 Err(_) => return self.close(now, connection),
             };
@@ -79,6 +80,7 @@ impl Peers {
                 return self.close(now, connection);
             }
             self.wanted(from, channel).expect("it was").is_open = true;
+            self.members.get_mut(&from).expect("it was").marks_locks = marks_locks;
             self.note_streams(now, from);
         }
         self.deliver_all(now, connection);

@@ -83,7 +83,7 @@ impl Peers {
         to: MemberId,
         channel: Channel,
     ) {
-        let head = self.versioned(self.named(Response::empty(200)));
+        let head = self.versioned(self.named(Response::empty(200))).with("X-Etchd-Marks-Locks", "1".into());
         let state = self.touch(connection);
         head.write_stream_head(state.output.buffer());
         state.role = Role::Sending(Outbound { to, channel, encoder: Encoder::new(channel) });

@@ -471,6 +471,11 @@ impl Raft {
         LogIndex(self.engine.raft_log.last_index())
     }
 
+    /// Returns the bytes of the entries that this member has appended as the leader, and that are not committed yet.
+    pub fn uncommitted_bytes(&self) -> usize {
+        self.uncommitted_bytes
+    }
+
     /// While this member leads, returns the last index that another member is known to have. A learner that
     /// is close to the end of the log may be promoted.
     pub fn match_index(&self, member: MemberId) -> Option<LogIndex> {

@@ -166,6 +166,8 @@ pub struct Board {
     figures: Mutex<Figures>,
     /// What decides whether greedy clients pause. It needs no lock.
     pub crowding: Arc<Crowding>,
+    /// Each connection that renews leases has a clone of this while its requests wait.
+    pub held_keepalives: Arc<()>,
 }
 
 impl fmt::Debug for Board {
@@ -178,6 +180,11 @@ impl fmt::Debug for Board {
 impl Board {
     fn figures(&self) -> MutexGuard<'_, Figures> {
         self.figures.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// True if a keepalive may be waiting behind other requests of its connection, on any shard.
+    pub fn holds_keepalives(&self) -> bool {
+        Arc::strong_count(&self.held_keepalives) > 1
     }
 
     /// The totals of the client with this name, which all shards share.

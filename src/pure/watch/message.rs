@@ -122,10 +122,10 @@ impl WatchMessage {
                     _ => {}
                 });
             }
-            each_field(&change.kv, |number, value| {
-                if let (1, pb::Value::Bytes(key)) = (number, value) {
-                    change.key = bytes.slice_ref(key);
-                }
+            each_field(&change.kv, |number, value| match (number, value) {
+                (1, pb::Value::Bytes(key)) => change.key = bytes.slice_ref(key),
+                (3, pb::Value::Varint(revision)) => change.revision = revision.cast_signed(),
+                _ => {}
             });
             changes.push(change);
         });

@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 
+use super::locks::is_of_lock;
 use crate::pure::api::requests::{PutRequest, RequestOp, TxnRequest};
 use crate::pure::types::Revision;
 use crate::testing::history::{Answer, Call, Change, GroundTruth, History, Outcome, Request, Violation};
@@ -93,7 +94,8 @@ pub fn ledger(history: &History, truth: &GroundTruth) -> Vec<Violation> {
         }
         violations.extend(lost(call, truth));
     }
-    for (at, published) in truth.revisions.iter().enumerate() {
+    for (at, published) in truth.revisions.iter().enumerate().filter(|(_, published)| !is_of_lock(published))
+    {
         for change in published.changes.iter().filter(|change| !change.is_delete) {
             if !asked.contains(&(&change.kv.key, &change.kv.value)) {
                 let text = format!("revision {} has a put of {:?} that nobody made", at + 2, change.kv.key);

@@ -10,6 +10,7 @@ pub mod durable;
 pub mod histories;
 pub mod leases;
 pub mod liveness;
+pub mod locks;
 pub mod log;
 pub mod permissions;
 pub mod queues;
@@ -26,6 +27,7 @@ pub fn all(history: &History, truth: &GroundTruth) -> Vec<Violation> {
     violations.extend(replay::serializable(history, truth, &replay.model));
     violations.extend(watches::check(history, truth, &replay.model));
     violations.extend(leases::check(history, truth, &replay.model));
+    violations.extend(locks::check(history, truth));
     violations.extend(durable::ledger(history, truth));
     violations.extend(durable::monotone(history, truth));
     violations.extend(liveness::check(history, truth));

@@ -7,6 +7,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use super::locks::is_of_lock;
 use crate::pure::api::requests::{RangeRequest, RequestOp, TxnRequest};
 use crate::pure::types::{LeaseId, Revision};
 use crate::testing::history::{
@@ -21,6 +22,8 @@ pub enum Writer {
     Call(usize),
     /// The expiry of this lease.
     Expiry(LeaseId),
+    /// A call of the services Lock and Election, its clean-up, or the end of its lease. Checker C15 judges these.
+    Contender,
     /// One of several calls whose result is unknown.
     Unheard,
     /// No call and no lease explains the revision.
@@ -74,7 +77,9 @@ pub fn replay(history: &History, truth: &GroundTruth) -> (Replay, Vec<Violation>
     for published in &truth.revisions {
         let revision = replay.model.revision() + 1;
         let mut writer = find_writer(history, truth, &replay.model, &response, published);
-        if writer == Writer::Unexplained {
+        if writer == Writer::Unexplained && is_of_lock(published) {
+            writer = Writer::Contender;
+        } else if writer == Writer::Unexplained {
             let makers = unheard_makers(history, &replay.model, published);
             // A call may have the right effect and a wrong answer. `judge_others` reports the wrong answer
             // below.
@@ -89,7 +94,7 @@ pub fn replay(history: &History, truth: &GroundTruth) -> (Replay, Vec<Violation>
                     violations.push(unexplained(revision, published));
                     violations.extend(refused_writer(history, &replay.model, published));
                 }
-                Writer::Call(_) | Writer::Expiry(_) => {}
+                Writer::Call(_) | Writer::Expiry(_) | Writer::Contender => {}
             }
         }
         replay.model.commit(&published.changes);

@@ -4,7 +4,7 @@ use bytes::Bytes;
 
 use crate::pure::types::{LeaseId, Revision};
 use crate::pure::wire::protobuf::{Reader, Value};
-use crate::testing::history::{Answer, Event, Found, KeyValue, Request};
+use crate::testing::history::{Answer, Event, Found, KeyValue, LockRpc, Request};
 
 /// Calls `each` for every field of a protobuf message.
 fn fields<'a>(message: &'a [u8], mut each: impl FnMut(u32, Value<'a>)) {
@@ -63,6 +63,17 @@ pub fn answer(request: &Request, message: &[u8]) -> (Revision, Answer) {
         }
     };
     (revision, answer)
+}
+
+/// The revision in an answer of the services Lock and Election (see `LockCall::told`).
+pub(super) fn told(rpc: LockRpc, message: &[u8]) -> Revision {
+    // The revision is the third field of both the header and the leader's key.
+    let (wanted, mut revision) = (if rpc == LockRpc::Campaign { 2 } else { 1 }, 0);
+    fields(message, |number, value| match value {
+        Value::Bytes(inner) if number == wanted => revision = header_revision(inner),
+        _ => {}
+    });
+    revision
 }
 
 /// The id and the TTL in seconds from the answer to a grant or a keepalive.

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use super::answers;
+use super::contests::OpenCall;
 use super::wire::{ServerEvent, Wire};
 use super::{Event, MILLI, Phase, SECOND, World};
 use crate::pure::api::codec::{Encode, encode};
@@ -24,6 +25,8 @@ pub(super) struct Client {
     ready: bool,
     /// The number of the call on each stream.
     calls: BTreeMap<u32, usize>,
+    /// The calls of contenders on each stream.
+    pub(super) lock_calls: BTreeMap<u32, OpenCall>,
     watch_stream: Option<u32>,
     /// The open watches of the watch stream, by their ids.
     pub(super) watches: BTreeMap<i64, usize>,
@@ -69,6 +72,7 @@ impl Client {
             wire: None,
             ready: false,
             calls: BTreeMap::new(),
+            lock_calls: BTreeMap::new(),
             watch_stream: None,
             watches: BTreeMap::new(),
             next_watch_id: 1,
@@ -89,7 +93,7 @@ impl Client {
         }
     }
 
-    fn wire(&mut self) -> &mut Wire {
+    pub(super) fn wire(&mut self) -> &mut Wire {
         self.wire.as_mut().expect("the client is connected")
     }
 }
@@ -252,7 +256,7 @@ impl World {
         if client.link != Some(link) {
             return;
         }
-        let Some(call) = client.calls.remove(&stream) else { return };
+        let Some(call) = client.calls.remove(&stream) else { return self.cancel_lock_call(id, stream) };
         client.wire().cancel(stream);
         self.history.calls[call].returned = self.now;
         let is_silent = client.heard < self.history.calls[call].invoked;
@@ -469,6 +473,8 @@ impl World {
             if ttl == 0 {
                 client.leases.retain(|known| *known != lease);
             }
+        } else if let Some(open) = client.lock_calls.get(&stream).copied() {
+            self.lock_call_answered(open, message);
         } else if let Some(call) = client.calls.get(&stream).copied() {
             let call = &mut self.history.calls[call];
             let (revision, answer) = answers::answer(&call.request, message);
@@ -485,6 +491,7 @@ impl World {
     }
 
     fn ended(&mut self, id: usize, stream: u32, outcome: Outcome, code: u32) {
+        self.lock_call_ended(id, stream, code);
         let now = self.now;
         let client = &mut self.clients[id];
         if let Some(number) = client.calls.remove(&stream) {
@@ -578,6 +585,9 @@ impl World {
             return;
         }
         self.watches_closed(id);
+        while let Some(stream) = self.clients[id].lock_calls.keys().next().copied() {
+            self.lock_call_ended(id, stream, u32::MAX);
+        }
         let now = self.now;
         let client = &mut self.clients[id];
         let calls = std::mem::take(&mut client.calls);

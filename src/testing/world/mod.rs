@@ -10,6 +10,7 @@
 
 pub mod answers;
 mod client;
+mod contests;
 mod cores;
 mod forgetful;
 mod io;
@@ -31,6 +32,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use client::Client;
+use contests::{CONTENDERS, Contender};
 pub use forgetful::Forgets;
 pub use lives::run;
 use machine::{Machine, Process};
@@ -199,6 +201,7 @@ struct World {
     next_life: usize,
     network: Network,
     clients: Vec<Client>,
+    contenders: [Contender; CONTENDERS],
     history: History,
     truth: GroundTruth,
     violations: Vec<Violation>,
@@ -257,6 +260,8 @@ struct Counts {
     greedy_calls: u64,
     defragments: u64,
     denied: u64,
+    locks_held: u64,
+    lock_calls_repeated: u64,
     turns: u64,
 }
 
@@ -304,6 +309,8 @@ impl Counts {
             ("watches resumed", self.resumed),
             ("watches compacted", self.compacted_watches),
             ("calls denied", self.denied),
+            ("locks held", self.locks_held),
+            ("lock calls repeated", self.lock_calls_repeated),
             ("turns", self.turns),
         ];
         always.into_iter().chain(some).collect()
@@ -327,6 +334,7 @@ fn begin(seed: u64, options: Options) -> (Prng, Plan) {
     }
     plan.draw_users(&mut Prng::new(seed ^ 0x0000_05E2_5000), options.injected_bug);
     plan.draw_greed(&mut Prng::new(seed ^ 0x0000_62EE_D000), options.injected_bug);
+    plan.draw_contests(&mut Prng::new(seed ^ 0x0000_10CC_5000), options.injected_bug);
     plan.leave_out(options.without);
     (prng, plan)
 }
@@ -347,6 +355,7 @@ impl World {
             next_event: 0,
             events: BTreeMap::new(),
             clients: (0..plan.clients).map(|id| Client::new(id, prng.next_u64())).collect(),
+            contenders: Default::default(),
             network: Network::default(),
             prng,
             later: Prng::new(seed ^ 0x001A_7E12_5000),

@@ -117,6 +117,8 @@ pub struct Plan {
     /// If this is not 0, all clients but the first write as fast as they can from one address, each with so many calls under
     /// way. The first one makes a call at a time from another address, and nothing else happens.
     pub greed: usize,
+    /// True if a third of what clients do is to compete for a lock and in an election.
+    pub has_contests: bool,
     /// The permissions of the last client's user, while all other clients may do everything. If this is
     /// empty, there are no users.
     pub grants: Vec<Permission>,
@@ -205,6 +207,7 @@ pub const REMOVABLE_FAULTS: &[RemovableFault] = &[
     ("comparisons", |plan| plan.compares_data = false),
     ("floods", |plan| plan.flood = 0),
     ("greed", |plan| plan.greed = 0),
+    ("locks", |plan| plan.has_contests = false),
     ("users", |plan| plan.grants.clear()),
     ("more-cores", |plan| plan.cores = 1),
     ("more-members", |plan| plan.members = plan.members.min(3)),
@@ -280,6 +283,7 @@ impl Plan {
             defragments: prng.chance(1, 3),
             flood: if !big && prng.chance(1, 6) { 50 + prng.below(150) as usize } else { 0 },
             greed: 0,
+            has_contests: false,
             grants: Vec::new(),
             fault_time: (3 + prng.below(9)) * SECOND,
             calm_time: (4 + prng.below(2)) * SECOND,
@@ -441,6 +445,11 @@ impl Plan {
         self.grants.clear();
     }
 
+    /// Draws whether clients use the services Lock and Election. These calls take the place of others.
+    pub(super) fn draw_contests(&mut self, prng: &mut Prng, injected_bug: Option<InjectedBug>) {
+        self.has_contests = injected_bug.map_or(prng.chance(1, 3), |bug| bug.checker() == "C15");
+    }
+
     /// The longest time that the modest client may wait beside greedy ones: for the log write under way, for its own one, and for
     /// one more that the other client fills, besides the ways to the member and back. A log write takes up to two `disk_delay`.
     pub(super) fn modest_wait_max(&self) -> Time {
@@ -550,7 +559,9 @@ impl Plan {
                 | InjectedBug::M19
                 | InjectedBug::M20
                 | InjectedBug::M24
-                | InjectedBug::M28,
+                | InjectedBug::M28
+                | InjectedBug::M29
+                | InjectedBug::M30,
             )
             | None => {}
         }

@@ -303,6 +303,11 @@ pub(super) fn start(
         }
         front.set_credits(plan.credits);
         front.deny_every(if options.injected_bug == Some(InjectedBug::M24) { 7 } else { 0 });
+        front.inject_lock_bug(match options.injected_bug {
+            Some(InjectedBug::M29) => Some(front::LockBug::DeletesUsedKey),
+            Some(InjectedBug::M30) => Some(front::LockBug::TellsOldRevision),
+            _ => None,
+        });
     }
     let often = plan.compares_data.then_some(Duration::from_secs(1));
     let corruption_checks =

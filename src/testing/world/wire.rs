@@ -93,10 +93,15 @@ impl Wire {
 
     /// Begins a call and returns its stream. The messages follow.
     pub(super) fn open(&mut self, path: &str) -> u32 {
+        self.open_with(path, &[])
+    }
+
+    /// Begins a call with further header fields.
+    pub(super) fn open_with(&mut self, path: &str, fields: &[(&str, &str)]) -> u32 {
         let stream = self.next_stream;
         self.next_stream += 2;
         self.streams.insert(stream, Stream::default());
-        let block = request::block(path, "member", &[]);
+        let block = request::block(path, "member", fields);
         frame::write_headers(&mut self.out, stream, &block, false);
         stream
     }

@@ -235,6 +235,9 @@ impl World {
             }
             return;
         }
+        if self.plan.has_contests && self.clients[id].prng.chance(1, 3) {
+            return self.contend(id);
+        }
         let dice = self.clients[id].prng.below(100);
         let watches = self.clients[id].watches.len();
         match dice {

@@ -39,6 +39,8 @@ fn view(store: &mut Store, leases: &LeaseTable) -> View {
         db_bytes_in_use: 0,
         settings: crate::pure::node::Settings::STANDARD,
         others_wrote_at: None,
+        marks: Default::default(),
+        others_mark_locks: true,
     }
 }
 

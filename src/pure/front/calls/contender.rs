@@ -6,7 +6,8 @@
 
 use bytes::Bytes;
 
-use crate::pure::api::requests::{Compare, CompareOperand, DeleteRangeRequest, RequestOp, TxnRequest};
+use super::waiting_lines::{TooLong, WaitingLines};
+use crate::pure::api::requests::{Compare, CompareOperand, RequestOp, TxnRequest};
 use crate::pure::front::admission::Admission;
 use crate::pure::mvcc::{KeyRange, KvView, RangeQuery, RangeWalk, SortOrder, SortTarget};
 use crate::pure::session::Meta;
@@ -14,8 +15,16 @@ use crate::pure::types::{LeaseId, Revision};
 use crate::pure::watch::StreamKey;
 use crate::stdx::work::{Step, Work};
 
-/// The number on the wire for compares of create revisions.
-const CREATE: i32 = 1;
+/// The numbers on the wire for what a compare looks at.
+pub mod target {
+    pub const VERSION: i32 = 0;
+    pub const CREATE: i32 = 1;
+    pub const MOD: i32 = 2;
+    pub const VALUE: i32 = 3;
+}
+
+/// The number on the wire for a compare that holds if its sides differ.
+const NOT_EQUAL: i32 = 3;
 
 /// A client that competes with a key.
 pub struct Contender {
@@ -31,11 +40,13 @@ pub struct Contender {
     pub value: Bytes,
     /// The revision at which the key was created; 0 before.
     pub created: Revision,
-    /// The revision of the transaction that has added the key.
+    /// The revision of the transaction that has added or found the key.
     pub entered: Revision,
     pub stage: Stage,
-    /// True if an older key had to be waited for.
-    pub has_waited: bool,
+    /// True if this call has created the key. Otherwise it shares the key of another call with the same lease.
+    pub is_creator: bool,
+    /// True if the lock had other keys at the revision `entered`. The contender is then in its waiting line.
+    pub has_rivals: bool,
     /// True if the client has gone while the sequencer still has to answer.
     pub is_abandoned: bool,
 }
@@ -44,22 +55,14 @@ pub struct Contender {
 pub enum Stage {
     /// The sequencer grants a lease or adds the key.
     Entering,
-    /// Looks for older keys. The walk begins with the view of its first slice.
+    /// Looks for older keys. It has a walk of its own only if the waiting line is too long.
     Searching(Option<Box<RangeWalk>>),
     /// The search is over. It has found this key at this revision, or none.
     Found(Option<Bytes>, Revision),
-    /// Waits for the deletion of an older key.
+    /// Waits for the deletion of an older key, or of its own.
     Waiting(StreamKey),
     /// No older key is left. ReadIndex is to show whether the own one still exists.
     Confirming,
-}
-
-/// A key that a client has left behind, and that has to be deleted.
-pub struct Withdrawal {
-    /// The client's user, in whose name the key is deleted.
-    pub admission: Admission,
-    pub key: Bytes,
-    pub created: Revision,
 }
 
 impl Contender {
@@ -73,7 +76,8 @@ impl Contender {
             created: 0,
             entered: 0,
             stage: Stage::Entering,
-            has_waited: false,
+            is_creator: false,
+            has_rivals: false,
             is_abandoned: false,
         }
     }
@@ -96,9 +100,22 @@ impl Contender {
         size_of::<Contender>() + self.name.len() + self.value.len() + walk
     }
 
+    /// True if the contender's key still exists in this view.
+    pub fn has_key(&self, view: &KvView) -> bool {
+        view.get(&self.key(), view.revision()).is_some_and(|version| version.create == self.created)
+    }
+
     /// Looks for the newest key that is older than the contender's. Returns true at the end of the search.
-    pub fn search(&mut self, view: &KvView, work: &mut Work) -> bool {
+    pub fn search(&mut self, lines: &mut WaitingLines, view: &KvView, work: &mut Work) -> bool {
         let Stage::Searching(walk) = &mut self.stage else { unreachable!("only a search has slices") };
+        match lines.key_ahead(&self.name, self.created, view, work) {
+            Ok(Step::More | Step::Pending) => return false,
+            Ok(Step::Done(older)) => {
+                self.stage = Stage::Found(older, view.revision());
+                return true;
+            }
+            Err(TooLong) => {}
+        }
         let walk = walk.get_or_insert_with(|| {
             Box::new(RangeWalk::new(RangeQuery {
                 limit: 1,
@@ -114,27 +131,22 @@ impl Contender {
         self.stage = Stage::Found(older, revision);
         true
     }
-
-    /// The withdrawal that is due if the client gives up now. There is none before the client has a key.
-    pub fn withdraw(&mut self) -> Option<Withdrawal> {
-        let admission = self.admission.take_if(|_| self.created != 0)?;
-        Some(Withdrawal { admission, key: self.key(), created: self.created })
-    }
 }
 
-impl Withdrawal {
-    /// The transaction that deletes the key, unless it is another one by now.
-    pub fn txn(&self) -> TxnRequest {
-        let delete = DeleteRangeRequest { key: self.key.clone(), ..DeleteRangeRequest::default() };
-        if_created(&self.key, self.created, RequestOp::DeleteRange(delete))
-    }
+/// A compare that holds if a key's `target` has this value.
+pub fn equals(key: &Bytes, target: i32, operand: CompareOperand) -> Compare {
+    Compare { target, key: key.clone(), operand, ..Compare::default() }
+}
+
+/// A compare that holds if a key's `target` has another value.
+pub fn differs(key: &Bytes, target: i32, operand: CompareOperand) -> Compare {
+    Compare { result: NOT_EQUAL, ..equals(key, target, operand) }
 }
 
 /// A transaction with one operation, which is done if the key was created at this revision and still exists. With revision 0
 /// it is done if the key does not exist.
 pub fn if_created(key: &Bytes, created: Revision, operation: RequestOp) -> TxnRequest {
-    let operand = CompareOperand::CreateRevision(created);
-    let compare = Compare { target: CREATE, key: key.clone(), operand, ..Compare::default() };
+    let compare = equals(key, target::CREATE, CompareOperand::CreateRevision(created));
     TxnRequest { compare: vec![compare], success: vec![operation], failure: Vec::new() }
 }
 

@@ -7,22 +7,26 @@
 //! Not here: what a call does (`services`), and when it goes on (`run`, `reads`).
 
 pub mod contender;
+pub mod early_reads;
 pub mod login;
 pub mod long_answer;
 pub mod observer;
 pub mod range_stream;
 pub mod snapshot;
+pub mod waiting_lines;
+pub mod withdrawal;
 
 use std::collections::VecDeque;
 
 use bytes::Bytes;
 
-use contender::{Contender, Withdrawal};
+use contender::Contender;
 use login::{Login, NewPassword};
 use long_answer::LongAnswer;
 use observer::Observer;
 use range_stream::StreamRead;
 use snapshot::{Floors, SnapshotRead};
+use withdrawal::Withdrawal;
 
 use crate::limits::account::LONG_ANSWERS_MAX;
 use crate::pure::api::responses::ResponseHeader;
@@ -161,8 +165,8 @@ pub struct Call {
 /// The state of a call.
 ///
 /// ```text
-/// unary:   (NoLeader | Waiting | ReadIndex -->) Asked | Range | Txn | Hash | Size (--> Answering) --> answered
-/// streams: (NoLeader | Waiting | ReadIndex -->) RangeStream | Snapshot --> ended
+/// unary:   (NoLeader | Waiting | ReadIndex | Early -->) Asked | Range | Txn | Hash | Size (--> Answering) --> answered
+/// streams: (NoLeader | Waiting | ReadIndex | Early -->) RangeStream | Snapshot --> ended
 ///          Watch, KeepAlive, Health: until cancelled or ended
 /// ```
 ///
@@ -173,6 +177,10 @@ pub enum State {
     /// The request is a linearizable read that waits for ReadIndex. It begins when the view shows everything
     /// that any client was told before the request.
     ReadIndex { message: Bytes, meta: Meta },
+    /// The request is a serializable read of a revision that this member may only lack for a moment (see [`early_reads`]).
+    Early { message: Bytes, meta: Meta },
+    /// The call waits for the ReadIndex that such reads share. It has no client of its own.
+    CatchUp,
     /// A message of a stream of requests waits for ReadIndex, because the member does not know its sender
     /// yet. `of` is the call of the stream.
     Message { message: Bytes, of: Key },
@@ -258,6 +266,7 @@ impl State {
                 State::Answering(answer) => answer.kept_bytes(),
                 State::Waiting { message, .. }
                 | State::ReadIndex { message, .. }
+                | State::Early { message, .. }
                 | State::Message { message, .. }
                 | State::NoLeader { message, .. } => message.len(),
                 State::Login(login) => login.kept_bytes(),
@@ -274,6 +283,7 @@ impl State {
                 | State::KeepAlive { .. }
                 | State::InnerTxn
                 | State::Withdrawal(_)
+                | State::CatchUp
                 | State::Health => 0,
             }
     }
@@ -283,6 +293,7 @@ impl State {
         match self {
             State::Waiting { .. }
             | State::ReadIndex { .. }
+            | State::Early { .. }
             | State::Message { .. }
             | State::NoLeader { .. } => MemoryPurpose::LongRequests,
             // These may wait for hours, and must not hold up the other requests of the connection. The numbers of streams and
@@ -330,6 +341,7 @@ impl Call {
             | State::Message { .. }
             | State::InnerTxn
             | State::Withdrawal(_)
+            | State::CatchUp
             | State::Members { .. } => true,
             State::Login(login) => login.is_asked(),
             State::Contender(contender) => contender.is_asked(),

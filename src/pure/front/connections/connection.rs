@@ -49,6 +49,10 @@ pub struct Connection {
     pub is_in_output: bool,
     /// True if the connection is in the queue of those whose events wait.
     pub is_in_input: bool,
+    /// True once the client has sent keepalives on this connection.
+    pub renews_leases: bool,
+    /// Tells the member's board that such a connection is in that queue.
+    pub held_keepalives: Option<Arc<()>>,
     pub receive_paused: bool,
     /// True if the client sends nothing more.
     pub ended: bool,
@@ -102,6 +106,8 @@ impl Connection {
             is_sending: false,
             is_in_output: false,
             is_in_input: false,
+            renews_leases: false,
+            held_keepalives: None,
             receive_paused: false,
             ended: false,
             linger_until: None,

@@ -2,6 +2,7 @@
 
 use bytes::Bytes;
 
+use super::Freshness;
 use crate::pure::api::codec::{decode, decode_request};
 use crate::pure::api::requests::{
     MemberAddRequest, MemberListRequest, MemberPromoteRequest, MemberRemoveRequest, MemberUpdateRequest,
@@ -77,7 +78,8 @@ pub fn member_list(request: &mut Request<'_>) -> HandlerResult {
     Ok(admitted.answer(&response))
 }
 
-/// True if a list of the members has to show all changes that any client was told of.
-pub fn is_linearizable_list(message: &Bytes, _: usize) -> bool {
-    decode::<MemberListRequest>(message).is_ok_and(|request| request.linearizable)
+/// The view that a list of the members needs.
+pub fn freshness_of_list(message: &Bytes, _: usize) -> Freshness {
+    let is_linearizable = decode::<MemberListRequest>(message).is_ok_and(|request| request.linearizable);
+    if is_linearizable { Freshness::Linearizable } else { Freshness::ANY }
 }

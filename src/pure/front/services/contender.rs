@@ -23,10 +23,14 @@ use crate::stdx::work::Work;
 /// Notes the result of the transaction that adds the key.
 fn note_entry(contender: &mut Contender, txn: &TxnResponse) {
     let revision = txn.header.revision;
-    (contender.created, contender.entered) = match &txn.responses[..] {
+    let Some((ResponseOp::Range(all), before)) = txn.responses.split_last() else {
+        unreachable!("the transaction ends with a count")
+    };
+    (contender.is_creator, contender.has_rivals) = (txn.succeeded, all.count > 1);
+    (contender.created, contender.entered) = match before {
         [ResponseOp::Put(_)] => (revision, revision),
         [ResponseOp::Range(found), rest @ ..] => {
-            let has_proclaimed = matches!(rest, [ResponseOp::Txn(inner)] if !inner.succeeded);
+            let has_proclaimed = matches!(rest, [ResponseOp::Txn(proclaim), _mark] if proclaim.succeeded);
             // As in etcd, the header of the answer is older than the value.
             let entered = if has_proclaimed { revision - 1 } else { revision };
             (found.records.first().map_or(0, |record| record.create()), entered)
@@ -58,6 +62,11 @@ pub fn handle_reply(
         }
         Ok(Outcome::Txn(txn)) => {
             note_entry(&mut contender, &txn);
+            if !contender.has_rivals {
+                own(&mut client.responder(origin), contender);
+                return None;
+            }
+            client.context.waiting_lines.join(&contender.name);
             contender.stage = Stage::Searching(None);
             return Some(Call::new(origin, State::Contender(contender)));
         }
@@ -70,15 +79,17 @@ pub fn handle_reply(
 /// Runs a slice of the search for older keys. What follows has to wait for the next turn if it needs the sequencer or a watch.
 pub fn search(to: &mut Responder<'_>, call: &mut Call, work: &mut Work) -> Slice {
     let State::Contender(contender) = &mut call.state else { unreachable!("the caller has found it") };
-    if !contender.search(&to.view.kv, work) {
+    if !contender.search(&mut to.context.waiting_lines, &to.view.kv, work) {
         return Slice::More;
     }
     to.connection.release(call);
-    let State::Contender(contender) = std::mem::replace(&mut call.state, State::Asked) else {
+    let State::Contender(mut contender) = std::mem::replace(&mut call.state, State::Asked) else {
         unreachable!("it was there just now")
     };
     let is_first = matches!(contender.stage, Stage::Found(None, _));
-    if is_first && (!contender.has_waited || to.view.local_read_ok) {
+    if !contender.has_key(&to.view.kv) {
+        lose(to, &mut contender);
+    } else if is_first && to.view.local_read_ok {
         own(to, contender);
     } else {
         to.go_on_later(State::Contender(contender));
@@ -98,20 +109,21 @@ pub fn go_on(to: &mut Responder<'_>, mut contender: Box<Contender>) {
     }
 }
 
-/// Lets a contender wait for the deletion of a key that existed at this revision.
+/// Lets a contender wait for the deletion of the key ahead of it, or of its own. Both existed at this revision.
 fn wait(to: &mut Responder<'_>, mut contender: Box<Contender>, key: Bytes, revision: Revision) {
     if to.context.is_draining {
         return fail(to, &mut contender, status::STOPPED);
     }
     let watch = WatchCreate { key, start_revision: revision + 1, no_put: true, ..WatchCreate::default() };
     let hub_stream = to.watch(&watch);
-    contender.has_waited = true;
+    let own = WatchCreate { key: contender.key(), ..watch };
+    to.context.watches.hub.create(hub_stream, &own, Ok(()), &to.view.kv);
     contender.stage = Stage::Waiting(hub_stream);
     let call = to.open_charged_call(State::Contender(contender));
     to.context.watches.give(hub_stream, call);
 }
 
-/// Lets a contender look again if the key that it waits for was deleted.
+/// Lets a contender look again if one of the keys that it watches was deleted.
 pub fn wake(client: &mut Client<'_>, key: Key) {
     let Client { context, connection, .. } = client;
     let Some(Call { state: State::Contender(contender), .. }) = context.calls.get_mut(key) else { return };
@@ -134,23 +146,33 @@ pub fn wake(client: &mut Client<'_>, key: Key) {
 
 /// Answers a contender that has no older rival, if its own key still exists.
 fn own(to: &mut Responder<'_>, mut contender: Box<Contender>) {
-    let (kv, key) = (&to.view.kv, contender.key());
-    let own = kv.get(&key, kv.revision()).filter(|version| version.create == contender.created);
-    let is_lock = to.origin.rpc == Rpc::Lock;
+    let key = contender.key();
     // The user may have lost the permission during a long wait.
     let admission = contender.admission.as_ref().expect("a contender with a key was admitted");
     if let Err(status) = admission.check_keys(std::slice::from_ref(&key), to.view) {
         return fail(to, &mut contender, status);
     }
-    match own {
-        Some(_) if is_lock => lock::answer(to, &contender, &key),
-        Some(_) => election::answer(to, *contender, key),
-        None if is_lock => to.end(&status::SESSION_EXPIRED),
-        None => to.end(&status::ELECTION_NOT_LEADER),
+    if !contender.has_key(&to.view.kv) {
+        return lose(to, &mut contender);
     }
+    if contender.is_creator {
+        to.context.told_keys.add(contender.created);
+    }
+    if to.origin.rpc == Rpc::Lock {
+        lock::answer(to, &contender, &key);
+    } else {
+        election::answer(to, &contender, key);
+    }
+    to.context.leave_line(&mut contender);
 }
 
-/// Ends the request of a contender, whose key is deleted.
+/// Ends the request of a contender whose key is gone, most likely with its lease.
+fn lose(to: &mut Responder<'_>, contender: &mut Contender) {
+    to.end(&if to.origin.rpc == Rpc::Lock { status::SESSION_EXPIRED } else { status::ELECTION_NOT_LEADER });
+    to.context.leave_line(contender);
+}
+
+/// Ends the request of a contender, and cleans up after it.
 fn fail(to: &mut Responder<'_>, contender: &mut Contender, status: Status) {
     to.end(&without_code(status));
     to.context.withdraw(to.origin, contender);

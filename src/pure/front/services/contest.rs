@@ -3,7 +3,7 @@
 
 use super::lease;
 use crate::pure::api::requests::{
-    Compare, CompareOperand, LeaseGrantRequest, PutRequest, RangeRequest, RequestOp, TxnRequest,
+    CompareOperand, LeaseGrantRequest, PutRequest, RangeRequest, RequestOp, TxnRequest,
 };
 use crate::pure::api::responses::HeaderOnly;
 use crate::pure::api::rpcs::Rpc;
@@ -13,14 +13,15 @@ use crate::pure::apply::Outcome;
 use crate::pure::front::admission::Wanted;
 use crate::pure::front::apply_errors::status_of;
 use crate::pure::front::calls::State;
-use crate::pure::front::calls::contender::{Contender, if_created, prefix, prefix_end};
+use crate::pure::front::calls::contender::{
+    Contender, differs, equals, if_created, prefix, prefix_end, target,
+};
 use crate::pure::front::request::{HandlerResult, Request, Responder};
 use crate::pure::node::{Ask, Reply};
+use crate::pure::types::Revision;
 
 /// The TTL of the lease that a client gets if it names none, in seconds. Nothing renews the lease.
 const LEASE_SECONDS: i64 = 60;
-/// The number on the wire for compares of values.
-const VALUE: i32 = 3;
 
 /// The status with which etcd passes on the error of a step: the text stays, and the code is lost.
 pub fn without_code(status: Status) -> Status {
@@ -67,7 +68,10 @@ pub fn enter(request: &mut Request<'_>, mut contender: Box<Contender>) -> Handle
     let proposal = if let Some(grant) = grant {
         admitted.proposal(cost::OF_LEASE, |header| log_payload::encode_typed(header, &grant))
     } else {
-        let txn = entry(rpc, &contender);
+        let kv = &admitted.view.kv;
+        let created = kv.get(&contender.key(), kv.revision()).map(|version| version.create);
+        let told = created.filter(|created| admitted.context.told_keys.contains(*created));
+        let txn = entry(rpc, &contender, told);
         admitted.proposal(cost::of_txn(&txn), |header| log_payload::encode_typed(header, &txn))
     };
     Ok(admitted.propose_for(proposal?, |admission| {
@@ -76,19 +80,33 @@ pub fn enter(request: &mut Request<'_>, mut contender: Box<Contender>) -> Handle
     }))
 }
 
-/// The transaction that adds a contender's key. If the lease has one already, this finds out how old it is.
-fn entry(rpc: Rpc, contender: &Contender) -> TxnRequest {
+/// The transaction that counts the keys of the lock, after it has added the contender's. If the lease has a key already, the
+/// transaction finds out how old that is, and marks it against the clean-up of its creator (see `calls::withdrawal`). `told` is
+/// the create revision of a key that needs no mark.
+fn entry(rpc: Rpc, contender: &Contender, told: Option<Revision>) -> TxnRequest {
     let (key, value) = (contender.key(), contender.value.clone());
+    let only_if = |compare, put| {
+        RequestOp::Txn(TxnRequest { compare, success: vec![RequestOp::Put(put)], failure: Vec::new() })
+    };
     let put = PutRequest { key: key.clone(), value, lease: contender.lease, ..PutRequest::default() };
     let mut txn = if_created(&key, 0, RequestOp::Put(put.clone()));
     txn.failure.push(RequestOp::Range(RangeRequest { key: key.clone(), ..RangeRequest::default() }));
+
+    let mut needs_mark = vec![equals(&key, target::VERSION, CompareOperand::Version(1))];
+    needs_mark.extend(told.map(|told| differs(&key, target::CREATE, CompareOperand::CreateRevision(told))));
     if rpc == Rpc::Campaign {
-        // A client that campaigns again may proclaim another value.
-        let operand = CompareOperand::Value(contender.value.clone());
-        let is_same = Compare { target: VALUE, key, operand, ..Compare::default() };
-        let proclaim =
-            TxnRequest { compare: vec![is_same], failure: vec![RequestOp::Put(put)], success: vec![] };
-        txn.failure.push(RequestOp::Txn(proclaim));
+        // A client that campaigns again may proclaim another value. That is as good as a mark.
+        let value = CompareOperand::Value(contender.value.clone());
+        needs_mark.push(equals(&key, target::VALUE, value.clone()));
+        txn.failure.push(only_if(vec![differs(&key, target::VALUE, value)], put));
     }
+    let mark = PutRequest { key, ignore_value: true, ignore_lease: true, ..PutRequest::default() };
+    txn.failure.push(only_if(needs_mark, mark));
+
+    let (key, range_end) = (prefix(&contender.name).into(), prefix_end(&contender.name).into());
+    let count =
+        RequestOp::Range(RangeRequest { key, range_end, count_only: true, ..RangeRequest::default() });
+    txn.success.push(count.clone());
+    txn.failure.push(count);
     txn
 }

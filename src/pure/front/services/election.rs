@@ -29,9 +29,9 @@ pub fn campaign(request: &mut Request<'_>) -> HandlerResult {
 }
 
 /// Tells a client that it leads through this key.
-pub fn answer(to: &mut Responder<'_>, contender: Contender, key: Bytes) {
+pub fn answer(to: &mut Responder<'_>, contender: &Contender, key: Bytes) {
     let header = to.header(contender.entered);
-    let Contender { name, created: rev, lease, .. } = contender;
+    let (name, rev, lease) = (contender.name.clone(), contender.created, contender.lease);
     to.answer(&CampaignResponse { header, leader: Some(LeaderKey { name, key, rev, lease }) });
 }
 
@@ -65,8 +65,7 @@ pub fn leader(request: &mut Request<'_>) -> HandlerResult {
 
 pub fn observe(request: &mut Request<'_>) -> HandlerResult {
     let leader = decode(request.message).map_err(Status::undecodable_message)?;
-    // As in etcd, the stream of a client that may not see the keys ends at once, without an error.
-    search(request, leader).map_err(|_| Status::new(Code::Ok, ""))
+    search(request, leader)
 }
 
 fn search(request: &mut Request<'_>, LeaderRequest { name }: LeaderRequest) -> HandlerResult {
@@ -171,6 +170,9 @@ pub fn deliver(client: &mut Client<'_>, key: Key) {
             if change.is_delete {
                 next = Some(Stage::Searching(None));
                 break;
+            }
+            if has_leader && client.view.marks.contains(change.revision) {
+                continue;
             }
             let revision = if has_leader { message.revision } else { change.revision };
             let mut to = client.responder(origin);

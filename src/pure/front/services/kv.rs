@@ -6,6 +6,7 @@ use std::collections::VecDeque;
 
 use bytes::Bytes;
 
+use super::Freshness;
 use crate::limits;
 use crate::limits::response::{SMALL_BYTES, WHOLE_RECORDS_MAX};
 use crate::pure::api::codec::{decode, decode_request, decode_txn};
@@ -89,12 +90,15 @@ pub fn get_ahead(session: &Session, kv: &KvView, found: &mut VecDeque<(StreamId,
     kv.get_ahead(keys, |stream, version| found.push_back((stream, version)));
 }
 
-/// True if a range has to show everything that any client was told before it. Undecodable requests are refused by their
-/// handlers.
-pub fn is_linearizable_range(message: &Bytes, _: usize) -> bool {
+/// The view that a range needs. Undecodable requests are refused by their handlers.
+pub fn freshness_of_range(message: &Bytes, _: usize) -> Freshness {
+    let of = |serializable, revision| {
+        if serializable { Freshness::Revision(revision) } else { Freshness::Linearizable }
+    };
     match GetView::decode(message) {
-        Some(get) => !get.serializable,
-        None => decode::<RangeRequest>(message).is_ok_and(|range| !range.serializable),
+        Some(get) => of(get.serializable, 0),
+        None => decode::<RangeRequest>(message)
+            .map_or(Freshness::ANY, |range| of(range.serializable, range.revision)),
     }
 }
 
@@ -284,10 +288,19 @@ pub fn txn(request: &mut Request<'_>) -> HandlerResult {
     })
 }
 
-/// True if a transaction only reads, and has to show everything that any client was told before it.
-pub fn is_linearizable_txn(message: &Bytes, ops_max: usize) -> bool {
-    decode_txn(message, ops_max)
-        .is_ok_and(|txn| validate::is_read_only(&txn) && !validate::is_serializable(&txn))
+/// The view that a transaction needs. One that writes runs when it is applied.
+pub fn freshness_of_txn(message: &Bytes, ops_max: usize) -> Freshness {
+    let Some(txn) = decode_txn(message, ops_max).ok().filter(validate::is_read_only) else {
+        return Freshness::ANY;
+    };
+    if !validate::is_serializable(&txn) {
+        return Freshness::Linearizable;
+    }
+    let revisions = txn.success.iter().chain(&txn.failure).map(|op| match op {
+        RequestOp::Range(range) => range.revision,
+        RequestOp::Put(_) | RequestOp::DeleteRange(_) | RequestOp::Txn(_) | RequestOp::None => 0,
+    });
+    Freshness::Revision(revisions.max().unwrap_or(0))
 }
 
 /// True if a transaction's answer may have many records.

@@ -82,6 +82,7 @@ pub fn answer_leases(to: &mut Responder<'_>, ids: &[LeaseId]) {
 
 /// Begins a stream of keepalives.
 pub fn open_keepalives(to: &mut Responder<'_>, meta: Meta) -> Key {
+    to.connection.renews_leases = true;
     to.open_call(State::KeepAlive { unanswered: 0, half_closed: false, meta })
 }
 

@@ -14,9 +14,13 @@ pub fn lock(request: &mut Request<'_>) -> HandlerResult {
     contest::enter(request, Box::new(contender))
 }
 
-/// Tells a client that it holds the lock through this key.
+/// Tells a client that it holds the lock through this key. The revision of the answer is one at which the key was the oldest,
+/// so it is higher than all that earlier holders were told.
 pub fn answer(to: &mut Responder<'_>, contender: &Contender, key: &[u8]) {
-    let header = if contender.has_waited { to.newest_header() } else { to.header(contender.entered) };
+    let was_alone = !contender.has_rivals;
+    #[cfg(any(test, feature = "testing"))]
+    let was_alone = was_alone || to.context.lock_bug == Some(crate::pure::front::LockBug::TellsOldRevision);
+    let header = if was_alone { to.header(contender.entered) } else { to.newest_header() };
     to.answer(&LockResponse { header, key });
 }
 

@@ -30,6 +30,7 @@ pub use election::handle_room as handle_observer_room;
 use super::apply_errors::status_of;
 use super::calls::{Call, Slice, State};
 use super::request::{Client, HandlerResult, Request, Responder};
+use super::run;
 use crate::pure::api::requests::{AuthOperation, EmptyRequest};
 use crate::pure::api::responses::{Empty, HeaderOnly};
 use crate::pure::api::rpcs::Rpc;
@@ -37,6 +38,7 @@ use crate::pure::api::status::Status;
 use crate::pure::apply::Outcome;
 use crate::pure::node::Reply;
 use crate::pure::session::Meta;
+use crate::pure::types::Revision;
 use crate::stdx::slab::Key;
 use crate::stdx::work::Work;
 
@@ -44,23 +46,36 @@ use crate::stdx::work::Work;
 pub enum Handler {
     /// The RPC has one request message.
     Call(fn(&mut Request<'_>) -> HandlerResult),
-    /// The RPC has one request message, and may be a linearizable read. The second function decides this from
-    /// the message and `--max-txn-ops`.
-    Read(fn(&mut Request<'_>) -> HandlerResult, fn(&Bytes, usize) -> bool),
+    /// The RPC has one request message, and may be a read that needs a newer view. The second function decides this
+    /// from the message and `--max-txn-ops`.
+    Read(fn(&mut Request<'_>) -> HandlerResult, fn(&Bytes, usize) -> Freshness),
     /// The RPC has a stream of request messages. The first function creates the call of the stream, and the
     /// second one handles a message.
     Stream(fn(&mut Responder<'_>, Meta) -> Key, fn(&mut Request<'_>, Key) -> Result<(), Status>),
+}
+
+/// How new the view has to be on which a request runs.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Freshness {
+    /// It has to show everything that any client was told before the request.
+    Linearizable,
+    /// It should have this revision. With 0 any view will do.
+    Revision(Revision),
+}
+
+impl Freshness {
+    pub const ANY: Freshness = Freshness::Revision(0);
 }
 
 /// The table of handlers.
 pub fn handler(rpc: Rpc) -> Handler {
     use Handler::{Call, Read, Stream};
     match rpc {
-        Rpc::Range => Read(kv::range, kv::is_linearizable_range),
-        Rpc::RangeStream => Read(kv::range_stream, kv::is_linearizable_range),
+        Rpc::Range => Read(kv::range, kv::freshness_of_range),
+        Rpc::RangeStream => Read(kv::range_stream, kv::freshness_of_range),
         Rpc::Put => Call(kv::put),
         Rpc::DeleteRange => Call(kv::delete_range),
-        Rpc::Txn => Read(kv::txn, kv::is_linearizable_txn),
+        Rpc::Txn => Read(kv::txn, kv::freshness_of_txn),
         Rpc::Compact => Call(kv::compact),
         Rpc::Watch => Stream(watch::open, watch::handle_message),
         Rpc::LeaseGrant => Call(lease::grant),
@@ -71,7 +86,7 @@ pub fn handler(rpc: Rpc) -> Handler {
         Rpc::MemberAdd => Call(cluster::member_add),
         Rpc::MemberRemove => Call(cluster::member_remove),
         Rpc::MemberUpdate => Call(cluster::member_update),
-        Rpc::MemberList => Read(cluster::member_list, cluster::is_linearizable_list),
+        Rpc::MemberList => Read(cluster::member_list, cluster::freshness_of_list),
         Rpc::MemberPromote => Call(cluster::member_promote),
         Rpc::Alarm => Call(maintenance::alarm),
         Rpc::Status => Call(maintenance::status),
@@ -80,12 +95,12 @@ pub fn handler(rpc: Rpc) -> Handler {
         Rpc::HashKV => Call(maintenance::hash_kv),
         Rpc::Snapshot => Call(maintenance::snapshot),
         Rpc::MoveLeader => Call(maintenance::move_leader),
-        Rpc::Downgrade => Read(downgrade::downgrade, |_, _| true),
+        Rpc::Downgrade => Read(downgrade::downgrade, |_, _| Freshness::Linearizable),
         Rpc::AuthEnable => Call(|request| auth::operate(request, |EmptyRequest| AuthOperation::Enable)),
         Rpc::AuthDisable => Call(|request| auth::operate(request, |EmptyRequest| AuthOperation::Disable)),
         Rpc::AuthStatus => Call(|request| auth::operate(request, |EmptyRequest| AuthOperation::Status)),
         // A login has to know all users that any client was told of.
-        Rpc::Authenticate => Read(auth::authenticate, |_, _| true),
+        Rpc::Authenticate => Read(auth::authenticate, |_, _| Freshness::Linearizable),
         Rpc::AuthUserAdd => Call(auth::user_add),
         Rpc::AuthUserGet => Call(|request| auth::operate(request, AuthOperation::UserGet)),
         Rpc::AuthUserList => Call(|request| auth::operate(request, |EmptyRequest| AuthOperation::UserList)),
@@ -107,8 +122,12 @@ pub fn handler(rpc: Rpc) -> Handler {
         Rpc::Unlock => Call(|request| lock::unlock(request).map_err(without_code)),
         Rpc::Campaign => Call(|request| election::campaign(request).map_err(without_code)),
         Rpc::Proclaim => Call(|request| election::proclaim(request).map_err(without_code)),
-        Rpc::ElectionLeader => Read(|request| election::leader(request).map_err(without_code), |_, _| true),
-        Rpc::Observe => Read(|request| election::observe(request).map_err(without_code), |_, _| true),
+        Rpc::ElectionLeader => {
+            Read(|request| election::leader(request).map_err(without_code), |_, _| Freshness::Linearizable)
+        }
+        Rpc::Observe => {
+            Read(|request| election::observe(request).map_err(without_code), |_, _| Freshness::Linearizable)
+        }
         Rpc::Resign => Call(|request| election::resign(request).map_err(without_code)),
         Rpc::HealthCheck => Call(health::check),
         Rpc::HealthWatch => Call(health::watch),
@@ -180,6 +199,8 @@ pub fn read(to: &mut Responder<'_>, call: &mut Call, work: &mut Work) -> Slice {
         State::Observer(_) => election::read(to, call, work),
         State::Waiting { .. }
         | State::ReadIndex { .. }
+        | State::Early { .. }
+        | State::CatchUp
         | State::Message { .. }
         | State::NoLeader { .. }
         | State::Members { .. }
@@ -205,6 +226,9 @@ pub fn go_on(client: &mut Client<'_>, mut call: Call) {
     match call.state {
         State::Contender(call) => contender::go_on(to, call),
         State::Observer(observer) => election::watch(to, observer),
+        State::Early { message, meta } => {
+            run::run(&mut Request::new(client.responder(call.origin), meta, &message))
+        }
         _ => unreachable!("other calls do not wait for it"),
     }
 }

@@ -129,6 +129,24 @@ fn a_token_is_waited_for_until_its_login_is_applied() {
     assert_eq!(world.front.gauges().watch.watchers, 1, "the watch is permitted");
 }
 
+/// Go's client gives up a watch whose token is refused, but opens it again after `Unavailable`.
+#[test]
+fn a_watch_is_not_refused_for_a_token_that_could_not_be_checked() {
+    let mut world = world();
+    world.view.local_read_ok = false;
+    let client = world.connect();
+    let fields =
+        [&request::fields("/etcdserverpb.Watch/Watch", "localhost")[..], &[("token", "t.7")]].concat();
+    let create = framed(&[0x0a, 6, 0x0a, 4, b'a', b'n', b'n', b'a']);
+    world.send(client, &[headers(1, false, &fields), data(1, false, &create)].concat());
+    let asked = world.front.poll_request().expect("the member may be behind");
+    world
+        .front
+        .handle_reply(FromSequencer::new(asked.ticket, Reply::Refused(Refusal::TimedOut)), &world.view);
+    world.settle();
+    assert_eq!(world.front.counters().rpcs()[Rpc::Watch as usize].handled[Code::Unavailable as usize], 1);
+}
+
 /// When another token ends, the connection looks up its own one again. The sequencer still has to be told
 /// that it is used.
 #[test]

@@ -372,3 +372,22 @@ fn a_line_of_the_access_log_has_the_time_of_each_stage() {
     assert_eq!(times.map(|time| time.as_millis()), [1, 2, 3, 4, 5]);
     assert!(line.code == Code::Ok && line.request_bytes >= 18 && line.response_bytes > 0, "{line:?}");
 }
+
+/// Leases get the time of a slow log write only while the board says this.
+#[test]
+fn the_board_knows_whether_keepalives_wait_behind_writes() {
+    let mut world = World::new(usize::MAX);
+    world.front.set_credits(16);
+    let board = Arc::clone(&world.front.context.config.board);
+    let [writer, keeper] = ["writer", "keeper"].map(|address| world.connect_from(address));
+    world.send(writer, &calls(PUT, b"k", 1, 50));
+    world.send(
+        keeper,
+        &headers(1, false, &request::fields("/etcdserverpb.Lease/LeaseKeepAlive", "localhost")),
+    );
+    assert!(!board.holds_keepalives());
+    world.send(keeper, &calls(PUT, b"k", 3, 50));
+    assert!(board.holds_keepalives());
+    world.front.handle_closed(keeper, true, &world.view, world.now);
+    assert!(!board.holds_keepalives());
+}

@@ -10,6 +10,7 @@ mod calls;
 mod durable;
 mod leases;
 mod liveness;
+mod locks;
 mod log;
 mod permissions;
 mod queues;
@@ -114,7 +115,7 @@ fn judge_pair<T>(
 
 /// Judges all pairs.
 pub fn judge_all() -> Vec<Judged> {
-    let pairs = [calls::PAIRS, reads::PAIRS, watches::PAIRS, leases::PAIRS, durable::PAIRS];
+    let pairs = [calls::PAIRS, reads::PAIRS, watches::PAIRS, leases::PAIRS, durable::PAIRS, locks::PAIRS];
     let mut judged: Vec<Judged> = pairs
         .into_iter()
         .flatten()
@@ -287,7 +288,7 @@ fn base() -> (History, GroundTruth) {
         ended: 10 * SECOND,
         ..GroundTruth::default()
     };
-    (History { calls, renewals, watches: vec![watch] }, truth)
+    (History { calls, renewals, watches: vec![watch], lock_calls: Vec::new() }, truth)
 }
 
 fn told_event(history: &mut History, at: usize) -> &mut Event {
@@ -373,7 +374,7 @@ mod tests {
         let checkers: Vec<&str> = counts.keys().copied().collect();
         assert_eq!(
             checkers,
-            ["C1", "C10", "C11", "C12", "C13", "C14", "C2", "C3", "C4", "C5", "C6", "C7", "C8", "C9"]
+            ["C1", "C10", "C11", "C12", "C13", "C14", "C15", "C2", "C3", "C4", "C5", "C6", "C7", "C8", "C9"]
         );
         assert!(counts.values().all(|count| *count >= 10), "{counts:?}");
     }

@@ -14,6 +14,7 @@ import (
 	"fmt"
 	"io"
 	"os"
+	"slices"
 	"strings"
 	"time"
 
@@ -327,6 +328,14 @@ func (s *server) askAll(who caller, all []ask) []string {
 	return results
 }
 
+// isRefusedObserve reports whether etcd has ended a refused Observe without an error, and the server with the reason.
+// differences.md has a row for that.
+func isRefusedObserve(what ask, oracle, server string) bool {
+	reasons := []string{"permission denied", "invalid auth token", "user name is empty"}
+	isReason := func(reason string) bool { return server == "Unknown: etcdserver: "+reason }
+	return strings.HasSuffix(what.method, "/Observe") && oracle == ending(io.EOF) && slices.ContainsFunc(reasons, isReason)
+}
+
 func connect(endpoint string) *server {
 	conn, err := grpc.NewClient(endpoint, grpc.WithTransportCredentials(insecure.NewCredentials()))
 	if err != nil {
@@ -394,7 +403,7 @@ func main() {
 		}
 		for i, what := range all {
 			calls++
-			if answers[0][i] != answers[1][i] {
+			if answers[0][i] != answers[1][i] && !isRefusedObserve(what, answers[0][i], answers[1][i]) {
 				differences++
 				fmt.Printf("%s, %s (%s):\n  oracle: %s\n  server: %s\n", who.name, what.method, what.label, answers[0][i], answers[1][i])
 			} else if *show {

@@ -1,0 +1,69 @@
+//! The times in which the leader could not hear keepalives, and what they earn a lease.
+
+use std::ops::Range;
+use std::time::Duration;
+
+/// A shorter pause is shorter than every TTL, in nanoseconds.
+const LONG_NANOSECONDS: u64 = 1_000_000_000;
+
+/// All pauses of a term, on a clock that runs only during pauses and counts nanoseconds. A lease remembers that clock's reading
+/// at its last renewal, so that a pause costs O(1) however many leases there are.
+#[derive(Debug, Default)]
+pub(super) struct Pauses {
+    latest: Range<u64>,
+    /// The long pauses before it, each of which is longer than all later ones.
+    long: Vec<Range<u64>>,
+}
+
+impl Pauses {
+    /// The sum of all pauses in nanoseconds.
+    pub(super) fn clock(&self) -> u64 {
+        self.latest.end
+    }
+
+    /// Adds a pause, or with `is_continued` a further part of the latest one.
+    pub(super) fn add(&mut self, time: Duration, is_continued: bool) {
+        if !is_continued {
+            let length = self.latest.end - self.latest.start;
+            if length >= LONG_NANOSECONDS {
+                self.long.truncate(self.long.partition_point(|pause| pause.end - pause.start > length));
+                self.long.push(self.latest.clone());
+            }
+            self.latest.start = self.latest.end;
+        }
+        self.latest.end += u64::try_from(time.as_nanos()).expect("a process lives less than 584 years");
+    }
+
+    /// The time that a lease gets in addition, which was renewed when the clock read `since`. That is the sum of the pauses, but
+    /// one TTL at most. After a pause longer than the TTL it is nothing, because Go's client has given the lease up by then.
+    pub(super) fn earned(&self, since: u64, ttl: Duration) -> Duration {
+        // The renewal may lie within the first of these pauses, and the second one is the longest of the rest.
+        let later = &self.long[self.long.partition_point(|pause| pause.end <= since)..];
+        let length = |pause: &Range<u64>| Duration::from_nanos(pause.end - pause.start.max(since));
+        if later.iter().take(2).chain([&self.latest]).any(|pause| length(pause) > ttl) {
+            return Duration::ZERO;
+        }
+        Duration::from_nanos(self.clock() - since).min(ttl)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_pause_longer_than_the_ttl_earns_nothing() {
+        let mut pauses = Pauses::default();
+        let mut renewals = Vec::new();
+        for (seconds, is_continued) in [(2, false), (5, false), (3, true), (4, false), (1, false)] {
+            renewals.push(pauses.clock());
+            pauses.add(Duration::from_secs(seconds), is_continued);
+        }
+        let earned = |ttl| -> Vec<u64> {
+            renewals.iter().map(|since| pauses.earned(*since, Duration::from_secs(ttl)).as_secs()).collect()
+        };
+        assert_eq!(earned(20), [15, 13, 8, 5, 1]);
+        assert_eq!(earned(7), [0, 0, 7, 5, 1]);
+        assert_eq!(earned(3), [0, 0, 0, 0, 1]);
+    }
+}

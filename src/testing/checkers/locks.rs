@@ -1,0 +1,143 @@
+//! C15: a client that Lock or Campaign has told yes is the only holder, and keeps its key until that is released or its lease
+//! ends, however often the call was repeated. The revisions that successive holders are told rise strictly.
+
+use bytes::Bytes;
+
+use crate::pure::types::{LeaseId, Revision};
+use crate::testing::history::{
+    GroundTruth, History, LockCall, LockRpc, Outcome, Published, Request, Time, Violation,
+};
+
+/// What the keys of all locks and elections begin with. No other call names such a key.
+pub const PREFIX: &str = "contest-";
+
+/// One key of a lock from its creation to its deletion.
+struct Tenure<'a> {
+    key: &'a Bytes,
+    lease: LeaseId,
+    created: Revision,
+    /// True if the key was put again, which only a repeated call does.
+    is_shared: bool,
+    /// The revision of the deletion, and when that was published.
+    deleted: Option<(Revision, Time)>,
+    /// The revisions that calls were told with their yes.
+    told: Vec<Revision>,
+}
+
+impl Tenure<'_> {
+    fn exists_at(&self, revision: Revision) -> bool {
+        self.created <= revision && self.deleted.is_none_or(|(deleted, _)| revision < deleted)
+    }
+
+    /// True if the other key belongs to the same lock and is older.
+    fn is_behind(&self, other: &Tenure<'_>) -> bool {
+        let name = |key: &Bytes| key.slice(..key.iter().rposition(|byte| *byte == b'/').unwrap_or(0));
+        other.created < self.created && name(self.key) == name(other.key)
+    }
+}
+
+/// True if a revision changes only the key of a lock. This checker judges such revisions instead of C1 and C8.
+pub fn is_of_lock(published: &Published) -> bool {
+    matches!(&published.changes[..], [change] if change.kv.key.starts_with(PREFIX.as_bytes()))
+}
+
+/// Judges all calls of Lock and Election, and the changes of their keys.
+pub fn check(history: &History, truth: &GroundTruth) -> Vec<Violation> {
+    let mut wrong = Vec::new();
+    let mut tenures = tenures(history, truth, &mut wrong);
+    for call in history.lock_calls.iter().filter(|call| call.rpc != LockRpc::Release) {
+        let Some(told) = call.told else { continue };
+        let is_meant = |tenure: &Tenure<'_>| {
+            *tenure.key == call.key
+                && tenure.exists_at(told)
+                && (call.rpc == LockRpc::Lock || tenure.created == told)
+        };
+        let Some(meant) = tenures.iter().position(is_meant).filter(|_| told <= truth.revision()) else {
+            wrong.push(format!("{call:?} was told a revision that its key does not have"));
+            continue;
+        };
+        tenures[meant].told.push(told);
+        wrong.extend(judge_yes(call, &tenures[meant], &tenures, truth));
+    }
+    for tenure in &tenures {
+        wrong.extend(judge_deletion(tenure, history, truth));
+        wrong.extend(judge_revisions(tenure, &tenures));
+    }
+    wrong.into_iter().map(|text| Violation::new("C15", text)).collect()
+}
+
+/// All keys of locks in the order of their creation. Reports puts that no call has asked for.
+fn tenures<'a>(history: &History, truth: &'a GroundTruth, wrong: &mut Vec<String>) -> Vec<Tenure<'a>> {
+    let mut tenures: Vec<Tenure<'_>> = Vec::new();
+    for (revision, published) in (2..).zip(&truth.revisions) {
+        for change in published.changes.iter().filter(|change| change.kv.key.starts_with(PREFIX.as_bytes())) {
+            let (key, lease) = (&change.kv.key, change.kv.lease);
+            let asks = |call: &LockCall| {
+                call.rpc != LockRpc::Release && call.key == key && call.invoked <= published.at
+            };
+            if !change.is_delete && !history.lock_calls.iter().any(asks) {
+                wrong.push(format!("revision {revision} puts {key:?}, which nobody had asked for"));
+            }
+            match tenures.iter_mut().rev().find(|tenure| tenure.key == key && tenure.deleted.is_none()) {
+                Some(tenure) if change.is_delete => tenure.deleted = Some((revision, published.at)),
+                Some(tenure) => tenure.is_shared = true,
+                None => tenures.push(Tenure {
+                    key,
+                    lease,
+                    created: revision,
+                    is_shared: false,
+                    deleted: None,
+                    told: Vec::new(),
+                }),
+            }
+        }
+    }
+    tenures
+}
+
+/// A key has to be the oldest one of its lock at some moment of the call that is told yes.
+fn judge_yes(call: &LockCall, own: &Tenure<'_>, all: &[Tenure<'_>], truth: &GroundTruth) -> Option<String> {
+    if own.deleted.is_some_and(|(_, at)| at < call.invoked) {
+        return Some(format!("{call:?} was told yes for a key that was gone before it began"));
+    }
+    // A key that is the oldest stays so. It is therefore enough to look at the last moment.
+    let shown = truth.revisions.partition_point(|published| published.at <= call.returned) as Revision + 1;
+    let last = own.deleted.map_or(shown, |(deleted, _)| shown.min(deleted - 1));
+    if last < own.created {
+        return Some(format!("{call:?} was told yes before its key was there"));
+    }
+    let holder = all.iter().find(|other| other.exists_at(last) && own.is_behind(other))?;
+    Some(format!("{call:?} was told yes while {:?} held the lock", holder.key))
+}
+
+/// Only a release or the end of its lease may delete a key that a client holds, or that several calls have used.
+fn judge_deletion(tenure: &Tenure<'_>, history: &History, truth: &GroundTruth) -> Option<String> {
+    let (revision, at) = tenure.deleted?;
+    let which = match (tenure.told.is_empty(), tenure.is_shared) {
+        (false, _) => "whose client was told yes",
+        (true, true) => "which several calls have used",
+        (true, false) => return None,
+    };
+    let is_released = history.lock_calls.iter().any(|call| {
+        let releases = call.rpc == LockRpc::Release && call.key == tenure.key;
+        releases && call.invoked <= at && call.told.is_none_or(|told| told == revision)
+    });
+    let has_ended = truth.leases.iter().any(|life| life.id == tenure.lease && life.gone == Some(at));
+    // A lease that is revoked and granted again within one turn never disappears from the views.
+    let is_revoked = history.calls.iter().any(|call| {
+        let revokes = matches!(&call.request, Request::Revoke(revoke) if revoke.id == tenure.lease);
+        revokes
+            && call.invoked <= at
+            && (call.outcome == Outcome::Unknown || call.revision() == Some(revision))
+    });
+    (!is_released && !has_ended && !is_revoked)
+        .then(|| format!("revision {revision} deletes {:?}, {which}, for no reason", tenure.key))
+}
+
+/// Each revision that a holder is told has to be above all that the holders before it were told.
+fn judge_revisions(tenure: &Tenure<'_>, all: &[Tenure<'_>]) -> Option<String> {
+    let least = tenure.told.iter().min()?;
+    let before = all.iter().filter(|other| tenure.is_behind(other)).flat_map(|other| &other.told).max()?;
+    (before >= least)
+        .then(|| format!("{:?} was told revision {least}, and a holder before it {before}", tenure.key))
+}

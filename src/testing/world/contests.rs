@@ -1,0 +1,157 @@
+//! The programs that compete for a lock and in an election.
+//!
+//! A contender is not tied to a client. Whichever client acts may take its next step, as a library with several endpoints sends
+//! each try to another member. Its earlier calls may still be under way then.
+
+use super::answers;
+use super::{Event, MILLI, World};
+use crate::pure::api::codec::encode;
+use crate::pure::api::requests::{CampaignRequest, LeaderKey, LockRequest, ResignRequest, UnlockRequest};
+use crate::pure::api::status::Code;
+use crate::pure::types::{LeaseId, Revision};
+use crate::testing::checkers::locks::PREFIX;
+use crate::testing::history::{LockCall, LockRpc, Time};
+
+/// The number of contenders. Those with even numbers want the lock, and the others want to lead.
+pub(super) const CONTENDERS: usize = 6;
+/// The largest number of calls that a contender has under way.
+const CALLS_MAX: usize = 3;
+
+/// A program that competes.
+#[derive(Clone, Copy, Default)]
+pub(super) struct Contender {
+    /// The lease of all its calls; 0 while it has none.
+    lease: LeaseId,
+    /// The revision that it was told with its yes, until it asks for the release.
+    held: Option<Revision>,
+    /// The number of its calls under way.
+    calls: usize,
+}
+
+/// A call of a contender that is under way.
+#[derive(Clone, Copy)]
+pub(super) struct OpenCall {
+    contender: usize,
+    lease: LeaseId,
+    /// Its place in the history.
+    number: usize,
+}
+
+fn name_of(contender: usize) -> String {
+    format!("{PREFIX}{}", ["lock", "election"][contender % 2])
+}
+
+impl World {
+    /// Lets a client take the next step of some contender.
+    pub(super) fn contend(&mut self, id: usize) {
+        let client = &mut self.clients[id];
+        let number = client.prng.below(CONTENDERS as u64) as usize;
+        let contender = &mut self.contenders[number];
+        if contender.lease == 0 {
+            let Some(lease) = client.leases.last() else { return };
+            (contender.lease, contender.held) = (*lease, None);
+        }
+        let Contender { held, calls, .. } = *contender;
+        match client.prng.below(8) {
+            0..=4 if held.is_some() => self.release(id, number),
+            // A key that calls have shared stays after all of them were given up.
+            0 if calls == 0 && number.is_multiple_of(2) => self.release(id, number),
+            1 | 2 if !client.lock_calls.is_empty() => {
+                let stream = *client.lock_calls.keys().next().expect("there is one");
+                self.cancel_lock_call(id, stream);
+            }
+            _ if calls < CALLS_MAX => self.compete(id, number),
+            _ => {}
+        }
+    }
+
+    fn compete(&mut self, id: usize, number: usize) {
+        let Contender { lease, calls, held } = self.contenders[number];
+        self.counts.lock_calls_repeated += u64::from(calls > 0 || held.is_some());
+        let name = name_of(number).into();
+        if number.is_multiple_of(2) {
+            let request = encode(&LockRequest { name, lease });
+            self.begin_lock_call(id, number, LockRpc::Lock, "/v3lockpb.Lock/Lock", &request);
+        } else {
+            let value = if self.clients[id].prng.chance(1, 8) { "another" } else { "usual" }.into();
+            let request = encode(&CampaignRequest { name, lease, value });
+            self.begin_lock_call(id, number, LockRpc::Campaign, "/v3electionpb.Election/Campaign", &request);
+        }
+    }
+
+    fn release(&mut self, id: usize, number: usize) {
+        let (rev, lease) = (self.contenders[number].held.take().unwrap_or(0), self.contenders[number].lease);
+        let key = self.key_of(number);
+        if number.is_multiple_of(2) {
+            let request = encode(&UnlockRequest { key });
+            self.begin_lock_call(id, number, LockRpc::Release, "/v3lockpb.Lock/Unlock", &request);
+        } else {
+            let leader = Some(LeaderKey { name: name_of(number).into(), key, rev, lease });
+            let request = encode(&ResignRequest { leader });
+            self.begin_lock_call(id, number, LockRpc::Release, "/v3electionpb.Election/Resign", &request);
+        }
+    }
+
+    fn key_of(&self, number: usize) -> bytes::Bytes {
+        format!("{}/{:x}", name_of(number), self.contenders[number].lease).into()
+    }
+
+    /// Sends a call. Half of those that compete have a deadline, which may pass while their entry is under way.
+    fn begin_lock_call(&mut self, id: usize, contender: usize, rpc: LockRpc, path: &str, request: &[u8]) {
+        let (timeout, key) = (self.call_timeout(), self.key_of(contender));
+        let client = &mut self.clients[id];
+        let link = client.link.expect("the client is connected");
+        let stream = if rpc != LockRpc::Release && client.prng.chance(1, 2) {
+            let milliseconds = 1 + super::delay(&mut client.prng, 0, timeout / 4) / MILLI;
+            client.wire().open_with(path, &[("grpc-timeout", &format!("{milliseconds}m"))])
+        } else {
+            client.wire().open(path)
+        };
+        client.wire().message(stream, request, true);
+        let (lease, number) = (self.contenders[contender].lease, self.history.lock_calls.len());
+        client.lock_calls.insert(stream, OpenCall { contender, lease, number });
+        self.contenders[contender].calls += 1;
+        self.history.lock_calls.push(LockCall {
+            rpc,
+            key,
+            invoked: self.now,
+            returned: Time::MAX,
+            told: None,
+        });
+        self.after(timeout, Event::Timeout { client: id, link, stream });
+    }
+
+    /// Gives up the call of a contender on this stream, if there is one.
+    pub(super) fn cancel_lock_call(&mut self, id: usize, stream: u32) {
+        if self.clients[id].lock_calls.contains_key(&stream) {
+            self.clients[id].wire().cancel(stream);
+            self.lock_call_ended(id, stream, Code::Canceled as u32);
+            self.flush(id);
+        }
+    }
+
+    /// Takes the answer to a contender's call.
+    pub(super) fn lock_call_answered(&mut self, open: OpenCall, message: &[u8]) {
+        let call = &mut self.history.lock_calls[open.number];
+        (call.told, call.returned) = (Some(answers::told(call.rpc, message)), self.now);
+        let contender = &mut self.contenders[open.contender];
+        if call.rpc != LockRpc::Release && contender.lease == open.lease {
+            contender.held = call.told;
+            self.counts.locks_held += 1;
+        }
+    }
+
+    /// Handles the end of a stream, which may be that of a contender's call.
+    pub(super) fn lock_call_ended(&mut self, id: usize, stream: u32, code: u32) {
+        let client = &mut self.clients[id];
+        let Some(open) = client.lock_calls.remove(&stream) else { return };
+        let call = &mut self.history.lock_calls[open.number];
+        call.returned = call.returned.min(self.now);
+        let contender = &mut self.contenders[open.contender];
+        contender.calls -= 1;
+        // Nearly all errors of these services have this code, among them that of a lease that has ended.
+        if code == Code::Unknown as u32 && contender.lease == open.lease && client.prng.chance(3, 4) {
+            (contender.lease, contender.held) = (0, None);
+        }
+    }
+}
