@@ -1,6 +1,7 @@
 //! Makes greedy clients pause between short slices of their work, while modest clients would wait for a processor.
 //!
-//! Each client has a leaky bucket of work on each shard. It drains at the rate that corresponds to `--greedy-client-percent` of
+//! The pace is off unless `--greedy-client-percent` turns it on.
+//! Each client has a leaky bucket of work on each shard. It drains at the rate that corresponds to that part of
 //! the core, and the client is greedy while it overflows.
 //! Always true: a client is paced only while it is greedy, another one is modest, and a thread of the member waits for a
 //! processor. Even then it gets its part of the core.
