@@ -445,6 +445,9 @@ impl Links {
     ) -> Result<bool, Removed> {
         self.follow_members(node, now);
         node.handle_event(NodeEvent::Connected(self.connected()), now);
+        let mut voters = self.members.iter().filter(|member| !member.is_learner);
+        let all_mark = voters.all(|member| self.peers.marks_locks(MemberId(member.id)));
+        node.handle_event(NodeEvent::OthersMarkLocks(all_mark), now);
         if !self.messages.is_empty() {
             self.peers.send(now, std::mem::take(&mut self.messages));
         }

@@ -10,6 +10,7 @@
 
 pub mod answers;
 mod client;
+mod contests;
 mod cores;
 mod dials;
 mod forgetful;
@@ -33,6 +34,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use client::Client;
+use contests::{CONTENDERS, Contender};
 use dials::Dials;
 pub use forgetful::Forgets;
 pub use lives::run;
@@ -209,6 +211,7 @@ struct World {
     /// The attempts to connect, by the life of their member.
     dials: BTreeMap<usize, Dials>,
     clients: Vec<Client>,
+    contenders: [Contender; CONTENDERS],
     history: History,
     truth: GroundTruth,
     violations: Vec<Violation>,
@@ -269,6 +272,8 @@ struct Counts {
     greedy_calls: u64,
     defragments: u64,
     denied: u64,
+    locks_held: u64,
+    lock_calls_repeated: u64,
     turns: u64,
 }
 
@@ -318,6 +323,8 @@ impl Counts {
             ("watches resumed", self.resumed),
             ("watches compacted", self.compacted_watches),
             ("calls denied", self.denied),
+            ("locks held", self.locks_held),
+            ("lock calls repeated", self.lock_calls_repeated),
             ("turns", self.turns),
         ];
         always.into_iter().chain(some).collect()
@@ -341,6 +348,7 @@ fn begin(seed: u64, options: Options) -> (Prng, Plan) {
     }
     plan.draw_users(&mut Prng::new(seed ^ 0x0000_05E2_5000), options.injected_bug);
     plan.draw_greed(&mut Prng::new(seed ^ 0x0000_62EE_D000), options.injected_bug);
+    plan.draw_contests(&mut Prng::new(seed ^ 0x0000_10CC_5000), options.injected_bug);
     plan.draw_outage(&mut Prng::new(seed ^ 0x0000_007A_6E00), options.injected_bug);
     plan.leave_out(options.without);
     (prng, plan)
@@ -362,6 +370,7 @@ impl World {
             next_event: 0,
             events: BTreeMap::new(),
             clients: (0..plan.clients).map(|id| Client::new(id, prng.next_u64())).collect(),
+            contenders: Default::default(),
             network: Network::default(),
             dials: BTreeMap::new(),
             prng,
