@@ -836,6 +836,16 @@ pub mod import {
     pub const ROOM_BYTES: u64 = 64 << 20;
 }
 
+/// The margin below the limit of the process's memory. When less is left, requests that add data are refused as with a full disk.
+pub mod memory {
+    /// The margin is this part of the limit, because a larger server has larger requests and tables.
+    pub const MARGIN_PART: u64 = 16;
+    /// Bytes of the least margin, in which a start reads the log: two segments. It is at most a quarter of a small limit.
+    pub const MARGIN_BYTES_MIN: u64 = 2 * super::log::SEGMENT_BYTES;
+    /// Bytes of the greatest margin. More would refuse writes that a large machine has room for.
+    pub const MARGIN_BYTES_MAX: u64 = 256 << 20;
+}
+
 /// Bounds on etcd's files.
 pub mod etcd {
     /// Levels of branch pages above a leaf of a bbolt file. bbolt gives each branch at least two children, so

@@ -25,6 +25,8 @@ mod crash {
     mod fault;
     mod kill;
     mod leases;
+    mod limited;
+    mod member;
     mod memory;
     mod options;
     mod power;

@@ -12,7 +12,7 @@ use std::fmt::Write;
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 
-use crate::edge::disk::{DataDirectory, DiskError, has_data_of_etcd};
+use crate::edge::disk::{DataDirectory, DiskError, has_data_of_etcd, has_former_layout, own_folder};
 use crate::edge::import;
 use crate::edge::recovery::recover_error;
 use crate::edge::recovery::{self, DataStore};
@@ -156,7 +156,14 @@ pub(in crate::edge) fn examine(
     if let Some(problem) = import::refusal_in(folder, log) {
         return Err(problem);
     }
-    if folder.join("etchd").exists() {
+    if own_folder(folder).exists() {
+        if has_former_layout(folder) {
+            line(
+                report,
+                "layout",
+                "the data is in the folder etchd: a start moves it below member if it can",
+            );
+        }
         return inspect(&DataDirectory::unlocked(folder, log), report).map(Found::Own);
     }
     Ok(if has_data_of_etcd(folder) { Found::OfEtcd } else { Found::Nothing })
@@ -191,6 +198,7 @@ fn inspect(data: &DataDirectory, report: &mut String) -> Result<String, String> 
         segments.iter().map(|(number, bytes)| format!("{number:x} ({} MiB)", bytes >> 20)).collect();
     line(report, "log", &format!("{} segments: {}", segments.len(), sizes.join(", ")));
 
+    recovery::check_memory(data).map_err(|error| error.to_string())?;
     let found = recovery::read(wal::Config::standard(), data, 1, &mut |_, _, _| {});
     let (restored, outcome) = found.map_err(|error| {
         let error = recover_error(error, data);

@@ -22,6 +22,7 @@ pub mod inspect;
 pub mod io;
 pub mod log;
 pub mod manual;
+pub(crate) mod memory;
 pub mod mesh;
 pub mod net;
 pub(crate) mod pages;

@@ -530,45 +530,8 @@ pub(crate) fn socket_option(socket: BorrowedFd<'_>, level: i32, name: i32) -> io
     Ok(value)
 }
 
-/// Returns how many bytes this process may still take without harm to others. It considers the machine's
-/// memory and the limit of each control group that the process is in. Cached files do not count, because the
-/// kernel can drop them. A limit that can't be read is ignored.
-pub(crate) fn available_memory() -> u64 {
-    available_memory_in(Path::new("/"))
-}
-
-/// Reads `/proc` and `/sys` below `root`. Tests use another root.
-fn available_memory_in(root: &Path) -> u64 {
-    let read = |path: &Path| std::fs::read_to_string(path).ok();
-    let of_machine = read(&root.join("proc/meminfo")).and_then(|text| field(&text, "MemAvailable:"));
-    let of_machine = of_machine.map_or(u64::MAX, |kilobytes| kilobytes << 10);
-    let groups = read(&root.join("proc/self/cgroup")).unwrap_or_default();
-    let groups = groups.lines().filter_map(|line| {
-        // The line is "0::/path" in version 2, and "9:memory:/path" or "4:cpu,memory:/path" in version 1.
-        let mut parts = line.splitn(3, ':').skip(1);
-        let (controllers, path) = (parts.next()?, parts.next()?.trim_start_matches('/'));
-        match controllers {
-            "" => Some((root.join("sys/fs/cgroup"), path, ["memory.max", "anon "])),
-            _ => controllers.split(',').any(|name| name == "memory").then(|| {
-                let files = ["memory.limit_in_bytes", "total_rss "];
-                (root.join("sys/fs/cgroup/memory"), path, files)
-            }),
-        }
-    });
-    let of_groups = groups.flat_map(|(top, path, [limit, used])| {
-        // A container may see the host's path here although its own group is mounted at the top.
-        let folders = Path::new(path).ancestors().map(move |group| top.join(group));
-        folders.filter_map(move |folder| {
-            let most = read(&folder.join(limit))?.trim().parse::<u64>().ok()?;
-            let used = read(&folder.join("memory.stat")).and_then(|text| field(&text, used));
-            Some(most.saturating_sub(used.unwrap_or_default()))
-        })
-    });
-    of_groups.fold(of_machine, u64::min)
-}
-
 /// Returns the number that follows a name at the beginning of a line.
-fn field(text: &str, name: &str) -> Option<u64> {
+pub(crate) fn field(text: &str, name: &str) -> Option<u64> {
     let line = text.lines().find_map(|line| line.strip_prefix(name))?;
     line.split_whitespace().next()?.parse().ok()
 }
@@ -713,7 +676,6 @@ fn check_size(result: isize) -> io::Result<usize> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::edge::disk::Scratch;
 
     #[test]
     fn all_that_is_unmapped_is_whole_pages_of_any_size() {
@@ -733,37 +695,6 @@ mod tests {
                 }
             }
         }
-    }
-
-    #[test]
-    fn the_least_limit_of_all_groups_counts() {
-        let scratch = Scratch::new("groups");
-        let write = |path: &str, text: &str| {
-            let path = scratch.0.join(path);
-            std::fs::create_dir_all(path.parent().expect("is in a folder")).expect("makes a folder");
-            std::fs::write(path, text).expect("writes a file");
-        };
-        let available = || available_memory_in(&scratch.0) >> 20;
-        assert_eq!(available_memory_in(&scratch.0), u64::MAX, "nothing is known");
-        write("proc/meminfo", "MemTotal: 9000000 kB\nMemAvailable:    4096000 kB\n");
-        assert_eq!(available(), 4_000);
-        // A systemd unit in a slice that has a limit of its own.
-        write("proc/self/cgroup", "0::/system.slice/etcd.service\n");
-        write("sys/fs/cgroup/system.slice/etcd.service/memory.max", "max\n");
-        write("sys/fs/cgroup/system.slice/memory.max", "1048576000\n");
-        write("sys/fs/cgroup/system.slice/memory.stat", "anon 104857600\nfile 5\n");
-        assert_eq!(available(), 900);
-        write("sys/fs/cgroup/system.slice/etcd.service/memory.max", "524288000\n");
-        assert_eq!(available(), 500);
-        // A container that sees the host's path, with its own group at the top.
-        write("proc/self/cgroup", "0::/../../kubepods/pod1/container\n");
-        write("sys/fs/cgroup/memory.max", "209715200\n");
-        assert_eq!(available(), 200);
-        // Version 1 of control groups.
-        write("proc/self/cgroup", "12:cpu,cpuacct:/\n4:hugetlb,memory:/docker/1\n1:name=systemd:/\n");
-        write("sys/fs/cgroup/memory/memory.limit_in_bytes", "104857600\n");
-        write("sys/fs/cgroup/memory/memory.stat", "rss 1\ntotal_rss 10485760\n");
-        assert_eq!(available(), 90);
     }
 
     #[test]

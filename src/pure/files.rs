@@ -127,6 +127,8 @@ pub enum FileJob {
         /// The number of a segment of this size that is not needed any more, and that is renamed to the new
         /// one.
         recycled: Option<u64>,
+        /// Bytes that have to stay free for a checkpoint if that is on the same disk. Otherwise there is no space.
+        leaves: u64,
     },
     /// Removes a segment of the log.
     RemoveLogSegment {

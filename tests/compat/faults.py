@@ -271,7 +271,7 @@ def kept(group, folder):
         raise
     finally:
         if folder:
-            shutil.copytree(group.folder, folder, dirs_exist_ok=True)
+            shutil.copytree(group.folder, folder, dirs_exist_ok=True, symlinks=True)
             print(f"\nlogs and history are in {folder}", flush=True)
 
 

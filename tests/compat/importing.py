@@ -73,25 +73,31 @@ def in_place(server, version, keys, folder):
             if ids(client) != own_ids:
                 raise RuntimeError(f"the ids of etcd {version} were {own_ids} and are {ids(client)}")
             client("put", "after", "x")
-    kept = os.path.join(data, "etchd", "imported", "member")
+    kept = os.path.join(data, "imported", "member")
     if digest(kept) != before:
         raise RuntimeError(f"the data of etcd {version} was changed")
     done = subprocess.run([etcd, "--data-dir", data, "--listen-client-urls", "http://127.0.0.1:0", "--advertise-client-urls",
                            "http://127.0.0.1:0"], capture_output=True, text=True, timeout=60, check=False)
     if done.returncode == 0:
         raise RuntimeError(f"etcd {version} serves the data that etchd has taken over")
-    os.makedirs(os.path.join(folder, "back"), exist_ok=True)
-    os.rename(os.path.join(data, "member"), os.path.join(folder, "back", f"note-{version}"))
-    shutil.copytree(kept, os.path.join(data, "member"))
+    member, back = os.path.join(data, "member"), os.path.join(folder, f"back-{version}")
+    os.rename(member, back)
+    shutil.copytree(kept, member)
+    shutil.copytree(os.path.join(back, "etchd"), os.path.join(member, "etchd"))
     done = subprocess.run([server, "--data-dir", data], capture_output=True, text=True, timeout=60, check=False)
     if done.returncode == 0 or "put there later" not in done.stderr:
         raise RuntimeError(f"two states were taken for one: {done.stderr}")
     verdict = subprocess.run([server, "inspect", data], capture_output=True, text=True, timeout=60, check=False).stdout
     if "put there later" not in verdict:
         raise RuntimeError(f"inspect does not say what a start does: {verdict}")
-    shutil.rmtree(os.path.join(data, "member"))
-    os.rename(os.path.join(folder, "back", f"note-{version}"), os.path.join(data, "member"))
-    shutil.rmtree(os.path.join(data, "etchd"))
+    # Now `member` is a copy of etcd's own, as after a restore by a runbook.
+    shutil.rmtree(os.path.join(member, "etchd"))
+    with servers.Server(server, data=data) as ours:
+        client = Client(ours.endpoint)
+        equal(f"etcd {version} taken over again", expected, what_it_says(client, revision))
+        if "after" in client("get", "after"):
+            raise RuntimeError("the data that was replaced is served")
+    shutil.rmtree(os.path.join(member, "etchd"))
     done = subprocess.run([server, "--data-dir", data], capture_output=True, text=True, timeout=60, check=False)
     if done.returncode == 0 or "is missing" not in done.stderr:
         raise RuntimeError(f"a start without the data that was taken over: {done.stderr}")
@@ -112,7 +118,7 @@ def log_elsewhere(server, keys, folder):
             equal(f"a log elsewhere, start {round_}", expected, what_it_says(Client(ours.endpoint), revision))
             Client(ours.endpoint)("put", "after", "x")
     os.rename(os.path.join(data, "member"), data + "-note")
-    os.rename(os.path.join(data, "etchd", "imported", "member"), os.path.join(data, "member"))
+    os.rename(os.path.join(data, "imported", "member"), os.path.join(data, "member"))
     if digest(os.path.join(data, "member")) != before:
         raise RuntimeError("the data of an etcd with a log elsewhere was changed")
     with servers.Server(etcd, log, data=data) as member:
@@ -147,7 +153,7 @@ class Killed:
         self.kept, self.unready = 0, False
 
     def is_done(self):
-        return os.path.exists(os.path.join(self.data, "etchd"))
+        return any(os.path.exists(os.path.join(self.data, own)) for own in ("etchd", "member/etchd"))
 
     def names(self):
         return os.listdir(self.written) if os.path.exists(self.written) else []

@@ -57,7 +57,7 @@ def make(server, data):
         client("put", "leased", "x", f"--lease={lease}")
         client("user", "add", "zoe:secret")
         client("defrag")
-        assert glob.glob(f"{data}/etchd/data/*.checkpoint"), "a defragmentation makes a checkpoint"
+        assert glob.glob(f"{data}/member/etchd/data/*.checkpoint"), "a defragmentation makes a checkpoint"
         for number in range(LATE):
             client("put", f"late{number:03}", value(f"late{number:03}"))
         client("del", "early000")
@@ -108,7 +108,7 @@ def change(kind, text, edit):
     def step(data):
         file, content = next(
             (file, bytearray(content))
-            for file in glob.glob(f"{data}/etchd/*/*.{kind}")
+            for file in glob.glob(f"{data}/member/etchd/*/*.{kind}")
             if (text or b"") in (content := read(file))
         )
         edit(content, content.index(text) if text else len(content) // 2)
@@ -131,7 +131,7 @@ def cut(content, at):
 
 
 def missing(kind):
-    return lambda data: [os.remove(file) for file in glob.glob(f"{data}/etchd/*/*.{kind}")]
+    return lambda data: [os.remove(file) for file in glob.glob(f"{data}/member/etchd/*/*.{kind}")]
 
 
 EARLY_KEYS = {f"early{number:03}" for number in range(1, EARLY)}
@@ -165,7 +165,7 @@ def damage(server):
         whole, data, file = (f"{folder}/{name}" for name in ("whole", "data", "saved.db"))
         make(server, whole)
         for name, (step, says, gone) in DAMAGES.items():
-            shutil.copytree(whole, data)
+            shutil.copytree(whole, data, symlinks=True)
             step(data)
             before = digest(data)
             code, text = run(server, "inspect", data, "--export", file)
@@ -220,6 +220,7 @@ def quorum(server):
             for member in (first, second):
                 member.kill()
             copied = f"{three.folder}/copied"
+            # Like `scp -r`, this follows the link to the data, which the copy then has twice.
             shutil.copytree(second.data, copied)
             before = digest(first.data), digest(copied)
             code, alone = run(server, "recover", first.data)
@@ -257,7 +258,7 @@ def logs(server):
     with cluster.Cluster(server, server, server) as three:
         for member in three.members:
             member.kill()
-            shutil.move(f"{member.data}/etchd/log", f"{member.data}.wal")
+            shutil.move(f"{member.data}/member/etchd/log", f"{member.data}.wal")
             member.command.append(f"--wal-dir={member.data}.wal")
             member.again()
         three.until("a write", lambda: three.ctl("put", "key", "value", check=False))
@@ -285,12 +286,43 @@ def logs(server):
     print("a copy with its own log became a cluster, and the original is unchanged")
 
 
+def restored(server):
+    """A restore keeps the ids. Data from before it is refused beside the current one, whether it has a higher revision or not."""
+    with cluster.Cluster(server, server, server) as three:
+        snapshot = f"{three.folder}/snapshot.db"
+        three.until("a write", lambda: three.ctl("put", "key", "saved", check=False))
+        three.ctl("snapshot", "save", snapshot, endpoints=three.members[:1])
+
+        def write_and_stop(text, count):
+            for number in range(count):
+                three.until("a write", lambda number=number: three.ctl("put", "key", f"{text} {number}", check=False))
+            three.check_equal()
+            for member in three.members:
+                member.kill()
+
+        write_and_stop("before", 20)
+        old = f"{three.members[1].data}.old"
+        shutil.copytree(three.members[1].data, old, symlinks=True)
+        for bump in ([], ["--bump-revision=1000", "--mark-compacted"]):
+            for member in three.members:
+                shutil.rmtree(f"{member.data}/member")
+                names = ("--name=", "--initial-cluster=", "--initial-cluster-token=", "--initial-advertise-peer-urls=")
+                flags = [word for word in member.command if word.startswith(names)]
+                code, text = run(server, "import", snapshot, f"--data-dir={member.data}", *flags, *bump)
+                assert code == 0, text
+                member.again()
+            write_and_stop("after", 3)
+            code, text = run(server, "recover", three.members[0].data, old, "--yes")
+            assert code == 1 and "different histories" in text, text
+    print("data from before a restore is refused beside the current one")
+
+
 def main():
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--server", required=True)
-    parser.add_argument("--only", choices=["damage", "quorum", "logs"])
+    parser.add_argument("--only", choices=["damage", "quorum", "logs", "restored"])
     options = parser.parse_args()
-    for scene in (damage, quorum, logs):
+    for scene in (damage, quorum, logs, restored):
         if options.only in (None, scene.__name__):
             scene(os.path.abspath(options.server))
 

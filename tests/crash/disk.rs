@@ -156,9 +156,8 @@ fn a_full_disk_refuses_writes_until_there_is_room() {
     }
     fs::remove_file(disk.path.join(REST)).expect("removes the file");
 
-    // Deletes and a compaction free space. If the log has filled the disk before the first checkpoint has ended, what is kept
-    // has to fit beside all of it.
-    let kept = expected.split_off(expected.len() - expected.len() / 16);
+    // Deletes and a compaction free space.
+    let kept = expected.split_off(expected.len() / 2);
     let mut newest = 0;
     for (count, _) in expected {
         let delete = DeleteRangeRequest { key: key(count).into(), ..DeleteRangeRequest::default() };

@@ -73,7 +73,7 @@ fn resident_memory_is_bounded_by_live_data() {
     // After a defragmentation only live data is left, also on disk. The next start needs no more memory than
     // the server did before.
     client.unary(path::DEFRAGMENT, &CompactionRequest::default()).expect("is done");
-    let checkpoint = files(&data.join("etchd/data"));
+    let checkpoint = files(&data.join("member/etchd/data"));
     let is_record = |path: &Path| path.extension().is_some_and(|extension| extension == "records");
     let records: u64 = checkpoint.iter().filter(|(path, _)| is_record(path)).map(|(_, bytes)| bytes).sum();
     assert!(records <= live + live / 4, "live {} MiB, checkpoint {} MiB", live >> 20, records >> 20);

@@ -471,13 +471,15 @@ fn run(command: &mut Command) -> Result<(), String> {
     }
 }
 
-/// Copies a directory with its whole content.
+/// Copies a directory with its whole content. Links stay links.
 pub fn copy(from: &Path, to: &Path) {
     fs::create_dir(to).expect("makes a directory");
     for entry in fs::read_dir(from).expect("lists") {
         let entry = entry.expect("lists");
         let (source, target) = (entry.path(), to.join(entry.file_name()));
-        if source.is_dir() {
+        if let Ok(link) = fs::read_link(&source) {
+            std::os::unix::fs::symlink(link, &target).expect("makes a link");
+        } else if source.is_dir() {
             copy(&source, &target);
         } else {
             fs::copy(&source, &target).expect("copies");

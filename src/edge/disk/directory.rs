@@ -12,6 +12,8 @@ use std::thread::sleep;
 use std::time::Duration;
 
 use super::aside::{Aside, PageCache, refuses_direct};
+use super::layout::{OWN, UNFINISHED_IMPORT, home, is_there, make_link, own_folder, remove_if_there};
+use super::relocate::remove_leftovers;
 use super::{DataFiles, Mirror, ReceivedFiles, has_data_of_etcd};
 use crate::edge::buffer::AlignedBuffer;
 use crate::edge::io::FileError;
@@ -34,7 +36,7 @@ enum Pace {
 pub struct DiskOptions {
     /// The data directory, `--data-dir`.
     pub data_dir: PathBuf,
-    /// `--wal-dir`: the directory of the log's files, in the place of `<data>/etchd/log`.
+    /// `--wal-dir`: the directory of the log's files, in the place of `<data>/member/etchd/log`.
     pub wal_dir: Option<PathBuf>,
     /// `Off` with `--unsafe-no-fsync`.
     pub syncs: Syncs,
@@ -49,9 +51,8 @@ pub enum Syncs {
     Off,
 }
 
-/// A folder that an import creates in the directory that it fills, and that stays there until the import is
-/// complete.
-pub(crate) const UNFINISHED_IMPORT: &str = "unfinished-import";
+/// Name of the file that a server locks.
+pub(super) const LOCK: &str = "LOCK";
 
 /// Name of the file that [`DataDirectory::former_log`] reads.
 const LOG_NOTE: &str = "log-path";
@@ -109,6 +110,8 @@ pub enum DiskError {
     ForeignData(PathBuf),
     /// An import into the directory is not complete.
     UnfinishedImport(PathBuf),
+    /// The directory has different data below `member` and beside it. Nothing was changed.
+    TwoStates(PathBuf),
     /// Another process holds the lock.
     Locked {
         /// The lock file.
@@ -141,6 +144,11 @@ impl fmt::Display for DiskError {
                 "an import into {path:?} has not ended, so its data is not there. Run `etchd import` again, which goes on with \
                  it, or remove {UNFINISHED_IMPORT} there to begin with an empty cluster"
             ),
+            DiskError::TwoStates(path) => write!(
+                formatter,
+                "data directory {path:?} has different data of etchd in member/etchd and in etchd; it was left unchanged. \
+                 Move the one away that you do not want to go on with"
+            ),
             DiskError::Locked { path, holder } => write!(
                 formatter,
                 "data directory is in use: {holder} holds the lock {path:?} (waited {LOCK_RETRY_MILLISECONDS} ms). \
@@ -169,7 +177,10 @@ impl Error for DiskError {
     fn source(&self) -> Option<&(dyn Error + 'static)> {
         match self {
             DiskError::Failed { error, .. } => Some(error),
-            DiskError::ForeignData(_) | DiskError::UnfinishedImport(_) | DiskError::Locked { .. } => None,
+            DiskError::ForeignData(_)
+            | DiskError::UnfinishedImport(_)
+            | DiskError::TwoStates(_)
+            | DiskError::Locked { .. } => None,
         }
     }
 }
@@ -182,51 +193,91 @@ impl DataDirectory {
     }
 
     fn open_within(options: &DiskOptions, patience: Duration) -> Result<DataDirectory, DiskError> {
-        let own = options.data_dir.join("etchd");
-        let path = options.wal_dir.clone().unwrap_or_else(|| own.join("log"));
-        let log = LogFiles { path, syncs: options.syncs, refuses_direct: false, assumed_kind: None };
-        let is_ours = log.segments().is_ok_and(|segments| !segments.is_empty());
-        if !is_ours && has_data_of_etcd(&options.data_dir) {
-            return Err(DiskError::ForeignData(options.data_dir.clone()));
+        let (data_dir, home) = (&options.data_dir, home(&options.data_dir));
+        let mut data = DataDirectory::at(&home, options);
+        let is_ours = data.log.segments().is_ok_and(|segments| !segments.is_empty());
+        if !is_ours && has_data_of_etcd(data_dir) {
+            return Err(DiskError::ForeignData(data_dir.clone()));
         }
-        let unfinished = options.data_dir.join(UNFINISHED_IMPORT);
-        if unfinished.exists() {
-            if !own.exists() {
-                return Err(DiskError::UnfinishedImport(options.data_dir.clone()));
+        let places = [data_dir, &home];
+        if let Some(place) = places.iter().find(|place| place.join(UNFINISHED_IMPORT).exists())
+            && !home.join(OWN).exists()
+        {
+            return Err(DiskError::UnfinishedImport((*place).clone()));
+        }
+        make_private_directory(data_dir, &mut data.warnings)?;
+        // The permissions of `member` do not matter, because the folders in it and around it are checked.
+        make_private_directory(&home, &mut Vec::new())?;
+        data.make_and_lock(&home, options, patience)?;
+        for unfinished in places.map(|place| place.join(UNFINISHED_IMPORT)) {
+            if unfinished.exists() {
+                // The import is complete: the data has its final name, and etcd's own data was moved away.
+                let removed = remove_if_there(&unfinished).and_then(|()| sync_parent(&unfinished));
+                removed.map_err(|error| DiskError::Failed { action: "remove", path: unfinished, error })?;
             }
-            // The import is complete: the data has its final name, and etcd's own data was moved away.
-            let removed = fs::remove_dir_all(&unfinished).and_then(|()| sync_directory(&options.data_dir));
-            removed.map_err(|error| DiskError::Failed { action: "remove", path: unfinished, error })?;
         }
+        if home != *data_dir {
+            let tidied = remove_leftovers(data_dir);
+            tidied.map_err(|error| DiskError::Failed { action: "tidy up", path: data_dir.clone(), error })?;
+            let link = data_dir.join(OWN);
+            if !is_there(&link)
+                && let Err(error) = make_link(&link).and_then(|()| sync_directory(data_dir))
+            {
+                data.warnings.push(format!(
+                    "cannot make the link {link:?}, without which earlier releases do not start with this data: {error}"
+                ));
+            }
+        }
+        Ok(data)
+    }
 
-        let mut warnings = Vec::new();
-        let files = DataFiles::new(own.join("data"), options.syncs);
-        for path in [&options.data_dir, &own, log.path(), files.path()] {
-            make_private_directory(path, &mut warnings)?;
-        }
-        let mut locks = vec![take_lock(&own.join("LOCK"), patience)?];
-        if options.wal_dir.is_some() {
-            locks.push(take_lock(&log.path.join("LOCK"), patience)?);
-        }
-        log.remove_unfinished()?;
-        let received = ReceivedFiles::new(&options.data_dir);
-        let log_note = own.join(LOG_NOTE);
-        Ok(DataDirectory { locks, log, files, received, log_note, mirror: None, warnings })
+    /// Opens the folder in which an import makes new data. `options` names it as the data directory.
+    pub(crate) fn open_unfinished(options: &DiskOptions) -> Result<DataDirectory, DiskError> {
+        let mut data = DataDirectory::at(&options.data_dir, options);
+        make_private_directory(&options.data_dir, &mut data.warnings)?;
+        data.make_and_lock(&options.data_dir, options, Duration::from_millis(LOCK_RETRY_MILLISECONDS))?;
+        Ok(data)
     }
 
     /// Returns a directory that is only read. It is neither created nor locked.
     pub fn unlocked(data_dir: &Path, wal_dir: Option<&Path>) -> DataDirectory {
-        let own = data_dir.join("etchd");
-        let path = wal_dir.map_or_else(|| own.join("log"), Path::to_owned);
+        let options = DiskOptions {
+            data_dir: data_dir.to_owned(),
+            wal_dir: wal_dir.map(Path::to_owned),
+            syncs: Syncs::On,
+        };
+        DataDirectory::at(&home(data_dir), &options)
+    }
+
+    fn at(home: &Path, options: &DiskOptions) -> DataDirectory {
+        let own = home.join(OWN);
+        let path = options.wal_dir.clone().unwrap_or_else(|| own.join("log"));
         DataDirectory {
             locks: Vec::new(),
-            log: LogFiles { path, syncs: Syncs::On, refuses_direct: false, assumed_kind: None },
-            files: DataFiles::new(own.join("data"), Syncs::On),
-            received: ReceivedFiles::new(data_dir),
+            log: LogFiles { path, syncs: options.syncs, refuses_direct: false, assumed_kind: None },
+            files: DataFiles::new(own.join("data"), options.syncs),
+            received: ReceivedFiles::new(&options.data_dir),
             log_note: own.join(LOG_NOTE),
             mirror: None,
             warnings: Vec::new(),
         }
+    }
+
+    fn make_and_lock(
+        &mut self,
+        home: &Path,
+        options: &DiskOptions,
+        patience: Duration,
+    ) -> Result<(), DiskError> {
+        let own = home.join(OWN);
+        for path in [&own, self.log.path(), self.files.path()] {
+            make_private_directory(path, &mut self.warnings)?;
+        }
+        self.locks.push(take_lock(&own.join(LOCK), patience)?);
+        if options.wal_dir.is_some() {
+            self.locks.push(take_lock(&self.log.path.join(LOCK), patience)?);
+        }
+        self.log.remove_unfinished()
     }
 
     /// Returns warnings about the directory that the operator should see once.
@@ -458,13 +509,7 @@ impl LogFiles {
         if system::available_bytes(file.as_fd())? < bytes {
             return Err(io::Error::from_raw_os_error(libc::ENOSPC));
         }
-        if system::file_system_kind(file.as_fd())? == BTRFS {
-            // btrfs copies on write. Without this, each write to the log would need new space, although space
-            // was reserved for it.
-            if let Err(error) = system::write_in_place(file.as_fd()) {
-                tracing::warn!(%error, "btrfs copies the log on each write: a full disk will stop this server");
-            }
-        }
+        keep_room_for_writes(&file)?;
         match system::preallocate(file.as_fd(), bytes) {
             // Some file systems can't preallocate. The zeros below reserve the space as well.
             Err(error) if error.raw_os_error() == Some(libc::EOPNOTSUPP) => {}
@@ -559,6 +604,17 @@ impl LogFiles {
     }
 }
 
+/// Makes writes to an empty file of the log stay in its blocks. btrfs copies on write, so that each write would need new space,
+/// although space was reserved for it.
+pub(super) fn keep_room_for_writes(file: &File) -> io::Result<()> {
+    if system::file_system_kind(file.as_fd())? == BTRFS
+        && let Err(error) = system::write_in_place(file.as_fd())
+    {
+        tracing::warn!(%error, "btrfs copies the log on each write: a full disk will stop this server");
+    }
+    Ok(())
+}
+
 /// Parses the number in a name of the form `%016x.log`.
 fn segment_number(name: &str) -> Option<u64> {
     let digits = name.strip_suffix(".log")?;
@@ -637,11 +693,11 @@ fn mode_text(mode: u32) -> String {
 
 /// Returns true if a server runs with this data directory, or an etcd.
 pub(crate) fn is_in_use(data_dir: &Path) -> bool {
-    let is_locked = |name: &str| {
-        let lock = File::open(data_dir.join(name));
+    let is_locked = |path: PathBuf| {
+        let lock = File::open(path);
         lock.is_ok_and(|lock| share_lock(&lock).is_ok_and(|is_free| !is_free))
     };
-    is_locked("etchd/LOCK") || is_locked("member/snap/db")
+    is_locked(own_folder(data_dir).join(LOCK)) || is_locked(data_dir.join("member/snap/db"))
 }
 
 /// Takes a lock for reading, or returns false if a server has it. One that has just ended holds it for a moment longer.
@@ -663,7 +719,7 @@ fn retry(patience: Duration, attempt: impl Fn() -> io::Result<bool>) -> io::Resu
     Ok(true)
 }
 
-fn take_lock(path: &Path, patience: Duration) -> Result<File, DiskError> {
+pub(super) fn take_lock(path: &Path, patience: Duration) -> Result<File, DiskError> {
     const PROCESS_ID_BYTES_MAX: u64 = 16;
     let failed = |error| DiskError::Failed { action: "lock", path: path.to_owned(), error };
     let mut options = OpenOptions::new();
@@ -724,8 +780,12 @@ pub(super) mod tests {
 
     impl Scratch {
         pub(in crate::edge) fn new(name: &str) -> Scratch {
+            Scratch::below(&std::env::temp_dir(), name)
+        }
+
+        pub(in crate::edge) fn below(folder: &Path, name: &str) -> Scratch {
             let random = crate::edge::clock::Clock.entropy_u64();
-            let path = std::env::temp_dir().join(format!("etchd-test-{name}-{random:016x}"));
+            let path = folder.join(format!("etchd-test-{name}-{random:016x}"));
             fs::create_dir(&path).expect("makes a scratch directory");
             Scratch(path)
         }
@@ -751,7 +811,9 @@ pub(super) mod tests {
         let options = scratch.options();
         let data = DataDirectory::open(&options).expect("opens");
         assert!(data.warnings().is_empty());
-        for (path, mode) in [("", 0o700), ("etchd", 0o700), ("etchd/log", 0o700), ("etchd/LOCK", 0o600)] {
+        for (path, mode) in
+            [("", 0o700), ("member", 0o700), ("member/etchd/log", 0o700), ("etchd/LOCK", 0o600)]
+        {
             assert_eq!(mode_of(&options.data_dir.join(path)), mode, "{path}");
         }
 

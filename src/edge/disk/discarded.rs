@@ -7,8 +7,7 @@ use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 use std::thread;
 
-/// The folder's name in the data directory.
-const FOLDER: &str = "to-be-removed";
+use super::layout::DISCARDED;
 
 /// The folder for discarded folders.
 pub(crate) struct Discarded {
@@ -16,8 +15,8 @@ pub(crate) struct Discarded {
 }
 
 impl Discarded {
-    pub(crate) fn new(data_dir: &Path) -> Discarded {
-        Discarded { folder: data_dir.join(FOLDER) }
+    pub(crate) fn new(home: &Path) -> Discarded {
+        Discarded { folder: home.join(DISCARDED) }
     }
 
     /// Moves a folder here if it exists. Its content may be removed at once.

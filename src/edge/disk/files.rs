@@ -3,7 +3,7 @@
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Read, Write};
 use std::os::fd::AsFd;
-use std::os::unix::fs::OpenOptionsExt;
+use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
@@ -170,6 +170,16 @@ impl DataFiles {
             }
         }
         if self.syncs == Syncs::On { file.sync_all() } else { Ok(()) }
+    }
+
+    /// Fails if `folder` is on the file system of these files, and that has less than `bytes` bytes free.
+    pub(super) fn check_room_beside(&self, folder: &Path, bytes: u64) -> Result<(), FileError> {
+        let has_room = || {
+            let own = File::open(&self.path)?;
+            Ok(own.metadata()?.dev() != fs::metadata(folder)?.dev()
+                || system::available_bytes(own.as_fd())? >= bytes)
+        };
+        if has_room().map_err(no_space)? { Ok(()) } else { Err(FileError::NoSpace) }
     }
 
     fn create(&self, name: FileName) -> io::Result<File> {

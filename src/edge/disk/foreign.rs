@@ -1,5 +1,5 @@
 //! The folder `member`, in which an etcd keeps its data: checks whether there is any, and writes what a
-//! directory of etchd has in its place.
+//! directory of etchd has in its place, beside its own files (`layout`).
 //!
 //! ```text
 //! member/etchd-mirror    makes older releases of etchd ignore the folder; they expect a plain file `member`
@@ -18,17 +18,20 @@ use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 
 use super::directory::{sync_directory, sync_parent, write_note};
+use super::layout::MEMBER;
 use super::mirror::{MIRROR_NOTE, is_mirrored};
-
-/// etcd's folder in its data directory.
-pub(crate) const MEMBER: &str = "member";
 
 /// The text with which each note begins, also in older releases.
 const BELONGS: &str = "The data here belongs to etchd";
 
+/// The text with which the notes begin that releases with the former layout have written.
+const EARLIER: &str = "The data here belongs to etchd and lies in";
+
 const NOTE: &str = "\
-The data here belongs to etchd and lies in the folder etchd, beside member. This file keeps an etcd from starting with an empty
-cluster in its place.
+The data here belongs to etchd. It lies in member/etchd, so copy, replace or delete the folder member as a whole, as with etcd.
+Deleting it deletes the data. This file is no database and no backup: it keeps an etcd from starting with an empty cluster here.
+
+etchd, beside member, is a link for earlier releases. If it is a folder, the data is still there, and the log of each start says why.
 
 To go to etcd with everything that is there:
 
@@ -37,10 +40,10 @@ To go to etcd with everything that is there:
 - One that is alone: while etchd runs, `etcdctl snapshot save FILE`; then stop it, and
   `etcdutl snapshot restore FILE --data-dir NEW`.
 
-If etchd has taken this directory over from an etcd, its data is in etchd/imported/member as it was then, or in member/imported if
-member is a mount point or a link; a log in a --wal-dir of its own is still there. Only a member that is alone can go back to that,
-without what was written since: stop etchd, remove what is in member, move the former data here, and move the folder etchd away;
-in that --wal-dir, remove the files *.log, which are etchd's. An etchd that is started here later takes it over again. A member of
+If etchd has taken this directory over from an etcd, its data is in imported/member as it was then, or in member/imported if member is
+on another file system; a log in a --wal-dir of its own is still there. Only a member that is alone can go back to that, without what
+was written since: stop etchd, move etchd, snap and wal out of member, and move the former snap and wal here; in that --wal-dir,
+move the files *.log away, which are etchd's. An etchd that is started here later takes it over again. A member of
 several has told the others since that it has more, so it must not go back: remove and add it, as above.
 ";
 
@@ -62,14 +65,15 @@ pub(crate) fn has_note(data_dir: &Path) -> bool {
     data_dir.join(MEMBER).is_file() || is_note(&note_in(data_dir))
 }
 
+/// Returns true if a release with the former layout was the last to start here. Each release writes its own note at a start.
+pub(super) fn has_earlier_note(data_dir: &Path) -> bool {
+    begins_with(&note_in(data_dir), EARLIER)
+}
+
 /// Writes the note into a directory of etchd, unless something else is in its place. A failure is only
 /// logged, because a server can run without the note.
 pub(crate) fn keep_etcd_out(data_dir: &Path) {
-    let member = data_dir.join(MEMBER);
-    if is_mirrored(data_dir) || has_data_of_etcd(data_dir) || member.is_file() && !is_note(&member) {
-        return;
-    }
-    if let Err(error) = write(data_dir, &member) {
+    if let Err(error) = write_notes(data_dir) {
         tracing::warn!(
             file = %note_in(data_dir).display(),
             %error,
@@ -78,15 +82,28 @@ pub(crate) fn keep_etcd_out(data_dir: &Path) {
     }
 }
 
+/// Does the work of [`keep_etcd_out`].
+pub(super) fn write_notes(data_dir: &Path) -> io::Result<()> {
+    let member = data_dir.join(MEMBER);
+    if is_mirrored(data_dir) || has_data_of_etcd(data_dir) || member.is_file() && !is_note(&member) {
+        return Ok(());
+    }
+    write(data_dir, &member)
+}
+
 fn note_in(data_dir: &Path) -> PathBuf {
     data_dir.join(MEMBER).join("snap").join("db")
 }
 
 /// Returns true if the file is a note of this release or an older one.
 fn is_note(path: &Path) -> bool {
+    begins_with(path, BELONGS)
+}
+
+fn begins_with(path: &Path, text: &str) -> bool {
     let mut beginning = Vec::new();
-    let read = File::open(path).and_then(|file| file.take(BELONGS.len() as u64).read_to_end(&mut beginning));
-    read.is_ok() && beginning == BELONGS.as_bytes()
+    let read = File::open(path).and_then(|file| file.take(text.len() as u64).read_to_end(&mut beginning));
+    read.is_ok() && beginning == text.as_bytes()
 }
 
 /// Writes the missing parts of the folder. The mark comes first, so that an older release can start wherever

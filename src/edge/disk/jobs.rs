@@ -93,7 +93,10 @@ fn carry_out(
     writes: &mut Vec<Duration>,
 ) -> Result<(), FileError> {
     match job {
-        FileJob::MakeLogSegment { number, bytes, recycled: None } => log.prepare_segment(number, bytes),
+        FileJob::MakeLogSegment { number, bytes, recycled: None, leaves } => {
+            files.check_room_beside(log.path(), bytes + leaves)?;
+            log.prepare_segment(number, bytes)
+        }
         FileJob::MakeLogSegment { number, recycled: Some(old), .. } => log.recycle_segment(old, number),
         FileJob::RemoveLogSegment { number } => log.remove_segment(number),
         FileJob::MakeReserve { bytes } => files.make_reserve(bytes),

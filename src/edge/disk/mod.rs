@@ -1,6 +1,6 @@
 //! The data directory: the files of the log and those of checkpoints.
 //!
-//! Owns: the directory's lock, the names of segment files, the order of the log's writes, the threads for
+//! Owns: the directory's layout and its lock, the names of segment files, the order of the log's writes, the threads for
 //! blocking work on files and for loading a checkpoint, and the log's mirror for tests.
 //! Takes: paths and options, numbers and sizes of segments, and the bytes that recovery writes.
 //! Gives: the content of segments, segments that are ready for writes, and errors that say what to do.
@@ -17,23 +17,28 @@ mod flush;
 mod foreign;
 mod inline_writes;
 mod jobs;
+mod layout;
 mod loading;
 mod mirror;
 mod received;
+mod relocate;
 mod writes;
 
 #[cfg(test)]
 pub(in crate::edge) use directory::tests::Scratch;
 pub use directory::{DataDirectory, DiskError, DiskOptions, LogFiles, Syncs};
-pub(crate) use directory::{
-    SegmentFile, UNFINISHED_IMPORT, advice_on, is_in_use, share_lock, sync_directory, sync_parent,
-};
+pub(crate) use directory::{SegmentFile, advice_on, is_in_use, share_lock, sync_directory, sync_parent};
 pub(crate) use discarded::Discarded;
 pub use files::DataFiles;
 pub(crate) use flush::Durability;
-pub(crate) use foreign::{MEMBER, has_data_of_etcd, has_note, keep_etcd_out};
+pub(crate) use foreign::{has_data_of_etcd, has_note, keep_etcd_out};
 pub(crate) use jobs::FileThreads;
+pub(crate) use layout::{
+    IMPORTED, MEMBER, OWN, REPLACED, UNFINISHED_IMPORT, has_former_layout, home, is_own_link, is_there,
+    own_folder, set_aside,
+};
 pub(crate) use loading::load_workers;
 pub(crate) use mirror::{Mirror, is_mirrored};
 pub(crate) use received::ReceivedFiles;
+pub(crate) use relocate::{Relocated, Relocation, bytes_below, outlives_member, two_states};
 pub(crate) use writes::{Left, LogWrites};

@@ -3,31 +3,33 @@
 use std::fs::{self, DirBuilder, File};
 use std::io::{self, Write};
 use std::os::fd::AsFd;
-use std::os::unix::fs::DirBuilderExt;
+use std::os::unix::fs::{DirBuilderExt, symlink};
 use std::path::{Path, PathBuf};
 
 use super::directory::{no_space, read_note, sync_directory, sync_parent, write_note};
+use super::layout::{MEMBER, RECEIVED, RECEIVED_MARK as MARK, home};
 use crate::edge::io::FileError;
-use crate::edge::system;
+use crate::edge::system::MappedFile;
+use crate::edge::{memory, system};
 use crate::limits::import::ROOM_BYTES;
+use crate::pure::etcd::source::Source;
 use crate::pure::files::ReceiveJob;
+use crate::pure::node::MemoryUse;
 
-/// The folder's name in the data directory.
-const FOLDER: &str = "received-snapshot";
 /// Name of the database in the folder.
 const DATABASE: &str = "db";
-/// Name of the file that marks the database as complete and valid, and says which member it is for.
-const MARK: &str = "ready";
 
 /// The folder. Clones are cheap and refer to the same files.
 #[derive(Clone, Debug)]
 pub(crate) struct ReceivedFiles {
     folder: PathBuf,
+    /// Where earlier releases look for the folder.
+    former: PathBuf,
 }
 
 impl ReceivedFiles {
     pub(crate) fn new(data_dir: &Path) -> ReceivedFiles {
-        ReceivedFiles { folder: data_dir.join(FOLDER) }
+        ReceivedFiles { folder: home(data_dir).join(RECEIVED), former: data_dir.join(RECEIVED) }
     }
 
     /// Returns the path of the folder.
@@ -70,13 +72,30 @@ impl ReceivedFiles {
             self.remove()?;
             return Err(io::Error::from_raw_os_error(libc::ENOSPC));
         }
+        if let Err(error) = check_memory(&file, memory::measure().limit) {
+            self.remove()?;
+            return Err(error);
+        }
         file.sync_all()?;
         sync_directory(&self.folder)?;
         sync_parent(&self.folder)
     }
 
     fn set_mark(&self, text: &str) -> io::Result<()> {
+        // From here on the member's former state does not count, so an earlier release has to find the new one, too. If no link can be
+        // made, there is none to the member's own data either.
+        if self.former != self.folder && symlink(Path::new(MEMBER).join(RECEIVED), &self.former).is_ok() {
+            sync_parent(&self.former)?;
+        }
         write_note(&self.folder.join(MARK), text)
+    }
+
+    /// Removes the link for earlier releases. They could not make the folder while a link leads nowhere.
+    fn unlink(&self) -> io::Result<()> {
+        if self.former != self.folder && self.former.is_symlink() {
+            fs::remove_file(&self.former)?;
+        }
+        Ok(())
     }
 
     /// Returns the text of the mark, if there is one.
@@ -87,12 +106,28 @@ impl ReceivedFiles {
     /// Removes the mark. The database does not count any more, whatever happens from here on.
     pub(crate) fn unmark(&self) -> io::Result<()> {
         fs::remove_file(self.folder.join(MARK))?;
-        sync_directory(&self.folder)
+        sync_directory(&self.folder)?;
+        self.unlink()
     }
 
     /// Removes the folder, if it exists.
     fn remove(&self) -> io::Result<()> {
+        self.unlink()?;
         if self.folder.exists() { fs::remove_dir_all(&self.folder) } else { Ok(()) }
+    }
+}
+
+/// Refuses a database with which each start would be killed. One that would only leave the memory short is taken.
+fn check_memory(file: &File, limit: u64) -> io::Result<()> {
+    let database = MappedFile::new(file.as_fd())?;
+    // The import reports a database that can't be read.
+    let Ok(source) = Source::of_database(&database) else { return Ok(()) };
+    let before = MemoryUse { limit, used: 0 };
+    match memory::lacks_room_for(&source, database.len() as u64, before) {
+        Some(needed) if needed - before.margin() / 2 > limit => {
+            Err(io::Error::new(io::ErrorKind::OutOfMemory, memory::shortage("the state", needed, limit)))
+        }
+        Some(_) | None => Ok(()),
     }
 }
 
@@ -104,8 +139,23 @@ mod tests {
     use crate::edge::disk::Scratch;
 
     #[test]
+    fn a_state_beyond_the_memory_is_refused() {
+        let scratch = Scratch::new("received");
+        let (path, database) = (scratch.0.join(DATABASE), crate::pure::etcd::tests::long_database(1));
+        fs::write(&path, &database).expect("writes");
+        let check = |limit| {
+            check_memory(&File::open(&path).expect("opens"), limit as u64).map_err(|error| error.kind())
+        };
+        assert_eq!(
+            (check(database.len() / 2), check(database.len() * 2)),
+            (Err(io::ErrorKind::OutOfMemory), Ok(()))
+        );
+    }
+
+    #[test]
     fn what_comes_is_kept_and_marked() {
         let scratch = Scratch::new("received");
+        fs::create_dir(scratch.0.join(MEMBER)).expect("makes a folder");
         let received = ReceivedFiles::new(&scratch.0);
         let carry_out = |job| received.carry_out(job).expect("there is a disk");
         for _ in 0..2 {
@@ -118,7 +168,10 @@ mod tests {
         }
         carry_out(ReceiveJob::Mark("mine".to_owned()));
         assert_eq!(received.mark().expect("is there"), Some("mine".to_owned()));
+        let former = scratch.0.join(RECEIVED);
+        assert!(former.join(MARK).exists() && received.folder().starts_with(scratch.0.join(MEMBER)));
         received.unmark().expect("it is there");
+        assert!(!former.is_symlink());
         assert_eq!(received.mark().expect("can be looked for"), None);
         received.remove().expect("it is there");
         assert!(!received.folder().exists());

@@ -25,8 +25,10 @@ pub use self::received::{has_received, prepare_received};
 use self::source::Opened;
 use self::target::Origin;
 use crate::edge::config::{Config, commands};
-use crate::edge::disk::{advice_on, keep_etcd_out};
+use crate::edge::disk::{Relocated, Relocation, advice_on, keep_etcd_out, outlives_member};
+use crate::edge::entrance::while_unready;
 use crate::edge::log;
+use crate::edge::recovery::data_error;
 use crate::edge::start::StartError;
 use crate::edge::system;
 use crate::pure::etcd::import::{self, Import};
@@ -41,13 +43,44 @@ pub fn is_asked(arguments: &[OsString]) -> bool {
 }
 
 /// Imports data that a server has to start with and that is not in etchd's form yet: the state that another
-/// member has sent, or the data of an etcd.
+/// member has sent, or the data of an etcd. Moves the data below `member` if it is not there. `is_listening` is true if clients
+/// are told already why nobody serves them.
 ///
 /// # Errors
 /// The obstacle, and what to do about it.
-pub fn prepare_data_dir(config: &Config) -> Result<(), StartError> {
+pub fn prepare_data_dir(config: &Config, is_listening: bool) -> Result<(), StartError> {
     received::take_received(config)?;
-    take_over::take_over(config)
+    let data_dir = &config.storage.data_dir;
+    if outlives_member(data_dir) {
+        tracing::warn!(
+            data_dir = %data_dir.display(),
+            what_to_do = "if member was deleted to begin without data, stop this server and delete it again",
+            "there is no folder member, but data of an earlier release in the folder etchd: this server goes on with that data"
+        );
+    }
+    let is_imported = take_over::take_over(config)?;
+    let Some(relocation) = Relocation::begin(data_dir).map_err(data_error)? else { return Ok(()) };
+    let relocated = if relocation.is_long() && !is_listening {
+        while_unready(config, "the data is being moved", || relocation.carry_out())?
+    } else {
+        relocation.carry_out()
+    };
+    match relocated.map_err(data_error)? {
+        // Whoever comes from etcd has no backups of the former place.
+        Relocated::Moved if is_imported => {}
+        Relocated::Moved => tracing::warn!(
+            data_dir = %data_dir.display(),
+            what_to_do = "change backups and scripts that name the folder etchd, so that they take member or the whole data directory",
+            "the data was moved to member/etchd; etchd is only a link now, and a backup of it may be empty"
+        ),
+        Relocated::Stays(reason) => tracing::warn!(
+            data_dir = %data_dir.display(),
+            reason,
+            what_to_do = "back up, replace or delete the whole data directory; each start tries the move again",
+            "the data stays in the folder etchd: unlike with etcd, a copy of member has none of it, and deleting member deletes none"
+        ),
+    }
+    Ok(())
 }
 
 /// Runs the program and returns the exit code. The first two arguments are the program's name and the word
@@ -121,6 +154,13 @@ fn carry_out(request: &Request) -> Result<String, Failure> {
     let report = import_to(&target, request, &opened)?;
     target.clear()?;
     keep_etcd_out(&request.data_dir);
+    let relocated =
+        Relocation::begin(&request.data_dir).and_then(|found| found.map(Relocation::carry_out).transpose());
+    if let Some(Relocated::Stays(reason)) = relocated.map_err(|error| Failure::new(error, ""))? {
+        eprintln!(
+            "the data is in the folder etchd and not below member, so only the whole directory may be moved: {reason}"
+        );
+    }
     Ok(report)
 }
 

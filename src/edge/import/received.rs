@@ -1,7 +1,7 @@
 //! Installs the snapshot of another member. A member that lacks too much of the log receives the whole state,
 //! and starts again with that.
 //!
-//! The data directory goes through these stages:
+//! The folder `member`, or a data directory with the former layout, goes through these stages:
 //!
 //! ```text
 //! etchd/, received-snapshot/                        the snapshot is arriving, or never arrived completely
@@ -19,7 +19,7 @@ use super::source::{self, Opened};
 use super::target::{Origin, Target};
 use super::{Failure, failed, refused};
 use crate::edge::config::Config;
-use crate::edge::disk::{Discarded, ReceivedFiles};
+use crate::edge::disk::{Discarded, ReceivedFiles, home};
 use crate::edge::recovery::Loaded;
 use crate::edge::start::StartError;
 use crate::edge::system;
@@ -63,10 +63,11 @@ pub(super) struct Files {
 
 impl Files {
     pub(super) fn new(data_dir: &Path, wal_dir: Option<PathBuf>) -> Files {
+        let home = home(data_dir);
         Files {
             received: ReceivedFiles::new(data_dir),
-            target: Target::replacing(data_dir, wal_dir),
-            discarded: Discarded::new(data_dir),
+            target: Target::replacing(&home, wal_dir),
+            discarded: Discarded::new(&home),
         }
     }
 
@@ -101,7 +102,8 @@ impl Replace for Files {
         let folder = self.received.folder();
         let cannot_read = |error| {
             // Usually the folder does not exist, and the data directory belongs to another user.
-            let parent = folder.parent().filter(|parent| fs::read_dir(parent).is_err());
+            let parent = folder.ancestors().skip(1).find(|parent| parent.exists());
+            let parent = parent.filter(|parent| fs::read_dir(parent).is_err());
             failed("read", parent.unwrap_or(folder))(error)
         };
         let Some(text) = self.received.mark().map_err(cannot_read)? else { return Ok(None) };

@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 use bytes::Bytes;
 
 use super::{DAMAGED_ADVICE, Failure, failed};
-use crate::edge::disk::has_note;
+use crate::edge::disk::{has_note, own_folder};
 use crate::edge::system::{self, MappedFile};
 use crate::pure::etcd::bolt::{Database, TransactionId};
 use crate::pure::etcd::source::Files;
@@ -95,7 +95,7 @@ pub(super) fn open(path: &Path, log: Option<&Path>) -> Result<Opened, Failure> {
         )
     })?;
     if !is_there || has_note(path) {
-        let advice = match path.join("etchd").exists() {
+        let advice = match own_folder(path).exists() {
             true => "It is etchd's own: start etchd with it.",
             false => "Give the directory that etcd had as --data-dir, or a snapshot file.",
         };

@@ -7,7 +7,8 @@
 //! ```
 //!
 //! An import that is killed leaves the first two, and the next import of the same source continues after the
-//! segments in the manifest.
+//! segments in the manifest. A received state is made in the folder that has the data which it replaces. All other imports make the
+//! former layout, from which the data is then moved below `member` (`disk::layout`).
 
 use std::fs::{self, DirBuilder, File};
 use std::io;
@@ -21,22 +22,17 @@ use super::steps::{self, ImportStore, StepError};
 use super::{Failure, failed, refused};
 use crate::edge::clock::Clock;
 use crate::edge::disk::{
-    DataDirectory, DiskError, DiskOptions, Syncs, UNFINISHED_IMPORT, sync_directory, sync_parent,
+    DataDirectory, DiskError, DiskOptions, IMPORTED, OWN, REPLACED, Syncs, UNFINISHED_IMPORT, is_own_link,
+    is_there, sync_directory, sync_parent,
 };
 use crate::edge::log::progress::{Progress, Unit};
 use crate::edge::recovery::Loaded;
-use crate::edge::system;
+use crate::edge::{memory, system};
 use crate::limits::import::{ROOM_BYTES, SEGMENTS_AHEAD, STEP_BYTES};
 use crate::pure::etcd::import::Import;
 use crate::pure::files::FileName;
 use crate::pure::wal;
 
-/// The folder that holds the data of etchd.
-pub(super) const DATA: &str = "etchd";
-/// The data that was replaced. It is in the folder of the unfinished import.
-const FORMER: &str = "former";
-/// The unchanged data of etcd, inside etchd's own folder.
-pub(super) const IMPORTED: &str = "imported";
 /// Name of the file that identifies the state of the source.
 const SOURCE: &str = "source";
 
@@ -71,8 +67,12 @@ impl Target {
         if existed {
             let entries = fs::read_dir(path).map_err(failed("list", path))?;
             // What an earlier import has left does not count, nor does the folder that a new file system has.
-            let is_ignored = |name: &std::ffi::OsStr| name == UNFINISHED_IMPORT || name == "lost+found";
-            if entries.filter_map(Result::ok).any(|entry| !is_ignored(&entry.file_name())) {
+            // Nor does what is left when `member` is deleted.
+            let is_ignored = |entry: &fs::DirEntry| {
+                [UNFINISHED_IMPORT, IMPORTED, "lost+found"].iter().any(|name| entry.file_name() == *name)
+                    || is_own_link(&entry.path())
+            };
+            if entries.filter_map(Result::ok).any(|entry| !is_ignored(&entry)) {
                 let what = format!("{} is not empty", path.display());
                 return Err(Failure::new(what, "Choose another --data-dir, or remove what is there."));
             }
@@ -86,7 +86,7 @@ impl Target {
         Target { path: path.to_owned(), unfinished, wal_dir, existed: true, replaces: false }
     }
 
-    /// Returns the target for an import that replaces the state in a data directory of etchd.
+    /// Returns the target for an import that replaces the data of etchd in this folder.
     pub fn replacing(path: &Path, wal_dir: Option<PathBuf>) -> Target {
         let unfinished = path.join(UNFINISHED_IMPORT);
         Target { path: path.to_owned(), unfinished, wal_dir, existed: true, replaces: true }
@@ -98,8 +98,8 @@ impl Target {
         made.map_err(failed("create", &self.path))?;
         let (data_dir, wal_dir) = (self.unfinished.clone(), self.wal_dir.clone());
         // Another import may be running there. Its files are not touched.
-        let data =
-            DataDirectory::open(&DiskOptions { data_dir, wal_dir, syncs: Syncs::On }).map_err(disk_failed)?;
+        let data = DataDirectory::open_unfinished(&DiskOptions { data_dir, wal_dir, syncs: Syncs::On })
+            .map_err(disk_failed)?;
         let has_begun = self.unfinished.join(SOURCE).exists();
         if let Some(wal_dir) = self.wal_dir.as_ref().filter(|_| !has_begun && !self.replaces)
             && !data.log().segments().map_err(disk_failed)?.is_empty()
@@ -108,7 +108,7 @@ impl Target {
             return Err(Failure::new(what, "Move its .log files away, or choose another --wal-dir"));
         }
         let filled = self.fill_locked(import, origin, &data);
-        if filled.is_err() && !self.replaces && !self.path.join(DATA).exists() {
+        if filled.is_err() && !self.replaces && !self.path.join(OWN).exists() {
             // Only the first error is reported. The next import removes what can't be removed now.
             drop(steps::remove_log(&data));
             drop(fs::remove_dir_all(&self.unfinished));
@@ -124,9 +124,9 @@ impl Target {
     pub fn begin(&self, mut import: Import<'_>, origin: Origin<'_>) -> Result<Option<Loaded>, Failure> {
         // If the log's directory is elsewhere, it is still in use.
         let options = DiskOptions { data_dir: self.unfinished.clone(), wal_dir: None, syncs: Syncs::On };
-        let data = DataDirectory::open(&options).map_err(disk_failed)?;
+        let data = DataDirectory::open_unfinished(&options).map_err(disk_failed)?;
         self.copy(&mut import, origin, &data)?;
-        if system::available_memory() < origin.bytes + ROOM_BYTES {
+        if memory::available() < origin.bytes + ROOM_BYTES {
             return Ok(None);
         }
         // If a file is damaged, the start finds and reports that.
@@ -208,16 +208,19 @@ impl Target {
 
     /// Returns true if the new data is in its place and the replaced data still exists.
     pub fn has_replaced(&self) -> bool {
-        self.unfinished.join(FORMER).exists() && self.path.join(DATA).exists()
+        is_there(&self.unfinished.join(REPLACED)) && self.path.join(OWN).exists()
     }
 
     /// Moves the data to its final place. The file that identifies the source stays, because the source may
     /// be moved only after this.
     fn name(&self) -> Result<(), Failure> {
-        let (made, name) = (self.unfinished.join(DATA), self.path.join(DATA));
-        let former = self.unfinished.join(FORMER);
+        let (made, name) = (self.unfinished.join(OWN), self.path.join(OWN));
+        let former = self.unfinished.join(REPLACED);
         if self.replaces && name.exists() {
             fs::rename(&name, &former).map_err(failed("move", &name))?;
+        }
+        if is_own_link(&name) {
+            fs::remove_file(&name).map_err(failed("remove", &name))?;
         }
         let kept = former.join(IMPORTED);
         if kept.exists() {

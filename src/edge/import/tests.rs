@@ -8,7 +8,7 @@ use std::time::SystemTime;
 use super::options::{Asked, Request};
 use super::*;
 use crate::edge::disk::{
-    DataDirectory, DiskError, DiskOptions, MEMBER, Scratch, Syncs, UNFINISHED_IMPORT, has_note,
+    DataDirectory, DiskError, DiskOptions, MEMBER, OWN, Scratch, Syncs, UNFINISHED_IMPORT, has_note,
 };
 use crate::edge::recovery::{self, Found};
 use crate::pure::checkpoint::Manifest;
@@ -17,6 +17,7 @@ use crate::pure::etcd::import::ImportAs;
 use crate::pure::etcd::received::{InstallMark, Replace, install_received};
 use crate::pure::etcd::tests::long_database;
 use crate::pure::files::{FileName, ReceiveJob};
+use crate::pure::node::MemoryUse;
 use crate::pure::raft::MemberId;
 use crate::pure::types::Term;
 use crate::pure::wal;
@@ -80,6 +81,7 @@ fn a_server_finds_what_was_imported() {
     drop(open(&request.data_dir).expect("opens"));
     assert_eq!(names(&request.data_dir), ["etchd", "member"]);
     assert!(has_note(&request.data_dir), "no etcd starts there");
+    assert!(request.data_dir.join("member/etchd/log").is_dir(), "member can be moved to another directory");
     let text = failure(&request);
     assert!(text.ends_with("is not empty"), "{text}");
     // The file that etchd has left there is not a database.
@@ -137,8 +139,8 @@ fn a_killed_import_goes_on() {
     let state = source::state(&source, database).unwrap_or_else(|failure| panic!("{}", failure.what));
     let kill = |named: usize, state: &str| {
         fs::create_dir(&unfinished).expect("makes a folder");
+        fs::rename(new.join("member/etchd"), unfinished.join("etchd")).expect("renames");
         fs::remove_dir_all(new.join(MEMBER)).expect("removes the note");
-        fs::rename(new.join("etchd"), unfinished.join("etchd")).expect("renames");
         fs::write(unfinished.join("source"), state).expect("writes");
         let data = unfinished.join("etchd/data");
         let manifest = data.join("0000000000000001.checkpoint");
@@ -197,7 +199,7 @@ fn a_failed_import_leaves_nothing() {
 fn data_of_etcd_beside_that_of_etchd_is_told_apart() {
     let scratch = Scratch::new("beside");
     let data_dir = PathBuf::from(member(&scratch));
-    let (member, own) = (data_dir.join(MEMBER), data_dir.join(target::DATA));
+    let member = data_dir.join(MEMBER);
     let refusal = || take_over::refusal(&data_dir, None).map(|failure| failure.what);
     assert_eq!(refusal(), None);
     let opened = source::open(&data_dir, None).unwrap_or_else(|failure| panic!("{}", failure.what));
@@ -232,7 +234,8 @@ fn data_of_etcd_beside_that_of_etchd_is_told_apart() {
     fs::create_dir(volume.join("imported")).expect("makes a folder");
     fs::rename(volume.join("wal"), volume.join("imported/wal")).expect("moves it");
     assert_eq!(refusal(), None, "it is being moved");
-    take_over::keep(&member, &own).unwrap_or_else(|failure| panic!("{}", failure.what));
+    let keep = || take_over::keep(&data_dir).unwrap_or_else(|failure| panic!("{}", failure.what));
+    assert_eq!(keep(), member.join("imported"));
     assert_eq!(
         (names(&volume), names(&volume.join("imported"))),
         (vec!["imported".into()], vec!["snap".into(), "wal".into()])
@@ -240,19 +243,44 @@ fn data_of_etcd_beside_that_of_etchd_is_told_apart() {
     fs::remove_file(&member).expect("removes the link");
     fs::rename(volume.join("imported"), &member).expect("moves it back");
 
-    take_over::keep(&member, &own).unwrap_or_else(|failure| panic!("{}", failure.what));
+    let kept = keep();
+    assert_eq!(kept, data_dir.join("imported/member"));
+    let relocation = Relocation::begin(&data_dir).expect("is free").expect("it is beside member");
+    assert_eq!(relocation.carry_out().expect("moves"), Relocated::Moved);
     drop(open(&data_dir).expect("opens"));
-    keep_etcd_out(&data_dir);
     assert!(refusal().is_none() && has_note(&data_dir));
+    let own = member.join(OWN);
     fs::rename(&own, scratch.0.join("gone")).expect("moves it away");
     assert!(refusal().is_some_and(|text| text.contains("is missing")));
     fs::rename(scratch.0.join("gone"), &own).expect("moves it back");
     // The operator goes back to etcd, and then to etchd again.
-    fs::remove_dir_all(&member).expect("removes the note");
-    fs::rename(own.join("imported/member"), &member).expect("moves it back");
+    for name in ["snap", "wal"] {
+        fs::remove_dir_all(member.join(name)).expect("removes the note");
+        fs::rename(kept.join(name), member.join(name)).expect("moves it back");
+    }
     assert!(refusal().is_some_and(|text| text.contains("put there later")));
     fs::rename(&own, scratch.0.join("away")).expect("moves it away");
     assert_eq!(refusal(), None, "it is taken over again");
+
+    // Each restore by etcdutl leaves such data, and none of it is lost.
+    assert_eq!(keep(), kept);
+    fs::create_dir_all(member.join("snap")).expect("makes a folder");
+    assert_eq!((keep(), names(&kept)), (kept.clone(), vec!["etchd-mirror".into(), "snap".into()]));
+    assert_eq!(names(&data_dir.join("imported.1/member")), ["snap", "wal"]);
+}
+
+#[test]
+fn data_of_etcd_is_compared_with_the_memory() {
+    let scratch = Scratch::new("memory");
+    let opened =
+        source::open(Path::new(&member(&scratch)), None).unwrap_or_else(|failure| panic!("{}", failure.what));
+    let refusal = |limit| take_over::check_memory(&opened, MemoryUse { limit, used: 0 }).err();
+    assert!(refusal(opened.bytes()).is_none(), "free pages of the database take no memory");
+    let Failure { what, advice } = refusal(1_000).expect("the records do not fit");
+    assert!(
+        what.contains("MiB of memory, and this process may have")
+            && advice.starts_with("Nothing was changed")
+    );
 }
 
 /// A start that installs another member's state may be killed at any of these points. The next start then
@@ -262,7 +290,7 @@ fn a_start_that_was_killed_takes_the_received_state_once() {
     let scratch = Scratch::new("received");
     let data_dir = scratch.0.join("data");
     drop(open(&data_dir).expect("opens"));
-    let files = received::Files::new(&data_dir, None);
+    let (files, home) = (received::Files::new(&data_dir, None), data_dir.join(MEMBER));
     let identity = wal::Identity { cluster_id: 7, member_id: 8 };
     let mark = InstallMark { identity, term: Term(9), vote: MemberId(8) };
     let send = || {
@@ -275,10 +303,11 @@ fn a_start_that_was_killed_takes_the_received_state_once() {
     let is_taken = || {
         install_received(&files).unwrap_or_else(|failure| panic!("{}", failure.what));
         // The rest is removed while the member serves clients.
-        while names(&data_dir) == ["etchd", "to-be-removed"] {
+        while names(&home) == ["etchd", "to-be-removed"] {
             thread::yield_now();
         }
-        assert_eq!(names(&data_dir), ["etchd"]);
+        assert_eq!(names(&home), ["etchd"]);
+        assert_eq!(names(&data_dir), ["etchd", "member"]);
         let data = open(&data_dir).expect("opens");
         let found =
             recovery::recover(wal::Config::standard(), &data, None, 1, &mut |_, _, _| ()).expect("whole");
@@ -292,7 +321,7 @@ fn a_start_that_was_killed_takes_the_received_state_once() {
     let (data, before) = (open(&data_dir).expect("opens"), records(&data_dir));
     files.prepare().unwrap_or_else(|failure| panic!("{}", failure.what));
     assert_eq!(records(&data_dir), before, "it still serves that");
-    assert!(data_dir.join(UNFINISHED_IMPORT).join("etchd/data").exists(), "most of it is done");
+    assert!(home.join(UNFINISHED_IMPORT).join("etchd/data").exists(), "most of it is done");
     drop(data);
     assert!(is_taken(), "it was prepared");
 
@@ -318,7 +347,7 @@ fn a_start_that_was_killed_takes_the_received_state_once() {
     assert_eq!(records(&data_dir), before, "it is not taken again");
 
     send();
-    let (own, unfinished) = (data_dir.join(target::DATA), data_dir.join(UNFINISHED_IMPORT));
+    let (own, unfinished) = (home.join(OWN), home.join(UNFINISHED_IMPORT));
     fs::create_dir(&unfinished).expect("makes a folder");
     fs::rename(&own, unfinished.join("former")).expect("moves it");
     assert!(is_taken(), "killed when the old state had lost its name");

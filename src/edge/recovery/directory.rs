@@ -9,11 +9,13 @@ use crate::edge::clock::Clock;
 use crate::edge::config::Config;
 use crate::edge::disk::{DataDirectory, DiskError, LogFiles, load_workers};
 use crate::edge::log::progress::{Progress, Unit};
+use crate::edge::memory;
 use crate::edge::pages::STORE_PAGES;
 use crate::edge::start::{DAMAGED_ADVICE, StartError};
-use crate::pure::checkpoint::{DamageKind, Restore};
+use crate::pure::checkpoint::{DamageKind, Manifest, Restore};
 use crate::pure::files::FileName;
 use crate::pure::mvcc::ScannedSegment;
+use crate::pure::node::MemoryUse;
 use crate::pure::wal::{self, Identity, Refused};
 use crate::stdx::append::PageSource;
 use crate::stdx::workers::Workers;
@@ -24,12 +26,14 @@ pub fn data_error(error: DiskError) -> StartError {
         DiskError::Locked { .. } => "stop the process that holds the lock, or choose another --data-dir",
         DiskError::ForeignData(_) => "import it, or choose another --data-dir",
         DiskError::UnfinishedImport(_) => "run the import again, or choose another --data-dir",
+        DiskError::TwoStates(_) => "move one of the two away",
         DiskError::Failed { .. } => "",
     };
     match error {
-        DiskError::Locked { .. } | DiskError::ForeignData(_) | DiskError::UnfinishedImport(_) => {
-            StartError::Other { what: error.to_string(), advice: advice.to_owned() }
-        }
+        DiskError::Locked { .. }
+        | DiskError::ForeignData(_)
+        | DiskError::UnfinishedImport(_)
+        | DiskError::TwoStates(_) => StartError::Other { what: error.to_string(), advice: advice.to_owned() },
         DiskError::Failed { action, path, error } => StartError::Data { doing: action, path, error },
     }
 }
@@ -108,6 +112,7 @@ impl DataStore for DataDirectory {
 /// # Errors
 /// Returns the reason why the data can't be used, or why no new member can be created.
 pub fn open(config: &Config, data: &DataDirectory, loaded: Option<Loaded>) -> Result<Log, StartError> {
+    check_memory(data)?;
     let wal_config = wal::Config::standard();
     let mut progress = Progress::of(Unit::Bytes);
     let mut on_progress = |what, done, total| progress.note(what, done, total);
@@ -122,6 +127,27 @@ pub fn open(config: &Config, data: &DataDirectory, loaded: Option<Loaded>) -> Re
             create(wal_config, data, &none, *restored, salt, identity).map_err(data_error)
         }
     }
+}
+
+/// Refuses a checkpoint whose records alone are more than the memory, because the kernel would kill the process without a word.
+///
+/// # Errors
+/// Both figures.
+pub fn check_memory(data: &DataDirectory) -> Result<(), StartError> {
+    // The recovery reports a manifest that can't be read.
+    let read = || Manifest::decode(&data.read(Restore::newest(&data.names().ok()?)?).ok()?).ok();
+    let Some(manifest) = read() else { return Ok(()) };
+    let used = manifest.segments.iter().fold(0, |sum: u64, segment| sum.saturating_add(segment.bytes));
+    let records = MemoryUse { used, ..memory::measure() };
+    if used <= records.limit {
+        return Ok(());
+    }
+    let what = memory::shortage(
+        &format!("the data in {}", data.files().path().display()),
+        records.needed(),
+        records.limit,
+    );
+    Err(StartError::Other { what, advice: memory::ADVICE.to_owned() })
 }
 
 /// The error for the operator if the data was refused.

@@ -9,7 +9,7 @@ mod append;
 mod directory;
 
 pub use self::append::append_committed;
-pub use self::directory::{data_error, log_is_gone, missing_log_advice, open, recover_error};
+pub use self::directory::{check_memory, data_error, log_is_gone, missing_log_advice, open, recover_error};
 use crate::pure::checkpoint::{Damage, DamageKind, Restore, Restored};
 use crate::pure::cluster::{Member, context};
 use crate::pure::files::FileName;

@@ -16,7 +16,9 @@ use std::path::Path;
 pub use self::export::{Exported, export};
 pub use self::recover::{is_asked, run};
 use crate::edge::clock::Clock;
-use crate::edge::disk::{DataDirectory, ReceivedFiles, has_data_of_etcd, share_lock};
+use crate::edge::disk::{
+    DataDirectory, DiskError, ReceivedFiles, has_data_of_etcd, own_folder, share_lock, two_states,
+};
 use crate::edge::log::progress::{Progress, Unit};
 use crate::edge::recovery::{self, RecoverError, recover_error};
 use crate::pure::apply::Applier;
@@ -25,7 +27,7 @@ use crate::pure::checkpoint::{Damage, DamageKind, FormatError};
 use crate::pure::mvcc::SegmentDamage;
 use crate::pure::node;
 use crate::pure::revfile::HeaderError;
-use crate::pure::types::{LogIndex, Term};
+use crate::pure::types::{LogIndex, Revision, Term};
 use crate::pure::wal::{self, Identity, Outcome, Refused};
 
 /// A data directory that is only read.
@@ -39,7 +41,7 @@ impl Resting {
     /// Opens a directory. `log` is the directory of its log if that is elsewhere.
     fn open(folder: &Path, log: Option<&Path>) -> Result<Resting, String> {
         let shown = folder.display();
-        let own = folder.join("etchd");
+        let own = own_folder(folder);
         if !own.try_exists().map_err(|error| format!("{shown}: {error}"))? {
             return Err(if has_data_of_etcd(folder) {
                 format!("{shown} has the data of an etcd: etchd import reads it")
@@ -53,6 +55,9 @@ impl Resting {
             && !share_lock(lock).map_err(|error| format!("{shown} can't be locked: {error}"))?
         {
             return Err(format!("a server runs with {shown}"));
+        }
+        if two_states(folder) {
+            return Err(DiskError::TwoStates(folder.to_owned()).to_string());
         }
         let received = ReceivedFiles::new(folder);
         if received.mark().is_ok_and(|mark| mark.is_some()) {
@@ -89,6 +94,8 @@ struct Contents {
     last: (Term, LogIndex),
     /// The last entry that this member knows to be committed.
     committed: LogIndex,
+    /// The revision after that entry, unless the data is damaged.
+    committed_revision: Option<Revision>,
     /// What is lost.
     lost: Vec<String>,
     /// What was damaged, and could be put right.
@@ -108,6 +115,7 @@ fn read(data: &DataDirectory) -> Result<Contents, String> {
         Err(_) => return salvage::salvage(data),
     };
     let mut contents = Contents {
+        committed_revision: Some(restored.store.revision()),
         state: Applier::new(restored.store, restored.replicated, lease_ttl_min()),
         identity: Some(log.identity),
         last: log.last,
@@ -118,6 +126,9 @@ fn read(data: &DataDirectory) -> Result<Contents, String> {
     for entry in log.entries.iter().filter(|entry| entry.index > restored.applied.1) {
         if let Err(error) = replay(&mut contents.state, entry, None) {
             contents.lost.push(error.to_string());
+        }
+        if entry.index <= contents.committed {
+            contents.committed_revision = Some(contents.state.store().revision());
         }
     }
     Ok(contents)

@@ -8,13 +8,14 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
 use super::ask::ask;
-use super::{Resting, read};
+use super::{Contents, Resting, read};
 use crate::edge::clock::Clock;
 use crate::edge::config::commands;
-use crate::edge::disk::{DataDirectory, DiskOptions, Syncs};
+use crate::edge::disk::{DataDirectory, DiskOptions, MEMBER, OWN, Relocation, Syncs, own_folder};
 use crate::edge::recovery::{self, Found, append_committed, recover_error};
 use crate::pure::cluster::survivors::{Survivor, Unfit, Verdict, judge};
 use crate::pure::cluster::{Member, context};
+use crate::pure::mvcc::{Access, LogCursor};
 use crate::pure::raft::{ConfChange, ConfChangeKind, EntryKind, MemberId};
 use crate::pure::types::Revision;
 use crate::pure::wal;
@@ -94,15 +95,16 @@ fn recover(folders: &[Place], is_agreed: bool) -> Result<(), String> {
     for (folder, resting) in found {
         println!("{}", folder.display());
         match look(&resting) {
-            Ok((survivor, revision)) => {
-                print!("{}", describe(&survivor, revision));
+            Ok((survivor, change)) => {
+                print!("{}", describe(&survivor));
                 survivors.push(survivor);
-                places.push((folder, resting, revision));
+                places.push((folder, resting, change));
             }
             Err(problem) => println!("  can't be used: {problem}"),
         }
     }
-    let verdict = judge(&survivors).map_err(|unfit| match unfit {
+    let told = |unfit| {
+        match unfit {
         Unfit::Nobody => {
             "none of these directories can be used. etchd inspect --export saves what can be read of one, or restore a backup"
                 .to_owned()
@@ -117,9 +119,28 @@ fn recover(folders: &[Place], is_agreed: bool) -> Result<(), String> {
             places[one].0.display(),
             places[other].0.display()
         ),
-    })?;
+        Unfit::Histories(one, other) => format!(
+            "{} and {} have different histories, so neither is the newer one. One of them is from before a restore or a recovery, \
+             which keep the ids. Nothing was changed: give only the directories that the cluster has used last",
+            places[one].0.display(),
+            places[other].0.display()
+        ),
+    }
+    };
+    let verdict = judge(&survivors).map_err(told)?;
+    if places.len() > 1 {
+        // Two histories can have numbers that fit. The data is read again, because that of all members may not fit into the memory.
+        let mut newest = read(&places[verdict.newest].1.data)?;
+        for (other, (survivor, (_, _, change))) in survivors.iter().zip(&places).enumerate() {
+            let in_newest = change_at(&mut newest, survivor.committed.1);
+            if change.is_some() && in_newest.is_some() && *change != in_newest {
+                return Err(told(Unfit::Histories(other, verdict.newest)));
+            }
+        }
+    }
     let survivor = &survivors[verdict.newest];
-    let (folder, resting, revision) = places.swap_remove(verdict.newest);
+    let revision = survivor.revision;
+    let (folder, resting, _) = places.swap_remove(verdict.newest);
     let Some(own) = survivor.members.iter().find(|member| member.id == survivor.id) else {
         return Err(format!("{} is that of a member that was removed from its cluster", folder.display()));
     };
@@ -144,20 +165,40 @@ fn recover(folders: &[Place], is_agreed: bool) -> Result<(), String> {
     Ok(())
 }
 
-/// Reads the data of a member, and returns its revision, too.
-fn look(resting: &Resting) -> Result<(Survivor, Revision), String> {
-    let contents = read(&resting.data)?;
+/// Reads the data of a member, and returns its last committed change, too.
+fn look(resting: &Resting) -> Result<(Survivor, Option<Vec<u8>>), String> {
+    let mut contents = read(&resting.data)?;
     if let Some(damage) = contents.lost.first().or(contents.mended.first()) {
         return Err(format!("it is damaged ({damage})"));
     }
     let identity = contents.identity.ok_or("it does not say whose it is")?;
     let members = contents.state.members().to_vec();
-    let survivor =
-        Survivor { id: identity.member_id, cluster: identity.cluster_id, last: contents.last, members };
-    Ok((survivor, contents.state.store().revision()))
+    let revision = contents.state.store().revision();
+    let committed = match contents.committed_revision {
+        Some(revision) => (contents.committed, revision),
+        None => (contents.last.1, revision),
+    };
+    let survivor = Survivor {
+        id: identity.member_id,
+        cluster: identity.cluster_id,
+        last: contents.last,
+        revision,
+        committed,
+        members,
+    };
+    Ok((survivor, change_at(&mut contents, committed.1)))
 }
 
-fn describe(survivor: &Survivor, revision: Revision) -> String {
+/// Returns the first record of a revision, unless a compaction may have removed some of them.
+fn change_at(contents: &mut Contents, revision: Revision) -> Option<Vec<u8>> {
+    let view = contents.state.store_mut().view();
+    let Access::Ready(record) = view.next_record(&mut LogCursor::at(revision)) else { return None };
+    let record = record.filter(|record| record.main() == revision && revision > view.compact_revision())?;
+    Some(record.stored_value().to_vec())
+}
+
+fn describe(survivor: &Survivor) -> String {
+    let revision = survivor.revision;
     let own = survivor.members.iter().find(|member| member.id == survivor.id);
     let name = own.map_or_else(|| format!("{:x}", survivor.id), shown);
     let (term, index) = survivor.last;
@@ -187,7 +228,13 @@ fn losses(verdict: &Verdict) -> String {
 
 /// Notes in the log of the member that all others have left its cluster.
 fn leave_others(folder: &Path, log: &Path, own: &Member, others: &[&Member]) -> Result<(), String> {
-    let wal_dir = Some(log.to_owned()).filter(|log| *log != folder.join("etchd").join("log"));
+    let wal_dir = Some(log.to_owned()).filter(|log| *log != own_folder(folder).join("log"));
+    // A copy that has followed the link has the data twice, and the two must not come to differ.
+    if folder.join(MEMBER).join(OWN).exists() {
+        let relocated =
+            Relocation::begin(folder).and_then(|found| found.map(Relocation::carry_out).transpose());
+        relocated.map_err(|error| error.to_string())?;
+    }
     let options = DiskOptions { data_dir: folder.to_owned(), wal_dir, syncs: Syncs::On };
     let data = DataDirectory::open(&options).map_err(|error| error.to_string())?;
     let found =

@@ -248,6 +248,7 @@ impl Findings {
             identity: log.identity,
             last,
             committed: log.hard_state.commit.max(applied),
+            committed_revision: None,
             lost,
             mended,
         }

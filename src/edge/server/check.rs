@@ -3,20 +3,20 @@
 //! Always true: no file is written, nobody is served, and no other machine is asked, except for the addresses of
 //! names in `--initial-cluster`. Everything is judged by the code that a start runs.
 
-use std::fs::{self, File};
+use std::fs::File;
 use std::os::fd::AsFd;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 use serde_json::{Map, Value as Json, json};
 
 use super::program::{Exit, print};
 use crate::edge::config::options::{Form, Options};
 use crate::edge::config::{Config, settings};
-use crate::edge::disk::{MEMBER, is_in_use};
+use crate::edge::disk::{MEMBER, bytes_below, has_former_layout, is_in_use};
 use crate::edge::entrance;
 use crate::edge::inspect::{self, Found};
 use crate::edge::log::LogOutput;
-use crate::edge::{system, tls};
+use crate::edge::{memory, system, tls};
 use crate::limits::files::RESERVE_BYTES;
 use crate::limits::log::SEGMENT_BYTES_FIRST;
 
@@ -63,6 +63,9 @@ fn judge(config: &Config) -> Report {
     let is_new = check_data(config, &mut report);
     if is_new {
         check_members(config, &mut report);
+    }
+    if let Some(warning) = memory::quota_warning(config.sequencer.quota_bytes, memory::measure().limit) {
+        report.add(WARNING, warning);
     }
     let is_running = is_in_use(&config.storage.data_dir);
     if is_running {
@@ -134,6 +137,9 @@ fn check_data(config: &Config, report: &mut Report) -> bool {
         Ok(Found::Nothing) => ("none yet: a start makes a new member".to_owned(), 0, true),
     };
     report.add("data", format!("{}: {text}", folder.display()));
+    if has_former_layout(folder) {
+        report.add(WARNING, "a start moves the data from etchd to member/etchd if it can: backups of the folder etchd have to change");
+    }
     if config.cluster.force_new_cluster && !is_new {
         report.add(
             WARNING,
@@ -186,23 +192,9 @@ fn folder_of(path: &Path) -> &Path {
     path.parent().filter(|folder| !folder.as_os_str().is_empty()).unwrap_or(Path::new("."))
 }
 
-/// The bytes of all files in a folder and below it. Files that can't be read count as empty.
-fn bytes_below(folder: &Path) -> u64 {
-    let (mut folders, mut bytes): (Vec<PathBuf>, u64) = (vec![folder.to_owned()], 0);
-    while let Some(folder) = folders.pop() {
-        for entry in fs::read_dir(folder).into_iter().flatten().flatten() {
-            match entry.metadata() {
-                Ok(metadata) if metadata.is_dir() => folders.push(entry.path()),
-                Ok(metadata) => bytes += metadata.len(),
-                Err(_) => {}
-            }
-        }
-    }
-    bytes
-}
-
 #[cfg(test)]
 mod tests {
+    use std::fs;
     use std::net::TcpListener;
     use std::time::Duration;
 
@@ -220,6 +212,7 @@ mod tests {
             .expect("it is written");
         let flags = format!(
             "--data-dir={folder}/data --listen-peer-urls=http://127.0.0.1:0 --listen-client-urls=https://127.0.0.1:0 \
+             --quota-backend-bytes=1000000 \
              --advertise-client-urls=https://127.0.0.1:0 --cert-file={folder}/own.crt --key-file={folder}/own.key",
             folder = scratch.0.display()
         );
@@ -239,7 +232,7 @@ mod tests {
         let scratch = Scratch::new("check-forced");
         let warnings = |folder: &str, forced: bool| {
             let flags = format!(
-                "--data-dir={folder} --force-new-cluster={forced} --listen-peer-urls=http://127.0.0.1:0 \
+                "--data-dir={folder} --force-new-cluster={forced} --quota-backend-bytes=1000000 --listen-peer-urls=http://127.0.0.1:0 \
                  --listen-client-urls=http://127.0.0.1:0 --advertise-client-urls=http://127.0.0.1:0"
             );
             let flags: Vec<String> = flags.split_whitespace().map(str::to_owned).collect();

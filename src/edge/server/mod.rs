@@ -39,7 +39,7 @@ use crate::edge::shard::{Links, Loop, Stopped};
 use crate::edge::signals::{self, Signals};
 use crate::edge::start::{DAMAGED_ADVICE, PEER_ADDRESS, StartError, Stop};
 use crate::edge::status::metrics::Feature;
-use crate::edge::{profile, system, tls, traces};
+use crate::edge::{memory, profile, system, tls, traces};
 use crate::limits;
 use crate::pure::api::log_payload::RequestIds;
 use crate::pure::cluster::ETCD_VERSION;
@@ -105,6 +105,9 @@ pub fn serve(config: Config) -> Result<Stop, StartError> {
             advice: "raise the limit of processes".to_owned(),
         })?;
     }
+    if let Some(warning) = memory::quota_warning(config.sequencer.quota_bytes, memory::measure().limit) {
+        tracing::warn!("{warning}");
+    }
     let mut process = Process { config, connections_max, cpus };
     let (mut entrance, mut loaded) = (None, None);
     if import::has_received(&process.config) {
@@ -112,7 +115,7 @@ pub fn serve(config: Config) -> Result<Stop, StartError> {
         entrance = Some(Entrance::go_on(&process.config, connections_max, Vec::new(), false)?);
     }
     loop {
-        import::prepare_data_dir(&process.config)?;
+        import::prepare_data_dir(&process.config, entrance.is_some())?;
         match live(&mut process, entrance, loaded)? {
             Ended::Stopped(stop) => {
                 traces::finish();
@@ -350,6 +353,7 @@ fn run_member<I: HostIo>(
     parts.iter_mut().for_each(|parts| parts.secure.clone_from(&secure));
     let (mut core, others) = threads.assign(io, parts);
     core.sequencer().node.set_policy(config.sequencer.policy(has_data, leaves_others));
+    core.sequencer().memory = Some(memory::Gauge::default());
     let waker = core.io().waker();
     let loaded = Rc::new(Cell::new(None));
     core.restart_when(prepared(config.clone(), waker, Rc::clone(&loaded)));

@@ -177,6 +177,19 @@ pub(super) fn log(report: &Report, own: &Identity, compacting: Duration) {
             }
         ),
         Report::DiskHasRoom => tracing::info!("there is space on the disk again"),
+        Report::MemoryFull(memory) => tracing::warn!(
+            mib_used = memory.used >> 20,
+            mib_limit = memory.limit >> 20,
+            what_to_do = "raise the limit of memory, or delete keys and compact",
+            "no space in memory: until there is, this member refuses what would add to the data; reads, deletes and compactions work"
+        ),
+        Report::MemoryHasRoom => tracing::info!("there is space in memory again"),
+        Report::LearnerOverQuota { bytes, quota } => tracing::warn!(
+            bytes,
+            quota_size_bytes = quota,
+            what_to_do = "raise --quota-backend-bytes before this member is promoted",
+            "the data is larger than the quota of this learner, which goes on; with a vote it would raise NOSPACE for the whole cluster"
+        ),
         Report::SlowApply { operation, took } => {
             tracing::warn!(took = %go_duration(*took), request = operation, "apply request took too long");
         }

@@ -8,6 +8,7 @@ use super::slot::mark_interested;
 use super::{ShardSlot, Stopped};
 use crate::edge::clock::Clock;
 use crate::edge::io::{AlignedBuffer, FileError, Io};
+use crate::edge::memory::Gauge;
 use crate::edge::mesh::{Publisher, Receiver, Sender};
 use crate::edge::status::metrics::DiskCounts;
 use crate::edge::{heap, system};
@@ -33,6 +34,8 @@ pub struct Sequencer {
     pub node: Node,
     /// The connections to other members. A member that will always be alone has none.
     pub(crate) links: Option<Links>,
+    /// Measures the memory. A member that shares its process with others has none.
+    pub(crate) memory: Option<Gauge>,
     pub(super) is_removed: bool,
     leaderless: Leaderless,
     publisher: Publisher<View, Vec<Retired>>,
@@ -69,6 +72,7 @@ impl Sequencer {
         Sequencer {
             node,
             links: None,
+            memory: None,
             is_removed: false,
             leaderless: Leaderless::default(),
             publisher,
@@ -95,6 +99,9 @@ impl Sequencer {
         slots: &[ShardSlot],
         to_wake: &mut [bool],
     ) -> bool {
+        if let Some(gauge) = &mut self.memory {
+            self.node.watch_memory(now, || gauge.measure(now));
+        }
         for mailbox in &mut self.requests {
             for _ in 0..limits::request::PROPOSALS_OUTSTANDING_MAX {
                 let Some(request) = mailbox.receive() else { break };

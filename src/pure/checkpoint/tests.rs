@@ -63,6 +63,26 @@ impl Disk {
         assert_eq!(durable, 1, "one checkpoint was under way");
     }
 
+    fn bytes(&self) -> usize {
+        self.0.values().map(Vec::len).sum()
+    }
+
+    /// Carries out all remaining jobs on a disk of so many bytes, and returns how the checkpoint has ended.
+    fn finish_within(&mut self, checkpointer: &mut Checkpointer, capacity: usize) -> Done {
+        let mut ended = Done::Step;
+        while let Some(job) = checkpointer.poll_job() {
+            let mut after = self.clone();
+            after.carry_out(job);
+            let has_room = after.bytes() <= capacity.max(self.bytes());
+            if has_room {
+                *self = after;
+            }
+            let done = checkpointer.handle_done(if has_room { Ok(()) } else { Err(NoSpace) });
+            ended = if done == Done::Step { ended } else { done };
+        }
+        ended
+    }
+
     fn restore(&self) -> Result<Restored, Damage> {
         let names = self.names();
         let Some(newest) = Restore::newest(&names) else {
@@ -176,6 +196,90 @@ fn what_is_restored_looks_and_goes_on_the_same() {
         assert_eq!(on_disk as u64, bytes.total, "seed {seed}");
         assert_eq!(disk.restore().expect("whole").store.bytes(), bytes);
     }
+}
+
+/// Deletes that are spread over all segments leave no file without live records.
+#[test]
+fn a_store_that_has_filled_its_disk_shrinks_in_steps() {
+    let (mut disk, mut checkpointer, mut store) = (Disk::default(), Checkpointer::default(), Store::new(1));
+    store.set_segment_bytes(50_000);
+    let keys = || (0..2_000).map(|number| (number % 10, format!("{number}").into_bytes()));
+    keys().for_each(|(_, key)| _ = (store.put(&key, &[b'v'; 1_000], 0), store.end_txn()));
+    checkpointer.begin(snapshot(&mut store, Replicated::default(), 1));
+    disk.finish(&mut checkpointer);
+    let capacity = disk.bytes() + 150_000;
+    let mut checkpoints = 0;
+    // The second compaction comes while segments of the first still wait.
+    for (tenths, most) in [(0..6, 2), (6..7, 20)] {
+        keys().filter(|(tenth, _)| tenths.contains(tenth)).for_each(|(_, key)| _ = store.delete(&key));
+        let revision = store.end_txn();
+        store.compact(revision);
+        while store.clean(revision, true, &mut Work::new(1_000)) != Step::Done(()) {}
+        for _ in 0..most {
+            checkpoints += 1;
+            checkpointer.begin(snapshot(&mut store, Replicated::default(), 1 + checkpoints));
+            match disk.finish_within(&mut checkpointer, capacity) {
+                Done::Durable(_) => store.keep_originals(|file| checkpointer.has_file(file)),
+                Done::TooLarge => continue,
+                other => panic!("{other:?} at checkpoint {checkpoints}"),
+            }
+            assert!(
+                seen(&disk.restore().expect("is whole").store.view()) == seen(&store.view()),
+                "{checkpoints}"
+            );
+            if !checkpointer.is_stepping() {
+                break;
+            }
+        }
+        assert_eq!(checkpointer.is_stepping(), tenths.start == 0, "after {checkpoints} checkpoints");
+    }
+    assert!(disk.bytes() < capacity * 2 / 5, "{} of {capacity}", disk.bytes());
+    assert_eq!(disk.restore().expect("is whole").store.bytes(), store.bytes());
+}
+
+/// Records die, and segments are rewritten again or found damaged, while their originals stand in for them.
+#[test]
+fn originals_stand_in_for_segments_without_room() {
+    let mut stood_in = 0;
+    for seed in 0..4 {
+        let mut prng = Prng::new(seed);
+        let (mut disk, mut checkpointer, mut store) =
+            (Disk::default(), Checkpointer::default(), Store::new(1));
+        store.set_segment_bytes(1_500);
+        for round in 1..100 {
+            for _ in 0..prng.below(30) {
+                let key = format!("{}", prng.below(200));
+                if prng.chance(1, 4) {
+                    store.delete(key.as_bytes());
+                } else {
+                    store.put(key.as_bytes(), &vec![b'v'; prng.below(100) as usize], 0);
+                }
+                store.end_txn();
+            }
+            if store.revision() > store.compact_revision() {
+                store.compact(store.revision());
+            }
+            let mut slice = Work::new(prng.below(1_500) as u32);
+            assert_ne!(store.clean(store.compact_revision(), prng.chance(1, 2), &mut slice), Step::Pending);
+            drop(store.take_retired());
+            if let Some(name @ FileName::Records(file)) =
+                disk.names().into_iter().nth(prng.below(100) as usize)
+            {
+                disk.0.get_mut(&name).expect("is listed").fill(0);
+                store.replace_file(file);
+            }
+            checkpointer.begin(snapshot(&mut store, Replicated::default(), round));
+            let capacity = disk.bytes() + prng.below(30_000) as usize;
+            if let Done::Durable(_) = disk.finish_within(&mut checkpointer, capacity) {
+                store.keep_originals(|file| checkpointer.has_file(file));
+                let mut again = disk.restore().expect("no damaged file is named").store;
+                assert!(seen(&again.view()) == seen(&store.view()), "seed {seed}, round {round}");
+                assert_eq!(again.bytes().retained, store.bytes().retained, "seed {seed}, round {round}");
+                stood_in += u32::from(checkpointer.is_stepping());
+            }
+        }
+    }
+    assert!(stood_in > 20, "{stood_in}");
 }
 
 fn auth(is_enabled: bool) -> Auth {

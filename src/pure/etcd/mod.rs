@@ -11,6 +11,7 @@ pub mod import;
 pub mod membership;
 pub mod received;
 pub mod schema;
+mod size;
 pub mod snap;
 pub mod snapshot;
 pub mod source;

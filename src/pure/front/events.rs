@@ -64,7 +64,7 @@ fn may_go_first(Client { context, connection, view }: &Client<'_>) -> bool {
         Upcoming::Rpc { route, bytes: ..=limits::shares::URGENT_BYTES_MAX } => {
             match Rpc::ALL[usize::from(route)] {
                 Rpc::DeleteRange | Rpc::Compact | Rpc::Alarm => {
-                    view.full_disk.is_some() || view.alarms.refuse_more().is_some()
+                    view.is_full() || view.alarms.refuse_more().is_some()
                 }
                 rpc => is_sign_of_life(rpc),
             }

@@ -80,6 +80,7 @@ fn view(store: &mut Store) -> View {
         is_learner: false,
         is_left_behind: false,
         full_disk: None,
+        full_memory: None,
         local_read_ok: true,
         alarms: Alarms::default(),
         hashes: Arc::default(),

@@ -28,6 +28,7 @@ use crate::pure::types::Revision;
 use crate::stdx::append::Appender;
 use crate::stdx::work::{Step, Work};
 
+use super::origin::Origin;
 use super::records::RecordRef;
 use super::segments::{LogCursor, Position, Segment};
 use super::store::Store;
@@ -77,6 +78,8 @@ struct Rewrite {
     first: Option<(Position, u32)>,
     /// The number of the output's file.
     file: u64,
+    /// Where the output's records come from. It is `None` if one of these files may be damaged.
+    origin: Option<Origin>,
     /// Where the scan goes on afterwards.
     scan: Scan,
 }
@@ -90,6 +93,11 @@ impl Cleaner {
     /// The floor of the last pass that was completed.
     pub fn cleaned(&self) -> Revision {
         self.cleaned
+    }
+
+    /// Makes sure that no file stands in for the segment that is being written.
+    pub fn distrust_originals(&mut self) {
+        self.rewrite.iter_mut().for_each(|rewrite| rewrite.origin = None);
     }
 
     pub fn take_detached(&mut self) -> Vec<Chain> {
@@ -192,8 +200,16 @@ impl Store {
         let (output, file) = self.log.begin_segment(retained as usize, false);
         let scan = Scan { from, ..scan };
         self.cleaner.scan = None;
-        self.cleaner.rewrite =
-            Some(Rewrite { inputs, input: 0, offset: HEADER_BYTES, output, first: None, file, scan });
+        self.cleaner.rewrite = Some(Rewrite {
+            inputs,
+            input: 0,
+            offset: HEADER_BYTES,
+            output,
+            first: None,
+            file,
+            origin: Some(Origin::default()),
+            scan,
+        });
     }
 
     /// The neighbouring segments at the scan's place that fit into one segment, and where the scan goes on.
@@ -258,6 +274,9 @@ impl Store {
             }
         };
         let to = Addr::new(number, rewrite.output.append(&[record.bytes()]));
+        if let Some(origin) = &mut rewrite.origin {
+            self.log.note_copy(segment, from.offset(), to.offset(), origin);
+        }
         // A retained record has no slot if a later change of the same transaction took the slot.
         if let Some(entry) = entry {
             let (_, chunks) = entry.entry().swing(record.main(), from, to);
@@ -270,8 +289,10 @@ impl Store {
         let rewrite = self.cleaner.rewrite.take().expect("the caller looked");
         assert_eq!(rewrite.output.room(), 0, "what was counted as retained was retained");
         let buffer = Arc::clone(rewrite.output.buffer());
-        let output =
-            rewrite.first.map(|(first, number)| (first, Segment { buffer, number, file: rewrite.file }));
+        let origin = rewrite.origin.unwrap_or_default();
+        let output = rewrite
+            .first
+            .map(|(first, number)| (first, Segment { buffer, number, file: rewrite.file }, origin));
         let garbage = self.log.replace(&rewrite.inputs, output);
         garbage.into_iter().for_each(|g| self.holds.discard(g));
         self.cleaner.scan = Some(rewrite.scan);

@@ -13,6 +13,7 @@ mod holds;
 mod index;
 mod keys;
 mod load;
+mod origin;
 mod pages;
 mod range;
 mod records;
@@ -34,6 +35,7 @@ pub use load::{
     CheckedImage, Cut, ForeignLog, ForeignRecord, Loader, LostRecords, Marks, SalvagedSegment,
     ScannedSegment, SegmentDamage, SegmentScan, Unfit, salvage_segment,
 };
+pub use origin::Original;
 pub use range::RangeWalk;
 pub use records::RecordRef;
 pub use segments::{LogCursor, SealedSegment};

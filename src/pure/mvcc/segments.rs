@@ -13,6 +13,7 @@ use crate::pure::types::Revision;
 use crate::stdx::append::{AppendBuf, Appender, Directory, PageSource};
 use crate::stdx::cow::{Map, Weigh};
 
+use super::origin::{Origin, Original};
 use super::records::{self, Change, RecordRef};
 use super::versions::Garbage;
 use super::{Addr, Bytes};
@@ -194,6 +195,8 @@ struct Dead {
     /// The number of records in the segment that a put wrote over a live key, less the number of its other records. Cleaning
     /// and loading leave it at 0.
     update_surplus: i64,
+    /// The files in which its records have to die, too.
+    origin: Origin,
 }
 
 /// A segment as a checkpoint names it. It does not grow any more.
@@ -208,6 +211,8 @@ pub struct SealedSegment {
     /// True if most of its records are updates. A key that was changed once is usually changed again, and cleaning moves the
     /// records that stay to another segment.
     pub is_short_lived: bool,
+    /// The segments that cleaning has made it of, if any. Their files can stand in for its own.
+    pub originals: Vec<Original>,
 }
 
 /// All segments, and the end of the log.
@@ -317,6 +322,7 @@ impl Log {
         let dead = &mut self.dead[addr.number() as usize];
         dead.bytes += length as u64;
         Arc::make_mut(dead.records.get_or_insert_default()).mark(addr.offset());
+        dead.origin.kill(addr.offset());
         self.bytes_dead += length as u64;
         assert!(self.bytes_dead <= self.bytes_total, "records die once");
     }
@@ -350,6 +356,7 @@ impl Log {
             image: Arc::clone(&segment.buffer),
             dead: self.dead[segment.number as usize].records.clone(),
             is_short_lived: self.dead[segment.number as usize].update_surplus > 0,
+            originals: self.dead[segment.number as usize].origin.originals.clone(),
         };
         self.table.iter().map(|(_, segment)| seal(segment)).collect()
     }
@@ -367,7 +374,7 @@ impl Log {
         let segment = Segment { buffer: Arc::clone(buffer), number, file };
         self.bytes_total += segment.record_bytes();
         self.bytes_dead += dead_bytes;
-        self.dead[number as usize] = Dead { bytes: dead_bytes, records: dead, update_surplus: 0 };
+        self.dead[number as usize] = Dead { bytes: dead_bytes, records: dead, ..Dead::default() };
         assert!(self.table.insert(first, segment).is_none(), "positions are disjoint");
     }
 
@@ -395,8 +402,39 @@ impl Log {
         Log { end, next_file, bytes_total, ..self }
     }
 
+    /// Notes in `origin` that the record at `offset` of a segment was copied to `in_copy`.
+    pub fn note_copy(&self, segment: &Segment, offset: usize, in_copy: usize, origin: &mut Origin) {
+        let dead = &self.dead[segment.number as usize];
+        match dead.origin.find(offset) {
+            Some((original, offset)) => origin.add(in_copy, original, offset),
+            None => {
+                let (file, bytes) = (segment.file, segment.buffer.len() as u64);
+                origin.add(in_copy, &Original { file, bytes, dead: dead.records.clone() }, offset);
+            }
+        }
+    }
+
+    /// Forgets the originals of each segment for which the file of one of them can't be used.
+    pub fn keep_originals(&mut self, is_usable: impl Fn(u64) -> bool) {
+        let is_lost =
+            |dead: &&mut Dead| !dead.origin.originals.iter().all(|original| is_usable(original.file));
+        self.dead.iter_mut().filter(is_lost).for_each(|dead| dead.origin = Origin::default());
+    }
+
+    /// The bytes of the segments that have no file, and no originals with files.
+    pub fn unwritten_bytes(&self, has_file: impl Fn(u64) -> bool) -> u64 {
+        let is_written = |segment: &Segment| {
+            let originals = &self.dead[segment.number as usize].origin.originals;
+            has_file(segment.file)
+                || !originals.is_empty() && originals.iter().all(|original| has_file(original.file))
+        };
+        let unwritten = self.table.iter().filter(|(_, segment)| !is_written(segment));
+        unwritten.map(|(_, segment)| segment.buffer.len() as u64).sum()
+    }
+
     /// Assigns a new file to the segment with this file, if the segment still exists.
     pub fn replace_file(&mut self, file: u64) {
+        self.keep_originals(|original| original != file);
         let Some((first, segment)) = self.table.iter().find(|(_, segment)| segment.file == file) else {
             return;
         };
@@ -414,7 +452,7 @@ impl Log {
     pub fn replace(
         &mut self,
         inputs: &[(Position, Segment)],
-        output: Option<(Position, Segment)>,
+        output: Option<(Position, Segment, Origin)>,
     ) -> Vec<Garbage> {
         let mut garbage = Vec::with_capacity(inputs.len());
         for (first, segment) in inputs {
@@ -427,7 +465,8 @@ impl Log {
             self.retiring.push_back(segment.number);
             garbage.push(Garbage::Segment { directory: Arc::clone(&self.directory), number: segment.number });
         }
-        if let Some((first, segment)) = output {
+        if let Some((first, segment, origin)) = output {
+            self.dead[segment.number as usize].origin = origin;
             self.bytes_total += segment.record_bytes();
             assert!(self.table.insert(first, segment).is_none(), "positions are disjoint");
         }

@@ -317,6 +317,17 @@ impl Store {
     /// Assigns a new file to the segment whose file is damaged. The next checkpoint writes it.
     pub fn replace_file(&mut self, file: u64) {
         self.log.replace_file(file);
+        self.cleaner.distrust_originals();
+    }
+
+    /// Forgets where cleaning has copied records from, unless these files still exist.
+    pub fn keep_originals(&mut self, has_file: impl Fn(u64) -> bool) {
+        self.log.keep_originals(has_file);
+    }
+
+    /// The bytes of records that a checkpoint has to write at least.
+    pub fn unwritten_bytes(&self, has_file: impl Fn(u64) -> bool) -> u64 {
+        self.log.unwritten_bytes(has_file)
     }
 
     /// The floor up to which cleaning is complete, -1 if there was no compaction.

@@ -144,9 +144,9 @@ impl Membership {
     /// Lets this learner get its vote as soon as it has applied everything that is committed now. The learner
     /// proposes this itself. The leader would accept such a request only from a user with the permission, and
     /// a member is not a user.
-    pub(super) fn ask_for_vote(&mut self, core: &Core, reads: &mut ReadIndex) {
+    pub(super) fn ask_for_vote(&mut self, core: &Core, reads: &mut ReadIndex, lacks_room: bool) {
         let is_learner = core.raft.conf_state().learners.contains(&core.own_id());
-        if !core.policy.asks_for_vote || !is_learner || !core.is_ready() || !core.has_leader() {
+        if !core.policy.asks_for_vote || !is_learner || !core.is_ready() || !core.has_leader() || lacks_room {
             self.vote_at = None;
         } else if self.vote_at.is_none_or(|at| at <= core.now) {
             // The read and the change that follow always end, and then set the time for the next attempt.

@@ -65,6 +65,7 @@ pub use messages::{Ask, Asker, FromSequencer, Proposal, Refusal, Reply, Ticket, 
 pub use reports::{Compared, Disk, Report};
 pub use settings::{AccessLogSettings, AutoCompaction, LogLevel, Settings, SettingsChange};
 pub use stages::Stages;
+pub use storage::MemoryUse;
 #[cfg(any(test, feature = "testing"))]
 pub use testing::{Queues, Testing};
 pub use view::View;
@@ -263,7 +264,7 @@ impl Node {
             self.install.answer(core, &message);
             return Ok(());
         }
-        if self.membership.take_own_removal(core, &message) {
+        if self.membership.take_own_removal(core, &message) || !self.storage.takes(core, &message) {
             return Ok(());
         }
         let acknowledged = message.commit;
@@ -371,6 +372,14 @@ impl Node {
     pub fn handle_file_done(&mut self, token: JobToken, result: Result<(), NoSpace>, now: Monotonic) {
         self.core.now = now;
         self.storage.file_done(&mut self.core, token, result);
+    }
+
+    /// Calls `measure` if the memory of the process has to be measured. Without such calls the memory counts as endless.
+    pub fn watch_memory(&mut self, now: Monotonic, measure: impl FnOnce() -> MemoryUse) {
+        if self.storage.wants_memory_measured(&self.core, now) {
+            self.core.now = now;
+            self.storage.memory_measured(&mut self.core, measure());
+        }
     }
 
     /// The next log write. Returns `None` if there is nothing to write, if another write has not ended, or if
@@ -500,6 +509,7 @@ impl Node {
             is_learner: core.raft.conf_state().learners.contains(&core.own_id()),
             is_left_behind: self.storage.is_left_behind(core),
             full_disk: self.storage.full_disk(),
+            full_memory: self.storage.memory_shortage(),
             local_read_ok: core.raft.reads_locally(),
             tokens: self.tokens.table().clone(),
             alarms: core.applier.alarms().clone(),
@@ -635,7 +645,7 @@ impl Node {
         let core = &mut self.core;
         self.leader_queries.turn(core, &mut self.leases, &mut self.read_index, &mut self.membership);
         self.membership.turn(core);
-        self.membership.ask_for_vote(core, &mut self.read_index);
+        self.membership.ask_for_vote(core, &mut self.read_index, self.storage.is_unfit_to_vote(core));
         self.versions.turn(core);
         self.corruption.turn(core, &mut self.hashes);
         let late = self.read_index.turn(core);
@@ -671,7 +681,7 @@ impl Node {
                 RaftEffect::LeaderChanged { term, leader } => self.leader_changed(term, leader),
             }
         }
-        self.storage.log.request_segments(&mut self.core);
+        self.storage.request_segments(&mut self.core);
     }
 
     /// Handles the progress of the log on the disk.

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::settings::{AutoCompaction, Settings};
+use super::storage::MemoryUse;
 use crate::pure::api::responses::AlarmMember;
 use crate::pure::apply::ApplyError;
 use crate::pure::cluster::Member;
@@ -101,6 +102,17 @@ pub enum Report {
     },
     /// There is room on the disk again.
     DiskHasRoom,
+    /// The memory is so short that nothing is added to the data.
+    MemoryFull(MemoryUse),
+    /// There is enough memory again.
+    MemoryHasRoom,
+    /// The data is larger than the quota of this member, which has no vote and goes on.
+    LearnerOverQuota {
+        /// Bytes of all records.
+        bytes: u64,
+        /// The quota in bytes.
+        quota: u64,
+    },
     /// An entry took too long to be applied.
     SlowApply {
         /// The operation's name, such as `Txn`.

@@ -18,6 +18,7 @@ use crate::pure::wal::{self, Identity, Outcome as WalOutcome, Recovery, Recovery
 use crate::stdx::append::PageSource;
 
 mod policies;
+mod room;
 mod told;
 
 const MEMBER: u64 = 7;

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use super::reports::Disk;
 use super::settings::Settings;
+use super::storage::MemoryUse;
 use crate::pure::api::responses::AlarmMember;
 use crate::pure::apply::alarms::kind;
 use crate::pure::apply::{Alarms, Applier};
@@ -46,6 +47,8 @@ pub struct View {
     pub is_left_behind: bool,
     /// The disk of this member that has no room, if there is one.
     pub full_disk: Option<Disk>,
+    /// The memory of this member, if it has no room.
+    pub full_memory: Option<MemoryUse>,
     /// True if a read of this view is linearizable without a round of messages. That is so if this member is
     /// the only voter, leads, and has applied an entry of its own term. Before that entry, the view may lack
     /// something that clients were told.
@@ -85,6 +88,7 @@ impl View {
             is_learner: false,
             is_left_behind: false,
             full_disk: None,
+            full_memory: None,
             local_read_ok: false,
             tokens: TokenTable::default(),
             alarms: state.alarms().clone(),
@@ -96,16 +100,18 @@ impl View {
         }
     }
 
-    /// The alarms of one kind, or all of them, as the member `own` shows them. Its full disk is shown like the alarm that etcd
+    /// True if a disk or the memory of this member has no room.
+    pub fn is_full(&self) -> bool {
+        self.full_disk.is_some() || self.full_memory.is_some()
+    }
+
+    /// The alarms of one kind, or all of them, as the member `own` shows them. Its full disk or memory is shown like the alarm that etcd
     /// raises when there is no space, because operators and their tools look for that one. It refuses nothing in other
     /// members, and ends by itself.
     pub fn shown_alarms(&self, own: u64, of_kind: i32) -> Vec<AlarmMember> {
         let mut alarms = self.alarms.list(of_kind);
         let full = AlarmMember { member_id: own, alarm: kind::NO_SPACE };
-        if self.full_disk.is_some()
-            && [kind::NONE, kind::NO_SPACE].contains(&of_kind)
-            && !alarms.contains(&full)
-        {
+        if self.is_full() && [kind::NONE, kind::NO_SPACE].contains(&of_kind) && !alarms.contains(&full) {
             alarms.push(full);
         }
         alarms

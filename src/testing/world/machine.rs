@@ -170,7 +170,7 @@ impl Machine {
             done => done,
         };
         match job {
-            FileJob::MakeLogSegment { number, bytes, recycled: None } => {
+            FileJob::MakeLogSegment { number, bytes, recycled: None, .. } => {
                 self.make_segment(&segment_name(number), bytes)
             }
             FileJob::MakeLogSegment { number, recycled: Some(old), .. } => {

@@ -32,6 +32,7 @@ fn view(store: &mut Store, leases: &LeaseTable) -> View {
         is_learner: false,
         is_left_behind: false,
         full_disk: None,
+        full_memory: None,
         local_read_ok: true,
         alarms: Default::default(),
         hashes: Default::default(),

@@ -39,6 +39,12 @@ pub fn status(request: &mut Request<'_>) -> HandlerResult {
         };
         format!("no space on the disk of {disk}: at least {} MiB have to be free", ROOM_AGAIN_BYTES >> 20)
     });
+    let full_memory = view.full_memory.map(|memory| {
+        format!(
+            "no space in memory: the data has come close to the {} MiB that the process may have",
+            memory.limit >> 20
+        )
+    });
     let response = StatusResponse {
         header: admitted.newest_header(),
         version: config.version.to_owned(),
@@ -51,6 +57,7 @@ pub fn status(request: &mut Request<'_>) -> HandlerResult {
             .into_iter()
             .chain(alarms.iter().map(ToString::to_string))
             .chain(full_disk)
+            .chain(full_memory)
             .collect(),
         db_size_in_use: signed(view.db_bytes_in_use.max(EMPTY_BYTES)),
         is_learner: view.is_learner,
@@ -76,7 +83,7 @@ pub fn alarm(request: &mut Request<'_>) -> HandlerResult {
     let mut admitted = request.admit(wanted)?;
     match alarm.action {
         // A member with a full disk may get nothing into its log, and shows an alarm that the others do not have.
-        action::GET if admitted.view.local_read_ok || admitted.view.full_disk.is_some() => {
+        action::GET if admitted.view.local_read_ok || admitted.view.is_full() => {
             let alarms = admitted.view.shown_alarms(admitted.context.config.member_id, alarm.alarm);
             let response = AlarmResponse { header: admitted.newest_header(), alarms: &alarms };
             Ok(admitted.answer(&response))

@@ -36,7 +36,7 @@ pub struct Checkpoints {
     retry_at: Option<Monotonic>,
     /// The time at which a checkpoint becomes due if the log is not written until then.
     pause_at: Option<Monotonic>,
-    /// True if there was no room for the last checkpoint that has ended.
+    /// True if there was no room for the last checkpoint that has ended, or for all that it could have written.
     lacks_room: bool,
     /// True if a checkpoint has to be made even if the log has not grown.
     is_wanted: bool,
@@ -91,6 +91,15 @@ impl Checkpoints {
     /// True if there was no room for the last checkpoint that has ended.
     pub(super) fn lacks_room(&self) -> bool {
         self.lacks_room
+    }
+
+    /// The bytes that a new segment of the log has to leave free. A log that took the room for the records which only it holds could
+    /// never shrink. If the checkpoint does not fit anyway, the log comes first, because deletes need it.
+    pub(super) fn owed_bytes(&self, core: &Core, log: &Log) -> u64 {
+        if self.lacks_room || !log.writer.would_release(log.writer.start_after(core.applied)) {
+            return 0;
+        }
+        core.applier.store().unwritten_bytes(|file| self.writer.has_file(file))
     }
 
     /// Tries again at once to make a checkpoint that had no room, because there may be room now.
@@ -164,6 +173,12 @@ impl Checkpoints {
         });
     }
 
+    /// Lets the next checkpoint follow at once, and the clients of this one wait for it.
+    fn go_on(&mut self) {
+        self.waiting.append(&mut self.served);
+        self.want();
+    }
+
     /// Handles the end of a step of the current checkpoint.
     ///
     /// # Errors
@@ -177,15 +192,24 @@ impl Checkpoints {
         match self.writer.handle_done(result) {
             Done::Step => Ok(()),
             Done::Durable(start) => {
-                self.lacks_room = false;
+                core.applier.store_mut().keep_originals(|file| self.writer.has_file(file));
+                self.lacks_room = self.writer.is_stepping();
                 log.writer.release(start);
                 // The next segment may be one of those that were released.
                 log.retry_segment_now(core.now);
-                if !self.served.is_empty() {
+                if !self.served.is_empty() || self.lacks_room {
                     log.writer.give_back_spares();
+                }
+                if self.lacks_room {
+                    self.go_on();
                 }
                 core.report(Report::Checkpointed { applied: self.applied });
                 Ok(())
+            }
+            Done::TooLarge => {
+                self.lacks_room = true;
+                self.go_on();
+                Err(NoSpace)
             }
             Done::NoSpace => {
                 self.lacks_room = true;

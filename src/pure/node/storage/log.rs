@@ -62,11 +62,15 @@ impl Log {
         self.writer.append(persist.ticket, Some(persist.hard_state), persist.entries);
     }
 
-    /// Requests the segments that the log is going to need.
-    pub fn request_segments(&mut self, core: &mut Core) {
+    /// Requests the segments that the log is going to need. `owed` gives the bytes that a new one has to leave free.
+    pub(super) fn request_segments(&mut self, core: &mut Core, owed: impl Fn(&Core, &Log) -> u64) {
         while let Some(need) = self.writer.poll_segment() {
             let NeedSegment { number, bytes, recycled } = need;
-            core.start_job(JobToken::LogSegment(number), FileJob::MakeLogSegment { number, bytes, recycled });
+            let leaves = if recycled.is_none() { owed(core, self) } else { 0 };
+            core.start_job(
+                JobToken::LogSegment(number),
+                FileJob::MakeLogSegment { number, bytes, recycled, leaves },
+            );
         }
         if self.idle_since.is_none() && self.writer.needs_idle_batch() {
             self.idle_since = Some(core.now);

@@ -1,7 +1,7 @@
 //! The disk and the space for data: decides whether something may be written, and what is done when there is
 //! no room.
 //!
-//! Owns: the log's writer, the checkpoints, the reserve on the disk, the quota, and the cleaning after
+//! Owns: the log's writer, the checkpoints, the reserve on the disk, the quota, the lack of memory, and the cleaning after
 //! compactions.
 //! Always true: only [`Storage::may_write`] decides whether a request may be written. A full disk refuses
 //! requests that add data and accepts those that free space. A client that is refused because there is no
@@ -17,6 +17,7 @@ mod checkpoints;
 mod cleaner;
 mod group_commit;
 mod log;
+mod memory;
 mod quota;
 mod reserve;
 mod scrubber;
@@ -24,6 +25,8 @@ mod scrubber;
 use checkpoints::Checkpoints;
 use cleaner::Cleaner;
 use log::Log;
+use memory::Memory;
+pub use memory::MemoryUse;
 use quota::Quota;
 use reserve::Reserve;
 use scrubber::Scrubber;
@@ -38,6 +41,7 @@ use crate::pure::apply::{ApplyError, Outcome};
 use crate::pure::checkpoint::Checkpointer;
 use crate::pure::files::{FileName, JobToken, NoSpace};
 use crate::pure::mvcc::HistoryHash;
+use crate::pure::raft::{Message, MessageKind};
 use crate::pure::types::{LogIndex, Revision};
 use crate::pure::wal::{Identity, Lsn, Writer};
 use crate::stdx::time::Monotonic;
@@ -51,6 +55,9 @@ pub(super) struct Storage {
     pub(super) quota: Quota,
     pub(super) cleaner: Cleaner,
     scrubber: Scrubber,
+    memory: Memory,
+    /// The compact revision up to which all dead records were removed because the memory is short.
+    squeezed_to: Option<Revision>,
     /// The full disk of which the operator was last told. The next field is what the last view showed.
     reported_full: Option<Disk>,
     shown_left_behind: bool,
@@ -91,6 +98,8 @@ impl Storage {
             quota: Quota::default(),
             cleaner: Cleaner::new(cleaned_to),
             scrubber: Scrubber::default(),
+            memory: Memory::default(),
+            squeezed_to: None,
             reported_full: None,
             shown_left_behind: false,
         }
@@ -103,7 +112,7 @@ impl Storage {
             if let Some(error) = core.applier.alarms().refuse_more() {
                 return MayWrite::Refused(refusal_of(error));
             }
-            if self.is_disk_full() {
+            if self.is_disk_full() || self.memory.shortage().is_some() {
                 // The clients of a member that is alone can't go to another one.
                 let refusal = if core.is_alone { Refusal::NoSpace } else { Refusal::NotHere };
                 return MayWrite::Refused(refusal);
@@ -135,10 +144,73 @@ impl Storage {
         }
     }
 
-    /// True if the disk has no room for the entries of the leader. The other members continue without this
+    /// True if the disk or the memory has no room for the entries of the leader. The other members continue without this
     /// one, and should serve its clients.
     pub(super) fn is_left_behind(&self, core: &Core) -> bool {
-        !core.is_alone && !core.leads() && self.log.writer.room() == 0
+        !core.is_alone && !core.leads() && (self.log.writer.room() == 0 || self.memory.has_refused_entries)
+    }
+
+    /// Returns false for a message that has to be dropped, because it would add data and the memory is exhausted. A leader sends its
+    /// entries again later. If this member leads, another one takes over.
+    pub(super) fn takes(&mut self, core: &mut Core, message: &Message) -> bool {
+        if !self.memory.is_exhausted() || !message.entries.iter().any(memory::adds_data) {
+            return true;
+        }
+        if message.kind == MessageKind::Propose && core.leads() {
+            // The sender has room, or it would have refused its client. If it has no vote, a later sender is asked.
+            let _ = core.raft.transfer_leader(message.from);
+        }
+        self.memory.has_refused_entries |= message.kind == MessageKind::Append;
+        false
+    }
+
+    /// True if a learner should not ask for its vote, with which it would refuse writes or stop those of the whole cluster.
+    pub(super) fn is_unfit_to_vote(&self, core: &Core) -> bool {
+        !Quota::has_room(core, 0) || self.memory.shortage().is_some()
+    }
+
+    /// The last measurement of the memory, if it is so short that nothing may be added.
+    pub(super) fn memory_shortage(&self) -> Option<MemoryUse> {
+        self.memory.shortage()
+    }
+
+    /// True if the memory should be measured now. A member that is alone takes nothing while it starts, which needs more for a moment.
+    pub(super) fn wants_memory_measured(&self, core: &Core, now: Monotonic) -> bool {
+        self.memory.is_due(self.written(core), now) && (core.is_ready() || !core.raft.is_alone())
+    }
+
+    /// A number that changes by at least the bytes that are written.
+    fn written(&self, core: &Core) -> u64 {
+        self.log.writer.end().0 + core.applier.store().bytes().total
+    }
+
+    /// Takes a measurement of the memory, and tells the operator when it has become short.
+    pub(super) fn memory_measured(&mut self, core: &mut Core, memory: MemoryUse) {
+        let was_short = self.memory.shortage().is_some();
+        self.memory.measured(memory, core.applier.store().bytes().total, self.written(core), core.now);
+        match (was_short, self.memory.shortage().is_some()) {
+            (false, true) => {
+                core.report(Report::MemoryFull(memory));
+                // A start has to hold the log after the last checkpoint beside the data.
+                self.checkpoints.want();
+            }
+            (true, false) => core.report(Report::MemoryHasRoom),
+            (false, false) | (true, true) => return,
+        }
+        core.is_view_outdated = true;
+    }
+
+    /// Has all dead records removed while the memory is short, once for each compaction.
+    fn squeeze(&mut self, core: &Core) {
+        let wanted = self.memory.shortage().map(|_| core.applier.store().compact_revision());
+        if std::mem::replace(&mut self.squeezed_to, wanted) != wanted && wanted.is_some() {
+            self.cleaner.demand_room();
+        }
+    }
+
+    /// Requests the segments that the log is going to need.
+    pub(super) fn request_segments(&mut self, core: &mut Core) {
+        self.log.request_segments(core, |core, log| self.checkpoints.owed_bytes(core, log));
     }
 
     /// True if nothing may be added because the disk has no room.
@@ -197,6 +269,7 @@ impl Storage {
         self.reserve.turn(core, lacks_room);
         self.report_room(core);
         self.quota.turn(core, &mut self.cleaner);
+        self.squeeze(core);
         self.scrubber.turn(core, &self.checkpoints);
     }
 
@@ -209,6 +282,8 @@ impl Storage {
             quota: _,
             cleaner: _,
             scrubber,
+            memory,
+            squeezed_to: _,
             reported_full: _,
             shown_left_behind: _,
         } = self;
@@ -217,6 +292,7 @@ impl Storage {
             checkpoints.next_timeout(),
             reserve.next_timeout(self.lacks_room()),
             scrubber.next_timeout(),
+            memory.next_timeout(),
         ];
         timeouts.into_iter().flatten().min()
     }

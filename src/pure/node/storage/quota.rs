@@ -3,12 +3,15 @@
 //! A request that does not fit waits while the cleaner frees all dead bytes, and is then checked again. Only
 //! if it still does not fit is the NOSPACE alarm raised, for all members. Clients that are refused get their
 //! answers when the alarm was raised.
+//!
+//! A member without a vote raises no alarm. It is often on trial in a cluster that must not depend on it.
 
 use super::cleaner::Cleaner;
 use crate::pure::api::requests::{AlarmRequest, Operation};
 use crate::pure::apply::alarms::{action, kind};
 use crate::pure::node::core::Core;
 use crate::pure::node::messages::{Proposal, Refusal, Ticket};
+use crate::pure::node::reports::Report;
 use crate::pure::node::requests::Waiter;
 
 /// The requests that wait for room. Each uses one of a shard's credits, which limits their number.
@@ -25,6 +28,8 @@ pub struct Quota {
     is_exceeded: bool,
     /// The number of applied puts at the last check.
     puts: u64,
+    /// True if the operator was told that this member, which has no vote, is over its quota.
+    has_warned: bool,
 }
 
 impl Quota {
@@ -54,7 +59,19 @@ impl Quota {
     pub(super) fn turn(&mut self, core: &mut Core, cleaner: &mut Cleaner) {
         let puts = std::mem::replace(&mut self.puts, core.counters.puts);
         let is_known = self.is_raising || self.is_exceeded || !self.waiting.is_empty();
-        if puts == core.counters.puts || core.is_alone || is_known || Quota::has_room(core, 0) {
+        if puts == core.counters.puts || core.is_alone || is_known {
+            return;
+        }
+        if Quota::has_room(core, 0) {
+            self.has_warned = false;
+            return;
+        }
+        // A member that joins is no learner yet while it applies what came before its addition.
+        if !core.raft.conf_state().voters.contains(&core.own_id()) {
+            if let Some(quota) = core.config.settings.quota_bytes.filter(|_| !self.has_warned) {
+                core.report(Report::LearnerOverQuota { bytes: core.applier.store().bytes().total, quota });
+            }
+            self.has_warned = true;
             return;
         }
         if core.applier.alarms().refuse_more().is_some() {

@@ -1,0 +1,88 @@
+//! Tests of the steps with which runbooks for etcd copy, replace and delete the folder `member`.
+
+use std::fs;
+use std::os::unix::fs::symlink;
+use std::path::Path;
+use std::process::Command;
+
+use super::client::{get, keys, path, put};
+use super::server::Server;
+use super::system::{FileSystem, Scratch, free_port};
+
+/// Starts a server, and returns the value of the key and the log. Then the key gets the next value.
+fn serve(data: &Path, next: &str) -> (String, String) {
+    let server = Server::start(data, free_port());
+    let mut client = server.connect();
+    let found = keys(&client.unary(path::RANGE, &get(b"day")).expect("it reads"));
+    let found =
+        found.first().map_or_else(String::new, |key| String::from_utf8_lossy(&key.value).into_owned());
+    client.unary(path::PUT, &put(b"day", next.as_bytes())).expect("it writes");
+    let log = server.log();
+    server.stop();
+    (found, log)
+}
+
+/// Gives a directory the layout of earlier releases.
+fn unmove(data: &Path) {
+    fs::remove_file(data.join("etchd")).expect("is a link");
+    fs::rename(data.join("member/etchd"), data.join("etchd")).expect("moves the data");
+}
+
+#[test]
+fn the_folder_member_is_the_data() {
+    let scratch = Scratch::new("member");
+    let (data, copy) = (scratch.0.join("data"), scratch.0.join("copy"));
+    let member = data.join("member");
+    serve(&data, "monday");
+    unmove(&data);
+    let (found, log) = serve(&data, "tuesday");
+    assert!(found == "monday" && log.contains("change backups"), "{found}: {log}");
+    assert!(Command::new("cp").arg("-a").arg(&member).arg(&copy).status().expect("there is a cp").success());
+    let (found, log) = serve(&data, "wednesday");
+    assert!(found == "tuesday" && !log.contains("change backups"), "{found}: {log}");
+
+    fs::remove_dir_all(&member).expect("deletes it");
+    assert_eq!(serve(&data, "anew").0, "");
+    fs::remove_dir_all(&member).and_then(|()| fs::rename(&copy, &member)).expect("replaces it");
+    assert_eq!(serve(&data, "thursday").0, "tuesday");
+    fs::create_dir(&copy)
+        .and_then(|()| fs::rename(&member, copy.join("member")))
+        .expect("moves it to a new disk");
+    assert_eq!(serve(&copy, "friday").0, "thursday");
+
+    // A backup of the folder etchd that was made under an earlier release comes back without member.
+    unmove(&copy);
+    fs::remove_dir_all(copy.join("member")).expect("deletes it");
+    let (found, log) = serve(&copy, "saturday");
+    assert!(found == "friday" && log.contains("there is no folder member"), "{found}: {log}");
+}
+
+#[test]
+fn data_is_copied_to_another_file_system_if_that_has_room() {
+    let mut disk = match FileSystem::new("member", 112 << 20) {
+        Ok(disk) => disk,
+        Err(reason) => return println!("skipped: a file system of its own can't be made here: {reason}"),
+    };
+    let scratch = Scratch::new("member");
+    let (data, volume, other) = (scratch.0.join("data"), disk.path.join("member"), disk.path.join("other"));
+    serve(&data, "monday");
+    unmove(&data);
+    fs::remove_dir_all(data.join("member")).expect("deletes the note");
+    fs::create_dir(&volume).and_then(|()| symlink(&volume, data.join("member"))).expect("links the volume");
+    fs::write(&other, vec![1; 64 << 20]).expect("takes the room");
+    let (found, log) = serve(&data, "tuesday");
+    assert!(
+        found == "monday"
+            && log.contains("the data stays in the folder etchd")
+            && log.contains("a copy needs"),
+        "{log}"
+    );
+    assert!(!volume.join("etchd").exists());
+
+    fs::remove_file(&other).expect("gives the room back");
+    let (found, log) = serve(&data, "wednesday");
+    assert!(found == "tuesday" && log.contains("the data was moved"), "{log}");
+    assert!(data.join("etchd").is_symlink() && fs::read_dir(&data).expect("lists").count() == 2);
+    assert_eq!(serve(&disk.path, "thursday").0, "wednesday", "the volume has everything");
+    disk.unmount();
+}
