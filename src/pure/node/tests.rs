@@ -18,6 +18,7 @@ use crate::pure::wal::{self, Identity, Outcome as WalOutcome, Recovery, Recovery
 use crate::stdx::append::PageSource;
 
 mod policies;
+mod room;
 mod told;
 
 const PEER_REQUEST: PeerRequest = PeerRequest { connection: peers::ConnectionId(1), number: 0 };
