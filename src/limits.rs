@@ -122,10 +122,14 @@ pub mod http2 {
     /// Bytes of our receive window for a connection. Complete messages that wait to be handled use it up.
     /// When it is closed, further messages wait at the client.
     pub const CONNECTION_WINDOW_BYTES: u32 = 2 << 20;
-    /// Bytes of messages longer than a stream's window that are admitted at a time; one message is always
-    /// admitted. The others wait for their turn, and each of them holds at most a stream's window here. So a
-    /// client may start any number of them.
+    /// Bytes of messages longer than a stream's window that a new connection admits at a time; one message is
+    /// always admitted. The others wait for their turn, and each of them holds at most a stream's window here.
+    /// So a client may start any number of them.
     pub const LONG_MESSAGE_BYTES_AT_ONCE: usize = 4 << 20;
+    /// Milliseconds for which a client may send nothing of the admitted messages while others wait. After that
+    /// its connection admits twice as many bytes, and allows twice as long a pause. All messages are admitted once
+    /// the bytes have reached `MESSAGES_BYTES_MAX`, which takes less than two seconds.
+    pub const LONG_MESSAGE_PAUSE_MILLISECONDS: u64 = 25;
     /// Control replies (acknowledgements of PING and SETTINGS, RST_STREAM) that wait to be sent. More of them
     /// close the connection.
     pub const CONTROL_REPLIES_MAX: usize = 256;

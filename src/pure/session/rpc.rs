@@ -6,7 +6,7 @@ use std::mem;
 use bytes::Bytes;
 
 use self::http::Http;
-use self::long::Long;
+use self::long::{Long, LongMessages};
 use super::deadlines::Deadlines;
 use super::events::{Pending, Upcoming, What, pop};
 use super::{Config, Protocols, Refusal, SessionEvent};
@@ -47,10 +47,7 @@ pub(super) struct Rpc {
     refusal: Refusal,
     /// True if requests that are no gRPC are accepted.
     accepts_http: bool,
-    /// The bytes of the long messages that are admitted now.
-    long_bytes: usize,
-    /// The streams whose long messages wait to be admitted. Some of the streams may have ended.
-    long_waiting: VecDeque<Key>,
+    long: LongMessages,
     /// True if there is no memory for messages that arrive slowly.
     is_pressed: bool,
     /// Events are held back until this time, because too many requests of the client came to nothing.
@@ -187,8 +184,7 @@ impl Rpc {
             http_body_bytes_max: config.http_body_bytes_max,
             refusal: config.refusal,
             accepts_http: config.protocols != Protocols::Grpc,
-            long_bytes: 0,
-            long_waiting: VecDeque::new(),
+            long: LongMessages::default(),
             is_pressed: false,
             delayed_until: None,
         }
@@ -290,6 +286,7 @@ impl Rpc {
         while let Some(stream) = self.deadlines.pop_due(now) {
             self.deadline_passed(stream, now);
         }
+        self.check_long(now);
         self.connection.handle_timeout(now);
         self.delayed_until = self.connection.delayed_until(now);
         if self.connection.is_closed() {
@@ -303,7 +300,7 @@ impl Rpc {
         if self.connection.is_closed() {
             return None;
         }
-        [self.connection.next_timeout(), self.deadlines.next(), self.delayed_until]
+        [self.connection.next_timeout(), self.deadlines.next(), self.delayed_until, self.long.check_at]
             .into_iter()
             .flatten()
             .min()

@@ -1,6 +1,7 @@
 //! Tests whole conversations, from the bytes that a client sends to the answers that it sees.
 
 mod http;
+mod proxy;
 mod traffic;
 
 use std::collections::BTreeMap;

@@ -444,6 +444,11 @@ impl<T: Default> Connection<T> {
         delayed.then(|| self.resets.refilled_until(RESETS_UNDELAYED_MAX))
     }
 
+    /// The time at which input came last.
+    pub fn received_at(&self) -> Monotonic {
+        self.received_at
+    }
+
     /// True when no more input is read. `poll_transmit` may still give the last bytes to send.
     pub fn is_closed(&self) -> bool {
         self.phase == Phase::Closed
