@@ -211,6 +211,8 @@ class Client:
             lines.append("and goes on")
             self.connection.close()
         heads = {name.lower(): value for name, value in answer.getheaders() if name.lower() not in ("date", "content-length")}
+        # Only etchd tells proxies not to buffer a stream.
+        heads.pop("x-accel-buffering", None)
         return answer.status, heads, lines
 
     def decoded(self, line):

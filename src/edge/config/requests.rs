@@ -136,7 +136,7 @@ impl Requests {
         session.http_body_bytes_max = HTTP_BODY_BYTES_MAX.max(2 * session.message_bytes_max);
         session.h2.concurrent_streams_max = limits.concurrent_streams_max;
         let interval_min = keepalive.client_ping_interval_min;
-        session.h2.ping_policy = Some(PingPolicy { interval_min, permit_without_stream: false });
+        session.h2.ping_policy = Some(PingPolicy { interval_min });
         session.h2.keepalive_idle = keepalive.ping_after;
         session.h2.keepalive_timeout = keepalive.ping_timeout;
         front::Config {

@@ -14,7 +14,7 @@ use super::request::{Client, Request, Responder};
 use super::run;
 use super::services::{self, Handler, lease};
 use crate::limits;
-use crate::pure::api::rpcs::{Permission, Rpc};
+use crate::pure::api::rpcs::{Kind, Permission, Rpc};
 use crate::pure::api::status::{self, Status};
 use crate::pure::node::View;
 use crate::pure::session::{HttpRequest, Meta, SessionEvent, StreamId, Texts, Upcoming};
@@ -114,7 +114,17 @@ fn handle(client: &mut Client<'_>, event: SessionEvent) {
             }
         }
         SessionEvent::Cancelled { stream } => give_up(client, stream, &status::CONTEXT_CANCELED),
-        SessionEvent::DeadlineExceeded { stream } => give_up(client, stream, &status::CONTEXT_DEADLINE),
+        SessionEvent::DeadlineExceeded { stream } => {
+            // A stream that has no end of its own was meant to last until its deadline, so it has not failed.
+            let call = client.connection.calls.get(&stream).and_then(|call| client.context.calls.get(*call));
+            let is_planned =
+                call.is_some_and(|call| call.is_endless() && call.origin.rpc.row().kind != Kind::Unary);
+            give_up(
+                client,
+                stream,
+                &if is_planned { status::CONTEXT_CANCELED } else { status::CONTEXT_DEADLINE },
+            );
+        }
         SessionEvent::Room { stream } => {
             if let Some(call) = client.connection.calls.get(&stream).copied() {
                 run::handle_room(client, call);

@@ -28,6 +28,7 @@ use crate::testing::request;
 
 mod admission;
 mod contests;
+mod entrances;
 mod gateway;
 mod pace;
 mod shares;

@@ -139,6 +139,8 @@ pub(super) trait HttpWriter {
 const CONTENT_TYPE: (&str, &str) = ("Content-Type", "application/json");
 /// etcd's gateway also shows the metadata of the gRPC answer, which is always this field.
 const OF_GRPC: (&str, &str) = ("Grpc-Metadata-Content-Type", "application/grpc");
+/// Without this field, nginx keeps the lines of a stream until its buffer is full.
+const UNBUFFERED: (&str, &str) = ("X-Accel-Buffering", "no");
 
 impl Exchange {
     /// The exchange for an RPC whose events are not taken yet.
@@ -323,7 +325,9 @@ impl Exchange {
 
     fn write_part(&mut self, to: &mut impl HttpWriter, part: &[u8]) {
         if !std::mem::replace(&mut self.has_begun, true) {
-            to.begin(200, &self.fields(&[CONTENT_TYPE, OF_GRPC]));
+            let mut fields = self.fields(&[CONTENT_TYPE, OF_GRPC]);
+            fields.extend((!self.is_unary).then_some(UNBUFFERED));
+            to.begin(200, &fields);
         }
         to.chunk(part);
     }
@@ -569,6 +573,7 @@ pub(super) mod tests {
         let lines: Vec<&str> = answer.lines().filter(|line| line.starts_with('{')).collect();
         assert_eq!(lines, ["{\"result\":7**}", "{\"result\":7}", "{\"error\":{14:gone}}"]);
         assert!(answer.starts_with("HTTP/1.1 200") && answer.ends_with("0\r\n\r\n"), "{answer}");
+        assert!(answer.contains("\r\nX-Accel-Buffering: no\r\n"), "proxies pass each line on: {answer}");
     }
 
     /// The number of stars that one send takes from the answer, without the framing of chunks.

@@ -78,7 +78,8 @@ impl Rpc {
                 self.long.waiting.push_back(key);
                 if self.long.waiting.len() > 2 * self.connection.streams_live() + KEPT_EVENTS {
                     let connection = &self.connection;
-                    self.long.waiting
+                    self.long
+                        .waiting
                         .retain(|key| connection.app(*key).is_some_and(|call| call.long() == Long::Queued));
                 }
                 self.admit_long();

@@ -17,10 +17,12 @@ impl Proxy {
         let (mut client, message) = (Client::greeted(&[]), framed(&vec![b'u'; bytes_each]));
         (0..uploads).for_each(|upload| client.send(&head(2 * upload as u32 + 1, "Unary", &[])));
         let length = message.len();
-        let round = |at: usize| (0..uploads).map(move |upload| (upload, at, FRAME_BYTES_MAX.min(length - at)));
+        let round =
+            |at: usize| (0..uploads).map(move |upload| (upload, at, FRAME_BYTES_MAX.min(length - at)));
         let mut frames: Vec<_> = (0..length).step_by(FRAME_BYTES_MAX).flat_map(round).collect();
         frames.reverse();
-        let (windows, window) = (vec![STREAM_WINDOW_BYTES as usize; uploads], CONNECTION_WINDOW_BYTES as usize);
+        let (windows, window) =
+            (vec![STREAM_WINDOW_BYTES as usize; uploads], CONNECTION_WINDOW_BYTES as usize);
         Proxy { client, frames, message, windows, window }
     }
 
@@ -55,7 +57,9 @@ impl Proxy {
 
 #[test]
 fn every_message_finishes_in_the_order_of_its_client() {
-    for (uploads, bytes_each, milliseconds) in [(6, 1_000_000, 50), (40, 200_000, 50), (140, 1_000_000, 2_000)] {
+    for (uploads, bytes_each, milliseconds) in
+        [(6, 1_000_000, 50), (40, 200_000, 50), (140, 1_000_000, 2_000)]
+    {
         let mut proxy = Proxy::new(uploads, bytes_each);
         let mut calls = proxy.send();
         while calls < uploads {

@@ -81,10 +81,7 @@ impl Default for Config {
     fn default() -> Config {
         Config {
             concurrent_streams_max: u32::MAX,
-            ping_policy: Some(PingPolicy {
-                interval_min: Duration::from_secs(5),
-                permit_without_stream: false,
-            }),
+            ping_policy: Some(PingPolicy { interval_min: Duration::from_secs(5) }),
             keepalive_idle: Duration::from_secs(2 * 60 * 60),
             keepalive_timeout: Duration::from_secs(20),
             seed: 0,

@@ -116,16 +116,13 @@ impl Returns {
 /// The rules for a client's PINGs.
 #[derive(Clone, Copy, Debug)]
 pub struct PingPolicy {
-    /// The shortest time between two PINGs while streams are open, `--grpc-keepalive-min-time`.
+    /// The shortest time between two PINGs, `--grpc-keepalive-min-time`. It also holds while no stream is open, where
+    /// etcd demands two hours.
     pub interval_min: Duration,
-    /// True if that time is also valid while no stream is open. Otherwise it is two hours then.
-    pub permit_without_stream: bool,
 }
 
 /// The number of PINGs that may come too early before the connection is closed.
 const STRIKES_MAX: u32 = 2;
-/// The shortest time between two PINGs on a connection without streams, as in grpc-go.
-const INTERVAL_WITHOUT_STREAM: Duration = Duration::from_secs(2 * 60 * 60);
 
 /// Counts PINGs that come too early, as grpc-go does. When the server has sent something, they are
 /// all forgiven.
@@ -150,18 +147,13 @@ impl PingGuard {
 
     /// Notes a PING that is no acknowledgement. False if too many came too early.
     #[must_use]
-    pub fn admit(&mut self, now: Monotonic, policy: &PingPolicy, streams_open: bool) -> bool {
+    pub fn admit(&mut self, now: Monotonic, policy: &PingPolicy) -> bool {
         let previous = self.last.replace(now);
         if std::mem::take(&mut self.answered_since) {
             self.strikes = 0;
             return true;
         }
-        let interval = if streams_open || policy.permit_without_stream {
-            policy.interval_min
-        } else {
-            INTERVAL_WITHOUT_STREAM
-        };
-        if previous.is_some_and(|previous| previous + interval > now) {
+        if previous.is_some_and(|previous| previous + policy.interval_min > now) {
             self.strikes += 1;
         }
         self.strikes <= STRIKES_MAX

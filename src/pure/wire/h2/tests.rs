@@ -428,15 +428,15 @@ fn a_lowered_header_table_is_acknowledged_in_the_next_block() {
 }
 
 #[test]
-fn pings_are_struck_as_by_grpc_go() {
+fn pings_that_come_too_early_are_struck() {
     let ping = raw(kind::PING, 0, 0, &[9; 8]);
     // The columns are: milliseconds between PINGs, whether a stream is open, whether an answer is sent in
     // between, and the number of PINGs (of 10) until GOAWAY.
     let cases = [
         (100, true, false, Some(4)),
         (5_001, true, false, None),
-        (5_001, false, false, Some(4)),
-        (7_200_001, false, false, None),
+        (100, false, false, Some(4)),
+        (5_001, false, false, None),
         (1, true, true, None),
     ];
     for (millis, open, answered, expected) in cases {

@@ -640,7 +640,7 @@ impl<T: Default> Connection<T> {
         frame::write_ping_ack(&mut self.output, payload);
         self.count_reply()?;
         if let Some(policy) = &self.config.ping_policy
-            && !self.ping_guard.admit(now, policy, self.streams.len() > 0)
+            && !self.ping_guard.admit(now, policy)
         {
             return Err(Fault::Bound(Bound::Pings, "too_many_pings"));
         }
