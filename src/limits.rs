@@ -195,15 +195,12 @@ pub mod http2 {
     /// Bytes after `application/grpc+` in `content-type`, which the answer repeats. A longer subtype is
     /// refused with 415.
     pub const CONTENT_SUBTYPE_BYTES_MAX: usize = 128;
-    /// Seconds from accepting a connection to the end of the preface, from there to the client's SETTINGS and
+    /// Seconds from a connection's first byte to the end of the preface, from there to the client's SETTINGS and
     /// its acknowledgement of ours, and for an HTTP/1 head that has begun. A slower client is disconnected.
     pub const HANDSHAKE_SECONDS: u64 = 10;
     /// Seconds within which a header block, or a frame other than DATA, has to be complete once it has begun.
     /// A slower client gets ENHANCE_YOUR_CALM.
     pub const UNFINISHED_FRAME_SECONDS: u64 = 10;
-    /// Seconds that an HTTP/1 client may be silent between requests or within a body. After that its
-    /// connection is closed.
-    pub const HTTP1_IDLE_SECONDS: u64 = 300;
     /// Seconds that a client has to take the last bytes of a connection that is over. After that the
     /// connection is cut.
     pub const LINGER_SECONDS: u64 = 10;
@@ -669,8 +666,12 @@ pub mod shard {
     /// Milliseconds for which a listener pauses after an accept failed for lack of some resource, so that the
     /// loop does not spin.
     pub const ACCEPT_PAUSE_MILLISECONDS: u64 = 10;
-    /// Seconds of idle time before TCP keepalive probes, and between two of them, as for etcd's listeners.
+    /// Seconds of idle time before TCP keepalive probes, as for etcd's listeners.
     pub const TCP_KEEPALIVE_SECONDS: i32 = 30;
+    /// Seconds between two of those probes, as in Go.
+    pub const TCP_PROBE_SECONDS: i32 = 15;
+    /// Probes that may stay unanswered, as in Go. After that the kernel ends the connection.
+    pub const TCP_PROBES_MAX: i32 = 9;
     /// Approximate bytes of one send. The rest follows when it is done.
     pub const SEND_BYTES_MAX: usize = 128 * 1024;
     /// Unsent bytes up to which a connection is served before those that have more to send.
@@ -681,12 +682,17 @@ pub mod shard {
     pub const SEND_BYTES_PER_TURN: usize = 32 * 1024;
     /// Pieces (iovecs) of one send.
     pub const SEND_PIECES_MAX: usize = 64;
-    /// Connections that have not finished their handshake. When there are more, the oldest are closed, but
-    /// none that was accepted less than `HANDSHAKE_GRACE_MILLISECONDS` ago, because after a restart all
+    /// Connections that have begun their handshake and not finished it. When there are more, the oldest are
+    /// closed, but none that began less than `HANDSHAKE_GRACE_MILLISECONDS` ago, because after a restart all
     /// clients connect at the same time.
     pub const HANDSHAKES_MAX: usize = 1_000;
-    /// Milliseconds for which a new connection is safe from being closed because of `HANDSHAKES_MAX`.
+    /// Milliseconds for which a new connection is safe from being closed because of `HANDSHAKES_MAX` or
+    /// `SPARE_DESCRIPTORS_DIVISOR`.
     pub const HANDSHAKE_GRACE_MILLISECONDS: u64 = 1_000;
+    /// One in this many of the descriptors for a shard's clients is kept from silent connections: those that have
+    /// sent nothing yet, and those of HTTP/1 between two requests. When fewer are free, the ones that have been
+    /// silent for longest are closed. For the very last descriptor there is no grace.
+    pub const SPARE_DESCRIPTORS_DIVISOR: usize = 16;
     /// Bytes that the sessions of a shard hold for their clients: unfinished requests, messages and unsent
     /// answers, without the values that the key space holds anyway.
     ///

@@ -14,14 +14,14 @@ fn connect(port: u16) -> TcpStream {
     socket
 }
 
-/// As many of the `wanted` connections as there are file descriptors for, while another such test runs.
+/// As many of the `wanted` connections as there are file descriptors for, while two other such tests run.
 fn affordable(wanted: u64) -> u64 {
     let limits = std::fs::read_to_string("/proc/self/limits").expect("the process is there");
     let line = limits.lines().find(|line| line.starts_with("Max open files")).expect("files have a limit");
     // The numbers are the hard limit, to which the server raises its own limit, and the soft limit of this
     // process.
     let numbers: Vec<u64> = line.split_whitespace().filter_map(|word| word.parse().ok()).collect();
-    wanted.min((numbers.iter().min().copied().unwrap_or(u64::MAX) - 500) / 2)
+    wanted.min((numbers.iter().min().copied().unwrap_or(u64::MAX) - 500) / 3)
 }
 
 /// Reads until the server ends the connection.
@@ -37,13 +37,31 @@ fn wait_end(socket: &mut TcpStream) {
     }
 }
 
-/// Connections that never send anything. Some of them stay until the handshake times out, and the others are
-/// closed when new connections arrive. None of them disturbs other clients.
+/// Connections that never send anything. They all stay, cost little, and are served when they speak.
 #[test]
 fn silent_connections() {
     let count = affordable(10_000);
     let target = Target::start("silent");
     let mut silent: Vec<TcpStream> = (0..count).map(|_| connect(target.port)).collect();
+    serve(&target.server, 1_000);
+    let grown = target.growth_bytes() >> 10;
+    println!("silent: grew {grown} KiB with {count}");
+    assert!(grown <= 4 * count + 8_192, "silent connections take {grown} KiB");
+    silent[0].write_all(b"GET /version HTTP/1.1\r\nHost: a\r\n\r\n").expect("it reads");
+    silent[0].read_exact(&mut [0; 12]).expect("it answers");
+    assert_eq!(target.breaches_all(), Vec::<String>::new());
+    drop(silent);
+    target.stop();
+}
+
+/// Connections that send one byte. Some of them stay until the handshake times out, and the others are closed when
+/// new connections arrive. None of them disturbs other clients.
+#[test]
+fn connections_that_only_begin() {
+    let count = affordable(3_000);
+    let target = Target::start("begun");
+    let mut begun: Vec<TcpStream> = (0..count).map(|_| connect(target.port)).collect();
+    begun.iter_mut().for_each(|socket| socket.write_all(&PREFACE[..1]).expect("it reads"));
     // After its first second a handshake may be closed if there are too many, which one more connection
     // triggers. The request for the metrics is a connection too.
     while count > 1_100 && target.breaches("handshakes") == 0 {
@@ -54,12 +72,12 @@ fn silent_connections() {
         );
     }
     serve(&target.server, 1_000);
-    silent.iter_mut().for_each(wait_end);
+    begun.iter_mut().for_each(wait_end);
     let (grown, closed) = (target.growth_bytes() >> 10, target.breaches("handshakes"));
-    println!("silent: grew {grown} KiB, {closed} closed early, of {count}");
+    println!("begun: grew {grown} KiB, {closed} closed early, of {count}");
     let late = target.breaches("handshake");
     assert_eq!(closed + late, count, "each is closed for a reason");
-    assert!(grown <= 4 * count + 8_192, "silent connections take {grown} KiB");
+    assert!(grown <= 4 * count + 8_192, "these connections take {grown} KiB");
     target.stop();
 }
 

@@ -27,6 +27,7 @@ use std::time::Duration;
 use crate::edge::system;
 use crate::limits::shard::{
     BIND_RETRY_MILLISECONDS, CONNECTIONS_MAX, LISTEN_BACKLOG, RESERVED_DESCRIPTORS, TCP_KEEPALIVE_SECONDS,
+    TCP_PROBE_SECONDS, TCP_PROBES_MAX,
 };
 
 pub(crate) use accept::Acceptors;
@@ -148,7 +149,8 @@ impl Listener {
                 (libc::IPPROTO_TCP, libc::TCP_NODELAY, 1),
                 (libc::SOL_SOCKET, libc::SO_KEEPALIVE, 1),
                 (libc::IPPROTO_TCP, libc::TCP_KEEPIDLE, TCP_KEEPALIVE_SECONDS),
-                (libc::IPPROTO_TCP, libc::TCP_KEEPINTVL, TCP_KEEPALIVE_SECONDS),
+                (libc::IPPROTO_TCP, libc::TCP_KEEPINTVL, TCP_PROBE_SECONDS),
+                (libc::IPPROTO_TCP, libc::TCP_KEEPCNT, TCP_PROBES_MAX),
             ] {
                 system::set_socket_option(socket, level, name, value)?;
             }
@@ -301,6 +303,17 @@ mod tests {
                 assert_eq!(local_address(accepted.as_fd()), client.peer_addr().ok());
             }
         }
+    }
+
+    /// A real etcd 3.7.4 gives a vanished client up after the same time.
+    #[test]
+    fn a_vanished_client_is_given_up_after_165_seconds() {
+        let listener = Listener::bind(&ListenAddress::Tcp("127.0.0.1:0".parse().expect("an address"))).expect("binds");
+        let ListenAddress::Tcp(address) = *listener.address() else { panic!("not TCP") };
+        let _client = TcpStream::connect(address).expect("is let in");
+        let (accepted, _) = listener.another().expect("a descriptor").accept().expect("is there");
+        let option = |name| system::socket_option(accepted.as_fd(), libc::IPPROTO_TCP, name).expect("is TCP");
+        assert_eq!(option(libc::TCP_KEEPIDLE) + option(libc::TCP_KEEPCNT) * option(libc::TCP_KEEPINTVL), 165);
     }
 
     #[test]

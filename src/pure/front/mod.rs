@@ -141,6 +141,11 @@ impl Front {
         }
     }
 
+    /// Sets the number of connections for which this shard has descriptors. Near it, silent ones are closed.
+    pub fn set_connections_max(&mut self, most: usize) {
+        self.connections.set_live_max(most);
+    }
+
     /// Sets the time for the replies that are handled next.
     pub fn set_time(&mut self, now: Monotonic) {
         self.context.now = now;
@@ -183,6 +188,9 @@ impl Front {
                 run::end_late_turn(client, now);
                 events::take(client, now);
             });
+        }
+        while let Some(key) = self.connections.poll_silent(now) {
+            self.close(key, Some(Bound::Descriptors));
         }
         for key in self.connections.take_stalled(&self.context.shares, now) {
             self.close(key, Some(Bound::Stalled));

@@ -9,7 +9,7 @@ use super::json::{Exchange, HttpWriter};
 use super::socket::Socket;
 use super::{SessionEvent, StreamId};
 use crate::limits::http2::{
-    CONNECTION_SEND_BYTES_MAX, HANDSHAKE_SECONDS, HTTP1_HEAD_BYTES_MAX, HTTP1_IDLE_SECONDS,
+    CONNECTION_SEND_BYTES_MAX, HANDSHAKE_SECONDS, HTTP1_HEAD_BYTES_MAX,
     HTTP1_SKIPPED_BYTES_MAX, KEPT_CAPACITY_BYTES, LINGER_SECONDS,
 };
 use crate::limits::shard::RECEIVE_BUFFER_BYTES;
@@ -81,7 +81,8 @@ pub(super) struct Http1 {
     pub(super) output: Vec<u8>,
     /// A long body, which is sent after `output` without being copied.
     tail: Option<Bytes>,
-    idle_since: Monotonic,
+    /// The time at which input came last.
+    received_at: Monotonic,
     stopping: bool,
     /// True once a complete request head was received.
     greeted: bool,
@@ -109,7 +110,7 @@ impl Http1 {
             ready: None,
             output: Vec::new(),
             tail: None,
-            idle_since: now,
+            received_at: now,
             stopping: false,
             greeted: false,
             is_pressed: false,
@@ -127,7 +128,7 @@ impl Http1 {
             return;
         }
         self.input.extend_from_slice(bytes);
-        self.idle_since = now;
+        self.received_at = now;
         // A client that sends more requests than `wants_read` allows is disconnected.
         if matches!(self.phase, Phase::Answering(_)) && self.input.len() > self.input_bytes_max() {
             self.bounds.note(Bound::Http1);
@@ -162,14 +163,11 @@ impl Http1 {
     pub(super) fn next_timeout(&self) -> Option<Monotonic> {
         match &self.phase {
             Phase::Head { since: Some(since) } => Some(*since + Duration::from_secs(HANDSHAKE_SECONDS)),
-            Phase::Head { since: None } | Phase::Body { .. } => {
-                Some(self.idle_since + Duration::from_secs(HTTP1_IDLE_SECONDS))
-            }
             // The next request can begin at once.
-            Phase::Answered => Some(self.idle_since),
+            Phase::Answered => Some(self.received_at),
             Phase::Refused { until, .. } => Some(*until),
             Phase::Answering(_) => self.json.as_ref().and_then(|json| json.deadline()),
-            Phase::Closed => None,
+            Phase::Head { since: None } | Phase::Body { .. } | Phase::Closed => None,
         }
     }
 
@@ -226,8 +224,12 @@ impl Http1 {
         &mut self.bounds
     }
 
+    pub(super) fn is_silent(&self) -> bool {
+        matches!(self.phase, Phase::Head { since: None }) && !self.has_unsent()
+    }
+
     pub(super) fn is_in_handshake(&self) -> bool {
-        !self.greeted
+        !self.greeted && !self.is_silent()
     }
 
     pub(super) fn is_answering(&self) -> bool {
@@ -302,7 +304,6 @@ impl Http1 {
     /// Continues with the next request after an answer.
     pub(super) fn go_on(&mut self, now: Monotonic) {
         if matches!(self.phase, Phase::Answered) {
-            self.idle_since = now;
             self.phase = Phase::Head { since: None };
             self.advance(now);
         }

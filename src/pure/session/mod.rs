@@ -199,10 +199,10 @@ pub struct Session {
 /// ```
 #[derive(Debug)]
 enum Protocol {
-    /// All bytes so far are the first `matched` bytes of the HTTP/2 preface.
+    /// All bytes so far are the first `matched` bytes of the HTTP/2 preface. The first one sets the deadline.
     Sniffing {
         matched: usize,
-        deadline: Monotonic,
+        deadline: Option<Monotonic>,
     },
     Http2(Box<rpc::Rpc>),
     Http1(Box<http1::Http1>),
@@ -213,9 +213,7 @@ impl Session {
     /// The session of a connection that was just accepted. It sends nothing before the client's first bytes.
     pub fn new(config: Config, now: Monotonic) -> Session {
         let protocol = match config.protocols {
-            Protocols::Both | Protocols::Http => {
-                Protocol::Sniffing { matched: 0, deadline: now + Duration::from_secs(HANDSHAKE_SECONDS) }
-            }
+            Protocols::Both | Protocols::Http => Protocol::Sniffing { matched: 0, deadline: None },
             Protocols::Grpc => Protocol::Http2(Box::new(rpc::Rpc::new(config, now))),
         };
         Session { config, protocol, bounds: Bounds::default() }
@@ -283,7 +281,7 @@ impl Session {
     /// Handles a timeout. The driver calls this at `next_timeout` or later.
     pub fn handle_timeout(&mut self, now: Monotonic) {
         match &mut self.protocol {
-            Protocol::Sniffing { deadline, .. } if *deadline <= now => {
+            Protocol::Sniffing { deadline, .. } if deadline.is_some_and(|at| at <= now) => {
                 self.bounds.note(Bound::Handshake);
                 self.protocol = Protocol::Closed;
             }
@@ -296,7 +294,7 @@ impl Session {
     /// The time of the next call of `handle_timeout`.
     pub fn next_timeout(&self) -> Option<Monotonic> {
         match &self.protocol {
-            Protocol::Sniffing { deadline, .. } => Some(*deadline),
+            Protocol::Sniffing { deadline, .. } => *deadline,
             Protocol::Http2(rpc) => rpc.next_timeout(),
             Protocol::Http1(http1) => http1.next_timeout(),
             Protocol::Closed => None,
@@ -616,11 +614,22 @@ impl Session {
         }
     }
 
-    /// True until the client has shown that it speaks the protocol, by a preface and both SETTINGS frames or
-    /// by a first HTTP/1 request head.
+    /// True if the client has sent nothing yet, or speaks HTTP/1 and is between two requests. There is no time limit
+    /// for that, and nothing is lost if such a connection is closed.
+    pub fn is_silent(&self) -> bool {
+        match &self.protocol {
+            Protocol::Sniffing { matched, .. } => *matched == 0,
+            Protocol::Http2(rpc) => rpc.is_silent(),
+            Protocol::Http1(http1) => http1.is_silent(),
+            Protocol::Closed => false,
+        }
+    }
+
+    /// True from the client's first byte until it has shown that it speaks the protocol, by a preface and both
+    /// SETTINGS frames or by a first HTTP/1 request head.
     pub fn is_in_handshake(&self) -> bool {
         match &self.protocol {
-            Protocol::Sniffing { .. } => true,
+            Protocol::Sniffing { matched, .. } => *matched > 0,
             Protocol::Http2(rpc) => rpc.is_in_handshake(),
             Protocol::Http1(http1) => http1.is_in_handshake(),
             Protocol::Closed => false,
@@ -657,7 +666,7 @@ impl Session {
         }
     }
 
-    fn sniff(&mut self, now: Monotonic, matched: usize, deadline: Monotonic, bytes: &[u8]) {
+    fn sniff(&mut self, now: Monotonic, matched: usize, deadline: Option<Monotonic>, bytes: &[u8]) {
         let expected = &PREFACE[matched..];
         let count = expected.len().min(bytes.len());
         if bytes[..count] != expected[..count] {
@@ -670,6 +679,7 @@ impl Session {
             http1.handle_bytes(now, bytes);
             self.protocol = Protocol::Http1(http1);
         } else if count < expected.len() {
+            let deadline = deadline.or((count > 0).then(|| now + Duration::from_secs(HANDSHAKE_SECONDS)));
             self.protocol = Protocol::Sniffing { matched: matched + count, deadline };
         } else {
             let config = match self.config.protocols {

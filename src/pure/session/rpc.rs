@@ -444,6 +444,10 @@ impl Rpc {
         &mut self.connection.bounds
     }
 
+    pub(super) fn is_silent(&self) -> bool {
+        self.connection.is_silent()
+    }
+
     pub(super) fn is_in_handshake(&self) -> bool {
         self.connection.is_in_handshake()
     }

@@ -564,8 +564,29 @@ fn a_stopping_server_lets_calls_finish() {
 }
 
 #[test]
-fn silent_and_half_known_clients_are_closed_in_time() {
-    for bytes in [&b""[..], b"PRI", b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n", b"GET / HT"] {
+fn silence_has_no_time_limit_and_a_handshake_counts_from_its_first_byte() {
+    for protocols in [Protocols::Both, Protocols::Grpc] {
+        let session = Session::new(Config { protocols, ..Config::new(resolve) }, Monotonic(0));
+        let mut client = Client { session, now: Monotonic(0) + Duration::from_secs(3_600) };
+        client.session.handle_timeout(client.now);
+        assert!(client.session.is_silent() && !client.session.is_closed(), "{protocols:?}");
+        client.send(b"PRI");
+        assert_eq!(client.session.next_timeout(), Some(client.now + Duration::from_secs(10)));
+    }
+    let mut client = Client::new();
+    client.send(b"POST / HTTP/1.1\r\nHost: x\r\nContent-Length: 1\r\n\r\n");
+    assert_eq!((client.session.next_timeout(), client.session.is_silent()), (None, false));
+    client.send(b"x");
+    let Some(SessionEvent::Http { stream, .. }) = client.session.poll_event() else { panic!("it is whole") };
+    client.session.respond(client.now, stream, 200, &[], Bytes::new());
+    assert!(!client.session.is_silent(), "its answer waits");
+    client.bytes();
+    assert_eq!((client.session.next_timeout(), client.session.is_silent()), (None, true));
+}
+
+#[test]
+fn half_known_clients_are_closed_in_time() {
+    for bytes in [&b"PRI"[..], b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n", b"GET / HT"] {
         let mut client = Client::new();
         client.send(bytes);
         assert_eq!(client.session.next_timeout(), Some(Monotonic(10_000_000_000)), "{bytes:?}");

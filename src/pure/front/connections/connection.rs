@@ -54,13 +54,13 @@ pub struct Connection {
     pub ended: bool,
     /// Set when the session is over. A client that has not read the last bytes by this time is disconnected.
     pub linger_until: Option<Monotonic>,
-    pub accepted_at: Monotonic,
-    /// The time at which bytes came last.
+    /// The time at which bytes came last, or else at which the connection was accepted.
     pub received_at: Monotonic,
-    /// This field and the next two are what `Connections` has noted last: when the connection is woken,
-    /// whether it is in its handshake, and how many bytes it holds.
+    /// This field and the next three are what `Connections` has noted last: when the connection is woken,
+    /// whether it is in its handshake, since when it is silent, and how many bytes it holds.
     pub timer: Option<Monotonic>,
     pub is_in_handshake: bool,
+    pub silent_since: Option<Monotonic>,
     pub held_bytes: usize,
     /// The number of bytes that were passed on to be sent.
     pub sent_bytes: u64,
@@ -105,10 +105,10 @@ impl Connection {
             receive_paused: false,
             ended: false,
             linger_until: None,
-            accepted_at: now,
             received_at: now,
             timer: None,
-            is_in_handshake: true,
+            is_in_handshake: false,
+            silent_since: None,
             held_bytes: 0,
             sent_bytes: 0,
             received_bytes: 0,

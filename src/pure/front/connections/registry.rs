@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use super::connection::Connection;
 use crate::limits::shard::{
-    HANDSHAKE_GRACE_MILLISECONDS, HANDSHAKES_MAX, SHARD_HELD_BYTES_MAX, STALLED_LOOK_SECONDS,
+    HANDSHAKE_GRACE_MILLISECONDS, HANDSHAKES_MAX, SHARD_HELD_BYTES_MAX, SPARE_DESCRIPTORS_DIVISOR, STALLED_LOOK_SECONDS,
 };
 use crate::pure::front::shares::Shares;
 use crate::stdx::slab::Key;
@@ -16,15 +16,21 @@ use crate::stdx::time::Monotonic;
 
 /// The number of connections that one turn checks for being stalled.
 const STALLED_LOOKS_PER_TURN: usize = 1_024;
+/// The time for which a connection is safe from being closed to make room for others.
+const GRACE: Duration = Duration::from_millis(HANDSHAKE_GRACE_MILLISECONDS);
 
 /// The connections of the shard.
 pub struct Connections {
     slots: Vec<Option<Box<Connection>>>,
     live: usize,
+    /// The shard's part of the descriptors for clients, and the number of connections above which they run low.
+    live_max: usize,
+    live_plenty: usize,
+    /// The silent connections, by the time since which they are.
+    silent: BTreeSet<(Monotonic, Key)>,
     timers: BTreeSet<(Monotonic, Key)>,
-    /// Connections that had not finished their handshake when they were accepted, oldest first. Some have
-    /// finished it since.
-    handshakes: VecDeque<Key>,
+    /// Connections with the times at which they began their handshake, oldest first. Some have finished it since.
+    handshakes: VecDeque<(Monotonic, Key)>,
     handshakes_live: usize,
     held_bytes: usize,
     held_bytes_max: usize,
@@ -38,6 +44,9 @@ impl Default for Connections {
         Connections {
             slots: Vec::new(),
             live: 0,
+            live_max: usize::MAX,
+            live_plenty: usize::MAX,
+            silent: BTreeSet::new(),
             timers: BTreeSet::new(),
             handshakes: VecDeque::new(),
             handshakes_live: 0,
@@ -52,7 +61,7 @@ impl Default for Connections {
 impl Connections {
     /// Adds the connection of a new client.
     pub fn insert(&mut self, mut connection: Box<Connection>) {
-        self.arm(&mut connection);
+        self.note(&mut connection);
         let key = connection.key;
         if self.slots.len() <= key.slot() {
             self.slots.resize_with(key.slot() + 1, || None);
@@ -60,8 +69,11 @@ impl Connections {
         let earlier = self.slots[key.slot()].replace(connection);
         assert!(earlier.is_none(), "a slot is reused only after its connection was given up");
         self.live += 1;
-        self.handshakes_live += 1;
-        self.handshakes.push_back(key);
+    }
+
+    /// Sets the number of connections for which the shard has descriptors.
+    pub fn set_live_max(&mut self, most: usize) {
+        (self.live_max, self.live_plenty) = (most, most - most.div_ceil(SPARE_DESCRIPTORS_DIVISOR));
     }
 
     pub fn get_mut(&mut self, key: Key) -> Option<&mut Connection> {
@@ -89,19 +101,42 @@ impl Connections {
         if let Some(at) = connection.timer {
             self.timers.remove(&(at, key));
         }
+        if let Some(since) = connection.silent_since {
+            self.silent.remove(&(since, key));
+        }
         Some(connection)
     }
 
     /// Notes what has changed about a connection.
     pub fn note(&mut self, connection: &mut Connection) {
-        if connection.is_in_handshake && !connection.session.is_in_handshake() {
-            connection.is_in_handshake = false;
-            self.handshakes_live -= 1;
+        let is_silent = connection.session.is_silent() && !connection.is_sending;
+        let is_in_handshake = connection.session.is_in_handshake();
+        if is_silent || connection.silent_since.is_some() || is_in_handshake != connection.is_in_handshake {
+            self.note_stage(connection, is_silent, is_in_handshake);
         }
         let held = connection.session.held_bytes();
         self.held_bytes = self.held_bytes - connection.held_bytes + held;
         connection.held_bytes = held;
         self.arm(connection);
+    }
+
+    #[cold]
+    fn note_stage(&mut self, connection: &mut Connection, is_silent: bool, is_in_handshake: bool) {
+        let entry = (connection.received_at, connection.key);
+        if let Some(since) = std::mem::replace(&mut connection.silent_since, is_silent.then_some(entry.0)) {
+            self.silent.remove(&(since, connection.key));
+        }
+        if is_silent {
+            self.silent.insert(entry);
+        }
+        match (std::mem::replace(&mut connection.is_in_handshake, is_in_handshake), is_in_handshake) {
+            (false, true) => {
+                self.handshakes_live += 1;
+                self.handshakes.push_back(entry);
+            }
+            (true, false) => self.handshakes_live -= 1,
+            (false, false) | (true, true) => {}
+        }
     }
 
     /// Number of connections.
@@ -137,7 +172,24 @@ impl Connections {
     /// When the next connection has to be woken or looked at.
     pub fn next_timeout(&self) -> Option<Monotonic> {
         let timer = self.timers.first().map(|(at, _)| *at);
-        timer.into_iter().chain((self.live > 0).then_some(self.stalled_look_at)).min()
+        let timer = timer.into_iter().chain((self.live > 0).then_some(self.stalled_look_at)).min();
+        match self.next_to_make_room() {
+            None => timer,
+            Some((since, _)) => timer.min(Some(since + GRACE)),
+        }
+    }
+
+    /// The connection that has been silent for longest, if descriptors run low.
+    fn next_to_make_room(&self) -> Option<(Monotonic, Key)> {
+        if self.live > self.live_plenty { self.silent.first().copied() } else { None }
+    }
+
+    /// Returns a silent connection that has to be closed because descriptors run low. After a restart all clients
+    /// connect at once, so a young one goes only if the next client would be turned away, and the only one never.
+    #[inline]
+    pub fn poll_silent(&self, now: Monotonic) -> Option<Key> {
+        let (since, key) = self.next_to_make_room()?;
+        (since + GRACE <= now || self.live >= self.live_max && self.silent.len() > 1).then_some(key)
     }
 
     /// Registers the connection's next timeout if it is earlier than the registered one. A later one is found when the
@@ -173,31 +225,28 @@ impl Connections {
     /// If too many connections have not finished their handshake, returns the oldest of them, but only after
     /// it had its time.
     pub fn poll_late_handshake(&mut self, now: Monotonic) -> Option<Key> {
-        let grace = Duration::from_millis(HANDSHAKE_GRACE_MILLISECONDS);
         // Most connections in the queue finished their handshake long ago.
         if self.handshakes.len() > 2 * self.handshakes_live + HANDSHAKES_MAX {
             let mut handshakes = std::mem::take(&mut self.handshakes);
-            handshakes.retain(|key| self.unfinished_since(*key).is_some());
+            handshakes.retain(|(_, key)| self.is_in_handshake(*key));
             self.handshakes = handshakes;
         }
         while self.handshakes_live > HANDSHAKES_MAX {
-            let key = *self.handshakes.front()?;
-            let since = self.unfinished_since(key);
-            if since.is_some_and(|since| since + grace > now) {
+            let (since, key) = *self.handshakes.front()?;
+            let is_unfinished = self.is_in_handshake(key);
+            if is_unfinished && since + GRACE > now {
                 return None;
             }
             self.handshakes.pop_front();
-            if since.is_some() {
+            if is_unfinished {
                 return Some(key);
             }
         }
         None
     }
 
-    /// The time at which a connection was accepted, if it is still in its handshake.
-    fn unfinished_since(&mut self, key: Key) -> Option<Monotonic> {
-        let connection = self.get_mut(key).filter(|connection| connection.is_in_handshake)?;
-        Some(connection.accepted_at)
+    fn is_in_handshake(&mut self, key: Key) -> bool {
+        self.get_mut(key).is_some_and(|connection| connection.is_in_handshake)
     }
 
     /// Checks at intervals for stalled connections, a part of them in each turn.

@@ -12,7 +12,7 @@ use super::streams::{Finish, State, Stream, StreamId, Streams};
 use crate::limits::account::ANSWERS_BYTES_MAX;
 use crate::limits::http2::{
     CONNECTION_SEND_BYTES_MAX, CONNECTION_WINDOW_BYTES, FRAME_BYTES_MAX, FRAMES_WITHOUT_EFFECT_BURST,
-    FRAMES_WITHOUT_EFFECT_PER_SECOND, HANDSHAKE_SECONDS, HEADER_LIST_BYTES_MAX, OUTPUT_BYTES_MAX,
+    FRAMES_WITHOUT_EFFECT_PER_SECOND, HEADER_LIST_BYTES_MAX, OUTPUT_BYTES_MAX,
     RESETS_BURST, RESETS_PER_SECOND, RESETS_UNDELAYED_MAX, SETTINGS_FRAMES_BURST, SETTINGS_FRAMES_PER_SECOND,
     STALLED_SEND_BYTES_MAX, STREAM_SEND_BYTES_MAX, STREAM_SEND_BYTES_MIN, STREAM_WINDOW_BYTES,
     STREAMS_LIVE_MAX, UNFINISHED_FRAME_SECONDS,
@@ -175,7 +175,8 @@ pub struct Connection<T> {
     settings_seen: bool,
     /// True if the client has acknowledged our SETTINGS.
     settings_acked: bool,
-    /// The time until which the client's SETTINGS and its acknowledgement have to come.
+    /// The time until which the client's SETTINGS and its acknowledgement have to come. It has no meaning before the
+    /// client's first byte.
     handshake_until: Monotonic,
     /// The beginning of an incomplete frame head or payload.
     partial: Vec<u8>,
@@ -252,7 +253,7 @@ impl<T: Default> Connection<T> {
             reading: Reading::Preface { matched: 0 },
             settings_seen: false,
             settings_acked: false,
-            handshake_until: now + Duration::from_secs(HANDSHAKE_SECONDS),
+            handshake_until: now,
             partial: Vec::new(),
             partial_at: now,
             block: None,
@@ -306,7 +307,7 @@ impl<T: Default> Connection<T> {
                 return None;
             }
             let step = match self.reading {
-                Reading::Preface { matched } => self.read_preface(matched, input),
+                Reading::Preface { matched } => self.read_preface(now, matched, input),
                 Reading::Head => self.read_head(now, input, sink),
                 Reading::Payload(head) => self.read_payload(now, head, input, sink),
                 Reading::Data(part) => self.read_data(part, input),
@@ -451,9 +452,14 @@ impl<T: Default> Connection<T> {
         self.phase == Phase::Closed
     }
 
-    /// True until the client's preface, its first SETTINGS and its acknowledgement of ours have come.
+    /// True until the client's first byte.
+    pub fn is_silent(&self) -> bool {
+        matches!(self.reading, Reading::Preface { matched: 0 })
+    }
+
+    /// True from the client's first byte until its preface, its first SETTINGS and its acknowledgement of ours have come.
     pub fn is_in_handshake(&self) -> bool {
-        !self.settings_seen || !self.settings_acked
+        (!self.settings_seen || !self.settings_acked) && !self.is_silent()
     }
 
     /// False while the client does not take what it caused us to send. Reading more input would only add

@@ -35,6 +35,8 @@ pub enum Bound {
     CheapFrames,
     /// `CONTROL_REPLIES_MAX`: too many control replies that the client does not take.
     ControlReplies,
+    /// `SPARE_DESCRIPTORS_DIVISOR`: a silent connection has made room for other clients.
+    Descriptors,
     /// `HANDSHAKE_SECONDS`: the preface, SETTINGS, their acknowledgement or an HTTP/1 head came too late.
     Handshake,
     /// `HANDSHAKES_MAX`: too many connections that have not finished their handshake.
@@ -78,9 +80,10 @@ pub enum Bound {
 
 impl Bound {
     /// All bounds with their names in the metrics, in the order of their numbers.
-    pub const ALL: [(Bound, &'static str); 21] = [
+    pub const ALL: [(Bound, &'static str); 22] = [
         (Bound::CheapFrames, "cheap_frames"),
         (Bound::ControlReplies, "control_replies"),
+        (Bound::Descriptors, "descriptors"),
         (Bound::Handshake, "handshake"),
         (Bound::Handshakes, "handshakes"),
         (Bound::HeaderBlock, "header_block"),

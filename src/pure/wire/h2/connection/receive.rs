@@ -1,5 +1,7 @@
 //! Reads frames and handles each of them (RFC 9113).
 
+use std::time::Duration;
+
 use super::super::account::MemoryPurpose;
 use super::super::error::{Bound, Code, Fault};
 use super::super::frame::{self, FrameHead, HEAD_BYTES, PREFACE, WINDOW_MAX, flag, kind};
@@ -7,7 +9,7 @@ use super::super::head::{HeaderValidator, Part};
 use super::super::streams::{Finish, State, Stream, StreamId, Streams};
 use super::{Connection, DRAIN_PING, Phase, Received};
 use crate::limits::http2::{
-    CONTINUATION_FRAMES_MAX, CONTROL_REPLIES_MAX, FRAME_BYTES_MAX, HEADER_BLOCK_BYTES_MAX,
+    CONTINUATION_FRAMES_MAX, CONTROL_REPLIES_MAX, FRAME_BYTES_MAX, HANDSHAKE_SECONDS, HEADER_BLOCK_BYTES_MAX,
     STREAM_WINDOW_BYTES,
 };
 use crate::pure::wire::hpack::FieldSink;
@@ -62,9 +64,13 @@ pub(super) enum Step<'a, T> {
 impl<T: Default> Connection<T> {
     pub(super) fn read_preface(
         &mut self,
+        now: Monotonic,
         matched: usize,
         input: &mut &[u8],
     ) -> Result<Step<'static, T>, Fault> {
+        if matched == 0 {
+            self.handshake_until = now + Duration::from_secs(HANDSHAKE_SECONDS);
+        }
         let expected = &PREFACE[matched..];
         let count = expected.len().min(input.len());
         if input[..count] != expected[..count] {
