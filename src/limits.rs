@@ -51,6 +51,14 @@ pub mod account {
     /// Bytes of requests' metadata, and of complete messages that wait for the end of their requests. A
     /// stream that would exceed the bound is reset as above.
     pub const REQUESTS_BYTES_MAX: usize = 3 << 20;
+    /// Bytes of unfinished requests that a connection may hold although its client is over `--client-max-bytes`, so that
+    /// keepalives, logins and an operator's commands may arrive in parts. Beyond them, a request that grows is refused.
+    pub const UNFINISHED_BYTES_FREE: usize = 64 * 1024;
+    /// Bytes of an incomplete message that a stream of requests may hold even then. A keepalive is shorter.
+    pub const STREAM_BYTES_FREE: usize = 16;
+    /// Bytes that a watch counts for `--client-max-bytes`, with a key and a range end of up to half as many. Longer ones
+    /// count in addition.
+    pub const WATCH_BYTES: usize = 256;
     /// Bytes of answers that wait to be sent. Most of a long answer lies in the key space and is not counted.
     /// While more wait, the connection's next requests wait.
     ///
@@ -103,11 +111,11 @@ pub mod http2 {
     /// Bytes of a compressed header block, all CONTINUATION frames included. A longer one closes
     /// the connection.
     pub const HEADER_BLOCK_BYTES_MAX: usize = 2 * HEADER_LIST_BYTES_MAX;
-    /// CONTINUATION frames of a header block. More of them close the connection.
-    pub const CONTINUATION_FRAMES_MAX: usize = 8;
+    /// CONTINUATION frames of a header block, enough for the longest one. More of them close the connection.
+    pub const CONTINUATION_FRAMES_MAX: usize = HEADER_BLOCK_BYTES_MAX / FRAME_BYTES_MAX;
     /// Bytes of a decoded header list: name, value and 32 for each field. The number is advertised. A request with a
     /// longer list is refused.
-    pub const HEADER_LIST_BYTES_MAX: usize = 64 * 1024;
+    pub const HEADER_LIST_BYTES_MAX: usize = HTTP1_HEAD_BYTES_MAX;
     /// Bytes of the decoder's dynamic HPACK table.
     pub const HPACK_TABLE_BYTES_MAX: usize = 4_096;
     /// Changes of the dynamic table's size in one header block. More of them are a COMPRESSION_ERROR.
@@ -204,8 +212,9 @@ pub mod http2 {
     /// Seconds that a client has to take the last bytes of a connection that is over. After that the
     /// connection is cut.
     pub const LINGER_SECONDS: u64 = 10;
-    /// Fields of an HTTP/1 head. More of them are refused with 431, and the connection is closed.
-    pub const HTTP1_FIELDS_MAX: usize = 64;
+    /// Fields of a client's HTTP/1 head, as many as a header list of HTTP/2 can have. More of them are refused with
+    /// 431, and the connection is closed.
+    pub const HTTP1_FIELDS_MAX: usize = HEADER_LIST_BYTES_MAX / 32;
     /// Bytes of an HTTP/1 request body, enough for a request of `REQUEST_BYTES_MAX_DEFAULT` in base64. With a
     /// greater `--max-request-bytes` the limit is twice the longest message. A longer body is refused with
     /// 413, and the connection is closed.
@@ -221,8 +230,11 @@ pub mod http2 {
     pub const JSON_REQUESTS_MAX: usize = 4_096;
     /// Levels of lists and objects in the JSON of a request, as in Go. A body with more is refused with 400.
     pub const JSON_LEVELS_MAX: usize = 10_000;
-    /// Bytes of an HTTP/1 request head. A longer one is refused with 431, and the connection is closed.
-    pub const HTTP1_HEAD_BYTES_MAX: usize = 16 * 1024;
+    /// Bytes of a client's HTTP/1 head, as in Go. A longer one is refused with 431, and the connection is closed.
+    pub const HTTP1_HEAD_BYTES_MAX: usize = (1 << 20) + 4_096;
+    /// Bytes of an HTTP/1 head of another member, which is refused in the same way. So much of a client's input is
+    /// also read ahead while its request is answered.
+    pub const HTTP1_SHORT_HEAD_BYTES_MAX: usize = 16 * 1024;
 
     /// Bytes of buffer capacity that a connection keeps for its next request. Capacity beyond that is freed.
     pub const KEPT_CAPACITY_BYTES: usize = 4 * 1024;
@@ -879,8 +891,11 @@ pub mod discovery {
 
 /// Bounds on traces, which are sent to a collector (`--enable-distributed-tracing`).
 pub mod traces {
-    /// Finished spans that wait for the thread that sends them, about 6 MiB. Further ones are dropped and counted.
-    pub const SPANS_WAITING_MAX: usize = 32 << 10;
+    /// Bytes of finished spans that wait for the thread that sends them, enough for 40,000 without a `tracestate`. Further
+    /// ones are dropped and counted.
+    pub const WAITING_BYTES_MAX: usize = 6 << 20;
+    /// Bytes of `tracestate` in the spans of a shard's open requests. Further spans lose theirs, although the trace goes on.
+    pub const OPEN_STATE_BYTES_MAX: usize = 4 << 20;
     /// Bytes of spans in one request to the collector. Collectors accept messages of 4 MiB, and a connection's window of
     /// 64 KiB.
     pub const BATCH_BYTES: usize = 24 << 10;

@@ -1,6 +1,6 @@
 //! `etchd set` shows and changes settings of running members.
 //!
-//! Owns: the arguments of the program, and what it prints.
+//! Owns: the arguments of the program, what it prints, and the line in which a member logs a change.
 //! Always true: values are read as a start would read them. A member changes either all settings of a request or none.
 //! Not here: who may change settings (`pure::front::admission`), and what a change does (`pure::node`).
 
@@ -11,6 +11,8 @@ use crate::edge::config::arguments::from_arguments;
 use crate::edge::remote::{self, Arguments, OwnFlags, Servers};
 use crate::pure::api::codec::{decode, encode};
 use crate::pure::api::requests::SettingsMessage;
+use crate::pure::node::{LogLevel, SettingsChanged};
+use crate::pure::usage::printable;
 
 const NAME: &str = "set";
 const CHANGE: &str = "/etchdpb.Settings/Change";
@@ -118,8 +120,30 @@ fn show(endpoint: &str, settings: &SettingsMessage) -> String {
 }
 
 /// All settings in the form in which this program takes them.
-pub(crate) fn words(settings: &SettingsMessage) -> [String; SETTINGS.len()] {
+fn words(settings: &SettingsMessage) -> [String; SETTINGS.len()] {
     SETTINGS.map(|(name, value)| format!("{name}={}", value(settings)))
+}
+
+/// Logs who has changed which settings of this member, which differs from its flags until it restarts. The log then gets
+/// its new level.
+pub(crate) fn log(SettingsChanged { before, after, by }: &SettingsChanged) {
+    let (old, new) = (words(&before.into()), words(&after.into()));
+    let only = |these: &[String], others: &[String]| {
+        these.iter().filter(|word| !others.contains(word)).cloned().collect::<Vec<_>>().join(" ")
+    };
+    // The line is written whatever the level is.
+    if matches!(before.log_level, LogLevel::Error | LogLevel::Fatal) {
+        crate::edge::log::set_level(LogLevel::Warn);
+    }
+    tracing::warn!(
+        client = printable(&by.client),
+        remote_addr = by.address.as_deref().unwrap_or("local"),
+        changed = only(&new, &old),
+        before = only(&old, &new),
+        settings = new.join(" "),
+        "settings were changed while the server runs"
+    );
+    crate::edge::log::set_level(after.log_level);
 }
 
 /// A duration in the form in which flags take it.
@@ -152,6 +176,8 @@ mod tests {
         };
         assert_eq!(request("log-level=debug quota-backend-bytes=-1 client-max-watches=0"), expected);
         assert_eq!(request(""), SettingsMessage::default());
+        let sizes = request("quota-backend-bytes=8GiB client-max-bytes=16M");
+        assert_eq!((sizes.quota_bytes, sizes.client_bytes), (8 << 30, 16 << 20));
         let compaction = |line: &str| {
             let SettingsMessage { compaction_period, compaction_revisions, .. } = request(line);
             (compaction_period, compaction_revisions)
@@ -176,6 +202,7 @@ mod tests {
         for (line, text) in [
             ("name=x", "\"name\" is no setting that can be changed while a server runs"),
             ("log-level", "log-level needs a value: log-level=..."),
+            ("client-max-bytes=much", "parse error (expected a size such as 1048576, 512MiB or 8G)"),
             ("log-level=loud", "unrecognized level: \"loud\""),
             ("auto-compaction-mode=revision", "auto-compaction-mode needs auto-compaction-retention with it"),
         ] {

@@ -15,7 +15,7 @@ use crate::edge::clock::Clock;
 use crate::edge::config::traces::Traces;
 use crate::edge::net::{Deadline, DeadlineStream, dial, finish_call};
 use crate::limits::traces::{
-    ANSWER_SECONDS, BATCH_BYTES, INTERVAL_MILLISECONDS, PAUSE_MILLISECONDS, SPANS_WAITING_MAX, STOP_SECONDS,
+    ANSWER_SECONDS, BATCH_BYTES, INTERVAL_MILLISECONDS, PAUSE_MILLISECONDS, STOP_SECONDS, WAITING_BYTES_MAX,
 };
 use crate::pure::peers::DialFailed;
 use crate::pure::wire::client::{Answer, Client, Refusal};
@@ -25,13 +25,27 @@ use crate::stdx::time::Monotonic;
 
 /// The shards' end of the queue.
 struct Queue {
-    sender: Sender<Vec<Span>>,
-    /// The number of spans in the queue.
+    sender: Sender<Box<[Span]>>,
+    /// The bytes of memory that the spans in the queue take.
     waiting: AtomicUsize,
     /// The number of spans that were dropped.
     dropped: AtomicU64,
     /// Tells the thread to send what is left. Its end of the second channel is closed when it is done.
     stop: Mutex<Option<(Sender<()>, Receiver<()>)>>,
+}
+
+impl Queue {
+    fn push(&self, spans: Vec<Span>) {
+        let bytes = spans.iter().map(Span::memory).sum();
+        if self.waiting.fetch_add(bytes, Ordering::Relaxed) + bytes > WAITING_BYTES_MAX {
+            self.waiting.fetch_sub(bytes, Ordering::Relaxed);
+            self.dropped.fetch_add(spans.len() as u64, Ordering::Relaxed);
+            return;
+        }
+        // A list of exact size keeps no spare capacity in the queue. The thread has ended if the server stops, and the spans
+        // of its last moments are lost.
+        drop(self.sender.send(spans.into_boxed_slice()));
+    }
 }
 
 /// Empty unless requests are traced.
@@ -76,15 +90,9 @@ pub fn is_started() -> bool {
 
 /// Queues spans to be sent.
 pub fn push(spans: Vec<Span>) {
-    let Some(queue) = QUEUE.get() else { return };
-    let count = spans.len();
-    if queue.waiting.fetch_add(count, Ordering::Relaxed) + count > SPANS_WAITING_MAX {
-        queue.waiting.fetch_sub(count, Ordering::Relaxed);
-        queue.dropped.fetch_add(count as u64, Ordering::Relaxed);
-        return;
+    if let Some(queue) = QUEUE.get() {
+        queue.push(spans);
     }
-    // The thread has ended if the server stops, and the spans of its last moments are lost.
-    drop(queue.sender.send(spans));
 }
 
 /// The number of spans that were dropped.
@@ -142,7 +150,7 @@ impl Exporter {
         }
     }
 
-    fn run(&mut self, queue: &Queue, spans: &Receiver<Vec<Span>>, stopped: &Receiver<()>) {
+    fn run(&mut self, queue: &Queue, spans: &Receiver<Box<[Span]>>, stopped: &Receiver<()>) {
         let mut pause = Duration::from_millis(INTERVAL_MILLISECONDS);
         loop {
             let stops = stopped.recv_timeout(pause) == Err(RecvTimeoutError::Disconnected);
@@ -187,8 +195,8 @@ impl Exporter {
                 }
                 Ok(()) => {}
             }
-            self.pending.drain(..count);
-            queue.waiting.fetch_sub(count, Ordering::Relaxed);
+            let freed = self.pending.drain(..count).map(|span| span.memory()).sum();
+            queue.waiting.fetch_sub(freed, Ordering::Relaxed);
         }
         true
     }
@@ -270,5 +278,38 @@ impl Connection {
         self.client.call(EXPORT, &[], request)?;
         self.stream.end = Deadline::after(Duration::from_secs(ANSWER_SECONDS));
         finish_call(&mut self.client, &mut self.stream)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::limits::traces::STATE_BYTES_MAX;
+
+    #[test]
+    fn long_states_do_not_make_the_queue_larger() {
+        let (sender, spans) = channel();
+        let (waiting, dropped, stop) = Default::default();
+        let queue = Queue { sender, waiting, dropped, stop };
+        let span = Span {
+            trace_id: [1; 16],
+            span_id: [1; 8],
+            parent: None,
+            flags: 1,
+            state: "s".repeat(STATE_BYTES_MAX).into(),
+            path: "/a/b",
+            server: None,
+            begun: Monotonic(0),
+            ended: Monotonic(0),
+            code: Code::Ok,
+            fault: Box::default(),
+        };
+        (0..4_000).for_each(|_| queue.push(vec![span.clone()]));
+        let queued = spans.try_iter().count();
+        assert!(
+            (WAITING_BYTES_MAX / 2..=WAITING_BYTES_MAX).contains(&(queued * STATE_BYTES_MAX)),
+            "{queued}"
+        );
+        assert_eq!(queue.dropped.load(Ordering::Relaxed), 4_000 - queued as u64);
     }
 }

@@ -48,7 +48,7 @@ REQUESTS = [
     ([f"--cors={PAGE},https://b.example:443", "--host-whitelist=good.example,::1"], [
         ("GET", "/health", {"Host": "good.example", "Origin": PAGE}, b""),
         ("POST", "/v3/kv/range", {"Host": "good.example:2379", "Origin": PAGE}, RANGE),
-        ("POST", "/v3/kv/range", {"Host": "[::1]:2379", "Origin": "http://page.example"}, RANGE),
+        ("POST", "/v3/kv/range", {"Host": "[::1]:2379", "Origin": "http://page.example:81"}, RANGE),
         ("OPTIONS", "/v3/kv/range", {"Host": "good.example", "Origin": "http://evil.example:80"}, b""),
         ("POST", "/v3/kv/range", {"Host": "evil.example"}, RANGE),
         ("GET", "//health", {"Host": "e:v:il", "Origin": PAGE}, b""),
@@ -72,6 +72,10 @@ SOCKETS = {
     "a watch": ("/v3/watch", {}, [frame(0x81, WATCH), frame(0x89, b"hi"), frame(0x88, b"\x03\xe8bye")]),
     "two requests in one message": ("/v3/watch", {}, [frame(0x81, TWO)]),
     "a request in two frames": ("/v3/watch", {}, [frame(0x01, WATCH[:9]) + frame(0x80, WATCH[9:])]),
+    "a request in two messages": ("/v3/watch", {}, [frame(0x81, WATCH[:18]), frame(0x81, WATCH[18:])]),
+    "a string in two messages": ("/v3/watch", {}, [frame(0x81, WATCH[:9]), frame(0x81, WATCH[9:]), frame(0x81, WATCH)]),
+    "a key with spare bits": ("/v3/watch", {"Sec-WebSocket-Key": "dGhlIHNhbXBsZSBub25jZR==", "Sec-WebSocket-Version": "8, 13"}, []),
+    "a put of a foreign page": ("/v3/kv/put", {"Origin": "http://evil.example", "Cookie": "token=t"}, []),
     "a request that is no JSON": ("/v3/watch", {}, [frame(0x81, WATCH[:-1])]),
     "a keepalive": ("/v3/lease/keepalive", {"Origin": "http://evil.example"}, [frame(0x82, b'{"ID":"5"}')]),
     "a protocol with a token": ("/v3/watch", {"Sec-WebSocket-Protocol": "Bearer, abc"}, []),
@@ -173,7 +177,12 @@ def results(binary):
         with servers.Server(binary, *flags) as server:
             for method, target, fields, body in requests:
                 yield f"{method} {target} {fields} {flags}", ask(server, method, target, fields, body)
+            if flags and flags[0].startswith("--cors"):
+                fields = {"Host": "good.example", "Origin": "https://b.example"}
+                yield "an origin without its usual port", ask(server, "GET", "/health", fields, b"")
             if not flags:
+                many = {f"X-{number}": "x" * 1_000 for number in range(1_000)}
+                yield "a megabyte of header fields", ask(server, "GET", "/version", many, b"")
                 yield "HTTP/2 without TLS", by_http2(server)
                 for case, (path, more, frames) in SOCKETS.items():
                     yield f"WebSocket: {case}", talk(server, path, more, frames)

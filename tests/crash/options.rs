@@ -307,7 +307,9 @@ fn settings_change_while_the_server_runs() {
     let (code, shown) = set(&["log-level=debug", "quota-backend-bytes=1"]);
     assert_eq!(code, Some(0), "{shown}");
     assert!(shown.contains("log-level=debug\nquota-backend-bytes=1\n"), "{shown}");
-    server.wait_line("settings were changed");
+    server.wait_line(
+        r#""client":"127.0.0.1","remote-addr":"127.0.0.1","changed":"log-level=debug quota-backend-bytes=1""#,
+    );
     let refused = server.connect().unary(path::PUT, &put(b"key", b"value"));
     assert!(matches!(refused, Err(Failure::Status(_))), "{refused:?}");
     assert_eq!(set(&["log-level=loud"]).0, Some(2));

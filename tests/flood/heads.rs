@@ -29,7 +29,7 @@ fn empty_continuations() {
     });
 }
 
-/// Header blocks with as many CONTINUATION frames as are legal, in requests that end. The server has to serve
+/// Header blocks with several CONTINUATION frames, in requests that end. The server has to serve
 /// any number of them.
 #[test]
 fn continuations_within_the_bound() {

@@ -11,6 +11,7 @@ use etchd::pure::api::canonical;
 use etchd::pure::api::codec::{Decode, Encode, decode, decode_txn, encode};
 use etchd::pure::api::login;
 use etchd::pure::api::requests::*;
+use etchd::pure::api::rpcs::Rpc;
 use etchd::pure::api::{log_payload, validate};
 use etchd::pure::checkpoint::rebuild;
 use etchd::pure::cluster::registry::{self, Registry};
@@ -19,12 +20,13 @@ use etchd::pure::etcd::source::{Files, Source};
 use etchd::pure::etcd::wal::{Segment, SegmentName};
 use etchd::pure::front::resolve;
 use etchd::pure::gateway;
+use etchd::pure::gateway::socket::SocketText;
 use etchd::pure::mvcc::{Marks, salvage_segment};
 use etchd::pure::peers::{self, Answer, ConnectionId, Contact, Effect, Peers};
 use etchd::pure::raft::MemberId;
 use etchd::pure::session::{
-    Code, Config, HttpRequest, HttpVersion, JsonCall, JsonMessage, JsonWriter, Meta, Piece, Protocols,
-    RpcKind, Session, SessionEvent, Transmit, Upgrade,
+    Code, Config, HttpRequest, HttpVersion, JsonCall, JsonMessage, JsonWriter, Meta, Piece, Pressure,
+    Protocols, RpcKind, Session, SessionEvent, Transmit, Upgrade,
 };
 use etchd::pure::types::{LogIndex, Revision};
 use etchd::pure::wal::{self, Outcome, Recovery, RecoveryStart, Refused, SEGMENT_HEADER_BYTES, SegmentBlock};
@@ -92,6 +94,8 @@ fn connection(input: &[u8], protocols: Protocols) {
     while !rest.is_empty() && !session.is_closed() {
         turn = turn.wrapping_mul(31).wrapping_add(7);
         let (part, after) = rest.split_at((1 + turn % 5_000).min(rest.len()));
+        let client_excess = if turn.is_multiple_of(11) { usize::MAX } else { 0 };
+        session.set_pressure(Pressure { is_shard_full: turn.is_multiple_of(53), client_excess });
         session.handle_bytes(now, part);
         rest = after;
         loop {
@@ -189,8 +193,8 @@ fn answer(session: &mut Session, event: SessionEvent, turn: usize, now: Monotoni
             let (fields, writer, deadline) = (Vec::new(), WRITER, turn.is_multiple_of(7).then_some(now));
             let call = JsonCall { route: 0, kind, meta, messages, deadline, fields, writer };
             if is_upgrade {
-                let read = |_, text: &[u8], _| Ok(vec![Bytes::copy_from_slice(text)]);
-                let upgrade = Upgrade { fields: Vec::new(), read };
+                let rpc = if kind == RpcKind::ClientStream { Rpc::Watch } else { Rpc::Txn };
+                let upgrade = Upgrade { fields: Vec::new(), reader: Box::new(SocketText::new(rpc, 1_000)) };
                 return session.begin_socket(stream, JsonCall { messages: Vec::new(), ..call }, upgrade);
             }
             session.begin_json(stream, call);
@@ -220,6 +224,17 @@ pub fn json(input: &[u8]) {
         let mut reader = protobuf::Reader::new(&message);
         while reader.next().expect("it was just written").is_some() {}
     }
+    // A WebSocket whose messages are the lines of a body has the requests of that body.
+    let whole = gateway::begin(&HttpRequest { path: "/v3/watch".to_owned(), ..request }, usize::MAX);
+    let (mut text, mut requests) = (SocketText::new(Rpc::Watch, usize::MAX), Vec::new());
+    'lines: for line in body.split(|byte| *byte == b'\n') {
+        text.append(line.to_vec());
+        while let Some(next) = text.take().transpose() {
+            let Ok(request) = next else { break 'lines };
+            requests.push(request);
+        }
+    }
+    assert!(whole.is_err() || whole.is_ok_and(|whole| whole.messages == requests));
 }
 
 /// A configuration file, with all rules for its settings.

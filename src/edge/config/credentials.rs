@@ -89,8 +89,11 @@ fn signed_tokens(text: &str, notices: &mut Vec<Notice>) -> Result<Option<SignedT
         match name {
             "sign-method" => value.clone_into(&mut tokens.method),
             "ttl" if !value.is_empty() => {
-                let nanoseconds =
-                    parse_duration(value).map_err(|_| invalid(format!("ttl: invalid duration {value:?}")))?;
+                let nanoseconds = parse_duration(value).map_err(|_| {
+                    invalid(format!(
+                        "ttl: invalid duration {value:?} (expected one with a unit, such as 10m)"
+                    ))
+                })?;
                 tokens.ttl_seconds = nanoseconds.div_euclid(1_000_000_000);
             }
             "pub-key" if !value.is_empty() => tokens.public_key = Some(value.into()),

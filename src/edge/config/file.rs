@@ -117,7 +117,9 @@ pub fn read(bytes: &[u8]) -> Result<Contents, String> {
         Yaml::Map(map) => section("", &map, &mut contents.settings, &mut unknown)?,
         other => {
             let found = found(&other, "struct");
-            return Err(format!("{UNMARSHAL} {found} into Go value of type embed.configYAML"));
+            return Err(format!(
+                "{UNMARSHAL} {found} into Go value of type embed.configYAML (expected lines of the form NAME: VALUE)"
+            ));
         }
     }
     if !unknown.is_empty() {
@@ -178,7 +180,14 @@ fn section(
             match value {
                 Yaml::Null => {}
                 Yaml::Map(map) => section(&deeper, map, settings, unknown)?,
-                other => return Err(mismatch(other, &deeper, "embed.securityConfig")),
+                other => {
+                    return Err(mismatch(
+                        other,
+                        &deeper,
+                        "embed.securityConfig",
+                        "a map of names and values",
+                    ));
+                }
             }
         } else if let Some(flag) = flag_at(place, &name) {
             if let Some(text) = setting(&name, flag, value)? {
@@ -202,24 +211,43 @@ fn setting(name: &str, flag: &'static Flag, value: &Yaml) -> Result<Option<Strin
         (Kind::Bool, Yaml::String(word)) if NO.contains(&word.as_str()) => "false".to_owned(),
         (Kind::Bool, Yaml::Boolean(value)) => value.to_string(),
         // In a file, durations are numbers of nanoseconds.
-        (Kind::Duration, Yaml::Number(number)) if number.parse::<i64>().is_ok() => format!("{number}ns"),
-        (Kind::Int, Yaml::Number(number)) if number.parse::<i64>().is_ok() => number.clone(),
-        (Kind::Uint, Yaml::Number(number)) if number.parse::<u64>().is_ok() => number.clone(),
-        (Kind::Uint32, Yaml::Number(number)) if number.parse::<u32>().is_ok() => number.clone(),
-        (Kind::Bool | Kind::Duration | Kind::Int | Kind::Uint | Kind::Uint32, _) => {
-            return Err(mismatch(value, name, type_of(flag)));
+        (Kind::Duration, Yaml::Number { json: number, .. }) if number.parse::<i64>().is_ok() => {
+            format!("{number}ns")
+        }
+        (Kind::Int | Kind::SignedSize, Yaml::Number { json: number, .. })
+            if number.parse::<i64>().is_ok() =>
+        {
+            number.clone()
+        }
+        (Kind::Uint | Kind::Size, Yaml::Number { json: number, .. }) if number.parse::<u64>().is_ok() => {
+            number.clone()
+        }
+        (Kind::Uint32, Yaml::Number { json: number, .. }) if number.parse::<u32>().is_ok() => number.clone(),
+        (Kind::Size | Kind::SignedSize, Yaml::String(size)) if !size.is_empty() => size.clone(),
+        (
+            Kind::Bool
+            | Kind::Duration
+            | Kind::Int
+            | Kind::Uint
+            | Kind::Uint32
+            | Kind::Size
+            | Kind::SignedSize,
+            _,
+        ) => {
+            return Err(mismatch(value, name, type_of(flag), &expected(flag.kind)));
         }
         (_, Yaml::String(text)) => text.clone(),
         (_, Yaml::Array(items)) => {
             let word = |item: &Yaml| match item {
-                Yaml::String(word) => Ok(word.clone()),
-                other => Err(mismatch(other, name, "string")),
+                Yaml::String(word) | Yaml::Number { written: word, .. } => Ok(word.clone()),
+                other => Err(mismatch(other, name, "string", &expected(flag.kind))),
             };
             items.iter().map(word).collect::<Result<Vec<String>, String>>()?.join(",")
         }
-        // This value is often written without the quotes that a string needs.
-        (_, Yaml::Number(number)) if name == "auto-compaction-retention" => number.clone(),
-        (_, _) => return Err(mismatch(value, name, "string")),
+        (_, Yaml::Number { json: number, .. }) if name == "auto-compaction-retention" => number.clone(),
+        // A name or a token may consist of digits. It counts as it is written, since `007` and `7` are different tokens.
+        (_, Yaml::Number { written, .. }) => written.clone(),
+        (_, _) => return Err(mismatch(value, name, "string", &expected(flag.kind))),
     };
     Ok(Some(text))
 }
@@ -229,10 +257,10 @@ fn type_of(flag: &Flag) -> &'static str {
     match flag.kind {
         Kind::Bool => "bool",
         Kind::Duration => "time.Duration",
-        Kind::Int if flag.name == "quota-backend-bytes" => "int64",
+        Kind::SignedSize => "int64",
         Kind::Int => "int",
         Kind::Uint if ["snapshot-count", "snapshot-catchup-entries"].contains(&flag.name) => "uint64",
-        Kind::Uint => "uint",
+        Kind::Uint | Kind::Size => "uint",
         Kind::Uint32 => "uint32",
         _ => "string",
     }
@@ -240,18 +268,32 @@ fn type_of(flag: &Flag) -> &'static str {
 
 const UNMARSHAL: &str = "error unmarshaling JSON: while decoding JSON: json: cannot unmarshal";
 
-/// Go's text for a value of the wrong type.
-fn mismatch(value: &Yaml, name: &str, wanted: &str) -> String {
+/// What a value of this type looks like in a file.
+fn expected(kind: Kind) -> String {
+    match kind {
+        Kind::Duration => "a number of nanoseconds, such as 5000000000 for 5s".to_owned(),
+        Kind::Bool | Kind::Int | Kind::Uint | Kind::Uint32 => format!("{}, not in quotes", kind.expected()),
+        Kind::Text | Kind::Path => format!("{} in quotes", kind.expected()),
+        _ => kind.expected(),
+    }
+}
+
+/// Go's text for a value of the wrong type, and what is expected.
+fn mismatch(value: &Yaml, name: &str, wanted: &str, expected: &str) -> String {
     let found = found(value, wanted);
-    format!("{UNMARSHAL} {found} into Go struct field configYAML.Config.{name} of type {wanted}")
+    format!(
+        "{UNMARSHAL} {found} into Go struct field configYAML.Config.{name} of type {wanted} (expected {expected})"
+    )
 }
 
 /// Go's name for a value. Numbers are named where another number is wanted.
 fn found(value: &Yaml, wanted: &str) -> String {
     match value {
         Yaml::Boolean(_) => "bool".to_owned(),
-        Yaml::Number(number) if !["string", "bool", "struct"].contains(&wanted) => format!("number {number}"),
-        Yaml::Number(_) => "number".to_owned(),
+        Yaml::Number { json: number, .. } if !["string", "bool", "struct"].contains(&wanted) => {
+            format!("number {number}")
+        }
+        Yaml::Number { .. } => "number".to_owned(),
         Yaml::Array(_) => "array".to_owned(),
         Yaml::Map(_) => "object".to_owned(),
         Yaml::Null | Yaml::String(_) => "string".to_owned(),
@@ -338,6 +380,19 @@ mod tests {
     }
 
     #[test]
+    fn digits_are_a_text_as_they_are_written_and_sizes_may_have_units() {
+        for written in ["5", "007", "0x10", "12e3", "1.50", "123456789012345678901234567890"] {
+            let text = format!(
+                "initial-cluster-token: {written}\npeer-transport-security: {{allowed-cn: [{written}]}}"
+            );
+            let expected =
+                ["initial-cluster-token", "peer-cert-allowed-cn"].map(|name| (name, written.to_owned()));
+            assert_eq!(settings(&text), expected);
+        }
+        assert_eq!(settings("quota-backend-bytes: 8GiB"), [("quota-backend-bytes", "8GiB".to_owned())]);
+    }
+
+    #[test]
     fn an_empty_token_is_one() {
         let token = |text: &str| vec![("initial-cluster-token", text.to_owned())];
         assert_eq!(settings("initial-cluster-token: ''\nmetrics: ''"), token(""));
@@ -385,7 +440,7 @@ mod tests {
         let json = "error unmarshaling JSON: while decoding JSON: json: cannot unmarshal";
         let field = "into Go struct field configYAML.Config.";
         let table = [
-            ("name: 5", format!("{json} number {field}name of type string")),
+            ("name: true", format!("{json} bool {field}name of type string")),
             ("pre-vote: 'maybe'", format!("{json} string {field}pre-vote of type bool")),
             ("max-txn-ops: '5'", format!("{json} string {field}max-txn-ops of type uint")),
             ("snapshot-count: '5'", format!("{json} string {field}snapshot-count of type uint64")),
@@ -397,7 +452,8 @@ mod tests {
             ),
         ];
         for (text, expected) in table {
-            assert_eq!(read(text).err(), Some(expected), "{text}");
+            let error = read(text).expect_err(text);
+            assert!(error.starts_with(&format!("{expected} (expected ")), "{text}: {error}");
         }
         assert!(
             read("foo: [1, 2").is_err_and(|error| error.starts_with("error converting YAML to JSON: yaml: "))

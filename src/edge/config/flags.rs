@@ -19,6 +19,10 @@ pub enum Kind {
     Uint,
     /// An unsigned number of 32 bits.
     Uint32,
+    /// A number of bytes, which may have a unit.
+    Size,
+    /// A number of bytes, which may have a unit, or a negative number.
+    SignedSize,
     /// A duration in Go's notation.
     Duration,
     /// URLs, separated by commas.
@@ -31,6 +35,40 @@ pub enum Kind {
     SomeOf(&'static [&'static str]),
     /// Feature gates from [`GATES`], in the form `Gate=bool,…`.
     Gates,
+}
+
+impl Kind {
+    /// What a value of this type looks like, for the refusal of one that does not.
+    pub fn expected(self) -> String {
+        let size = "a size such as 1048576, 512MiB or 8G";
+        match self {
+            Kind::Text => "a text".to_owned(),
+            Kind::Path => "a path".to_owned(),
+            Kind::Bool => "true or false".to_owned(),
+            Kind::Int => "a whole number of up to 63 bits, without a unit".to_owned(),
+            Kind::Uint => "a whole number from 0 on, of up to 64 bits, without a unit".to_owned(),
+            Kind::Uint32 => format!("a whole number from 0 to {}", u32::MAX),
+            Kind::Size => size.to_owned(),
+            Kind::SignedSize => format!("{size}, or -1 for no limit"),
+            Kind::Duration => {
+                "a duration with a unit (ns, us, ms, s, m or h), such as 500ms or 1h30m".to_owned()
+            }
+            Kind::Urls => {
+                "URLs with a port and without a path, such as http://10.0.0.1:2379, with commas between them"
+                    .to_owned()
+            }
+            Kind::Origins => {
+                "*, or origins with a port, such as https://example.com:443, with commas between them"
+                    .to_owned()
+            }
+            Kind::OneOf(words) => format!("one of {}", words.join(", ")),
+            Kind::SomeOf(words) => format!("some of {}", words.join(", ")),
+            Kind::Gates => {
+                let names: Vec<&str> = GATES.iter().map(|gate| gate.name).chain(STAGES).collect();
+                format!("NAME=true or NAME=false, with commas between them, for some of {}", names.join(", "))
+            }
+        }
+    }
 }
 
 /// What this version does with a flag.
@@ -221,7 +259,7 @@ const fn gone(name: &'static str, kind: Kind, default: &'static str, help: &'sta
 }
 
 use Group::{Auth, Clustering, Deprecated, Etchd, Features, Logging, Member, Monitoring, Security, Unsafe};
-use Kind::{Bool, Duration, Gates, Int, OneOf, Path, SomeOf, Text, Uint, Uint32, Urls};
+use Kind::{Bool, Duration, Gates, Int, OneOf, Path, SignedSize, Size, SomeOf, Text, Uint, Uint32, Urls};
 
 /// All flags, in the order of the help page.
 pub const FLAGS: &[Flag] = &[
@@ -271,15 +309,15 @@ pub const FLAGS: &[Flag] = &[
     works(
         Member,
         "quota-backend-bytes",
-        Int,
+        SignedSize,
         "0",
-        "Size of the data that raises the NOSPACE alarm; 0 is 2 GiB, less than 0 no bound.",
+        "Size of the data that raises the NOSPACE alarm, such as 8GiB; 0 is 2 GiB, less than 0 no bound.",
     ),
     ignored(Member, "backend-bbolt-freelist-type", Text, "", "Free list of etcd's storage engine."),
     ignored(Member, "backend-batch-interval", Duration, "0", "Commit interval of etcd's storage engine."),
     ignored(Member, "backend-batch-limit", Int, "0", "Commit size of etcd's storage engine."),
     works(Member, "max-txn-ops", Uint, "128", "Operations that one transaction may hold."),
-    works(Member, "max-request-bytes", Uint, "1572864", "Bytes that one request may have."),
+    works(Member, "max-request-bytes", Size, "1572864", "Bytes that one request may have."),
     works(
         Member,
         "max-concurrent-streams",
@@ -599,7 +637,7 @@ pub const FLAGS: &[Flag] = &[
     works(
         Etchd,
         "client-max-bytes",
-        Uint,
+        Size,
         "0",
         "Bytes of memory for the requests and unread answers of each client; 0 sets no limit.",
     ),

@@ -9,8 +9,8 @@ use crate::edge::log::{LogConfig, LogFormat, LogLevel, LogOutput, Rotation};
 pub(super) fn read(options: &Options, found: &mut Findings) -> LogConfig {
     match options.text("logger").as_str() {
         "zap" => {}
-        "capnslog" => found.refuse("--logger=capnslog is removed in v3.5"),
-        other => found.refuse(format!("unknown logger option {other:?}")),
+        "capnslog" => found.refuse("--logger=capnslog is removed in v3.5 (expected zap)"),
+        other => found.refuse(format!("unknown logger option {other:?} (expected zap)")),
     }
     let level = match options.text("log-level").to_lowercase().as_str() {
         // This is `--debug` of etcd 3.4, which counts only if `--log-level` is not set.
@@ -21,7 +21,10 @@ pub(super) fn read(options: &Options, found: &mut Findings) -> LogConfig {
         "error" => LogLevel::Error,
         "dpanic" | "panic" | "fatal" => LogLevel::Fatal,
         _ => {
-            found.refuse(format!("unrecognized level: {:?}", options.text("log-level")));
+            let level = options.text("log-level");
+            found.refuse(format!(
+                "unrecognized level: {level:?} (expected debug, info, warn, error, panic or fatal)"
+            ));
             LogLevel::Info
         }
     };

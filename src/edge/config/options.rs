@@ -10,7 +10,10 @@ use std::time::Duration;
 
 use super::file;
 use super::flags::{self, Class, FLAGS, Flag, GATES, Gate, Group, Kind, STAGES};
-use super::values::{ValueError, parse_bool, parse_duration, parse_int, parse_uint, parse_uint32};
+use super::values::{
+    ValueError, parse_bool, parse_duration, parse_int, parse_signed_size, parse_size, parse_uint,
+    parse_uint32,
+};
 use crate::edge::net::reason;
 use crate::pure::cluster::urls::{self, Url};
 
@@ -352,12 +355,12 @@ fn read_settings(bytes: &[u8], notices: &mut Vec<Notice>) -> Result<(Options, Ve
             // etcd accepts any word here.
             Err(_) if flag.name == "v2-deprecation" => {}
             Err(_) if flag.name == "initial-cluster-state" => {
-                errors.push(format!("unexpected clusterState {text:?}"));
+                errors.push(format!("unexpected clusterState {text:?} (expected {})", flag.kind.expected()));
             }
             Err(error) if flag.kind == Kind::Urls => {
                 errors.push(format!("unexpected error setting up {}: {error}", flag.name));
             }
-            Err(error) => errors.push(error.to_string()),
+            Err(error) => errors.push(format!("invalid value {text:?} for {}: {error}", flag.name)),
         }
     }
     resolve_aliases(&mut options, &mut Vec::new());
@@ -573,8 +576,13 @@ fn refusal(flag: &Flag) -> String {
     format!("--{} is gone from etcd 3.7: remove it or set its default, {default}", flag.name)
 }
 
-/// Parses a value according to the flag's type.
+/// Parses a value according to the flag's type. An error has etcd's text, and then says what is expected.
 fn read(flag: &Flag, text: &str) -> Result<Value, ValueError> {
+    read_as_kind(flag, text)
+        .map_err(|error| ValueError(format!("{error} (expected {})", flag.kind.expected())))
+}
+
+fn read_as_kind(flag: &Flag, text: &str) -> Result<Value, ValueError> {
     // These old switches accepted any value.
     if flag.class == Class::Legacy {
         return Ok(Value::Bool(true));
@@ -585,6 +593,8 @@ fn read(flag: &Flag, text: &str) -> Result<Value, ValueError> {
         Kind::Int => Value::Int(parse_int(text)?),
         Kind::Uint => Value::Uint(parse_uint(text)?),
         Kind::Uint32 => Value::Uint(u64::from(parse_uint32(text)?)),
+        Kind::Size => Value::Uint(parse_size(text)?),
+        Kind::SignedSize => Value::Int(parse_signed_size(text)?),
         Kind::Duration => Value::Duration(parse_duration(text)?),
         // An empty list means the default, but the flag counts as set.
         Kind::Urls if text.is_empty() && flag.default.is_empty() => Value::Urls(Vec::new()),
@@ -714,8 +724,12 @@ mod tests {
         assert_eq!(refused(&["--config-file", "none"], &[]), "open none: no such file or directory");
         assert_eq!(
             refused(&["--config-file", "bad.yml"], &[]),
-            "unexpected clusterState \"foo\"; unexpected error setting up listen-metrics-urls: URL scheme must be \
-             http, https, unix, or unixs: foo"
+            format!(
+                "unexpected clusterState \"foo\" (expected one of new, existing); \
+                 unexpected error setting up listen-metrics-urls: URL scheme must be \
+             http, https, unix, or unixs: foo (expected {})",
+                Kind::Urls.expected()
+            )
         );
     }
 
@@ -800,7 +814,14 @@ mod tests {
         ];
         for (words, expected) in table {
             match parse(&strings(words), &[]) {
-                Err(OptionsError::Usage(text)) => assert_eq!(text, *expected, "{words:?}"),
+                Err(OptionsError::Usage(text)) => {
+                    let (of_etcd, hint) = text.split_once(" (expected ").unwrap_or((&text, ""));
+                    assert_eq!(
+                        (of_etcd, !hint.is_empty()),
+                        (*expected, text.starts_with("invalid")),
+                        "{words:?}"
+                    );
+                }
                 other => panic!("{words:?} gave {other:?}"),
             }
         }
@@ -864,8 +885,9 @@ mod tests {
     fn bad_variables() {
         assert_eq!(
             refused(&[], &[("ETCD_GRPC_KEEPALIVE_MIN_TIME", "5"), ("ETCD_HEARTBEAT_INTERVAL", "zz")]),
-            "invalid value \"5\" for ETCD_GRPC_KEEPALIVE_MIN_TIME: parse error; \
-             invalid value \"zz\" for ETCD_HEARTBEAT_INTERVAL: parse error"
+            "invalid value \"5\" for ETCD_GRPC_KEEPALIVE_MIN_TIME: parse error (expected a duration with a unit (ns, us, ms, s, \
+             m or h), such as 500ms or 1h30m); invalid value \"zz\" for ETCD_HEARTBEAT_INTERVAL: parse error (expected a whole \
+             number from 0 on, of up to 64 bits, without a unit)"
         );
     }
 

@@ -86,7 +86,9 @@ impl Security {
                 "cipher suites cannot be configured when only TLS1.3 is enabled".to_owned(),
             ));
         }
-        let missing = tls::missing_suites(&suites).map_err(ConfigError)?;
+        let missing = tls::missing_suites(&suites).map_err(|text| {
+            ConfigError(format!("{text} (expected names such as TLS_ECDHE_RSA_WITH_AES_128_GCM_SHA256)"))
+        })?;
         if !missing.is_empty() {
             notices.push(Notice::Adjusted(format!(
                 "--cipher-suites: these are no longer safe and not offered: {}",

@@ -187,8 +187,16 @@ fn auto_compaction(options: &Options) -> Result<AutoCompaction, ConfigError> {
     let by_revisions = match mode.as_str() {
         "periodic" => false,
         "revision" => true,
-        "" => return Err(ConfigError("undefined auto-compaction-mode".to_owned())),
-        _ => return Err(ConfigError(format!("unknown auto-compaction-mode {mode:?}"))),
+        "" => {
+            return Err(ConfigError(
+                "undefined auto-compaction-mode (expected periodic or revision)".to_owned(),
+            ));
+        }
+        _ => {
+            return Err(ConfigError(format!(
+                "unknown auto-compaction-mode {mode:?} (expected periodic or revision)"
+            )));
+        }
     };
     let text = options.text("auto-compaction-retention");
     let text = if text.is_empty() { "0" } else { &text };
@@ -216,7 +224,8 @@ fn go_duration(text: &str) -> Result<i64, ConfigError> {
         let digits = text.trim_start_matches(['-', '+']);
         let is_number = !digits.is_empty() && digits.bytes().all(|byte| byte.is_ascii_digit());
         let what = if is_number { "missing unit in duration" } else { "invalid duration" };
-        ConfigError(format!("error parsing CompactionRetention: time: {what} {text:?}"))
+        let expected = "a duration such as 30m or 8h, or a number of hours or of revisions";
+        ConfigError(format!("error parsing CompactionRetention: time: {what} {text:?} (expected {expected})"))
     })
 }
 

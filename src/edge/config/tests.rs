@@ -125,15 +125,18 @@ fn refused_combinations() {
             "--election-timeout 60000",
             "--election-timeout[60000ms] is too long, and should be set less than 50000ms",
         ),
-        ("--log-level foo", "unrecognized level: \"foo\""),
+        (
+            "--log-level foo",
+            "unrecognized level: \"foo\" (expected debug, info, warn, error, panic or fatal)",
+        ),
         ("--log-format foo", "unknown log format: foo, supported values json, console"),
         ("--shards 1025", "--shards must be <=1024 (set to 1025)"),
         (
             "--enable-log-rotation --log-outputs stderr",
             "--log-outputs requires a single file path when --log-rotate-config-json is defined",
         ),
-        ("--logger foo", "unknown logger option \"foo\""),
-        ("--logger capnslog", "--logger=capnslog is removed in v3.5"),
+        ("--logger foo", "unknown logger option \"foo\" (expected zap)"),
+        ("--logger capnslog", "--logger=capnslog is removed in v3.5 (expected zap)"),
         (
             "--listen-peer-urls https://foo.example:1",
             "expected IP in URL for binding (https://foo.example:1)",
@@ -152,12 +155,20 @@ fn refused_combinations() {
             "cannot bind both --listen-client-urls and --listen-client-http-urls on the same url \
                  http://localhost:2379",
         ),
-        ("--auto-compaction-mode foo", "unknown auto-compaction-mode \"foo\""),
-        ("--auto-compaction-mode=", "undefined auto-compaction-mode"),
-        ("--auto-compaction-retention x", "error parsing CompactionRetention: time: invalid duration \"x\""),
+        (
+            "--auto-compaction-mode foo",
+            "unknown auto-compaction-mode \"foo\" (expected periodic or revision)",
+        ),
+        ("--auto-compaction-mode=", "undefined auto-compaction-mode (expected periodic or revision)"),
+        (
+            "--auto-compaction-retention x",
+            "error parsing CompactionRetention: time: invalid duration \"x\" (expected a duration such as 30m or 8h, or \
+             a number of hours or of revisions)",
+        ),
         (
             "--auto-compaction-retention -1",
-            "error parsing CompactionRetention: time: missing unit in duration \"-1\"",
+            "error parsing CompactionRetention: time: missing unit in duration \"-1\" (expected a duration such as 30m or 8h, or \
+             a number of hours or of revisions)",
         ),
         ("--auto-compaction-retention -1h", "--auto-compaction-retention must be >=0 (set to -1h)"),
         (

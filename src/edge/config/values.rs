@@ -1,5 +1,5 @@
 //! Parses values exactly as Go's `flag` package does. These notations are part of etcd's interface: existing
-//! manifests use `0x10`, `1_000`, `1h30m` and `T`.
+//! manifests use `0x10`, `1_000`, `1h30m` and `T`. Sizes may also have a unit, which etcd does not know.
 
 use crate::pure::cluster::urls::UrlError;
 
@@ -82,6 +82,41 @@ pub fn parse_uint32(text: &str) -> Result<u32, ValueError> {
     })
 }
 
+/// Parses a number of bytes. It is a number as for [`parse_uint`], or a decimal one with a unit, as GNU's tools read them:
+/// `8G`, `8Gi` and `8GiB` count in powers of 1,024, and `8GB` in powers of 1,000.
+pub fn parse_size(text: &str) -> Result<u64, ValueError> {
+    match digits(text) {
+        Err(NumberError::Syntax) => {}
+        plain => return Ok(plain?),
+    }
+    let (number, unit) = text.split_at(text.find(|c: char| c.is_ascii_alphabetic()).unwrap_or(text.len()));
+    let scale = match unit.to_ascii_lowercase().as_bytes() {
+        b"b" => 1,
+        [prefix, rest @ ..] => {
+            let power =
+                b"kmgt".iter().zip(1..).find(|(known, _)| *known == prefix).ok_or_else(ValueError::syntax)?.1;
+            match rest {
+                b"" | b"i" | b"ib" => 1_024_i128.pow(power),
+                b"b" => 1_000_i128.pow(power),
+                _ => return Err(ValueError::syntax()),
+            }
+        }
+        [] => return Err(ValueError::syntax()),
+    };
+    let number = number.strip_suffix(' ').unwrap_or(number);
+    let is_decimal = number.bytes().all(|byte| byte.is_ascii_digit() || byte == b'.');
+    let bytes = is_decimal.then(|| scaled(number, scale)).flatten().ok_or_else(ValueError::syntax)?;
+    u64::try_from(bytes).map_err(|_| ValueError::range())
+}
+
+/// Parses a number of bytes like [`parse_size`], or a number with a sign like [`parse_int`].
+pub fn parse_signed_size(text: &str) -> Result<i64, ValueError> {
+    if text.starts_with(['-', '+']) {
+        return parse_int(text);
+    }
+    i64::try_from(parse_size(text)?).map_err(|_| ValueError::range())
+}
+
 fn digits(text: &str) -> Result<u64, NumberError> {
     let lower = text.to_ascii_lowercase();
     let (radix, body) = match lower.as_bytes() {
@@ -142,12 +177,17 @@ fn piece(number: &str, unit: &str) -> Option<i128> {
         "h" => 3_600_000_000_000,
         _ => return None,
     };
+    scaled(number, scale)
+}
+
+/// The product of a decimal number, which may have a fraction, and a unit. It is rounded down.
+fn scaled(number: &str, scale: i128) -> Option<i128> {
     let (whole, fraction) = number.split_once('.').unwrap_or((number, ""));
     if (whole.is_empty() && fraction.is_empty()) || fraction.contains('.') {
         return None;
     }
     let whole: i128 = if whole.is_empty() { 0 } else { i128::from(whole.parse::<u64>().ok()?) };
-    // Digits after the fifteenth are less than a nanosecond in any unit.
+    // Digits after the fifteenth are less than a nanosecond or a byte in any unit.
     let kept = &fraction[..fraction.len().min(15)];
     let fraction: i128 = if kept.is_empty() {
         0
@@ -190,6 +230,32 @@ mod tests {
             let got = parse_uint(text);
             assert_eq!(got, expected.map_err(|error| ValueError(error.to_owned())), "{text:?}");
         }
+    }
+
+    #[test]
+    fn sizes() {
+        for text in [
+            "8G",
+            "8g",
+            "8Gi",
+            "8GiB",
+            "8 GiB",
+            "8192M",
+            "0.0078125T",
+            "8589934592",
+            "0x2_0000_0000",
+            "8589934592B",
+        ] {
+            assert_eq!((parse_size(text), parse_signed_size(text)), (Ok(8 << 30), Ok(8 << 30)), "{text}");
+        }
+        assert_eq!(["8GB", "1.5kB", "0x1B"].map(parse_size), [8_000_000_000, 1_500, 27].map(Ok));
+        for text in
+            ["", "G", "8X", "8GG", "8Gbit", "1e9", "-8G", "1.5", "1.2.3M", " 8G", "1.+5M", "8\u{e4}G", "0x8G"]
+        {
+            assert_eq!(parse_size(text), Err(ValueError::syntax()), "{text}");
+        }
+        assert_eq!(parse_size("99999999T"), Err(ValueError::range()));
+        assert_eq!(["-1", "9999999T"].map(parse_signed_size), [Ok(-1), Err(ValueError::range())]);
     }
 
     #[test]

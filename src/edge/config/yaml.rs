@@ -28,8 +28,13 @@ pub enum Yaml {
     Null,
     /// `true` or `false`. Other words for them, such as `yes`, are strings here.
     Boolean(bool),
-    /// A number as Go writes it in JSON, which is without a fraction if it has none: `1e4` is `10000`.
-    Number(String),
+    /// A number.
+    Number {
+        /// The number as Go writes it in JSON, which is without a fraction if it has none: `1e4` is `10000`.
+        json: String,
+        /// The text in the file, for settings that are texts.
+        written: String,
+    },
     /// A text.
     String(String),
     /// A sequence.
@@ -274,7 +279,7 @@ impl Loader {
             Items::Mapping(map, key) => match key.take() {
                 // An alias can be a key, too.
                 None => match node.value {
-                    Yaml::String(name) | Yaml::Number(name) => *key = Some(Key::Named(name)),
+                    Yaml::String(name) | Yaml::Number { json: name, .. } => *key = Some(Key::Named(name)),
                     Yaml::Boolean(name) => *key = Some(Key::Named(name.to_string())),
                     Yaml::Null => *key = Some(Key::Named(String::new())),
                     Yaml::Map(_) | Yaml::Array(_) => {
@@ -322,8 +327,8 @@ fn scalar(text: String, is_plain: bool, tag: Option<&str>) -> Result<Yaml, Strin
         (Some("bool"), value) => {
             matches!(value, Yaml::Boolean(_)) || YES.contains(&text.as_str()) || NO.contains(&text.as_str())
         }
-        (Some("int"), Yaml::Number(number)) => !number.contains(['.', 'e']),
-        (Some("float"), value) => matches!(value, Yaml::Number(_)),
+        (Some("int"), Yaml::Number { json, .. }) => !json.contains(['.', 'e']),
+        (Some("float"), value) => matches!(value, Yaml::Number { .. }),
         (Some("null"), value) => *value == Yaml::Null,
         (Some("int"), _) => false,
         _ => true,
@@ -363,7 +368,10 @@ fn resolve(text: &str) -> Result<Yaml, String> {
         let is_long = number != 0.0 && !(1e-6..1e21).contains(&number.abs());
         Some(if is_long { format!("{number:e}") } else { number.to_string() })
     });
-    Ok(number.map_or_else(|| Yaml::String(text.to_owned()), Yaml::Number))
+    Ok(number.map_or_else(
+        || Yaml::String(text.to_owned()),
+        |json| Yaml::Number { json, written: text.to_owned() },
+    ))
 }
 
 #[cfg(test)]
@@ -462,7 +470,8 @@ mod tests {
             ("!!float 5", "5"),
         ];
         for (text, expected) in table {
-            let expected = Some(Yaml::Number(expected.to_owned()));
+            let written = text.rsplit(' ').next().unwrap_or_default().to_owned();
+            let expected = Some(Yaml::Number { json: expected.to_owned(), written });
             assert_eq!(value("a", &format!("a: {text}")), expected, "{text}");
         }
         for text in ["1.2.3.4", "5s", "1h30m", "2024-01-02", "1e999", "12:30", "1-2", "0x", "inf"] {
@@ -493,7 +502,7 @@ mod tests {
             let expected = [("a", "\u{e4}"), ("c", "d")]
                 .map(|(name, text)| (name.to_owned(), Yaml::String(text.to_owned())));
             let mut expected = Map::from(expected);
-            expected.insert("b".to_owned(), Yaml::Number("5".to_owned()));
+            expected.insert("b".to_owned(), Yaml::Number { json: "5".to_owned(), written: "5".to_owned() });
             assert_eq!(document.root, Yaml::Map(expected), "{bytes:?}");
         }
         assert!(super::parse(b"a: \xe4").is_err());

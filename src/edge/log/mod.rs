@@ -14,6 +14,7 @@ pub mod progress;
 mod queue;
 pub mod repeats;
 mod rotation;
+mod sink;
 
 use std::fmt::{self, Write as _};
 use std::sync::OnceLock;

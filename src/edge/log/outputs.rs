@@ -21,6 +21,7 @@ use tracing_subscriber::fmt::MakeWriter;
 use super::FATAL;
 use super::queue::{CRITICAL, Line, Queue};
 use super::rotation::{RotatedFile, Rotation};
+use super::sink;
 use crate::edge::clock::Clock;
 use crate::edge::net::reason;
 
@@ -54,7 +55,8 @@ impl LogOutput {
     /// Reads `--log-outputs`.
     ///
     /// # Errors
-    /// Returns an error in etcd's words if the default or the journal is given together with other outputs.
+    /// Returns an error in etcd's words if the default or the journal is given together with other outputs, or if a
+    /// URL names no file.
     pub fn parse_list(text: &str) -> Result<Vec<LogOutput>, String> {
         let mut names: Vec<&str> = text.split(',').map(str::trim).collect();
         names.sort_unstable();
@@ -69,12 +71,12 @@ impl LogOutput {
             ));
         }
         let place = |name: &&str| match *name {
-            "default" | "stderr" => LogOutput::Stderr,
-            "stdout" => LogOutput::Stdout,
-            "systemd/journal" => LogOutput::Journal,
-            path => LogOutput::File(PathBuf::from(path)),
+            "default" | "stderr" => Ok(LogOutput::Stderr),
+            "stdout" => Ok(LogOutput::Stdout),
+            "systemd/journal" => Ok(LogOutput::Journal),
+            name => sink::path_of(name).map(LogOutput::File),
         };
-        Ok(names.iter().map(place).collect())
+        names.iter().map(place).collect()
     }
 
     fn open(&self, rotation: Option<Rotation>) -> Result<Open, String> {
@@ -256,6 +258,12 @@ mod tests {
             ("systemd/journal", vec![Journal]),
             ("stdout, stderr,stdout", vec![Stderr, Stdout]),
             ("/var/log/x,stderr", vec![File("/var/log/x".into()), Stderr]),
+            ("file:///var/log/x%20y", vec![File("/var/log/x y".into())]),
+            ("FILE://localhost/x?#", vec![File("/x".into())]),
+            ("file:/x", vec![File("/x".into())]),
+            ("/x%20y?z", vec![File("/x%20y?z".into())]),
+            ("logs/x%20y", vec![File("logs/x y".into())]),
+            ("100%,a:b,c?d", vec![File("100%".into()), File("a:b".into()), File("c?d".into())]),
         ];
         for (text, expected) in table {
             assert_eq!(LogOutput::parse_list(text), Ok(expected), "{text}");
@@ -271,6 +279,16 @@ mod tests {
             "open sink \"/nonexistent/dir/x\": open /nonexistent/dir/x: no such file or directory"
         );
         assert_eq!(error(""), "open sink \"\": open : no such file or directory");
+        for (url, why) in [
+            ("file://var/log/x", "file URLs must leave host empty or use localhost: got file://var/log/x"),
+            ("file://localhost:1/x", "ports not allowed with file URLs"),
+            ("file://a@localhost/x", "user and password not allowed with file URLs"),
+            ("file:///x?y", "query parameters not allowed with file URLs"),
+            ("file:///x#y", "fragments not allowed with file URLs"),
+            ("udp://localhost:514", "no sink found for scheme \"udp\""),
+        ] {
+            assert!(error(url).starts_with(&format!("open sink {url:?}: {why}")), "{}", error(url));
+        }
     }
 
     #[test]

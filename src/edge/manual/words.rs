@@ -65,6 +65,7 @@ impl Value {
             }
             Kind::Text => Value::Other("TEXT".to_owned()),
             Kind::Int | Kind::Uint | Kind::Uint32 => Value::Other("NUMBER".to_owned()),
+            Kind::Size | Kind::SignedSize => Value::Other("SIZE".to_owned()),
             Kind::Duration => Value::Other("TIME".to_owned()),
             Kind::Urls | Kind::Origins => Value::Other("URL,...".to_owned()),
         }

@@ -308,7 +308,8 @@ mod tests {
     /// A real etcd 3.7.4 gives a vanished client up after the same time.
     #[test]
     fn a_vanished_client_is_given_up_after_165_seconds() {
-        let listener = Listener::bind(&ListenAddress::Tcp("127.0.0.1:0".parse().expect("an address"))).expect("binds");
+        let listener =
+            Listener::bind(&ListenAddress::Tcp("127.0.0.1:0".parse().expect("an address"))).expect("binds");
         let ListenAddress::Tcp(address) = *listener.address() else { panic!("not TCP") };
         let _client = TcpStream::connect(address).expect("is let in");
         let (accepted, _) = listener.another().expect("a descriptor").accept().expect("is there");

@@ -579,6 +579,7 @@ fn front_config(
             ..standard.session
         },
         listeners: config.addresses.listen_client.iter().map(|listen| listen.serves).collect(),
+        asks_certificates: config.security.clients.as_ref().is_some_and(|tls| tls.settings.asks_clients()),
         traced_per_million: config.traces.as_ref().map(|traces| traces.per_million),
         leaderless_max: limits::raft::LEADERLESS_ELECTIONS_MAX * config.sequencer.election,
         jwt,

@@ -16,7 +16,7 @@ use crate::edge::status::metrics::{self, ShardCounts};
 use crate::pure::apply::alarms::kind;
 use crate::pure::front::{AllowedOrigin, Front, HttpOrigin, NotServed, Serves};
 use crate::pure::node::View;
-use crate::pure::session::HttpRequest;
+use crate::pure::session::{Bound, HttpRequest};
 use crate::pure::usage::Board;
 use crate::stdx::time::Monotonic;
 
@@ -200,7 +200,7 @@ impl Http {
             held_bytes: gauges.held_bytes,
             outstanding: gauges.outstanding,
             proposals_failed: counters.proposals_failed(),
-            over_limits: counters.over_limits,
+            over_limits: counters.over_limits + counters.bounds_reached()[Bound::ClientBytes as usize],
             paused: gauges.paused,
             watch: gauges.watch,
             health: self.health.clone(),

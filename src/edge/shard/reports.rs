@@ -2,7 +2,6 @@
 
 use std::time::Duration;
 
-use crate::edge::log;
 use crate::edge::log::repeats::Repeats;
 use crate::edge::status::metrics::CODES;
 use crate::limits::files::ROOM_AGAIN_BYTES;
@@ -180,12 +179,7 @@ pub(super) fn log(report: &Report, own: &Identity, compacting: Duration) {
         Report::SlowApply { operation, took } => {
             tracing::warn!(took = %go_duration(*took), request = operation, "apply request took too long");
         }
-        Report::SettingsChanged(settings) => {
-            // The member differs from its flags until it restarts.
-            let words = crate::edge::set::words(&settings.into()).join(" ");
-            tracing::warn!(settings = words, "settings were changed while the server runs");
-            log::set_level(settings.log_level);
-        }
+        Report::SettingsChanged(changed) => crate::edge::set::log(changed),
         Report::AutoCompactionBegins { kept, revision } => match kept {
             AutoCompaction::Revisions(kept) => tracing::info!(
                 revision,

@@ -3,6 +3,7 @@
 
 use std::collections::BTreeSet;
 
+use crate::pure::gateway::socket::Page;
 use crate::pure::session::HttpRequest;
 
 /// What a listener serves.
@@ -84,10 +85,38 @@ impl Access {
         }
         let origin = match &self.origins {
             Allowed::All => Some("*".to_owned()),
-            Allowed::These(_) => Some(text("origin")).filter(|origin| self.origins.has(origin)),
+            Allowed::These(_) => Some(text("origin")).filter(|origin| self.names(origin)),
         };
         (origin, if request.method == "OPTIONS" { Err(NotServed::Preflight) } else { moved })
     }
+
+    /// Judges the web page from which a request comes.
+    pub fn page(&self, request: &HttpRequest) -> Page {
+        let Some(origin) = request.field("origin").map(String::from_utf8_lossy) else { return Page::Trusted };
+        // A proxy may serve a page and this server at one address.
+        let host = request.field("host").unwrap_or_default();
+        let is_own =
+            origin.split_once("://").is_some_and(|(_, rest)| rest.as_bytes().eq_ignore_ascii_case(host));
+        match self.origins {
+            _ if is_own || self.names(&origin) => Page::Trusted,
+            Allowed::All => Page::Anonymous,
+            Allowed::These(_) => Page::Foreign,
+        }
+    }
+
+    /// True if `--cors` lists this origin. The list needs a port for each, but browsers leave out the usual one, and write
+    /// the host in lower case.
+    fn names(&self, origin: &str) -> bool {
+        let Allowed::These(listed) = &self.origins else { return false };
+        listed
+            .iter()
+            .any(|listed| without_usual_port(listed).eq_ignore_ascii_case(without_usual_port(origin)))
+    }
+}
+
+fn without_usual_port(origin: &str) -> &str {
+    let port = if origin.starts_with("https://") { ":443" } else { ":80" };
+    origin.strip_suffix(port).unwrap_or(origin)
 }
 
 /// The host without its port.
@@ -151,6 +180,19 @@ mod tests {
     use super::*;
     use crate::pure::session::HttpVersion;
 
+    fn request(method: &str, target: &str, fields: &[(&str, &str)]) -> HttpRequest {
+        let (path, query) = target.split_once('?').unwrap_or((target, ""));
+        let fields = fields.iter().map(|(name, value)| ((*name).to_owned(), value.to_string().into()));
+        HttpRequest {
+            method: method.to_owned(),
+            path: path.to_owned(),
+            query: query.to_owned(),
+            fields: fields.collect(),
+            body: Default::default(),
+            version: HttpVersion::Http11,
+        }
+    }
+
     fn ask(access: &Access, method: &str, target: &str, fields: &[(&str, &str)]) -> (AllowedOrigin, String) {
         ask_by(access, false, method, target, fields)
     }
@@ -162,17 +204,8 @@ mod tests {
         target: &str,
         fields: &[(&str, &str)],
     ) -> (AllowedOrigin, String) {
-        let (path, query) = target.split_once('?').unwrap_or((target, ""));
-        let fields = fields.iter().map(|(name, value)| ((*name).to_owned(), value.to_string().into()));
-        let request = HttpRequest {
-            method: method.to_owned(),
-            path: path.to_owned(),
-            query: query.to_owned(),
-            fields: fields.collect(),
-            body: Default::default(),
-            version: HttpVersion::Http11,
-        };
-        let (origin, result) = access.check(&request, Serves::Clients, is_encrypted, true);
+        let (origin, result) =
+            access.check(&request(method, target, fields), Serves::Clients, is_encrypted, true);
         (origin, result.map_or_else(|not| format!("{not:?}"), |()| "served".to_owned()))
     }
 
@@ -195,6 +228,35 @@ mod tests {
         for target in ["/", "/v3/kv/range", "/v3/", "/health?a=//", "/a..b/...", "*", "/%2e%2e/x"] {
             assert_eq!(ask(&Access::default(), "GET", target, &[]).1, "served", "{target}");
         }
+    }
+
+    #[test]
+    fn origins_match_as_browsers_send_them() {
+        let listed = ["https://A.example:443", "http://b.example:80", "https://c.example:80"];
+        let access =
+            Access { origins: Allowed::These(listed.map(str::to_owned).into()), ..Access::default() };
+        let page = |access: &Access, origin| {
+            access.page(&request("GET", "/", &[("host", "h:1"), ("origin", origin)]))
+        };
+        for origin in
+            ["https://a.example", "https://a.example:443", "http://b.example", "https://c.example:80"]
+        {
+            assert_eq!(ask(&access, "GET", "/", &[("origin", origin)]).0.as_deref(), Some(origin));
+            assert_eq!(
+                (page(&access, origin), page(&Access::default(), origin)),
+                (Page::Trusted, Page::Anonymous)
+            );
+        }
+        for origin in
+            ["http://a.example", "https://a.example:8443", "https://c.example", "http://h:2", "null", ""]
+        {
+            assert_eq!(ask(&access, "GET", "/", &[("origin", origin)]).0, None);
+            assert_eq!(page(&access, origin), Page::Foreign, "{origin}");
+        }
+        assert_eq!(
+            (page(&access, "https://h:1"), access.page(&request("GET", "/", &[]))),
+            (Page::Trusted, Page::Trusted)
+        );
     }
 
     #[test]
@@ -223,7 +285,7 @@ mod tests {
             origin("http://a.example:80"),
             (Some("http://a.example:80".to_owned()), "Preflight".to_owned())
         );
-        assert_eq!(origin("http://a.example"), (None, "Preflight".to_owned()));
+        assert_eq!(origin("https://a.example"), (None, "Preflight".to_owned()));
         assert_eq!(ask(&Access::default(), "GET", "/", &[]).0.as_deref(), Some("*"));
         // An empty --host-whitelist lets nobody in.
         let nobody = Access { hosts: these(&[""]), ..Access::default() };

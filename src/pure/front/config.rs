@@ -34,6 +34,8 @@ pub struct Config {
     pub has_gateway: bool,
     /// `--cors` and `--host-whitelist`.
     pub access: Arc<Access>,
+    /// True if clients with TLS have to show a certificate (`--client-cert-auth`, `--trusted-ca-file`).
+    pub asks_certificates: bool,
     /// Operations that a transaction may have, `--max-txn-ops`.
     pub txn_ops_max: usize,
     /// Bytes that an entry of the log may have, `--max-request-bytes`.
@@ -81,6 +83,7 @@ impl Config {
             member_id,
             has_gateway: true,
             access: Arc::default(),
+            asks_certificates: false,
             txn_ops_max: limits::request::TXN_OPS_MAX_DEFAULT,
             request_bytes_max: limits::request::REQUEST_BYTES_MAX_DEFAULT,
             leaderless_max: limits::raft::LEADERLESS_ELECTIONS_MAX * Duration::from_secs(1),

@@ -7,6 +7,7 @@ use bytes::Bytes;
 
 use super::admission;
 use super::calls::Origin;
+use super::config::Serves;
 use super::connections::connection::Connection;
 use super::context::HttpOrigin;
 use super::leaderless::Leaderless;
@@ -85,6 +86,7 @@ fn cost_of(event: &SessionEvent) -> u32 {
     let bytes = match event {
         SessionEvent::Call { message, .. } | SessionEvent::Message { message, .. } => message.len(),
         SessionEvent::Undone { bytes } => *bytes,
+        SessionEvent::Http { request, .. } => request.head_memory(),
         _ => 0,
     };
     limits::slice::EVENT_UNITS + (bytes / limits::response::BYTES_PER_UNIT) as u32
@@ -148,8 +150,15 @@ fn handle(client: &mut Client<'_>, event: SessionEvent) {
 
 /// True if the sender of an HTTP request may see the names of clients and keys. It names its user by a token or a certificate.
 fn may_see_usage(Client { context, connection, view }: &mut Client<'_>, request: &HttpRequest) -> bool {
+    // Where the keys need a certificate, the address for monitoring must not show their names without one.
+    if connection.serves == Serves::Metrics
+        && context.config.asks_certificates
+        && !connection.peer.is_encrypted
+    {
+        return false;
+    }
     let texts = Texts { authorization: request.field("authorization").map(Arc::from), ..Texts::default() };
-    let meta = Meta { texts: Some(Arc::new(texts)), ..Meta::default() };
+    let meta = Meta { texts: Some(Arc::new(texts)), is_forwarded: request.is_forwarded(), ..Meta::default() };
     let identity = context.authenticator.identify(&mut None, &connection.peer, &meta, view, context.now);
     admission::may_see_usage(identity, view)
 }

@@ -4,8 +4,9 @@ use bytes::Bytes;
 
 use super::config::resolve;
 use super::request::Client;
+use crate::pure::api::rpcs::Rpc;
 use crate::pure::gateway;
-use crate::pure::gateway::socket::{self, Opened, is_upgrade};
+use crate::pure::gateway::socket::{self, Opened, SocketText, is_upgrade};
 use crate::pure::session::{Code, HttpRequest, JsonCall, JsonWriter, RpcKind, Session, StreamId, Upgrade};
 use crate::pure::wire::grpc::head::Resolved;
 use crate::pure::wire::http1::reason;
@@ -41,9 +42,11 @@ pub(super) fn begin(
     if has_name && client.view.auth.is_enabled() {
         return refuse(400, &[TEXT], Bytes::from_static(NAME_IGNORED.as_bytes()));
     }
+    let config = &client.context.config;
     if is_upgrade(request) {
-        return match socket::open(request) {
-            Ok(opened) => begin_socket(session, stream, opened),
+        let has_certificate = client.connection.peer.is_encrypted && config.asks_certificates;
+        return match socket::open(request, config.access.page(request), has_certificate) {
+            Ok(opened) => begin_socket(session, stream, opened, config.session.message_bytes_max),
             Err(status) => {
                 let text = format!("{}\n", reason(status));
                 let more = [TEXT, ("Sec-Websocket-Version", "13"), ("X-Content-Type-Options", "nosniff")];
@@ -51,7 +54,7 @@ pub(super) fn begin(
             }
         };
     }
-    match gateway::begin(request, client.context.config.session.message_bytes_max) {
+    match gateway::begin(request, config.session.message_bytes_max) {
         Err((http, status)) => {
             let text = gateway::status(status.code, &status.text);
             refuse(http, &[("Content-Type", "application/json")], Bytes::from(text));
@@ -70,7 +73,7 @@ pub(super) fn begin(
 }
 
 /// Lets the client go on over WebSocket.
-fn begin_socket(session: &mut Session, stream: StreamId, opened: Opened) {
+fn begin_socket(session: &mut Session, stream: StreamId, opened: Opened, message_bytes_max: usize) {
     let found = opened.rpc.map(|rpc| resolve(rpc.row().path.as_bytes()));
     let (route, kind) = match found {
         Some(Resolved::Rpc { route, kind }) => (route, kind),
@@ -79,7 +82,8 @@ fn begin_socket(session: &mut Session, stream: StreamId, opened: Opened) {
     };
     let (messages, fields, deadline) = (Vec::new(), Vec::new(), None);
     let call = JsonCall { route, kind, meta: opened.meta, messages, deadline, fields, writer: WRITER };
-    session.begin_socket(stream, call, Upgrade { fields: opened.fields, read: socket::read });
+    let reader = Box::new(SocketText::new(Rpc::ALL[usize::from(route)], message_bytes_max));
+    session.begin_socket(stream, call, Upgrade { fields: opened.fields, reader });
     if found.is_none() {
         session.send_status(stream, Code::NotFound, "Not Found");
     }

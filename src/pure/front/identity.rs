@@ -21,7 +21,7 @@ pub(super) struct Identity {
     name: Option<Arc<str>>,
     revision: u64,
     token: TokenState,
-    /// True if the request comes from the same machine.
+    /// True if the request comes from the same machine, and no proxy says that it has passed it on.
     is_local: bool,
 }
 
@@ -126,7 +126,7 @@ impl Authenticator {
         now: Monotonic,
     ) -> Identity {
         if !view.auth.is_enabled() {
-            return Identity { is_local: peer.is_local, ..Identity::default() };
+            return Identity { is_local: peer.is_local && !meta.is_forwarded, ..Identity::default() };
         }
         match meta.token() {
             Some(text) => self.identify_by_token(known_token, text, view, now),

@@ -58,9 +58,9 @@ use crate::limits;
 use crate::pure::api::status::{self, Status};
 use crate::pure::credentials::{CredentialJob, CredentialResult};
 use crate::pure::node::{FromSequencer, Refusal, ToSequencer, View};
-use crate::pure::session::{Bound, HttpRequest, Transmit};
+use crate::pure::session::{Bound, HttpRequest, Pressure, Transmit};
 use crate::pure::types::Revision;
-use crate::pure::usage::{LogLoad, ProcessorWaits};
+use crate::pure::usage::{Held, LogLoad, ProcessorWaits};
 use crate::pure::watch;
 use crate::pure::wire::otlp::Span;
 use crate::stdx::slab::Key;
@@ -349,7 +349,11 @@ impl Front {
             connection.received_bytes += bytes.len() as u64;
             connection.received_at = now;
             let share = shared.map(|bytes| bytes / context.shares.parts_of_memory(connection.client));
-            connection.session.set_pressed(share.is_some_and(|share| connection.held_bytes > share));
+            let excess = |most| connection.memory.client().held(Held::Bytes).saturating_sub(most) as usize;
+            connection.session.set_pressure(Pressure {
+                is_shard_full: share.is_some_and(|share| connection.held_bytes > share),
+                client_excess: view.settings.client_limits.bytes.map_or(0, excess),
+            });
             connection.session.handle_bytes(now, bytes);
             services::kv::get_ahead(&connection.session, &view.kv, &mut context.found_ahead);
             events::take(&mut Client { context, connection, view }, now);

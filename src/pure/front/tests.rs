@@ -47,6 +47,7 @@ fn config() -> Config {
         member_id: 2,
         has_gateway: true,
         access: Arc::default(),
+        asks_certificates: false,
         txn_ops_max: limits::request::TXN_OPS_MAX_DEFAULT,
         request_bytes_max: limits::request::REQUEST_BYTES_MAX_DEFAULT,
         leaderless_max: Duration::from_secs(3),

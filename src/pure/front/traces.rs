@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 
 use super::calls::Origin;
 use super::config::Peer;
+use crate::limits::traces::OPEN_STATE_BYTES_MAX;
 use crate::pure::api::status::Status;
 use crate::pure::session::StreamId;
 use crate::pure::wire::grpc::trace_context::{SAMPLED, TraceContext};
@@ -22,6 +23,8 @@ pub(super) struct Tracer {
     ids: Prng,
     /// The spans of requests that are not answered yet.
     open: BTreeMap<(Key, StreamId), Span>,
+    /// The bytes of `tracestate` in them.
+    open_state_bytes: usize,
     /// The spans that [`super::Front::take_records`] has not returned yet.
     pub ended: Vec<Span>,
 }
@@ -37,6 +40,7 @@ impl Tracer {
             recorded_below: u64::try_from(recorded_below).unwrap_or(NUMBERS).min(NUMBERS),
             ids: Prng::new(!seed),
             open: BTreeMap::new(),
+            open_state_bytes: 0,
             ended: Vec::new(),
         }
     }
@@ -58,6 +62,8 @@ impl Tracer {
                 (trace_id, None, SAMPLED, Box::default())
             }
         };
+        let state = if self.open_state_bytes < OPEN_STATE_BYTES_MAX { state } else { Box::default() };
+        self.open_state_bytes += state.len();
         // An id must not be zero.
         let span_id = (self.ids.next_u64() | 1).to_be_bytes();
         let span = Span {
@@ -73,7 +79,8 @@ impl Tracer {
             code: Status::OK.code,
             fault: Box::default(),
         };
-        self.open.insert((origin.connection, origin.stream), span);
+        let replaced = self.open.insert((origin.connection, origin.stream), span);
+        self.open_state_bytes -= replaced.map_or(0, |span| span.state.len());
     }
 
     /// Ends the span of a request, if it has one.
@@ -93,6 +100,7 @@ impl Tracer {
     }
 
     fn finish(&mut self, mut span: Span, status: &Status, now: Monotonic) {
+        self.open_state_bytes -= span.state.len();
         (span.ended, span.code) = (now, status.code);
         if is_fault(status.code) {
             span.fault = Box::from(&*status.message);

@@ -9,6 +9,7 @@ use bytes::Bytes;
 use super::{Refused, refused};
 use crate::pure::session::{Code, Meta, Texts};
 use crate::pure::wire::grpc::trace_context::TraceContext;
+use crate::pure::wire::http::names_proxy;
 
 /// The prefix of fields that become metadata.
 const METADATA: &str = "grpc-metadata-";
@@ -133,6 +134,7 @@ impl<'a> Fields<'a> {
         Meta {
             require_leader: metadata("grpc-metadata-hasleader") == Some(b"true"),
             via_gateway: self.first("accept").is_some(),
+            is_forwarded: self.0.iter().any(|(name, _)| names_proxy(name.as_bytes())),
             texts: (texts != Texts::default()).then(|| Arc::new(texts)),
             trace: metadata("grpc-metadata-traceparent").and_then(|parent| {
                 let state = metadata("grpc-metadata-tracestate").unwrap_or_default();

@@ -9,6 +9,7 @@ mod head;
 mod read;
 mod scan;
 pub mod socket;
+mod socket_text;
 mod tokens;
 mod write;
 
@@ -23,7 +24,7 @@ use head::Fields;
 use crate::limits::http2::JSON_REQUESTS_MAX;
 use crate::pure::api::rpcs::{Kind, Rpc};
 use crate::pure::api::schema::{API_FILES, Schema, SchemaRpc};
-use crate::pure::session::{Code, HttpRequest, JsonMessage, Meta, Status, refuse_in_text};
+use crate::pure::session::{Code, HttpRequest, JsonMessage, Meta, Pressure, Status, refuse_in_text};
 use crate::pure::wire::http1::reason;
 
 static SCHEMA: LazyLock<Schema> = LazyLock::new(|| Schema::read(&API_FILES));
@@ -92,15 +93,8 @@ fn refused(code: Code, text: String) -> Refused {
 }
 
 fn messages(rpc: Rpc, body: &[u8]) -> Result<Vec<Bytes>, String> {
-    // The schema does not contain this RPC's service. The request is refused later.
-    let Some(SchemaRpc { request: (name, _), .. }) = of(rpc) else { return Ok(vec![Bytes::new()]) };
     let mut rest = body;
-    let mut next = || {
-        let Some(value) = scan::first_value(rest)? else { return Ok(None) };
-        let json = &rest[value.clone()];
-        rest = &rest[value.end..];
-        read::message(&SCHEMA, name, json).map(|message| Some(Bytes::from(message)))
-    };
+    let mut next = || take_message(rpc, &mut rest);
     if rpc.row().kind != Kind::Bidi {
         // Everything after the first value is ignored.
         return Ok(vec![next()?.unwrap_or_default()]);
@@ -112,6 +106,16 @@ fn messages(rpc: Rpc, body: &[u8]) -> Result<Vec<Bytes>, String> {
         return Err(format!("more than {JSON_REQUESTS_MAX} requests in one body"));
     }
     Ok(messages)
+}
+
+/// Takes the first request of an RPC from the front of `text`. `None` if there is only white space.
+fn take_message(rpc: Rpc, text: &mut &[u8]) -> Result<Option<Bytes>, String> {
+    // The schema does not contain this RPC's service. The request is refused later.
+    let Some(SchemaRpc { request: (name, _), .. }) = of(rpc) else { return Ok(None) };
+    let Some(value) = scan::first_value(text)? else { return Ok(None) };
+    let json = &text[value.clone()];
+    *text = &text[value.end..];
+    read::message(&SCHEMA, name, json).map(|message| Some(Bytes::from(message)))
 }
 
 fn of(rpc: Rpc) -> Option<&'static SchemaRpc> {
@@ -156,6 +160,7 @@ pub fn refusal(path: &str, status: u16) -> (u16, &'static str, String) {
     }
     let (code, text) = match status {
         413 => (Code::ResourceExhausted, "grpc: received message larger than max"),
+        429 => (Code::ResourceExhausted, Pressure::CLIENT_TEXT),
         503 => (Code::Unavailable, "etcdserver: too many requests are under way, try again later"),
         _ => (Code::InvalidArgument, reason(status)),
     };

@@ -5,17 +5,34 @@ use std::sync::Arc;
 
 use aws_lc_rs::digest::{SHA1_FOR_LEGACY_USE_ONLY, digest};
 use base64::Engine as _;
-use base64::engine::general_purpose::STANDARD;
-use bytes::Bytes;
+use base64::alphabet;
+use base64::engine::general_purpose::{GeneralPurpose, PAD, STANDARD};
 
-use super::{Refused, messages, rpc_at};
-use crate::pure::api::rpcs::Rpc;
-use crate::pure::session::{Code, HttpRequest, HttpVersion, Meta, Texts};
+use super::head::Fields;
+use super::rpc_at;
+use crate::pure::api::rpcs::{Kind, Rpc};
+use crate::pure::session::{HttpRequest, HttpVersion, Meta, Texts};
+
+pub use super::socket_text::SocketText;
 
 /// The text that a server adds to the client's key (RFC 6455, section 1.3).
 const PROOF: &str = "258EAFA5-E914-47DA-95CA-C5AB0DC85B11";
 /// Bytes of the client's key.
 const KEY_BYTES: usize = 16;
+/// Reads that key. As in Go, the unused bits of its last letter may be set.
+const KEY: GeneralPurpose =
+    GeneralPurpose::new(&alphabet::STANDARD, PAD.with_decode_allow_trailing_bits(true));
+
+/// What the operator has said about the web page that opens a WebSocket.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Page {
+    /// `--cors` names it, it has the server's own address, or the client is no page.
+    Trusted,
+    /// `--cors` allows all pages. For them, browsers keep the user's credentials out of requests whose answers they show.
+    Anonymous,
+    /// It is not allowed.
+    Foreign,
+}
 
 /// A WebSocket that may begin.
 #[derive(Debug)]
@@ -30,29 +47,40 @@ pub struct Opened {
 
 /// True if a client wants to change the protocol of its connection to WebSocket.
 pub fn is_upgrade(request: &HttpRequest) -> bool {
-    let names = |field: &str, wanted: &str| {
-        let mut values = request.fields.iter().filter(|(name, _)| name == field);
-        values.any(|(_, value)| {
-            value
-                .split(|byte| *byte == b',')
-                .any(|token| token.trim_ascii().eq_ignore_ascii_case(wanted.as_bytes()))
-        })
-    };
-    request.version == HttpVersion::Http11 && names("connection", "upgrade") && names("upgrade", "websocket")
+    request.version == HttpVersion::Http11
+        && lists(request, "connection", "upgrade")
+        && lists(request, "upgrade", "websocket")
 }
 
-/// Checks such a request.
+/// True if a field has this word among the values between its commas.
+fn lists(request: &HttpRequest, field: &str, wanted: &str) -> bool {
+    let values = request.fields.iter().filter(|(name, _)| name == field);
+    let mut words = values.flat_map(|(_, value)| value.split(|byte| *byte == b','));
+    words.any(|word| word.trim_ascii().eq_ignore_ascii_case(wanted.as_bytes()))
+}
+
+/// Checks such a request. Browsers let every page open a WebSocket, and add the user's cookies and certificate. A page
+/// that is not allowed therefore gets only what etcd gives it: the streams of watches and of keepalives.
 ///
 /// # Errors
 /// The HTTP status for a request that breaks a rule.
-pub fn open(request: &HttpRequest) -> Result<Opened, u16> {
+pub fn open(request: &HttpRequest, page: Page, has_certificate: bool) -> Result<Opened, u16> {
     if request.method != "GET" {
         return Err(405);
     }
     let key = request.field("sec-websocket-key").unwrap_or_default();
-    let is_key = STANDARD.decode(key).is_ok_and(|key| key.len() == KEY_BYTES);
-    if request.field("sec-websocket-version") != Some(b"13") || !is_key {
+    let is_key = KEY.decode(key).is_ok_and(|key| key.len() == KEY_BYTES);
+    if !lists(request, "sec-websocket-version", "13") || !is_key {
         return Err(400);
+    }
+    let (rpc, cookie) = (rpc_at(&request.path), cookie(request));
+    let is_allowed = match page {
+        Page::Trusted => true,
+        Page::Anonymous => cookie.is_none() && !has_certificate && request.field("authorization").is_none(),
+        Page::Foreign => false,
+    };
+    if !is_allowed && rpc.is_some_and(|rpc| rpc.row().kind != Kind::Bidi) {
+        return Err(403);
     }
     let proof = digest(&SHA1_FOR_LEGACY_USE_ONLY, &[key, PROOF.as_bytes()].concat());
     let mut fields = vec![
@@ -64,42 +92,43 @@ pub fn open(request: &HttpRequest) -> Result<Opened, u16> {
     if protocol.starts_with(b"Bearer") {
         fields.push(("Sec-WebSocket-Protocol", "Bearer".to_owned()));
     }
-    let authorization = token(request, protocol).map(|token| [b"Bearer ", token].concat().into());
-    let texts = authorization.map(|text| Arc::new(Texts { authorization: Some(text), ..Texts::default() }));
-    // The other header fields of the request are not passed on.
-    let meta = Meta { require_leader: false, via_gateway: true, texts, trace: None };
-    Ok(Opened { rpc: rpc_at(&request.path), meta, fields })
+    // A web page can't set header fields, so its token comes in a cookie or after the name of a protocol. Other clients may
+    // use the same fields as over HTTP.
+    let mut meta = Meta { via_gateway: true, ..Fields(&request.fields).meta() };
+    if let Some(token) = cookie.or_else(|| offered_token(protocol)) {
+        let client_version = meta.texts.and_then(|texts| texts.client_version.clone());
+        let authorization = Some([b"Bearer ", token].concat().into());
+        meta.texts = Some(Arc::new(Texts { client_version, token: None, authorization }));
+    }
+    Ok(Opened { rpc, meta, fields })
 }
 
-/// The token of the client's user. A web page can't set the field `Authorization`, so the token comes in a cookie
-/// or after the name of a protocol, `Bearer`.
-fn token<'a>(request: &'a HttpRequest, protocol: &'a [u8]) -> Option<&'a [u8]> {
-    let cookies = request.fields.iter().filter(|(name, _)| name == "cookie");
-    let mut cookies =
-        cookies.flat_map(|(_, value)| value.split(|byte| *byte == b';')).map(<[u8]>::trim_ascii);
-    let cookie = cookies.find_map(|cookie| cookie.strip_prefix(b"token="));
-    let quoted = cookie.and_then(|value| value.strip_prefix(b"\"")?.strip_suffix(b"\""));
+/// The value of the cookie `token`.
+fn cookie(request: &HttpRequest) -> Option<&[u8]> {
+    let fields = request.fields.iter().filter(|(name, _)| name == "cookie");
+    let mut cookies = fields.flat_map(|(_, value)| value.split(|byte| *byte == b';'));
+    let value = cookies.find_map(|cookie| {
+        cookie.trim_ascii().strip_prefix(b"token")?.trim_ascii_start().strip_prefix(b"=")
+    })?;
+    Some(value.strip_prefix(b"\"").and_then(|rest| rest.strip_suffix(b"\"")).unwrap_or(value))
+}
+
+/// The token that follows the protocol `Bearer`.
+fn offered_token(protocol: &[u8]) -> Option<&[u8]> {
     const NAME: &[u8] = b"Bearer,";
-    let place = protocol.windows(NAME.len()).position(|part| part == NAME);
-    let offered = place.map(|place| protocol[place + NAME.len()..].trim_ascii());
-    quoted.or(cookie).or(offered)
-}
-
-/// Reads the requests for an RPC in a message of the client. Each may have `bytes_max` bytes.
-///
-/// # Errors
-/// The status with which the RPC ends.
-pub fn read(route: u16, text: &[u8], bytes_max: usize) -> Result<Vec<Bytes>, (Code, String)> {
-    let messages =
-        messages(Rpc::ALL[usize::from(route)], text).map_err(|text| (Code::InvalidArgument, text))?;
-    super::check_lengths(&messages, bytes_max)
-        .map_err(|(_, status): Refused| (status.code, status.text.into()))?;
-    Ok(messages)
+    let place = protocol.windows(NAME.len()).position(|part| part == NAME)?;
+    Some(protocol[place + NAME.len()..].trim_ascii())
 }
 
 #[cfg(test)]
 mod tests {
+    use bytes::Bytes;
+
     use super::*;
+
+    fn open(request: &HttpRequest) -> Result<Opened, u16> {
+        super::open(request, Page::Trusted, false)
+    }
 
     fn request(method: &str, fields: &[(&str, &str)]) -> HttpRequest {
         let always = [("connection", "keep-alive, Upgrade"), ("upgrade", "WebSocket")];
@@ -137,11 +166,41 @@ mod tests {
         }
     }
 
+    /// A real etcd 3.7.4 accepts this handshake, too.
     #[test]
-    fn tokens_come_in_cookies_and_protocols() {
+    fn a_key_and_a_version_are_read_as_in_go() {
+        let fields = [("sec-websocket-version", "8, 13"), ("sec-websocket-key", "dGhlIHNhbXBsZSBub25jZR==")];
+        assert!(open(&request("GET", &fields)).is_ok());
+    }
+
+    #[test]
+    fn a_page_that_is_not_allowed_gets_only_streams() {
+        for (page, field, has_certificate, is_allowed) in [
+            (Page::Trusted, "cookie", true, true),
+            (Page::Anonymous, "sec-websocket-protocol", false, true),
+            (Page::Anonymous, "cookie", false, false),
+            (Page::Anonymous, "authorization", false, false),
+            (Page::Anonymous, "accept", true, false),
+            (Page::Foreign, "accept", false, false),
+        ] {
+            let status = |path: &str| {
+                let request = request("GET", &[&GOOD[..], &[(field, "token=t")]].concat());
+                super::open(&HttpRequest { path: format!("/v3/{path}"), ..request }, page, has_certificate)
+                    .err()
+            };
+            assert_eq!(["watch", "lease/keepalive"].map(status), [None; 2]);
+            let others = ["kv/put", "auth/user/add", "maintenance/snapshot"].map(status);
+            assert_eq!(others, [(!is_allowed).then_some(403); 3], "{page:?} {field}");
+        }
+    }
+
+    #[test]
+    fn tokens_come_in_cookies_protocols_and_the_fields_of_http() {
         for (field, value, token, answers) in [
             ("sec-websocket-protocol", "Bearer, abc.1", "Bearer abc.1", 4),
             ("sec-websocket-protocol", "Bearer,abc.1", "Bearer abc.1", 4),
+            ("authorization", "abc.1", "abc.1", 3),
+            ("grpc-metadata-token", "abc.1", "abc.1", 3),
             ("cookie", "a=b; token=xyz", "Bearer xyz", 3),
             ("cookie", "token=\"xyz\"", "Bearer xyz", 3),
         ] {

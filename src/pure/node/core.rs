@@ -18,7 +18,7 @@ use super::injected_bugs::MessageLog;
 use super::messages::{Asker, FromSequencer, Refusal, Reply, Ticket};
 use super::reports::Report;
 use super::requests::{Requests, Waiter};
-use super::settings::{Settings, SettingsChange};
+use super::settings::{Operator, Settings, SettingsChange, SettingsChanged};
 use super::startup::Startup;
 use crate::pure::api::log_payload;
 use crate::pure::api::requests::{InternalRequest, Operation};
@@ -125,13 +125,13 @@ impl Core {
     }
 
     /// Changes settings. Returns true if automatic compactions have to begin anew with theirs.
-    pub(super) fn change_settings(&mut self, change: SettingsChange) -> bool {
+    pub(super) fn change_settings(&mut self, (change, by): (SettingsChange, Operator)) -> bool {
         let before = self.config.settings;
         let settings = before.changed(change);
         if settings != before {
             self.config.settings = settings;
             self.is_view_outdated = true;
-            self.report(Report::SettingsChanged(settings));
+            self.report(Report::SettingsChanged(Box::new(SettingsChanged { before, after: settings, by })));
         }
         settings.auto_compaction != before.auto_compaction
     }

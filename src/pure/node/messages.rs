@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use super::settings::SettingsChange;
+use super::settings::{Operator, SettingsChange};
 use super::stages::Stages;
 use crate::pure::api::rpcs::Priority;
 use crate::pure::api::status::{self, Status};
@@ -85,7 +85,7 @@ pub enum Ask {
     /// Free the space of all dead records.
     Defragment,
     /// Change settings of this member.
-    ChangeSettings(Box<SettingsChange>),
+    ChangeSettings(Box<(SettingsChange, Operator)>),
     /// Extend these tokens, which were used within about the last second.
     TokensUsed(Vec<Arc<str>>),
 }

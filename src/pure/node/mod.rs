@@ -63,7 +63,9 @@ pub use fatal_error::FatalError;
 pub use injected_bugs::InjectedBugs;
 pub use messages::{Ask, Asker, FromSequencer, Proposal, Refusal, Reply, Ticket, ToSequencer};
 pub use reports::{Compared, Disk, Report};
-pub use settings::{AccessLogSettings, AutoCompaction, LogLevel, Settings, SettingsChange};
+pub use settings::{
+    AccessLogSettings, AutoCompaction, LogLevel, Operator, Settings, SettingsChange, SettingsChanged,
+};
 pub use stages::Stages;
 #[cfg(any(test, feature = "testing"))]
 pub use testing::{Queues, Testing};

@@ -4,7 +4,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::settings::{AutoCompaction, Settings};
+use super::settings::{AutoCompaction, SettingsChanged};
 use crate::pure::api::responses::AlarmMember;
 use crate::pure::apply::ApplyError;
 use crate::pure::cluster::Member;
@@ -20,8 +20,8 @@ pub enum Report {
         /// The last entry whose effect it has.
         applied: LogIndex,
     },
-    /// An operator has changed settings of this member, which are now these.
-    SettingsChanged(Settings),
+    /// An operator has changed settings of this member.
+    SettingsChanged(Box<SettingsChanged>),
     /// The member begins to compact by itself.
     AutoCompactionBegins {
         /// The amount of history that is kept.

@@ -1,5 +1,6 @@
 //! The settings that an operator can change while the member runs (`etchd set`). A restart begins with the flags again.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use crate::pure::api::requests::SettingsMessage;
@@ -58,6 +59,26 @@ impl Settings {
         greedy_percent: None,
         access_log: AccessLogSettings { one_in: 0, has_whole_keys: false },
     };
+}
+
+/// Who asks for a change of settings.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Operator {
+    /// The name of the client: its user, or else its certificate's common name and its address.
+    pub client: Arc<[u8]>,
+    /// The client's address. `None` on a socket file.
+    pub address: Option<Arc<str>>,
+}
+
+/// A change of settings that was made.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct SettingsChanged {
+    /// The settings before it.
+    pub before: Settings,
+    /// The settings that apply now.
+    pub after: Settings,
+    /// Who has asked for it.
+    pub by: Operator,
 }
 
 /// A change of settings. What is `None` stays as it is.
@@ -123,7 +144,9 @@ impl SettingsChange {
         let refused = |text: String| Status::with(Code::InvalidArgument, format!("etchd: {text}"));
         let level = LogLevel::ALL.into_iter().find(|(_, name)| name == log_level).map(|(level, _)| level);
         if level.is_none() && !log_level.is_empty() {
-            return Err(refused(format!("unrecognized level: {log_level:?}")));
+            return Err(refused(format!(
+                "unrecognized level: {log_level:?} (expected debug, info, warn, error or fatal)"
+            )));
         }
         let keys = AccessLogSettings::KEYS.iter().position(|word| word == access_log_keys);
         if keys.is_none() && !access_log_keys.is_empty() {

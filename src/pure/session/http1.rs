@@ -9,14 +9,14 @@ use super::json::{Exchange, HttpWriter};
 use super::socket::Socket;
 use super::{SessionEvent, StreamId};
 use crate::limits::http2::{
-    CONNECTION_SEND_BYTES_MAX, HANDSHAKE_SECONDS, HTTP1_HEAD_BYTES_MAX,
+    CONNECTION_SEND_BYTES_MAX, HANDSHAKE_SECONDS, HTTP1_HEAD_BYTES_MAX, HTTP1_SHORT_HEAD_BYTES_MAX,
     HTTP1_SKIPPED_BYTES_MAX, KEPT_CAPACITY_BYTES, LINGER_SECONDS,
 };
 use crate::limits::shard::RECEIVE_BUFFER_BYTES;
-use crate::pure::wire::h2::account::Account;
+use crate::pure::wire::h2::account::{Account, Pressure};
 use crate::pure::wire::h2::error::{Bound, Bounds};
 use crate::pure::wire::h2::transmit::{Piece, Transmit};
-use crate::pure::wire::http1::{Body, Refused, reason, take_request};
+use crate::pure::wire::http1::{Body, HeadReader, Refused, reason};
 use crate::stdx::time::Monotonic;
 
 pub use crate::pure::wire::http1::{Request as HttpRequest, Version as HttpVersion};
@@ -74,6 +74,10 @@ pub(super) struct Http1 {
     phase: Phase,
     /// Input that was not parsed yet.
     pub(super) input: Vec<u8>,
+    head: HeadReader,
+    /// The bytes of memory that the head of the current request takes. The application may keep parts of it until it
+    /// has answered.
+    head_bytes: usize,
     body: Vec<u8>,
     pub(super) body_bytes_max: usize,
     refusal: Refusal,
@@ -86,8 +90,8 @@ pub(super) struct Http1 {
     stopping: bool,
     /// True once a complete request head was received.
     greeted: bool,
-    /// True if there is no memory for bodies.
-    is_pressed: bool,
+    /// How short memory is.
+    pub(super) pressure: Pressure,
     bounds: Bounds,
     /// The current request, if it is an RPC.
     pub(super) json: Option<Box<Exchange>>,
@@ -104,6 +108,8 @@ impl Http1 {
         Http1 {
             phase: Phase::Head { since: None },
             input: Vec::new(),
+            head: HeadReader::default(),
+            head_bytes: 0,
             body: Vec::new(),
             body_bytes_max,
             refusal,
@@ -113,7 +119,7 @@ impl Http1 {
             received_at: now,
             stopping: false,
             greeted: false,
-            is_pressed: false,
+            pressure: Pressure::default(),
             bounds: Bounds::default(),
             json: None,
             socket: None,
@@ -182,7 +188,7 @@ impl Http1 {
             Phase::Head { .. } | Phase::Body { .. } | Phase::Refused { .. } => true,
             Phase::Answering(_) | Phase::Answered => {
                 let is_starved = self.socket.as_ref().is_some_and(|socket| socket.is_starved);
-                (self.input.len() < HTTP1_HEAD_BYTES_MAX || is_starved)
+                (self.input.len() < HTTP1_SHORT_HEAD_BYTES_MAX || is_starved)
                     && self.output.len() < CONNECTION_SEND_BYTES_MAX
             }
             Phase::Closed => false,
@@ -213,11 +219,23 @@ impl Http1 {
     }
 
     pub(super) fn unfinished_bytes(&self) -> usize {
-        self.input.capacity() + self.body.capacity()
+        let socket = self.socket.as_ref().map_or(0, |socket| socket.held_bytes());
+        self.input.capacity() + self.head_bytes + self.body.capacity() + socket
     }
 
-    pub(super) fn set_pressed(&mut self, is_pressed: bool) {
-        self.is_pressed = is_pressed;
+    /// The bound that refuses the request that is arriving, if there is no memory for it.
+    pub(super) fn lack_of_memory(&self) -> Option<Bound> {
+        let own = self.unfinished_bytes();
+        self.pressure.refuses(own, own)
+    }
+
+    /// Lets an incomplete request wait for its next bytes, if there is memory for it.
+    fn wait_for_more(&self) -> Result<bool, Refused> {
+        match self.lack_of_memory() {
+            None => Ok(false),
+            Some(Bound::ClientBytes) => Err(Refused(429)),
+            Some(_) => Err(Refused(503)),
+        }
     }
 
     pub(super) fn bounds(&mut self) -> &mut Bounds {
@@ -298,6 +316,7 @@ impl Http1 {
     }
 
     fn answered(&mut self, answer: Answer) {
+        self.head_bytes = 0;
         self.phase = if !answer.keep || self.stopping { Phase::Closed } else { Phase::Answered };
     }
 
@@ -320,9 +339,7 @@ impl Http1 {
                 Phase::Head { since } => {
                     if self.input.is_empty() {
                         *since = None;
-                        if self.input.capacity() > KEPT_CAPACITY_BYTES {
-                            self.input = Vec::new();
-                        }
+                        self.trim_input();
                         return;
                     }
                     since.get_or_insert(now);
@@ -340,8 +357,19 @@ impl Http1 {
         }
     }
 
+    /// Frees the memory of input that was long.
+    pub(super) fn trim_input(&mut self) {
+        if self.input.capacity() > KEPT_CAPACITY_BYTES.max(4 * self.input.len()) {
+            self.input.shrink_to_fit();
+        }
+    }
+
     fn refuse(&mut self, status: u16, now: Monotonic) {
-        self.bounds.note(if status == 503 { Bound::Memory } else { Bound::Http1 });
+        self.bounds.note(match status {
+            429 => Bound::ClientBytes,
+            503 => Bound::Memory,
+            _ => Bound::Http1,
+        });
         self.settle_tail();
         let (path, phase) = match std::mem::replace(&mut self.phase, Phase::Closed) {
             Phase::Body { request, body } if status != 400 => {
@@ -351,7 +379,10 @@ impl Http1 {
             _ => (String::new(), Phase::Closed),
         };
         self.phase = phase;
-        self.body = Vec::new();
+        (self.head_bytes, self.body) = (0, Vec::new());
+        if self.is_closed() {
+            self.input = Vec::new();
+        }
         let (status, kind, text) = (self.refusal)(&path, status);
         write!(
             self.output,
@@ -374,10 +405,16 @@ impl Http1 {
         }
     }
 
-    /// Returns true if a request head was taken from the input.
+    /// Returns true if a request head, or empty lines before one, were taken from the input.
     fn read_head(&mut self) -> Result<bool, Refused> {
-        let Some((request, body)) = take_request(&mut self.input)? else { return Ok(false) };
-        self.greeted = true;
+        let Some((request, body)) = self.head.take(&mut self.input)? else {
+            // Input that had only empty lines has begun no request.
+            return if self.input.is_empty() { Ok(true) } else { self.wait_for_more() };
+        };
+        (self.greeted, self.head_bytes) = (true, request.head_memory());
+        if self.head_bytes > HTTP1_SHORT_HEAD_BYTES_MAX {
+            self.trim_input();
+        }
         if let Body::Sized { left } = &body
             && *left > self.body_bytes_max
         {
@@ -400,7 +437,7 @@ impl Http1 {
         let room = self.body_bytes_max - self.body.len();
         let complete = body.take(&mut self.input, room, |part| self.body.extend_from_slice(part))?;
         if !complete {
-            return if self.is_pressed { Err(Refused(503)) } else { Ok(false) };
+            return self.wait_for_more();
         }
         let Phase::Body { request, .. } = std::mem::replace(&mut self.phase, Phase::Closed) else {
             unreachable!("called in this phase")

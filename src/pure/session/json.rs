@@ -13,6 +13,7 @@ use std::fmt;
 
 use bytes::Bytes;
 
+use super::events::pop;
 use super::http1::Http1;
 use super::{Code, Meta, RpcKind, SessionEvent, StreamId};
 use crate::limits::http2::{CONNECTION_SEND_BYTES_MAX, JSON_PART_BYTES, STREAM_SEND_BYTES_MAX};
@@ -81,6 +82,8 @@ pub(super) struct Exchange {
     route: u16,
     is_unary: bool,
     events: VecDeque<SessionEvent>,
+    /// The bytes of memory that the events have taken since there were none.
+    event_bytes: usize,
     is_held: bool,
     deadline: Option<Monotonic>,
     fields: Vec<(&'static str, String)>,
@@ -122,6 +125,15 @@ impl Sizes {
     }
 }
 
+fn memory_of(event: &SessionEvent) -> usize {
+    match event {
+        SessionEvent::Call { message, .. } | SessionEvent::Message { message, .. } => {
+            size_of_val(event) + message.len()
+        }
+        _ => size_of_val(event),
+    }
+}
+
 /// Writes the answer to one HTTP request, over HTTP/1 or HTTP/2.
 pub(super) trait HttpWriter {
     /// Writes a complete answer.
@@ -149,6 +161,7 @@ impl Exchange {
             stream,
             route: call.route,
             is_unary: call.kind == RpcKind::Unary,
+            event_bytes: events.iter().map(memory_of).sum(),
             events,
             is_held: false,
             deadline: call.deadline,
@@ -200,13 +213,22 @@ impl Exchange {
     /// Ends the answer after its messages.
     pub(super) fn set_end(&mut self, code: Code, text: &str) {
         self.end = Some((code, text.to_owned()));
-        self.events.clear();
+        (self.events, self.event_bytes) = (VecDeque::new(), 0);
         (self.is_held, self.wants_room) = (false, false);
     }
 
     /// Adds an event for the application.
     pub(super) fn push_event(&mut self, event: SessionEvent) {
+        self.event_bytes += memory_of(&event);
         self.events.push_back(event);
+    }
+
+    fn pop_event(&mut self) -> Option<SessionEvent> {
+        let event = pop(&mut self.events);
+        if self.events.is_empty() {
+            self.event_bytes = 0;
+        }
+        event
     }
 
     /// True if the application has taken all events, and accepts more.
@@ -235,9 +257,9 @@ impl Exchange {
         self.sizes.unwritten
     }
 
-    /// The bytes of memory that the waiting messages use.
+    /// The bytes of memory that the waiting requests and answers use.
     pub(super) fn held_bytes(&self) -> usize {
-        self.sizes.held
+        self.event_bytes + self.sizes.held
     }
 
     /// Writes the next part of the first message, with the JSON that encloses each message of a stream.
@@ -355,7 +377,7 @@ impl Http1 {
         if has_room && std::mem::take(&mut json.wants_room) {
             return Some(SessionEvent::Room { stream: json.stream });
         }
-        if json.is_held { None } else { json.events.pop_front() }
+        if json.is_held { None } else { json.pop_event() }
     }
 
     /// The RPC on this stream, if the application may still answer it.

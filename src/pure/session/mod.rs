@@ -35,7 +35,7 @@ use crate::stdx::time::Monotonic;
 
 pub use crate::pure::wire::grpc::head::{Meta, RpcKind, Texts};
 pub use crate::pure::wire::grpc::status::{Code, Status};
-pub use crate::pure::wire::h2::account::{Account, MemoryPurpose};
+pub use crate::pure::wire::h2::account::{Account, MemoryPurpose, Pressure};
 pub use crate::pure::wire::h2::connection::Counters;
 pub use crate::pure::wire::h2::error::{Bound, Bounds, Code as ResetCode};
 pub use crate::pure::wire::h2::guard::PingPolicy;
@@ -46,7 +46,7 @@ pub use http1::{HttpRequest, HttpVersion, Refusal, refuse_in_text};
 use json::HttpWriter;
 
 pub use json::{JsonCall, JsonMessage, JsonWriter};
-pub use socket::{TextReader, Upgrade};
+pub use socket::{TextReader, Unreadable, Upgrade};
 
 /// The settings that the operator and the application choose.
 #[derive(Clone, Copy, Debug)]
@@ -604,12 +604,11 @@ impl Session {
         }
     }
 
-    /// Sets whether all sessions together hold too much memory, and this one more than its share. If so, it
-    /// accepts nothing that needs more memory.
-    pub fn set_pressed(&mut self, is_pressed: bool) {
+    /// Sets how short memory is. Requests that need more of it while they arrive may be refused then.
+    pub fn set_pressure(&mut self, pressure: Pressure) {
         match &mut self.protocol {
-            Protocol::Http2(rpc) => rpc.set_pressed(is_pressed),
-            Protocol::Http1(http1) => http1.set_pressed(is_pressed),
+            Protocol::Http2(rpc) => rpc.set_pressure(pressure),
+            Protocol::Http1(http1) => http1.pressure = pressure,
             Protocol::Sniffing { .. } | Protocol::Closed => {}
         }
     }

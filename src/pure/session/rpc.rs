@@ -10,13 +10,14 @@ use self::long::{Long, LongMessages};
 use super::deadlines::Deadlines;
 use super::events::{Pending, Upcoming, What, pop};
 use super::{Config, Protocols, Refusal, SessionEvent};
-use crate::limits::http2::{EVENTS_WAITING_MAX, KEPT_EVENTS};
+use crate::limits::account::STREAM_BYTES_FREE;
+use crate::limits::http2::{EVENTS_WAITING_MAX, KEPT_CAPACITY_BYTES, KEPT_EVENTS};
 use crate::limits::shard::RECEIVE_BUFFER_BYTES;
 use crate::pure::wire::grpc::gzip;
 use crate::pure::wire::grpc::head::{Encoding, HeadReader, Meta, RpcKind};
 use crate::pure::wire::grpc::message::{Assembler, Framed, PREFIX_BYTES, only_message};
 use crate::pure::wire::grpc::status::{self, Code, Status};
-use crate::pure::wire::h2::account::{Account, MemoryPurpose};
+use crate::pure::wire::h2::account::{Account, MemoryPurpose, Pressure};
 use crate::pure::wire::h2::connection::{Connection, Counters, Received};
 use crate::pure::wire::h2::error::{Bound, Bounds, Code as ResetCode};
 use crate::pure::wire::h2::streams::StreamId;
@@ -48,8 +49,6 @@ pub(super) struct Rpc {
     /// True if requests that are no gRPC are accepted.
     accepts_http: bool,
     long: LongMessages,
-    /// True if there is no memory for messages that arrive slowly.
-    is_pressed: bool,
     /// Events are held back until this time, because too many requests of the client came to nothing.
     delayed_until: Option<Monotonic>,
 }
@@ -130,6 +129,8 @@ struct Rare {
     /// The input that arrived in the meantime, unparsed, and whether the request has ended then.
     held_input: Vec<u8>,
     held_end: bool,
+    /// The bytes of metadata that the application has taken and may keep, if they are too many to be shared.
+    taken_meta_bytes: usize,
     /// Present if the request is no gRPC.
     http: Option<Box<Http>>,
 }
@@ -155,6 +156,13 @@ impl Call {
 
     fn subtype(&self) -> &[u8] {
         self.rare.as_ref().map_or(&[], |rare| &rare.subtype)
+    }
+
+    /// True if the request is plain gRPC, and nothing has to be released with it once the application knows it.
+    fn is_plain(&self) -> bool {
+        let is_plain =
+            |rare: &Rare| rare.subtype.is_empty() && rare.http.is_none() && rare.taken_meta_bytes == 0;
+        self.rare.as_deref().is_none_or(is_plain)
     }
 
     fn is_held(&self) -> bool {
@@ -185,7 +193,6 @@ impl Rpc {
             refusal: config.refusal,
             accepts_http: config.protocols != Protocols::Grpc,
             long: LongMessages::default(),
-            is_pressed: false,
             delayed_until: None,
         }
     }
@@ -407,7 +414,12 @@ impl Rpc {
             What::HalfClosed => SessionEvent::HalfClosed { stream },
             _ => {
                 let meta = mem::take(&mut call.meta);
-                self.connection.account.release(MemoryPurpose::Requests, meta.text_bytes());
+                let bytes = meta.text_bytes();
+                if bytes > KEPT_CAPACITY_BYTES {
+                    call.rare().taken_meta_bytes = bytes;
+                    self.connection.account.charge(MemoryPurpose::Watches, bytes);
+                }
+                self.connection.account.release(MemoryPurpose::Requests, bytes);
                 if what == What::Call {
                     SessionEvent::Call { stream, route, meta, message }
                 } else {
@@ -430,14 +442,11 @@ impl Rpc {
 
     /// The bytes of incomplete messages, and of messages that wait for the end of their request.
     pub(super) fn unfinished_bytes(&self) -> usize {
-        let account = &self.connection.account;
-        account.held(MemoryPurpose::Messages) + account.held(MemoryPurpose::Requests)
+        self.connection.account.unfinished()
     }
 
-    /// Sets whether the shard has no memory left, and this connection holds too much of it.
-    pub(super) fn set_pressed(&mut self, is_pressed: bool) {
-        self.is_pressed = is_pressed;
-        self.connection.refuse_streams(is_pressed.then_some(Bound::Memory));
+    pub(super) fn set_pressure(&mut self, pressure: Pressure) {
+        self.connection.pressure = pressure;
     }
 
     pub(super) fn bounds(&mut self) -> &mut Bounds {
@@ -695,17 +704,28 @@ impl Rpc {
         self.open_window(key);
     }
 
-    /// Resets a request that has not ended if its connection or the shard holds too much memory.
+    /// Refuses a request that keeps memory if its connection, its client or the shard holds too much.
     fn bound_request(&mut self, key: Key) {
         let Some(call) = self.connection.app(key) else { return };
-        if call.message_bytes() + call.request_bytes() == 0 {
+        let own = call.message_bytes() + call.request_bytes();
+        if own == 0 {
             return;
         }
         let account = &self.connection.account;
         if !account.has_room(MemoryPurpose::Messages) || !account.has_room(MemoryPurpose::Requests) {
-            self.overflow(key, Bound::KeptBytes);
-        } else if self.is_pressed {
-            self.overflow(key, Bound::Memory);
+            return self.overflow(key, Bound::KeptBytes);
+        }
+        match self.connection.pressure.refuses(own, account.unfinished()) {
+            None => {}
+            // Keepalives have no limit, and the application refuses the other streams when it takes them.
+            Some(Bound::ClientBytes)
+                if call.kind == RpcKind::ClientStream && call.message_bytes() <= STREAM_BYTES_FREE => {}
+            Some(Bound::ClientBytes) if call.http().is_some() => self.refuse_http(key, Bound::ClientBytes),
+            Some(Bound::ClientBytes) => {
+                self.connection.bounds.note(Bound::ClientBytes);
+                self.fail(key, &Status::new(Code::ResourceExhausted, Pressure::CLIENT_TEXT));
+            }
+            Some(bound) => self.overflow(key, bound),
         }
     }
 
@@ -713,6 +733,9 @@ impl Rpc {
     fn forget(&mut self, call: &Call) {
         self.connection.account.release(MemoryPurpose::Messages, call.message_bytes());
         self.connection.account.release(MemoryPurpose::Requests, call.request_bytes());
+        if let Some(rare) = &call.rare {
+            self.connection.account.release(MemoryPurpose::Watches, rare.taken_meta_bytes);
+        }
         if let Some(http) = call.http() {
             let (purpose, bytes) = http.charged();
             self.connection.account.release(purpose, bytes);

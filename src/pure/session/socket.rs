@@ -1,28 +1,52 @@
 //! RPCs over WebSocket, which web pages use for streams. A request over HTTP/1 begins it, and from then on both
-//! sides send frames: each message of the client is a request in JSON, and each answer is a message, too.
+//! sides send frames: the messages of the client are requests in JSON, and each answer is a message.
 
 use std::collections::VecDeque;
+use std::fmt;
 
 use bytes::Bytes;
 
 use super::http1::Http1;
 use super::json::{Exchange, JsonCall};
-use super::{Code, Meta, RpcKind, SessionEvent, StreamId};
-use crate::limits::http2::{FRAME_BYTES_MAX, KEPT_CAPACITY_BYTES};
+use super::{Code, Meta, Pressure, RpcKind, SessionEvent, StreamId};
+use crate::limits::http2::FRAME_BYTES_MAX;
 use crate::pure::wire::h2::error::Bound;
 use crate::pure::wire::websocket::{self, Fault, Frame, answer_close, kind, read_frame, write_frame};
 
-/// Converts the text of one message to requests in protobuf, each of which may have this many bytes. An error is
-/// the status of the RPC.
-pub type TextReader = fn(route: u16, text: &[u8], bytes_max: usize) -> Result<Vec<Bytes>, (Code, String)>;
+/// Converts the messages of a client to requests in protobuf. A message may have several requests, or a part of one.
+pub trait TextReader: fmt::Debug + Send {
+    /// Takes the text of the next message.
+    fn append(&mut self, text: Vec<u8>);
+
+    /// Returns the next request, if it is complete.
+    ///
+    /// # Errors
+    /// The reason why no further request can be read.
+    fn take(&mut self) -> Result<Option<Bytes>, Unreadable>;
+
+    /// The bytes of text that were appended and not taken.
+    fn unread(&self) -> usize;
+
+    /// The bytes of memory that the reader uses.
+    fn held_bytes(&self) -> usize;
+}
+
+/// Why a text is no request. Each variant has the text for the status.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Unreadable {
+    /// It is not valid.
+    Invalid(String),
+    /// The request would be too long.
+    TooLong(String),
+}
 
 /// What a WebSocket needs besides its RPC.
-#[derive(Clone, Debug)]
+#[derive(Debug)]
 pub struct Upgrade {
     /// The header fields of the answer with which the connection changes its protocol.
     pub fields: Vec<(&'static str, String)>,
     /// Reads the messages of the client.
-    pub read: TextReader,
+    pub reader: Box<dyn TextReader>,
 }
 
 /// The state of a connection that is a WebSocket.
@@ -30,16 +54,55 @@ pub struct Upgrade {
 pub(super) struct Socket {
     stream: StreamId,
     route: u16,
-    read: TextReader,
+    /// `None` once the RPC takes no further requests. Later messages are ignored.
+    reader: Option<Box<dyn TextReader>>,
     /// The metadata for an RPC with a single request, until that has come. `None` for other RPCs.
     awaits: Option<Meta>,
-    is_stream: bool,
     /// The beginning of a message that comes in several frames.
     partial: Option<Vec<u8>>,
     /// True if the input has no complete frame.
     pub(super) is_starved: bool,
     /// True if a part of a message was sent, but not its end.
     is_writing: bool,
+}
+
+impl Socket {
+    /// The bytes of memory that incomplete requests use.
+    pub(super) fn held_bytes(&self) -> usize {
+        self.partial.as_ref().map_or(0, Vec::capacity)
+            + self.reader.as_ref().map_or(0, |reader| reader.held_bytes())
+    }
+
+    fn append(&mut self, text: Vec<u8>) {
+        if let Some(reader) = &mut self.reader {
+            reader.append(text);
+        }
+    }
+
+    /// Passes on the next request, or what follows from a text that is none. Returns false if more text is needed.
+    fn pass_request(&mut self, json: &mut Exchange) -> bool {
+        let Some(next) = self.reader.as_mut().and_then(|reader| reader.take().transpose()) else {
+            return false;
+        };
+        let (stream, route, meta) = (self.stream, self.route, self.awaits.take());
+        if next.is_err() || meta.is_some() {
+            self.reader = None;
+        }
+        match (next, meta) {
+            (Ok(message), None) => json.push_event(SessionEvent::Message { stream, message }),
+            (Ok(message), Some(meta)) => json.push_event(SessionEvent::Call { stream, route, meta, message }),
+            // As in etcd, such a text ends a stream of requests, and has no answer.
+            (Err(Unreadable::Invalid(_)), None) => json.push_event(SessionEvent::HalfClosed { stream }),
+            (Err(Unreadable::Invalid(text)), Some(_)) => json.set_end(Code::InvalidArgument, &text),
+            (Err(Unreadable::TooLong(text)), meta) => {
+                json.set_end(Code::ResourceExhausted, &text);
+                if meta.is_none() {
+                    json.push_event(SessionEvent::Cancelled { stream });
+                }
+            }
+        }
+        true
+    }
 }
 
 impl Http1 {
@@ -57,9 +120,8 @@ impl Http1 {
         self.socket = Some(Box::new(Socket {
             stream,
             route,
-            read: upgrade.read,
+            reader: Some(upgrade.reader),
             awaits,
-            is_stream,
             partial: None,
             is_starved: true,
             is_writing: false,
@@ -77,10 +139,14 @@ impl Http1 {
         // Answers to PINGs must not pile up.
         while !closes
             && self.output.len() < FRAME_BYTES_MAX
-            && self.json.as_ref().is_some_and(|json| json.is_idle())
+            && let Some(json) = self.json.as_mut().filter(|json| json.is_idle())
         {
-            let room = self.body_bytes_max - socket.partial.as_ref().map_or(0, Vec::len);
-            let step = match read_frame(&self.input[used..], room) {
+            if socket.pass_request(json) {
+                continue;
+            }
+            let begun = socket.partial.as_ref().map_or(0, Vec::len)
+                + socket.reader.as_ref().map_or(0, |reader| reader.unread());
+            let step = match read_frame(&self.input[used..], self.body_bytes_max.saturating_sub(begun)) {
                 Ok(None) => {
                     socket.is_starved = true;
                     break;
@@ -91,22 +157,43 @@ impl Http1 {
                 }
                 Err(fault) => Err(fault),
             };
-            closes = step.unwrap_or_else(|Fault(code, text)| {
-                self.bounds().note(Bound::Http1);
-                let payload = [&code.to_be_bytes()[..], text.as_bytes()].concat();
-                write_frame(&mut self.output, kind::CLOSE, true, &payload);
+            closes = step.unwrap_or_else(|fault| {
+                self.refuse_socket(Bound::Http1, fault);
                 true
             });
         }
         self.input.drain(..used);
-        if self.input.is_empty() && self.input.capacity() > KEPT_CAPACITY_BYTES {
-            self.input = Vec::new();
-        }
+        self.trim_input();
+        let is_inside = !self.input.is_empty()
+            || socket.partial.is_some()
+            || socket.reader.as_ref().is_some_and(|reader| reader.unread() > 0);
+        let is_arriving = socket.is_starved && is_inside;
         self.socket = Some(socket);
+        if is_arriving && let Some(bound) = self.lack_of_memory() {
+            let text =
+                if bound == Bound::ClientBytes { Pressure::CLIENT_TEXT } else { "no memory for the message" };
+            self.refuse_socket(bound, Fault(websocket::TRY_AGAIN_LATER, text));
+            closes = true;
+        }
         if closes {
             self.cancel_json();
             self.close();
+            self.input = Vec::new();
+            if let Some(socket) = &mut self.socket {
+                (socket.reader, socket.partial) = (None, None);
+            }
         }
+    }
+
+    /// Tells the client why its connection ends.
+    fn refuse_socket(&mut self, bound: Bound, Fault(code, text): Fault) {
+        self.bounds().note(bound);
+        write_frame(
+            &mut self.output,
+            kind::CLOSE,
+            true,
+            &[&code.to_be_bytes()[..], text.as_bytes()].concat(),
+        );
     }
 
     /// Handles a frame. Returns true if the client has closed the connection.
@@ -123,38 +210,15 @@ impl Http1 {
                 partial.extend_from_slice(&frame.payload);
                 if frame.is_last {
                     let message = socket.partial.take().unwrap_or_default();
-                    self.take_text(socket, &message);
+                    socket.append(message);
                 }
             }
             (kind::CONTINUATION, None) => return protocol("continuation after FIN"),
             (_, Some(_)) => return protocol("data before FIN"),
-            (_, None) if frame.is_last => self.take_text(socket, &frame.payload),
+            (_, None) if frame.is_last => socket.append(frame.payload),
             (_, None) => socket.partial = Some(frame.payload),
         }
         Ok(false)
-    }
-
-    /// Passes on the requests in a message.
-    fn take_text(&mut self, socket: &mut Socket, text: &[u8]) {
-        let Some(json) = &mut self.json else { return };
-        let (stream, route) = (socket.stream, socket.route);
-        if socket.is_stream {
-            // As in etcd, requests that can't be read have no answer.
-            let messages = (socket.read)(route, text, self.body_bytes_max).unwrap_or_default();
-            messages
-                .into_iter()
-                .for_each(|message| json.push_event(SessionEvent::Message { stream, message }));
-            return;
-        }
-        // An RPC with one request ignores all further ones.
-        let Some(meta) = socket.awaits.take() else { return };
-        match (socket.read)(route, text, self.body_bytes_max) {
-            Ok(messages) => {
-                let message = messages.into_iter().next_back().unwrap_or_default();
-                json.push_event(SessionEvent::Call { stream, route, meta, message });
-            }
-            Err((code, text)) => json.set_end(code, &text),
-        }
     }
 
     /// Writes a part of a message. With `is_last`, the message ends there.
@@ -184,10 +248,32 @@ mod tests {
     use crate::stdx::time::Monotonic;
 
     const NOW: Monotonic = Monotonic(1);
-    const READ: TextReader = |route, text, _| match text {
-        b"bad" => Err((Code::InvalidArgument, format!("bad for {route}"))),
-        text => Ok(text.split(|byte| *byte == b' ').map(Bytes::copy_from_slice).collect()),
-    };
+
+    /// Takes each word for a request.
+    #[derive(Debug, Default)]
+    struct Words(VecDeque<Bytes>);
+
+    impl TextReader for Words {
+        fn append(&mut self, text: Vec<u8>) {
+            self.0.extend(text.split(|byte| *byte == b' ').map(Bytes::copy_from_slice));
+        }
+
+        fn take(&mut self) -> Result<Option<Bytes>, Unreadable> {
+            match self.0.pop_front() {
+                Some(word) if word == "bad" => Err(Unreadable::Invalid("bad for 7".to_owned())),
+                Some(word) if word == "huge" => Err(Unreadable::TooLong("huge".to_owned())),
+                word => Ok(word),
+            }
+        }
+
+        fn unread(&self) -> usize {
+            self.0.iter().map(Bytes::len).sum()
+        }
+
+        fn held_bytes(&self) -> usize {
+            self.unread()
+        }
+    }
 
     fn session(kind: RpcKind) -> (Session, StreamId) {
         let mut session = Session::new(Config::default(), NOW);
@@ -201,7 +287,7 @@ mod tests {
         session.begin_socket(
             stream,
             call,
-            Upgrade { fields: vec![("Upgrade", "websocket".to_owned())], read: READ },
+            Upgrade { fields: vec![("Upgrade", "websocket".to_owned())], reader: Box::<Words>::default() },
         );
         assert_eq!(sent(&mut session), b"HTTP/1.1 101 Switching Protocols\r\nUpgrade: websocket\r\n\r\n");
         (session, stream)
@@ -220,6 +306,7 @@ mod tests {
                 SessionEvent::Call { message, .. } => format!("call {message:?}"),
                 SessionEvent::Message { message, .. } => format!("message {message:?}"),
                 SessionEvent::Cancelled { .. } => "cancelled".to_owned(),
+                SessionEvent::HalfClosed { .. } => "half-closed".to_owned(),
                 other => panic!("unexpected {other:?}"),
             })
             .collect()
@@ -229,8 +316,7 @@ mod tests {
     fn messages_are_requests_and_answers_are_messages() {
         let (mut session, stream) = session(RpcKind::ClientStream);
         assert_eq!(events(&mut session), ["request"]);
-        let two =
-            [masked(0x81, b"a b"), masked(0x81, b"bad"), masked(0x82, b"c"), masked(0x89, b"hi")].concat();
+        let two = [masked(0x81, b"a b"), masked(0x82, b"c"), masked(0x89, b"hi")].concat();
         for byte in two {
             session.handle_bytes(NOW, &[byte]);
             assert!(session.wants_read());
@@ -247,6 +333,18 @@ mod tests {
         assert_eq!(events(&mut session), ["cancelled"]);
         assert_eq!(sent(&mut session), b"\x8a\x00\x88\x02\x03\xe8");
         assert!(session.wants_close());
+    }
+
+    /// A real etcd 3.7.4 does the same.
+    #[test]
+    fn a_text_that_is_no_request_ends_the_requests() {
+        let (mut session, _) = session(RpcKind::ClientStream);
+        session.handle_bytes(NOW, &[masked(0x81, b"a bad b"), masked(0x81, b"c")].concat());
+        assert_eq!(events(&mut session), ["request", "message b\"a\"", "half-closed"]);
+        let (mut session, _) = self::session(RpcKind::ClientStream);
+        session.handle_bytes(NOW, &masked(0x81, b"huge"));
+        assert_eq!(events(&mut session), ["request", "cancelled"]);
+        assert_eq!(sent(&mut session), b"\x81\x12{\"error\":{8:huge}}\x88\x02\x03\xe8");
     }
 
     #[test]

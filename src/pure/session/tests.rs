@@ -12,13 +12,14 @@ use bytes::Bytes;
 use super::http1::{Http1, refuse_in_text};
 use super::json::HttpWriter;
 use super::{
-    Bound, Code, Config, Piece, Protocol, Protocols, ResetCode, RpcKind, Session, SessionEvent, StreamId,
-    Transmit,
+    Bound, Code, Config, Piece, Pressure, Protocol, Protocols, ResetCode, RpcKind, Session, SessionEvent,
+    StreamId, Transmit,
 };
 use crate::limits::http2::{
     CONNECTION_SEND_BYTES_MAX, CONNECTION_WINDOW_BYTES, EVENTS_WAITING_MAX, FRAME_BYTES_MAX,
-    HTTP_BODY_BYTES_MAX, LONG_MESSAGE_BYTES_AT_ONCE, STALLED_SEND_BYTES_MAX, STREAM_SEND_BYTES_MAX,
-    STREAM_SEND_BYTES_MIN, STREAM_WINDOW_BYTES, STREAMS_LIVE_MAX,
+    HTTP_BODY_BYTES_MAX, HTTP1_FIELDS_MAX, HTTP1_HEAD_BYTES_MAX, LONG_MESSAGE_BYTES_AT_ONCE,
+    STALLED_SEND_BYTES_MAX, STREAM_SEND_BYTES_MAX, STREAM_SEND_BYTES_MIN, STREAM_WINDOW_BYTES,
+    STREAMS_LIVE_MAX,
 };
 use crate::pure::wire::grpc::gzip;
 use crate::pure::wire::grpc::head::Resolved;
@@ -687,8 +688,8 @@ fn http1_answers_in_chunks() {
 
 #[test]
 fn bad_http1_is_refused() {
-    let long = format!("GET / HTTP/1.1\r\nHost: x\r\nA: {}\r\n\r\n", "a".repeat(17_000));
-    let many = format!("GET / HTTP/1.1\r\nHost: x\r\n{}\r\n", "A: b\r\n".repeat(65));
+    let long = format!("GET / HTTP/1.1\r\nHost: x\r\nA: {}\r\n\r\n", "a".repeat(HTTP1_HEAD_BYTES_MAX));
+    let many = format!("GET / HTTP/1.1\r\nHost: x\r\n{}\r\n", "A: b\r\n".repeat(HTTP1_FIELDS_MAX));
     let cases = [
         ("nonsense\r\n\r\n", "400"),
         ("GET / HTTP/1.1\r\n\r\n", "400"),
@@ -1008,7 +1009,7 @@ fn messages_are_inflated_when_they_are_taken() {
 fn without_memory_new_streams_are_refused() {
     let mut client = Client::greeted(&[]);
     client.send(&[head(1, "Unary", &[]), data(1, false, &framed(&[1; 100])[..50])].concat());
-    client.session.set_pressed(true);
+    client.session.set_pressure(Pressure { is_shard_full: true, client_excess: 0 });
     client.send(&[head(3, "Unary", &[]), data(1, false, &[1; 10])].concat());
     let codes: Vec<(u32, u32)> = client
         .received()
@@ -1017,7 +1018,7 @@ fn without_memory_new_streams_are_refused() {
         .map(|f| (f.stream, f.code()))
         .collect();
     assert_eq!(codes, [(3, ResetCode::RefusedStream as u32), (1, ResetCode::RefusedStream as u32)]);
-    client.session.set_pressed(false);
+    client.session.set_pressure(Pressure::default());
     client.send(&[head(5, "Unary", &[]), body(5, true, b"x")].concat());
     assert!(matches!(client.session.poll_event(), Some(SessionEvent::Call { .. })));
 }

@@ -39,6 +39,19 @@ impl Request {
         first(&self.fields, name)
     }
 
+    /// Approximate bytes of memory that the request takes without its body.
+    pub fn head_memory(&self) -> usize {
+        /// What a field takes in addition to its name and value: its place in the list, and two allocations.
+        const FIELD_BYTES: usize = size_of::<(String, Bytes)>() + 32;
+        let fields = self.fields.iter().map(|(name, value)| name.len() + value.len() + FIELD_BYTES);
+        self.method.len() + self.path.len() + self.query.len() + fields.sum::<usize>()
+    }
+
+    /// True if a field says that a proxy has passed the request on.
+    pub fn is_forwarded(&self) -> bool {
+        self.fields.iter().any(|(name, _)| names_proxy(name.as_bytes()))
+    }
+
     /// The path alone. In requests through a proxy, the host comes before it.
     pub fn origin_path(&self) -> &str {
         match self.path.split_once("://") {
@@ -51,6 +64,11 @@ impl Request {
     pub fn keeps_connection(&self) -> bool {
         keeps_connection(&self.fields, self.version)
     }
+}
+
+/// True for the names of the fields that proxies add to a request, in lower case.
+pub fn names_proxy(name: &[u8]) -> bool {
+    matches!(name, b"forwarded" | b"via" | b"x-real-ip") || name.starts_with(b"x-forwarded-")
 }
 
 /// The first value of a field. `name` has to be in lower case.

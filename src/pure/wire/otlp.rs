@@ -39,6 +39,13 @@ pub struct Span {
     pub fault: Box<str>,
 }
 
+impl Span {
+    /// The bytes of memory that the span takes.
+    pub fn memory(&self) -> usize {
+        size_of::<Span>() + self.state.len() + self.fault.len()
+    }
+}
+
 /// What all spans of a server have in common.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Resource {

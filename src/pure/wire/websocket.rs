@@ -17,6 +17,8 @@ pub const NORMAL: u16 = 1_000;
 pub const PROTOCOL_ERROR: u16 = 1_002;
 /// A message is longer than the longest one that is accepted.
 pub const TOO_LONG: u16 = 1_009;
+/// The server has no memory for a message now.
+pub const TRY_AGAIN_LATER: u16 = 1_013;
 
 /// Bytes that a control frame may have.
 const CONTROL_BYTES_MAX: u64 = 125;

@@ -30,11 +30,12 @@ use crate::pure::api::responses::Values;
 use crate::pure::api::rpcs::Rpc;
 use crate::pure::apply::TxnRun;
 use crate::pure::front::admission::Admission;
+use crate::pure::front::connections::watch_holding::WatchHolding;
 use crate::pure::front::shares::{ClientKey, Shares};
 use crate::pure::mvcc::{HashWalk, RangeWalk};
 use crate::pure::session::{MemoryPurpose, Meta, StreamId};
 use crate::pure::types::{LeaseId, Revision};
-use crate::pure::usage::{Holding, SizeWalk};
+use crate::pure::usage::SizeWalk;
 use crate::pure::watch::StreamKey;
 use crate::stdx::slab::{Key, Slab};
 use crate::stdx::time::Monotonic;
@@ -208,7 +209,7 @@ pub enum State {
     /// Sends the database in chunks. It keeps its own floor.
     Snapshot(Box<SnapshotRead>),
     /// A watch stream, with its part of its client's watches.
-    Watch { hub_stream: StreamKey, meta: Meta, watches: Box<Holding> },
+    Watch { hub_stream: StreamKey, meta: Meta, watches: Box<WatchHolding> },
     /// A keepalive stream, with the number of renewals that are not answered yet. `half_closed` is true if
     /// the client sends no more.
     KeepAlive { unanswered: usize, half_closed: bool, meta: Meta },

@@ -12,3 +12,4 @@ pub mod input;
 pub mod long_answers;
 pub mod output;
 pub mod registry;
+pub mod watch_holding;

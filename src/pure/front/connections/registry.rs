@@ -8,7 +8,8 @@ use std::time::Duration;
 
 use super::connection::Connection;
 use crate::limits::shard::{
-    HANDSHAKE_GRACE_MILLISECONDS, HANDSHAKES_MAX, SHARD_HELD_BYTES_MAX, SPARE_DESCRIPTORS_DIVISOR, STALLED_LOOK_SECONDS,
+    HANDSHAKE_GRACE_MILLISECONDS, HANDSHAKES_MAX, SHARD_HELD_BYTES_MAX, SPARE_DESCRIPTORS_DIVISOR,
+    STALLED_LOOK_SECONDS,
 };
 use crate::pure::front::shares::Shares;
 use crate::stdx::slab::Key;

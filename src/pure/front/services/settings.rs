@@ -6,12 +6,17 @@ use crate::pure::api::responses::HeaderOnly;
 use crate::pure::front::admission::Wanted;
 use crate::pure::front::calls::State;
 use crate::pure::front::request::{HandlerResult, Request, Responder};
-use crate::pure::node::{Ask, SettingsChange};
+use crate::pure::node::{Ask, Operator, SettingsChange};
 
 pub fn change(request: &mut Request<'_>) -> HandlerResult {
     let message: SettingsMessage = decode_request(request.message)?;
     let admitted = request.admit(Wanted::Nothing)?;
-    Ok(admitted.ask(Ask::ChangeSettings(Box::new(SettingsChange::read(&message)?)), State::Settings))
+    let connection = &admitted.connection;
+    let by = Operator {
+        client: connection.memory.client().name().clone(),
+        address: connection.peer.address.clone(),
+    };
+    Ok(admitted.ask(Ask::ChangeSettings(Box::new((SettingsChange::read(&message)?, by))), State::Settings))
 }
 
 /// Answers with all settings that apply now.

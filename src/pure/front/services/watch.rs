@@ -2,8 +2,6 @@
 //!
 //! `pure/watch` decides which watcher gets which event.
 
-use std::sync::Arc;
-
 use crate::limits;
 use crate::pure::api::codec::decode;
 use crate::pure::api::requests::{WatchCreateRequest, WatchRequest};
@@ -12,10 +10,11 @@ use crate::pure::api::status::Status;
 use crate::pure::front::admission::Wanted;
 use crate::pure::front::calls::{Call, State};
 use crate::pure::front::connections::connection::Connection;
+use crate::pure::front::connections::watch_holding::WatchHolding;
 use crate::pure::front::meter::{self, Occasion};
 use crate::pure::front::request::{Client, Request, Responder, record_piece};
 use crate::pure::session::{Bound, Meta, Piece, StreamId};
-use crate::pure::usage::{Held, Holding, Measure};
+use crate::pure::usage::Measure;
 use crate::pure::watch::{self, Encoder, HeaderIds, StreamKey, WatchCreate, WatchMessage};
 use crate::stdx::slab::Key;
 
@@ -29,7 +28,7 @@ pub const REFILL_PARTS: usize = 8;
 /// Begins a stream of watches.
 pub fn open(to: &mut Responder<'_>, meta: Meta) -> Key {
     let hub_stream = to.context.watches.open(to.context.now);
-    let watches = Box::new(Holding::new(Arc::clone(to.connection.memory.client()), Held::Watches));
+    let watches = Box::new(WatchHolding::new(to.connection.memory.client()));
     let call = to.open_call(State::Watch { hub_stream, meta, watches });
     to.context.watches.give(hub_stream, call);
     call
@@ -41,15 +40,25 @@ pub fn handle_message(request: &mut Request<'_>, call: Key) -> Result<(), Status
     let Some(hub_stream) = stream_of(&request.without_admission().client(), call) else { return Ok(()) };
     // Clients may always cancel their own watches, and request their progress.
     let Responder { context, view, .. } = request.without_admission();
+    let mut changed = None;
     match message {
         WatchRequest::None => {}
-        WatchRequest::Create(watch) => create(request, hub_stream, watch),
-        WatchRequest::Cancel(watch) => context.watches.hub.cancel(hub_stream, watch.watch_id, &view.kv),
+        WatchRequest::Create(watch) => {
+            let bytes = watch.key.len() + watch.range_end.len();
+            changed = create(request, hub_stream, watch).map(|id| (id, bytes));
+        }
+        WatchRequest::Cancel(watch) => {
+            context.watches.hub.cancel(hub_stream, watch.watch_id, &view.kv);
+            changed = Some((watch.watch_id, 0));
+        }
         WatchRequest::Progress => context.watches.hub.request_progress(hub_stream, &view.kv),
     }
     let to = request.without_admission();
     if let Some(Call { state: State::Watch { watches, .. }, .. }) = to.context.calls.get_mut(call) {
-        watches.set(to.context.watches.hub.watches_of(hub_stream) as u64);
+        if let Some((id, key_bytes)) = changed {
+            watches.note_keys(id, key_bytes);
+        }
+        watches.set(to.context.watches.hub.watches_of(hub_stream));
     }
     deliver_and_pace(&mut to.client(), call);
     Ok(())
@@ -62,7 +71,8 @@ fn stream_of(client: &Client<'_>, call: Key) -> Option<StreamKey> {
     }
 }
 
-fn create(request: &mut Request<'_>, hub_stream: StreamKey, watch: WatchCreateRequest) {
+/// Returns the id of the watch, if it was created.
+fn create(request: &mut Request<'_>, hub_stream: StreamKey, watch: WatchCreateRequest) -> Option<i64> {
     let permitted = request.admit(Wanted::Watch(&watch.key, &watch.range_end));
     let permitted = permitted.map(|_| ()).map_err(|status| status.to_string());
     let permitted = permitted.and_then(|()| count_watch(request.without_admission(), &watch.key));
@@ -79,8 +89,9 @@ fn create(request: &mut Request<'_>, hub_stream: StreamKey, watch: WatchCreateRe
     };
     let Responder { context, view, .. } = request.without_admission();
     // The hub queues the answer on the stream, whether or not the watch was created.
-    context.watches.hub.create(hub_stream, &create, permitted, &view.kv);
+    let id = context.watches.hub.create(hub_stream, &create, permitted, &view.kv);
     context.counters.bounds_reached[Bound::Watches as usize] += context.watches.hub.drain_refused();
+    id
 }
 
 /// Counts the request for a watch for its client and its key. Returns the reason if a limit refuses it.

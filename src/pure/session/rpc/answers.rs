@@ -17,8 +17,7 @@ impl Rpc {
     pub(in crate::pure::session) fn send_unary(&mut self, stream: StreamId, message: &[u8]) {
         let Some(key) = self.connection.find(stream) else { return };
         let call = self.connection.app(key).expect("found alive");
-        let plain = call.encoding == Encoding::Identity && !call.head_sent;
-        let plain = plain && call.subtype().is_empty() && call.http().is_none();
+        let plain = call.encoding == Encoding::Identity && !call.head_sent && call.is_plain();
         // A unary request that the application knows has no incomplete message, so nothing is lost with it.
         if plain && call.phase == Phase::Told {
             let head = prefix(false, message.len());

@@ -86,8 +86,7 @@ impl Rpc {
     pub(super) fn open_http(&mut self, key: Key, request: Request, end: bool) {
         let length = request.field("content-length").and_then(|value| std::str::from_utf8(value).ok());
         let length = length.and_then(|length| length.parse().ok());
-        let fields = request.fields.iter().map(|(name, value)| name.len() + value.len() + FIELD_BYTES);
-        let request_bytes = request.path.len() + request.query.len() + fields.sum::<usize>();
+        let request_bytes = request.head_memory();
         let expects =
             request.field("expect").is_some_and(|value| value.eq_ignore_ascii_case(b"100-continue"));
         let call = self.connection.app_mut(key).expect("just opened");
@@ -102,8 +101,10 @@ impl Rpc {
         }));
         self.connection.account.charge(MemoryPurpose::Requests, request_bytes);
         if length.is_some_and(|length| length > self.http_body_bytes_max) {
-            self.refuse_http(key, 413);
+            self.refuse_http(key, Bound::MessageBytes);
         } else if end {
+            // A few bytes of a header block can stand for a long list, so even a complete request needs room.
+            self.bound_request(key);
             self.end_http(key);
         } else {
             if expects {
@@ -126,7 +127,7 @@ impl Rpc {
         let after = call.message_bytes();
         self.connection.account.change(MemoryPurpose::Messages, before, after);
         if !fits {
-            self.refuse_http(key, 413);
+            self.refuse_http(key, Bound::MessageBytes);
         } else if end {
             self.end_http(key);
         } else {
@@ -169,9 +170,10 @@ impl Rpc {
         Some(SessionEvent::Http { stream, request })
     }
 
-    /// Answers a request that the session refuses.
-    fn refuse_http(&mut self, key: Key, status: u16) {
-        self.connection.bounds.note(Bound::MessageBytes);
+    /// Answers a request whose body is too long, or whose client holds too much memory.
+    pub(super) fn refuse_http(&mut self, key: Key, bound: Bound) {
+        self.connection.bounds.note(bound);
+        let status = if bound == Bound::ClientBytes { 429 } else { 413 };
         let http = self.connection.app(key).and_then(Call::http);
         let path = http.and_then(|http| http.request.as_ref()).map_or("", |request| &request.path);
         let (status, kind, text) = (self.refusal)(path, status);
@@ -315,9 +317,6 @@ impl Rpc {
         http.and_then(|http| http.json.as_ref()).map_or(0, Exchange::unwritten_bytes)
     }
 }
-
-/// Approximate bytes of memory that a header field takes in addition to its name and value.
-const FIELD_BYTES: usize = 64;
 
 /// Writes an answer to a stream of HTTP/2.
 struct HttpStream<'a> {

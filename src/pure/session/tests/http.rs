@@ -6,6 +6,7 @@ use super::*;
 use crate::limits::http2::JSON_PART_BYTES;
 use crate::pure::session::json::tests::WRITER;
 use crate::pure::session::{HttpRequest, HttpVersion, JsonCall, Meta};
+use crate::pure::wire::h2::testkit::block;
 
 fn asked(stream: u32, end: bool, method: &str, path: &str, more: &[(&str, &str)]) -> Vec<u8> {
     let base = [(":method", method), (":authority", "a:1"), (":scheme", "http"), (":path", path)];
@@ -203,4 +204,52 @@ fn a_listener_of_grpc_refuses_other_requests() {
     client.send(&[hello(&[]), asked(1, true, "GET", "/health", &[])].concat());
     assert!(client.words().iter().any(|word| word.starts_with("1 [:status: 415")));
     assert_eq!(client.events(), [""; 0]);
+}
+
+/// Browsers send the cookies of all programs on a host. A real etcd 3.7.4 takes these heads, too.
+#[test]
+fn a_megabyte_of_header_fields_is_taken_over_both_versions() {
+    let cookie = "c".repeat(900_000);
+    let more = [&[("cookie", &*cookie)][..], &[("a", "b"); 2_000]].concat();
+    let lines: String = more.iter().map(|(name, value)| format!("{name}: {value}\r\n")).collect();
+    let http1 = format!("\r\nGET / HTTP/1.1\r\nHost: a\r\n{lines}\r\n").into_bytes();
+    let base = [(":method", "GET"), (":authority", "a"), (":scheme", "http"), (":path", "/")];
+    let (block, mut http2) = (block(&[&base[..], &more].concat()), hello(&[]));
+    http2.extend(raw(kind::HEADERS, flag::END_STREAM, 1, &[]));
+    block.chunks(FRAME_BYTES_MAX).for_each(|part| http2.extend(raw(kind::CONTINUATION, 0, 1, part)));
+    http2.extend(raw(kind::CONTINUATION, flag::END_HEADERS, 1, &[]));
+    for bytes in [http1, http2] {
+        let (mut client, (most, end)) = (Client::new(), bytes.split_at(bytes.len() - 3));
+        most.chunks(1_000).for_each(|part| client.send(part));
+        assert!(client.session.unfinished_bytes() > cookie.len(), "the head counts while it arrives");
+        end.chunks(1).for_each(|part| client.send(part));
+        let (stream, request) = taken(&mut client);
+        assert_eq!((request.field("cookie"), request.fields.len()), (Some(cookie.as_bytes()), 2_002));
+        client.session.respond(client.now, stream, 200, &[], Bytes::new());
+        client.bytes();
+        assert!(client.session.held_bytes() < 10_000, "{} are held", client.session.held_bytes());
+    }
+}
+
+#[test]
+fn short_blocks_that_stand_for_long_lists_are_bounded() {
+    let mut client = Client::greeted(&[]);
+    let base = block(&[(":method", "GET"), (":authority", "a"), (":scheme", "http"), (":path", "/")]);
+    // An entry of the table with 4,000 bytes, and 200 references to it.
+    let long = [&base[..], &[0x40, 1, b'a', 0x7f, 0xa1, 0x1e], &[b'v'; 4_000], &[0xbe; 200]].concat();
+    for stream in (1..40).step_by(2) {
+        client.send(&raw(kind::HEADERS, flag::END_HEADERS | flag::END_STREAM, stream, &long));
+    }
+    assert_eq!((client.events().len(), reached(&mut client, Bound::KeptBytes)), (3, 17));
+}
+
+#[test]
+fn long_metadata_counts_for_as_long_as_its_call_lasts() {
+    let (mut client, token) = (Client::greeted(&[]), "t".repeat(10_000));
+    client.send(&[head(1, "Unary", &[("token", &token)]), body(1, true, b"")].concat());
+    assert_eq!(client.events(), ["call 1 1 0"]);
+    assert!(kept(&mut client) > token.len());
+    client.session.send_unary(StreamId(1), b"");
+    client.received();
+    assert_eq!(kept(&mut client), 0);
 }

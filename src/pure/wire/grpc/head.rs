@@ -11,7 +11,7 @@ use super::status::{Code, Status, quote};
 use super::trace_context::TraceContext;
 use crate::limits::http2::{CONTENT_SUBTYPE_BYTES_MAX, KEPT_CAPACITY_BYTES};
 use crate::pure::wire::hpack::{FieldSink, Outline};
-use crate::pure::wire::http::{Fields, Request, Version};
+use crate::pure::wire::http::{Fields, Request, Version, names_proxy};
 use crate::stdx::time::Monotonic;
 
 /// The content type of gRPC.
@@ -57,6 +57,8 @@ pub struct Meta {
     /// True if there is a field `grpcgateway-accept`. Then the names in the client's certificate do
     /// not count.
     pub via_gateway: bool,
+    /// True if a field says that a proxy has passed the request on (see [`names_proxy`]).
+    pub is_forwarded: bool,
     /// The values of further fields; `None` if the request has none of them.
     pub texts: Option<Arc<Texts>>,
     /// The client's span that the request belongs to. `None` if the client has named none, or if requests are not traced.
@@ -173,6 +175,7 @@ mod mark {
     pub const BINARY_INVALID: u32 = 22;
     pub const TRACE_PARENT: u32 = 23;
     pub const TRACE_STATE: u32 = 24;
+    pub const FORWARDED: u32 = 25;
 }
 /// The number of bits below the mark. They contain the number of the RPC and its kind.
 const DATA_BITS: u32 = 18;
@@ -497,6 +500,7 @@ impl FieldSink for HeadReader {
             b"grpcgateway-accept" => plain(mark::VIA_GATEWAY),
             b"traceparent" if self.is_traced => plain(mark::TRACE_PARENT),
             b"tracestate" if self.is_traced => plain(mark::TRACE_STATE),
+            _ if names_proxy(name) => plain(mark::FORWARDED),
             _ if name.ends_with(b"-bin") && !is_base64(value) => plain(mark::BINARY_INVALID),
             _ => plain(mark::NONE),
         }
@@ -562,6 +566,7 @@ impl FieldSink for HeadReader {
                 keep_first(&mut self.texts.authorization, &mut self.authorization_last, value)
             }
             mark::VIA_GATEWAY => self.meta.via_gateway = true,
+            mark::FORWARDED => self.meta.is_forwarded = true,
             mark::AUTHORITY => {
                 self.authorities += 1;
                 if !matches!(self.target, Target::Rpc { .. }) {

@@ -6,14 +6,41 @@
 //! is freed.
 //! Not here: what happens when there is no room (see `limits::account`).
 
-use crate::limits::account::{ANSWERS_BYTES_MAX, MESSAGES_BYTES_MAX, REQUESTS_BYTES_MAX};
+use super::error::Bound;
+use crate::limits::account::{
+    ANSWERS_BYTES_MAX, MESSAGES_BYTES_MAX, REQUESTS_BYTES_MAX, UNFINISHED_BYTES_FREE,
+};
+
+/// How short memory is beyond one connection.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Pressure {
+    /// True if the shard's sessions together hold too much, and this one more than its share.
+    pub is_shard_full: bool,
+    /// The bytes by which all connections of the client together exceed `--client-max-bytes`.
+    pub client_excess: usize,
+}
+
+impl Pressure {
+    /// The text for a request that is refused because of [`Bound::ClientBytes`].
+    pub const CLIENT_TEXT: &str =
+        "etchd: the member keeps too many bytes for this client (--client-max-bytes)";
+
+    /// The bound that refuses an unfinished request which has just grown to `own` bytes, while all unfinished requests of
+    /// its connection hold `unfinished`. The client's limit is none for a single request, so the others have to exceed it.
+    pub fn refuses(self, own: usize, unfinished: usize) -> Option<Bound> {
+        if self.is_shard_full {
+            return Some(Bound::Memory);
+        }
+        (self.client_excess > own && unfinished > UNFINISHED_BYTES_FREE).then_some(Bound::ClientBytes)
+    }
+}
 
 /// The purposes for which memory is held.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum MemoryPurpose {
     /// Live streams.
     Streams,
-    /// Incomplete messages, and input on streams whose requests wait.
+    /// Incomplete messages and header blocks, and input on streams whose requests wait.
     Messages,
     /// Metadata of requests, and complete messages that wait for the end of their requests.
     Requests,
@@ -21,8 +48,8 @@ pub enum MemoryPurpose {
     Events,
     /// Answers that wait to be sent, without the parts that others hold anyway.
     Answers,
-    /// Answers on streams that do not follow requests, such as watch events. Their producers have bounds of
-    /// their own.
+    /// What lasts as long as a stream: watch events, whose producers have bounds of their own, and long metadata that
+    /// the application has taken.
     Watches,
     /// What long answers hold until they are made.
     LongAnswers,
@@ -79,6 +106,11 @@ impl Account {
     /// Bytes that are held in all.
     pub fn total(&self) -> usize {
         self.bytes.iter().sum()
+    }
+
+    /// Bytes of requests that the client has begun but not completed.
+    pub fn unfinished(&self) -> usize {
+        self.held(MemoryPurpose::Messages) + self.held(MemoryPurpose::Requests)
     }
 
     /// True while more may be held for a purpose.

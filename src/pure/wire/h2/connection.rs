@@ -3,7 +3,7 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
-use super::account::{Account, MemoryPurpose};
+use super::account::{Account, MemoryPurpose, Pressure};
 use super::error::{Bound, Bounds, Code};
 use super::frame::{self, INITIAL_WINDOW, WINDOW_MAX, setting};
 use super::guard::{Bucket, LateFrames, PingGuard, PingPolicy, Returns};
@@ -12,8 +12,8 @@ use super::streams::{Finish, State, Stream, StreamId, Streams};
 use crate::limits::account::ANSWERS_BYTES_MAX;
 use crate::limits::http2::{
     CONNECTION_SEND_BYTES_MAX, CONNECTION_WINDOW_BYTES, FRAME_BYTES_MAX, FRAMES_WITHOUT_EFFECT_BURST,
-    FRAMES_WITHOUT_EFFECT_PER_SECOND, HEADER_LIST_BYTES_MAX, OUTPUT_BYTES_MAX,
-    RESETS_BURST, RESETS_PER_SECOND, RESETS_UNDELAYED_MAX, SETTINGS_FRAMES_BURST, SETTINGS_FRAMES_PER_SECOND,
+    FRAMES_WITHOUT_EFFECT_PER_SECOND, HEADER_LIST_BYTES_MAX, OUTPUT_BYTES_MAX, RESETS_BURST,
+    RESETS_PER_SECOND, RESETS_UNDELAYED_MAX, SETTINGS_FRAMES_BURST, SETTINGS_FRAMES_PER_SECOND,
     STALLED_SEND_BYTES_MAX, STREAM_SEND_BYTES_MAX, STREAM_SEND_BYTES_MIN, STREAM_WINDOW_BYTES,
     STREAMS_LIVE_MAX, UNFINISHED_FRAME_SECONDS,
 };
@@ -218,8 +218,8 @@ pub struct Connection<T> {
     pub(super) resets: Bucket,
     /// True if input waits unread because we chose so.
     is_held: bool,
-    /// Set while new streams are refused for lack of memory. It is the bound that is counted then.
-    refuses_streams: Option<Bound>,
+    /// How short memory is. While the shard is full, new streams are refused.
+    pub pressure: Pressure,
     received_at: Monotonic,
     keepalive_ping_at: Option<Monotonic>,
     /// Numbers for the metrics.
@@ -278,7 +278,7 @@ impl<T: Default> Connection<T> {
             settings_frames: Bucket::new(SETTINGS_FRAMES_BURST, SETTINGS_FRAMES_PER_SECOND, now),
             resets: Bucket::new(RESETS_BURST, RESETS_PER_SECOND, now),
             is_held: false,
-            refuses_streams: None,
+            pressure: Pressure::default(),
             received_at: now,
             keepalive_ping_at: None,
             counters: Counters::default(),
@@ -421,11 +421,6 @@ impl<T: Default> Connection<T> {
         }
     }
 
-    /// Refuses new streams from now on and counts them for this bound; `None` accepts them again.
-    pub fn refuse_streams(&mut self, bound: Option<Bound>) {
-        self.refuses_streams = bound;
-    }
-
     /// Counts work that was dropped because of the client, although the client sent no RST_STREAM. False if
     /// that happened too often, and the connection was closed.
     pub fn charge_reset(&mut self) -> bool {
@@ -517,6 +512,7 @@ impl<T: Default> Connection<T> {
     /// Removes all live streams at the end of the connection.
     pub fn take_all(&mut self) -> Vec<(StreamId, T)> {
         self.ready.clear();
+        self.take_block();
         let keys = self.streams.keys();
         let taken = keys.into_iter().filter_map(|key| self.remove(key, Finish::ByPeer));
         taken.map(|stream| (StreamId(stream.id), stream.app)).collect()

@@ -33,6 +33,8 @@ pub enum Code {
 pub enum Bound {
     /// `FRAMES_WITHOUT_EFFECT_BURST`: too many frames without effect.
     CheapFrames,
+    /// `--client-max-bytes`: an unfinished request was refused because its client holds too much memory.
+    ClientBytes,
     /// `CONTROL_REPLIES_MAX`: too many control replies that the client does not take.
     ControlReplies,
     /// `SPARE_DESCRIPTORS_DIVISOR`: a silent connection has made room for other clients.
@@ -80,8 +82,9 @@ pub enum Bound {
 
 impl Bound {
     /// All bounds with their names in the metrics, in the order of their numbers.
-    pub const ALL: [(Bound, &'static str); 22] = [
+    pub const ALL: [(Bound, &'static str); 23] = [
         (Bound::CheapFrames, "cheap_frames"),
+        (Bound::ClientBytes, "client_bytes"),
         (Bound::ControlReplies, "control_replies"),
         (Bound::Descriptors, "descriptors"),
         (Bound::Handshake, "handshake"),

@@ -3,13 +3,14 @@
 use std::time::Duration;
 
 use super::connection::{Config, Connection, Received};
-use super::error::{Bound, Code};
+use super::error::Code;
 use super::frame::{flag, kind, setting};
 use super::testkit::{self, Frame, GET, data, frames, headers, hello, raw, window_update};
 use super::transmit::{Piece, Transmit};
 use crate::limits::http2::{
-    CONNECTION_WINDOW_BYTES, CONTROL_REPLIES_MAX, FRAME_BYTES_MAX, FRAMES_WITHOUT_EFFECT_BURST,
-    HEADER_LIST_BYTES_MAX, LATE_FRAMES_MAX, LATE_FRAMES_PER_STREAM, STREAM_WINDOW_BYTES, STREAMS_LIVE_MAX,
+    CONNECTION_WINDOW_BYTES, CONTINUATION_FRAMES_MAX, CONTROL_REPLIES_MAX, FRAME_BYTES_MAX,
+    FRAMES_WITHOUT_EFFECT_BURST, HEADER_LIST_BYTES_MAX, LATE_FRAMES_MAX, LATE_FRAMES_PER_STREAM,
+    STREAM_WINDOW_BYTES, STREAMS_LIVE_MAX,
 };
 use crate::pure::wire::hpack::{FieldSink, encoder};
 use crate::stdx::prng::Prng;
@@ -246,7 +247,7 @@ fn a_block_may_go_on_in_continuations_but_not_for_ever() {
     server.feed(&raw(kind::CONTINUATION, flag::END_HEADERS, 1, &block[4..]));
     assert_eq!(server.told, ["head 1 true"]);
     server.feed(&raw(kind::HEADERS, 0, 3, &[]));
-    (0..20).for_each(|_| server.feed(&raw(kind::CONTINUATION, 0, 3, &[])));
+    (0..=CONTINUATION_FRAMES_MAX).for_each(|_| server.feed(&raw(kind::CONTINUATION, 0, 3, &[])));
     assert_eq!(server.verdict(), "goaway 11");
 }
 
@@ -574,7 +575,7 @@ fn reset(stream: u32) -> Vec<u8> {
 /// A server that refuses all streams, and has already refused this many.
 fn refusing(streams: u32) -> Server {
     let mut server = Server::greeted(&[]);
-    server.connection.refuse_streams(Some(Bound::Streams));
+    server.connection.pressure.is_shard_full = true;
     for i in 0..streams {
         server.feed(&headers(2 * i + 1, false, &GET));
         assert_eq!(server.verdict(), format!("reset {} 7", 2 * i + 1));
@@ -621,7 +622,7 @@ fn each_end_of_ours_stands_for_a_few_late_frames() {
     type Ending = fn(&mut Server);
     let cases: [(&str, Ending); 6] = [
         ("refused", |server| {
-            server.connection.refuse_streams(Some(Bound::Memory));
+            server.connection.pressure.is_shard_full = true;
             server.feed(&headers(1, false, &GET));
         }),
         ("reset", |server| {

@@ -143,8 +143,8 @@ fn a_short_block_does_not_unfold_into_a_long_list() {
 #[test]
 fn a_list_that_is_too_long_keeps_the_table_up_to_date() {
     let (mut decoder, mut listed) = (Decoder::default(), Listed::default());
-    let mut block = vec![0x00, 0x01, b'a', 0x7f, 0x81, 0xff, 0x03];
-    let length = 127 + 1 + (0x7f << 7) + (3 << 14);
+    let mut block = vec![0x00, 0x01, b'a', 0x7f, 0x81, 0xff, 0x43];
+    let length = 127 + 1 + (0x7f << 7) + (0x43 << 14);
     assert!(length >= HEADER_LIST_BYTES_MAX);
     block.extend(std::iter::repeat_n(b'v', length));
     block.extend([0x40, 1, b'k', 1, b'w', 0x82]);

@@ -1,6 +1,6 @@
 //! HTTP/1 (RFC 9112): reads the heads of requests and responses, and finds the ends of their bodies.
 //!
-//! Owns: the position within a body.
+//! Owns: the position within a head and within a body.
 //! Always true: a message whose length is ambiguous is refused, because that is how requests are smuggled.
 //! Not here: connections, and when they are kept or closed (`session` for clients, `peers` for members).
 
@@ -9,10 +9,13 @@ mod body;
 use bytes::Bytes;
 
 use super::http::{first, keeps_connection};
-use crate::limits::http2::{HTTP1_FIELDS_MAX, HTTP1_HEAD_BYTES_MAX};
+use crate::limits::http2::{HTTP1_FIELDS_MAX, HTTP1_HEAD_BYTES_MAX, HTTP1_SHORT_HEAD_BYTES_MAX};
 
 pub use super::http::{Fields, Request, Version};
 pub use body::Body;
+
+/// Fields of a head for which there is room on the stack. A response with more is refused.
+const FIELDS_USUAL: usize = 64;
 
 /// The status for a request that cannot be served.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -41,14 +44,54 @@ impl Response {
     }
 }
 
-/// Takes the head of a request from `input`; `None` if it is still incomplete.
+/// Reads the heads of one client's requests, which may be long.
+#[derive(Debug, Default)]
+pub struct HeadReader {
+    /// The bytes at the front of the input that are known not to contain the end of the head.
+    searched: usize,
+}
+
+impl HeadReader {
+    /// Takes the head of a request from `input`; `None` if it is still incomplete. Between two calls, the input may only
+    /// grow.
+    ///
+    /// # Errors
+    /// The status for a request that cannot be served.
+    pub fn take(&mut self, input: &mut Vec<u8>) -> Result<Option<(Request, Body)>, Refused> {
+        // RFC 9112, section 2.2: empty lines before a request are ignored. Any later one ends the head.
+        input.drain(..input.iter().take_while(|byte| matches!(byte, b'\r' | b'\n')).count());
+        // To parse a long head again for each of its parts would take quadratic time.
+        if (HTTP1_SHORT_HEAD_BYTES_MAX..=HTTP1_HEAD_BYTES_MAX).contains(&input.len()) {
+            let new = &input[self.searched.saturating_sub(2)..];
+            if !(0..new.len()).any(|at| matches!(new[at..], [b'\n', b'\n', ..] | [b'\n', b'\r', b'\n', ..])) {
+                self.searched = input.len();
+                return Ok(None);
+            }
+        }
+        self.searched = 0;
+        take_request_within(input, HTTP1_HEAD_BYTES_MAX)
+    }
+}
+
+/// Takes the head of another member's request from `input`; `None` if it is still incomplete.
 ///
 /// # Errors
 /// The status for a request that cannot be served.
 pub fn take_request(input: &mut Vec<u8>) -> Result<Option<(Request, Body)>, Refused> {
-    let mut fields = [httparse::EMPTY_HEADER; HTTP1_FIELDS_MAX];
-    let mut head = httparse::Request::new(&mut fields);
-    let Some(head_bytes) = complete(head.parse(input), input.len())? else { return Ok(None) };
+    take_request_within(input, HTTP1_SHORT_HEAD_BYTES_MAX)
+}
+
+fn take_request_within(input: &mut Vec<u8>, bytes_max: usize) -> Result<Option<(Request, Body)>, Refused> {
+    let (mut usual, mut many) = ([httparse::EMPTY_HEADER; FIELDS_USUAL], Vec::new());
+    let mut head = httparse::Request::new(&mut usual);
+    let mut parsed = head.parse(input);
+    if parsed == Err(httparse::Error::TooManyHeaders) {
+        let lines = input.iter().filter(|byte| **byte == b'\n').count();
+        many.resize(lines.min(HTTP1_FIELDS_MAX), httparse::EMPTY_HEADER);
+        head = httparse::Request::new(&mut many);
+        parsed = head.parse(input);
+    }
+    let Some(head_bytes) = complete(parsed, input.len(), bytes_max)? else { return Ok(None) };
     let target = head.path.ok_or(Refused(400))?;
     let (path, query) = target.split_once('?').unwrap_or((target, ""));
     let request = Request {
@@ -74,9 +117,11 @@ pub fn take_request(input: &mut Vec<u8>) -> Result<Option<(Request, Body)>, Refu
 /// # Errors
 /// The bytes are not the head of such a response.
 pub fn take_response(input: &mut Vec<u8>) -> Result<Option<(Response, Body)>, Refused> {
-    let mut fields = [httparse::EMPTY_HEADER; HTTP1_FIELDS_MAX];
+    let mut fields = [httparse::EMPTY_HEADER; FIELDS_USUAL];
     let mut head = httparse::Response::new(&mut fields);
-    let Some(head_bytes) = complete(head.parse(input), input.len())? else { return Ok(None) };
+    let Some(head_bytes) = complete(head.parse(input), input.len(), HTTP1_SHORT_HEAD_BYTES_MAX)? else {
+        return Ok(None);
+    };
     let status = head.code.ok_or(Refused(400))?;
     let response = Response { status, fields: owned(head.headers), version: version(head.version) };
     let body = match status {
@@ -90,10 +135,14 @@ pub fn take_response(input: &mut Vec<u8>) -> Result<Option<(Response, Body)>, Re
 }
 
 /// Bytes of a complete head; `None` if it is incomplete.
-fn complete(parsed: httparse::Result<usize>, input_bytes: usize) -> Result<Option<usize>, Refused> {
+fn complete(
+    parsed: httparse::Result<usize>,
+    input_bytes: usize,
+    bytes_max: usize,
+) -> Result<Option<usize>, Refused> {
     match parsed {
-        Ok(httparse::Status::Complete(bytes)) if bytes <= HTTP1_HEAD_BYTES_MAX => Ok(Some(bytes)),
-        Ok(httparse::Status::Partial) if input_bytes <= HTTP1_HEAD_BYTES_MAX => Ok(None),
+        Ok(httparse::Status::Complete(bytes)) if bytes <= bytes_max => Ok(Some(bytes)),
+        Ok(httparse::Status::Partial) if input_bytes <= bytes_max => Ok(None),
         Ok(_) | Err(httparse::Error::TooManyHeaders) => Err(Refused(431)),
         Err(_) => Err(Refused(400)),
     }

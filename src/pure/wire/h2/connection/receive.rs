@@ -8,6 +8,7 @@ use super::super::frame::{self, FrameHead, HEAD_BYTES, PREFACE, WINDOW_MAX, flag
 use super::super::head::{HeaderValidator, Part};
 use super::super::streams::{Finish, State, Stream, StreamId, Streams};
 use super::{Connection, DRAIN_PING, Phase, Received};
+use crate::limits::account::UNFINISHED_BYTES_FREE;
 use crate::limits::http2::{
     CONTINUATION_FRAMES_MAX, CONTROL_REPLIES_MAX, FRAME_BYTES_MAX, HANDSHAKE_SECONDS, HEADER_BLOCK_BYTES_MAX,
     STREAM_WINDOW_BYTES,
@@ -382,8 +383,19 @@ impl<T: Default> Connection<T> {
             return self.block_complete(now, head.stream, end, fragment, sink);
         }
         let bytes = fragment.to_vec();
-        self.block = Some(Block { stream: head.stream, end, bytes, continuations: 0, begun_at: now });
+        self.keep_block(Block { stream: head.stream, end, bytes, continuations: 0, begun_at: now });
         Ok(Step::Done)
+    }
+
+    fn keep_block(&mut self, block: Block) {
+        self.account.charge(MemoryPurpose::Messages, block.bytes.capacity());
+        self.block = Some(block);
+    }
+
+    pub(super) fn take_block(&mut self) -> Option<Block> {
+        let block = self.block.take()?;
+        self.account.release(MemoryPurpose::Messages, block.bytes.capacity());
+        Some(block)
     }
 
     fn continuation(
@@ -393,7 +405,7 @@ impl<T: Default> Connection<T> {
         payload: &[u8],
         sink: &mut impl FieldSink,
     ) -> Result<Step<'static, T>, Fault> {
-        let mut block = self.block.take().expect("checked with the frame's head");
+        let mut block = self.take_block().expect("checked with the frame's head");
         block.continuations += 1;
         let bytes = block.bytes.len() + payload.len();
         if block.continuations > CONTINUATION_FRAMES_MAX || bytes > HEADER_BLOCK_BYTES_MAX {
@@ -403,7 +415,12 @@ impl<T: Default> Connection<T> {
         if head.has(flag::END_HEADERS) {
             return self.block_complete(now, block.stream, block.end, &block.bytes, sink);
         }
-        self.block = Some(block);
+        // A block can't be skipped, because later ones depend on it. So a long one that has no memory ends the connection.
+        let kept = block.bytes.capacity();
+        if let Some(bound) = self.pressure.refuses(kept, kept).filter(|_| kept > UNFINISHED_BYTES_FREE) {
+            return Err(Fault::Bound(bound, "no memory for the header block"));
+        }
+        self.keep_block(block);
         Ok(Step::Done)
     }
 
@@ -461,9 +478,9 @@ impl<T: Default> Connection<T> {
         if end && body_left.is_some_and(|length| length > 0) {
             return Err(Fault::Stream(id, Code::Protocol));
         }
-        if self.streams.len() >= self.config.streams_max() as usize || self.refuses_streams.is_some() {
+        if self.streams.len() >= self.config.streams_max() as usize || self.pressure.is_shard_full {
             self.counters.streams_refused += 1;
-            self.bounds.note(self.refuses_streams.unwrap_or(Bound::Streams));
+            self.bounds.note(if self.pressure.is_shard_full { Bound::Memory } else { Bound::Streams });
             frame::write_reset(&mut self.output, id, Code::RefusedStream);
             self.remember_early(id);
             return Ok(Step::Done);

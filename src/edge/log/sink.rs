@@ -1,0 +1,64 @@
+//! Reads the name of a file in `--log-outputs` as zap does, which is etcd's library for logs: an absolute path, or a URL with
+//! the scheme `file` or with none.
+
+use std::ffi::OsString;
+use std::os::unix::ffi::OsStringExt;
+use std::path::PathBuf;
+
+/// The path that a name stands for. A relative name that is no valid URL is a path as it is, although zap refuses it.
+///
+/// # Errors
+/// Returns zap's text for a URL that names no file of this machine, and what is expected.
+pub(super) fn path_of(name: &str) -> Result<PathBuf, String> {
+    let refused = |why: String| {
+        format!(
+            "open sink {name:?}: {why} (expected stderr, stdout, systemd/journal, a path, or file:///PATH)"
+        )
+    };
+    let is_scheme = |scheme: &str| {
+        scheme.starts_with(|first: char| first.is_ascii_alphabetic())
+            && scheme.chars().all(|letter| letter.is_ascii_alphanumeric() || "+-.".contains(letter))
+    };
+    match name.split_once(':') {
+        _ if name.starts_with('/') => Ok(name.into()),
+        Some((scheme, rest)) if scheme.eq_ignore_ascii_case("file") && rest.starts_with('/') => {
+            path_of_url(rest).map_err(|why| refused(format!("{why}: got {name}")))
+        }
+        Some((scheme, rest)) if is_scheme(scheme) && rest.starts_with("//") => {
+            Err(refused(format!("no sink found for scheme {:?}", scheme.to_ascii_lowercase())))
+        }
+        Some(_) | None => Ok(path_of_url(name).unwrap_or_else(|_| name.into())),
+    }
+}
+
+/// The path in what follows the scheme of a URL.
+fn path_of_url(url: &str) -> Result<PathBuf, &'static str> {
+    let (url, fragment) = url.split_once('#').unwrap_or((url, ""));
+    let (url, query) = url.split_once('?').unwrap_or((url, ""));
+    let (authority, path) = match url.strip_prefix("//") {
+        Some(rest) => rest.split_at(rest.find('/').unwrap_or(rest.len())),
+        None => ("", url),
+    };
+    let (host, port) = authority.rsplit_once(':').unwrap_or((authority, ""));
+    let faults = [
+        (authority.contains('@'), "user and password not allowed with file URLs"),
+        (!fragment.is_empty(), "fragments not allowed with file URLs"),
+        (!query.is_empty(), "query parameters not allowed with file URLs"),
+        (!port.is_empty(), "ports not allowed with file URLs"),
+        (!["", "localhost"].contains(&host), "file URLs must leave host empty or use localhost"),
+    ];
+    match faults.into_iter().find(|(is_there, _)| *is_there) {
+        Some((_, why)) => Err(why),
+        None => unescaped(path).ok_or("invalid URL escape"),
+    }
+}
+
+/// Removes the percent encoding. `None` if there is a `%` without two digits.
+fn unescaped(path: &str) -> Option<PathBuf> {
+    let (mut bytes, mut rest) = (Vec::new(), path.bytes());
+    while let Some(byte) = rest.next() {
+        let mut digit = || char::from(rest.next()?).to_digit(16);
+        bytes.push(if byte == b'%' { u8::try_from(digit()? * 16 + digit()?).ok()? } else { byte });
+    }
+    Some(OsString::from_vec(bytes).into())
+}
