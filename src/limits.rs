@@ -51,6 +51,14 @@ pub mod account {
     /// Bytes of requests' metadata, and of complete messages that wait for the end of their requests. A
     /// stream that would exceed the bound is reset as above.
     pub const REQUESTS_BYTES_MAX: usize = 3 << 20;
+    /// Bytes of unfinished requests that a connection may hold although its client is over `--client-max-bytes`, so that
+    /// keepalives, logins and an operator's commands may arrive in parts. Beyond them, a request that grows is refused.
+    pub const UNFINISHED_BYTES_FREE: usize = 64 * 1024;
+    /// Bytes of an incomplete message that a stream of requests may hold even then. A keepalive is shorter.
+    pub const STREAM_BYTES_FREE: usize = 16;
+    /// Bytes that a watch counts for `--client-max-bytes`, with a key and a range end of up to half as many. Longer ones
+    /// count in addition.
+    pub const WATCH_BYTES: usize = 256;
     /// Bytes of answers that wait to be sent. Most of a long answer lies in the key space and is not counted.
     /// While more wait, the connection's next requests wait.
     ///
@@ -103,11 +111,11 @@ pub mod http2 {
     /// Bytes of a compressed header block, all CONTINUATION frames included. A longer one closes
     /// the connection.
     pub const HEADER_BLOCK_BYTES_MAX: usize = 2 * HEADER_LIST_BYTES_MAX;
-    /// CONTINUATION frames of a header block. More of them close the connection.
-    pub const CONTINUATION_FRAMES_MAX: usize = 8;
+    /// CONTINUATION frames of a header block, enough for the longest one. More of them close the connection.
+    pub const CONTINUATION_FRAMES_MAX: usize = HEADER_BLOCK_BYTES_MAX / FRAME_BYTES_MAX;
     /// Bytes of a decoded header list: name, value and 32 for each field. The number is advertised. A request with a
     /// longer list is refused.
-    pub const HEADER_LIST_BYTES_MAX: usize = 64 * 1024;
+    pub const HEADER_LIST_BYTES_MAX: usize = HTTP1_HEAD_BYTES_MAX;
     /// Bytes of the decoder's dynamic HPACK table.
     pub const HPACK_TABLE_BYTES_MAX: usize = 4_096;
     /// Changes of the dynamic table's size in one header block. More of them are a COMPRESSION_ERROR.
@@ -122,10 +130,14 @@ pub mod http2 {
     /// Bytes of our receive window for a connection. Complete messages that wait to be handled use it up.
     /// When it is closed, further messages wait at the client.
     pub const CONNECTION_WINDOW_BYTES: u32 = 2 << 20;
-    /// Bytes of messages longer than a stream's window that are admitted at a time; one message is always
-    /// admitted. The others wait for their turn, and each of them holds at most a stream's window here. So a
-    /// client may start any number of them.
+    /// Bytes of messages longer than a stream's window that a new connection admits at a time; one message is
+    /// always admitted. The others wait for their turn, and each of them holds at most a stream's window here.
+    /// So a client may start any number of them.
     pub const LONG_MESSAGE_BYTES_AT_ONCE: usize = 4 << 20;
+    /// Milliseconds for which a client may send nothing of the admitted messages while others wait. After that
+    /// its connection admits twice as many bytes, and allows twice as long a pause. All messages are admitted once
+    /// the bytes have reached `MESSAGES_BYTES_MAX`, which takes less than two seconds.
+    pub const LONG_MESSAGE_PAUSE_MILLISECONDS: u64 = 25;
     /// Control replies (acknowledgements of PING and SETTINGS, RST_STREAM) that wait to be sent. More of them
     /// close the connection.
     pub const CONTROL_REPLIES_MAX: usize = 256;
@@ -191,20 +203,18 @@ pub mod http2 {
     /// Bytes after `application/grpc+` in `content-type`, which the answer repeats. A longer subtype is
     /// refused with 415.
     pub const CONTENT_SUBTYPE_BYTES_MAX: usize = 128;
-    /// Seconds from accepting a connection to the end of the preface, from there to the client's SETTINGS and
+    /// Seconds from a connection's first byte to the end of the preface, from there to the client's SETTINGS and
     /// its acknowledgement of ours, and for an HTTP/1 head that has begun. A slower client is disconnected.
     pub const HANDSHAKE_SECONDS: u64 = 10;
     /// Seconds within which a header block, or a frame other than DATA, has to be complete once it has begun.
     /// A slower client gets ENHANCE_YOUR_CALM.
     pub const UNFINISHED_FRAME_SECONDS: u64 = 10;
-    /// Seconds that an HTTP/1 client may be silent between requests or within a body. After that its
-    /// connection is closed.
-    pub const HTTP1_IDLE_SECONDS: u64 = 300;
     /// Seconds that a client has to take the last bytes of a connection that is over. After that the
     /// connection is cut.
     pub const LINGER_SECONDS: u64 = 10;
-    /// Fields of an HTTP/1 head. More of them are refused with 431, and the connection is closed.
-    pub const HTTP1_FIELDS_MAX: usize = 64;
+    /// Fields of a client's HTTP/1 head, as many as a header list of HTTP/2 can have. More of them are refused with
+    /// 431, and the connection is closed.
+    pub const HTTP1_FIELDS_MAX: usize = HEADER_LIST_BYTES_MAX / 32;
     /// Bytes of an HTTP/1 request body, enough for a request of `REQUEST_BYTES_MAX_DEFAULT` in base64. With a
     /// greater `--max-request-bytes` the limit is twice the longest message. A longer body is refused with
     /// 413, and the connection is closed.
@@ -220,8 +230,11 @@ pub mod http2 {
     pub const JSON_REQUESTS_MAX: usize = 4_096;
     /// Levels of lists and objects in the JSON of a request, as in Go. A body with more is refused with 400.
     pub const JSON_LEVELS_MAX: usize = 10_000;
-    /// Bytes of an HTTP/1 request head. A longer one is refused with 431, and the connection is closed.
-    pub const HTTP1_HEAD_BYTES_MAX: usize = 16 * 1024;
+    /// Bytes of a client's HTTP/1 head, as in Go. A longer one is refused with 431, and the connection is closed.
+    pub const HTTP1_HEAD_BYTES_MAX: usize = (1 << 20) + 4_096;
+    /// Bytes of an HTTP/1 head of another member, which is refused in the same way. So much of a client's input is
+    /// also read ahead while its request is answered.
+    pub const HTTP1_SHORT_HEAD_BYTES_MAX: usize = 16 * 1024;
 
     /// Bytes of buffer capacity that a connection keeps for its next request. Capacity beyond that is freed.
     pub const KEPT_CAPACITY_BYTES: usize = 4 * 1024;
@@ -707,8 +720,12 @@ pub mod shard {
     /// Milliseconds for which a listener pauses after an accept failed for lack of some resource, so that the
     /// loop does not spin.
     pub const ACCEPT_PAUSE_MILLISECONDS: u64 = 10;
-    /// Seconds of idle time before TCP keepalive probes, and between two of them, as for etcd's listeners.
+    /// Seconds of idle time before TCP keepalive probes, as for etcd's listeners.
     pub const TCP_KEEPALIVE_SECONDS: i32 = 30;
+    /// Seconds between two of those probes, as in Go.
+    pub const TCP_PROBE_SECONDS: i32 = 15;
+    /// Probes that may stay unanswered, as in Go. After that the kernel ends the connection.
+    pub const TCP_PROBES_MAX: i32 = 9;
     /// Approximate bytes of one send. The rest follows when it is done.
     pub const SEND_BYTES_MAX: usize = 128 * 1024;
     /// Unsent bytes up to which a connection is served before those that have more to send.
@@ -719,12 +736,17 @@ pub mod shard {
     pub const SEND_BYTES_PER_TURN: usize = 32 * 1024;
     /// Pieces (iovecs) of one send.
     pub const SEND_PIECES_MAX: usize = 64;
-    /// Connections that have not finished their handshake. When there are more, the oldest are closed, but
-    /// none that was accepted less than `HANDSHAKE_GRACE_MILLISECONDS` ago, because after a restart all
+    /// Connections that have begun their handshake and not finished it. When there are more, the oldest are
+    /// closed, but none that began less than `HANDSHAKE_GRACE_MILLISECONDS` ago, because after a restart all
     /// clients connect at the same time.
     pub const HANDSHAKES_MAX: usize = 1_000;
-    /// Milliseconds for which a new connection is safe from being closed because of `HANDSHAKES_MAX`.
+    /// Milliseconds for which a new connection is safe from being closed because of `HANDSHAKES_MAX` or
+    /// `SPARE_DESCRIPTORS_DIVISOR`.
     pub const HANDSHAKE_GRACE_MILLISECONDS: u64 = 1_000;
+    /// One in this many of the descriptors for a shard's clients is kept from silent connections: those that have
+    /// sent nothing yet, and those of HTTP/1 between two requests. When fewer are free, the ones that have been
+    /// silent for longest are closed. For the very last descriptor there is no grace.
+    pub const SPARE_DESCRIPTORS_DIVISOR: usize = 16;
     /// Bytes that the sessions of a shard hold for their clients: unfinished requests, messages and unsent
     /// answers, without the values that the key space holds anyway.
     ///
@@ -948,8 +970,11 @@ pub mod discovery {
 
 /// Bounds on traces, which are sent to a collector (`--enable-distributed-tracing`).
 pub mod traces {
-    /// Finished spans that wait for the thread that sends them, about 6 MiB. Further ones are dropped and counted.
-    pub const SPANS_WAITING_MAX: usize = 32 << 10;
+    /// Bytes of finished spans that wait for the thread that sends them, enough for 40,000 without a `tracestate`. Further
+    /// ones are dropped and counted.
+    pub const WAITING_BYTES_MAX: usize = 6 << 20;
+    /// Bytes of `tracestate` in the spans of a shard's open requests. Further spans lose theirs, although the trace goes on.
+    pub const OPEN_STATE_BYTES_MAX: usize = 4 << 20;
     /// Bytes of spans in one request to the collector. Collectors accept messages of 4 MiB, and a connection's window of
     /// 64 KiB.
     pub const BATCH_BYTES: usize = 24 << 10;

@@ -7,6 +7,7 @@ use bytes::Bytes;
 
 use super::admission;
 use super::calls::Origin;
+use super::config::Serves;
 use super::connections::connection::Connection;
 use super::context::HttpOrigin;
 use super::leaderless::Leaderless;
@@ -14,7 +15,7 @@ use super::request::{Client, Request, Responder};
 use super::run;
 use super::services::{self, Handler, lease};
 use crate::limits;
-use crate::pure::api::rpcs::{Permission, Rpc};
+use crate::pure::api::rpcs::{Kind, Permission, Rpc};
 use crate::pure::api::status::{self, Status};
 use crate::pure::node::View;
 use crate::pure::session::{HttpRequest, Meta, SessionEvent, StreamId, Texts, Upcoming};
@@ -85,6 +86,7 @@ fn cost_of(event: &SessionEvent) -> u32 {
     let bytes = match event {
         SessionEvent::Call { message, .. } | SessionEvent::Message { message, .. } => message.len(),
         SessionEvent::Undone { bytes } => *bytes,
+        SessionEvent::Http { request, .. } => request.head_memory(),
         _ => 0,
     };
     limits::slice::EVENT_UNITS + (bytes / limits::response::BYTES_PER_UNIT) as u32
@@ -114,7 +116,17 @@ fn handle(client: &mut Client<'_>, event: SessionEvent) {
             }
         }
         SessionEvent::Cancelled { stream } => give_up(client, stream, &status::CONTEXT_CANCELED),
-        SessionEvent::DeadlineExceeded { stream } => give_up(client, stream, &status::CONTEXT_DEADLINE),
+        SessionEvent::DeadlineExceeded { stream } => {
+            // A stream that has no end of its own was meant to last until its deadline, so it has not failed.
+            let call = client.connection.calls.get(&stream).and_then(|call| client.context.calls.get(*call));
+            let is_planned =
+                call.is_some_and(|call| call.is_endless() && call.origin.rpc.row().kind != Kind::Unary);
+            give_up(
+                client,
+                stream,
+                &if is_planned { status::CONTEXT_CANCELED } else { status::CONTEXT_DEADLINE },
+            );
+        }
         SessionEvent::Room { stream } => {
             if let Some(call) = client.connection.calls.get(&stream).copied() {
                 run::handle_room(client, call);
@@ -138,8 +150,15 @@ fn handle(client: &mut Client<'_>, event: SessionEvent) {
 
 /// True if the sender of an HTTP request may see the names of clients and keys. It names its user by a token or a certificate.
 fn may_see_usage(Client { context, connection, view }: &mut Client<'_>, request: &HttpRequest) -> bool {
+    // Where the keys need a certificate, the address for monitoring must not show their names without one.
+    if connection.serves == Serves::Metrics
+        && context.config.asks_certificates
+        && !connection.peer.is_encrypted
+    {
+        return false;
+    }
     let texts = Texts { authorization: request.field("authorization").map(Arc::from), ..Texts::default() };
-    let meta = Meta { texts: Some(Arc::new(texts)), ..Meta::default() };
+    let meta = Meta { texts: Some(Arc::new(texts)), is_forwarded: request.is_forwarded(), ..Meta::default() };
     let identity = context.authenticator.identify(&mut None, &connection.peer, &meta, view, context.now);
     admission::may_see_usage(identity, view)
 }

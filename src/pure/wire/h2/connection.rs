@@ -3,7 +3,7 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
-use super::account::{Account, MemoryPurpose};
+use super::account::{Account, MemoryPurpose, Pressure};
 use super::error::{Bound, Bounds, Code};
 use super::frame::{self, INITIAL_WINDOW, WINDOW_MAX, setting};
 use super::guard::{Bucket, LateFrames, PingGuard, PingPolicy, Returns};
@@ -12,8 +12,8 @@ use super::streams::{Finish, State, Stream, StreamId, Streams};
 use crate::limits::account::ANSWERS_BYTES_MAX;
 use crate::limits::http2::{
     CONNECTION_SEND_BYTES_MAX, CONNECTION_WINDOW_BYTES, FRAME_BYTES_MAX, FRAMES_WITHOUT_EFFECT_BURST,
-    FRAMES_WITHOUT_EFFECT_PER_SECOND, HANDSHAKE_SECONDS, HEADER_LIST_BYTES_MAX, OUTPUT_BYTES_MAX,
-    RESETS_BURST, RESETS_PER_SECOND, RESETS_UNDELAYED_MAX, SETTINGS_FRAMES_BURST, SETTINGS_FRAMES_PER_SECOND,
+    FRAMES_WITHOUT_EFFECT_PER_SECOND, HEADER_LIST_BYTES_MAX, OUTPUT_BYTES_MAX, RESETS_BURST,
+    RESETS_PER_SECOND, RESETS_UNDELAYED_MAX, SETTINGS_FRAMES_BURST, SETTINGS_FRAMES_PER_SECOND,
     STALLED_SEND_BYTES_MAX, STREAM_SEND_BYTES_MAX, STREAM_SEND_BYTES_MIN, STREAM_WINDOW_BYTES,
     STREAMS_LIVE_MAX, UNFINISHED_FRAME_SECONDS,
 };
@@ -81,10 +81,7 @@ impl Default for Config {
     fn default() -> Config {
         Config {
             concurrent_streams_max: u32::MAX,
-            ping_policy: Some(PingPolicy {
-                interval_min: Duration::from_secs(5),
-                permit_without_stream: false,
-            }),
+            ping_policy: Some(PingPolicy { interval_min: Duration::from_secs(5) }),
             keepalive_idle: Duration::from_secs(2 * 60 * 60),
             keepalive_timeout: Duration::from_secs(20),
             seed: 0,
@@ -178,7 +175,8 @@ pub struct Connection<T> {
     settings_seen: bool,
     /// True if the client has acknowledged our SETTINGS.
     settings_acked: bool,
-    /// The time until which the client's SETTINGS and its acknowledgement have to come.
+    /// The time until which the client's SETTINGS and its acknowledgement have to come. It has no meaning before the
+    /// client's first byte.
     handshake_until: Monotonic,
     /// The beginning of an incomplete frame head or payload.
     partial: Vec<u8>,
@@ -220,8 +218,8 @@ pub struct Connection<T> {
     pub(super) resets: Bucket,
     /// True if input waits unread because we chose so.
     is_held: bool,
-    /// Set while new streams are refused for lack of memory. It is the bound that is counted then.
-    refuses_streams: Option<Bound>,
+    /// How short memory is. While the shard is full, new streams are refused.
+    pub pressure: Pressure,
     received_at: Monotonic,
     keepalive_ping_at: Option<Monotonic>,
     /// Numbers for the metrics.
@@ -255,7 +253,7 @@ impl<T: Default> Connection<T> {
             reading: Reading::Preface { matched: 0 },
             settings_seen: false,
             settings_acked: false,
-            handshake_until: now + Duration::from_secs(HANDSHAKE_SECONDS),
+            handshake_until: now,
             partial: Vec::new(),
             partial_at: now,
             block: None,
@@ -280,7 +278,7 @@ impl<T: Default> Connection<T> {
             settings_frames: Bucket::new(SETTINGS_FRAMES_BURST, SETTINGS_FRAMES_PER_SECOND, now),
             resets: Bucket::new(RESETS_BURST, RESETS_PER_SECOND, now),
             is_held: false,
-            refuses_streams: None,
+            pressure: Pressure::default(),
             received_at: now,
             keepalive_ping_at: None,
             counters: Counters::default(),
@@ -309,7 +307,7 @@ impl<T: Default> Connection<T> {
                 return None;
             }
             let step = match self.reading {
-                Reading::Preface { matched } => self.read_preface(matched, input),
+                Reading::Preface { matched } => self.read_preface(now, matched, input),
                 Reading::Head => self.read_head(now, input, sink),
                 Reading::Payload(head) => self.read_payload(now, head, input, sink),
                 Reading::Data(part) => self.read_data(part, input),
@@ -423,11 +421,6 @@ impl<T: Default> Connection<T> {
         }
     }
 
-    /// Refuses new streams from now on and counts them for this bound; `None` accepts them again.
-    pub fn refuse_streams(&mut self, bound: Option<Bound>) {
-        self.refuses_streams = bound;
-    }
-
     /// Counts work that was dropped because of the client, although the client sent no RST_STREAM. False if
     /// that happened too often, and the connection was closed.
     pub fn charge_reset(&mut self) -> bool {
@@ -444,14 +437,24 @@ impl<T: Default> Connection<T> {
         delayed.then(|| self.resets.refilled_until(RESETS_UNDELAYED_MAX))
     }
 
+    /// The time at which input came last.
+    pub fn received_at(&self) -> Monotonic {
+        self.received_at
+    }
+
     /// True when no more input is read. `poll_transmit` may still give the last bytes to send.
     pub fn is_closed(&self) -> bool {
         self.phase == Phase::Closed
     }
 
-    /// True until the client's preface, its first SETTINGS and its acknowledgement of ours have come.
+    /// True until the client's first byte.
+    pub fn is_silent(&self) -> bool {
+        matches!(self.reading, Reading::Preface { matched: 0 })
+    }
+
+    /// True from the client's first byte until its preface, its first SETTINGS and its acknowledgement of ours have come.
     pub fn is_in_handshake(&self) -> bool {
-        !self.settings_seen || !self.settings_acked
+        (!self.settings_seen || !self.settings_acked) && !self.is_silent()
     }
 
     /// False while the client does not take what it caused us to send. Reading more input would only add
@@ -509,6 +512,7 @@ impl<T: Default> Connection<T> {
     /// Removes all live streams at the end of the connection.
     pub fn take_all(&mut self) -> Vec<(StreamId, T)> {
         self.ready.clear();
+        self.take_block();
         let keys = self.streams.keys();
         let taken = keys.into_iter().filter_map(|key| self.remove(key, Finish::ByPeer));
         taken.map(|stream| (StreamId(stream.id), stream.app)).collect()

@@ -33,8 +33,12 @@ pub enum Code {
 pub enum Bound {
     /// `FRAMES_WITHOUT_EFFECT_BURST`: too many frames without effect.
     CheapFrames,
+    /// `--client-max-bytes`: an unfinished request was refused because its client holds too much memory.
+    ClientBytes,
     /// `CONTROL_REPLIES_MAX`: too many control replies that the client does not take.
     ControlReplies,
+    /// `SPARE_DESCRIPTORS_DIVISOR`: a silent connection has made room for other clients.
+    Descriptors,
     /// `HANDSHAKE_SECONDS`: the preface, SETTINGS, their acknowledgement or an HTTP/1 head came too late.
     Handshake,
     /// `HANDSHAKES_MAX`: too many connections that have not finished their handshake.
@@ -78,9 +82,11 @@ pub enum Bound {
 
 impl Bound {
     /// All bounds with their names in the metrics, in the order of their numbers.
-    pub const ALL: [(Bound, &'static str); 21] = [
+    pub const ALL: [(Bound, &'static str); 23] = [
         (Bound::CheapFrames, "cheap_frames"),
+        (Bound::ClientBytes, "client_bytes"),
         (Bound::ControlReplies, "control_replies"),
+        (Bound::Descriptors, "descriptors"),
         (Bound::Handshake, "handshake"),
         (Bound::Handshakes, "handshakes"),
         (Bound::HeaderBlock, "header_block"),
