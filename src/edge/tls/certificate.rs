@@ -90,9 +90,23 @@ pub fn proves_itself(file: &Path, host: IpAddr) -> bool {
     is_for_servers && hosts(&certificate).0.contains(&host)
 }
 
-/// True if the certificate contains exactly this host name, which may be a pattern.
+/// True if the certificate is valid for a host, which is a name or an address, by the rules of Go. webpki would refuse a
+/// pattern with one label behind its star, such as `*.etcd` for the pods of a headless service in Kubernetes.
 pub(super) fn names_host(certificate: &[u8], host: &str) -> bool {
-    hosts(certificate).1.iter().any(|name| name.eq_ignore_ascii_case(host))
+    let (addresses, names) = hosts(certificate);
+    if let Ok(address) = host.trim_matches(['[', ']']).parse::<IpAddr>() {
+        return addresses.iter().any(|named| named.to_canonical() == address.to_canonical());
+    }
+    let host = host.strip_suffix('.').unwrap_or(host);
+    let is_label = |label: &str| {
+        let is_plain = label.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_".contains(&byte));
+        is_plain && !label.is_empty() && !label.starts_with('-')
+    };
+    // A star stands for the first label of a well-formed name. All else is compared as text.
+    let domain = host.split_once('.').filter(|_| host.split('.').all(is_label)).map(|(_, domain)| domain);
+    let covers =
+        |name: &str| name.strip_prefix("*.").zip(domain).is_some_and(|(a, b)| a.eq_ignore_ascii_case(b));
+    !host.is_empty() && names.iter().any(|name| name.eq_ignore_ascii_case(host) || covers(name))
 }
 
 /// The bytes of the serial number, without leading zeros.
@@ -115,4 +129,37 @@ pub(super) fn revoked(list: &[u8]) -> Result<BTreeSet<Vec<u8>>, String> {
 
 fn without_zeros(number: &[u8]) -> Vec<u8> {
     number.iter().copied().skip_while(|byte| *byte == 0).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn hosts_match_names_and_patterns_as_in_go() {
+        for (named, host, expected) in [
+            ("*.etcd", "etcd-0.etcd", true),
+            ("*.etcd.svc", "Etcd_0.ETCD.svc.", true),
+            ("*.etcd", "etcd", false),
+            ("*.etcd", ".etcd", false),
+            ("*.etcd", "a.b.etcd", false),
+            ("*.etcd", "a.other", false),
+            ("*.etcd", "a!.etcd", false),
+            ("*.etcd", "*.etcd", true),
+            ("a.etcd", "*.etcd", false),
+            ("a*.etcd", "ab.etcd", false),
+            ("a.*.etcd", "a.b.etcd", false),
+            ("*", "etcd", false),
+            ("Node1", "node1", true),
+            ("*.0.0.1", "10.0.0.1", false),
+            ("10.0.0.1", "10.0.0.1", true),
+            ("10.0.0.1", "10.0.0.2", false),
+            ("::1", "[0::1]", true),
+        ] {
+            let params = rcgen::CertificateParams::new([named.to_owned()]).expect("a name");
+            let certificate =
+                params.self_signed(&rcgen::KeyPair::generate().expect("a key")).expect("is made");
+            assert_eq!(names_host(certificate.der(), host), expected, "{named} for {host}");
+        }
+    }
 }

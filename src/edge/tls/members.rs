@@ -6,15 +6,14 @@
 use std::io::{Read, Write};
 use std::sync::Arc;
 
+use rustls::client::WantsClientCert;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
-use rustls::client::{WantsClientCert, verify_server_name};
 use rustls::crypto::{CryptoProvider, verify_tls12_signature, verify_tls13_signature};
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
-use rustls::server::ParsedCertificate;
 use rustls::{
-    ClientConfig, ClientConnection, ConfigBuilder, DigitallySignedStruct, Error, SignatureScheme,
-    WantsVerifier,
+    CertificateError, ClientConfig, ClientConnection, ConfigBuilder, DigitallySignedStruct, Error,
+    SignatureScheme, WantsVerifier,
 };
 
 use super::identity::Identity;
@@ -201,7 +200,12 @@ impl ServerCertVerifier for MemberVerifier {
     ) -> Result<ServerCertVerified, Error> {
         if let Some((chains, allowed)) = &self.demands {
             chains.verify(end_entity, intermediates, now, Purpose::Server)?;
-            verify_server_name(&ParsedCertificate::try_from(end_entity)?, name)?;
+            if !certificate::names_host(end_entity, &name.to_str()) {
+                let (addresses, names) = certificate::hosts(end_entity);
+                let presented = addresses.iter().map(ToString::to_string).chain(names).collect();
+                let expected = name.to_owned();
+                return Err(CertificateError::NotValidForNameContext { expected, presented }.into());
+            }
             if let Some(allowed) = allowed {
                 allowed.check(end_entity)?;
             }

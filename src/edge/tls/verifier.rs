@@ -15,7 +15,7 @@ use rustls::crypto::{
     verify_tls13_signature_with_raw_key,
 };
 use rustls::pki_types::pem::PemObject as _;
-use rustls::pki_types::{CertificateDer, ServerName, SubjectPublicKeyInfoDer, UnixTime};
+use rustls::pki_types::{CertificateDer, SubjectPublicKeyInfoDer, UnixTime};
 use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
 use rustls::{
     CertificateError, DigitallySignedStruct, DistinguishedName, Error, PeerMisbehaved, SignatureScheme,
@@ -135,13 +135,7 @@ impl Allowed {
     /// # Errors
     /// The certificate has none of them.
     pub(super) fn check(&self, certificate: &CertificateDer<'_>) -> Result<(), Error> {
-        let is_for = |host: &String| match ServerName::try_from(host.as_str()) {
-            Ok(host) => EndEntityCert::try_from(certificate)
-                .is_ok_and(|parsed| parsed.verify_is_valid_for_subject_name(&host).is_ok()),
-            // `*.example.com` is not the name of a host, but it can be a name in a certificate. Go compares
-            // such names as text.
-            Err(_) => certificate::names_host(certificate, host),
-        };
+        let is_for = |host: &String| certificate::names_host(certificate, host);
         let is_allowed = match self.names.is_empty() {
             true => self.hosts.is_empty() || self.hosts.iter().any(is_for),
             false => self.names.contains(&certificate::common_name(certificate)),
