@@ -182,7 +182,10 @@ pub mod http2 {
     /// `FRAME_BYTES_MAX`, because closing a watch is legitimate. A client that empties the bucket
     /// gets ENHANCE_YOUR_CALM.
     pub const RESETS_BURST: u32 = 10_000;
-    /// Resets that come back to that bucket each second.
+    /// Milliseconds after which the reset of a stream costs nothing. Its client has waited in vain, as all do during an
+    /// outage, and the number of streams bounds how often that can happen. On a busy connection it may take twice as long.
+    pub const RESET_FREE_MILLISECONDS: u64 = 100;
+    /// Resets that come back to the bucket of `RESETS_BURST` each second.
     pub const RESETS_PER_SECOND: u32 = 1_000;
     /// Events of a connection that its driver has not taken yet. While there are more, no input is read.
     pub const EVENTS_WAITING_MAX: usize = 4_096;

@@ -879,6 +879,37 @@ fn many_resets_delay_what_follows_and_more_end_the_connection() {
     assert_eq!(reached(&mut client, Bound::Resets), 1);
 }
 
+/// During an outage a client gives up all its calls. Its keepalives and its next calls must not suffer for that.
+#[test]
+fn giving_up_calls_that_have_waited_delays_nothing() {
+    const CALLS: u32 = 12_000;
+    // The connection is silent while the calls wait, or has input all the time.
+    for pauses in [vec![100], vec![50; 4]] {
+        let mut client = Client::greeted(&[]);
+        let ids = || (0..CALLS).map(|i| 2 * i + 1);
+        for id in ids() {
+            client.send(&[head(id, "Unary", &[]), body(id, true, b"x")].concat());
+            assert_eq!(client.events().len(), 1);
+        }
+        for millis in pauses {
+            client.now = client.now + Duration::from_millis(millis);
+            client.send(&window_update(0, 1));
+        }
+        for id in ids() {
+            client.send(&reset(id));
+            assert_eq!(client.events().len(), 1, "the end of {id} is told at once");
+        }
+        let next = 2 * CALLS + 1;
+        client.send(&[head(next, "Unary", &[]), body(next, true, b"x")].concat());
+        assert!(matches!(client.session.poll_event(), Some(SessionEvent::Call { .. })));
+        // Streams that are reset at once still count.
+        for id in ids().map(|id| id + next + 1) {
+            client.send(&[head(id, "Unary", &[]), reset(id)].concat());
+        }
+        assert_eq!(reached(&mut client, Bound::Resets), 1);
+    }
+}
+
 #[test]
 fn closing_streams_that_were_answered_delays_nothing() {
     const STREAMS: u32 = 3_000;

@@ -6,7 +6,7 @@ use std::time::Duration;
 use super::account::{Account, MemoryPurpose};
 use super::error::{Bound, Bounds, Code};
 use super::frame::{self, INITIAL_WINDOW, WINDOW_MAX, setting};
-use super::guard::{Bucket, LateFrames, PingGuard, PingPolicy, Returns};
+use super::guard::{Bucket, LateFrames, PingGuard, PingPolicy, Returns, Waits};
 use super::settings::PeerSettings;
 use super::streams::{Finish, State, Stream, StreamId, Streams};
 use crate::limits::account::ANSWERS_BYTES_MAX;
@@ -218,6 +218,7 @@ pub struct Connection<T> {
     settings_frames: Bucket,
     /// Tokens for streams that end early. An answered request gives one back.
     pub(super) resets: Bucket,
+    waits: Waits,
     /// True if input waits unread because we chose so.
     is_held: bool,
     /// Set while new streams are refused for lack of memory. It is the bound that is counted then.
@@ -279,6 +280,7 @@ impl<T: Default> Connection<T> {
             returns: Returns::default(),
             settings_frames: Bucket::new(SETTINGS_FRAMES_BURST, SETTINGS_FRAMES_PER_SECOND, now),
             resets: Bucket::new(RESETS_BURST, RESETS_PER_SECOND, now),
+            waits: Waits::default(),
             is_held: false,
             refuses_streams: None,
             received_at: now,
@@ -297,6 +299,7 @@ impl<T: Default> Connection<T> {
         sink: &mut impl FieldSink,
     ) -> Option<Received<'a, T>> {
         if !input.is_empty() {
+            self.waits.note_input(now, self.received_at, self.stream_last);
             self.received_at = now;
             self.keepalive_ping_at = None;
         }

@@ -3,7 +3,9 @@
 
 use std::time::Duration;
 
-use crate::limits::http2::{LATE_FRAMES_MAX, LATE_FRAMES_PER_STREAM, RETURNED_BYTES_PER_UPDATE};
+use crate::limits::http2::{
+    LATE_FRAMES_MAX, LATE_FRAMES_PER_STREAM, RESET_FREE_MILLISECONDS, RETURNED_BYTES_PER_UPDATE,
+};
 use crate::stdx::time::Monotonic;
 
 /// A token bucket. Tokens come back with time and with useful work, so they run out only under abuse.
@@ -65,6 +67,34 @@ impl Bucket {
             self.tokens += earned;
             self.refilled_at = self.refilled_at + per_token * earned;
         }
+    }
+}
+
+/// Excuses the resets of streams for which the client has waited. Stream ids grow with time, so no stream needs a time of
+/// its own.
+#[derive(Debug, Default)]
+pub struct Waits {
+    /// Streams up to this id are old enough.
+    old_up_to: u32,
+    /// Streams up to this id were open at `marked_at`.
+    marked: u32,
+    marked_at: Monotonic,
+}
+
+impl Waits {
+    /// Notes that input comes. The input before it came at `before`, and has opened the streams up to `stream_last`.
+    #[inline]
+    pub fn note_input(&mut self, now: Monotonic, before: Monotonic, stream_last: u32) {
+        let age = Duration::from_millis(RESET_FREE_MILLISECONDS);
+        if self.marked_at + age <= now {
+            self.old_up_to = if before + age <= now { stream_last } else { self.marked };
+            (self.marked, self.marked_at) = (stream_last, now);
+        }
+    }
+
+    /// True if the stream has been open for `RESET_FREE_MILLISECONDS`.
+    pub fn has_waited(&self, stream: u32) -> bool {
+        stream <= self.old_up_to
     }
 }
 

@@ -528,7 +528,7 @@ impl<T: Default> Connection<T> {
         self.counters.resets_received += 1;
         // A client that took what was made of the answer has paid for the stream like for a complete answer.
         let is_paid = self.streams.get(key).is_some_and(Stream::is_answer_taken);
-        if !is_paid && !self.resets.take(now) {
+        if !is_paid && !self.waits.has_waited(head.stream) && !self.resets.take(now) {
             return Err(Fault::Bound(Bound::Resets, "too many resets"));
         }
         let stream = self.remove(key, Finish::ByPeer).expect("found alive");
