@@ -112,10 +112,15 @@ pub mod http2 {
     pub const HPACK_TABLE_BYTES_MAX: usize = 4_096;
     /// Changes of the dynamic table's size in one header block. More of them are a COMPRESSION_ERROR.
     pub const HPACK_SIZE_UPDATES_MAX: usize = 2;
-    /// Live streams, whatever the settings say. Their tables take about 2 MiB. The number is advertised, so
+    /// Live streams of a new connection. Their tables take about 2 MiB. The number is advertised, so
     /// that clients let further calls wait instead of starting them. A stream beyond it is refused
     /// with REFUSED_STREAM.
     pub const STREAMS_LIVE_MAX: usize = 16_384;
+    /// Streams that watches and keepalives leave to other calls. Such streams do not end, so calls would wait for them for
+    /// ever. When fewer are left, the connection advertises as many more.
+    pub const STREAMS_FOR_CALLS_MIN: u32 = 8_192;
+    /// Live streams that a connection advertises at most, whatever the settings say.
+    pub const STREAMS_ADVERTISED_MAX: u32 = 1 << 20;
     /// Bytes of our receive window for a stream. The rest of a longer message is admitted when it is its
     /// turn, see `LONG_MESSAGE_BYTES_AT_ONCE`.
     pub const STREAM_WINDOW_BYTES: u32 = 64 * 1024;

@@ -1,7 +1,7 @@
 //! The flags that say which requests are served, and how many of a client at a time.
 
 use super::options::{Notice, Options};
-use crate::limits::http2::STREAMS_LIVE_MAX;
+use crate::limits::http2::STREAMS_ADVERTISED_MAX;
 use crate::pure::cluster::urls;
 use crate::pure::front::{Access, Allowed};
 
@@ -29,9 +29,9 @@ pub(super) fn access(options: &Options) -> Access {
 pub(super) fn concurrent_streams_max(options: &Options, notices: &mut Vec<Notice>) -> u32 {
     let wanted = u32::try_from(options.uint("max-concurrent-streams")).unwrap_or(u32::MAX);
     // The default stands for any number.
-    if wanted != u32::MAX && wanted as usize > STREAMS_LIVE_MAX {
+    if wanted != u32::MAX && wanted > STREAMS_ADVERTISED_MAX {
         notices.push(Notice::Adjusted(format!(
-            "--max-concurrent-streams is {wanted}, but one connection gets at most {STREAMS_LIVE_MAX} streams at a time; \
+            "--max-concurrent-streams is {wanted}, but one connection gets at most {STREAMS_ADVERTISED_MAX} streams at a time; \
              clients let further requests wait"
         )));
     }
@@ -57,7 +57,7 @@ mod tests {
 
     #[test]
     fn more_streams_than_there_can_be_are_noted() {
-        for (number, notices) in [("1", 0), ("16384", 0), ("16385", 1), ("4294967295", 0)] {
+        for (number, notices) in [("1", 0), ("1048576", 0), ("1048577", 1), ("4294967295", 0)] {
             let options = options(&format!("--max-concurrent-streams={number}"), "").expect("is valid");
             let mut told = Vec::new();
             assert_eq!(concurrent_streams_max(&options, &mut told).to_string(), number);

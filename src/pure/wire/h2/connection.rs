@@ -15,7 +15,7 @@ use crate::limits::http2::{
     FRAMES_WITHOUT_EFFECT_PER_SECOND, HANDSHAKE_SECONDS, HEADER_LIST_BYTES_MAX, OUTPUT_BYTES_MAX,
     RESETS_BURST, RESETS_PER_SECOND, RESETS_UNDELAYED_MAX, SETTINGS_FRAMES_BURST, SETTINGS_FRAMES_PER_SECOND,
     STALLED_SEND_BYTES_MAX, STREAM_SEND_BYTES_MAX, STREAM_SEND_BYTES_MIN, STREAM_WINDOW_BYTES,
-    STREAMS_LIVE_MAX, UNFINISHED_FRAME_SECONDS,
+    STREAMS_ADVERTISED_MAX, STREAMS_FOR_CALLS_MIN, STREAMS_LIVE_MAX, UNFINISHED_FRAME_SECONDS,
 };
 use crate::pure::wire::hpack::{Decoder, FieldSink};
 use crate::stdx::slab::Key;
@@ -28,7 +28,7 @@ use receive::{Block, Reading, Step};
 /// The options that an operator can set.
 #[derive(Clone, Copy, Debug)]
 pub struct Config {
-    /// The number of live streams, `--max-concurrent-streams`. It is never more than `STREAMS_LIVE_MAX`.
+    /// The number of live streams, `--max-concurrent-streams`. It is never more than `STREAMS_ADVERTISED_MAX`.
     pub concurrent_streams_max: u32,
     /// The rules for a client's PINGs. With `None` they only count as frames without effect.
     pub ping_policy: Option<PingPolicy>,
@@ -43,7 +43,7 @@ pub struct Config {
 }
 
 impl Config {
-    /// The number of live streams that is advertised.
+    /// The number of live streams that is advertised at first.
     fn streams_max(&self) -> u32 {
         self.concurrent_streams_max.min(STREAMS_LIVE_MAX as u32)
     }
@@ -219,6 +219,9 @@ pub struct Connection<T> {
     /// Tokens for streams that end early. An answered request gives one back.
     pub(super) resets: Bucket,
     waits: Waits,
+    /// The number of live streams that was advertised last, and how many of the live ones are endless.
+    streams_max: u32,
+    endless_streams: u32,
     /// True if input waits unread because we chose so.
     is_held: bool,
     /// Set while new streams are refused for lack of memory. It is the bound that is counted then.
@@ -281,6 +284,8 @@ impl<T: Default> Connection<T> {
             settings_frames: Bucket::new(SETTINGS_FRAMES_BURST, SETTINGS_FRAMES_PER_SECOND, now),
             resets: Bucket::new(RESETS_BURST, RESETS_PER_SECOND, now),
             waits: Waits::default(),
+            streams_max: config.streams_max(),
+            endless_streams: 0,
             is_held: false,
             refuses_streams: None,
             received_at: now,
@@ -480,7 +485,7 @@ impl<T: Default> Connection<T> {
             ("control_replies", self.control_replies, crate::limits::http2::CONTROL_REPLIES_MAX),
             ("output", self.output.len(), OUTPUT_BYTES_MAX),
             ("pings", self.ping_guard.strikes() as usize, 2),
-            ("streams", self.streams.len(), STREAMS_LIVE_MAX),
+            ("streams", self.streams.len(), self.streams_max as usize),
         ]
     }
 
@@ -580,6 +585,7 @@ impl<T: Default> Connection<T> {
         if finish == Finish::Early {
             self.late_frames.stream_ended();
         }
+        self.endless_streams -= u32::from(stream.is_endless);
         self.queued_bytes -= stream.queue_bytes();
         self.account.release(MemoryPurpose::Streams, Streams::<T>::BYTES_EACH);
         self.account.release(stream.answers_use(), stream.queue_memory());
@@ -589,6 +595,16 @@ impl<T: Default> Connection<T> {
         }
         self.close_if_drained();
         Some(stream)
+    }
+
+    /// Counts a stream that has become endless, and advertises more streams if too few are left for other calls.
+    pub(super) fn count_endless(&mut self) {
+        self.endless_streams += 1;
+        let most = self.config.concurrent_streams_max.min(STREAMS_ADVERTISED_MAX);
+        if self.streams_max < most.min(self.endless_streams + STREAMS_FOR_CALLS_MIN) {
+            self.streams_max = most.min(self.streams_max + STREAMS_FOR_CALLS_MIN);
+            frame::write_settings(&mut self.output, &[(setting::MAX_CONCURRENT_STREAMS, self.streams_max)]);
+        }
     }
 
     /// Notes that we refused a stream before it became live. The client does not know that yet.

@@ -68,7 +68,7 @@ pub enum Bound {
     SlowFrame,
     /// `STALLED_SECONDS`: the client took nothing for too long.
     Stalled,
-    /// The client has `STREAMS_LIVE_MAX` live streams, or as many as were advertised to it.
+    /// The client has as many live streams as were advertised to it, at first `STREAMS_LIVE_MAX`.
     Streams,
     /// The client started a TLS handshake where TLS is not used.
     Tls,

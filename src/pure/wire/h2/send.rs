@@ -89,7 +89,9 @@ impl<T: Default> Connection<T> {
     pub fn set_endless(&mut self, key: Key) {
         if let Some(stream) = self.streams.get_mut(key) {
             debug_assert!(stream.out.is_none());
-            stream.is_endless = true;
+            if !std::mem::replace(&mut stream.is_endless, true) {
+                self.count_endless();
+            }
         }
     }
 

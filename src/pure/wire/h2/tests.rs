@@ -769,6 +769,36 @@ fn streams_above_the_bound_are_refused_and_can_be_tried_again() {
     const { assert!(STREAMS_LIVE_MAX >= 1_000) };
 }
 
+/// Some clients open a stream for each watch. Their other calls would wait for ever for one of those to end.
+#[test]
+fn endless_streams_leave_room_for_calls() {
+    // The columns are: the operator's limit, the endless streams, whether they end, and the last limit that is advertised.
+    for (limit, streams, end, expected) in
+        [(u32::MAX, 17_000, false, 32_768), (17_000, 16_999, false, 17_000), (u32::MAX, 17_000, true, 0)]
+    {
+        let mut server = Server::new(Config { concurrent_streams_max: limit, ..Config::default() });
+        server.feed(&hello(&[]));
+        server.sent();
+        let mut advertised = 0;
+        for id in (0..streams).map(|i| 2 * i + 1) {
+            server.feed(&headers(id, true, &GET));
+            let key = server.keys.pop().expect("the stream is accepted");
+            server.connection.set_endless(key);
+            if end {
+                server.connection.send_head(key, &[0x88], true);
+            }
+            for frame in server.sent().iter().filter(|frame| frame.kind == kind::SETTINGS) {
+                let (id, value) = frame.payload.split_first_chunk().expect("one setting");
+                assert_eq!(u16::from_be_bytes(*id), setting::MAX_CONCURRENT_STREAMS);
+                advertised = u32::from_be_bytes(value.try_into().expect("one value"));
+            }
+        }
+        assert_eq!(advertised, expected);
+        server.feed(&headers(2 * streams + 1, true, &GET));
+        assert_eq!(server.keys.len(), 1, "a call is accepted");
+    }
+}
+
 #[test]
 fn chunking_of_the_input_changes_nothing() {
     let mut bytes = hello(&[(setting::INITIAL_WINDOW_SIZE, 100)]);

@@ -455,7 +455,7 @@ impl<T: Default> Connection<T> {
         if end && body_left.is_some_and(|length| length > 0) {
             return Err(Fault::Stream(id, Code::Protocol));
         }
-        if self.streams.len() >= self.config.streams_max() as usize || self.refuses_streams.is_some() {
+        if self.streams.len() >= self.streams_max as usize || self.refuses_streams.is_some() {
             self.counters.streams_refused += 1;
             self.bounds.note(self.refuses_streams.unwrap_or(Bound::Streams));
             frame::write_reset(&mut self.output, id, Code::RefusedStream);
