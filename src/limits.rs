@@ -700,11 +700,9 @@ pub mod shard {
     /// disconnected sooner, also those that do not finish their requests. The other connections are served as
     /// always; together they hold at most half as much again.
     pub const SHARD_HELD_BYTES_MAX: usize = 512 << 20;
-    /// Seconds for which a client may take nothing of what waits for it. After that it is disconnected; a
-    /// watch can then resume at its revision.
-    pub const STALLED_SECONDS: u64 = 600;
     /// Seconds for which a client may take nothing while the shard's sessions hold more
-    /// than `SHARD_HELD_BYTES_MAX`.
+    /// than `SHARD_HELD_BYTES_MAX`. After that it is disconnected; a watch can then resume at its revision. While there
+    /// is memory, a client may pause for any time, as with etcd.
     pub const STALLED_SECONDS_UNDER_MEMORY_PRESSURE: u64 = 30;
     /// Seconds between two checks for stalled clients.
     pub const STALLED_LOOK_SECONDS: u64 = 10;

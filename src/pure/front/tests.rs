@@ -424,18 +424,15 @@ fn values_that_wait_take_no_memory_of_their_own() {
     assert_eq!((world.resets(good), world.resets(slow), world.reached(Bound::Memory)), (vec![], vec![], 0));
 }
 
-/// As long as there is memory, a client may take ten minutes.
+/// As long as there is memory, a client may leave a stream unread and keep its others.
 #[test]
-fn stalled_clients_are_cut_late_when_there_is_memory() {
+fn stalled_clients_stay_when_there_is_memory() {
     let mut world = World::new(limits::shard::SHARD_HELD_BYTES_MAX);
     let slow = world.connect();
     world.get(slow, 1, b"large");
-    let idle = world.connect();
-    world.wait(limits::shard::STALLED_SECONDS - 1);
-    assert!(!world.is_closed(slow) && world.resets(idle).is_empty());
-    world.wait(2 + 2 * limits::shard::STALLED_LOOK_SECONDS);
-    assert!(world.is_closed(slow) && !world.is_closed(idle));
-    assert_eq!((world.reached(Bound::Stalled), world.reached(Bound::Memory)), (1, 0));
+    world.wait(1_000);
+    assert!(world.front.queues().session.unsent_bytes > 0 && !world.is_closed(slow));
+    assert_eq!((world.reached(Bound::Stalled), world.reached(Bound::Memory)), (0, 0));
 }
 
 /// A gRPC message.

@@ -8,7 +8,7 @@ use hashbrown::HashMap;
 
 use super::long_answers::LongAnswers;
 use crate::limits::request::UNREAD_ANSWERS_BYTES_MAX;
-use crate::limits::shard::{STALLED_SECONDS, STALLED_SECONDS_UNDER_MEMORY_PRESSURE};
+use crate::limits::shard::STALLED_SECONDS_UNDER_MEMORY_PRESSURE;
 use crate::pure::front::calls::Call;
 use crate::pure::front::config::{Peer, Serves};
 use crate::pure::front::identity::KnownToken;
@@ -161,8 +161,8 @@ impl Connection {
         waiting_bytes <= UNREAD_ANSWERS_BYTES_MAX / 2 && self.session.release_messages(stream)
     }
 
-    /// Checks whether the client makes progress. Returns true if it has made none for too long. `share` is
-    /// what a connection may hold when memory is short, and `None` otherwise.
+    /// Checks whether the client makes progress. Returns true if it has made none for too long and memory is short.
+    /// `share` is what a connection may hold when memory is short, and `None` otherwise.
     pub fn is_stalled(&mut self, share: Option<usize>, now: Monotonic) -> bool {
         let (sent, received) = (self.sent_bytes, self.received_bytes);
         let takes_nothing = self.is_sending || self.session.unsent_bytes() > 0;
@@ -175,7 +175,7 @@ impl Connection {
         let stays = self.sent_seen == sent && (takes_nothing || ends_nothing || gives_no_room);
         (self.sent_seen, self.received_seen) = (sent, received);
         self.stalled_since = stays.then(|| self.stalled_since.unwrap_or(now));
-        let seconds = if share.is_some() { STALLED_SECONDS_UNDER_MEMORY_PRESSURE } else { STALLED_SECONDS };
-        self.stalled_since.is_some_and(|since| now.since(since) >= Duration::from_secs(seconds))
+        let patience = Duration::from_secs(STALLED_SECONDS_UNDER_MEMORY_PRESSURE);
+        share.is_some() && self.stalled_since.is_some_and(|since| now.since(since) >= patience)
     }
 }

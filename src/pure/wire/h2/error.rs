@@ -66,7 +66,7 @@ pub enum Bound {
     Settings,
     /// `UNFINISHED_FRAME_SECONDS`: a frame or header block was not completed in time.
     SlowFrame,
-    /// `STALLED_SECONDS`: the client took nothing for too long.
+    /// `STALLED_SECONDS_UNDER_MEMORY_PRESSURE`: the client took nothing for too long while memory was short.
     Stalled,
     /// The client has as many live streams as were advertised to it, at first `STREAMS_LIVE_MAX`.
     Streams,
