@@ -552,8 +552,8 @@ pub mod raft {
     /// Reads that wait for their read index. When this member's own reads exceed the number, the oldest is
     /// dropped; when those that other members forward exceed it, they are refused.
     pub const READS_WAITING_MAX: usize = 4_096;
-    /// Election timeouts that may pass without a leader, as in etcd. After that, clients that require a
-    /// leader are refused.
+    /// Election timeouts that may pass without a leader, as in etcd. After that, streams that require a
+    /// leader end. New requests that require one are refused after the first.
     pub const LEADERLESS_ELECTIONS_MAX: u32 = 3;
 
     const _: () = assert!(MESSAGE_BYTES_MAX < LOG_BYTES_KEPT);

@@ -213,7 +213,7 @@ fn check(rpc: Rpc, meta: &Meta, view: &View, leaderless: Leaderless) -> Result<(
     {
         return Err(status::NOT_SUPPORTED_FOR_LEARNER);
     }
-    if meta.require_leader && view.leader == 0 && leaderless == Leaderless::Ended {
+    if meta.require_leader && view.leader == 0 && leaderless.refuses() {
         return Err(status::NO_LEADER);
     }
     if rpc == Rpc::Watch && view.is_left_behind {

@@ -3,15 +3,16 @@
 //! If no leader is known, this ends the streams that require one (`hasleader`), as in etcd. If the disk is
 //! full, it ends all watches and everything else that waits for events, because an etcd would exit then.
 //!
-//! Requests that require a leader and come while none is known get the same time. Streams begin and are
-//! treated like the existing ones, and other requests wait for a leader (see `run`). etcd refuses both at
-//! once. But its members regard a dead leader as alive for another second, while etchd begins the next
+//! Requests that require a leader and come while none is known get one election timeout. In that time streams
+//! begin and are treated like the existing ones, and other requests wait for a leader (see `run`). etcd refuses
+//! both at once. But its members regard a dead leader as alive for that long, while etchd begins the next
 //! election at once. The clients of the dead leader connect to the other members at that very moment, and
-//! must not be refused.
+//! must not be refused. A longer wait would keep clients at a member that is cut off.
 
 use std::time::Duration;
 
 use super::calls::{Call, Calls, State};
+use crate::limits::raft::LEADERLESS_ELECTIONS_MAX;
 use crate::pure::api::status::{self, Status};
 use crate::pure::node::View;
 use crate::stdx::slab::Key;
@@ -23,6 +24,8 @@ pub(super) enum Leaderless {
     /// The member gets news.
     #[default]
     No,
+    /// The member gets no news, and requests wait for a leader until this time.
+    Electing(Monotonic),
     /// The member gets no news, and its streams end at this time.
     Until(Monotonic),
     /// The streams have ended, and new ones are refused.
@@ -32,11 +35,16 @@ pub(super) enum Leaderless {
 impl Leaderless {
     /// The next time at which [`Leaderless::turn`] has to be called.
     pub(super) fn next_timeout(self) -> Option<Monotonic> {
-        if let Leaderless::Until(at) = self { Some(at) } else { None }
+        if let Leaderless::Electing(at) | Leaderless::Until(at) = self { Some(at) } else { None }
     }
 
-    /// Checks whether the member gets news. If it has had none for the time `wait`, returns the calls that
-    /// have to end and the status for them.
+    /// True if requests that require a leader do not wait for one any more.
+    pub(super) fn refuses(self) -> bool {
+        matches!(self, Leaderless::Until(_) | Leaderless::Ended)
+    }
+
+    /// Checks whether the member gets news. Returns the calls that have to end, and the status for them: waiting
+    /// requests after one election timeout, and streams after the time `wait`.
     #[inline]
     pub(super) fn turn(
         &mut self,
@@ -50,8 +58,15 @@ impl Leaderless {
             *self = Leaderless::No;
             return None;
         }
+        let election = wait / LEADERLESS_ELECTIONS_MAX;
         match *self {
-            Leaderless::No => *self = Leaderless::Until(now + wait),
+            Leaderless::No => *self = Leaderless::Electing(now + election),
+            Leaderless::Electing(at) if at <= now => {
+                *self = Leaderless::Until(at + wait.saturating_sub(election));
+                let waits = |call: &Call| !has_leader && matches!(call.state, State::NoLeader { .. });
+                let ending = calls.iter().filter(|(_, call)| waits(call)).map(|(key, _)| key);
+                return Some((ending.collect(), status::NO_LEADER));
+            }
             Leaderless::Until(at) if at <= now => {
                 *self = Leaderless::Ended;
                 let ends = |call: &Call| match &call.state {
@@ -65,7 +80,7 @@ impl Leaderless {
                 let status = if has_leader { status::NOT_HERE } else { status::NO_LEADER };
                 return Some((ending.collect(), status));
             }
-            Leaderless::Until(_) | Leaderless::Ended => {}
+            Leaderless::Electing(_) | Leaderless::Until(_) | Leaderless::Ended => {}
         }
         None
     }

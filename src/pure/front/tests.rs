@@ -599,7 +599,7 @@ fn without_a_leader_streams_end_that_want_one() {
 
 /// The clients of a dead leader come to the other members before these have elected the next one.
 #[test]
-fn without_a_leader_new_requests_wait_for_one_as_long_as_streams() {
+fn without_a_leader_new_requests_wait_for_one_election() {
     let mut world = World::new(limits::shard::SHARD_HELD_BYTES_MAX);
     let client = world.connect();
     let ask = |stream, path, message: &[u8], ends| {
@@ -613,16 +613,16 @@ fn without_a_leader_new_requests_wait_for_one_as_long_as_streams() {
     world.get(client, 7, b"small");
     assert_eq!(world.ended(client), [7], "it wants no leader");
     world.send(client, &raw(kind::RST_STREAM, 0, 5, &8_u32.to_be_bytes()));
-    world.wait(2);
     world.hear_of(2);
     assert_eq!(world.ended(client), [7, 1], "it has waited, and the watch goes on");
     world.hear_of(0);
     world.send(client, &get(9));
-    world.wait(4);
-    let ended = world.ended(client);
-    assert!(ended.len() == 4 && ended.contains(&3) && ended.contains(&9), "{ended:?}");
+    world.wait(1);
+    assert_eq!(world.ended(client), [7, 1, 9], "the watch has more time");
     world.send(client, &[get(11), watch(13)].concat());
-    assert_eq!(world.ended(client)[4..], [11, 13], "these are refused at once");
+    assert_eq!(world.ended(client)[3..], [11, 13], "these are refused at once");
+    world.wait(2);
+    assert_eq!(world.ended(client)[5..], [3]);
     let refused = world.front.counters().rpcs()[Rpc::Range as usize].handled[Code::Unavailable as usize];
     assert_eq!((refused, world.front.context.calls.len()), (2, 0));
 }
