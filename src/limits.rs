@@ -120,10 +120,15 @@ pub mod http2 {
     pub const HPACK_TABLE_BYTES_MAX: usize = 4_096;
     /// Changes of the dynamic table's size in one header block. More of them are a COMPRESSION_ERROR.
     pub const HPACK_SIZE_UPDATES_MAX: usize = 2;
-    /// Live streams, whatever the settings say. Their tables take about 2 MiB. The number is advertised, so
+    /// Live streams of a new connection. Their tables take about 2 MiB. The number is advertised, so
     /// that clients let further calls wait instead of starting them. A stream beyond it is refused
     /// with REFUSED_STREAM.
     pub const STREAMS_LIVE_MAX: usize = 16_384;
+    /// Streams that watches and keepalives leave to other calls. Such streams do not end, so calls would wait for them for
+    /// ever. When fewer are left, the connection advertises as many more.
+    pub const STREAMS_FOR_CALLS_MIN: u32 = 8_192;
+    /// Live streams that a connection advertises at most, whatever the settings say.
+    pub const STREAMS_ADVERTISED_MAX: u32 = 1 << 20;
     /// Bytes of our receive window for a stream. The rest of a longer message is admitted when it is its
     /// turn, see `LONG_MESSAGE_BYTES_AT_ONCE`.
     pub const STREAM_WINDOW_BYTES: u32 = 64 * 1024;
@@ -194,7 +199,10 @@ pub mod http2 {
     /// `FRAME_BYTES_MAX`, because closing a watch is legitimate. A client that empties the bucket
     /// gets ENHANCE_YOUR_CALM.
     pub const RESETS_BURST: u32 = 10_000;
-    /// Resets that come back to that bucket each second.
+    /// Milliseconds after which the reset of a stream costs nothing. Its client has waited in vain, as all do during an
+    /// outage, and the number of streams bounds how often that can happen. On a busy connection it may take twice as long.
+    pub const RESET_FREE_MILLISECONDS: u64 = 100;
+    /// Resets that come back to the bucket of `RESETS_BURST` each second.
     pub const RESETS_PER_SECOND: u32 = 1_000;
     /// Events of a connection that its driver has not taken yet. While there are more, no input is read.
     pub const EVENTS_WAITING_MAX: usize = 4_096;
@@ -598,8 +606,8 @@ pub mod raft {
     /// Reads that wait for their read index. When this member's own reads exceed the number, the oldest is
     /// dropped; when those that other members forward exceed it, they are refused.
     pub const READS_WAITING_MAX: usize = 4_096;
-    /// Election timeouts that may pass without a leader, as in etcd. After that, clients that require a
-    /// leader are refused.
+    /// Election timeouts that may pass without a leader, as in etcd. After that, streams that require a
+    /// leader end. New requests that require one are refused after the first.
     pub const LEADERLESS_ELECTIONS_MAX: u32 = 3;
 
     const _: () = assert!(MESSAGE_BYTES_MAX < LOG_BYTES_KEPT);
@@ -756,11 +764,9 @@ pub mod shard {
     /// disconnected sooner, also those that do not finish their requests. The other connections are served as
     /// always; together they hold at most half as much again.
     pub const SHARD_HELD_BYTES_MAX: usize = 512 << 20;
-    /// Seconds for which a client may take nothing of what waits for it. After that it is disconnected; a
-    /// watch can then resume at its revision.
-    pub const STALLED_SECONDS: u64 = 600;
     /// Seconds for which a client may take nothing while the shard's sessions hold more
-    /// than `SHARD_HELD_BYTES_MAX`.
+    /// than `SHARD_HELD_BYTES_MAX`. After that it is disconnected; a watch can then resume at its revision. While there
+    /// is memory, a client may pause for any time, as with etcd.
     pub const STALLED_SECONDS_UNDER_MEMORY_PRESSURE: u64 = 30;
     /// Seconds between two checks for stalled clients.
     pub const STALLED_LOOK_SECONDS: u64 = 10;

@@ -121,7 +121,7 @@ class Testbed(cluster.Cluster):
     def keep(self, folder=None):
         """Copies the logs of the members and the history of the clients."""
         folder = folder or tempfile.mkdtemp(prefix="etchd-faults-", dir=KEPT_BELOW)
-        shutil.copytree(self.folder, folder, dirs_exist_ok=True)
+        shutil.copytree(self.folder, folder, dirs_exist_ok=True, symlinks=True)
         print(f"logs and history are in {folder}", flush=True)
 
 

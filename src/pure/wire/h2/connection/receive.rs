@@ -478,7 +478,7 @@ impl<T: Default> Connection<T> {
         if end && body_left.is_some_and(|length| length > 0) {
             return Err(Fault::Stream(id, Code::Protocol));
         }
-        if self.streams.len() >= self.config.streams_max() as usize || self.pressure.is_shard_full {
+        if self.streams.len() >= self.streams_max as usize || self.pressure.is_shard_full {
             self.counters.streams_refused += 1;
             self.bounds.note(if self.pressure.is_shard_full { Bound::Memory } else { Bound::Streams });
             frame::write_reset(&mut self.output, id, Code::RefusedStream);
@@ -551,7 +551,7 @@ impl<T: Default> Connection<T> {
         self.counters.resets_received += 1;
         // A client that took what was made of the answer has paid for the stream like for a complete answer.
         let is_paid = self.streams.get(key).is_some_and(Stream::is_answer_taken);
-        if !is_paid && !self.resets.take(now) {
+        if !is_paid && !self.waits.has_waited(head.stream) && !self.resets.take(now) {
             return Err(Fault::Bound(Bound::Resets, "too many resets"));
         }
         let stream = self.remove(key, Finish::ByPeer).expect("found alive");
