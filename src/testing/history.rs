@@ -154,9 +154,9 @@ pub struct Renewal {
 /// What a call of the services Lock and Election asks for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum LockRpc {
-    /// Lock.
+    /// The RPC Lock.
     Lock,
-    /// Campaign.
+    /// The RPC Campaign.
     Campaign,
     /// Unlock or Resign.
     Release,

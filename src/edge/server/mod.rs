@@ -59,6 +59,8 @@ struct Process {
     connections_max: u64,
     /// The processors for the cores, if they are to be pinned.
     cpus: Vec<usize>,
+    /// The simple tokens of the last run, until the next one takes them.
+    tokens: Cell<Option<Box<node::KeptTokens>>>,
 }
 
 /// How a run of the member has ended.
@@ -74,6 +76,7 @@ struct Kept {
     listeners: Vec<Listener>,
     /// The received state, if it was already read.
     loaded: Option<Loaded>,
+    tokens: Box<node::KeptTokens>,
 }
 
 /// Runs a server until it is told to stop.
@@ -108,7 +111,7 @@ pub fn serve(config: Config) -> Result<Stop, StartError> {
     if let Some(warning) = memory::quota_warning(config.sequencer.quota_bytes, memory::measure().limit) {
         tracing::warn!("{warning}");
     }
-    let mut process = Process { config, connections_max, cpus };
+    let mut process = Process { config, connections_max, cpus, tokens: Cell::new(None) };
     let (mut entrance, mut loaded) = (None, None);
     if import::has_received(&process.config) {
         // Reading a large state takes long, so clients are told the reason.
@@ -126,6 +129,7 @@ pub fn serve(config: Config) -> Result<Stop, StartError> {
                     return Ok(Stop::Signal(signal));
                 }
                 loaded = kept.loaded;
+                process.tokens.set(Some(kept.tokens));
                 entrance = Some(Entrance::go_on(
                     &process.config,
                     connections_max,
@@ -219,7 +223,7 @@ fn serve_by<I: HostIo>(
     let io = I::set_up(Some(data)).map_err(|error| StartError::SetUp(kind, error))?;
     announce::io(kind, &io.fast_paths());
     let opened = entrance.take().expect("it was opened above");
-    run_member(config, log, io, threads, opened, cpus.first().copied())
+    run_member(config, log, io, threads, opened, cpus.first().copied(), process.tokens.take())
 }
 
 /// The processors for the cores, if the threads are to be pinned. There must be at least as many processors
@@ -327,6 +331,7 @@ fn run_member<I: HostIo>(
     threads: CoreThreads,
     entrance: Entrance,
     cpu: Option<usize>,
+    tokens: Option<Box<node::KeptTokens>>,
 ) -> Result<Ended, StartError> {
     let secure = entrance.handshakes(&config)?;
     let Entrance { mut listeners, members, jwt, connections_max, kept, monitoring, refusing, .. } = entrance;
@@ -354,6 +359,9 @@ fn run_member<I: HostIo>(
     let (mut core, others) = threads.assign(io, parts);
     core.sequencer().node.set_policy(config.sequencer.policy(has_data, leaves_others));
     core.sequencer().memory = Some(memory::Gauge::default());
+    if let Some(tokens) = tokens {
+        core.sequencer().node.keep_tokens(*tokens);
+    }
     let waker = core.io().waker();
     let loaded = Rc::new(Cell::new(None));
     core.restart_when(prepared(config.clone(), waker, Rc::clone(&loaded)));
@@ -520,11 +528,12 @@ fn ended<I: HostIo>(
     Ended::Stopped(match stopped {
         Stopped::Restored => {
             listeners.extend(core.io().take_listeners());
+            let tokens = Box::new(core.sequencer().node.take_tokens());
             drop(core);
             for other in others {
                 other.join().expect("a core's thread that panics ends the process");
             }
-            return Ended::Restored(Kept { listeners, loaded: loaded.take() });
+            return Ended::Restored(Kept { listeners, loaded: loaded.take(), tokens });
         }
         Stopped::Asked => signals::received().map_or(Stop::Finished, Stop::Signal),
         Stopped::Removed => {

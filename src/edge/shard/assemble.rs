@@ -72,9 +72,9 @@ pub fn assemble<S: Send>(
             front.hub.seed = seeds.next_u64();
         }
         let (slot, slots) = (slots[core].clone(), Arc::clone(&slots));
-        let (mut front, http) = (Front::new(front), Http::default());
         let serving = (0..cores).filter(|core| placement::serves(*core, cores)).count();
-        front.set_connections_max(usize::try_from(connections_max).unwrap_or(usize::MAX) / serving);
+        front.connections_max = usize::try_from(connections_max).unwrap_or(usize::MAX) / serving;
+        let (front, http) = (Front::new(front), Http::default());
         let foreign = ForeignClients::default();
         shards.push(Shard {
             front,

@@ -1,8 +1,8 @@
 //! The URLs of listeners and members. Go's `net/url` defines their syntax, and etcd adds its own rules. The
 //! error texts are etcd's.
 
+use core::net::IpAddr;
 use std::fmt;
-use std::net::IpAddr;
 
 /// Why a text is not a valid URL, in etcd's words.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -65,6 +65,8 @@ pub struct Config {
     pub seed: u64,
     /// The ids that the shard gives to its requests in the log.
     pub ids: RequestIds,
+    /// The number of connections for which the shard has descriptors. Near it, silent ones are closed.
+    pub connections_max: usize,
 }
 
 impl Config {
@@ -102,6 +104,7 @@ impl Config {
             ),
             seed: seeds.next_u64(),
             ids,
+            connections_max: usize::MAX,
         }
     }
 }

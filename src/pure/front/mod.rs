@@ -133,19 +133,16 @@ pub struct Queues {
 impl Front {
     /// A shard without clients.
     pub fn new(config: Config) -> Front {
+        let mut connections = Connections::default();
+        connections.set_live_max(config.connections_max);
         Front {
             context: Context::new(config),
-            connections: Connections::default(),
+            connections,
             output: Output::default(),
             turns_without_reads: 0,
             #[cfg(any(test, feature = "testing"))]
             client_names: Default::default(),
         }
-    }
-
-    /// Sets the number of connections for which this shard has descriptors. Near it, silent ones are closed.
-    pub fn set_connections_max(&mut self, most: usize) {
-        self.connections.set_live_max(most);
     }
 
     /// Sets the time for the replies that are handled next.

@@ -63,6 +63,7 @@ fn config() -> Config {
         hub: HubConfig::new(1, limits::request::REQUEST_BYTES_MAX_DEFAULT, Duration::from_secs(600)),
         seed: 1,
         ids: RequestIds::new(2, 0),
+        connections_max: usize::MAX,
     }
 }
 

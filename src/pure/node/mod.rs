@@ -30,6 +30,7 @@ mod install;
 mod leader_queries;
 mod leases;
 mod membership;
+mod memory_use;
 mod messages;
 mod outbox;
 mod pending_revokes;
@@ -61,15 +62,16 @@ pub use effects::{Effect, Event};
 pub use fatal_error::FatalError;
 #[cfg(any(test, feature = "testing"))]
 pub use injected_bugs::InjectedBugs;
+pub use memory_use::MemoryUse;
 pub use messages::{Ask, Asker, FromSequencer, Proposal, Refusal, Reply, Ticket, ToSequencer};
 pub use reports::{Compared, Disk, Report};
 pub use settings::{
     AccessLogSettings, AutoCompaction, LogLevel, Operator, Settings, SettingsChange, SettingsChanged,
 };
 pub use stages::Stages;
-pub use storage::MemoryUse;
 #[cfg(any(test, feature = "testing"))]
 pub use testing::{Queues, Testing};
+pub use tokens::KeptTokens;
 pub use view::View;
 
 use apply::{Apply, Next};
@@ -106,7 +108,7 @@ use crate::pure::files::{JobToken, NoSpace};
 use crate::pure::mvcc::{KvView, OutOfReach};
 use crate::pure::peers::{Answer, PeerRequest, Question};
 use crate::pure::raft::{
-    Effect as RaftEffect, HardState, MemberId, Message, MessageRefused, Persisted, Raft, SnapshotMeta,
+    Effect as RaftEffect, HardState, MemberId, Message, MessageRefused, Raft, SnapshotMeta,
 };
 use crate::pure::types::{LogIndex, Revision, Term};
 use crate::pure::wal::{BatchBuffer, Identity, Poisoned, WriteBatch, Writer};
@@ -205,6 +207,16 @@ impl Node {
         if policy.leaves_others {
             self.membership.leave_others(&self.core);
         }
+    }
+
+    /// Takes the simple tokens of a member that is about to restart from a leader's snapshot.
+    pub fn take_tokens(&mut self) -> KeptTokens {
+        self.tokens.take(&self.core)
+    }
+
+    /// Hands those tokens to the restarted member. This has to be called before the first turn.
+    pub fn keep_tokens(&mut self, kept: KeptTokens) {
+        self.tokens.keep(&self.core, kept);
     }
 
     /// The member's knowledge of itself and its cluster.
@@ -363,7 +375,7 @@ impl Node {
         if self.core.config.settings.access_log.is_on() {
             self.timeline.written(persisted.index, began, now);
         }
-        self.persisted(persisted);
+        self.outbox.persisted(&mut self.core, persisted);
     }
 
     /// Handles the failure of a log write, which stops the process.
@@ -372,7 +384,7 @@ impl Node {
     /// Always returns an error, unless a test has injected a bug.
     pub fn handle_log_failed(&mut self, token: u64) -> Result<(), Poisoned> {
         let persisted = self.storage.log.write_failed(token)?;
-        self.persisted(persisted);
+        self.outbox.persisted(&mut self.core, persisted);
         Ok(())
     }
 
@@ -692,12 +704,6 @@ impl Node {
             }
         }
         self.storage.request_segments(&mut self.core);
-    }
-
-    /// Handles the progress of the log on the disk.
-    fn persisted(&mut self, persisted: Persisted) {
-        self.core.raft.handle_persisted(persisted).expect("the log reports what it was given, in order");
-        self.outbox.persisted(&mut self.core, persisted.ticket);
     }
 
     fn leader_changed(&mut self, term: Term, leader: Option<MemberId>) {

@@ -4,7 +4,7 @@ use std::collections::VecDeque;
 
 use super::core::Core;
 use super::effects::Effect;
-use crate::pure::raft::{Message, MessageKind, Ticket};
+use crate::pure::raft::{Message, MessageKind, Persisted, Ticket};
 
 /// The messages that wait for the disk.
 #[derive(Default)]
@@ -24,8 +24,10 @@ impl Outbox {
         }
     }
 
-    /// Notes that the log is on disk up to this ticket, and sends the messages that have waited for it.
-    pub(super) fn persisted(&mut self, core: &mut Core, ticket: Ticket) {
+    /// Tells Raft how far the log is on disk, and sends the messages that have waited for that.
+    pub(super) fn persisted(&mut self, core: &mut Core, persisted: Persisted) {
+        core.raft.handle_persisted(persisted).expect("the log reports what it was given, in order");
+        let ticket = persisted.ticket;
         self.persisted = ticket;
         // The tickets need not ascend: a message never overtakes an earlier one.
         let durable = self.held.iter().take_while(|(after, _)| *after <= ticket).count();

@@ -4,8 +4,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use super::memory_use::MemoryUse;
 use super::settings::{AutoCompaction, SettingsChanged};
-use super::storage::MemoryUse;
 use crate::pure::api::responses::AlarmMember;
 use crate::pure::apply::ApplyError;
 use crate::pure::cluster::Member;

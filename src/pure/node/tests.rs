@@ -6,9 +6,11 @@ use bytes::Bytes;
 
 use super::*;
 use crate::pure::api::log_payload;
+use crate::pure::api::requests::{AuthOperation, AuthRoleAddRequest, Secret};
 use crate::pure::api::requests::{
     CompactionRequest, DeleteRangeRequest, InternalRequest, LeaseGrantRequest, PutRequest,
 };
+use crate::pure::api::responses::AuthAnswer;
 use crate::pure::api::rpcs::Priority;
 use crate::pure::cluster::{Member, context};
 use crate::pure::files::{FileJob, FileName};
@@ -733,7 +735,6 @@ fn slow_writes_extend_leases_only_while_keepalives_wait_behind_them() {
 /// A client logs in at another member while this one is down, and then opens its watch here.
 #[test]
 fn a_member_that_catches_up_takes_the_tokens_that_are_new_to_it() {
-    use crate::pure::api::{requests::Secret, responses::AuthAnswer};
     let mut desk = desk_among(&[MEMBER, 8, 9], wal::Config::standard(), |_| {});
     let Node { core, tokens, .. } = &mut desk.node;
     assert!(!core.is_ready());
@@ -743,6 +744,43 @@ fn a_member_that_catches_up_takes_the_tokens_that_are_new_to_it() {
         tokens.auth_applied(core, LogIndex(index), &mut login);
     }
     assert_eq!(["t.4", "t.5"].map(|token| tokens.table().find(token).is_some()), [false, true]);
+}
+
+#[test]
+fn tokens_outlive_a_snapshot_of_the_leader_unless_users_have_changed() {
+    for have_changed in [false, true] {
+        let (mut old, mut new) = (desk(), desk());
+        let mut login = AuthAnswer::Authenticated { user: "anna".into(), token: Secret("t".to_owned()) };
+        old.node.tokens.auth_applied(&old.node.core, LogIndex(6), &mut login);
+        if have_changed {
+            new.propose(1, Operation::Auth(AuthOperation::RoleAdd(AuthRoleAddRequest { name: "r".into() })));
+            new.settle();
+        }
+        new.node.keep_tokens(old.node.take_tokens());
+        assert_eq!(new.node.view().tokens.find("t.5").is_none(), have_changed);
+    }
+}
+
+/// The answer waits for a round of heartbeats, which waits for the disks of the others.
+#[test]
+fn a_lease_does_not_end_while_its_keepalive_waits_for_the_others() {
+    let mut desk = desk_among(&[MEMBER, 8, 9], wal::Config::standard(), |config| {
+        config.election_timeout = Duration::from_secs(10);
+        config.heartbeat = Duration::from_secs(1);
+    });
+    desk.settle();
+    desk.is_elected();
+    desk.now = desk.now + Duration::from_millis(10);
+    desk.propose(1, Operation::LeaseGrant(LeaseGrantRequest { ttl: 2, id: 5 }));
+    desk.settle();
+    desk.hear(MessageKind::AppendResponse);
+    assert_eq!(desk.view().leases.len(), 1);
+    desk.now = desk.now + Duration::from_millis(1_800);
+    desk.ask(2, Ask::KeepAlive(5));
+    desk.settle();
+    desk.now = desk.now + Duration::from_millis(400);
+    desk.settle();
+    assert_eq!(desk.node.status().counters().leases_expired, 0);
 }
 
 #[test]

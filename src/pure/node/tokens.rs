@@ -12,9 +12,30 @@ use crate::stdx::time::Monotonic;
 /// The tokens that are valid on this member.
 pub(super) struct Tokens(SimpleTokens);
 
+/// The tokens of a member that restarts within its process from the state of another one.
+pub struct KeptTokens {
+    tokens: SimpleTokens,
+    /// The revision of users and roles for which they are valid.
+    auth_revision: u64,
+}
+
 impl Tokens {
     pub(super) fn new(tokens: SimpleTokens) -> Tokens {
         Tokens(tokens)
+    }
+
+    /// Gives all tokens away, for the next run of this member.
+    pub(super) fn take(&mut self, core: &Core) -> KeptTokens {
+        let tokens = std::mem::replace(&mut self.0, SimpleTokens::new(core.config.token_ttl));
+        KeptTokens { tokens, auth_revision: core.applier.auth().revision() }
+    }
+
+    /// Takes over the tokens of the last run, unless the entries that this member has skipped have changed users or roles.
+    /// Such a change may have ended some of them.
+    pub(super) fn keep(&mut self, core: &Core, kept: KeptTokens) {
+        if kept.auth_revision == core.applier.auth().revision() {
+            self.0 = kept.tokens;
+        }
     }
 
     pub(super) fn next_timeout(&self) -> Option<Monotonic> {

@@ -2,9 +2,9 @@
 
 use std::sync::Arc;
 
+use super::memory_use::MemoryUse;
 use super::reports::Disk;
 use super::settings::Settings;
-use super::storage::MemoryUse;
 use crate::pure::api::responses::AlarmMember;
 use crate::pure::apply::alarms::kind;
 use crate::pure::apply::{Alarms, Applier, Marks};

@@ -6,7 +6,7 @@
 
 use bytes::Bytes;
 
-use super::waiting_lines::{TooLong, WaitingLines};
+use super::waiting_lines::{TooLong, WaitingLines, prefix, prefix_end};
 use crate::pure::api::requests::{Compare, CompareOperand, RequestOp, TxnRequest};
 use crate::pure::front::admission::Admission;
 use crate::pure::mvcc::{KeyRange, KvView, RangeQuery, RangeWalk, SortOrder, SortTarget};
@@ -148,17 +148,6 @@ pub fn differs(key: &Bytes, target: i32, operand: CompareOperand) -> Compare {
 pub fn if_created(key: &Bytes, created: Revision, operation: RequestOp) -> TxnRequest {
     let compare = equals(key, target::CREATE, CompareOperand::CreateRevision(created));
     TxnRequest { compare: vec![compare], success: vec![operation], failure: Vec::new() }
-}
-
-/// What all keys of a lock or an election begin with.
-pub fn prefix(name: &[u8]) -> Vec<u8> {
-    [name, b"/"].concat()
-}
-
-/// The first key after those of a lock or an election.
-pub fn prefix_end(name: &[u8]) -> Vec<u8> {
-    // The character that follows the slash.
-    [name, b"0"].concat()
 }
 
 /// All keys of a lock or an election.

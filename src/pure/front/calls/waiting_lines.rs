@@ -11,7 +11,6 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 
-use super::contender::{prefix, prefix_end};
 use crate::limits::locks::{LINE_BYTES_MAX, LISTED_KEYS_MAX};
 use crate::pure::mvcc::{Access, KeyRange, KvView, LogCursor, RangeQuery, RangeWalk, RecordRef};
 use crate::pure::types::Revision;
@@ -19,6 +18,17 @@ use crate::stdx::work::{Step, Work};
 
 /// The bytes that a key takes in a line besides its own.
 const ENTRY_BYTES: usize = 96;
+
+/// What all keys of a lock or an election begin with.
+pub fn prefix(name: &[u8]) -> Vec<u8> {
+    [name, b"/"].concat()
+}
+
+/// The first key after those of a lock or an election.
+pub fn prefix_end(name: &[u8]) -> Vec<u8> {
+    // The character that follows the slash.
+    [name, b"0"].concat()
+}
 
 /// The lines of all locks and elections that have waiters on this shard.
 pub struct WaitingLines {

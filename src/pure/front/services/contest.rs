@@ -13,9 +13,8 @@ use crate::pure::apply::Outcome;
 use crate::pure::front::admission::Wanted;
 use crate::pure::front::apply_errors::status_of;
 use crate::pure::front::calls::State;
-use crate::pure::front::calls::contender::{
-    Contender, differs, equals, if_created, prefix, prefix_end, target,
-};
+use crate::pure::front::calls::contender::{Contender, differs, equals, if_created, target};
+use crate::pure::front::calls::waiting_lines::{prefix, prefix_end};
 use crate::pure::front::request::{HandlerResult, Request, Responder};
 use crate::pure::node::{Ask, Reply};
 use crate::pure::types::Revision;

@@ -52,7 +52,7 @@ fn a_stream_that_lasts_until_its_deadline_counts_as_cancelled() {
 #[test]
 fn silent_connections_stay_until_descriptors_run_low() {
     let mut world = World::new(usize::MAX);
-    world.front.set_connections_max(1_600);
+    world.front.connections.set_live_max(1_600);
     let (grpc, idle) = (world.connect(), world.accept(0, Peer::default()));
     world.send(idle, b"GET /version HTTP/1.1\r\nHost: a\r\n\r\n");
     let (origin, _) = world.front.poll_http().expect("a request has come");

@@ -26,12 +26,12 @@ use checkpoints::Checkpoints;
 use cleaner::Cleaner;
 use log::Log;
 use memory::Memory;
-pub use memory::MemoryUse;
 use quota::Quota;
 use reserve::Reserve;
 use scrubber::Scrubber;
 
 use super::core::Core;
+use super::memory_use::MemoryUse;
 use super::messages::{Proposal, Refusal, Reply, Ticket};
 use super::reports::{Disk, Report};
 use super::requests::Waiter;
@@ -158,7 +158,7 @@ impl Storage {
         }
         if message.kind == MessageKind::Propose && core.leads() {
             // The sender has room, or it would have refused its client. If it has no vote, a later sender is asked.
-            let _ = core.raft.transfer_leader(message.from);
+            core.raft.transfer_leader(message.from).unwrap_or_default();
         }
         self.memory.has_refused_entries |= message.kind == MessageKind::Append;
         false
