@@ -26,7 +26,7 @@ use etchd::pure::peers::{self, Answer, ConnectionId, Contact, Effect, Peers};
 use etchd::pure::raft::MemberId;
 use etchd::pure::session::{
     Code, Config, HttpRequest, HttpVersion, JsonCall, JsonMessage, JsonWriter, Meta, Piece, Pressure,
-    Protocols, RpcKind, Session, SessionEvent, Transmit, Upgrade,
+    Protocols, RpcKind, Session, SessionEvent, TextReader, Transmit, Upgrade,
 };
 use etchd::pure::types::{LogIndex, Revision};
 use etchd::pure::wal::{self, Outcome, Recovery, RecoveryStart, Refused, SEGMENT_HEADER_BYTES, SegmentBlock};

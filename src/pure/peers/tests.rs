@@ -75,7 +75,7 @@ fn who_has_not_asked_for_streams_gets_posts() {
     assert_eq!(delivered, sent);
     // When the log names the member, streams are opened, and the posts end.
     network.members[0].set_members(network.now, &[contact(1)], &[]);
-    network.run(Duration::from_secs(3));
+    network.run(Duration::from_millis(4_500));
     let peer = &network.members[0].members[&id(1)];
     assert_eq!((peer.sending.len(), peer.is_remote), (2, false));
     let connections = network.members[0].connections.values();

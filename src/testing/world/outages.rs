@@ -64,6 +64,8 @@ impl Plan {
         (self.cut_recovery, self.read_errors, self.clients) = (false, false, 4);
         (self.credits, self.streams_max, self.calls_at_once) = (4_096, u32::MAX, 8);
         self.lasting_faults.clear();
+        // Repeated heartbeats would make a silent leader seem alive, and repeated rejections would refill a window.
+        self.repeat_every = 0;
         if is_silence {
             if injected_bug.is_some() {
                 self.members = 5;
@@ -83,8 +85,6 @@ impl Plan {
                 FlowLimits { window: window / SCALE, message: message / SCALE, stream: stream / SCALE };
             (self.fault_time, self.call_every, self.value_bytes) = (7 * SECOND, 20 * MILLI, 16 << 10);
             (self.keys, self.window, self.rest_time) = (self.keys.min(4), 1 << 20, 180 * SECOND);
-            // A repeated rejection makes the leader send a window again, any number of times.
-            self.repeat_every = 0;
             if injected_bug.is_some() {
                 self.flow.window = usize::MAX;
             }

@@ -42,7 +42,9 @@ fn thousands_of_keepalives_share_a_few_connections() {
     network.holds_answers = false;
     let before = dials(&network, 1);
     for round in 0..30 {
-        (0..500).for_each(|lease| drop(ask(&mut network, Question::RenewLease(lease))));
+        for lease in 0..500 {
+            ask(&mut network, Question::RenewLease(lease));
+        }
         network.run(Duration::from_millis(100));
         let renewed = results(&mut network).into_values().filter_map(|reply| reply.ok()?.renewed_seconds());
         assert_eq!(renewed.count(), 500, "round {round}");

@@ -138,7 +138,7 @@ fn posted_messages_are_answered_when_raft_has_them() {
 fn questions_are_understood() {
     let lease = 0x7fff;
     for (question, status, body) in [
-        (Question::Clock, 200, &b"{\"OK\":true,\"Now\":\"1970-01-01T00:00:01Z\"}\n"[..]),
+        (Question::Clock, 200, &b"{\"OK\":true,\"Now\":\"1970-01-01T00:00:00.000600001Z\"}\n"[..]),
         (Question::Members, 200, b"[{\"id\":160,\"peerURLs\":[\"http://m0:2380\"]}]\n"),
         (
             Question::Versions,

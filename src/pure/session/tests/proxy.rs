@@ -57,8 +57,9 @@ impl Proxy {
 
 #[test]
 fn every_message_finishes_in_the_order_of_its_client() {
+    // A doubling takes up to three pauses, because the messages that one check admits excuse the next check.
     for (uploads, bytes_each, milliseconds) in
-        [(6, 1_000_000, 50), (40, 200_000, 50), (140, 1_000_000, 2_000)]
+        [(6, 1_000_000, 50), (40, 200_000, 75), (140, 1_000_000, 4_725)]
     {
         let mut proxy = Proxy::new(uploads, bytes_each);
         let mut calls = proxy.send();
