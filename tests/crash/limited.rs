@@ -13,6 +13,9 @@ use super::client::{
 use super::server::{Server, directed, refused};
 use super::system::{Scratch, free_port};
 
+/// The client sends only messages that fit into the first window of a stream.
+const VALUES_PER_MIB: usize = 32;
+
 /// A control group of version 1 or 2, which is removed when it is dropped.
 struct Group(PathBuf);
 
@@ -64,13 +67,13 @@ fn writes_are_refused_before_the_memory_ends() {
         "{}",
         server.log()
     );
-    let (mut client, value) = (server.connect(), vec![b'v'; 1 << 20]);
-    let key = |count: usize| format!("{count:03}").into_bytes();
-    let refusal =
-        (0..200).find_map(|count| Some((count, client.unary(path::PUT, &put(&key(count), &value)).err()?)));
+    let (mut client, value) = (server.connect(), vec![b'v'; (1 << 20) / VALUES_PER_MIB]);
+    let key = |count: usize| format!("{count:05}").into_bytes();
+    let refusal = (0..200 * VALUES_PER_MIB)
+        .find_map(|count| Some((count, client.unary(path::PUT, &put(&key(count), &value)).err()?)));
     let Some((taken, Failure::Status(status))) = refusal else { panic!("{refusal:?}:\n{}", server.log()) };
     assert!(
-        status.code == RESOURCE_EXHAUSTED && taken > 64,
+        status.code == RESOURCE_EXHAUSTED && taken > 64 * VALUES_PER_MIB,
         "cached files must not count: {taken}, {status:?}"
     );
     let errors = client.unary(path::STATUS, &EmptyRequest).expect("the server says its status");
@@ -82,8 +85,11 @@ fn writes_are_refused_before_the_memory_ends() {
     let server = Server::start_with(&mut group.server(&data, port), port);
     let mut client = server.connect();
     assert_eq!(keys(&client.unary(path::RANGE, &get(&key(taken - 1))).expect("it reads")).len(), 1);
-    let delete =
-        DeleteRangeRequest { key: key(0).into(), range_end: key(20).into(), ..DeleteRangeRequest::default() };
+    let delete = DeleteRangeRequest {
+        key: key(0).into(),
+        range_end: key(20 * VALUES_PER_MIB).into(),
+        ..DeleteRangeRequest::default()
+    };
     let newest = revision(&client.unary(path::DELETE, &delete).expect("a delete adds nothing"));
     client.unary(path::COMPACT, &compaction(newest)).expect("a compaction gives memory back");
     let deadline = Instant::now() + PATIENCE;
