@@ -270,6 +270,7 @@ impl Server {
                 | Effect::SendSnapshot(_)
                 | Effect::Restore(_)
                 | Effect::Ask { .. }
+                | Effect::WithdrawQuestions
                 | Effect::Answer(..) => unreachable!("it is alone"),
             }
         }

@@ -294,9 +294,15 @@ impl<'a> Cluster<'a> {
     }
 
     fn tick(&mut self, id: u64) -> Result<(), String> {
-        self.raft(id).handle_tick();
-        let theirs = self.etcds.command("tick", id, 0, &[]);
-        self.compare(id, "ticks", theirs)
+        let raft = self.raft(id);
+        let followed = raft.role() == Role::Follower && raft.leader().is_some();
+        raft.handle_tick();
+        let has_forgotten = followed && raft.role() == Role::Follower && raft.leader().is_none();
+        let mut theirs = self.etcds.command("tick", id, 0, &[])?;
+        if has_forgotten {
+            theirs.then(self.etcds.command("forget", id, 0, &[])?);
+        }
+        self.compare(id, "ticks", Ok(theirs))
     }
 
     /// Tells a member that the process of its leader is dead.

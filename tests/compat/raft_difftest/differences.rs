@@ -6,6 +6,7 @@
 //! | a member of ours | so |
 //! |---|---|
 //! | has its own clock for elections, and campaigns at once as the last voter | etcd's campaigns when ours does |
+//! | forgets a silent leader even if it cannot campaign | etcd's forgets its leader when ours does |
 //! | steps down when it is removed, and does not wait for a leader that was removed | `rawnodes` makes etcd's do so |
 //! | keeps the proposals of other members while there is no leader | such a proposal is lost on its way |
 //! | keeps no log while it is the only member | `rawnodes` discards the log of etcd's |

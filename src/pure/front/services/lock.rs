@@ -6,6 +6,8 @@ use crate::pure::api::requests::{DeleteRangeRequest, LockRequest, RequestOp, Txn
 use crate::pure::api::responses::LockResponse;
 use crate::pure::api::validate;
 use crate::pure::front::calls::contender::Contender;
+#[cfg(any(test, feature = "testing"))]
+use crate::pure::front::context::LockBug;
 use crate::pure::front::request::{HandlerResult, Request, Responder};
 
 pub fn lock(request: &mut Request<'_>) -> HandlerResult {
@@ -19,7 +21,7 @@ pub fn lock(request: &mut Request<'_>) -> HandlerResult {
 pub fn answer(to: &mut Responder<'_>, contender: &Contender, key: &[u8]) {
     let was_alone = !contender.has_rivals;
     #[cfg(any(test, feature = "testing"))]
-    let was_alone = was_alone || to.context.lock_bug == Some(crate::pure::front::LockBug::TellsOldRevision);
+    let was_alone = was_alone || to.context.lock_bug == Some(LockBug::TellsOldRevision);
     let header = if was_alone { to.header(contender.entered) } else { to.newest_header() };
     to.answer(&LockResponse { header, key });
 }
