@@ -235,7 +235,7 @@ impl Front {
                 self.context.propose_withdrawal(key, view);
             } else if let Some(call) = self.context.calls.remove(key) {
                 self.visit(call.origin.connection, |context, connection| {
-                    services::go_on(&mut Client { context, connection, view }, call);
+                    run::go_on(&mut Client { context, connection, view }, call);
                 });
             }
         }

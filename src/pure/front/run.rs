@@ -70,8 +70,19 @@ fn wait_for_revision(request: &mut Request<'_>) {
     to.context.catch_up(to.origin);
 }
 
+/// Continues a call that has waited for a turn in which the sequencer takes requests.
+pub(super) fn go_on(client: &mut Client<'_>, mut call: Call) {
+    client.connection.release(&mut call);
+    client.connection.calls.remove(&call.origin.stream);
+    let mut to = client.responder(call.origin);
+    match call.state {
+        State::Early { message, meta } => run(&mut Request::new(to, meta, &message)),
+        state => services::go_on(&mut to, state),
+    }
+}
+
 /// Runs a request with one message, and counts it for its key.
-pub(super) fn run(request: &mut Request<'_>) {
+fn run(request: &mut Request<'_>) {
     let message = request.message;
     let Responder { context, connection, view, origin } = request.without_admission();
     let key = {

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 
-use super::Freshness;
+use super::freshness::Freshness;
 use crate::pure::api::codec::{decode, decode_request};
 use crate::pure::api::requests::{
     MemberAddRequest, MemberListRequest, MemberPromoteRequest, MemberRemoveRequest, MemberUpdateRequest,

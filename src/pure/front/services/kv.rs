@@ -6,7 +6,7 @@ use std::collections::VecDeque;
 
 use bytes::Bytes;
 
-use super::Freshness;
+use super::freshness::Freshness;
 use crate::limits;
 use crate::limits::response::{SMALL_BYTES, WHOLE_RECORDS_MAX};
 use crate::pure::api::codec::{decode, decode_request, decode_txn};

@@ -12,6 +12,7 @@ mod contender;
 mod contest;
 mod downgrade;
 mod election;
+mod freshness;
 pub mod health;
 pub mod kv;
 pub mod lease;
@@ -26,11 +27,11 @@ use bytes::Bytes;
 pub use contender::handle_reply as handle_contender_reply;
 use contest::without_code;
 pub use election::handle_room as handle_observer_room;
+pub use freshness::Freshness;
 
 use super::apply_errors::status_of;
 use super::calls::{Call, Slice, State};
 use super::request::{Client, HandlerResult, Request, Responder};
-use super::run;
 use crate::pure::api::requests::{AuthOperation, EmptyRequest};
 use crate::pure::api::responses::{Empty, HeaderOnly};
 use crate::pure::api::rpcs::Rpc;
@@ -38,7 +39,6 @@ use crate::pure::api::status::Status;
 use crate::pure::apply::Outcome;
 use crate::pure::node::Reply;
 use crate::pure::session::Meta;
-use crate::pure::types::Revision;
 use crate::stdx::slab::Key;
 use crate::stdx::work::Work;
 
@@ -52,19 +52,6 @@ pub enum Handler {
     /// The RPC has a stream of request messages. The first function creates the call of the stream, and the
     /// second one handles a message.
     Stream(fn(&mut Responder<'_>, Meta) -> Key, fn(&mut Request<'_>, Key) -> Result<(), Status>),
-}
-
-/// How new the view has to be on which a request runs.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub enum Freshness {
-    /// It has to show everything that any client was told before the request.
-    Linearizable,
-    /// It should have this revision. With 0 any view will do.
-    Revision(Revision),
-}
-
-impl Freshness {
-    pub const ANY: Freshness = Freshness::Revision(0);
 }
 
 /// The table of handlers.
@@ -218,17 +205,11 @@ pub fn read(to: &mut Responder<'_>, call: &mut Call, work: &mut Work) -> Slice {
     }
 }
 
-/// Continues a call that has waited for a turn in which the sequencer takes requests.
-pub fn go_on(client: &mut Client<'_>, mut call: Call) {
-    client.connection.release(&mut call);
-    client.connection.calls.remove(&call.origin.stream);
-    let to = &mut client.responder(call.origin);
-    match call.state {
+/// Continues a contender or an observer that has waited for a turn in which the sequencer takes requests.
+pub fn go_on(to: &mut Responder<'_>, state: State) {
+    match state {
         State::Contender(call) => contender::go_on(to, call),
         State::Observer(observer) => election::watch(to, observer),
-        State::Early { message, meta } => {
-            run::run(&mut Request::new(client.responder(call.origin), meta, &message))
-        }
         _ => unreachable!("other calls do not wait for it"),
     }
 }
