@@ -1,6 +1,6 @@
 //! The log lines about a server's start and stop. Scripts wait for some of them.
 
-use std::net::{SocketAddr, ToSocketAddrs};
+use std::net::{IpAddr, SocketAddr, ToSocketAddrs};
 use std::thread::Builder;
 
 use crate::edge::config::{Config, Listen, ListenTarget, PEER_URL_DEFAULT};
@@ -65,6 +65,7 @@ pub fn differences(config: &Config, own: &Member) {
     let has_said = advertised != [PEER_URL_DEFAULT] && !config.cluster.is_named_by_records();
     let has_other_name = !own.name.is_empty() && own.name != name;
     let has_other_texts = has_said && own.peer_urls != advertised;
+    let needs_name_server = own.peer_urls.iter().chain(&advertised).any(|url| has_remote_name(url));
     let warn = move || {
         if !has_other_name && lead_to_same_places(&own.peer_urls, &advertised) {
             return;
@@ -80,12 +81,18 @@ pub fn differences(config: &Config, own: &Member) {
             "the data is that of a member with another name or other peer URLs, and this server goes on as that member"
         );
     };
-    if has_other_name {
+    if has_other_name || has_other_texts && !needs_name_server {
         warn();
     } else if has_other_texts {
         // The loop must not wait for a name server. Without a thread, only this warning is lost.
         drop(Builder::new().name("etchd-lookup".into()).spawn(warn));
     }
+}
+
+/// True if the URL has a host name that only a name server may know.
+fn has_remote_name(url: &str) -> bool {
+    let is_remote = |(host, _): (&str, &str)| host != "localhost" && host.parse::<IpAddr>().is_err();
+    urls::parse(url).is_ok_and(|url| url.host_port().is_some_and(is_remote))
 }
 
 /// True if each URL of either list is another spelling of one in the other list, or has an address in common with it.
