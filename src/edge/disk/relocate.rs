@@ -163,7 +163,7 @@ impl Relocation {
     /// Does everything that leaves the data where it is.
     fn prepare(&self, on_step: OnStep<'_>) -> io::Result<()> {
         let own_device = device(&self.data_dir)?;
-        // Whoever has put the data on a disk of its own may have made `member` on one that is small, or does not last.
+        // An operator who put the data on a separate disk may have left `member` on a small or temporary one.
         for folder in [self.from.clone(), self.from.join("log"), self.from.join("data")] {
             if folder.is_symlink() || device(&folder).is_ok_and(|device| device != own_device) {
                 return Err(io::Error::other(format!("{} is a link or a mount point", folder.display())));

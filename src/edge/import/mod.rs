@@ -66,7 +66,7 @@ pub fn prepare_data_dir(config: &Config, is_listening: bool) -> Result<(), Start
         relocation.carry_out()
     };
     match relocated.map_err(data_error)? {
-        // Whoever comes from etcd has no backups of the former place.
+        // Data that was just imported from etcd has no backups that refer to the former place.
         Relocated::Moved if is_imported => {}
         Relocated::Moved => tracing::warn!(
             data_dir = %data_dir.display(),

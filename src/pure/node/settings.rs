@@ -61,7 +61,7 @@ impl Settings {
     };
 }
 
-/// Who asks for a change of settings.
+/// The operator who asks for a change of settings.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Operator {
     /// The name of the client: its user, or else its certificate's common name and its address.
@@ -77,7 +77,7 @@ pub struct SettingsChanged {
     pub before: Settings,
     /// The settings that apply now.
     pub after: Settings,
-    /// Who has asked for it.
+    /// The operator who asked for the change.
     pub by: Operator,
 }
 
