@@ -589,13 +589,16 @@ pub mod raft {
     /// proposals wait, and those that other members forward are dropped.
     pub const UNCOMMITTED_BYTES_MAX: usize = 128 << 20;
     /// Bytes of applied entries that stay in memory for members that are a little behind: about as much as is
-    /// written between two checkpoints. A member that lacks more gets a snapshot. A member without others
-    /// keeps none.
+    /// written between two checkpoints. Beside large data, up to `CATCH_UP_ENTRIES` stay. A member that lacks more
+    /// gets a snapshot. A member without others keeps none.
     pub const LOG_BYTES_KEPT: usize = 32 << 20;
     /// Bytes of the whole log in memory. When it holds more, and also more than `CATCH_UP_ENTRIES`, a member that is
-    /// catching up needs a snapshot. A follower with more bytes takes no more entries until it has applied some.
+    /// catching up needs a snapshot. A follower with more bytes, not counting those that it keeps beside large data,
+    /// takes no more entries until it has applied some.
     pub const LOG_BYTES_MAX: usize = 256 << 20;
-    /// Entries that the leader keeps for a member that is catching up, however large they are, as in etcd.
+    /// Entries that are kept for members that are behind, the default of `--snapshot-catchup-entries`. For a member that
+    /// is catching up, the leader keeps them however large they are. Otherwise they may take half as much memory as the
+    /// data, because a snapshot is hardly longer than more of them.
     pub const CATCH_UP_ENTRIES: u64 = 5_000;
     /// Members without a vote, the default of `--max-learners`. A further one is refused with `etcdserver:
     /// too many learner members in cluster`.

@@ -610,7 +610,13 @@ pub const FLAGS: &[Flag] = &[
     ),
     ignored(Features, "bootstrap-defrag-threshold-megabytes", Uint, "0", "Defragment at start from here on."),
     works(Features, "max-learners", Int, "1", "Members without a vote at one time; the same on all members."),
-    ignored(Features, "snapshot-catchup-entries", Uint, "5000", "Entries kept for slow members."),
+    works(
+        Features,
+        "snapshot-catchup-entries",
+        Uint,
+        "5000",
+        "Entries kept for slow members, beyond the last 32 MiB.",
+    ),
     works(Unsafe, "unsafe-no-fsync", Bool, "false", "Do not sync the disk: a power cut loses data."),
     works(
         Unsafe,

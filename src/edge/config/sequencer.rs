@@ -85,6 +85,7 @@ impl Sequencer {
         raft::Config {
             election_ticks: u32::try_from(ticks).unwrap_or(10),
             pre_vote: self.pre_vote,
+            catch_up_entries: self.snapshot_catchup_entries,
             ..standard
         }
     }

@@ -30,8 +30,27 @@ impl MemoryUse {
         data >= self.limit / RECORDS_PART
     }
 
+    /// The bytes that applied entries may take beside data of this many bytes. Beyond half of the data, a snapshot is
+    /// hardly longer than they are. They leave the last memory to the data.
+    pub(super) fn room_for_log(self, data: u64) -> usize {
+        usize::try_from(data.min(self.limit.saturating_sub(self.needed())) / 2).unwrap_or(usize::MAX)
+    }
+
     /// True if less than the margin is left.
     pub fn is_short(self) -> bool {
         self.needed() > self.limit
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_log_has_room_beside_large_data_until_the_memory_runs_out() {
+        let room = |used: u64| MemoryUse { limit: 8 << 30, used }.room_for_log(used);
+        assert_eq!(room(1 << 30), 512 << 20);
+        assert!((1..512 << 20).contains(&room(7 << 30)));
+        assert_eq!(room((8 << 30) - MARGIN_BYTES_MIN), 0);
     }
 }

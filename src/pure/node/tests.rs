@@ -81,13 +81,8 @@ fn desk_among(members: &[u64], config: wal::Config, configure: impl FnOnce(&mut 
         client_urls: vec![],
         is_learner: false,
     };
-    let raft_config = raft::Config {
-        id: MemberId(MEMBER),
-        election_ticks: 10,
-        pre_vote: true,
-        uncommitted_bytes_max: 64 << 20,
-        seed: 1,
-    };
+    let raft_config =
+        raft::Config { uncommitted_bytes_max: 64 << 20, ..raft::Config::standard(MemberId(MEMBER), 1) };
     let members = members.iter().map(|id| (MemberId(*id), context::encode(&member(*id)).into()));
     let raft = Raft::bootstrap(raft_config, members.collect());
     let mut node_config = Config {

@@ -18,7 +18,7 @@ use super::message::{Message, MessageKind, SnapshotMeta};
 use super::proposals::Stranded;
 use super::reads::Reads;
 use super::types::{Entry, EntryKind, HardState, MemberId};
-use crate::limits::raft::{LOG_BYTES_KEPT, LOG_BYTES_MAX, UNCOMMITTED_BYTES_MAX};
+use crate::limits::raft::{CATCH_UP_ENTRIES, LOG_BYTES_KEPT, UNCOMMITTED_BYTES_MAX};
 use crate::pure::types::{LogIndex, Term};
 
 /// Raft for one member of a cluster of one to seven.
@@ -58,6 +58,8 @@ pub struct Raft {
     pub(super) effects: VecDeque<Effect>,
     /// Bytes of applied entries that stay in memory for other members.
     pub(super) log_bytes_kept: usize,
+    /// Bytes up to which the last [`Config::catch_up_entries`] stay, even if that is more.
+    pub(super) catch_up_room: usize,
     /// The members that were active before the leader's last check of the quorum. The engine forgets them at that check.
     pub(super) were_active: Vec<u64>,
     #[cfg(any(test, feature = "testing"))]
@@ -88,6 +90,8 @@ pub struct Config {
     /// Uncommitted payload bytes above which a leader refuses proposals. It always accepts one if nothing is
     /// uncommitted.
     pub uncommitted_bytes_max: usize,
+    /// Entries that are kept for members that are behind, `--snapshot-catchup-entries`.
+    pub catch_up_entries: u64,
     /// Seed of the random part of the election timeout.
     pub seed: u64,
 }
@@ -95,7 +99,14 @@ pub struct Config {
 impl Config {
     /// Returns the configuration of a member with etcd's default timing: ten ticks to an election timeout.
     pub fn standard(id: MemberId, seed: u64) -> Config {
-        Config { id, election_ticks: 10, pre_vote: true, uncommitted_bytes_max: UNCOMMITTED_BYTES_MAX, seed }
+        Config {
+            id,
+            election_ticks: 10,
+            pre_vote: true,
+            uncommitted_bytes_max: UNCOMMITTED_BYTES_MAX,
+            catch_up_entries: CATCH_UP_ENTRIES,
+            seed,
+        }
     }
 }
 
@@ -224,6 +235,7 @@ impl Raft {
             news: VecDeque::new(),
             effects: VecDeque::new(),
             log_bytes_kept: LOG_BYTES_KEPT,
+            catch_up_room: 0,
             were_active: Vec::new(),
             #[cfg(any(test, feature = "testing"))]
             injected_bugs: RaftBugs::default(),
@@ -277,9 +289,7 @@ impl Raft {
             MessageKind::TransferLeader if !self.leads() => return Err(MessageRefused::NoLeader),
             MessageKind::TimeoutNow if !self.may_campaign() => return Err(MessageRefused::NotReady),
             MessageKind::AppendResponse if self.take_late_answer(&message) => return Ok(()),
-            MessageKind::Append
-                if !message.entries.is_empty() && self.engine.raft_log.store.bytes() > LOG_BYTES_MAX =>
-            {
+            MessageKind::Append if !message.entries.is_empty() && self.is_log_full() => {
                 return Err(MessageRefused::Full);
             }
             _ => {}

@@ -9,7 +9,7 @@ use super::effects::{Effect, Persist};
 use super::message::{Message, MessageKind};
 use super::reads;
 use super::types::{Entry, Persisted, Ticket};
-use crate::limits::raft::{CATCH_UP_ENTRIES, LOG_BYTES_MAX};
+use crate::limits::raft::LOG_BYTES_MAX;
 use crate::pure::types::LogIndex;
 
 impl Raft {
@@ -53,14 +53,25 @@ impl Raft {
         }
     }
 
-    /// Removes applied entries that no member needs any more: those beyond `LOG_BYTES_KEPT`, or, while a
-    /// member catches up, those beyond both `LOG_BYTES_MAX` and `CATCH_UP_ENTRIES`.
+    /// Lets the last [`Config::catch_up_entries`](super::Config::catch_up_entries) take up to this many bytes, so that a
+    /// member that was away gets them instead of a much longer snapshot.
+    pub fn set_catch_up_room(&mut self, bytes: usize) {
+        self.catch_up_room = bytes;
+        self.forget_applied();
+    }
+
+    /// Returns true if a follower has to apply entries before it takes more.
+    pub(super) fn is_log_full(&self) -> bool {
+        self.engine.raft_log.store.bytes().saturating_sub(self.catch_up_room) > LOG_BYTES_MAX
+    }
+
+    /// Removes the applied entries that are no longer kept for other members.
     pub(super) fn forget_applied(&mut self) {
         while self.engine.raft_log.store.bytes() > self.log_bytes_kept {
             let log = &self.engine.raft_log.store;
-            let has_room =
-                log.bytes() <= LOG_BYTES_MAX || log.last().1.0 - log.before().1.0 <= CATCH_UP_ENTRIES;
-            let is_held = has_room && self.is_wanted(log.before().1.next());
+            let are_few = log.last().1.0 - log.before().1.0 <= self.config.catch_up_entries;
+            let is_held = are_few && log.bytes() <= self.catch_up_room
+                || (are_few || log.bytes() <= LOG_BYTES_MAX) && self.is_wanted(log.before().1.next());
             if is_held || !self.engine.raft_log.store.forget_first() {
                 break;
             }

@@ -1101,11 +1101,8 @@ struct Member {
 impl Member {
     fn start(mut disk: SimDisk) -> Member {
         let config = raft::Config {
-            id: MemberId(IDENTITY.member_id),
-            election_ticks: 10,
-            pre_vote: true,
             uncommitted_bytes_max: usize::MAX,
-            seed: 1,
+            ..raft::Config::standard(MemberId(IDENTITY.member_id), 1)
         };
         let founder = vec![(config.id, Bytes::from_static(b"{}"))];
         let mut applied = Vec::new();

@@ -76,11 +76,9 @@ impl<'a> Cluster<'a> {
     /// The configuration that `rawnodes` also uses.
     fn config(&mut self, id: u64) -> Config {
         Config {
-            id: MemberId(id),
-            election_ticks: 10,
             pre_vote: self.etcds.pre_vote,
             uncommitted_bytes_max: usize::MAX,
-            seed: self.seed ^ self.next_number(),
+            ..Config::standard(MemberId(id), self.seed ^ self.next_number())
         }
     }
 

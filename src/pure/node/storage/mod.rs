@@ -187,7 +187,9 @@ impl Storage {
     /// Takes a measurement of the memory, and tells the operator when it has become short.
     pub(super) fn memory_measured(&mut self, core: &mut Core, memory: MemoryUse) {
         let was_short = self.memory.shortage().is_some();
-        self.memory.measured(memory, core.applier.store().bytes().total, self.written(core), core.now);
+        let records = core.applier.store().bytes().total;
+        self.memory.measured(memory, records, self.written(core), core.now);
+        core.raft.set_catch_up_room(memory.room_for_log(records));
         match (was_short, self.memory.shortage().is_some()) {
             (false, true) => {
                 core.report(Report::MemoryFull(memory));

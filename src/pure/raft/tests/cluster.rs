@@ -117,11 +117,9 @@ impl Cluster {
 
     fn config(&self, id: u64, lives: u64) -> Config {
         Config {
-            id: MemberId(id),
             election_ticks: ELECTION_TICKS,
-            pre_vote: true,
             uncommitted_bytes_max: 1 << 20,
-            seed: self.seed ^ id << 32 ^ lives,
+            ..Config::standard(MemberId(id), self.seed ^ id << 32 ^ lives)
         }
     }
 

@@ -91,6 +91,26 @@ fn a_member_that_catches_up_needs_no_snapshot_after_a_burst_of_large_entries() {
 }
 
 #[test]
+fn a_member_that_was_away_gets_entries_as_far_as_there_is_room_for_them() {
+    for (room, catch_up_entries, expected) in [
+        (100 * MIB, 5_000, MessageKind::Append),
+        (40 * MIB, 5_000, MessageKind::Snapshot),
+        (100 * MIB, 40, MessageKind::Snapshot),
+    ] {
+        let mut raft = leader_with(50);
+        raft.config.catch_up_entries = catch_up_entries;
+        raft.set_catch_up_room(room);
+        poll(&mut raft);
+        raft.handle_persisted(on_disk(3, 2, 53)).unwrap();
+        answer(&mut raft, OTHER, MessageKind::AppendResponse, 53);
+        poll(&mut raft);
+        raft.handle_applied(LogIndex(53));
+        answer(&mut raft, THIRD, MessageKind::HeartbeatResponse, 0);
+        assert_eq!(sent(&mut raft, THIRD, expected).len(), 1, "{room} bytes, {catch_up_entries} entries");
+    }
+}
+
+#[test]
 fn the_pause_between_failed_snapshots_grows() {
     let mut raft = leader_with(0);
     let rejection = Message {

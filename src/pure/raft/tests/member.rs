@@ -12,7 +12,7 @@ pub(super) const OTHER: MemberId = MemberId(8);
 pub(super) const THIRD: MemberId = MemberId(9);
 
 pub(super) fn config() -> Config {
-    Config { id: ME, election_ticks: 10, pre_vote: true, uncommitted_bytes_max: 1_000, seed: 1 }
+    Config { uncommitted_bytes_max: 1_000, ..Config::standard(ME, 1) }
 }
 
 fn entry(term: u64, index: u64, payload: &'static [u8]) -> Entry {
