@@ -580,16 +580,30 @@ def promotion(server):
 
 
 def loss(server):
-    """A member that has lost its data must not vote as if nothing had happened. It returns as a new member."""
+    """A member that has lost its data returns as with etcd, but only while the others need no vote of it."""
+
+    def refused(member, state, members, reason):
+        member.start(state, members)
+        assert member.process.wait(PATIENCE) == 1 and reason in member.log(), member.log()[-2000:]
+
     for others in (server, servers.ETCD):
         with Cluster(server, others, others) as cluster, Writers(cluster):
-            lost = cluster.members[0]
+            lost, _, other = cluster.members
             number = lost.number()
+            cluster.let_lead(lost)
+            other.kill()
             lost.kill()
             shutil.rmtree(lost.data)
-            for state in ("new", "existing"):
-                lost.start(state, cluster.members)
-                assert lost.process.wait(PATIENCE) == 1 and "has already been bootstrapped" in lost.log(), lost.log()[-2000:]
+            refused(lost, "new", cluster.members, "has already been bootstrapped")
+            refused(lost, "existing", cluster.members, "the other members have no leader without it")
+            other.again()
+            cluster.until("the start of the other member", other.status)
+            lost.start("existing", cluster.members)
+            cluster.until("the return of the member", lambda: cluster.ctl("get", "k", "-w", "json", endpoints=[lost], check=False))
+            # The leader now knows what the member has acknowledged, so that a second loss is found out.
+            lost.kill()
+            shutil.rmtree(lost.data)
+            refused(lost, "existing", cluster.members, "is out of range")
             cluster.members.remove(lost)
             cluster.expel(number)
             cluster.join(server, "back")

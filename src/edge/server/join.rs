@@ -4,10 +4,12 @@
 
 use std::io::{Read, Write};
 use std::net::TcpStream;
+use std::thread::sleep;
 use std::time::Duration;
 
 use serde_json::Value as Json;
 
+use crate::edge::clock::Clock;
 use crate::edge::config::discovery::Source;
 use crate::edge::config::security::Tls;
 use crate::edge::config::{Bootstrap, Config, first_address, have_same_urls};
@@ -28,6 +30,9 @@ const TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The timeout if the cluster may not exist yet.
 const TIMEOUT_OF_NEW: Duration = Duration::from_secs(1);
+
+/// How long a member that has lost its data waits for the others to elect a leader, in election timeouts.
+const ELECTIONS_AWAITED: u32 = 6;
 
 /// Finds the members of the cluster, for a member without data.
 ///
@@ -50,7 +55,12 @@ pub(super) fn discover_members(config: &mut Config, entrance: &mut Entrance) -> 
     }
     match &config.cluster.bootstrap {
         Ok(bootstrap) if bootstrap.joins => {
-            config.cluster.bootstrap = Ok(find_cluster(bootstrap.clone(), entrance.members.as_ref())?);
+            let secure = entrance.members.as_ref();
+            let found = find_cluster(bootstrap.clone(), secure)?;
+            if has_started(found.member_id, &found.members) {
+                check_return(&found, secure, config.sequencer.election)?;
+            }
+            config.cluster.bootstrap = Ok(found);
         }
         Ok(bootstrap) => check_new(bootstrap, entrance.members.as_ref())?,
         // The error is reported if a new member needs this.
@@ -66,20 +76,52 @@ pub(super) fn discover_members(config: &mut Config, entrance: &mut Entrance) -> 
 /// Returns an error if another member knows this one.
 fn check_new(bootstrap: &Bootstrap, secure: Option<&Members>) -> Result<(), StartError> {
     let found = urls_of_others(bootstrap).iter().find_map(|url| ask(url, secure, TIMEOUT_OF_NEW));
-    found.map_or(Ok(()), |(_, members)| check_unknown(bootstrap.member_id, &members))
-}
-
-/// A member says where it serves once it has started.
-fn check_unknown(member_id: u64, members: &[Member]) -> Result<(), StartError> {
-    let has_started = |member: &Member| member.id == member_id && !member.client_urls.is_empty();
-    if members.iter().any(has_started) {
-        let what = format!("member {member_id:x} has already been bootstrapped");
-        return Err(refused(
-            &what,
+    if found.is_some_and(|(_, members)| has_started(bootstrap.member_id, &members)) {
+        return Err(bootstrapped(
+            bootstrap.member_id,
             "its data is gone: remove it with `etcdctl member remove`, add it again, and start it as that says",
         ));
     }
     Ok(())
+}
+
+/// Lets a member that has lost its data return under its former id, as etcd does, but only once the others have a
+/// leader without it. It no longer knows what it has acknowledged, so its vote could elect a member that lacks
+/// acknowledged writes.
+///
+/// # Errors
+/// Returns an error if no other member leads within `ELECTIONS_AWAITED` election timeouts.
+fn check_return(found: &Bootstrap, secure: Option<&Members>, election: Duration) -> Result<(), StartError> {
+    // Only the leader knows that a lease does not exist. An empty request names the lease 0, which never does.
+    let leads = |url: &&String| {
+        let answer = request("POST", url, "/leases", secure, TIMEOUT_OF_NEW);
+        answer.is_some_and(|(head, body)| head.status == 404 && body.starts_with(b"lease not found"))
+    };
+    let until = Clock.now() + election * ELECTIONS_AWAITED;
+    while !urls_of_others(found).iter().any(leads) {
+        if Clock.now() > until {
+            return Err(bootstrapped(
+                found.member_id,
+                "its data is gone, and the other members have no leader without it: start those that are down. If they are \
+                 lost, too, continue with a survivor, as `etchd recover` says",
+            ));
+        }
+        sleep(election / 10);
+    }
+    tracing::warn!(
+        what_to_do = "if it ends with `tocommit is out of range`, start it again after `etcdctl move-leader`, or replace it",
+        "this member has lost its data, and returns under its former id"
+    );
+    Ok(())
+}
+
+/// A member says where it serves once it has started.
+fn has_started(member_id: u64, members: &[Member]) -> bool {
+    members.iter().any(|member| member.id == member_id && !member.client_urls.is_empty())
+}
+
+fn bootstrapped(member_id: u64, advice: &str) -> StartError {
+    refused(&format!("member {member_id:x} has already been bootstrapped"), advice)
 }
 
 fn urls_of_others(bootstrap: &Bootstrap) -> Vec<&String> {
@@ -105,7 +147,6 @@ fn find_cluster(bootstrap: Bootstrap, secure: Option<&Members>) -> Result<Bootst
     {
         match find_own(&bootstrap, &members) {
             Ok(member_id) => {
-                check_unknown(member_id, &members)?;
                 check_compatible(member_id, &members, secure)?;
                 return Ok(Bootstrap { cluster_id, member_id, members, ..bootstrap });
             }
@@ -168,11 +209,22 @@ fn ask(url: &str, secure: Option<&Members>, timeout: Duration) -> Option<(u64, V
 
 /// Requests a path from a member. Returns `None` unless the answer has the status 200.
 fn get(url: &str, path: &str, secure: Option<&Members>, timeout: Duration) -> Option<(Response, Vec<u8>)> {
+    request("GET", url, path, secure, timeout).filter(|(head, _)| head.status == 200)
+}
+
+/// Sends a request without a body to a member, and returns the head and the body of the answer.
+fn request(
+    method: &str,
+    url: &str,
+    path: &str,
+    secure: Option<&Members>,
+    timeout: Duration,
+) -> Option<(Response, Vec<u8>)> {
     // The functions that are called here work for Unix sockets, too.
     let mut stream = TcpStream::from(dial(url, timeout).ok()?);
     stream.set_read_timeout(Some(timeout)).ok()?;
     let (host, is_secure) = (urls::authority(url), urls::is_secure(url));
-    let request = format!("GET {path} HTTP/1.1\r\nHost: {host}\r\nConnection: close\r\n\r\n");
+    let request = format!("{method} {path} HTTP/1.1\r\nHost: {host}\r\nConnection: close\r\n\r\n");
     let mut tunnel = if is_secure { Some(secure?.connect(url).ok()?) } else { None };
     let first = tunnel.as_mut().map_or(Some(request.clone().into_bytes()), |tunnel| tunnel.records(false));
     stream.write_all(&first?).ok()?;
@@ -204,5 +256,5 @@ fn get(url: &str, path: &str, secure: Option<&Members>, timeout: Duration) -> Op
             break head.take().expect("it has come").0;
         }
     };
-    (response.status == 200).then_some((response, content))
+    Some((response, content))
 }
