@@ -84,3 +84,16 @@ fn what_is_in_use_is_refused() {
     server.connect();
     server.stop();
 }
+
+#[test]
+fn a_successor_that_shares_the_port_waits_for_the_directory() {
+    let (scratch, port) = (Scratch::new("successor"), free_port());
+    let mut command = on(&scratch.0.join("data"), port);
+    let first = Server::start_with(command.arg("--socket-reuse-port"), port);
+    let second = Server::spawn(&mut command, first.endpoint.clone());
+    second.wait_line("waiting until the server that has the data directory ends");
+    first.stop();
+    second.wait_ready();
+    second.connect();
+    second.stop();
+}

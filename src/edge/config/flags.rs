@@ -333,7 +333,7 @@ pub const FLAGS: &[Flag] = &[
         "socket-reuse-port",
         Bool,
         "false",
-        "Listen also where another process of the same user listens with this option.",
+        "Listen also where another process of the same user listens with this option, and wait for its data directory.",
     ),
     works(
         Member,

@@ -23,13 +23,13 @@ use self::threads::CoreThreads;
 use crate::edge::clock::Clock;
 use crate::edge::config::flags::{GATES, Gate};
 use crate::edge::config::{Config, Listen};
-use crate::edge::disk::{DataDirectory, Mirror, keep_etcd_out};
+use crate::edge::disk::{DataDirectory, Mirror, is_in_use, keep_etcd_out};
 use crate::edge::entrance::{self, Entrance, connections_max};
 use crate::edge::epoll::Epoll;
 use crate::edge::host::HostIo;
 use crate::edge::import;
 use crate::edge::io::Waker;
-use crate::edge::log::progress::{Progress, Unit};
+use crate::edge::log::progress::{Progress, Unit, Waiting};
 use crate::edge::net::{ListenAddress, Listener};
 use crate::edge::pick::{self, Kind, Preference};
 use crate::edge::recovery::{self, Loaded, Log, data_error, log_is_gone};
@@ -111,6 +111,9 @@ pub fn serve(config: Config) -> Result<Stop, StartError> {
     if let Some(warning) = memory::quota_warning(config.sequencer.quota_bytes, memory::measure().limit) {
         tracing::warn!("{warning}");
     }
+    if config.addresses.shares_ports {
+        await_predecessor(&config);
+    }
     let mut process = Process { config, connections_max, cpus, tokens: Cell::new(None) };
     let (mut entrance, mut loaded) = (None, None);
     if import::has_received(&process.config) {
@@ -142,6 +145,18 @@ pub fn serve(config: Config) -> Result<Stop, StartError> {
             // The thread may be pinned to one processor, which new threads would inherit.
             system::run_thread_on(&process.cpus).map_err(pin_error)?;
         }
+    }
+}
+
+/// Waits until no other server has the data directory, as etcd does. With `--socket-reuse-port` a successor is started
+/// on purpose before its predecessor stops.
+fn await_predecessor(config: &Config) {
+    const WHAT: &str = "waiting until the server that has the data directory ends";
+    if is_in_use(&config.storage.data_dir) {
+        tracing::warn!(data_dir = %config.storage.data_dir.display(), "{WHAT}");
+        let _waiting = Waiting::begin(WHAT);
+        // Each check waits for the lock for a moment.
+        while is_in_use(&config.storage.data_dir) {}
     }
 }
 
