@@ -16,6 +16,9 @@ use super::certificate;
 use super::files::Files;
 use crate::pure::credentials::pem::{self, Mistake, Wanted};
 
+/// The keys that rustls signs with. etcd also takes RSA of 1024 bits.
+const KEYS: &str = "RSA of 2048 to 8192 bits, ECDSA with P-256, P-384 or P-521, or Ed25519";
+
 /// Gives each handshake the newest certificate and key. A pair that can't be used is logged, and the last
 /// good pair stays in use. This happens for a moment whenever an operator replaces the two files.
 pub(super) struct Identity {
@@ -95,7 +98,7 @@ pub(super) fn pair(
     let key = provider
         .key_provider
         .load_private_key(key)
-        .map_err(|error| format!("tls: failed to parse private key ({error})"))?;
+        .map_err(|error| format!("tls: failed to parse private key ({error}): it has to be {KEYS}"))?;
     let public = certificate::public_key(leaf)?;
     if key.public_key().is_some_and(|known| *known != *public) {
         return Err("tls: private key does not match public key".to_owned());

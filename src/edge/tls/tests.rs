@@ -485,6 +485,7 @@ fn a_file_that_can_not_be_used_is_named_for_what_it_is() {
     let encrypted = b"-----BEGIN ENCRYPTED PRIVATE KEY-----\nAAAA\n-----END ENCRYPTED PRIVATE KEY-----\n";
     let old = b"-----BEGIN RSA PRIVATE KEY-----\nProc-Type: 4,ENCRYPTED\nDEK-Info: DES-EDE3-CBC,00\n\nAAAA\n\
         -----END RSA PRIVATE KEY-----\n";
+    let unusable = b"-----BEGIN RSA PRIVATE KEY-----\nAAAA\n-----END RSA PRIVATE KEY-----\n";
     let half = &made.key[..made.key.len() / 2];
     for (file, content, says) in [
         (
@@ -496,6 +497,7 @@ fn a_file_that_can_not_be_used_is_named_for_what_it_is() {
         ("server.key", &key, "tls: failed to find any PEM data in key input: the file is a key in DER"),
         ("server.key", &made.certificate, "tls: found a certificate rather than a key"),
         ("server.key", half, "damaged or cut short"),
+        ("server.key", unusable, "it has to be RSA of 2048 to 8192 bits"),
         ("server.key", b"", "the file is empty"),
         ("server.pem", made.der().as_ref(), "in certificate input: the file is a certificate in DER"),
         ("server.pem", &made.key, "did find a private key; PEM inputs may have been switched"),
