@@ -841,11 +841,13 @@ def absence(server, megabytes=300):
 
 def probes(server, megabytes=120):
     """A member that gets a large snapshot restarts with it within the same process. Probes have to find it alive
-    meanwhile.
+    meanwhile, and what an operator has set stays.
     """
     with Cluster(server, server, server) as cluster:
         leader = cluster.await_leader()
         late = next(member for member in cluster.members if member is not leader)
+        settings = [server, "set", "--endpoints", late.client]
+        subprocess.run([*settings, "quota-backend-bytes=3GiB"], check=True, capture_output=True)
         late.process.send_signal(signal.SIGSTOP)
         fill(leader, megabytes)
         # The leader keeps its log for a silent member for up to two election timeouts, and drops it with the next write.
@@ -869,6 +871,7 @@ def probes(server, megabytes=120):
             cluster.until("its return", lambda: revision(late) >= due > 0)
         print(f"{len(times)} probes, {len(failed)} failed, the longest took {max(times) * 1e3:.0f} ms", flush=True)
         assert "took the state of another member" in late.log(), "it got the log"
+        assert f"quota-backend-bytes={3 << 30}" in subprocess.check_output(settings, text=True)
         refused = [failure for failure in failed if isinstance(getattr(failure[1], "reason", None), ConnectionRefusedError)]
         # A few requests may arrive exactly when the old server closes its connections, or when the new one takes over.
         assert not refused and len(failed) < 3, f"{failed[0]} to {failed[-1]}"

@@ -59,8 +59,15 @@ struct Process {
     connections_max: u64,
     /// The processors for the cores, if they are to be pinned.
     cpus: Vec<usize>,
-    /// The simple tokens of the last run, until the next one takes them.
-    tokens: Cell<Option<Box<node::KeptTokens>>>,
+    /// What the last run has left, until the next one takes it.
+    unsaved: Cell<Option<Box<Unsaved>>>,
+}
+
+/// What a member has only in memory, and must not lose by a restart that no operator has asked for.
+struct Unsaved {
+    tokens: node::KeptTokens,
+    /// They differ from the flags after `etchd set`.
+    settings: node::Settings,
 }
 
 /// How a run of the member has ended.
@@ -76,7 +83,7 @@ struct Kept {
     listeners: Vec<Listener>,
     /// The received state, if it was already read.
     loaded: Option<Loaded>,
-    tokens: Box<node::KeptTokens>,
+    unsaved: Box<Unsaved>,
 }
 
 /// Runs a server until it is told to stop.
@@ -114,7 +121,7 @@ pub fn serve(config: Config) -> Result<Stop, StartError> {
     if config.addresses.shares_ports {
         await_predecessor(&config);
     }
-    let mut process = Process { config, connections_max, cpus, tokens: Cell::new(None) };
+    let mut process = Process { config, connections_max, cpus, unsaved: Cell::new(None) };
     let (mut entrance, mut loaded) = (None, None);
     if import::has_received(&process.config) {
         // Reading a large state takes long, so clients are told the reason.
@@ -132,7 +139,7 @@ pub fn serve(config: Config) -> Result<Stop, StartError> {
                     return Ok(Stop::Signal(signal));
                 }
                 loaded = kept.loaded;
-                process.tokens.set(Some(kept.tokens));
+                process.unsaved.set(Some(kept.unsaved));
                 entrance = Some(Entrance::go_on(
                     &process.config,
                     connections_max,
@@ -238,7 +245,7 @@ fn serve_by<I: HostIo>(
     let io = I::set_up(Some(data)).map_err(|error| StartError::SetUp(kind, error))?;
     announce::io(kind, &io.fast_paths());
     let opened = entrance.take().expect("it was opened above");
-    run_member(config, log, io, threads, opened, cpus.first().copied(), process.tokens.take())
+    run_member(config, log, io, threads, opened, cpus.first().copied(), process.unsaved.take())
 }
 
 /// The processors for the cores, if the threads are to be pinned. There must be at least as many processors
@@ -346,7 +353,7 @@ fn run_member<I: HostIo>(
     threads: CoreThreads,
     entrance: Entrance,
     cpu: Option<usize>,
-    tokens: Option<Box<node::KeptTokens>>,
+    unsaved: Option<Box<Unsaved>>,
 ) -> Result<Ended, StartError> {
     let secure = entrance.handshakes(&config)?;
     let Entrance { mut listeners, members, jwt, connections_max, kept, monitoring, refusing, .. } = entrance;
@@ -363,7 +370,7 @@ fn run_member<I: HostIo>(
     let node_config = config.sequencer.node(node::Config {
         name: config.cluster.name.clone(),
         client_urls: config.addresses.advertise_client_urls.clone(),
-        settings: config.settings(),
+        settings: unsaved.as_ref().map_or(config.settings(), |unsaved| unsaved.settings),
         token_ttl: config.credentials.token_ttl,
         ..node::Config::standard(identity.member_id)
     });
@@ -374,8 +381,8 @@ fn run_member<I: HostIo>(
     let (mut core, others) = threads.assign(io, parts);
     core.sequencer().node.set_policy(config.sequencer.policy(has_data, leaves_others));
     core.sequencer().memory = Some(memory::Gauge::default());
-    if let Some(tokens) = tokens {
-        core.sequencer().node.keep_tokens(*tokens);
+    if let Some(unsaved) = unsaved {
+        core.sequencer().node.keep_tokens(unsaved.tokens);
     }
     let waker = core.io().waker();
     let loaded = Rc::new(Cell::new(None));
@@ -543,12 +550,14 @@ fn ended<I: HostIo>(
     Ended::Stopped(match stopped {
         Stopped::Restored => {
             listeners.extend(core.io().take_listeners());
-            let tokens = Box::new(core.sequencer().node.take_tokens());
+            let node = &mut core.sequencer().node;
+            let unsaved =
+                Box::new(Unsaved { tokens: node.take_tokens(), settings: *node.status().settings() });
             drop(core);
             for other in others {
                 other.join().expect("a core's thread that panics ends the process");
             }
-            return Ended::Restored(Kept { listeners, loaded: loaded.take(), tokens });
+            return Ended::Restored(Kept { listeners, loaded: loaded.take(), unsaved });
         }
         Stopped::Asked => signals::received().map_or(Stop::Finished, Stop::Signal),
         Stopped::Removed => {
