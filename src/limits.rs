@@ -876,8 +876,8 @@ pub mod peers {
     pub const URLS_MAX: usize = 16;
     /// Bytes of an incoming snapshot that are not written to disk yet. While there are more, reading pauses.
     pub const SNAPSHOT_BYTES_AHEAD: usize = 4 << 20;
-    /// Snapshots that a member refuses at their beginning after one did not fit, as long as its disk has too little
-    /// room for that one. They take about half a minute. The next one is received, because the store may have shrunk.
+    /// Snapshots that a member refuses at their beginning after one did not fit, as long as its disk or its memory has
+    /// too little room for that one. They take about half a minute. The next one is received, because the store may have shrunk.
     pub const SNAPSHOTS_REFUSED_UNSEEN_MAX: u32 = 12;
     /// Seconds for which a snapshot may make no progress, its last sync included. After that it is given up
     /// and started again.

@@ -5,6 +5,8 @@ use std::io::{self, Write};
 use std::os::fd::AsFd;
 use std::os::unix::fs::{DirBuilderExt, symlink};
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use super::directory::{no_space, read_note, sync_directory, sync_parent, write_note};
 use super::layout::{MEMBER, RECEIVED, RECEIVED_MARK as MARK, home};
@@ -25,11 +27,17 @@ pub(crate) struct ReceivedFiles {
     folder: PathBuf,
     /// Where earlier releases look for the folder.
     former: PathBuf,
+    /// The limit of memory that was too low for the last database, or 0.
+    outgrown: Arc<AtomicU64>,
 }
 
 impl ReceivedFiles {
     pub(crate) fn new(data_dir: &Path) -> ReceivedFiles {
-        ReceivedFiles { folder: home(data_dir).join(RECEIVED), former: data_dir.join(RECEIVED) }
+        ReceivedFiles {
+            folder: home(data_dir).join(RECEIVED),
+            former: data_dir.join(RECEIVED),
+            outgrown: Arc::default(),
+        }
     }
 
     /// Returns the path of the folder.
@@ -54,6 +62,12 @@ impl ReceivedFiles {
 
     fn begin(&self, expected_bytes: u64) -> io::Result<()> {
         self.remove()?;
+        if expected_bytes > 0 && memory::measure().limit <= self.outgrown.load(Ordering::Relaxed) {
+            return Err(io::Error::new(
+                io::ErrorKind::OutOfMemory,
+                "the last state did not fit into the memory",
+            ));
+        }
         DirBuilder::new().mode(0o700).create(&self.folder)?;
         // The database is there twice while it is imported.
         self.require_room(&File::create(self.database())?, 2 * expected_bytes)
@@ -71,7 +85,10 @@ impl ReceivedFiles {
     fn sync(&self) -> io::Result<()> {
         let file = File::open(self.database())?;
         self.require_room(&file, file.metadata()?.len())?;
-        if let Err(error) = check_memory(&file, memory::measure().limit) {
+        let limit = memory::measure().limit;
+        let checked = check_memory(&file, limit);
+        self.outgrown.store(if checked.is_err() { limit } else { 0 }, Ordering::Relaxed);
+        if let Err(error) = checked {
             self.remove()?;
             return Err(error);
         }
@@ -159,6 +176,18 @@ mod tests {
             (check(database.len() / 2), check(database.len() * 2)),
             (Err(io::ErrorKind::OutOfMemory), Ok(()))
         );
+    }
+
+    #[test]
+    fn after_a_state_beyond_the_memory_the_next_is_refused_unseen_until_the_limit_rises() {
+        let scratch = Scratch::new("received");
+        fs::create_dir(scratch.0.join(MEMBER)).expect("makes a folder");
+        let (received, limit) = (ReceivedFiles::new(&scratch.0), memory::measure().limit);
+        let begins = |outgrown, expected_bytes| {
+            received.outgrown.store(outgrown, Ordering::Relaxed);
+            received.begin(expected_bytes).is_ok()
+        };
+        assert_eq!([begins(limit, 1), begins(limit, 0), begins(limit - 1, 1)], [false, true, true]);
     }
 
     #[test]

@@ -49,7 +49,7 @@ pub struct Receiver {
     /// Bytes of the current database that have come.
     bytes: u64,
     /// Bytes that the last database had at least when it could not be kept, and the number of further ones that are
-    /// expected to have as many. They are refused at their beginning if the disk has too little room.
+    /// expected to have as many. They are refused at their beginning if there is still too little room.
     too_large: (u64, u32),
 }
 
