@@ -13,6 +13,9 @@ pub mod request {
     /// Bytes of a marshalled log entry, the default of `--max-request-bytes`. A larger request is refused
     /// with `etcdserver: request is too large`.
     pub const REQUEST_BYTES_MAX_DEFAULT: usize = 1_572_864;
+    /// The greatest value of that flag that has an effect, because members of etcd and of etchd take no message of more than
+    /// 512 MiB from each other.
+    pub const REQUEST_BYTES_MAX: usize = 500 << 20;
     /// Bytes that etcd adds to `--max-request-bytes` to get the limit of a gRPC message. A longer message is
     /// refused with ResourceExhausted.
     pub const ENVELOPE_BYTES: usize = 512 * 1024;
@@ -36,20 +39,18 @@ pub mod request {
     pub const PROPOSAL_BYTES_OUTSTANDING_MAX: usize = 64 << 20;
 }
 
-/// Bounds on the memory that one connection may make the server hold, by purpose (`wire::h2::account`). Three
+/// Bounds on the memory that one connection may make the server hold, by purpose (`wire::h2::account`). Some
 /// purposes are bounded elsewhere: streams by their number, requests that wait to be handled by the
 /// connection's window, and watches by bounds of their own.
+///
+/// Incomplete messages and the metadata of gRPC are bounded only by `SHARD_HELD_BYTES_MAX` and `--client-max-bytes`. A client
+/// that interleaves thousands of large puts sends the head and a stream's window of each before the first one is complete.
+/// Flow control cannot make it finish one put after the other: the connection's window is shared by all streams, and closing
+/// it would also stop the puts that could finish.
 pub mod account {
-    /// Bytes of messages that are still incomplete, and of input on streams whose requests wait. When a
-    /// stream would exceed the bound, it is reset, with REFUSED_STREAM if nothing has been done for it.
-    ///
-    /// This bound is far larger than the others because a client that interleaves 2,000 large puts sends up
-    /// to a stream's window of each before the first one is complete. Flow control cannot make the client
-    /// finish one put after the other: the connection's window is shared by all streams, and closing it would
-    /// also stop the puts that could finish. Many connections of this kind reach `SHARD_HELD_BYTES_MAX`.
-    pub const MESSAGES_BYTES_MAX: usize = 160 << 20;
-    /// Bytes of requests' metadata, and of complete messages that wait for the end of their requests. A
-    /// stream that would exceed the bound is reset as above.
+    /// Bytes of the heads of waiting requests over HTTP/2 that are no gRPC, where a short header block can stand for a
+    /// megabyte, and of complete messages that wait for the end of their requests. A stream that exceeds the bound together
+    /// with others is reset with REFUSED_STREAM.
     pub const REQUESTS_BYTES_MAX: usize = 3 << 20;
     /// Bytes of unfinished requests that a connection may hold although its client is over `--client-max-bytes`, so that
     /// keepalives, logins and an operator's commands may arrive in parts. Beyond them, a request that grows is refused.
@@ -60,7 +61,8 @@ pub mod account {
     /// count in addition.
     pub const WATCH_BYTES: usize = 256;
     /// Bytes of answers that wait to be sent. Most of a long answer lies in the key space and is not counted.
-    /// While more wait, the connection's next requests wait.
+    /// While more wait, the connection's next requests wait. Answers on streams that the client has paused count
+    /// for `STALLED_SEND_BYTES_MAX` instead, unless the shard or the client is short of memory.
     ///
     /// Long answers that are being made may keep half as much for references to records and for their
     /// requests; a single answer may keep more if the key space makes it that long. When they keep more, the
@@ -140,9 +142,10 @@ pub mod http2 {
     /// So a client may start any number of them.
     pub const LONG_MESSAGE_BYTES_AT_ONCE: usize = 4 << 20;
     /// Milliseconds for which a client may send nothing of the admitted messages while others wait. After that
-    /// its connection admits twice as many bytes, and allows twice as long a pause. All messages are admitted once
-    /// the bytes have reached `MESSAGES_BYTES_MAX`, which takes less than two seconds.
+    /// its connection admits twice as many bytes, and allows twice as long a pause.
     pub const LONG_MESSAGE_PAUSE_MILLISECONDS: u64 = 25;
+    /// Such doublings after which all messages are admitted. Their pauses take less than two seconds.
+    pub const LONG_MESSAGE_DOUBLINGS_MAX: u32 = 6;
     /// Control replies (acknowledgements of PING and SETTINGS, RST_STREAM) that wait to be sent. More of them
     /// close the connection.
     pub const CONTROL_REPLIES_MAX: usize = 256;
@@ -154,7 +157,8 @@ pub mod http2 {
     /// that its client does not read could silence all the others.
     pub const STREAM_SEND_BYTES_MIN: usize = 4 * 1024;
     /// Bytes of answers that may be queued on a connection when all but `CONNECTION_SEND_BYTES_MAX` of them
-    /// wait for the windows of their own streams. When there are more, the connection's next requests wait.
+    /// wait for the windows of their own streams. They are enough for 20 paused RangeStreams with their longest
+    /// messages. When there are more, the connection's next requests wait.
     pub const STALLED_SEND_BYTES_MAX: usize = 64 << 20;
     /// Bytes of frames that are ready to be sent and wait for no window (heads, trailers, control frames).
     /// More of them close the connection. From a quarter of this on the session takes no input.
@@ -261,11 +265,6 @@ pub mod http2 {
     const _: () = assert!(DIRECT_OUTPUT_BYTES_MAX + FRAME_BYTES_MAX < OUTPUT_BYTES_MAX / 4);
     // A status grows to three times its length by percent-encoding, and has to fit into one HEADERS frame.
     const _: () = assert!(3 * STATUS_TEXT_BYTES_MAX + 1_024 <= FRAME_BYTES_MAX);
-    // One complete message fits beside the beginnings of messages on all streams.
-    const _: () = assert!(
-        LONG_MESSAGE_BYTES_AT_ONCE + super::request::REQUEST_BYTES_MAX_DEFAULT
-            <= super::account::MESSAGES_BYTES_MAX / 2
-    );
     const _: () = assert!(COPIED_PIECE_BYTES_MAX < FRAME_BYTES_MAX);
 }
 
@@ -459,6 +458,10 @@ pub mod watch {
     /// Bytes that each watch of the stream adds to that, up to `STREAM_QUEUE_BYTES_MAX`, because each watch
     /// has to catch up separately.
     pub const STALLED_QUEUE_BYTES_PER_WATCH: usize = 4 * 1024;
+    /// Responses that such a stream may queue although they take more bytes, as in etcd, so that a compaction does not
+    /// cancel a watch whose client has paused for a moment. Only the first half of `QUEUES_BYTES_MAX` is for these, and a
+    /// stream may have half of what is left of it, which is 10 MiB for a single one.
+    pub const STALLED_QUEUE_MESSAGES: usize = 128;
     /// Bytes queued on all watch streams of a shard. Each stream whose client does not read may queue at most
     /// a part of what is left, so it may queue less the fuller the queues are. When nothing is left,
     /// only an empty queue takes another message.
@@ -766,7 +769,12 @@ pub mod shard {
     /// messages are reset when they add to them, and HTTP/1 bodies are refused with 503. Stalled clients are
     /// disconnected sooner, also those that do not finish their requests. The other connections are served as
     /// always; together they hold at most half as much again.
+    ///
+    /// The bound is lower for a process with little memory, and higher if one request needs that
+    /// (`front::Config::held_bytes_max`).
     pub const SHARD_HELD_BYTES_MAX: usize = 512 << 20;
+    /// The sessions of a shard may hold at most one in this many bytes of the memory that the process may have.
+    pub const SHARD_HELD_MEMORY_DIVISOR: u64 = 2;
     /// Seconds for which a client may take nothing while the shard's sessions hold more
     /// than `SHARD_HELD_BYTES_MAX`. After that it is disconnected; a watch can then resume at its revision. While there
     /// is memory, a client may pause for any time, as with etcd.
@@ -884,7 +892,7 @@ pub mod peers {
     pub const SNAPSHOT_STALLED_SECONDS: u64 = 300;
 
     // Whatever a client can send fits into a message with the one entry that is made of it.
-    const _: () = assert!(super::account::MESSAGES_BYTES_MAX + (1 << 20) < FRAME_BYTES_MAX);
+    const _: () = assert!(super::request::REQUEST_BYTES_MAX + (1 << 20) < FRAME_BYTES_MAX);
     const _: () = assert!(3 * LINK_HEARTBEAT_MILLISECONDS <= 1_000 * SILENCE_SECONDS);
     const _: () = assert!(CALL_IDLE_SECONDS < SILENCE_SECONDS);
     // After a loss, the leader may send a second window behind the first one.

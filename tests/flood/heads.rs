@@ -1,8 +1,9 @@
 //! Floods of header blocks: endless ones, compression bombs, and blocks that the server refuses.
 
+use etchd::limits::http2::STREAMS_LIVE_MAX;
 use etchd::pure::wire::h2::frame::{flag, kind};
 
-use super::hostile::{Attack, flood, head};
+use super::hostile::{Attack, GROWTH_BYTES_MAX, flood, head};
 use crate::crash::client::path;
 
 /// CVE-2023-45288, CVE-2024-27316: a header block without an end.
@@ -98,12 +99,12 @@ fn a_table_that_churns() {
     });
 }
 
-/// Many open requests with as much metadata as a request can have. The connection keeps the metadata of
-/// waiting requests up to its bound.
+/// Many open requests, each with a long token of its own. The connection keeps one for each stream that it may have.
 #[test]
 fn large_metadata_on_requests_that_wait() {
     let mut number = 0_u64;
-    flood("metadata", &Attack::beyond("kept_bytes"), |wire| {
+    let growth_bytes_max = 2_000 * STREAMS_LIVE_MAX as u64 + GROWTH_BYTES_MAX;
+    flood("metadata", &Attack { growth_bytes_max, ..Attack::beyond("streams") }, |wire| {
         number += 1;
         let token = format!("{number:02000}");
         wire.call(path::PUT, &[("token", &token)]);

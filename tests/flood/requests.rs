@@ -5,6 +5,7 @@ use std::net::TcpStream;
 use std::sync::mpsc;
 
 use bytes::Bytes;
+use etchd::limits;
 use etchd::pure::api::codec::encode;
 use etchd::pure::api::requests::{WatchCancelRequest, WatchCreateRequest, WatchRequest};
 use etchd::pure::wire::grpc::message::Assembler;
@@ -80,17 +81,15 @@ fn streams_that_wait() {
     });
 }
 
-/// Half a message on each of many streams.
+/// The beginning of a message on each of many streams, as in a burst of large puts. Only the shard's bound refuses those.
 #[test]
 fn half_messages() {
-    let half = vec![b'h'; 16_000];
-    // `limits::account::MESSAGES_BYTES_MAX` explains why this bound is larger.
-    let attack = Attack { growth_bytes_max: (160 << 20) + GROWTH_BYTES_MAX, ..Attack::beyond("kept_bytes") };
-    flood("half-messages", &attack, |wire| {
+    let part = vec![b'h'; 16_000];
+    let growth_bytes_max = limits::shard::SHARD_HELD_BYTES_MAX as u64 + GROWTH_BYTES_MAX;
+    flood("half-messages", &Attack { growth_bytes_max, ..Attack::beyond("memory") }, |wire| {
         let stream = wire.call(path::PUT, &[]);
-        let mut body = vec![0, 0, 16, 0, 0];
-        body.extend_from_slice(&half);
-        wire.raw(kind::DATA, 0, stream, &body);
+        wire.raw(kind::DATA, 0, stream, &[0, 0, 16, 0, 0]);
+        (0..4).for_each(|_| wire.raw(kind::DATA, 0, stream, &part));
     });
 }
 

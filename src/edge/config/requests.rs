@@ -7,7 +7,7 @@ use super::access;
 use super::error::Findings;
 use super::options::{Notice, Options};
 use crate::limits::http2::HTTP_BODY_BYTES_MAX;
-use crate::limits::request::ENVELOPE_BYTES;
+use crate::limits::request::{ENVELOPE_BYTES, REQUEST_BYTES_MAX};
 use crate::pure::front::{self, Access};
 use crate::pure::node::AccessLogSettings;
 use crate::pure::session::PingPolicy;
@@ -91,7 +91,7 @@ impl Requests {
         Requests {
             limits: Limits {
                 txn_ops_max: saturate(options.uint("max-txn-ops")),
-                request_bytes_max: saturate(request_bytes),
+                request_bytes_max: saturate(request_bytes).min(REQUEST_BYTES_MAX),
                 concurrent_streams_max: access::concurrent_streams_max(options, &mut found.notices),
             },
             keepalive: keepalive(options),

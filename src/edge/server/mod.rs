@@ -621,6 +621,7 @@ fn front_config(
         leaderless_max: limits::raft::LEADERLESS_ELECTIONS_MAX * config.sequencer.election,
         jwt,
         bcrypt_cost: config.credentials.bcrypt_cost,
+        memory_limit: memory::measure().limit,
         ..standard
     })
 }

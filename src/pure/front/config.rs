@@ -67,6 +67,8 @@ pub struct Config {
     pub ids: RequestIds,
     /// The number of connections for which the shard has descriptors. Near it, silent ones are closed.
     pub connections_max: usize,
+    /// The bytes of memory that the process may have.
+    pub memory_limit: u64,
 }
 
 impl Config {
@@ -105,7 +107,16 @@ impl Config {
             seed: seeds.next_u64(),
             ids,
             connections_max: usize::MAX,
+            memory_limit: u64::MAX,
         }
+    }
+
+    /// The bytes that the sessions of a shard may hold: `SHARD_HELD_BYTES_MAX`, or less in a small container, but always
+    /// enough for the longest request.
+    pub fn held_bytes_max(&self) -> usize {
+        let part = self.memory_limit / limits::shard::SHARD_HELD_MEMORY_DIVISOR;
+        let most = limits::shard::SHARD_HELD_BYTES_MAX.min(usize::try_from(part).unwrap_or(usize::MAX));
+        most.max(self.session.http_body_bytes_max)
     }
 }
 

@@ -33,7 +33,7 @@ use crate::pure::apply::Outcome;
 use crate::pure::credentials::JobQueue;
 use crate::pure::mvcc::Version;
 use crate::pure::node::{Ask, Proposal, Refusal, Reply, View};
-use crate::pure::session::{HttpRequest, StreamId};
+use crate::pure::session::{HttpRequest, Pressure, StreamId};
 use crate::pure::usage::{Held, Holding};
 use crate::stdx::slab::Key;
 use crate::stdx::time::Monotonic;
@@ -190,6 +190,18 @@ impl Context {
         let Some(call) = first.and_then(|key| self.calls.get(*key)) else { return false };
         let weight = if is_made_in_one_piece(call.origin.rpc) { LONG_ANSWERS_MAX } else { 1 };
         connection.may_make(weight)
+    }
+
+    /// Tells a connection's session whether the shard or its client is short of memory. `shared` is
+    /// `Connections::shared_bytes`.
+    #[inline]
+    pub(super) fn set_pressure(&self, connection: &mut Connection, shared: Option<usize>, view: &View) {
+        let share = shared.map(|bytes| bytes / self.shares.parts_of_memory(connection.client));
+        let excess = |most| connection.memory.client().held(Held::Bytes).saturating_sub(most) as usize;
+        connection.session.set_pressure(Pressure {
+            is_shard_full: share.is_some_and(|share| connection.held_bytes > share),
+            client_excess: view.settings.client_limits.bytes.map_or(0, excess),
+        });
     }
 
     /// Notes what a connection has used, the bounds that it has reached, and whether its events have to wait for the next turn.

@@ -11,6 +11,7 @@ use super::config::Serves;
 use super::connections::connection::Connection;
 use super::context::HttpOrigin;
 use super::leaderless::Leaderless;
+use super::overtaking;
 use super::request::{Client, Request, Responder};
 use super::run;
 use super::services::{self, Handler, lease};
@@ -46,6 +47,9 @@ pub(super) fn take(client: &mut Client<'_>, now: Monotonic) {
             None => break,
         }
     }
+    if client.view.leader == 0 {
+        take_overtaking(client, now);
+    }
     let units = client.context.input.end_part();
     client.context.shares.worked(owner, units);
     // A request may have given the connection to another client.
@@ -54,6 +58,23 @@ pub(super) fn take(client: &mut Client<'_>, now: Monotonic) {
     let connection = &mut *client.connection;
     if connection.session.is_closed() && connection.linger_until.is_none() {
         connection.linger_until = Some(now + Duration::from_secs(limits::http2::LINGER_SECONDS));
+    }
+}
+
+/// Handles a few events that overtake waiting calls. The next ones follow when the answers have been sent. Calls that have
+/// ended do not count, because nothing is sent for them.
+#[cold]
+fn take_overtaking(client: &mut Client<'_>, now: Monotonic) {
+    let mut left = limits::shares::URGENT_EVENTS_MAX;
+    while left > 0
+        && let Some(event) = overtaking::poll(client, now)
+    {
+        left -= u32::from(!matches!(
+            event,
+            SessionEvent::Cancelled { .. } | SessionEvent::DeadlineExceeded { .. }
+        ));
+        client.context.input.work.charge(cost_of(&event));
+        handle(client, event);
     }
 }
 
@@ -92,6 +113,7 @@ fn cost_of(event: &SessionEvent) -> u32 {
     limits::slice::EVENT_UNITS + (bytes / limits::response::BYTES_PER_UNIT) as u32
 }
 
+#[inline(always)]
 fn handle(client: &mut Client<'_>, event: SessionEvent) {
     match event {
         SessionEvent::Call { stream, route, meta, message } => {

@@ -30,6 +30,7 @@ mod gateway;
 mod identity;
 mod leaderless;
 mod meter;
+mod overtaking;
 mod pace;
 mod reads;
 mod request;
@@ -58,9 +59,9 @@ use crate::limits;
 use crate::pure::api::status::{self, Status};
 use crate::pure::credentials::{CredentialJob, CredentialResult};
 use crate::pure::node::{FromSequencer, Refusal, ToSequencer, View};
-use crate::pure::session::{Bound, HttpRequest, Pressure, Transmit};
+use crate::pure::session::{Bound, HttpRequest, Transmit};
 use crate::pure::types::Revision;
-use crate::pure::usage::{Held, LogLoad, ProcessorWaits};
+use crate::pure::usage::{LogLoad, ProcessorWaits};
 use crate::pure::watch;
 use crate::pure::wire::otlp::Span;
 use crate::stdx::slab::Key;
@@ -135,6 +136,7 @@ impl Front {
     pub fn new(config: Config) -> Front {
         let mut connections = Connections::default();
         connections.set_live_max(config.connections_max);
+        connections.set_held_bytes_max(config.held_bytes_max());
         Front {
             context: Context::new(config),
             connections,
@@ -217,8 +219,10 @@ impl Front {
             let Context { input, shares, sequencer, .. } = &mut self.context;
             let may_go = |client| shares.has_room(client, sequencer) && shares.units_left(client) > 0;
             let Some(key) = input.poll(may_go) else { break };
+            let shared = self.connections.shared_bytes();
             self.visit(key, |context, connection| {
-                connection.is_in_input = false;
+                (connection.is_in_input, connection.is_read_ahead) = (false, false);
+                context.set_pressure(connection, shared, view);
                 events::take(&mut Client { context, connection, view }, now);
             });
         }
@@ -349,12 +353,7 @@ impl Front {
         self.visit(key, |context, connection| {
             connection.received_bytes += bytes.len() as u64;
             connection.received_at = now;
-            let share = shared.map(|bytes| bytes / context.shares.parts_of_memory(connection.client));
-            let excess = |most| connection.memory.client().held(Held::Bytes).saturating_sub(most) as usize;
-            connection.session.set_pressure(Pressure {
-                is_shard_full: share.is_some_and(|share| connection.held_bytes > share),
-                client_excess: view.settings.client_limits.bytes.map_or(0, excess),
-            });
+            context.set_pressure(connection, shared, view);
             connection.session.handle_bytes(now, bytes);
             services::kv::get_ahead(&connection.session, &view.kv, &mut context.found_ahead);
             events::take(&mut Client { context, connection, view }, now);
@@ -385,8 +384,13 @@ impl Front {
     /// Handles the end of a send.
     pub fn handle_sent(&mut self, key: Key, view: &View, now: Monotonic) {
         self.set_time(now);
+        let shared = self.connections.shared_bytes();
         self.visit(key, |context, connection| {
             connection.is_sending = false;
+            // Below this bound the pressure holds no call back.
+            if connection.held_bytes > limits::account::ANSWERS_BYTES_MAX {
+                context.set_pressure(connection, shared, view);
+            }
             context.access_log.complete(connection, false, now);
             // There may be room for more answers, and for events that were held back.
             events::take(&mut Client { context, connection, view }, now);

@@ -27,6 +27,7 @@ use crate::stdx::work::Step;
 use crate::testing::request;
 
 mod admission;
+mod blocking;
 mod contests;
 mod early_reads;
 mod entrances;
@@ -64,6 +65,7 @@ fn config() -> Config {
         seed: 1,
         ids: RequestIds::new(2, 0),
         connections_max: usize::MAX,
+        memory_limit: u64::MAX,
     }
 }
 
@@ -405,6 +407,20 @@ fn connections_that_hold_much_pay_when_memory_is_short() {
     assert_eq!((world.resets(good), answers), (vec![], 2), "no request of it was refused");
 }
 
+#[test]
+fn the_bound_of_a_shard_fits_its_container_and_its_longest_request() {
+    for (limit_mib, body_mib, held_mib) in [(4_096, 4, 512), (128, 4, 64), (4_096, 800, 800)] {
+        let mut config = Config { memory_limit: limit_mib << 20, ..config() };
+        config.session.http_body_bytes_max = body_mib << 20;
+        assert_eq!(config.held_bytes_max(), held_mib << 20);
+    }
+    let mut world =
+        World { front: Front::new(Config { memory_limit: 16 << 20, ..config() }), ..World::new(0) };
+    let client = world.connect();
+    (0..400).for_each(|put| world.send(client, &half_put(1 + 2 * put)));
+    assert!(world.reached(Bound::Memory) > 0 && world.front.gauges().held_bytes < 9 << 20);
+}
+
 /// A client that sends something now and then is not disconnected because of its incomplete requests.
 #[test]
 fn a_client_that_sends_something_is_not_stalled() {
@@ -554,6 +570,7 @@ fn stalled_watch_streams_hold_their_bound_and_miss_nothing() {
     }
     let each = limits::watch::STALLED_QUEUE_BYTES + limits::watch::STALLED_QUEUE_BYTES_PER_WATCH;
     let message_bytes = 512;
+    let in_hub = each.max(limits::watch::STALLED_QUEUE_MESSAGES * message_bytes);
     for number in 0..PUTS {
         store.put(b"hot", format!("{number:0256}").as_bytes(), 0);
         store.end_txn();
@@ -561,7 +578,7 @@ fn stalled_watch_streams_hold_their_bound_and_miss_nothing() {
         while turn(&mut front, &view_now, now) {}
         take_sent(&mut front, &view_now, now, &mut received);
         let queues = front.queues();
-        assert!(queues.watch_bytes <= each, "{} bytes of a stream in the hub", queues.watch_bytes);
+        assert!(queues.watch_bytes <= in_hub, "{} bytes of a stream in the hub", queues.watch_bytes);
         let copies = STREAMS as usize * (each / 2 / REFILL_PARTS + message_bytes);
         let unsent = queues.session.unsent_bytes;
         assert!(unsent <= copies, "{unsent} bytes in the session, {copies} are allowed");

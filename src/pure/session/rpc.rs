@@ -28,6 +28,7 @@ use crate::stdx::time::Monotonic;
 mod answers;
 mod http;
 mod long;
+mod overtaking;
 
 /// The requests of one connection.
 #[derive(Debug)]
@@ -37,8 +38,10 @@ pub(super) struct Rpc {
     deadlines: Deadlines,
     /// The events that the driver has not taken yet.
     events: VecDeque<Pending>,
-    /// Requests that wait until the client has read answers.
+    /// Requests that wait until the client has read answers, or that others have overtaken.
     held_calls: VecDeque<Pending>,
+    /// The number of those, from the first on, that are known not to overtake.
+    held_in_order: usize,
     /// True if some of these events may belong to streams that have ended.
     has_dead_events: bool,
     /// Input that was received while none was parsed.
@@ -136,7 +139,7 @@ struct Rare {
 }
 
 impl Call {
-    /// The bytes that the request holds of [`MemoryPurpose::Messages`].
+    /// The bytes that the request holds of [`MemoryPurpose::Messages`], besides its metadata.
     fn message_bytes(&self) -> usize {
         let rare = self.rare.as_ref().map_or(0, |rare| {
             rare.held_input.capacity() + rare.http.as_ref().map_or(0, |http| http.message_bytes())
@@ -146,12 +149,11 @@ impl Call {
 
     /// The bytes that the request holds of [`MemoryPurpose::Requests`].
     fn request_bytes(&self) -> usize {
-        let rare = self.rare.as_ref().map_or(0, |rare| {
+        self.rare.as_ref().map_or(0, |rare| {
             rare.subtype.len()
                 + rare.message.as_ref().map_or(0, |message| message.bytes.len())
                 + rare.http.as_ref().map_or(0, |http| http.request_bytes())
-        });
-        self.meta.text_bytes() + rare
+        })
     }
 
     fn subtype(&self) -> &[u8] {
@@ -186,6 +188,7 @@ impl Rpc {
             deadlines: Deadlines::default(),
             events: VecDeque::new(),
             held_calls: VecDeque::new(),
+            held_in_order: 0,
             has_dead_events: false,
             unread: VecDeque::new(),
             message_bytes_max: config.message_bytes_max,
@@ -259,6 +262,7 @@ impl Rpc {
         if !are_many || !mem::take(&mut self.has_dead_events) {
             return;
         }
+        self.held_in_order = 0;
         let Rpc { connection, events, held_calls, .. } = self;
         for queue in [events, held_calls] {
             queue.retain(|pending| {
@@ -313,11 +317,19 @@ impl Rpc {
             .min()
     }
 
-    pub(super) fn poll_event(&mut self) -> Option<SessionEvent> {
+    #[inline]
+    fn poll_room(&mut self) -> Option<StreamId> {
         while let Some(stream) = self.connection.poll_room() {
             if self.pass_room(stream) {
-                return Some(SessionEvent::Room { stream });
+                return Some(stream);
             }
+        }
+        None
+    }
+
+    pub(super) fn poll_event(&mut self) -> Option<SessionEvent> {
+        if let Some(stream) = self.poll_room() {
+            return Some(SessionEvent::Room { stream });
         }
         if self.delayed_until.is_some() && !self.connection.is_closed() {
             return None;
@@ -326,7 +338,10 @@ impl Rpc {
         loop {
             let held = if takes_calls { pop(&mut self.held_calls) } else { None };
             let pending = match held {
-                Some(pending) => pending,
+                Some(pending) => {
+                    self.held_in_order = self.held_in_order.saturating_sub(1);
+                    pending
+                }
                 None => pop(&mut self.events)?,
             };
             if !takes_calls && matches!(pending.what, What::Call | What::Http) {
@@ -369,6 +384,7 @@ impl Rpc {
 
     /// Takes an event from the queue. Returns None if its request ended before the application heard of it,
     /// so that no work is done for it. A request that the application knows gets all of its events.
+    #[inline(always)]
     fn take(&mut self, pending: Pending) -> Option<SessionEvent> {
         let window_bytes = pending.window_bytes();
         self.connection.credit(window_bytes as i64);
@@ -419,7 +435,7 @@ impl Rpc {
                     call.rare().taken_meta_bytes = bytes;
                     self.connection.account.charge(MemoryPurpose::Watches, bytes);
                 }
-                self.connection.account.release(MemoryPurpose::Requests, bytes);
+                self.connection.account.release(MemoryPurpose::Messages, bytes);
                 if what == What::Call {
                     SessionEvent::Call { stream, route, meta, message }
                 } else {
@@ -528,12 +544,10 @@ impl Rpc {
     pub(super) fn levels(&mut self, now: Monotonic) -> Vec<(&'static str, usize, usize)> {
         let mut levels = self.connection.levels(now);
         let account = &self.connection.account;
-        let uses = [
-            ("messages", MemoryPurpose::Messages),
-            ("requests", MemoryPurpose::Requests),
-            ("answers", MemoryPurpose::Answers),
-        ];
+        let uses = [("requests", MemoryPurpose::Requests), ("answers", MemoryPurpose::Answers)];
         levels.extend(uses.map(|(name, what)| (name, account.held(what), account.bytes_max(what))));
+        let messages = account.held(MemoryPurpose::Messages);
+        levels.push(("messages", messages, crate::limits::shard::SHARD_HELD_BYTES_MAX));
         levels.push(("events", self.events.len(), EVENTS_WAITING_MAX));
         levels
     }
@@ -597,18 +611,21 @@ impl Rpc {
             call.rare().subtype = accepted.subtype;
         }
         call.meta = accepted.meta;
-        let bytes = call.request_bytes();
+        let (meta_bytes, request_bytes) = (call.meta.text_bytes(), call.request_bytes());
         if call.kind == RpcKind::ClientStream {
             call.phase = Phase::Told;
             self.connection.set_endless(key);
             self.push(stream, What::Request);
         }
-        self.connection.account.charge(MemoryPurpose::Requests, bytes);
+        if meta_bytes + request_bytes > 0 {
+            self.connection.account.charge(MemoryPurpose::Messages, meta_bytes);
+            self.connection.account.charge(MemoryPurpose::Requests, request_bytes);
+            if !end {
+                self.bound_request(key);
+            }
+        }
         if end {
             return self.ended(key);
-        }
-        if bytes > 0 {
-            self.bound_request(key);
         }
         if accepted.kind == RpcKind::Unary {
             self.read_only_message(stream, key, accepted.route, input);
@@ -707,12 +724,16 @@ impl Rpc {
     /// Refuses a request that keeps memory if its connection, its client or the shard holds too much.
     fn bound_request(&mut self, key: Key) {
         let Some(call) = self.connection.app(key) else { return };
-        let own = call.message_bytes() + call.request_bytes();
+        let request_bytes = call.request_bytes();
+        let own = call.message_bytes() + call.meta.text_bytes() + request_bytes;
         if own == 0 {
             return;
         }
         let account = &self.connection.account;
-        if !account.has_room(MemoryPurpose::Messages) || !account.has_room(MemoryPurpose::Requests) {
+        if request_bytes > 0
+            && !account.has_room(MemoryPurpose::Requests)
+            && account.held(MemoryPurpose::Requests) > request_bytes
+        {
             return self.overflow(key, Bound::KeptBytes);
         }
         match self.connection.pressure.refuses(own, account.unfinished()) {
@@ -731,7 +752,9 @@ impl Rpc {
 
     /// Removes what a request has kept from the connection's account.
     fn forget(&mut self, call: &Call) {
-        self.connection.account.release(MemoryPurpose::Messages, call.message_bytes());
+        self.connection
+            .account
+            .release(MemoryPurpose::Messages, call.message_bytes() + call.meta.text_bytes());
         self.connection.account.release(MemoryPurpose::Requests, call.request_bytes());
         if let Some(rare) = &call.rare {
             self.connection.account.release(MemoryPurpose::Watches, rare.taken_meta_bytes);

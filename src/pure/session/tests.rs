@@ -1062,6 +1062,48 @@ fn long_messages_take_turns() {
     uploads_at_once(2_000, 100_000);
 }
 
+/// Only the bounds of the client and of the shard refuse incomplete messages.
+#[test]
+fn a_connection_takes_thousands_of_long_messages_at_once() {
+    const PUTS: usize = 2_700;
+    let mut client = Client::greeted(&[]);
+    let message = framed(&[7; 70_000]);
+    for stream in (1..).step_by(2).take(PUTS) {
+        client.send(&head(stream, "Unary", &[]));
+        for part in message[..STREAM_WINDOW_BYTES as usize].chunks(FRAME_BYTES_MAX) {
+            client.send(&data(stream, false, part));
+        }
+        assert_eq!(client.words(), [""; 0]);
+    }
+    assert_eq!(client.session.requests_live(), PUTS);
+}
+
+#[test]
+fn a_connection_takes_a_message_of_any_length_that_is_allowed() {
+    const BYTES: usize = 170 << 20;
+    let config = Config { message_bytes_max: BYTES, ..Config::new(resolve) };
+    let mut client = Client { session: Session::new(config, Monotonic(0)), now: Monotonic(0) };
+    client.send(&[hello(&[]), head(1, "Unary", &[]), data(1, false, &prefix(false, BYTES))].concat());
+    let part = data(1, false, &[7; FRAME_BYTES_MAX]);
+    for _ in 0..BYTES / FRAME_BYTES_MAX {
+        assert_eq!(client.words(), [""; 0]);
+        client.send(&part);
+    }
+    assert_eq!(client.events(), [format!("call 1 1 {BYTES}")]);
+}
+
+/// Go's client sends the heads of a burst before its messages.
+#[test]
+fn a_connection_takes_thousands_of_calls_with_long_tokens() {
+    const CALLS: u32 = 3_000;
+    let (mut client, token) = (Client::greeted(&[]), "t".repeat(2_000));
+    (0..CALLS).for_each(|at| client.send(&head(1 + 2 * at, "Unary", &[("token", &token)])));
+    assert_eq!(client.words(), [""; 0]);
+    assert!(client.session.unfinished_bytes() >= CALLS as usize * token.len(), "they count for the shard");
+    (0..CALLS).for_each(|at| client.send(&body(1 + 2 * at, true, b"")));
+    assert_eq!((client.events().len(), client.session.unfinished_bytes()), (CALLS as usize, 0));
+}
+
 fn uploads_at_once(uploads: usize, bytes_each: usize) {
     let mut client = Client::greeted(&[]);
     let mut left = vec![PREFIX_BYTES + bytes_each; uploads];

@@ -85,6 +85,8 @@ pub struct HubConfig {
     /// The bytes of events that may be queued on a stream whose client does not read. Each of its watches
     /// adds to this.
     pub stalled_queue_bytes: usize,
+    /// The messages that such a stream may queue whatever their size, while the queues of all streams have much room.
+    pub stalled_messages: usize,
     /// The bytes of events that may be queued on all streams together.
     pub queues_bytes_max: usize,
     /// The largest number of watches on one stream.
@@ -107,6 +109,7 @@ impl HubConfig {
             fragment_bytes: max_request_bytes + limits::request::ENVELOPE_BYTES,
             queue_bytes_max: limits::watch::STREAM_QUEUE_BYTES_MAX,
             stalled_queue_bytes: limits::watch::STALLED_QUEUE_BYTES,
+            stalled_messages: limits::watch::STALLED_QUEUE_MESSAGES,
             queues_bytes_max: limits::watch::QUEUES_BYTES_MAX,
             watches_per_stream_max: limits::watch::WATCHES_PER_STREAM_MAX,
             watches_max: limits::watch::WATCHES_MAX,

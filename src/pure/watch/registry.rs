@@ -183,7 +183,9 @@ impl Registry {
         Room {
             open_bytes: self.config.queue_bytes_max,
             stalled_bytes: self.config.stalled_queue_bytes,
+            stalled_messages: self.config.stalled_messages,
             left_bytes: self.config.queues_bytes_max.saturating_sub(self.queued_bytes),
+            all_bytes: self.config.queues_bytes_max,
         }
     }
 

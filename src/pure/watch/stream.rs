@@ -78,8 +78,11 @@ pub(super) struct Room {
     pub open_bytes: usize,
     /// The bytes on a stream whose client has not. Each watch adds to this.
     pub stalled_bytes: usize,
-    /// The bytes that are left for all streams together.
+    /// The messages that such a stream may hold beyond its bytes, while less than half of `all_bytes` is used.
+    pub stalled_messages: usize,
+    /// The bytes that are left for all streams together, and those that they have in all.
     pub left_bytes: usize,
+    pub all_bytes: usize,
 }
 
 impl Room {
@@ -97,11 +100,12 @@ impl Room {
 
     /// The bytes that the head may have queued on a stream.
     pub fn of(&self, stream: &Stream) -> usize {
-        if stream.is_stalled {
-            self.share(stream).min(self.left_bytes / QUEUES_PARTS)
-        } else {
-            self.open_bytes
+        if !stream.is_stalled {
+            return self.open_bytes;
         }
+        let has_few = stream.queue.len() < self.stalled_messages;
+        let spare = if has_few { self.left_bytes.saturating_sub(self.all_bytes / 2) / 2 } else { 0 };
+        self.share(stream).min(self.left_bytes / QUEUES_PARTS).max(spare)
     }
 
     /// The bytes that a sweep may have queued on a stream. This is no more than the client may leave unread,

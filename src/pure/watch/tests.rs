@@ -447,6 +447,8 @@ impl World {
         config.queue_bytes_max = [200, 1_000, 20_000, 1 << 20][prng.below(4) as usize];
         config.stalled_queue_bytes = [0, 500, 20_000][prng.below(3) as usize];
         config.queues_bytes_max = [1_000, 10_000, 1 << 20][prng.below(3) as usize];
+        // These messages take at most a quarter of all bytes, so that each stream keeps its bound.
+        config.stalled_messages = if config.queues_bytes_max <= 4 * config.queue_bytes_max { 8 } else { 0 };
         config.fragment_bytes = [150, 600, 9_000][prng.below(3) as usize];
         config.injected_bug = injected_bug;
         let (fragment_bytes, queue_bytes_max) = (config.fragment_bytes, config.queue_bytes_max);
@@ -942,7 +944,7 @@ fn periodic_progress_comes_to_idle_watches() {
 /// When it reads again, it gets everything.
 #[test]
 fn a_stalled_stream_is_bounded_and_harms_nobody() {
-    let mut scene = Scene::new(|config| config.queue_bytes_max = 10_000);
+    let mut scene = Scene::new(|config| (config.queue_bytes_max, config.stalled_messages) = (10_000, 0));
     scene.create(everything());
     let other = scene.hub.open_stream(Monotonic(0), &mut Prng::new(2));
     let view = scene.log.store.view();
@@ -1208,6 +1210,36 @@ fn a_slow_reader_turns_behind_seldom() {
     }
     assert_eq!(scene.all().len(), 5 * 1_001);
     assert_eq!(scene.hub.counts().became_unsynced, 0);
+}
+
+/// etcd keeps 128 responses for a client that pauses, however long they are, so a compaction takes none of them away.
+#[test]
+fn a_stalled_stream_keeps_as_many_responses_as_in_etcd() {
+    for (puts, bytes, kept) in [(100, 100_000, 100), (128, 10_000, 128), (140, 10_000, 128)] {
+        let mut crowd = Crowd::new(1, |_| {});
+        for _ in 0..puts {
+            crowd.scene.log.put("hot", &vec![b'v'; bytes]);
+            crowd.deliver(|_| 0);
+        }
+        let last = crowd.scene.log.revision();
+        crowd.scene.log.store.compact(last);
+        crowd.scene.log.clean(last, true);
+        (0..3).for_each(|_| crowd.deliver(|_| 1_000));
+        assert_eq!(crowd.events, [kept], "{puts} of {bytes} bytes");
+    }
+}
+
+/// Streams that have stalled on long responses leave others the bytes that each may always queue.
+#[test]
+fn long_responses_take_only_half_of_the_budget() {
+    const BUDGET: usize = 4 << 20;
+    let mut crowd = Crowd::new(10, |config| config.queues_bytes_max = BUDGET);
+    for _ in 0..128 {
+        crowd.scene.log.put("hot", &[b'v'; 10_000]);
+        crowd.deliver(|_| 0);
+    }
+    let queued = crowd.scene.hub.counts().queued_bytes;
+    assert!((BUDGET / 4..=BUDGET / 2).contains(&queued), "{queued}");
 }
 
 /// When a compaction overtakes a stalled stream, the client gets what was queued, then the cancel, and

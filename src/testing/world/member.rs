@@ -358,7 +358,7 @@ fn look_at_shard(world: &mut World, front: front::Queues, shared: &Shared) {
     let all_credits = credits * plan.cores as u64;
     let request_bytes =
         (limits::request::PROPOSAL_BYTES_OUTSTANDING_MAX + limits::request::REQUEST_BYTES_MAX_DEFAULT) as u64;
-    let unfinished = (limits::account::MESSAGES_BYTES_MAX + limits::http2::FRAME_BYTES_MAX) as u64;
+    let unfinished = (limits::shard::SHARD_HELD_BYTES_MAX + limits::http2::FRAME_BYTES_MAX) as u64;
     // One buffer of input may come on top.
     let events = limits::http2::EVENTS_WAITING_MAX + limits::shard::RECEIVE_BUFFER_BYTES / HEAD_BYTES;
     // One message may come on top, with one entry of any size.

@@ -379,6 +379,7 @@ fn front_config(world: &World, identity: Identity, ids: RequestIds, seeds: &mut 
     let interval = Duration::from_nanos(world.plan.progress_interval);
     let mut hub = HubConfig::new(standard.hub.seed, limits::request::REQUEST_BYTES_MAX_DEFAULT, interval);
     hub.queue_bytes_max = world.plan.queue_bytes_max;
+    hub.stalled_messages = world.plan.queue_bytes_max / 2 / world.plan.answer_bytes_max() as usize;
     hub.fragment_bytes = 4 << 10;
     hub.injected_bug = match world.injected_bug {
         Some(InjectedBug::M8) => Some(WatchBug::Overtake),

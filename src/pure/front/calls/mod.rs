@@ -309,7 +309,8 @@ impl State {
         match self {
             State::Range { .. } | State::Hash { .. } | State::Size(_) => 1,
             State::Txn { .. } => LONG_ANSWERS_MAX,
-            State::RangeStream(read) => u32::from(read.floor().is_some()),
+            // Further streams begin only when it is known how much memory these hold while they wait.
+            State::RangeStream(read) => u32::from(!read.is_waiting),
             State::Snapshot(read) => u32::from(!read.is_waiting),
             _ => 0,
         }

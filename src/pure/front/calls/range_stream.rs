@@ -26,6 +26,8 @@ pub struct StreamRead {
     /// The number of records that were sent.
     sent: i64,
     request_bytes_max: usize,
+    /// True while the stream waits for its client.
+    pub is_waiting: bool,
 }
 
 /// One message of a RangeStream.
@@ -52,6 +54,7 @@ impl StreamRead {
             chunk_max: FIRST_CHUNK_RECORDS,
             sent: 0,
             request_bytes_max,
+            is_waiting: false,
         }
     }
 

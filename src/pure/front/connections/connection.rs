@@ -49,6 +49,8 @@ pub struct Connection {
     pub is_in_output: bool,
     /// True if the connection is in the queue of those whose events wait.
     pub is_in_input: bool,
+    /// True if the connection is read although its events wait, because later ones may overtake them (`overtaking`).
+    pub is_read_ahead: bool,
     /// True once the client has sent keepalives on this connection.
     pub renews_leases: bool,
     /// Tells the member's board that such a connection is in that queue.
@@ -106,6 +108,7 @@ impl Connection {
             is_sending: false,
             is_in_output: false,
             is_in_input: false,
+            is_read_ahead: false,
             renews_leases: false,
             held_keepalives: None,
             receive_paused: false,

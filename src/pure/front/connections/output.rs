@@ -60,7 +60,9 @@ impl Output {
         }
         // Bytes that were received have to be handled before more are read. Otherwise they would pile up.
         let session = &connection.session;
-        let pause = !session.wants_read() || session.has_unread() || connection.is_in_input;
+        let pause = !session.wants_read()
+            || session.has_unread()
+            || connection.is_in_input && !connection.is_read_ahead;
         if pause != connection.receive_paused && !connection.ended {
             connection.receive_paused = pause;
             let key = connection.key;

@@ -158,8 +158,7 @@ impl Connections {
         self.held_bytes
     }
 
-    /// Sets a lower bound of memory than the server has, so that tests can reach it.
-    #[cfg(test)]
+    /// Sets the bytes that all connections may hold before memory counts as short.
     pub fn set_held_bytes_max(&mut self, bytes: usize) {
         self.held_bytes_max = bytes;
     }

@@ -204,7 +204,8 @@ pub fn read_range_stream(to: &mut Responder<'_>, read: &mut StreamRead, work: &m
     // A chunk that has begun continues even if the client has no room. If it waited for room, it would have
     // no floor.
     if read.floor().is_none() {
-        if to.connection.session.stream_room(to.origin.stream) == 0 {
+        read.is_waiting = to.connection.session.stream_room(to.origin.stream) == 0;
+        if read.is_waiting {
             return to.wait_for_room();
         }
         // Between chunks the stream has no floor, so a compaction may end it, as in etcd.

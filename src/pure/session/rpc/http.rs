@@ -222,10 +222,10 @@ impl Rpc {
             self.connection.set_endless(key);
         }
         let call = self.connection.app_mut(key).expect("found alive");
-        let before = call.request_bytes();
+        let before = call.meta.text_bytes();
         (call.route, call.kind, call.meta) = (json.route, json.kind, mem::take(&mut json.meta));
-        let after = call.request_bytes();
-        self.connection.account.change(MemoryPurpose::Requests, before, after);
+        let after = call.meta.text_bytes();
+        self.connection.account.change(MemoryPurpose::Messages, before, after);
         let messages = mem::take(&mut json.messages);
         let call = self.connection.app_mut(key).expect("found alive");
         let Some(http) = call.http_mut().filter(|http| http.json.is_none()) else { return };

@@ -11,9 +11,9 @@ use std::time::Duration;
 
 use super::super::events::pop;
 use super::{Call, Phase, Rpc};
-use crate::limits::account::MESSAGES_BYTES_MAX;
 use crate::limits::http2::{
-    FRAME_BYTES_MAX, KEPT_EVENTS, LONG_MESSAGE_BYTES_AT_ONCE, LONG_MESSAGE_PAUSE_MILLISECONDS,
+    FRAME_BYTES_MAX, KEPT_EVENTS, LONG_MESSAGE_BYTES_AT_ONCE, LONG_MESSAGE_DOUBLINGS_MAX,
+    LONG_MESSAGE_PAUSE_MILLISECONDS,
 };
 use crate::stdx::slab::Key;
 use crate::stdx::time::Monotonic;
@@ -52,7 +52,7 @@ pub(super) struct LongMessages {
 impl LongMessages {
     /// The bytes that may be admitted at a time. `None` if all messages are admitted.
     fn bytes_max(&self) -> Option<usize> {
-        Some(LONG_MESSAGE_BYTES_AT_ONCE << self.doublings).filter(|bytes| *bytes < MESSAGES_BYTES_MAX)
+        (self.doublings < LONG_MESSAGE_DOUBLINGS_MAX).then(|| LONG_MESSAGE_BYTES_AT_ONCE << self.doublings)
     }
 
     /// The pause grows with the bytes, so that a long round trip or a busy client doubles them only a few times.

@@ -7,9 +7,7 @@
 //! Not here: what happens when there is no room (see `limits::account`).
 
 use super::error::Bound;
-use crate::limits::account::{
-    ANSWERS_BYTES_MAX, MESSAGES_BYTES_MAX, REQUESTS_BYTES_MAX, UNFINISHED_BYTES_FREE,
-};
+use crate::limits::account::{ANSWERS_BYTES_MAX, REQUESTS_BYTES_MAX, UNFINISHED_BYTES_FREE};
 
 /// How short memory is beyond one connection.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -40,9 +38,10 @@ impl Pressure {
 pub enum MemoryPurpose {
     /// Live streams.
     Streams,
-    /// Incomplete messages and header blocks, and input on streams whose requests wait.
+    /// Incomplete messages and header blocks, input on streams whose requests wait, and metadata that the application has
+    /// not taken yet.
     Messages,
-    /// Metadata of requests, and complete messages that wait for the end of their requests.
+    /// Heads of requests that are no gRPC, and complete messages that wait for the end of their requests.
     Requests,
     /// Requests that wait to be handled, and input that arrived in the meantime.
     Events,
@@ -123,7 +122,8 @@ impl Account {
         match purpose {
             // The number of streams, the window of the connection and the producers set the limits for these.
             MemoryPurpose::Streams | MemoryPurpose::Events | MemoryPurpose::Watches => usize::MAX,
-            MemoryPurpose::Messages => MESSAGES_BYTES_MAX,
+            // Only the pressure of the shard and of the client limits these.
+            MemoryPurpose::Messages => usize::MAX,
             MemoryPurpose::Requests => REQUESTS_BYTES_MAX,
             MemoryPurpose::Answers => self.answers_bytes_max,
             MemoryPurpose::LongAnswers | MemoryPurpose::LongRequests => self.answers_bytes_max / 2,

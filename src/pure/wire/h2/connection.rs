@@ -61,7 +61,8 @@ pub struct SendLimits {
     /// The limit for the connection when all but `connection` bytes wait for the windows of their
     /// own streams.
     pub stalled: usize,
-    /// The limit for the memory that is held only for the connection's answers.
+    /// The limit for the memory that is held only for the connection's answers, without those that wait for the
+    /// windows of their own streams.
     pub answers: usize,
 }
 

@@ -52,7 +52,7 @@ pub enum Bound {
     /// A request is not valid HTTP/1, or exceeds `HTTP1_HEAD_BYTES_MAX`, `HTTP1_FIELDS_MAX`
     /// or `HTTP_BODY_BYTES_MAX`.
     Http1,
-    /// `MESSAGES_BYTES_MAX` or `REQUESTS_BYTES_MAX`: unfinished requests take too much memory.
+    /// `REQUESTS_BYTES_MAX`: heads of HTTP, or messages whose requests do not end, take too much memory.
     KeptBytes,
     /// `SHARD_HELD_BYTES_MAX`: the sessions of the shard take too much memory.
     Memory,

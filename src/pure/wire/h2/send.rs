@@ -2,13 +2,13 @@
 
 use std::borrow::Cow;
 
-use super::account::MemoryPurpose;
+use super::account::{MemoryPurpose, Pressure};
 use super::connection::Connection;
 use super::error::Code;
 use super::frame;
 use super::streams::{End, Finish, OUTBOUND_BYTES, Outbound, State, Stream, StreamId, memory_of};
 use super::transmit::{Piece, Transmit};
-use crate::limits::http2::{COPIED_PIECE_BYTES_MAX, DIRECT_OUTPUT_BYTES_MAX};
+use crate::limits::http2::{COPIED_PIECE_BYTES_MAX, DIRECT_OUTPUT_BYTES_MAX, FRAME_BYTES_MAX};
 use crate::pure::wire::hpack::encoder;
 use crate::stdx::slab::Key;
 
@@ -201,22 +201,34 @@ impl<T: Default> Connection<T> {
         self.streams.get(key).is_some_and(|stream| stream.sent_bytes > 0)
     }
 
-    /// True when the client takes too little for more answers to be made. Streams that the client does not
-    /// read delay the others only if far more is queued on them, or if the queues take memory of our own.
+    /// True when the client takes too little for more answers to be made. Answers that wait for the windows of their own
+    /// streams have a far greater bound than the others, because a program may pause a stream and make calls meanwhile.
     pub fn is_backlogged(&self) -> bool {
         let (unsent, limits) = (self.unsent_bytes(), self.config.send);
-        if !self.account.has_room(MemoryPurpose::Answers) {
+        let ready_bytes_max = if self.account.has_room(MemoryPurpose::Answers) {
+            if unsent <= limits.connection {
+                return false;
+            }
+            limits.connection
+        } else if self.has_memory_for_paused_streams() {
+            limits.answers
+        } else {
             return true;
-        }
-        if unsent <= limits.connection {
-            return false;
-        }
+        };
         let only_streams_wait = self.send_window > 0 && self.ready.len() <= READY_STREAMS_COUNTED_MAX;
         if !only_streams_wait || unsent > limits.stalled {
             return true;
         }
         let ready = self.ready.iter().filter_map(|key| self.streams.get(*key));
-        self.output.len() + ready.map(Stream::queue_bytes).sum::<usize>() > limits.connection
+        self.output.len() + ready.map(Stream::queue_bytes).sum::<usize>() > ready_bytes_max
+    }
+
+    /// True if streams that the client has paused may hold more than the bound for answers. A client whose streams begin
+    /// without a window for one frame has paused nothing: it takes no answers at all.
+    fn has_memory_for_paused_streams(&self) -> bool {
+        self.pressure == Pressure::default()
+            && self.peer.initial_window as usize >= FRAME_BYTES_MAX
+            && self.account.held(MemoryPurpose::Answers) <= self.config.send.stalled
     }
 
     /// True if `poll_transmit` would give something.

@@ -1,7 +1,6 @@
 use bytes::Bytes;
 
 use super::*;
-use crate::limits::account::MESSAGES_BYTES_MAX;
 use crate::limits::peers::{ENTRIES_MAX, FRAME_BYTES_MAX};
 use crate::pure::raft::{
     ConfState, Entry, EntryKind, HardState, MemberId, Message, MessageKind, SnapshotMeta,
@@ -106,11 +105,11 @@ fn appends_are_whole_once_and_then_only_entries() {
     }
 }
 
-/// The largest entry that a client can cause is larger than the 64 MiB that etcd allows for a snapshot's head.
+/// An entry that a client can cause may be larger than the 64 MiB that etcd allows for a snapshot's head.
 #[test]
-fn the_largest_entry_travels() {
+fn a_very_large_entry_travels() {
     let mut large = append(2, 5, 1, 5);
-    large.entries[0].payload = Bytes::from(vec![9; MESSAGES_BYTES_MAX]);
+    large.entries[0].payload = Bytes::from(vec![9; 160 << 20]);
     for channel in [Channel::Append, Channel::Message] {
         let (mut encoder, mut wire) = (Encoder::new(channel), Vec::new());
         // The second time as entries alone, on the channel that knows them.

@@ -1,0 +1,44 @@
+//! Lets requests that need no leader overtake the waiting calls of their connection while there is none.
+//!
+//! Calls begin in their order, and when too many wait for the sequencer, the next ones stay in their session. With a leader
+//! that lasts for a moment. Without one it lasts as long as the outage, in which serializable reads are all that a client has.
+//! The connection is then still read, up to its window and its number of streams.
+
+use bytes::Bytes;
+
+use super::request::Client;
+use super::services::{self, Freshness, Handler};
+use crate::limits::shares::URGENT_BYTES_MAX;
+use crate::pure::api::rpcs::Rpc;
+use crate::pure::session::SessionEvent;
+use crate::stdx::time::Monotonic;
+
+/// The next event that may overtake. It may take a credit, as an urgent request does.
+pub(super) fn poll(
+    Client { context, connection, .. }: &mut Client<'_>,
+    now: Monotonic,
+) -> Option<SessionEvent> {
+    connection.is_read_ahead = true;
+    let ops_max = context.config.txn_ops_max;
+    let may_overtake =
+        |route, message: &[u8]| needs_no_leader(Rpc::ALL[usize::from(route)], message, ops_max);
+    while context.shares.has_room_for_urgent(connection.client, &context.sequencer) {
+        let event = connection.session.poll_overtaking(may_overtake);
+        if event.is_some() || !connection.session.handle_unread(now) {
+            return event;
+        }
+    }
+    None
+}
+
+/// True for short requests that a member answers by itself.
+fn needs_no_leader(rpc: Rpc, message: &[u8], ops_max: usize) -> bool {
+    match (rpc, services::handler(rpc)) {
+        (Rpc::Status | Rpc::HealthCheck | Rpc::HealthWatch | Rpc::HealthList, _) => true,
+        (Rpc::Range | Rpc::RangeStream | Rpc::MemberList, Handler::Read(_, freshness)) => {
+            message.len() <= URGENT_BYTES_MAX
+                && freshness(&Bytes::copy_from_slice(message), ops_max) != Freshness::Linearizable
+        }
+        _ => false,
+    }
+}
