@@ -507,6 +507,9 @@ pub mod log {
     pub const SPARE_SEGMENTS_MAX: usize = 2;
     /// Bytes of payload in one batch. The remaining entries wait for the next batch.
     pub const BATCH_BYTES_MAX: usize = 4 << 20;
+    /// Bytes of the blocks in which a start holds the entries that it has read. The allocator maps such a block by itself, and
+    /// unmaps it when its entries are applied. Smaller ones would stay in its heap beside the records that are made of them.
+    pub const REPLAY_BLOCK_BYTES: usize = super::shard::MAPPED_BLOCK_BYTES_MIN as usize;
     /// Blocks of a batch up to which an almost empty last block is left to the next batch.
     pub const WHOLE_BLOCKS_MAX: usize = 16;
     /// Bytes of an entry's payload. This is an assertion and no limit for clients, whose requests are refused

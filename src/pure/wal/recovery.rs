@@ -17,7 +17,7 @@
 use std::collections::VecDeque;
 use std::fmt;
 
-use bytes::Bytes;
+use bytes::{Bytes, BytesMut};
 
 use super::format::{
     BATCH_EARLY, BATCH_HEADER_BYTES, BatchHeader, FORMAT_VERSION, Frame, FrameKind, Identity, Lsn,
@@ -26,7 +26,7 @@ use super::format::{
 };
 use super::fresh::{FreshSegment, FreshSpec, TailBatch, frame_fresh, grouped, kept_frames};
 use super::{Config, Resume, SegmentSpan};
-use crate::limits::log::BLOCK_BYTES;
+use crate::limits::log::{BLOCK_BYTES, REPLAY_BLOCK_BYTES};
 use crate::pure::raft::{Entry, HardState};
 use crate::pure::types::{LogIndex, Term};
 
@@ -335,6 +335,8 @@ struct State {
     settled: LogIndex,
     /// Term of the last entry that was handed out, or of the entry before the log.
     handed_out_term: Term,
+    /// The room that is left in the block into which payloads are copied.
+    block: BytesMut,
 }
 
 impl Recovery {
@@ -427,8 +429,8 @@ impl Recovery {
         is_covered
     }
 
-    /// Takes the whole file of the segment that [`Recovery::poll_segment`] named. The entries borrow from
-    /// this image, which is freed once all of them are dropped.
+    /// Takes the whole file of the segment that [`Recovery::poll_segment`] named. Nothing refers to this image
+    /// afterwards, so a start holds one at a time.
     ///
     /// # Errors
     /// The log is certainly damaged.
@@ -446,6 +448,7 @@ impl Recovery {
                 return Err(self.corrupt(number, 0, Damage::Content));
             }
             offset = self.walk(&header, end, &image)?;
+            self.tail.iter_mut().for_each(|batch| batch.bytes = Bytes::copy_from_slice(&batch.bytes));
         } else if self.stop.is_none() && self.lsn < header.first_lsn && header.first_lsn < end {
             self.stop = Some(self.stop_at_gap(number));
         }
@@ -539,12 +542,10 @@ impl Recovery {
         let in_place = self.in_place(salt, identity, highest);
         let verdict =
             if stop.clean { End::Clean } else { End::Torn { segment: stop.segment, offset: stop.offset } };
-        // The payloads are copied because a single entry would keep the whole image of a segment in memory.
-        let detach = |entry: Entry| Entry { payload: Bytes::copy_from_slice(&entry.payload), ..entry };
         Ok(Outcome::Log(Box::new(Recovered {
             identity,
             hard_state: self.state.hard_state,
-            entries: self.state.entries.drain(..).map(detach).collect(),
+            entries: self.state.entries.into(),
             last: self.state.last,
             end: self.lsn,
             durable_to: self.durable_to,
@@ -617,15 +618,15 @@ impl Recovery {
         Ok(offset)
     }
 
-    /// Returns the valid batch at the current position, with all its frames and the offsets of their
-    /// payloads, or the reason why there is none. Changes nothing.
+    /// Returns the valid batch at the current position, with all its frames, or the reason why there is none.
+    /// Changes nothing.
     fn read_batch<'a>(
         &self,
         header: &SegmentHeader,
         end: Lsn,
         image: &'a [u8],
         offset: u64,
-    ) -> Result<(BatchHeader, Vec<(Frame<'a>, usize)>), Stop> {
+    ) -> Result<(BatchHeader, Vec<Frame<'a>>), Stop> {
         let stop = |at, damage, was_whole| Stop {
             segment: header.number,
             offset: at,
@@ -655,12 +656,10 @@ impl Recovery {
         };
         let mut frames = Vec::new();
         let checked = !self.config.injected_bugs.ignores_checksums();
-        walk_frames(&batch, bytes, checked, |frame, at| frames.push((frame, start + at))).map_err(
-            |broken| {
-                let was_whole = is_damaged_in_first_sector(&batch, bytes, broken);
-                stop(offset + broken.0, Damage::Frame, was_whole)
-            },
-        )?;
+        walk_frames(&batch, bytes, checked, |frame, _| frames.push(frame)).map_err(|broken| {
+            let was_whole = is_damaged_in_first_sector(&batch, bytes, broken);
+            stop(offset + broken.0, Damage::Frame, was_whole)
+        })?;
         Ok((batch, frames))
     }
 
@@ -683,13 +682,13 @@ impl Recovery {
     fn accept(
         &mut self,
         batch: &BatchHeader,
-        frames: &[(Frame<'_>, usize)],
+        frames: &[Frame<'_>],
         image: &Bytes,
         offset: u64,
     ) -> Result<(), Refused> {
         let before = self.state.last;
-        for (frame, at) in frames {
-            if !self.state.accept(frame, || image.slice(*at..at + frame.payload.len())) {
+        for frame in frames {
+            if !self.state.accept(frame) {
                 return Err(self.corrupt(batch.segment, offset, Damage::Content));
             }
         }
@@ -811,7 +810,7 @@ fn claim_is_possible(batch: &BatchHeader) -> bool {
 
 impl State {
     /// Applies one frame. Returns false if the frame is impossible at this place.
-    fn accept(&mut self, frame: &Frame<'_>, payload: impl FnOnce() -> Bytes) -> bool {
+    fn accept(&mut self, frame: &Frame<'_>) -> bool {
         match frame.kind {
             FrameKind::Identity => {
                 let Some(identity) = frame.identity() else { return false };
@@ -823,7 +822,7 @@ impl State {
                 self.hard_state = state;
                 forward
             }
-            FrameKind::Entry => self.accept_entry(frame, payload),
+            FrameKind::Entry => self.accept_entry(frame),
             // This version writes no such frames. If a reader skipped one, it would start with the wrong
             // state.
             FrameKind::SnapshotMarker | FrameKind::ConfState => false,
@@ -832,7 +831,7 @@ impl State {
 
     /// Applies an entry. An entry whose index is already there overrides all from that index on, but never a
     /// committed one.
-    fn accept_entry(&mut self, frame: &Frame<'_>, payload: impl FnOnce() -> Bytes) -> bool {
+    fn accept_entry(&mut self, frame: &Frame<'_>) -> bool {
         let index = frame.index;
         if index > self.last.1.next() || index <= self.settled {
             return false;
@@ -849,7 +848,17 @@ impl State {
             return false;
         }
         self.last = (frame.term, index);
-        self.entries.push_back(Entry { term: frame.term, index, kind: frame.entry_kind, payload: payload() });
+        let payload = self.copy(frame.payload);
+        self.entries.push_back(Entry { term: frame.term, index, kind: frame.entry_kind, payload });
         true
+    }
+
+    /// Copies a payload into a block that it shares with its neighbours (see `REPLAY_BLOCK_BYTES`).
+    fn copy(&mut self, payload: &[u8]) -> Bytes {
+        if self.block.capacity() < payload.len() {
+            self.block = BytesMut::with_capacity(payload.len().max(REPLAY_BLOCK_BYTES));
+        }
+        self.block.extend_from_slice(payload);
+        self.block.split().freeze()
     }
 }

@@ -802,6 +802,29 @@ fn what_lies_before_the_start_may_be_overridden() {
     assert_eq!((&found.entries, found.last), (&entries, (Term(5), LogIndex(104))));
 }
 
+/// A start would otherwise hold the log twice, beside all data.
+#[test]
+fn recovery_keeps_no_image_and_packs_the_payloads() {
+    let mut world = World::new(1, small(), false);
+    world.run(150).unwrap();
+    let images = images(&world.disk);
+    let head = |(number, image): &(u64, Bytes)| SegmentBlock {
+        number: *number,
+        bytes: image[..image.len().min(SEGMENT_HEADER_BYTES)].to_vec(),
+    };
+    let mut recovery =
+        Recovery::new(small(), RecoveryStart::WHOLE, images.iter().map(head).collect()).unwrap();
+    while let Some(number) = recovery.poll_segment() {
+        let (_, image) = images.iter().find(|(other, _)| *other == number).unwrap();
+        recovery.handle_segment(number, image.clone()).unwrap();
+        assert!(image.is_unique(), "segment {number}");
+    }
+    let Ok(Outcome::Log(found)) = recovery.finish() else { panic!("there is a log") };
+    let payloads: Vec<&Bytes> =
+        found.entries.iter().map(|entry| &entry.payload).filter(|it| !it.is_empty()).collect();
+    assert!(payloads.len() > 1 && payloads.iter().all(|payload| !payload.is_unique()));
+}
+
 #[test]
 fn segments_that_a_checkpoint_covers_need_not_be_read() {
     let mut skipped = 0;
