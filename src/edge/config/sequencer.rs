@@ -7,6 +7,7 @@ use super::error::Findings;
 use super::options::{Notice, Options};
 use super::values::parse_duration;
 use crate::limits::mvcc::{QUOTA_BYTES_ADVISED_MAX, QUOTA_BYTES_DEFAULT};
+use crate::limits::raft::CATCH_UP_ENTRIES;
 use crate::pure::lease::CHECKPOINT_INTERVAL;
 use crate::pure::node::{self, AutoCompaction, ClusterPolicy, CorruptionChecks};
 use crate::pure::raft;
@@ -27,10 +28,10 @@ pub struct Sequencer {
     pub lease_ttl_seconds_min: i64,
     /// The value of `--snapshot-count`.
     pub snapshot_count: u64,
-    /// The value of `--snapshot-count` if it was given: a checkpoint is made after this many entries even if
+    /// The value of `--snapshot-count` if it is not 0 and was given: a checkpoint is made after this many entries even if
     /// the log has hardly grown.
     pub checkpoint_entries: Option<u64>,
-    /// The value of `--snapshot-catchup-entries`.
+    /// The value of `--snapshot-catchup-entries`. As in etcd, 0 stands for the default.
     pub snapshot_catchup_entries: u64,
     /// Whether the remaining times of leases are replicated (the feature gate `LeaseCheckpoint`).
     pub keeps_lease_times: bool,
@@ -63,10 +64,12 @@ impl Sequencer {
             pre_vote: options.bool("pre-vote"),
             lease_ttl_seconds_min: lease_ttl_seconds_min(heartbeat_ms, election_ms),
             snapshot_count: options.uint("snapshot-count"),
-            checkpoint_entries: options
-                .is_set("snapshot-count")
-                .then(|| options.uint("snapshot-count").max(1)),
-            snapshot_catchup_entries: options.uint("snapshot-catchup-entries"),
+            checkpoint_entries: Some(options.uint("snapshot-count"))
+                .filter(|count| *count > 0 && options.is_set("snapshot-count")),
+            snapshot_catchup_entries: match options.uint("snapshot-catchup-entries") {
+                0 => CATCH_UP_ENTRIES,
+                entries => entries,
+            },
             keeps_lease_times: options.is_on("LeaseCheckpoint", "experimental-enable-lease-checkpoint"),
             keeps_version: options.bool("keep-cluster-version"),
             auto_promote: options.bool("auto-promote") && options.text("initial-cluster-state") == "existing",

@@ -243,6 +243,16 @@ fn refused_clusters() {
 /// With `--name` alone, the initial cluster gets the name, too. The id does not change, because it does
 /// not depend on the name.
 #[test]
+fn counts_of_zero_stand_for_the_defaults_as_in_etcd() {
+    let counts = |line| {
+        let sequencer = config(line).sequencer;
+        (sequencer.checkpoint_entries, sequencer.snapshot_catchup_entries)
+    };
+    assert_eq!(counts("--snapshot-count=0 --snapshot-catchup-entries=0"), counts(""));
+    assert_eq!(counts("--snapshot-count=1 --snapshot-catchup-entries=2"), (Some(1), 2));
+}
+
+#[test]
 fn only_a_name() {
     let config = config("--name x --initial-advertise-peer-urls http://localhost:2380");
     assert_eq!(config.storage.data_dir, PathBuf::from("x.etcd"));
