@@ -595,8 +595,8 @@ pub mod raft {
     /// proposals wait, and those that other members forward are dropped.
     pub const UNCOMMITTED_BYTES_MAX: usize = 128 << 20;
     /// Bytes of applied entries that stay in memory for members that are a little behind: about as much as is
-    /// written between two checkpoints. Beside large data, up to `CATCH_UP_ENTRIES` stay. A member that lacks more
-    /// gets a snapshot. A member without others keeps none.
+    /// written between two checkpoints. Beside large data, up to `CATCH_UP_ENTRIES` stay, and fewer bytes when the data
+    /// needs the memory. A member that lacks more gets a snapshot. A member without others keeps none.
     pub const LOG_BYTES_KEPT: usize = 32 << 20;
     /// Bytes of the whole log in memory. When it holds more, and also more than `CATCH_UP_ENTRIES`, a member that is
     /// catching up needs a snapshot. A follower with more bytes, not counting those that it keeps beside large data,

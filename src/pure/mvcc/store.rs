@@ -12,6 +12,7 @@ use crate::pure::types::{LeaseId, Revision};
 use crate::stdx::append::PageSource;
 use crate::stdx::pool::Allocate;
 use crate::stdx::prefetch;
+use crate::stdx::work::Work;
 
 use super::clean::Cleaner;
 use super::holds::Holds;
@@ -43,6 +44,8 @@ pub struct Store {
 pub const LOOK_AHEAD: usize = 32;
 /// With fewer keys than this, the index is in the processor's cache anyway.
 pub(super) const PREFETCH_KEYS_MIN: usize = 16 * 1024;
+/// Bytes of memory that a deleted key takes beside a copy of the key: its record, its version, and its part of the copied index.
+const TOMBSTONE_BYTES: u64 = 128;
 
 impl Store {
     /// An empty key space at revision 1 that was never compacted (-1). `hash_seed` is the seed of the private
@@ -236,6 +239,21 @@ impl Store {
         self.index.mark(&entries, false, self.revision + 1);
         let last = found.last().map(|(entry, _)| entry);
         last.map(|entry| bytes::Bytes::copy_from_slice(entry.entry().key()))
+    }
+
+    /// About the bytes of memory that deleting these keys would take until the next compaction, in O(log n). The first key stands
+    /// for the length of all.
+    pub fn tombstones_bytes(&self, keys: &KeyRange) -> u64 {
+        let (look, from) = (self.index.look(), From { key: range::start(keys), is_after: false });
+        let count = match keys {
+            KeyRange::Point(key) => u64::from(self.live(key).is_some()),
+            KeyRange::Between(start, end) if start >= end => 0,
+            KeyRange::From(_) | KeyRange::Between(..) => {
+                look.count(from, range::end(keys), Revision::MAX, &mut Work::new(u32::MAX)).0
+            }
+        };
+        let key_bytes = look.live_from(from, Revision::MAX).next().map_or(0, |entry| entry.key().len());
+        count * (TOMBSTONE_BYTES + key_bytes as u64)
     }
 
     /// Appends the record of a change, and returns the version with its address.

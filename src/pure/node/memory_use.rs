@@ -1,6 +1,7 @@
 //! How much memory the process has, and how close that is to its limit.
 
 use crate::limits::memory::{MARGIN_BYTES_MAX, MARGIN_BYTES_MIN, MARGIN_PART};
+use crate::limits::raft::LOG_BYTES_KEPT;
 
 /// Records have to take this part of the limit before writes are refused. Otherwise they are not what fills the memory.
 const RECORDS_PART: u64 = 8;
@@ -30,10 +31,16 @@ impl MemoryUse {
         data >= self.limit / RECORDS_PART
     }
 
-    /// The bytes that applied entries may take beside data of this many bytes. Beyond half of the data, a snapshot is
-    /// hardly longer than they are. They leave the last memory to the data.
+    /// The bytes that applied entries may take beside data of this many bytes. Beyond `LOG_BYTES_KEPT` and half of the data, a
+    /// snapshot is hardly longer than they are. They leave the last memory to the data.
     pub(super) fn room_for_log(self, data: u64) -> usize {
-        usize::try_from(data.min(self.limit.saturating_sub(self.needed())) / 2).unwrap_or(usize::MAX)
+        let useful = (data / 2).max(LOG_BYTES_KEPT as u64);
+        usize::try_from(useful.min(self.limit.saturating_sub(self.needed()) / 2)).unwrap_or(usize::MAX)
+    }
+
+    /// The bytes that the tombstones of one request may take. They may use most of the margin, because deletes are the way out.
+    pub(super) fn room_for_tombstones(self) -> u64 {
+        self.limit.saturating_sub(self.used).saturating_sub(self.margin() / 4)
     }
 
     /// True if less than the margin is left.
@@ -49,7 +56,7 @@ mod tests {
     #[test]
     fn the_log_has_room_beside_large_data_until_the_memory_runs_out() {
         let room = |used: u64| MemoryUse { limit: 8 << 30, used }.room_for_log(used);
-        assert_eq!(room(1 << 30), 512 << 20);
+        assert_eq!((room(0), room(1 << 30)), (LOG_BYTES_KEPT, 512 << 20));
         assert!((1..512 << 20).contains(&room(7 << 30)));
         assert_eq!(room((8 << 30) - MARGIN_BYTES_MIN), 0);
     }

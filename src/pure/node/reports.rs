@@ -104,6 +104,13 @@ pub enum Report {
     DiskHasRoom,
     /// The memory is so short that nothing is added to the data.
     MemoryFull(MemoryUse),
+    /// A delete was refused, because its tombstones do not fit into the memory.
+    DeleteRefused {
+        /// The bytes that they would take.
+        needed: u64,
+        /// The bytes that are left for them.
+        left: u64,
+    },
     /// There is enough memory again.
     MemoryHasRoom,
     /// The data is larger than the quota of this member, which has no vote and goes on.

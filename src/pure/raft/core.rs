@@ -58,7 +58,7 @@ pub struct Raft {
     pub(super) effects: VecDeque<Effect>,
     /// Bytes of applied entries that stay in memory for other members.
     pub(super) log_bytes_kept: usize,
-    /// Bytes up to which the last [`Config::catch_up_entries`] stay, even if that is more.
+    /// Bytes that the memory has room for. If they are more, the last [`Config::catch_up_entries`] may take them.
     pub(super) catch_up_room: usize,
     /// The members that were active before the leader's last check of the quorum. The engine forgets them at that check.
     pub(super) were_active: Vec<u64>,
@@ -235,7 +235,7 @@ impl Raft {
             news: VecDeque::new(),
             effects: VecDeque::new(),
             log_bytes_kept: LOG_BYTES_KEPT,
-            catch_up_room: 0,
+            catch_up_room: LOG_BYTES_KEPT,
             were_active: Vec::new(),
             #[cfg(any(test, feature = "testing"))]
             injected_bugs: RaftBugs::default(),
@@ -260,7 +260,7 @@ impl Raft {
     /// Keeps this many bytes of applied entries instead of `LOG_BYTES_KEPT`.
     #[cfg(any(test, feature = "testing"))]
     pub fn keep_log_bytes(&mut self, bytes: usize) {
-        self.log_bytes_kept = bytes;
+        (self.log_bytes_kept, self.catch_up_room) = (bytes, bytes);
     }
 
     /// Sends a member this many bytes before it has to answer, in messages of at most `message_bytes`.

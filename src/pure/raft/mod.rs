@@ -29,8 +29,8 @@
 //! it is its own quorum.
 //!
 //! **The log in memory** holds the entries that are not applied yet. Before them it keeps `LOG_BYTES_KEPT`
-//! bytes of applied entries for members that are a little behind, or the last [`Config::catch_up_entries`] as
-//! far as [`Raft::set_catch_up_room`] allows. The log on disk goes back no further, so entries are never read
+//! bytes of applied entries for members that are a little behind, or the last [`Config::catch_up_entries`], both
+//! as far as [`Raft::set_catch_up_room`] allows. The log on disk goes back no further, so entries are never read
 //! back from disk: a member that needs older ones gets a snapshot. While a member catches up, with or without a
 //! snapshot, the entries that it still needs stay in memory, up to `LOG_BYTES_MAX` or that number. A single member
 //! keeps no entry that it has handed out to be applied; the first member that joins it gets a snapshot.

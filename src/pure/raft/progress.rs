@@ -53,8 +53,8 @@ impl Raft {
         }
     }
 
-    /// Lets the last [`Config::catch_up_entries`](super::Config::catch_up_entries) take up to this many bytes, so that a
-    /// member that was away gets them instead of a much longer snapshot.
+    /// Sets the bytes that applied entries may take for members that are away. Beyond `LOG_BYTES_KEPT` only the last
+    /// [`Config::catch_up_entries`](super::Config::catch_up_entries) stay.
     pub fn set_catch_up_room(&mut self, bytes: usize) {
         self.catch_up_room = bytes;
         self.forget_applied();
@@ -62,12 +62,13 @@ impl Raft {
 
     /// Returns true if a follower has to apply entries before it takes more.
     pub(super) fn is_log_full(&self) -> bool {
-        self.engine.raft_log.store.bytes().saturating_sub(self.catch_up_room) > LOG_BYTES_MAX
+        let beside_large_data = self.catch_up_room.saturating_sub(self.log_bytes_kept);
+        self.engine.raft_log.store.bytes().saturating_sub(beside_large_data) > LOG_BYTES_MAX
     }
 
     /// Removes the applied entries that are no longer kept for other members.
     pub(super) fn forget_applied(&mut self) {
-        while self.engine.raft_log.store.bytes() > self.log_bytes_kept {
+        while self.engine.raft_log.store.bytes() > self.log_bytes_kept.min(self.catch_up_room) {
             let log = &self.engine.raft_log.store;
             let are_few = log.last().1.0 - log.before().1.0 <= self.config.catch_up_entries;
             let is_held = are_few && log.bytes() <= self.catch_up_room

@@ -7,13 +7,21 @@
 //! A member that is short of memory refuses what its own clients would add, as with a full disk. It still follows its leader, so that a
 //! cluster of equal members stops in this state, where deletes and compactions work. Only the writes of members with more memory take it
 //! further. It then takes no more of them, and lets another member lead, so that the others go on without it.
+//!
+//! Deleted keys take more memory until they are compacted. A delete whose tombstones do not fit is refused, because it would kill the
+//! member, and again at each start.
 
 use std::time::Duration;
 
-use crate::pure::api::requests::Operation;
+use bytes::Bytes;
+
+use crate::pure::api::requests::{DeleteRangeRequest, Operation, RequestOp, TxnRequest};
 use crate::pure::api::{cost, log_payload};
+use crate::pure::apply::key_range;
+use crate::pure::mvcc::{KeyRange, Store};
 use crate::pure::node::memory_use::MemoryUse;
 use crate::pure::raft::{Entry, EntryKind};
+use crate::pure::types::Term;
 use crate::stdx::time::Monotonic;
 
 /// The time between two measurements while the memory is short.
@@ -34,8 +42,10 @@ enum Level {
 pub(super) struct Memory {
     level: Level,
     last: Option<Measured>,
-    /// True if entries of the leader were not taken since the memory is exhausted.
-    pub(super) has_refused_entries: bool,
+    /// The bytes that are left for deletes, if they are too few to delete all keys.
+    room_for_tombstones: Option<u64>,
+    /// The last term whose leader has sent entries that were not taken, since the memory is exhausted.
+    pub(super) refused_term: Option<Term>,
 }
 
 #[derive(Clone, Copy)]
@@ -58,8 +68,11 @@ impl Memory {
         self.last.filter(|_| self.level > Level::Enough).map(|last| last.at + INTERVAL)
     }
 
-    /// Takes a measurement. `records` are the bytes of all records.
-    pub(super) fn measured(&mut self, memory: MemoryUse, records: u64, written: u64, now: Monotonic) {
+    /// Takes a measurement.
+    pub(super) fn measured(&mut self, memory: MemoryUse, store: &Store, written: u64, now: Monotonic) {
+        let (records, room) = (store.bytes().total, memory.room_for_tombstones());
+        let all = store.tombstones_bytes(&KeyRange::From(Bytes::new())).max(records);
+        self.room_for_tombstones = (memory.is_due_to(all) && all > room).then_some(room);
         self.last = Some(Measured { memory, at: now, written });
         let (left, margin) = (memory.limit.saturating_sub(memory.used), memory.margin());
         // A level ends later than it begins, so that it does not change with each request.
@@ -71,12 +84,23 @@ impl Memory {
         } else {
             Level::Short
         };
-        self.has_refused_entries &= self.is_exhausted();
+        self.refused_term = self.refused_term.filter(|_| self.is_exhausted());
     }
 
     /// The last measurement, if clients may add nothing.
     pub(super) fn shortage(&self) -> Option<MemoryUse> {
         self.last.filter(|_| self.level > Level::Enough).map(|last| last.memory)
+    }
+
+    /// The bytes that the tombstones of a request would take and those that are left for them, if the latter are fewer.
+    pub(super) fn lacks_room_to_delete(&self, payload: &Bytes, store: &Store) -> Option<(u64, u64)> {
+        let room = self.room_for_tombstones?;
+        let needed = match log_payload::decode(payload).ok()?.operation {
+            Operation::DeleteRange(delete) => tombstones_bytes(&delete, store),
+            Operation::Txn(txn) => tombstones_bytes_of_txn(&txn, store),
+            _ => 0,
+        };
+        (needed > room).then_some((needed, room))
     }
 
     /// True if other members may add nothing either.
@@ -92,4 +116,18 @@ pub(super) fn adds_data(entry: &Entry) -> bool {
             Operation::Txn(txn) => cost::of_txn(txn) > 0,
             operation => matches!(operation, Operation::Put(_) | Operation::LeaseGrant(_)),
         })
+}
+
+fn tombstones_bytes(delete: &DeleteRangeRequest, store: &Store) -> u64 {
+    store.tombstones_bytes(&key_range(&delete.key, &delete.range_end))
+}
+
+/// The estimate for the branch that deletes more.
+fn tombstones_bytes_of_txn(txn: &TxnRequest, store: &Store) -> u64 {
+    let of_operation = |operation: &RequestOp| match operation {
+        RequestOp::DeleteRange(delete) => tombstones_bytes(delete, store),
+        RequestOp::Txn(nested) => tombstones_bytes_of_txn(nested, store),
+        RequestOp::Put(_) | RequestOp::Range(_) | RequestOp::None => 0,
+    };
+    u64::max(txn.success.iter().map(of_operation).sum(), txn.failure.iter().map(of_operation).sum())
 }

@@ -70,6 +70,11 @@ enum MayWrite {
     AfterCleaning,
     /// No, because the quota is exceeded. The client is told when the alarm was raised.
     OverQuota,
+    /// No, because it deletes so many keys that their tombstones need more bytes of memory than are left.
+    DeletesTooMuch {
+        needed: u64,
+        left: u64,
+    },
     /// No, because of an alarm or a full disk.
     Refused(Refusal),
     /// No, and the request counts as a proposal that has failed.
@@ -127,6 +132,11 @@ impl Storage {
                 return if may_gain { MayWrite::AfterCleaning } else { MayWrite::OverQuota };
             }
         }
+        if let Some((needed, left)) =
+            self.memory.lacks_room_to_delete(&proposal.payload, core.applier.store())
+        {
+            return MayWrite::DeletesTooMuch { needed, left };
+        }
         let backlog_max = match proposal.priority {
             Priority::Normal => limits::request::APPLY_BACKLOG_ENTRIES_MAX,
             Priority::High => 2 * limits::request::APPLY_BACKLOG_ENTRIES_MAX,
@@ -147,20 +157,30 @@ impl Storage {
     /// True if the disk or the memory has no room for the entries of the leader. The other members continue without this
     /// one, and should serve its clients.
     pub(super) fn is_left_behind(&self, core: &Core) -> bool {
-        !core.is_alone && !core.leads() && (self.log.writer.room() == 0 || self.memory.has_refused_entries)
+        !core.is_alone && !core.leads() && (self.log.writer.room() == 0 || self.memory.refused_term.is_some())
     }
 
     /// Returns false for a message that has to be dropped, because it would add data and the memory is exhausted. A leader sends its
     /// entries again later. If this member leads, another one takes over.
     pub(super) fn takes(&mut self, core: &mut Core, message: &Message) -> bool {
-        if !self.memory.is_exhausted() || !message.entries.iter().any(memory::adds_data) {
+        if !self.memory.is_exhausted() {
+            return true;
+        }
+        let is_append = message.kind == MessageKind::Append;
+        // An answer to this leader's probe would bring a whole window of the refused entries again, at each heartbeat.
+        if is_append && self.memory.refused_term == Some(message.term) {
+            return false;
+        }
+        if !message.entries.iter().any(memory::adds_data) {
             return true;
         }
         if message.kind == MessageKind::Propose && core.leads() {
             // The sender has room, or it would have refused its client. If it has no vote, a later sender is asked.
             core.raft.transfer_leader(message.from).unwrap_or_default();
         }
-        self.memory.has_refused_entries |= message.kind == MessageKind::Append;
+        if is_append {
+            self.memory.refused_term = Some(message.term);
+        }
         false
     }
 
@@ -188,7 +208,7 @@ impl Storage {
     pub(super) fn memory_measured(&mut self, core: &mut Core, memory: MemoryUse) {
         let was_short = self.memory.shortage().is_some();
         let records = core.applier.store().bytes().total;
-        self.memory.measured(memory, records, self.written(core), core.now);
+        self.memory.measured(memory, core.applier.store(), self.written(core), core.now);
         core.raft.set_catch_up_room(memory.room_for_log(records));
         match (was_short, self.memory.shortage().is_some()) {
             (false, true) => {
@@ -248,6 +268,10 @@ impl Storage {
                 self.cleaner.demand_room();
             }
             MayWrite::OverQuota => self.quota.refuse(core, ticket),
+            MayWrite::DeletesTooMuch { needed, left } => {
+                core.report(Report::DeleteRefused { needed, left });
+                core.refuse(ticket, Refusal::NoSpace);
+            }
             MayWrite::Refused(refusal) => core.refuse(ticket, refusal),
             MayWrite::Failed(refusal) => {
                 // As in etcd, these two do not count.

@@ -1,6 +1,7 @@
 //! Tests of a member that has less memory or a smaller quota than its cluster needs.
 
 use super::*;
+use crate::pure::api::requests::{RequestOp, TxnRequest};
 use crate::pure::apply::alarms::kind;
 
 const LIMIT: u64 = 400_000;
@@ -111,6 +112,31 @@ fn short_memory_refuses_puts_until_deletes_have_made_room() {
 }
 
 #[test]
+fn a_delete_whose_tombstones_do_not_fit_is_refused() {
+    let mut desk = desk();
+    let key = |nth: u64| Bytes::from(format!("k{nth:04}"));
+    for nth in 0..1_000 {
+        desk.propose(nth, Operation::Put(PutRequest { key: key(nth), ..PutRequest::default() }));
+        desk.settle();
+    }
+    let range = |end| DeleteRangeRequest { key: key(0), range_end: key(end), prev_kv: false };
+    let txn = |delete| TxnRequest { failure: vec![RequestOp::DeleteRange(delete)], ..TxnRequest::default() };
+    let nested = TxnRequest { success: vec![RequestOp::Txn(txn(range(600)))], ..TxnRequest::default() };
+    assert!(desk.has_memory(SHORT));
+    let cases = [
+        (Operation::DeleteRange(range(1_000)), true),
+        (Operation::Txn(nested), true),
+        (Operation::DeleteRange(range(400)), false),
+    ];
+    for (request, (operation, is_refused)) in (2_000..).zip(cases) {
+        desk.propose(request, operation);
+        desk.settle();
+        assert_eq!(matches!(desk.reply(request), Reply::Refused(Refusal::NoSpace)), is_refused, "{request}");
+    }
+    assert!(desk.reports.contains(&Report::DeleteRefused { needed: 133_000, left: 65_000 }));
+}
+
+#[test]
 fn a_follower_without_memory_stays_behind_alone() {
     let mut desk = follower(None);
     assert!(desk.follows(large_put()) && desk.has_memory(SHORT));
@@ -118,6 +144,8 @@ fn a_follower_without_memory_stays_behind_alone() {
     assert!(desk.refuses(1, Refusal::NotHere) && !desk.view().is_left_behind);
     assert!(desk.has_memory(EXHAUSTED) && desk.follows(delete()));
     assert!(!desk.follows(large_put()) && desk.view().is_left_behind);
+    desk.sent.clear();
+    assert!(!desk.is_sent(EntryKind::Normal, Bytes::new()) && desk.sent.is_empty(), "no probe is answered");
     assert!(desk.has_memory(LIMIT / 2) && desk.follows(large_put()) && !desk.view().is_left_behind);
 }
 

@@ -92,19 +92,21 @@ fn a_member_that_catches_up_needs_no_snapshot_after_a_burst_of_large_entries() {
 
 #[test]
 fn a_member_that_was_away_gets_entries_as_far_as_there_is_room_for_them() {
-    for (room, catch_up_entries, expected) in [
-        (100 * MIB, 5_000, MessageKind::Append),
-        (40 * MIB, 5_000, MessageKind::Snapshot),
-        (100 * MIB, 40, MessageKind::Snapshot),
+    for (missed, room, catch_up_entries, expected) in [
+        (50, 100 * MIB, 5_000, MessageKind::Append),
+        (50, 40 * MIB, 5_000, MessageKind::Snapshot),
+        (50, 100 * MIB, 40, MessageKind::Snapshot),
+        (20, 100 * MIB, 10, MessageKind::Append),
+        (20, 10 * MIB, 5_000, MessageKind::Snapshot),
     ] {
-        let mut raft = leader_with(50);
+        let (mut raft, last) = (leader_with(missed), missed as u64 + 3);
         raft.config.catch_up_entries = catch_up_entries;
         raft.set_catch_up_room(room);
         poll(&mut raft);
-        raft.handle_persisted(on_disk(3, 2, 53)).unwrap();
-        answer(&mut raft, OTHER, MessageKind::AppendResponse, 53);
+        raft.handle_persisted(on_disk(3, 2, last)).unwrap();
+        answer(&mut raft, OTHER, MessageKind::AppendResponse, last);
         poll(&mut raft);
-        raft.handle_applied(LogIndex(53));
+        raft.handle_applied(LogIndex(last));
         answer(&mut raft, THIRD, MessageKind::HeartbeatResponse, 0);
         assert_eq!(sent(&mut raft, THIRD, expected).len(), 1, "{room} bytes, {catch_up_entries} entries");
     }
