@@ -128,6 +128,21 @@ def log_elsewhere(server, keys, folder):
             raise RuntimeError("etcd has what was written after it")
 
 
+def log_in_member(server, keys, folder):
+    """Starts etchd where a killed member ran whose --wal-dir names a folder in its data directory."""
+    for name in "wal", "log":
+        data = os.path.join(folder, f"in-member-{name}")
+        log = f"--wal-dir={data}/member/{name}"
+        with servers.Server(VERSIONS["newest"][0], log, data=data) as member:
+            client = Client(member.endpoint)
+            fill(client, keys)
+            revision = client.revision()
+            expected = what_it_says(client, revision)
+        for round_ in range(2):
+            with servers.Server(server, log, data=data) as ours:
+                equal(f"a log in member/{name}, start {round_}", expected, what_it_says(Client(ours.endpoint), revision))
+
+
 # The amount of data after which an import records its progress (src/limits.rs), and the largest segments that may be
 # written beyond that.
 STEP_BYTES, AHEAD_BYTES = 32 << 20, 3 * (8 << 20)
@@ -358,6 +373,7 @@ def main():
             in_place(options.server, version, options.keys, folder)
             with_users(options.server, version, folder)
         log_elsewhere(options.server, options.keys, folder)
+        log_in_member(options.server, options.keys, folder)
         killed(options.server, options.keys, folder)
         refused(options.server, folder, "--data-dir", os.path.join(folder, "x"), says="there is no data of etcd")
         junk = os.path.join(folder, "junk")

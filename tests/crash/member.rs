@@ -6,7 +6,7 @@ use std::path::Path;
 use std::process::Command;
 
 use super::client::{get, keys, path, put};
-use super::server::Server;
+use super::server::{Server, on};
 use super::system::{FileSystem, Scratch, free_port};
 
 /// Starts a server, and returns the value of the key and the log. Then the key gets the next value.
@@ -41,6 +41,10 @@ fn the_folder_member_is_the_data() {
     let (found, log) = serve(&data, "wednesday");
     assert!(found == "tuesday" && !log.contains("change backups"), "{found}: {log}");
 
+    assert!(!log.contains("there is no folder"), "{log}");
+    fs::remove_dir_all(member.join("snap")).expect("deletes it");
+    assert!(serve(&data, "wednesday").1.contains("there is no folder member/snap"));
+
     fs::remove_dir_all(&member).expect("deletes it");
     assert_eq!(serve(&data, "anew").0, "");
     fs::remove_dir_all(&member).and_then(|()| fs::rename(&copy, &member)).expect("replaces it");
@@ -55,6 +59,21 @@ fn the_folder_member_is_the_data() {
     fs::remove_dir_all(copy.join("member")).expect("deletes it");
     let (found, log) = serve(&copy, "saturday");
     assert!(found == "friday" && log.contains("there is no folder member"), "{found}: {log}");
+}
+
+/// Units and charts spell out the place where etcd has its log anyway.
+#[test]
+fn a_wal_dir_in_member_is_the_usual_place() {
+    let (scratch, port) = (Scratch::new("member-wal"), free_port());
+    let data = scratch.0.join("data");
+    for keys_before in [0, 1] {
+        let server = Server::start_with(on(&data, port).arg("--wal-dir").arg(data.join("member/wal/")), port);
+        let mut client = server.connect();
+        assert_eq!(keys(&client.unary(path::RANGE, &get(b"day")).expect("it reads")).len(), keys_before);
+        client.unary(path::PUT, &put(b"day", b"monday")).expect("it writes");
+        server.stop();
+    }
+    assert_eq!(serve(&data, "tuesday").0, "monday");
 }
 
 #[test]

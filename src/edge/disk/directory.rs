@@ -12,7 +12,7 @@ use std::thread::sleep;
 use std::time::Duration;
 
 use super::aside::{Aside, PageCache, refuses_direct};
-use super::layout::{OWN, UNFINISHED_IMPORT, home, is_there, make_link, own_folder, remove_if_there};
+use super::layout::{MEMBER, OWN, UNFINISHED_IMPORT, home, is_there, make_link, own_folder, remove_if_there};
 use super::relocate::remove_leftovers;
 use super::{DataFiles, Mirror, ReceivedFiles, has_data_of_etcd};
 use crate::edge::buffer::AlignedBuffer;
@@ -185,6 +185,16 @@ impl Error for DiskError {
     }
 }
 
+/// Returns the directory of etchd's log if `--wal-dir` gives it one. A directory below `member` names the place of etcd's log in
+/// the data directory, where other files count as etcd's and a take-over moves them. It is used only if it has etchd's log already.
+pub(crate) fn separate_log(data_dir: &Path, wal_dir: Option<&Path>) -> Option<PathBuf> {
+    let (wal_dir, absolute) = (wal_dir?, |path: &Path| std::path::absolute(path).unwrap_or_default());
+    let is_segment = |entry: fs::DirEntry| entry.file_name().to_str().and_then(segment_number).is_some();
+    let is_separate = !absolute(wal_dir).starts_with(absolute(&data_dir.join(MEMBER)))
+        || fs::read_dir(wal_dir).is_ok_and(|entries| entries.flatten().any(is_segment));
+    is_separate.then(|| wal_dir.to_owned())
+}
+
 impl DataDirectory {
     /// Makes the missing directories and takes the lock. It retries for a while, because a killed process may
     /// still hold the lock.
@@ -243,7 +253,7 @@ impl DataDirectory {
     pub fn unlocked(data_dir: &Path, wal_dir: Option<&Path>) -> DataDirectory {
         let options = DiskOptions {
             data_dir: data_dir.to_owned(),
-            wal_dir: wal_dir.map(Path::to_owned),
+            wal_dir: separate_log(data_dir, wal_dir),
             syncs: Syncs::On,
         };
         DataDirectory::at(&home(data_dir), &options)

@@ -27,7 +27,9 @@ mod writes;
 #[cfg(test)]
 pub(in crate::edge) use directory::tests::Scratch;
 pub use directory::{DataDirectory, DiskError, DiskOptions, LogFiles, Syncs};
-pub(crate) use directory::{SegmentFile, advice_on, is_in_use, share_lock, sync_directory, sync_parent};
+pub(crate) use directory::{
+    SegmentFile, advice_on, is_in_use, separate_log, share_lock, sync_directory, sync_parent,
+};
 pub(crate) use discarded::Discarded;
 pub use files::DataFiles;
 pub(crate) use flush::Durability;

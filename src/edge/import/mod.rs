@@ -25,7 +25,7 @@ pub use self::received::{has_received, prepare_received};
 use self::source::Opened;
 use self::target::Origin;
 use crate::edge::config::{Config, commands};
-use crate::edge::disk::{Relocated, Relocation, advice_on, keep_etcd_out, outlives_member};
+use crate::edge::disk::{MEMBER, OWN, Relocated, Relocation, advice_on, keep_etcd_out, outlives_member};
 use crate::edge::entrance::while_unready;
 use crate::edge::log;
 use crate::edge::recovery::data_error;
@@ -56,6 +56,13 @@ pub fn prepare_data_dir(config: &Config, is_listening: bool) -> Result<(), Start
             data_dir = %data_dir.display(),
             what_to_do = "if member was deleted to begin without data, stop this server and delete it again",
             "there is no folder member, but data of an earlier release in the folder etchd: this server goes on with that data"
+        );
+    }
+    if data_dir.join(MEMBER).join(OWN).exists() && !data_dir.join(MEMBER).join("snap").exists() {
+        tracing::warn!(
+            data_dir = %data_dir.display(),
+            what_to_do = "if snap and wal were deleted to begin without data, stop this server and delete the whole folder member",
+            "there is no folder member/snap, but the data is in member/etchd: this server goes on with that data"
         );
     }
     let is_imported = take_over::take_over(config)?;

@@ -56,7 +56,8 @@ pub(super) fn take_over(config: &Config) -> Result<bool, StartError> {
     }
     if !own_folder(&config.storage.data_dir).exists() {
         // If an etcd still runs with this data, its lock reveals that now. Later only its addresses would.
-        let opened = open(&config.storage.data_dir, config.storage.wal_dir.as_deref()).map_err(refused)?;
+        let opened =
+            open(&config.storage.data_dir, config.storage.wal_dir_of_etcd.as_deref()).map_err(refused)?;
         let why = "the data of etcd is being imported";
         while_unready(config, why, || import(config, &opened))?.map_err(refused)?;
     }

@@ -122,7 +122,7 @@ fn json_of(options: &Options, config: &Config, report: &Report) -> String {
 
 /// Looks at the data directory. Returns true if the start would make a new member.
 fn check_data(config: &Config, report: &mut Report) -> bool {
-    let (folder, log) = (&config.storage.data_dir, config.storage.wal_dir.as_deref());
+    let (folder, log) = (&config.storage.data_dir, config.storage.wal_dir_of_etcd.as_deref());
     let (text, needed, is_new) = match inspect::examine(folder, log, &mut String::new()) {
         Err(problem) => {
             report.problems.push(problem);
