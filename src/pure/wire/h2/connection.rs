@@ -206,6 +206,8 @@ pub struct Connection<T> {
     pub(super) ready: VecDeque<Key>,
     /// The sum of `queue_bytes` of all streams.
     pub(super) queued_bytes: usize,
+    /// The part of that sum on streams whose answers do not follow requests.
+    pub(super) endless_queued_bytes: usize,
     /// The memory that is held for the client, here and in the layers above.
     pub account: Account,
     /// Streams whose producers asked for room and now have it.
@@ -274,6 +276,7 @@ impl<T: Default> Connection<T> {
             control_replies: 0,
             ready: VecDeque::new(),
             queued_bytes: 0,
+            endless_queued_bytes: 0,
             account: Account::new(config.send.answers),
             rooms: VecDeque::new(),
             ping_guard: PingGuard::default(),
@@ -591,7 +594,7 @@ impl<T: Default> Connection<T> {
             self.late_frames.stream_ended();
         }
         self.endless_streams -= u32::from(stream.is_endless);
-        self.queued_bytes -= stream.queue_bytes();
+        self.note_unqueued(stream.is_endless, stream.queue_bytes());
         self.account.release(MemoryPurpose::Streams, Streams::<T>::BYTES_EACH);
         self.account.release(stream.answers_use(), stream.queue_memory());
         if self.streams.len() == 0 {

@@ -80,8 +80,14 @@ impl<T: Default> Connection<T> {
         let stream = self.streams.get_mut(key).expect("called for a live stream");
         stream.out.as_mut().expect("it was queued just now").bytes += length;
         self.queued_bytes += length;
+        self.endless_queued_bytes += if stream.is_endless { length } else { 0 };
         self.account.charge(stream.answers_use(), memory);
         self.make_ready(key);
+    }
+
+    pub(super) fn note_unqueued(&mut self, is_endless: bool, length: usize) {
+        self.queued_bytes -= length;
+        self.endless_queued_bytes -= if is_endless { length } else { 0 };
     }
 
     /// Marks a stream whose answers do not follow requests. Its producer has to limit what it queues, and new
@@ -144,9 +150,10 @@ impl<T: Default> Connection<T> {
     /// Drops everything that is queued on a stream, because its answer will end without it.
     pub fn drop_queue(&mut self, key: Key) {
         if let Some(stream) = self.streams.get_mut(key) {
-            self.queued_bytes -= stream.queue_bytes();
+            let (is_endless, bytes) = (stream.is_endless, stream.queue_bytes());
             self.account.release(stream.answers_use(), stream.queue_memory());
             stream.out = None;
+            self.note_unqueued(is_endless, bytes);
         }
     }
 
@@ -216,7 +223,9 @@ impl<T: Default> Connection<T> {
             return true;
         };
         let only_streams_wait = self.send_window > 0 && self.ready.len() <= READY_STREAMS_COUNTED_MAX;
-        if !only_streams_wait || unsent > limits.stalled {
+        // Holding calls back would not shorten what watchers have left unread.
+        let of_watchers = if self.has_memory_for_paused_streams() { self.endless_queued_bytes } else { 0 };
+        if !only_streams_wait || unsent - of_watchers > limits.stalled {
             return true;
         }
         let ready = self.ready.iter().filter_map(|key| self.streams.get(*key));
@@ -334,12 +343,12 @@ impl<T: Default> Connection<T> {
             freed += out.memory();
             trailers = std::mem::replace(&mut out.end, End::Unknown);
         }
-        let answers_use = stream.answers_use();
+        let (answers_use, is_endless) = (stream.answers_use(), stream.is_endless);
         if finished {
             stream.out = None;
         }
         self.account.release(answers_use, freed);
-        self.queued_bytes -= length;
+        self.note_unqueued(is_endless, length);
         self.send_window -= length as i64;
         self.note_data(length);
         if end {
