@@ -84,6 +84,8 @@ pub(super) struct Context {
     pub(super) leaderless: Leaderless,
     /// True if requests of some connections wait for a leader.
     pub(super) wants_leader: bool,
+    /// True if a client has cancelled a call or has gone since `abandoned` has last looked for its proposals.
+    pub(super) has_abandoned: bool,
     /// The time that the loop has passed last.
     pub(super) now: Monotonic,
     /// True while the server is stopping, so that no new stream begins.
@@ -129,6 +131,7 @@ impl Context {
             found_ahead: VecDeque::new(),
             leaderless: Leaderless::No,
             wants_leader: false,
+            has_abandoned: false,
             now: Monotonic(0),
             is_draining: false,
             #[cfg(any(test, feature = "testing"))]
@@ -282,7 +285,7 @@ impl Context {
             self.watches.close(hub_stream);
         }
         if matches!(call.state, State::Members { .. }) {
-            self.sequencer.give_up_change(key);
+            self.sequencer.give_up(key);
         }
         if call.waits_for_sequencer() {
             if let State::Contender(contender) = &mut call.state {

@@ -186,6 +186,7 @@ fn may_see_usage(Client { context, connection, view }: &mut Client<'_>, request:
 }
 
 fn give_up(client: &mut Client<'_>, stream: StreamId, status: &Status) {
+    client.context.has_abandoned = true;
     match client.connection.calls.remove(&stream) {
         Some(call) => {
             client.context.give_up(client.connection, call, status);

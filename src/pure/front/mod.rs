@@ -16,6 +16,7 @@
 //! floor.
 //! Not here: sockets, the log, what other shards do.
 
+mod abandoned;
 mod access;
 mod access_log;
 mod admission;
@@ -226,6 +227,9 @@ impl Front {
                 events::take(&mut Client { context, connection, view }, now);
             });
         }
+        if view.leader == 0 && std::mem::take(&mut self.context.has_abandoned) {
+            abandoned::give_up_proposals(&mut self.context, &mut self.connections);
+        }
         self.context.watches.hub.has_work(&view.kv)
     }
 
@@ -367,7 +371,7 @@ impl Front {
         self.set_time(now);
         let mut close = false;
         self.visit(key, |context, connection| {
-            connection.ended = true;
+            (connection.ended, context.has_abandoned) = (true, true);
             connection.session.handle_disconnect();
             if !connection.session.is_closed() {
                 context.end_costly(connection);
@@ -448,7 +452,7 @@ impl Front {
         });
     }
 
-    /// The next request for the sequencer. There are never more than the credits allow.
+    /// The next request for the sequencer. There are never more than the credits allow, and one notice.
     pub fn poll_request(&mut self) -> Option<ToSequencer> {
         let Context { sequencer, authenticator, .. } = &mut self.context;
         sequencer.poll(&mut authenticator.tokens_used)
@@ -633,6 +637,7 @@ impl Front {
     /// Removes a connection. Only its calls that the sequencer still has to answer remain.
     fn forget(&mut self, key: Key) {
         let Some(mut connection) = self.connections.remove(key) else { return };
+        self.context.has_abandoned = true;
         for call in std::mem::take(&mut connection.calls).into_values() {
             self.context.give_up(&mut connection, call, &status::CONTEXT_CANCELED);
         }

@@ -43,8 +43,8 @@ pub(super) struct SequencerLink {
     credits: usize,
     /// True while a notice was not answered yet. The next one waits for that.
     is_notifying: bool,
-    /// Calls for changes of members whose clients have gone.
-    changes_given_up: Vec<Key>,
+    /// The requests whose clients have gone, for the next notice.
+    given_up: Vec<Ticket>,
     /// Results of [`SequencerLink::begin_read_index`], in the order in which they were asked for.
     read_indexes: VecDeque<Result<(), Refusal>>,
 }
@@ -58,7 +58,7 @@ impl SequencerLink {
             outstanding: Outstanding::default(),
             credits: PROPOSALS_OUTSTANDING_MAX,
             is_notifying: false,
-            changes_given_up: Vec::new(),
+            given_up: Vec::new(),
             read_indexes: VecDeque::new(),
         }
     }
@@ -97,19 +97,22 @@ impl SequencerLink {
         self.read_indexes.pop_front()
     }
 
-    /// Notes that the client which waited for a change of members by this call has gone.
-    pub(super) fn give_up_change(&mut self, call: Key) {
-        self.changes_given_up.push(call);
+    /// Notes that the client of this call's proposal or change of members has gone.
+    pub(super) fn give_up(&mut self, call: Key) {
+        self.given_up.push(self.ticket(call));
     }
 
-    /// The next request for the sequencer. Notices are among them, one at a time. They report changes that
-    /// were given up, and tokens that were used recently, which are taken from `tokens_used`.
+    /// The next request for the sequencer. Notices are among them, one at a time. They report requests that were given up, and
+    /// tokens that were used recently, which are taken from `tokens_used`. The former need no credit, because those requests
+    /// may hold all of them.
     pub(super) fn poll(&mut self, tokens_used: &mut Vec<Arc<str>>) -> Option<ToSequencer> {
-        if !self.is_notifying && self.has_credit() {
-            let notice = match self.changes_given_up.pop() {
-                Some(call) => Some(Ask::GiveUpChange(self.ticket(call))),
-                None if tokens_used.is_empty() => None,
-                None => Some(Ask::TokensUsed(std::mem::take(tokens_used))),
+        if !self.is_notifying {
+            let notice = if !self.given_up.is_empty() {
+                Some(Ask::GiveUp(std::mem::take(&mut self.given_up)))
+            } else if !tokens_used.is_empty() && self.has_credit() {
+                Some(Ask::TokensUsed(std::mem::take(tokens_used)))
+            } else {
+                None
             };
             if let Some(notice) = notice {
                 self.is_notifying = true;

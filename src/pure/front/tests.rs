@@ -326,7 +326,7 @@ fn a_change_of_the_members_is_given_up_with_its_client() {
     assert!(matches!(change.ask, Ask::ChangeMembers(_)));
     world.send(client, &raw(kind::RST_STREAM, 0, 1, &8_u32.to_be_bytes()));
     let next = world.front.poll_request().expect("the sequencer is told");
-    assert!(matches!(next.ask, Ask::GiveUpChange(of) if of == change.ticket));
+    assert!(matches!(next.ask, Ask::GiveUp(of) if of == [change.ticket]));
 }
 
 /// etcd's alert on failed proposals reads this counter.

@@ -14,7 +14,7 @@ use crate::pure::raft::{ConfChange, MemberId};
 use crate::pure::types::LeaseId;
 
 /// Identifies a request. The shard creates the ticket and gets it back with the reply.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Ticket {
     /// The shard that has sent the request.
     pub shard: u16,
@@ -71,8 +71,9 @@ pub enum Ask {
     Leases,
     /// Change the members. The change's id is that of the request.
     ChangeMembers(ConfChange),
-    /// Forget the change of members with this ticket, because its client has gone.
-    GiveUpChange(Ticket),
+    /// Refuse the proposals and changes of members with these tickets unless a leader may have them, because their clients
+    /// have gone.
+    GiveUp(Vec<Ticket>),
     /// Give a learner its vote. Only the leader can decide whether it may have one.
     Promote {
         /// The learner.
@@ -94,7 +95,7 @@ impl Ask {
     /// True if the answer depends only on what this member knows now, so that it can be given while a snapshot is installed.
     pub(super) fn is_answered_locally(&self) -> bool {
         match self {
-            Ask::Leases | Ask::GiveUpChange(_) | Ask::TokensUsed(_) => true,
+            Ask::Leases | Ask::GiveUp(_) | Ask::TokensUsed(_) => true,
             Ask::Propose(_)
             | Ask::ReadIndex
             | Ask::KeepAlive(_)

@@ -245,8 +245,11 @@ impl Node {
             }
             Ask::Leases => self.leases.ask_for_ids(ticket),
             Ask::ChangeMembers(change) => self.membership.change(core, change, Waiter::Client(ticket)),
-            Ask::GiveUpChange(of) => {
-                self.membership.give_up(core, of);
+            Ask::GiveUp(tickets) => {
+                tickets.iter().for_each(|of| self.membership.give_up(core, *of));
+                for withdrawn in core.requests.withdraw(&tickets.into_iter().collect()) {
+                    core.refuse(withdrawn, Refusal::NotProposed);
+                }
                 core.reply(ticket, Reply::Done);
             }
             Ask::Promote { learner, token } => {

@@ -1,6 +1,6 @@
 //! Requests on their way into the log, and the waiter of each.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeSet, VecDeque};
 use std::hash::{BuildHasherDefault, Hasher};
 use std::time::Duration;
 
@@ -129,6 +129,22 @@ impl Requests {
             }
         }
         None
+    }
+
+    /// Removes the requests with these tickets that Raft has not taken yet, and returns their tickets.
+    pub(super) fn withdraw(&mut self, tickets: &BTreeSet<Ticket>) -> Vec<Ticket> {
+        let mut withdrawn = Vec::new();
+        self.queue.retain(|(id, _)| match self.waiters.get(id) {
+            Some(Waiter::Client(ticket) | Waiter::ClientAfterCleaning(ticket))
+                if tickets.contains(ticket) =>
+            {
+                withdrawn.push(*ticket);
+                self.waiters.remove(id);
+                false
+            }
+            _ => true,
+        });
+        withdrawn
     }
 
     /// Passes the requests of this turn to Raft. Those that Raft can't accept now wait for a later turn.

@@ -284,6 +284,22 @@ impl Desk {
 }
 
 #[test]
+fn a_write_that_is_given_up_never_reaches_a_later_leader() {
+    let mut desk = desk_among(&[MEMBER, 8, 9], wal::Config::standard(), |_| {});
+    desk.settle();
+    desk.put(1, "gone");
+    desk.put(2, "waits");
+    desk.settle();
+    desk.ask(3, Ask::GiveUp(vec![Ticket { shard: 0, request: 1 }, Ticket { shard: 1, request: 2 }]));
+    desk.settle();
+    assert_eq!(desk.replies(), [1, 3]);
+    assert!(matches!(desk.reply(1), Reply::Refused(Refusal::NotProposed)));
+    desk.is_elected();
+    assert!(matches!(desk.reply(2), Reply::Applied(_)));
+    assert_eq!(desk.view().kv.revision(), 2);
+}
+
+#[test]
 fn the_first_start_has_etcds_entries_term_and_version() {
     let mut desk = desk_with(wal::Config::standard());
     desk.settle();

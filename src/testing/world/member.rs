@@ -372,7 +372,8 @@ fn look_at_shard(world: &mut World, front: front::Queues, shared: &Shared) {
     // questions.
     let attempts = 2 + limits::peers::POSTS_AT_ONCE + 1 + 1 + 6;
     let marks = [
-        ("requests to the sequencer", front.requests, credits),
+        // The notice of requests that were given up needs no credit.
+        ("requests to the sequencer", front.requests, credits + 1),
         ("bytes of requests", front.request_bytes, request_bytes),
         ("bytes of unsent answers", front.session.unsent_bytes, unsent),
         ("bytes of output", front.session.output_bytes, limits::http2::OUTPUT_BYTES_MAX as u64),

@@ -1,7 +1,9 @@
-//! Tests that answers which are not read, and calls which wait for a leader, do not block the other calls of their connection.
+//! Tests that answers which are not read, and calls which wait for a leader, do not block the other calls of their connection,
+//! and that such calls can be given up.
 
 use super::*;
 use crate::limits::http2::STALLED_SEND_BYTES_MAX;
+use crate::pure::api::requests::{WatchCreateRequest, WatchRequest};
 
 const RANGE: &str = "/etcdserverpb.KV/Range";
 
@@ -88,4 +90,46 @@ fn without_a_leader_serializable_reads_pass_the_calls_that_wait() {
         }
         assert!(world.ended(client)[1..].iter().copied().eq((1..last).step_by(2)), "{path}");
     }
+}
+
+#[test]
+fn without_a_leader_the_writes_of_clients_that_have_gone_are_given_up() {
+    let mut world = World::new(usize::MAX);
+    world.front.context.sequencer.set_credits(64);
+    let (staying, leaving) = (world.connect(), world.connect());
+    let put = |stream| call(stream, "/etcdserverpb.KV/Put", b"\x0a\x01k");
+    world.send(staying, &[put(1), put(3)].concat());
+    world.send(leaving, &put(1));
+    let tickets: Vec<_> = world.asked().iter().map(|request| request.ticket).collect();
+    world.send(staying, &raw(kind::RST_STREAM, 0, 3, &8_u32.to_be_bytes()));
+    world.front.handle_closed(leaving, true, &world.view, world.now);
+    assert!(world.asked().is_empty(), "a leader has them");
+    world.view.leader = 0;
+    world.front.context.sequencer.set_credits(3);
+    let asked = world.asked();
+    assert!(matches!(&asked[..], [ToSequencer { ask: Ask::GiveUp(of), .. }] if of[..] == tickets[1..]));
+}
+
+/// One response has all events of a revision, so nothing bounds its length.
+#[test]
+fn calls_are_answered_beside_a_long_response_for_a_paused_watcher() {
+    let mut store = Store::new(1);
+    for key in 0..70 {
+        store.put(format!("k{key:06}").as_bytes(), &vec![b'v'; 1 << 20], 0);
+    }
+    store.end_txn();
+    let mut world = World { view: view(&mut store), ..World::new(usize::MAX) };
+    let client = world.connect();
+    let create = WatchCreateRequest {
+        key: "k".into(),
+        range_end: "l".into(),
+        start_revision: 2,
+        ..Default::default()
+    };
+    let watch = call(1, "/etcdserverpb.Watch/Watch", &encode(&WatchRequest::Create(create)));
+    world.send(client, &[window_update(0, 1 << 30), watch].concat());
+    (0..10).for_each(|_| drop(world.asked()));
+    assert!(world.front.queues().session.unsent_bytes > STALLED_SEND_BYTES_MAX);
+    world.send(client, &call(3, "/etcdserverpb.Maintenance/Status", &[]));
+    assert_eq!(world.ended(client), [3]);
 }
