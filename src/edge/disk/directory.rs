@@ -716,7 +716,7 @@ pub(crate) fn share_lock(lock: &File) -> io::Result<bool> {
 }
 
 /// Returns true as soon as `attempt` does, and false when the patience is over.
-fn retry(patience: Duration, attempt: impl Fn() -> io::Result<bool>) -> io::Result<bool> {
+pub(super) fn retry(patience: Duration, attempt: impl Fn() -> io::Result<bool>) -> io::Result<bool> {
     const PAUSE: Duration = Duration::from_millis(2);
     let mut waited = Duration::ZERO;
     while !attempt()? {

@@ -14,12 +14,15 @@
 
 use std::fs::{self, DirBuilder, File};
 use std::io::{self, ErrorKind, Read};
+use std::os::fd::AsFd;
 use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
-use super::directory::{sync_directory, sync_parent, write_note};
+use super::directory::{retry, sync_directory, sync_parent, write_note};
 use super::layout::MEMBER;
 use super::mirror::{MIRROR_NOTE, is_mirrored};
+use crate::edge::system;
 
 /// The text with which each note begins, also in older releases.
 const BELONGS: &str = "The data here belongs to etchd";
@@ -58,6 +61,14 @@ pub(crate) fn has_data_of_etcd(data_dir: &Path) -> bool {
         Ok(entries) => entries.flatten().any(|entry| !is_note(&entry.path())),
         Err(error) => !matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory),
     })
+}
+
+/// Waits until no other process takes over the data of an etcd in this directory, and keeps others waiting while the result lives.
+/// The locks in etchd's own folders can't do that, because a take-over moves them. Returns `None` without such data, or if the
+/// folder can't be locked.
+pub(crate) fn lock_for_take_over(data_dir: &Path) -> Option<File> {
+    let member = File::open(data_dir.join(MEMBER)).ok().filter(|_| has_data_of_etcd(data_dir))?;
+    retry(Duration::MAX, || system::try_lock(member.as_fd())).ok()?.then_some(member)
 }
 
 /// Returns true if a note says that the data belongs to etchd.
@@ -179,6 +190,17 @@ mod tests {
             }
             fs::remove_dir_all(&member).expect("removes");
         }
+    }
+
+    #[test]
+    fn one_process_at_a_time_takes_over() {
+        let scratch = Scratch::new("take-over");
+        keep_etcd_out(&scratch.0);
+        assert!(lock_for_take_over(&scratch.0).is_none(), "there is nothing to take over");
+        fs::write(note_in(&scratch.0), "an etcd's").expect("writes");
+        let other = File::open(scratch.0.join(MEMBER)).expect("opens");
+        let lock = lock_for_take_over(&scratch.0);
+        assert!(lock.is_some() && !system::try_lock(other.as_fd()).expect("can be locked"));
     }
 
     #[test]

@@ -33,7 +33,7 @@ pub(crate) use directory::{
 pub(crate) use discarded::Discarded;
 pub use files::DataFiles;
 pub(crate) use flush::Durability;
-pub(crate) use foreign::{has_data_of_etcd, has_note, keep_etcd_out};
+pub(crate) use foreign::{has_data_of_etcd, has_note, keep_etcd_out, lock_for_take_over};
 pub(crate) use jobs::FileThreads;
 pub(crate) use layout::{
     IMPORTED, MEMBER, OWN, REPLACED, UNFINISHED_IMPORT, has_former_layout, home, is_own_link, is_there,

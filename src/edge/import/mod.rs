@@ -25,7 +25,9 @@ pub use self::received::{has_received, prepare_received};
 use self::source::Opened;
 use self::target::Origin;
 use crate::edge::config::{Config, commands};
-use crate::edge::disk::{MEMBER, OWN, Relocated, Relocation, advice_on, keep_etcd_out, outlives_member};
+use crate::edge::disk::{
+    MEMBER, OWN, Relocated, Relocation, advice_on, keep_etcd_out, lock_for_take_over, outlives_member,
+};
 use crate::edge::entrance::while_unready;
 use crate::edge::log;
 use crate::edge::recovery::data_error;
@@ -51,6 +53,7 @@ pub fn is_asked(arguments: &[OsString]) -> bool {
 pub fn prepare_data_dir(config: &Config, is_listening: bool) -> Result<(), StartError> {
     received::take_received(config)?;
     let data_dir = &config.storage.data_dir;
+    let _lock = lock_for_take_over(data_dir);
     if outlives_member(data_dir) {
         tracing::warn!(
             data_dir = %data_dir.display(),
