@@ -1,4 +1,5 @@
-//! Lets requests that need no leader overtake the waiting calls of their connection while there is none.
+//! Lets requests that need no leader overtake the waiting calls of their connection while there is none. Requests that
+//! require a leader (`hasleader`) do so too, because they want to be refused soon.
 //!
 //! Calls begin in their order, and when too many wait for the sequencer, the next ones stay in their session. With a leader
 //! that lasts for a moment. Without one it lasts as long as the outage, in which serializable reads are all that a client has.
@@ -7,10 +8,10 @@
 use bytes::Bytes;
 
 use super::request::Client;
-use super::services::{self, Freshness, Handler};
+use super::services::{self, Freshness, Handler, kv};
 use crate::limits::shares::URGENT_BYTES_MAX;
 use crate::pure::api::rpcs::Rpc;
-use crate::pure::session::SessionEvent;
+use crate::pure::session::{Meta, SessionEvent};
 use crate::stdx::time::Monotonic;
 
 /// The next event that may overtake. It may take a credit, as an urgent request does.
@@ -20,8 +21,9 @@ pub(super) fn poll(
 ) -> Option<SessionEvent> {
     connection.is_read_ahead = true;
     let ops_max = context.config.txn_ops_max;
-    let may_overtake =
-        |route, message: &[u8]| needs_no_leader(Rpc::ALL[usize::from(route)], message, ops_max);
+    let may_overtake = |route, meta: &Meta, message: &[u8]| {
+        meta.require_leader || needs_no_leader(Rpc::ALL[usize::from(route)], message, ops_max)
+    };
     while context.shares.has_room_for_urgent(connection.client, &context.sequencer) {
         let event = connection.session.poll_overtaking(may_overtake);
         if event.is_some() || !connection.session.handle_unread(now) {
@@ -38,6 +40,10 @@ fn needs_no_leader(rpc: Rpc, message: &[u8], ops_max: usize) -> bool {
         (Rpc::Range | Rpc::RangeStream | Rpc::MemberList, Handler::Read(_, freshness)) => {
             message.len() <= URGENT_BYTES_MAX
                 && freshness(&Bytes::copy_from_slice(message), ops_max) != Freshness::Linearizable
+        }
+        (Rpc::Txn, _) => {
+            message.len() <= URGENT_BYTES_MAX
+                && kv::is_serializable_read(&Bytes::copy_from_slice(message), ops_max)
         }
         _ => false,
     }

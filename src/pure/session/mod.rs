@@ -337,9 +337,12 @@ impl Session {
         }
     }
 
-    /// The next event, without the calls that have to keep their order. `may_overtake` gets the route and the message of a
+    /// The next event, without the calls that have to keep their order. `may_overtake` gets the route, metadata and message of a
     /// call, and is asked once for each. The other calls stay for `poll_event`.
-    pub fn poll_overtaking(&mut self, may_overtake: impl Fn(u16, &[u8]) -> bool) -> Option<SessionEvent> {
+    pub fn poll_overtaking(
+        &mut self,
+        may_overtake: impl Fn(u16, &Meta, &[u8]) -> bool,
+    ) -> Option<SessionEvent> {
         match &mut self.protocol {
             Protocol::Http2(rpc) => rpc.poll_overtaking(may_overtake),
             Protocol::Sniffing { .. } | Protocol::Http1(_) | Protocol::Closed => None,

@@ -304,6 +304,12 @@ pub fn freshness_of_txn(message: &Bytes, ops_max: usize) -> Freshness {
     Freshness::Revision(revisions.max().unwrap_or(0))
 }
 
+/// True for a transaction that only reads, and may do so in any view.
+pub fn is_serializable_read(message: &Bytes, ops_max: usize) -> bool {
+    decode_txn(message, ops_max)
+        .is_ok_and(|txn| validate::is_read_only(&txn) && validate::is_serializable(&txn))
+}
+
 /// True if a transaction's answer may have many records.
 fn lists_keys(txn: &TxnRequest) -> bool {
     let is_short =

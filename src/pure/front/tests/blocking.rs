@@ -3,7 +3,7 @@
 
 use super::*;
 use crate::limits::http2::STALLED_SEND_BYTES_MAX;
-use crate::pure::api::requests::{WatchCreateRequest, WatchRequest};
+use crate::pure::api::requests::{PutRequest, RequestOp, TxnRequest, WatchCreateRequest, WatchRequest};
 
 const RANGE: &str = "/etcdserverpb.KV/Range";
 
@@ -90,6 +90,39 @@ fn without_a_leader_serializable_reads_pass_the_calls_that_wait() {
         }
         assert!(world.ended(client)[1..].iter().copied().eq((1..last).step_by(2)), "{path}");
     }
+}
+
+#[test]
+fn without_a_leader_serializable_transactions_and_calls_that_require_one_pass_too() {
+    const PUT: &str = "/etcdserverpb.KV/Put";
+    let mut world = World::new(usize::MAX);
+    (world.view.leader, world.view.local_read_ok) = (0, false);
+    let client = world.connect();
+    world.send(client, &(0..5_000).flat_map(|at| call(1 + 2 * at, PUT, b"\x0a\x01k")).collect::<Vec<_>>());
+    world.asked();
+    world.now = world.now + config().leaderless_max / limits::raft::LEADERLESS_ELECTIONS_MAX;
+    world.asked();
+    let txn = |operation| encode(&TxnRequest { success: vec![operation], ..TxnRequest::default() });
+    let get = RangeRequest { key: "k".into(), serializable: true, ..Default::default() };
+    let put = PutRequest { key: "k".into(), ..Default::default() };
+    let fields = [
+        (":method", "POST"),
+        (":scheme", "http"),
+        (":path", PUT),
+        ("content-type", "application/grpc"),
+        ("hasleader", "true"),
+    ];
+    let calls = [
+        call(10_001, "/etcdserverpb.KV/Txn", &txn(RequestOp::Put(put))),
+        call(10_003, "/etcdserverpb.KV/Txn", &txn(RequestOp::Range(get))),
+        headers(10_005, false, &fields),
+        data(10_005, true, b"\0\0\0\0\x03\x0a\x01k"),
+    ];
+    world.send(client, &calls.concat());
+    assert!(world.asked().is_empty(), "the write keeps its place");
+    let mut ended = world.ended(client);
+    ended.sort_unstable();
+    assert_eq!(ended, [10_003, 10_005]);
 }
 
 #[test]

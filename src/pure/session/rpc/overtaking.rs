@@ -1,12 +1,13 @@
 //! Takes events past the calls that wait.
 
+use super::super::Meta;
 use super::super::events::{What, pop};
 use super::{MemoryPurpose, Rpc, SessionEvent};
 
 impl Rpc {
     pub(in crate::pure::session) fn poll_overtaking(
         &mut self,
-        may_overtake: impl Fn(u16, &[u8]) -> bool,
+        may_overtake: impl Fn(u16, &Meta, &[u8]) -> bool,
     ) -> Option<SessionEvent> {
         if let Some(stream) = self.poll_room() {
             return Some(SessionEvent::Room { stream });
@@ -23,7 +24,11 @@ impl Rpc {
                 Some(held)
                     if held.what == What::Call
                         && !held.is_compressed
-                        && may_overtake(held.route, &held.message) =>
+                        && self
+                            .connection
+                            .find(held.stream)
+                            .and_then(|key| self.connection.app(key))
+                            .is_some_and(|call| may_overtake(held.route, &call.meta, &held.message)) =>
                 {
                     self.held_calls.remove(self.held_in_order)?
                 }
