@@ -14,6 +14,7 @@ pub mod discovery;
 pub mod disk;
 pub mod entrance;
 pub mod epoll;
+pub mod examine;
 pub mod grpc_client;
 pub mod heap;
 pub mod host;

@@ -14,17 +14,17 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use super::clock::Clock;
-use super::disk::{DataDirectory, DiskOptions, LogFiles, LogWrites, Scratch, Syncs};
 use super::epoll::Epoll;
 use super::host::{Faults, HostIo, HostOptions, Operation};
-use super::io::{
+use super::ring::{Features, Ring};
+use crate::edge::clock::Clock;
+use crate::edge::disk::{DataDirectory, DiskOptions, LogFiles, LogWrites, Scratch, Syncs};
+use crate::edge::io::{
     CloseCause, Completion, ConnId, CredentialIo as _, FileError, FileIo as _, Io as _, LogIo as _,
     SendPieces, SetupError, SocketIo as _, Waker,
 };
-use super::net::{ListenAddress, Listener};
-use super::ring::{Features, Ring};
-use super::system;
+use crate::edge::net::{ListenAddress, Listener};
+use crate::edge::system;
 use crate::limits;
 use crate::limits::log::BLOCK_BYTES;
 use crate::pure::api::requests::Secret;

@@ -12,10 +12,10 @@ use std::os::fd::{AsFd, BorrowedFd, RawFd};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI32, Ordering};
 
-use super::system;
 use crate::edge::io::{Wake, Waker};
 use crate::edge::mesh::Sleep;
 use crate::edge::mesh::notice::{CALLED, NUDGED};
+use crate::edge::system;
 
 /// The value of `LoopWake::ring` if the loop has no ring that takes messages.
 const NO_RING: RawFd = -1;

@@ -12,6 +12,8 @@ pub mod histogram;
 pub mod pool;
 pub mod prefetch;
 pub mod prng;
+#[cfg(any(test, feature = "testing"))]
+pub mod simulated_disk;
 pub mod slab;
 pub mod sync;
 pub mod time;

@@ -8,9 +8,7 @@
 //! Not here: anything that is shipped.
 
 pub mod checkers;
-pub mod disk;
 pub mod history;
 pub mod injected_bug;
 pub mod model;
-pub mod request;
 pub mod world;

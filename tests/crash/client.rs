@@ -14,10 +14,10 @@ use etchd::pure::api::requests::{
     WatchCreateRequest, WatchRequest,
 };
 use etchd::pure::wire::grpc::message;
+use etchd::pure::wire::grpc::request;
 use etchd::pure::wire::h2::frame::{self, FrameHead, HEAD_BYTES, PREFACE, flag, kind, setting};
 use etchd::pure::wire::hpack::{Decoder, FieldSink};
 use etchd::pure::wire::protobuf::{Reader, Value};
-use etchd::testing::request;
 
 /// The longest wait in any test. Even on a busy machine an answer arrives within this time.
 pub const PATIENCE: Duration = Duration::from_secs(60);

@@ -11,8 +11,8 @@ use std::time::{Duration, Instant};
 use etchd::limits;
 use etchd::pure::api::requests::RangeRequest;
 use etchd::pure::wire::grpc::message;
+use etchd::pure::wire::grpc::request;
 use etchd::pure::wire::h2::frame::{self, FrameHead, HEAD_BYTES, PREFACE, flag, kind, setting};
-use etchd::testing::request;
 
 use crate::crash::client::{PATIENCE, ask, path, put, puts};
 use crate::crash::server::{Server, on};

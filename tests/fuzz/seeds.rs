@@ -11,9 +11,9 @@ use etchd::pure::raft::{
 use etchd::pure::types::{LogIndex, Term};
 use etchd::pure::wal::{Identity, Outcome, Recovery, RecoveryStart, SEGMENT_HEADER_BYTES, Writer};
 use etchd::pure::wire::dns;
+use etchd::pure::wire::grpc::request;
 use etchd::pure::wire::grpc::{gzip, message, status};
 use etchd::pure::wire::h2::frame::{self, FrameHead, PREFACE, flag, kind, setting};
-use etchd::testing::request;
 
 use super::targets::{NAME, NOW, SEGMENT_BYTES, carry_out, log_config, member};
 

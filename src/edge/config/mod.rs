@@ -10,6 +10,7 @@
 mod access;
 pub mod addresses;
 pub mod arguments;
+pub mod changeable;
 pub mod cluster;
 pub mod commands;
 mod credentials;

@@ -782,34 +782,9 @@ pub(super) fn no_space(error: io::Error) -> FileError {
 pub(super) fn ignore_failed_cleanup(_result: io::Result<()>) {}
 
 #[cfg(test)]
-pub(super) mod tests {
+mod tests {
     use super::*;
-
-    /// A directory that is removed with its content when it is dropped.
-    pub(in crate::edge) struct Scratch(pub(in crate::edge) PathBuf);
-
-    impl Scratch {
-        pub(in crate::edge) fn new(name: &str) -> Scratch {
-            Scratch::below(&std::env::temp_dir(), name)
-        }
-
-        pub(in crate::edge) fn below(folder: &Path, name: &str) -> Scratch {
-            let random = crate::edge::clock::Clock.entropy_u64();
-            let path = folder.join(format!("etchd-test-{name}-{random:016x}"));
-            fs::create_dir(&path).expect("makes a scratch directory");
-            Scratch(path)
-        }
-
-        pub(in crate::edge) fn options(&self) -> DiskOptions {
-            DiskOptions { data_dir: self.0.join("data"), wal_dir: None, syncs: Syncs::On }
-        }
-    }
-
-    impl Drop for Scratch {
-        fn drop(&mut self) {
-            fs::remove_dir_all(&self.0).expect("removes the scratch directory");
-        }
-    }
+    use crate::edge::disk::Scratch;
 
     fn mode_of(path: &Path) -> u32 {
         fs::metadata(path).expect("exists").permissions().mode() & 0o777

@@ -266,7 +266,7 @@ impl DataFiles {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::edge::disk::directory::tests::Scratch;
+    use crate::edge::disk::Scratch;
 
     #[test]
     fn a_file_that_bypasses_the_page_cache_is_whole() {

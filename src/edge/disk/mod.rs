@@ -22,10 +22,10 @@ mod loading;
 mod mirror;
 mod received;
 mod relocate;
+#[cfg(any(test, feature = "testing"))]
+mod scratch;
 mod writes;
 
-#[cfg(test)]
-pub(in crate::edge) use directory::tests::Scratch;
 pub use directory::{DataDirectory, DiskError, DiskOptions, LogFiles, Syncs};
 pub(crate) use directory::{
     SegmentFile, advice_on, is_in_use, separate_log, share_lock, sync_directory, sync_parent,
@@ -43,4 +43,6 @@ pub(crate) use loading::load_workers;
 pub(crate) use mirror::{Mirror, is_mirrored};
 pub(crate) use received::ReceivedFiles;
 pub(crate) use relocate::{Relocated, Relocation, bytes_below, outlives_member, two_states};
+#[cfg(any(test, feature = "testing"))]
+pub use scratch::Scratch;
 pub(crate) use writes::{Left, LogWrites};

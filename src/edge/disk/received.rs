@@ -167,7 +167,7 @@ mod tests {
     #[test]
     fn a_state_beyond_the_memory_is_refused() {
         let scratch = Scratch::new("received");
-        let (path, database) = (scratch.0.join(DATABASE), crate::pure::etcd::tests::long_database(1));
+        let (path, database) = (scratch.0.join(DATABASE), crate::pure::etcd::samples::long_database(1));
         fs::write(&path, &database).expect("writes");
         let check = |limit| {
             check_memory(&File::open(&path).expect("opens"), limit as u64).map_err(|error| error.kind())

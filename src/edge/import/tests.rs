@@ -15,7 +15,7 @@ use crate::pure::checkpoint::Manifest;
 use crate::pure::etcd::bolt::Database;
 use crate::pure::etcd::import::ImportAs;
 use crate::pure::etcd::received::{InstallMark, Replace, install_received};
-use crate::pure::etcd::tests::long_database;
+use crate::pure::etcd::samples::long_database;
 use crate::pure::files::{FileName, ReceiveJob};
 use crate::pure::node::MemoryUse;
 use crate::pure::raft::MemberId;

@@ -14,7 +14,7 @@ use crate::edge::config::options::{Form, Options};
 use crate::edge::config::{Config, settings};
 use crate::edge::disk::{MEMBER, bytes_below, has_former_layout, is_in_use};
 use crate::edge::entrance;
-use crate::edge::inspect::{self, Found};
+use crate::edge::examine::{Found, examine};
 use crate::edge::log::LogOutput;
 use crate::edge::{memory, system, tls};
 use crate::limits::files::RESERVE_BYTES;
@@ -123,7 +123,7 @@ fn json_of(options: &Options, config: &Config, report: &Report) -> String {
 /// Looks at the data directory. Returns true if the start would make a new member.
 fn check_data(config: &Config, report: &mut Report) -> bool {
     let (folder, log) = (&config.storage.data_dir, config.storage.wal_dir_of_etcd.as_deref());
-    let (text, needed, is_new) = match inspect::examine(folder, log, &mut String::new()) {
+    let (text, needed, is_new) = match examine(folder, log, &mut String::new()) {
         Err(problem) => {
             report.problems.push(problem);
             return false;

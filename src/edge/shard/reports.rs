@@ -5,8 +5,9 @@ use std::time::Duration;
 use crate::edge::log::repeats::Repeats;
 use crate::edge::status::metrics::CODES;
 use crate::limits::files::ROOM_AGAIN_BYTES;
+use crate::pure::apply::status_of;
 use crate::pure::cluster::major_minor;
-use crate::pure::front::{AccessLine, SlowRequests, status_of};
+use crate::pure::front::{AccessLine, SlowRequests};
 use crate::pure::node::{AutoCompaction, Compared, Disk, Report};
 use crate::pure::peers::News;
 use crate::pure::types::Term;
@@ -212,7 +213,7 @@ pub(super) fn log(report: &Report, own: &Identity, compacting: Duration) {
         Report::SlowApply { operation, took } => {
             tracing::warn!(took = %go_duration(*took), request = operation, "apply request took too long");
         }
-        Report::SettingsChanged(changed) => crate::edge::set::log(changed),
+        Report::SettingsChanged(changed) => crate::edge::config::changeable::log_change(changed),
         Report::AutoCompactionBegins { kept, revision } => match kept {
             AutoCompaction::Revisions(kept) => tracing::info!(
                 revision,

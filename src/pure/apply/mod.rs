@@ -12,6 +12,7 @@ pub mod entries;
 mod marks;
 mod outcome;
 pub mod replay;
+mod statuses;
 #[cfg(test)]
 mod tests;
 mod txn;
@@ -23,6 +24,7 @@ use bytes::Bytes;
 pub use alarms::Alarms;
 pub use marks::Marks;
 pub use outcome::{ApplyError, Outcome};
+pub use statuses::status_of;
 pub use txn::{ReadState, TxnRun, TxnState};
 
 use crate::limits;

@@ -10,6 +10,8 @@ pub mod bolt;
 pub mod import;
 pub mod membership;
 pub mod received;
+#[cfg(any(test, feature = "testing"))]
+pub mod samples;
 pub mod schema;
 mod size;
 pub mod snap;
@@ -19,4 +21,4 @@ pub mod wal;
 pub mod wal_writer;
 
 #[cfg(test)]
-pub(crate) mod tests;
+mod tests;

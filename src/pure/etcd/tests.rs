@@ -7,7 +7,8 @@ use bytes::Bytes;
 
 use super::import::{self, Import, ImportAs, Imported};
 use super::membership::Membership;
-use super::schema::tests::{bytes, database};
+use super::samples::{database, long_database};
+use super::schema::tests::bytes;
 use super::schema::{Auth, Lease, Record, RevisionKey};
 use super::source::{Error, Files, Source, check_snapshot};
 use super::wal::{self, Log, RecordError, Segment, SegmentName};
@@ -533,30 +534,6 @@ fn what_a_leader_has_replaced_is_gone() {
         let error = Log::read(&[segment(0, &first), segment(1, &second)]).unwrap_err();
         assert!(matches!(error, wal::Error::Record { error: found, .. } if found == expected), "{error}");
     }
-}
-
-/// A database whose records fill some segments. Each transaction except the first also deletes a key.
-pub(crate) fn long_database(value: u8) -> Vec<u8> {
-    let message = |key: &[u8], numbers: [i64; 3], bytes: usize| {
-        let mut message = Vec::new();
-        pb::put_bytes_field(&mut message, 1, key);
-        for (field, number) in (2..).zip(numbers) {
-            pb::put_uint_field(&mut message, field, number as u64);
-        }
-        pb::put_bytes_field(&mut message, 5, &vec![value; bytes]);
-        message
-    };
-    let key = |main: i64| format!("key {value} {main}").into_bytes();
-    let records = |main: i64| {
-        let put = message(&key(main), [main, main, 1], main as usize % 7 * 400);
-        let put = (RevisionKey::new(main, 0, false).as_bytes().to_vec(), put);
-        let deleted = message(&key(main - 1), [0; 3], 0);
-        let delete = (RevisionKey::new(main, 1, true).as_bytes().to_vec(), deleted);
-        [Some(put), (main % 3 == 0).then_some(delete)].into_iter().flatten()
-    };
-    let pairs =
-        |bucket: &str| if bucket == "key" { (2..4_000).flat_map(records).collect() } else { Vec::new() };
-    database(pairs, &["key", "meta"])
 }
 
 #[test]

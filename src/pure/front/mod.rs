@@ -20,7 +20,6 @@ mod abandoned;
 mod access;
 mod access_log;
 mod admission;
-mod apply_errors;
 mod calls;
 mod config;
 mod connections;
@@ -71,7 +70,6 @@ use crate::stdx::work::Work;
 
 pub use access::{Access, Allowed, AllowedOrigin, NotServed};
 pub use access_log::AccessLine;
-pub use apply_errors::status_of;
 pub use config::{Config, Peer, Serves, resolve};
 pub use connections::output::Outgoing;
 pub use context::HttpOrigin;

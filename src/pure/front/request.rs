@@ -11,7 +11,6 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use super::admission::{Admission, Wanted, admit};
-use super::apply_errors::status_of;
 use super::calls::{Call, Origin, Slice, State, is_made_in_one_piece};
 use super::config::Config;
 use super::connections::connection::Connection;
@@ -25,6 +24,7 @@ use crate::pure::api::requests::{InternalRequest, Operation};
 use crate::pure::api::responses::{self, Body, ResponseHeader};
 use crate::pure::api::rpcs::{Permission, Priority};
 use crate::pure::api::status::{self, Status};
+use crate::pure::apply::status_of;
 use crate::pure::auth::Caller;
 use crate::pure::credentials::CredentialJob;
 use crate::pure::mvcc::RecordRef;

@@ -20,11 +20,11 @@ use crate::pure::node::{Ask, Reply};
 use crate::pure::session::{self, MemoryPurpose, Transmit};
 use crate::pure::types::{LogIndex, Term};
 use crate::pure::watch::HubConfig;
+use crate::pure::wire::grpc::request;
 use crate::pure::wire::h2::frame::kind;
 use crate::pure::wire::h2::testkit::{data, frames, headers, hello, raw, window_update};
 use crate::stdx::slab::Slab;
 use crate::stdx::work::Step;
-use crate::testing::request;
 
 mod admission;
 mod blocking;

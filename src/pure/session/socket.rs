@@ -244,7 +244,7 @@ mod tests {
     use super::*;
     use crate::pure::session::json::tests::WRITER;
     use crate::pure::session::{Config, Session, Transmit};
-    use crate::pure::wire::websocket::tests::masked;
+    use crate::pure::wire::websocket::masked;
     use crate::stdx::time::Monotonic;
 
     const NOW: Monotonic = Monotonic(1);

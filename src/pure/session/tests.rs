@@ -24,11 +24,11 @@ use crate::limits::http2::{
 use crate::pure::wire::grpc::gzip;
 use crate::pure::wire::grpc::head::Resolved;
 use crate::pure::wire::grpc::message::{PREFIX_BYTES, prefix};
+use crate::pure::wire::grpc::request;
 use crate::pure::wire::h2::frame::{PREFACE, flag, kind, setting};
 use crate::pure::wire::h2::testkit::{Frame, data, fields, frames, headers, hello, raw, window_update};
 use crate::stdx::prng::Prng;
 use crate::stdx::time::Monotonic;
-use crate::testing::request;
 
 fn resolve(path: &[u8]) -> Resolved {
     let rpc = |route, kind| Resolved::Rpc { route, kind };

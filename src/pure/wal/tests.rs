@@ -14,7 +14,7 @@ use crate::pure::raft::{
     self, ConfState, Effect, Entry, EntryKind, MemberId, Persist, Persisted, Raft, Start, Ticket,
 };
 use crate::stdx::prng::Prng;
-use crate::testing::disk::{DiskError, Faults, SECTOR_BYTES, SimDisk, Survival, VolatileSector};
+use crate::stdx::simulated_disk::{DiskError, Faults, SECTOR_BYTES, SimDisk, Survival, VolatileSector};
 
 const SALT: u64 = 0x5A17_5A17_5A17_5A17;
 const IDENTITY: Identity = Identity { cluster_id: 0xC1, member_id: 0x3E };

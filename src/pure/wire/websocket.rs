@@ -116,21 +116,22 @@ pub fn answer_close(payload: &[u8]) -> Result<&[u8], Fault> {
     }
 }
 
-#[cfg(test)]
-pub(crate) mod tests {
-    use super::*;
+/// A frame of a client.
+#[cfg(any(test, feature = "testing"))]
+pub fn masked(first: u8, payload: &[u8]) -> Vec<u8> {
+    let mut frame = Vec::new();
+    write_frame(&mut frame, first & 0x7f, first & 0x80 != 0, payload);
+    frame[1] |= 0x80;
+    let head = frame.len() - payload.len();
+    let mask = [1, 2, 3, 255];
+    frame[head..].iter_mut().zip(mask.iter().cycle()).for_each(|(byte, mask)| *byte ^= mask);
+    frame.splice(head..head, mask);
+    frame
+}
 
-    /// A frame of a client.
-    pub(crate) fn masked(first: u8, payload: &[u8]) -> Vec<u8> {
-        let mut frame = Vec::new();
-        write_frame(&mut frame, first & 0x7f, first & 0x80 != 0, payload);
-        frame[1] |= 0x80;
-        let head = frame.len() - payload.len();
-        let mask = [1, 2, 3, 255];
-        frame[head..].iter_mut().zip(mask.iter().cycle()).for_each(|(byte, mask)| *byte ^= mask);
-        frame.splice(head..head, mask);
-        frame
-    }
+#[cfg(test)]
+mod tests {
+    use super::*;
 
     #[test]
     fn frames_are_read_when_they_are_complete() {

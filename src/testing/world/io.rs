@@ -18,8 +18,8 @@ use crate::pure::credentials::CredentialJob;
 use crate::pure::files::{FileJob, JobToken};
 use crate::pure::usage::ProcessorWaits;
 use crate::pure::wal;
+use crate::stdx::simulated_disk::{DiskError, SECTOR_BYTES};
 use crate::stdx::time::Monotonic;
-use crate::testing::disk::{DiskError, SECTOR_BYTES};
 use crate::testing::history::Time;
 use crate::testing::injected_bug::InjectedBug;
 

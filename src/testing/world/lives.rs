@@ -13,8 +13,8 @@ use super::{Death, FOREVER, MILLI, Options, Phase, RECOVERY, Report, SECOND, Wor
 use crate::limits::log::BLOCK_BYTES;
 use crate::pure::wal;
 use crate::stdx::prng::Prng;
+use crate::stdx::simulated_disk::Survival;
 use crate::testing::checkers;
-use crate::testing::disk::Survival;
 use crate::testing::history::Time;
 
 /// The election timeout of all members, as `--election-timeout` would set it.

@@ -15,9 +15,9 @@ use super::operator::MemberConfig;
 use super::{Death, LogWrite, SECOND};
 use crate::edge::io::Completion;
 use crate::pure::files::{FileJob, RESERVE};
+use crate::stdx::simulated_disk::{DiskError, SimDisk};
 use crate::stdx::slab::Slab;
 use crate::stdx::time::Monotonic;
-use crate::testing::disk::{DiskError, SimDisk};
 use crate::testing::history::Time;
 
 /// One life of a member's process.

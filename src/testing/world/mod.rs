@@ -45,7 +45,6 @@ use operator::MemberConfig;
 pub use outages::{FlowLimits, Outage};
 pub use plan::{Plan, REMOVABLE_FAULTS};
 
-use super::disk::{DiskError, Faults};
 use super::history::{GroundTruth, Guest, History, Time, Trace, TraceEvent, Violation};
 use super::injected_bug::InjectedBug;
 use crate::edge::io::{AlignedBuffer, Completion};
@@ -54,6 +53,7 @@ use crate::pure::credentials::CredentialResult;
 use crate::pure::files::{FileJob, JobToken};
 use crate::pure::peers::DialFailed;
 use crate::stdx::prng::Prng;
+use crate::stdx::simulated_disk::{DiskError, Faults};
 
 /// The core that sequences requests and accepts connections.
 const FIRST: usize = 0;

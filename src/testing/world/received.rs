@@ -15,7 +15,7 @@ use crate::pure::etcd::received::{self, InstallMark, Replace};
 use crate::pure::etcd::source::Source;
 use crate::pure::files::{FileName, ReceiveJob};
 use crate::pure::wal;
-use crate::testing::disk::DiskError;
+use crate::stdx::simulated_disk::DiskError;
 
 /// The folder of the member's own data, which a snapshot may replace.
 pub(super) const OWN: &str = "";

@@ -35,7 +35,7 @@ use crate::pure::watch::{HubConfig, WatchBug};
 use crate::pure::wire::h2::connection::SendLimits;
 use crate::stdx::append::{Appender, PageSource};
 use crate::stdx::prng::Prng;
-use crate::testing::disk::DiskError;
+use crate::stdx::simulated_disk::DiskError;
 use crate::testing::history::Time;
 use crate::testing::injected_bug::InjectedBug;
 

@@ -144,7 +144,7 @@ fn answer(applier: &mut Applier, caller: Caller<'_>, line: &str) -> String {
         text => String::from_utf8_lossy(text).into_owned(),
     };
     let more: Vec<String> = match apply_as(applier, caller, operation, u32::MAX).0 {
-        Outcome::Failed(error) => return crate::pure::front::status_of(error).message.into_owned(),
+        Outcome::Failed(error) => return crate::pure::apply::status_of(error).message.into_owned(),
         Outcome::Auth { answer: AuthAnswer::Users(names) | AuthAnswer::Roles(names), .. } => {
             names.iter().map(|name| name.to_string()).collect()
         }

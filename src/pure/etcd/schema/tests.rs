@@ -2,8 +2,8 @@ use super::*;
 use crate::pure::api::responses::AlarmMember;
 use crate::pure::auth::{Role, User};
 use crate::pure::cluster::Member;
-use crate::pure::etcd::bolt::{Plan, Writer};
 use crate::pure::etcd::membership::Membership;
+use crate::pure::etcd::samples::database;
 use crate::pure::raft::{ConfState, MemberId};
 use crate::pure::types::{LogIndex, Term};
 
@@ -11,24 +11,6 @@ pub(in crate::pure::etcd) fn bytes(hex: &str) -> Vec<u8> {
     let digits: Vec<u8> = hex.bytes().filter(|byte| !byte.is_ascii_whitespace()).collect();
     let pair = |pair: &[u8]| u8::from_str_radix(std::str::from_utf8(pair).unwrap(), 16).unwrap();
     digits.chunks(2).map(pair).collect()
-}
-
-/// A database with these pairs in its buckets.
-pub(in crate::pure::etcd) fn database(pairs: impl Fn(&str) -> Vec<Pair>, buckets: &[&str]) -> Vec<u8> {
-    let mut plan = Plan::default();
-    for name in buckets {
-        pairs(name).iter().for_each(|(key, value)| plan.pair(key.len(), value.len()));
-        plan.end_bucket(name.as_bytes());
-    }
-    let mut writer = Writer::new(plan.finish());
-    let mut file = Vec::new();
-    for name in buckets {
-        pairs(name).into_iter().for_each(|(key, value)| writer.pair(&key, value));
-        writer.end_bucket(name.as_bytes());
-    }
-    writer.finish();
-    writer.take(&mut file, usize::MAX);
-    file
 }
 
 fn member(id: u64, name: &str, is_learner: bool) -> Member {

@@ -20,9 +20,9 @@ use crate::pure::api::responses::{
 use crate::pure::api::rpcs::Rpc;
 use crate::pure::api::status::{self, Status};
 use crate::pure::api::{cost, log_payload, validate};
+use crate::pure::apply::status_of;
 use crate::pure::apply::{ReadState, TxnRun, range_query};
 use crate::pure::front::admission::Wanted;
-use crate::pure::front::apply_errors::status_of;
 use crate::pure::front::calls::long_answer::LongAnswer;
 use crate::pure::front::calls::range_stream::{Chunk, StreamRead};
 use crate::pure::front::calls::{Call, Slice, State};

@@ -29,7 +29,6 @@ use contest::without_code;
 pub use election::handle_room as handle_observer_room;
 pub use freshness::Freshness;
 
-use super::apply_errors::status_of;
 use super::calls::{Call, Slice, State};
 use super::request::{Client, HandlerResult, Request, Responder};
 use crate::pure::api::requests::{AuthOperation, EmptyRequest};
@@ -37,6 +36,7 @@ use crate::pure::api::responses::{Empty, HeaderOnly};
 use crate::pure::api::rpcs::Rpc;
 use crate::pure::api::status::Status;
 use crate::pure::apply::Outcome;
+use crate::pure::apply::status_of;
 use crate::pure::node::Reply;
 use crate::pure::session::Meta;
 use crate::stdx::slab::Key;

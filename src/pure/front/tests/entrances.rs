@@ -6,7 +6,7 @@ use crate::pure::session::Pressure;
 use crate::pure::usage::Held;
 use crate::pure::wire::h2::frame::flag;
 use crate::pure::wire::h2::testkit::fields;
-use crate::pure::wire::websocket::tests::masked;
+use crate::pure::wire::websocket::masked;
 
 impl World {
     /// Accepts a client that sends nothing yet.

@@ -7,9 +7,9 @@ use std::time::Duration;
 
 use flate2::read::GzDecoder;
 
-use super::super::{Bound, Code, Config, Protocol, Session, SessionEvent, StreamId, Transmit};
+use super::super::{Bound, Code, Config, Protocol, RpcKind, Session, SessionEvent, StreamId, Transmit};
 use crate::limits::http2::{CONTINUATION_FRAMES_MAX, HEADER_BLOCK_BYTES_MAX, HEADER_LIST_BYTES_MAX};
-use crate::pure::front::resolve;
+use crate::pure::wire::grpc::head::Resolved;
 use crate::pure::wire::h2::frame::{FrameHead, HEAD_BYTES, PREFACE, flag, kind};
 use crate::pure::wire::hpack::{Decoder, FieldSink};
 use crate::stdx::time::Monotonic;
@@ -62,6 +62,16 @@ impl FieldSink for ListBytes {
     fn field(&mut self, _tag: u32, name: &[u8], value: &[u8]) {
         self.0 += name.len() + value.len() + 32;
     }
+}
+
+/// Knows only which of etcd's RPCs have streams.
+fn resolve(path: &[u8]) -> Resolved {
+    let kind = match path.rsplit(|byte| *byte == b'/').next() {
+        Some(b"Watch" | b"LeaseKeepAlive") => RpcKind::ClientStream,
+        Some(b"Snapshot" | b"RangeStream" | b"Observe") => RpcKind::ServerStream,
+        _ => RpcKind::Unary,
+    };
+    Resolved::Rpc { route: 0, kind }
 }
 
 /// Replays one connection, and notes how close it came to each bound.

@@ -11,6 +11,8 @@ mod known_heads;
 pub mod message;
 #[cfg(test)]
 mod repeated_tests;
+#[cfg(any(test, feature = "testing"))]
+pub mod request;
 pub mod status;
 #[cfg(test)]
 mod tests;

@@ -17,8 +17,8 @@ pub mod head;
 mod send;
 mod settings;
 pub mod streams;
-#[cfg(test)]
-pub(crate) mod testkit;
+#[cfg(any(test, feature = "testing"))]
+pub mod testkit;
 #[cfg(test)]
 mod tests;
 pub mod transmit;

@@ -1,7 +1,7 @@
 //! The statuses of etcd for requests that were refused when their entry was applied.
 
+use super::ApplyError;
 use crate::pure::api::status::{self, Status};
-use crate::pure::apply::ApplyError;
 use crate::pure::cluster::change::MembershipError;
 
 /// The status with which etcd ends a request that was refused when its entry was applied.
