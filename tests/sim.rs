@@ -12,10 +12,10 @@ use std::sync::Mutex;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Instant;
 
-use etchd::testing::checkers::{histories, traces};
-use etchd::testing::history::{Trace, TraceEvent, Violation};
-use etchd::testing::injected_bug::InjectedBug;
-use etchd::testing::world::{CHANGING_FROM, Options, REMOVABLE_FAULTS, Report, plan, run};
+use etchd_testing::checkers::{histories, traces};
+use etchd_testing::history::{Trace, TraceEvent, Violation};
+use etchd_testing::injected_bug::InjectedBug;
+use etchd_testing::world::{CHANGING_FROM, Options, REMOVABLE_FAULTS, Report, plan, run};
 
 const HELP: &str = "\
 cargo sim                        the set of every commit: histories, seeds, determinism, injected bugs

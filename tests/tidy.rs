@@ -69,9 +69,8 @@ fn the_top_level_is_as_on_the_map() {
 }
 
 #[test]
-fn pure_sees_no_edge_clock_thread_or_file() {
-    const FORBIDDEN: [&str; 12] = [
-        "crate::edge",
+fn pure_sees_no_clock_thread_or_file() {
+    const FORBIDDEN: [&str; 11] = [
         "std::time::Instant",
         "SystemTime",
         "std::thread",
@@ -104,58 +103,46 @@ fn pure_sees_no_edge_clock_thread_or_file() {
     complain(complaints);
 }
 
-/// The room of a file: `pure/mvcc`, `pure/wire/h2`, `edge/ring`, `edge/io` (a file beside the rooms), `stdx`.
-fn room_of(names: &[&str]) -> String {
-    let depth = match names {
-        ["pure", "wire", ..] => 3,
-        ["pure" | "edge", ..] => 2,
-        _ => 1,
-    };
+/// The folders of all crates below `src`.
+fn crates() -> Vec<String> {
+    let folder = |manifest: PathBuf| manifest.parent().expect("is in a folder").display().to_string();
+    files("src", "toml").into_iter().map(folder).collect()
+}
+
+/// The crate that a file below `src` belongs to, and the rest of its path.
+fn crate_of(file: &str) -> Option<(&str, &str)> {
+    let is_crate = |(end, _): &(usize, &str)| root().join(&file[..*end]).join("Cargo.toml").exists();
+    file.match_indices('/').find(is_crate).map(|(end, _)| (&file[..end], &file[end + 1..]))
+}
+
+/// The room of a path in a crate: `mvcc`, `io` (a file beside the folders), or one in a group of rooms, such as `wire/h2`.
+fn room_of(path: &str) -> String {
+    let names: Vec<&str> = path.split(['/', ':']).filter(|name| !name.is_empty()).collect();
+    let depth = if ["wire", "os", "reactor"].contains(&names[0]) { 2 } else { 1 };
     names[..depth.min(names.len())].join("/")
 }
 
-/// The rooms that a line's paths from the crate's root lead to.
-fn imports(line: &str) -> Vec<String> {
-    let mut rooms = Vec::new();
-    for path in line.split("crate::").skip(1) {
-        let end = path.find(|c: char| !(c.is_alphanumeric() || "_:{}, ".contains(c))).unwrap_or(path.len());
-        let (stem, list) = path[..end].split_once('{').unwrap_or((&path[..end], ""));
-        let stem: Vec<&str> = stem.split("::").filter(|name| !name.is_empty()).collect();
-        if let ["pure" | "edge"] | ["pure", "wire"] = stem[..] {
-            // `use crate::edge::{a, b::c}` names rooms inside the braces.
-            for item in list.split(',').filter_map(|item| item.trim().split("::").next()) {
-                rooms.push(room_of(&[&stem[..], &[item]].concat()));
-            }
-        } else if !stem.is_empty() {
-            rooms.push(room_of(&stem));
-        }
-    }
-    rooms
-}
-
 /// What one room sees must not see it, not even by a third one: each can be read, and tested, without those that
-/// build on it.
+/// build on it. Between crates the compiler checks this.
 #[test]
-fn no_circle_between_rooms() {
+fn no_circle_between_the_rooms_of_a_crate() {
     let mut sees: BTreeMap<String, BTreeSet<String>> = BTreeMap::new();
     for path in files("src", "rs") {
-        let name = path.to_str().expect("UTF-8");
-        let is_test = name.ends_with("tests.rs") || name.contains("/tests/") || name.contains("/loom/");
-        if is_test || name.starts_with("src/testing") || name == "src/main.rs" {
+        let name = path.to_str().expect("UTF-8").trim_end_matches(".rs");
+        let is_test = name.ends_with("tests") || name.contains("/tests/") || name.contains("/loom/");
+        let Some((folder, rest)) = crate_of(name).filter(|(folder, _)| !is_test && *folder != "src/testing")
+        else {
             continue;
-        }
-        let names: Vec<&str> = name["src/".len()..name.len() - ".rs".len()].split('/').collect();
-        let room = room_of(&names);
-        for (_, line) in code(&read(&path)) {
-            // The tests inside a file come last.
-            if line.starts_with("mod ") && line.ends_with('{') {
-                break;
-            }
-            let others = imports(line).into_iter().filter(|other| *other != room);
-            sees.entry(room.clone()).or_default().extend(others);
-        }
+        };
+        let room = format!("{folder}/{}", room_of(rest));
+        let seen = paths(&read(&path));
+        let seen = seen
+            .iter()
+            .filter_map(|path| Some(format!("{folder}/{}", room_of(path.strip_prefix("crate::")?))));
+        sees.entry(room.clone()).or_default().extend(seen.filter(|other| *other != room));
     }
-    assert!(sees["edge/shard"].contains("pure/front") && sees["pure/front"].contains("pure/wire/grpc"));
+    assert!(sees["src/pure/clients/front"].contains("src/pure/clients/watch"));
+    assert!(sees["src/pure/protocol/session"].contains("src/pure/protocol/wire/grpc"));
     // Rooms that see nobody who is left go, until only circles are left.
     loop {
         let left: BTreeSet<String> = sees.keys().cloned().collect();
@@ -176,7 +163,7 @@ fn no_circle_between_rooms() {
 }
 
 /// Rooms whose files must not see each other in circles.
-const ROOMS_WITHOUT_CIRCLES: [&str; 2] = ["src/pure/front", "src/pure/node"];
+const ROOMS_WITHOUT_CIRCLES: [&str; 2] = ["src/pure/clients/front", "src/pure/sequencer/node"];
 
 /// The paths of a file's code that begin with `crate::` or `super::`, one for each name in braces.
 fn paths(text: &str) -> Vec<String> {
@@ -226,7 +213,7 @@ fn target(file: &str, path: &str, files: &BTreeSet<String>) -> Option<String> {
     let mut found = None;
     for name in path.split("::").filter(|name| !name.is_empty()) {
         module = match name {
-            "crate" => "src".to_owned(),
+            "crate" => crate_of(file)?.0.to_owned(),
             "super" => module.rsplit_once('/')?.0.to_owned(),
             "self" => module,
             _ => format!("{module}/{name}"),
@@ -275,7 +262,7 @@ fn no_circle_between_the_files_of_a_room() {
 }
 
 /// The objects that the loop drives, and their rooms. What they do belongs to their parts.
-const DRIVEN: [(&str, &str); 2] = [("Front", "src/pure/front"), ("Node", "src/pure/node")];
+const DRIVEN: [(&str, &str); 2] = [("Front", "src/pure/clients/front"), ("Node", "src/pure/sequencer/node")];
 
 /// Lines of the first block that begins with `head`, without its first line.
 fn block<'a>(text: &'a str, head: &'a str) -> impl Iterator<Item = &'a str> {
@@ -329,23 +316,23 @@ fn the_driven_objects_stay_small() {
 fn unsafe_stays_where_it_is_listed() {
     const ALLOWED: [&str; 17] = [
         // Made by the compiler of flatbuffers.
-        "src/pure/checkpoint/generated.rs",
-        "src/pure/mvcc/versions.rs",
+        "src/pure/state/checkpoint/generated.rs",
+        "src/pure/store/mvcc/versions.rs",
         "src/stdx/append.rs",
         "src/stdx/crc.rs",
         "src/stdx/pool.rs",
         "src/stdx/prefetch.rs",
         "src/stdx/sync.rs",
-        "src/edge/buffer.rs",
-        "src/edge/heap.rs",
-        "src/edge/pages.rs",
-        "src/edge/mesh/mailbox.rs",
-        "src/edge/mesh/published.rs",
-        "src/edge/profile/sampler.rs",
-        "src/edge/signals.rs",
-        "src/edge/ring/",
-        "src/edge/system.rs",
-        "src/edge/tls/x509.rs",
+        "src/edge/platform/os/buffer.rs",
+        "src/edge/platform/os/heap.rs",
+        "src/edge/platform/os/pages.rs",
+        "src/stdx/mesh/mailbox.rs",
+        "src/stdx/mesh/published.rs",
+        "src/edge/platform/profile/sampler.rs",
+        "src/edge/platform/os/signals.rs",
+        "src/edge/platform/reactor/ring/",
+        "src/edge/platform/os/system.rs",
+        "src/edge/platform/tls/x509.rs",
     ];
     let mut complaints = Vec::new();
     for path in files("src", "rs") {
@@ -369,7 +356,7 @@ fn unsafe_stays_where_it_is_listed() {
 #[test]
 fn every_module_has_a_contract() {
     let mut complaints = Vec::new();
-    for path in files("src", "rs").into_iter().filter(|p| p.ends_with("mod.rs")) {
+    for path in files("src", "rs").into_iter().filter(|p| p.ends_with("mod.rs") || p.ends_with("lib.rs")) {
         let text = read(&path);
         let header: String = text.lines().take_while(|l| l.starts_with("//!")).collect::<Vec<_>>().join("\n");
         for word in ["Owns:", "Always true:", "Not here:"] {
@@ -384,27 +371,46 @@ fn every_module_has_a_contract() {
     complain(complaints);
 }
 
+/// The names of files and folders that a text has in backquotes.
+fn places(text: &str) -> impl Iterator<Item = &str> {
+    let is_place = |word: &&str| {
+        (word.ends_with(".rs") || word.ends_with('/'))
+            && word.chars().all(|c| c.is_alphanumeric() || "/_.".contains(c))
+    };
+    text.lines().flat_map(|line| line.split('`').skip(1).step_by(2)).filter(is_place)
+}
+
 #[test]
-fn every_room_is_on_the_map_and_the_map_names_no_other() {
+fn the_map_names_every_crate_and_each_crate_its_rooms() {
     let map = read(Path::new("src/README.md"));
     let mut complaints = Vec::new();
-    for path in files("src", "rs").into_iter().filter(|p| p.ends_with("mod.rs")) {
-        let room = path.parent().expect("a file has a folder").strip_prefix("src").expect("below src");
-        if !room.as_os_str().is_empty() && !map.contains(&format!("`{}/`", room.display())) {
-            let named_by_parent = room.components().count() > 2
-                && map.lines().any(|l| {
-                    l.contains(&format!("`{}/`", room.parent().expect("deep").display()))
-                        && l.contains(&format!("`{}`", room.file_name().expect("named").display()))
-                });
-            if !named_by_parent {
-                complaints.push(format!("src/{}: name it in src/README.md", room.display()));
+    for folder in crates() {
+        if !map.contains(&format!("({}/lib.rs)", &folder["src/".len()..])) {
+            complaints.push(format!("{folder}: link its lib.rs in src/README.md"));
+        }
+        let text = read(&Path::new(&folder).join("lib.rs"));
+        for room in code(&text).filter_map(|(_, line)| line.strip_suffix(';')?.rsplit_once("mod ")) {
+            if !places(&text).any(|place| place.split(['/', '.']).next() == Some(room.1)) {
+                complaints.push(format!("{folder}/lib.rs: say in the header what {} is for", room.1));
             }
         }
     }
-    for line in map.lines().filter(|l| l.starts_with("| `")) {
-        let room = line.split('`').nth(1).expect("a quoted name");
-        if !root().join("src").join(room).exists() {
-            complaints.push(format!("src/README.md names {room}, which does not exist"));
+    complain(complaints);
+}
+
+/// A name is that of a place in the crate itself, in `src`, or in the repository. In the map it may be in any crate.
+#[test]
+fn the_map_and_the_headers_of_crates_name_only_what_exists() {
+    let everywhere = || crates().into_iter().chain(["src".into(), String::new()]).collect();
+    let headers = crates()
+        .into_iter()
+        .map(|folder| (format!("{folder}/lib.rs"), vec![folder, "src".into(), String::new()]));
+    let mut complaints = Vec::new();
+    for (file, folders) in headers.chain([("src/README.md".to_owned(), everywhere())]) {
+        for place in places(&read(Path::new(&file))) {
+            if !folders.iter().any(|folder| root().join(folder).join(place).exists()) {
+                complaints.push(format!("{file} names {place}, which does not exist"));
+            }
         }
     }
     complain(complaints);

@@ -6,13 +6,13 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use criterion::{Criterion, Throughput, criterion_group, criterion_main};
-use etchd::pure::api::requests::PutView;
-use etchd::pure::apply::Applier;
-use etchd::pure::auth::Caller;
-use etchd::pure::checkpoint::Replicated;
-use etchd::pure::mvcc::{KeyRange, KvView, RangeQuery, RangeWalk, Store};
-use etchd::stdx::work::{Step, Work};
 use etchd_bench::in_process::{filled, key, scattered};
+use etchd_state::api::requests::PutView;
+use etchd_state::apply::Applier;
+use etchd_state::auth::Caller;
+use etchd_state::checkpoint::Replicated;
+use etchd_stdx::work::{Step, Work};
+use etchd_store::mvcc::{KeyRange, KvView, RangeQuery, RangeWalk, Store};
 
 const KEYS: u64 = 1_000_000;
 /// The number of puts that are applied between two views, as under load.

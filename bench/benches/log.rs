@@ -5,11 +5,11 @@ use std::hint::black_box;
 use std::time::{Duration, Instant};
 
 use criterion::{Criterion, Throughput, criterion_group, criterion_main};
-use etchd::pure::api::log_payload::{self, Header};
-use etchd::pure::api::requests::PutView;
-use etchd::pure::raft::{Entry, EntryKind};
-use etchd::pure::types::{LogIndex, Term};
 use etchd_bench::in_process::{BatchMemory, key, put_request, value, writer};
+use etchd_consensus::raft::{Entry, EntryKind};
+use etchd_state::api::log_payload::{self, Header};
+use etchd_state::api::requests::PutView;
+use etchd_stdx::types::{LogIndex, Term};
 
 fn framing(criterion: &mut Criterion) {
     let mut group = criterion.benchmark_group("log");

@@ -5,12 +5,12 @@ use std::hint::black_box;
 use std::time::{Duration, Instant};
 
 use criterion::{Criterion, Throughput, criterion_group, criterion_main};
-use etchd::pure::api::requests::PutView;
-use etchd::pure::api::validate::validate_put;
-use etchd::pure::front::resolve;
-use etchd::pure::session::{self, Session, SessionEvent, Transmit};
-use etchd::stdx::time::Monotonic;
 use etchd_bench::in_process::{Client, Server, TOGETHER, field, key, put_request, scattered};
+use etchd_clients::front::resolve;
+use etchd_protocol::session::{self, Session, SessionEvent, Transmit};
+use etchd_state::api::requests::PutView;
+use etchd_state::api::validate::validate_put;
+use etchd_stdx::time::Monotonic;
 
 /// Measures the decoding of a put request with HTTP/2 frames, HPACK, gRPC, protobuf and the checks (0.6 us),
 /// and the encoding of its answer (0.2 us). One receive contains 16 requests.

@@ -4,12 +4,12 @@ use std::hint::black_box;
 use std::time::{Duration, Instant};
 
 use criterion::{Criterion, Throughput, criterion_group, criterion_main};
-use etchd::pure::mvcc::Store;
-use etchd::pure::watch::{Encoder, HeaderIds, Hub, HubConfig, StreamKey, WatchCreate};
-use etchd::stdx::prng::Prng;
-use etchd::stdx::time::Monotonic;
-use etchd::stdx::work::{Step, Work};
 use etchd_bench::in_process::scattered;
+use etchd_clients::watch::{Encoder, HeaderIds, Hub, HubConfig, StreamKey, WatchCreate};
+use etchd_stdx::prng::Prng;
+use etchd_stdx::time::Monotonic;
+use etchd_stdx::work::{Step, Work};
+use etchd_store::mvcc::Store;
 
 struct Scene {
     store: Store,

@@ -6,7 +6,7 @@ use std::os::unix::fs::{FileExt, OpenOptionsExt};
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-use etchd::edge::buffer::AlignedBuffer;
+use etchd_platform::os::buffer::AlignedBuffer;
 use hdrhistogram::Histogram;
 
 /// Bytes of each write, about as many as a server writes for a put.

@@ -70,7 +70,7 @@ pub fn removal(scenario: &Scenario) -> Option<String> {
 
 #[cfg(test)]
 mod tests {
-    use etchd::pure::wire::protobuf::put_bytes_field;
+    use etchd_protocol::wire::protobuf::put_bytes_field;
 
     use super::*;
     use crate::control::Access;

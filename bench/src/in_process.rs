@@ -7,21 +7,23 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use etchd::edge::recovery::bootstrap_raft;
-use etchd::limits;
-use etchd::pure::api::log_payload::RequestIds;
-use etchd::pure::checkpoint::Restored;
-use etchd::pure::cluster::Member;
-use etchd::pure::front::{self, Front, Outgoing, Peer};
-use etchd::pure::mvcc::Store;
-use etchd::pure::node::{self, Effect, Node, View};
-use etchd::pure::raft::{self, MemberId};
-use etchd::pure::session::Transmit;
-use etchd::pure::wal::{BatchBuffer, Config, Identity, Outcome, Recovery, RecoveryStart, WriteBatch, Writer};
-use etchd::stdx::append::PageSource;
-use etchd::stdx::prng::Prng;
-use etchd::stdx::slab::{Key, Slab};
-use etchd::stdx::time::Monotonic;
+use etchd_clients::front::{self, Front, Outgoing, Peer};
+use etchd_consensus::cluster::Member;
+use etchd_consensus::raft::{self, MemberId};
+use etchd_consensus::wal::{
+    BatchBuffer, Config, Identity, Outcome, Recovery, RecoveryStart, WriteBatch, Writer,
+};
+use etchd_member::recovery::bootstrap_raft;
+use etchd_protocol::session::Transmit;
+use etchd_sequencer::node::{self, Effect, Node, View};
+use etchd_state::api::log_payload::RequestIds;
+use etchd_state::checkpoint::Restored;
+use etchd_stdx::append::PageSource;
+use etchd_stdx::limits;
+use etchd_stdx::prng::Prng;
+use etchd_stdx::slab::{Key, Slab};
+use etchd_stdx::time::Monotonic;
+use etchd_store::mvcc::Store;
 
 /// Requests per connection that come in one receive, as with 16 streams.
 pub const TOGETHER: usize = 16;

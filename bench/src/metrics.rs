@@ -4,7 +4,7 @@ use std::io::{self, Read, Write};
 use std::net::TcpStream;
 use std::time::Duration;
 
-use etchd::pure::wire::h2::frame::{
+use etchd_protocol::wire::h2::frame::{
     self, FrameHead, HEAD_BYTES, INITIAL_WINDOW, PREFACE, flag, kind, setting,
 };
 

@@ -376,7 +376,7 @@ mod loom {
     use ::loom::thread;
 
     use super::*;
-    use crate::stdx::sync::{AtomicU64, Life, check};
+    use crate::sync::{AtomicU64, Life, check};
 
     /// Appends while another thread reads. Each byte below the length was written before it becomes visible,
     /// and is not written again.
@@ -418,7 +418,7 @@ mod loom {
             let directory: Arc<Directory<(u64, Life)>> = Arc::default();
             directory.set(0, Arc::new((7, Life::new())));
             let address = Arc::new(AtomicU64::new(0));
-            let (mut publisher, mut readers) = crate::edge::mesh::published::<(), Place>((), 1);
+            let (mut publisher, mut readers) = crate::mesh::published::<(), Place>((), 1);
             let mut reader = readers.pop().expect("one was made");
             let thread = {
                 let (directory, address) = (Arc::clone(&directory), Arc::clone(&address));

@@ -26,6 +26,9 @@ pub trait Weigh {
     }
 }
 
+/// Shared values have no weight.
+impl<T: ?Sized> Weigh for Arc<T> {}
+
 /// The totals of consecutive entries.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Totals {
@@ -533,7 +536,7 @@ mod tests {
     use std::collections::BTreeMap;
 
     use super::*;
-    use crate::stdx::prng::Prng;
+    use crate::prng::Prng;
 
     #[derive(Clone, Copy, Debug, PartialEq)]
     struct Mark(u64);

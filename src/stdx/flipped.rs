@@ -58,7 +58,7 @@ pub fn mend(content: &mut [u8], stored: u32, checksum: impl Fn(&[u8]) -> u32) ->
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::stdx::prng::Prng;
+    use crate::prng::Prng;
 
     #[test]
     fn every_flipped_bit_is_found() {

@@ -323,8 +323,8 @@ impl Block {
 }
 
 /// Pages from the allocator whose bytes are counted, for tests.
-#[cfg(test)]
-pub(crate) mod counted {
+#[cfg(any(test, feature = "testing"))]
+pub mod counted {
     use std::cell::Cell;
 
     use super::{NonNull, PageSource};
@@ -343,6 +343,7 @@ pub(crate) mod counted {
         PageSource::HEAP.unmap(start, bytes);
     }
 
+    /// The source of such pages.
     // SAFETY: the memory is that of `PageSource::HEAP`.
     pub const PAGES: PageSource = unsafe { PageSource::new(map, unmap) };
 
@@ -355,7 +356,7 @@ pub(crate) mod counted {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::stdx::prng::Prng;
+    use crate::prng::Prng;
 
     fn blocks() -> usize {
         counted::mapped() / BLOCK_BYTES

@@ -154,7 +154,7 @@ impl Lives {
 
 /// Runs a model with all possible interleavings of its threads that have at most `preemptions` preemptions.
 #[cfg(all(test, etchd_loom))]
-pub(crate) fn check(preemptions: usize, model: impl Fn() + Sync + Send + 'static) {
+pub fn check(preemptions: usize, model: impl Fn() + Sync + Send + 'static) {
     let mut builder = ::loom::model::Builder::new();
     builder.preemption_bound = Some(preemptions);
     builder.check(model);

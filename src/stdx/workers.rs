@@ -27,7 +27,7 @@ impl Workers {
     }
 
     /// Real threads for tests.
-    #[cfg(test)]
+    #[cfg(any(test, feature = "testing"))]
     pub fn spawned(threads: usize) -> Workers {
         Workers::new(threads, |threads, work| {
             std::thread::scope(|scope| (0..threads).for_each(|_| drop(scope.spawn(work))));

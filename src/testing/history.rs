@@ -9,12 +9,12 @@ use std::collections::BTreeSet;
 
 use bytes::Bytes;
 
-use crate::pure::api::requests::{
+use etchd_state::api::requests::{
     CompactionRequest, DeleteRangeRequest, LeaseGrantRequest, LeaseRevokeRequest, Permission, PutRequest,
     RangeRequest, TxnRequest, WatchCreateRequest,
 };
-use crate::pure::mvcc::HistoryHash;
-use crate::pure::types::{LeaseId, Revision};
+use etchd_stdx::types::{LeaseId, Revision};
+use etchd_store::mvcc::HistoryHash;
 
 /// Nanoseconds of true time since the run began.
 pub type Time = u64;

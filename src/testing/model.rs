@@ -12,10 +12,10 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 
 use super::history::{Answer, Change, Found, KeyValue, Request};
-use crate::pure::api::requests::{
+use etchd_state::api::requests::{
     Compare, CompareOperand, DeleteRangeRequest, PutRequest, RangeRequest, RequestOp, TxnRequest,
 };
-use crate::pure::types::{LeaseId, Revision};
+use etchd_stdx::types::{LeaseId, Revision};
 
 /// All versions of all keys.
 #[derive(Clone, Debug, Default)]

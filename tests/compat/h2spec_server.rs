@@ -18,13 +18,13 @@ use std::io::{Read, Write};
 use std::net::{TcpListener, TcpStream};
 use std::time::{Duration, Instant};
 
-use etchd::pure::session::{Code, Config, RpcKind, Session, SessionEvent, Transmit};
-use etchd::pure::wire::grpc::head::Resolved;
-use etchd::pure::wire::h2;
-use etchd::pure::wire::h2::connection::{Connection, Received};
-use etchd::pure::wire::h2::transmit::Piece;
-use etchd::pure::wire::hpack::{FieldSink, encoder};
-use etchd::stdx::time::Monotonic;
+use etchd_protocol::session::{Code, Config, RpcKind, Session, SessionEvent, Transmit};
+use etchd_protocol::wire::grpc::head::Resolved;
+use etchd_protocol::wire::h2;
+use etchd_protocol::wire::h2::connection::{Connection, Received};
+use etchd_protocol::wire::h2::transmit::Piece;
+use etchd_protocol::wire::hpack::{FieldSink, encoder};
+use etchd_stdx::time::Monotonic;
 
 struct IgnoreFields;
 

@@ -143,7 +143,7 @@ def log_in_member(server, keys, folder):
                 equal(f"a log in member/{name}, start {round_}", expected, what_it_says(Client(ours.endpoint), revision))
 
 
-# The amount of data after which an import records its progress (src/limits.rs), and the largest segments that may be
+# The amount of data after which an import records its progress (src/stdx/limits.rs), and the largest segments that may be
 # written beyond that.
 STEP_BYTES, AHEAD_BYTES = 32 << 20, 3 * (8 << 20)
 

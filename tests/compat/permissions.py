@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
 """Records how a real etcd handles users, roles and permissions, and which user may access which keys.
 
-Usage: permissions.py [--steps N] [--seed N] > src/pure/apply/cases/permissions.txt
+Usage: permissions.py [--steps N] [--seed N] > src/pure/state/apply/cases/permissions.txt
 
 Each line of the table is one request. It has the caller, the request, etcd's answer, and the revision of users and
 roles after it. The test `permissions_are_those_of_etcd` makes the same requests of etchd's own state. "-" stands for an

@@ -186,7 +186,7 @@ def check_tarball(tarball, root):
     run("tar", "-xzf", tarball, "-C", prefix, "--strip-components=1")
     server = os.path.join(prefix, "bin", "etchd")
     names = run("nm", "--demangle", server)
-    if "etchd::" not in names or ".debug_info" in run("readelf", "--sections", "--wide", server):
+    if "etchd_member::" not in names or ".debug_info" in run("readelf", "--sections", "--wide", server):
         raise RuntimeError("the server has no names of functions, or has debug information")
     add_libraries(server, root)
     check_help("tarball", os.path.join(prefix, "share"), "site-functions")

@@ -8,16 +8,16 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use bytes::Bytes;
-use etchd::pure::api::codec::{Encode, encode};
-use etchd::pure::api::requests::{
+use etchd_protocol::wire::grpc::message;
+use etchd_protocol::wire::grpc::request;
+use etchd_protocol::wire::h2::frame::{self, FrameHead, HEAD_BYTES, PREFACE, flag, kind, setting};
+use etchd_protocol::wire::hpack::{Decoder, FieldSink};
+use etchd_protocol::wire::protobuf::{Reader, Value};
+use etchd_state::api::codec::{Encode, encode};
+use etchd_state::api::requests::{
     CompactionRequest, EmptyRequest, LeaseGrantRequest, PutRequest, RangeRequest, RequestOp, TxnRequest,
     WatchCreateRequest, WatchRequest,
 };
-use etchd::pure::wire::grpc::message;
-use etchd::pure::wire::grpc::request;
-use etchd::pure::wire::h2::frame::{self, FrameHead, HEAD_BYTES, PREFACE, flag, kind, setting};
-use etchd::pure::wire::hpack::{Decoder, FieldSink};
-use etchd::pure::wire::protobuf::{Reader, Value};
 
 /// The longest wait in any test. Even on a busy machine an answer arrives within this time.
 pub const PATIENCE: Duration = Duration::from_secs(60);

@@ -6,16 +6,16 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use etchd::pure::api::requests::{
+use etchd_state::api::requests::{
     Compare, CompareOperand, DeleteRangeRequest, PutRequest, RangeRequest, RequestOp, TxnRequest,
     WatchCreateRequest, WatchRequest,
 };
-use etchd::stdx::prng::Prng;
-use etchd::testing::checkers::replay;
-use etchd::testing::history::{
+use etchd_stdx::prng::Prng;
+use etchd_testing::checkers::replay;
+use etchd_testing::history::{
     Answer, Call, Change, GroundTruth, History, Life, Outcome, Published, Request, Time,
 };
-use etchd::testing::world::answers;
+use etchd_testing::world::answers;
 
 use super::client::{Client, Failure, get, path, revision};
 use super::load::{Expected, Load};

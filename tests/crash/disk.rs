@@ -4,9 +4,9 @@ use std::fs::{self, File};
 use std::io::Write;
 use std::time::{Duration, Instant};
 
-use etchd::edge::server::{EXIT_LOG_FAILED, Exit, run_with};
-use etchd::edge::start::Stop;
-use etchd::pure::api::requests::{
+use etchd_member::server::{EXIT_LOG_FAILED, Exit, run_with};
+use etchd_member::start::Stop;
+use etchd_state::api::requests::{
     AlarmRequest, DeleteRangeRequest, EmptyRequest, LeaseGrantRequest, LeaseRevokeRequest,
 };
 

@@ -1,6 +1,6 @@
 //! Tests with `kill -9` under load.
 
-use etchd::stdx::prng::Prng;
+use etchd_stdx::prng::Prng;
 
 use super::client::Endpoint;
 use super::load::{Expected, Load};

@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use etchd::pure::api::requests::{LeaseTimeToLiveRequest, PutRequest};
+use etchd_state::api::requests::{LeaseTimeToLiveRequest, PutRequest};
 
 use super::client::{Client, KeyValue, get, grant, integer, keys, nested, path, put, watch_everything};
 use super::server::Server;

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::{Duration, Instant};
 
-use etchd::pure::api::requests::{DeleteRangeRequest, EmptyRequest};
+use etchd_state::api::requests::{DeleteRangeRequest, EmptyRequest};
 
 use super::client::{
     Failure, PATIENCE, RESOURCE_EXHAUSTED, compaction, get, keys, nested, path, put, revision,

@@ -5,7 +5,7 @@ use std::sync::{Arc, Condvar, Mutex};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
-use etchd::stdx::prng::Prng;
+use etchd_stdx::prng::Prng;
 
 use super::client::{Client, Endpoint, Event, everything, get, keys, path, put, puts, revision};
 

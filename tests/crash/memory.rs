@@ -3,8 +3,8 @@
 use std::collections::VecDeque;
 use std::path::{Path, PathBuf};
 
-use etchd::limits::mvcc::HUGE_PAGES_FROM_BYTES;
-use etchd::pure::api::requests::{CompactionRequest, RangeRequest};
+use etchd_state::api::requests::{CompactionRequest, RangeRequest};
+use etchd_stdx::limits::mvcc::HUGE_PAGES_FROM_BYTES;
 
 use super::client::{Client, Event, compaction, everything, nested, path, put, revision};
 use super::server::{Server, on};

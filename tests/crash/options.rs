@@ -7,8 +7,8 @@ use std::os::unix::process::ExitStatusExt;
 use std::process::Command;
 use std::time::Instant;
 
-use etchd::pure::api::requests::{AlarmRequest, EmptyRequest};
-use etchd::pure::apply::alarms::{action, kind};
+use etchd_state::api::requests::{AlarmRequest, EmptyRequest};
+use etchd_state::apply::alarms::{action, kind};
 
 use super::client::{
     Client, Endpoint, Failure, PATIENCE, UNIMPLEMENTED, ask, compaction, get, integer, nested, path, put,

@@ -1,7 +1,7 @@
 //! A long read returns one consistent state, even if everything in it is overwritten, compacted and cleaned
 //! meanwhile.
 
-use etchd::pure::api::requests::RangeRequest;
+use etchd_state::api::requests::RangeRequest;
 
 use super::client::{Client, Event, compaction, everything, get, keys, path, put, puts, revision};
 use super::server::{Server, on};

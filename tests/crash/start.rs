@@ -7,7 +7,7 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 use std::process::Command;
 
-use etchd::pure::api::requests::EmptyRequest;
+use etchd_state::api::requests::EmptyRequest;
 
 use super::client::{Client, Endpoint, get, header, keys, path, put, raft_position};
 use super::server::{Server, bare_program, directed, on, program, refused};

@@ -3,7 +3,7 @@
 use std::io::{ErrorKind, Read, Write};
 use std::net::TcpStream;
 
-use etchd::pure::wire::h2::frame::{self, PREFACE, kind};
+use etchd_protocol::wire::h2::frame::{self, PREFACE, kind};
 
 use super::hostile::{GROWTH_BYTES_MAX, Target, serve};
 use crate::crash::client::PATIENCE;

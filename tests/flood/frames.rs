@@ -1,6 +1,6 @@
 //! Floods of frames that cost the sender nothing: control frames, empty frames, tiny frames and late ones.
 
-use etchd::pure::wire::h2::frame::{flag, kind, setting};
+use etchd_protocol::wire::h2::frame::{flag, kind, setting};
 
 use super::hostile::{Attack, Wire, flood};
 use crate::crash::client::path;

@@ -1,7 +1,7 @@
 //! Floods of header blocks: endless ones, compression bombs, and blocks that the server refuses.
 
-use etchd::limits::http2::STREAMS_LIVE_MAX;
-use etchd::pure::wire::h2::frame::{flag, kind};
+use etchd_protocol::wire::h2::frame::{flag, kind};
+use etchd_stdx::limits::http2::STREAMS_LIVE_MAX;
 
 use super::hostile::{Attack, GROWTH_BYTES_MAX, flood, head};
 use crate::crash::client::path;

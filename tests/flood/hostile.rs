@@ -8,11 +8,11 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
-use etchd::limits;
-use etchd::pure::api::requests::RangeRequest;
-use etchd::pure::wire::grpc::message;
-use etchd::pure::wire::grpc::request;
-use etchd::pure::wire::h2::frame::{self, FrameHead, HEAD_BYTES, PREFACE, flag, kind, setting};
+use etchd_protocol::wire::grpc::message;
+use etchd_protocol::wire::grpc::request;
+use etchd_protocol::wire::h2::frame::{self, FrameHead, HEAD_BYTES, PREFACE, flag, kind, setting};
+use etchd_state::api::requests::RangeRequest;
+use etchd_stdx::limits;
 
 use crate::crash::client::{PATIENCE, ask, path, put, puts};
 use crate::crash::server::{Server, on};

@@ -1,10 +1,10 @@
 //! Floods of requests whose answers are much longer than the requests, and which the client does not read.
 
 use bytes::Bytes;
-use etchd::pure::api::codec::encode;
-use etchd::pure::api::requests::{RangeRequest, RequestOp, TxnRequest};
-use etchd::pure::api::rpcs::Rpc;
-use etchd::pure::wire::grpc::gzip;
+use etchd_protocol::wire::grpc::gzip;
+use etchd_state::api::codec::encode;
+use etchd_state::api::requests::{RangeRequest, RequestOp, TxnRequest};
+use etchd_state::api::rpcs::Rpc;
 
 use super::hostile::{Attack, flood};
 use crate::crash::client::{everything, path};

@@ -5,11 +5,11 @@ use std::net::TcpStream;
 use std::sync::mpsc;
 
 use bytes::Bytes;
-use etchd::limits;
-use etchd::pure::api::codec::encode;
-use etchd::pure::api::requests::{WatchCancelRequest, WatchCreateRequest, WatchRequest};
-use etchd::pure::wire::grpc::message::Assembler;
-use etchd::pure::wire::h2::frame::{self, FrameHead, HEAD_BYTES, PREFACE, flag, kind, setting};
+use etchd_protocol::wire::grpc::message::Assembler;
+use etchd_protocol::wire::h2::frame::{self, FrameHead, HEAD_BYTES, PREFACE, flag, kind, setting};
+use etchd_state::api::codec::encode;
+use etchd_state::api::requests::{WatchCancelRequest, WatchCreateRequest, WatchRequest};
+use etchd_stdx::limits;
 
 use super::hostile::{Attack, GROWTH_BYTES_MAX, Target, Wire, flood};
 use crate::crash::client::{everything, get, path, put};

@@ -1,7 +1,7 @@
 //! Floods that misuse flow control.
 
-use etchd::pure::api::codec::encode;
-use etchd::pure::wire::h2::frame::setting;
+use etchd_protocol::wire::h2::frame::setting;
+use etchd_state::api::codec::encode;
 
 use super::hostile::{Attack, flood};
 use crate::crash::client::{everything, path};

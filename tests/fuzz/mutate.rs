@@ -1,9 +1,9 @@
 //! Mutations that make new inputs from valid ones.
 
-use etchd::limits::log::BLOCK_BYTES;
-use etchd::pure::wal::SEGMENT_HEADER_BYTES;
-use etchd::pure::wire::h2::frame::{FrameHead, HEAD_BYTES, PREFACE};
-use etchd::stdx::prng::Prng;
+use etchd_consensus::wal::SEGMENT_HEADER_BYTES;
+use etchd_protocol::wire::h2::frame::{FrameHead, HEAD_BYTES, PREFACE};
+use etchd_stdx::limits::log::BLOCK_BYTES;
+use etchd_stdx::prng::Prng;
 
 use super::targets::SEGMENT_BYTES;
 

@@ -4,7 +4,7 @@ use std::fs;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::Path;
 
-use etchd::stdx::prng::Prng;
+use etchd_stdx::prng::Prng;
 
 use super::targets::{ALL, Target};
 use super::{memory, mutate, pack, seeds};

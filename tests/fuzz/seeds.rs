@@ -1,19 +1,19 @@
 //! Valid inputs, made by our own encoders.
 
 use bytes::Bytes;
-use etchd::pure::api::codec::encode;
-use etchd::pure::api::log_payload;
-use etchd::pure::api::requests::*;
-use etchd::pure::mvcc::Store;
-use etchd::pure::raft::{
+use etchd_consensus::raft::{
     ConfState, Entry, EntryKind, HardState, MemberId, Message, MessageKind, SnapshotMeta, Ticket,
 };
-use etchd::pure::types::{LogIndex, Term};
-use etchd::pure::wal::{Identity, Outcome, Recovery, RecoveryStart, SEGMENT_HEADER_BYTES, Writer};
-use etchd::pure::wire::dns;
-use etchd::pure::wire::grpc::request;
-use etchd::pure::wire::grpc::{gzip, message, status};
-use etchd::pure::wire::h2::frame::{self, FrameHead, PREFACE, flag, kind, setting};
+use etchd_consensus::wal::{Identity, Outcome, Recovery, RecoveryStart, SEGMENT_HEADER_BYTES, Writer};
+use etchd_protocol::wire::dns;
+use etchd_protocol::wire::grpc::request;
+use etchd_protocol::wire::grpc::{gzip, message, status};
+use etchd_protocol::wire::h2::frame::{self, FrameHead, PREFACE, flag, kind, setting};
+use etchd_state::api::codec::encode;
+use etchd_state::api::log_payload;
+use etchd_state::api::requests::*;
+use etchd_stdx::types::{LogIndex, Term};
+use etchd_store::mvcc::Store;
 
 use super::targets::{NAME, NOW, SEGMENT_BYTES, carry_out, log_config, member};
 
@@ -327,12 +327,12 @@ fn log(entries: u64) -> Vec<u8> {
     image
 }
 
-const OLD_DATABASE: &[u8] = include_bytes!("../../src/pure/etcd/cases/3.5.1/db.gz");
-const OLD_SNAPSHOT: &[u8] = include_bytes!("../../src/pure/etcd/cases/3.5.1/snap.gz");
-const OLD_LOG: &[u8] = include_bytes!("../../src/pure/etcd/cases/3.5.1/wal.gz");
-const NEW_DATABASE: &[u8] = include_bytes!("../../src/pure/etcd/cases/3.7.3/db.gz");
-const NEW_SNAPSHOT: &[u8] = include_bytes!("../../src/pure/etcd/cases/3.7.3/snap.gz");
-const NEW_LOG: &[u8] = include_bytes!("../../src/pure/etcd/cases/3.7.3/wal.gz");
+const OLD_DATABASE: &[u8] = include_bytes!("../../src/pure/sequencer/etcd/cases/3.5.1/db.gz");
+const OLD_SNAPSHOT: &[u8] = include_bytes!("../../src/pure/sequencer/etcd/cases/3.5.1/snap.gz");
+const OLD_LOG: &[u8] = include_bytes!("../../src/pure/sequencer/etcd/cases/3.5.1/wal.gz");
+const NEW_DATABASE: &[u8] = include_bytes!("../../src/pure/sequencer/etcd/cases/3.7.3/db.gz");
+const NEW_SNAPSHOT: &[u8] = include_bytes!("../../src/pure/sequencer/etcd/cases/3.7.3/snap.gz");
+const NEW_LOG: &[u8] = include_bytes!("../../src/pure/sequencer/etcd/cases/3.7.3/wal.gz");
 
 /// Files that real members of etcd have left.
 fn etcd_files(files: [&[u8]; 3]) -> Vec<u8> {

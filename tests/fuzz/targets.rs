@@ -4,40 +4,41 @@ use std::fmt::Debug;
 use std::time::Duration;
 
 use bytes::Bytes;
-use etchd::edge;
-use etchd::edge::config::Host;
-use etchd::edge::config::options::{self, Command};
-use etchd::pure::api::canonical;
-use etchd::pure::api::codec::{Decode, Encode, decode, decode_txn, encode};
-use etchd::pure::api::login;
-use etchd::pure::api::requests::*;
-use etchd::pure::api::rpcs::Rpc;
-use etchd::pure::api::{log_payload, validate};
-use etchd::pure::checkpoint::rebuild;
-use etchd::pure::cluster::registry::{self, Registry};
-use etchd::pure::etcd::schema::Record;
-use etchd::pure::etcd::source::{Files, Source};
-use etchd::pure::etcd::wal::{Segment, SegmentName};
-use etchd::pure::front::resolve;
-use etchd::pure::gateway;
-use etchd::pure::gateway::socket::SocketText;
-use etchd::pure::mvcc::{Marks, salvage_segment};
-use etchd::pure::peers::{self, Answer, ConnectionId, Contact, Effect, Peers};
-use etchd::pure::raft::MemberId;
-use etchd::pure::session::{
+use etchd_clients::front::resolve;
+use etchd_clients::gateway;
+use etchd_clients::gateway::socket::SocketText;
+use etchd_consensus::cluster::registry::{self, Registry};
+use etchd_consensus::peers::{self, Answer, ConnectionId, Contact, Effect, Peers};
+use etchd_consensus::raft::MemberId;
+use etchd_consensus::wal::{
+    self, Outcome, Recovery, RecoveryStart, Refused, SEGMENT_HEADER_BYTES, SegmentBlock,
+};
+use etchd_member::config::Host;
+use etchd_member::config::options::{self, Command};
+use etchd_protocol::session::{
     Code, Config, HttpRequest, HttpVersion, JsonCall, JsonMessage, JsonWriter, Meta, Piece, Pressure,
     Protocols, RpcKind, Session, SessionEvent, TextReader, Transmit, Upgrade,
 };
-use etchd::pure::types::{LogIndex, Revision};
-use etchd::pure::wal::{self, Outcome, Recovery, RecoveryStart, Refused, SEGMENT_HEADER_BYTES, SegmentBlock};
-use etchd::pure::wire::client::Client;
-use etchd::pure::wire::dns;
-use etchd::pure::wire::grpc::gzip;
-use etchd::pure::wire::grpc::message::Assembler;
-use etchd::pure::wire::hpack::{Decoder, FieldSink};
-use etchd::pure::wire::protobuf;
-use etchd::stdx::append::PageSource;
-use etchd::stdx::time::Monotonic;
+use etchd_protocol::wire::client::Client;
+use etchd_protocol::wire::dns;
+use etchd_protocol::wire::grpc::gzip;
+use etchd_protocol::wire::grpc::message::Assembler;
+use etchd_protocol::wire::hpack::{Decoder, FieldSink};
+use etchd_protocol::wire::protobuf;
+use etchd_sequencer::etcd::schema::Record;
+use etchd_sequencer::etcd::source::{Files, Source};
+use etchd_sequencer::etcd::wal::{Segment, SegmentName};
+use etchd_state::api::canonical;
+use etchd_state::api::codec::{Decode, Encode, decode, decode_txn, encode};
+use etchd_state::api::login;
+use etchd_state::api::requests::*;
+use etchd_state::api::rpcs::Rpc;
+use etchd_state::api::{log_payload, validate};
+use etchd_state::checkpoint::rebuild;
+use etchd_stdx::append::PageSource;
+use etchd_stdx::time::Monotonic;
+use etchd_stdx::types::{LogIndex, Revision};
+use etchd_store::mvcc::{Marks, salvage_segment};
 
 /// A target, and the memory that it may use: a fixed number of bytes, plus a number for each byte of input.
 pub struct Target {
@@ -243,7 +244,7 @@ pub fn configuration(input: &[u8]) {
     let arguments = ["--config-file=etcd.yml".to_owned()];
     if let Ok(Command::Serve(options, _)) = options::parse(&arguments, &[], &files) {
         let host = Host { default_address: None, cores: 1, resolve: &|_| None };
-        drop(edge::config::Config::new(&options, &host));
+        drop(etchd_member::config::Config::new(&options, &host));
     }
 }
 
@@ -276,8 +277,11 @@ pub fn hpack(input: &[u8]) {
         let (block, after) = tail.split_at(length);
         let mut sum = Sum::default();
         let decoded = decoder.decode(block, &mut sum);
-        assert!(sum.0 <= etchd::limits::http2::HEADER_LIST_BYTES_MAX, "a list keeps its bound");
-        assert!(decoder.table_bytes() <= etchd::limits::http2::HPACK_TABLE_BYTES_MAX, "so does the table");
+        assert!(sum.0 <= etchd_stdx::limits::http2::HEADER_LIST_BYTES_MAX, "a list keeps its bound");
+        assert!(
+            decoder.table_bytes() <= etchd_stdx::limits::http2::HPACK_TABLE_BYTES_MAX,
+            "so does the table"
+        );
         let outlined = passing.outline(block, VARYING);
         let outline = passing.last_outline();
         if decoded.is_err() {
@@ -542,7 +546,7 @@ pub fn services(input: &[u8]) {
         let Ok(answer) = client.receive(part) else { return };
         is_answered = answer.is_some();
         if let Some(Ok(message)) = answer {
-            assert!(message.len() <= etchd::limits::discovery::ANSWER_BYTES_MAX);
+            assert!(message.len() <= etchd_stdx::limits::discovery::ANSWER_BYTES_MAX);
             let registry = Registry::new("t", 1);
             drop(registry::read_entries(&message).map(|entries| registry.registration_state(entries, 2)));
             drop(login::read_token(&message));

@@ -1,41 +1,22 @@
-//! The sources of etchd that share memory between threads, with the module paths that they have in etchd.
+//! The sources of etchd that share memory between threads. The names of their crates stand for this one.
 #![allow(dead_code, unused_imports, reason = "etchd uses what is not used here")]
 
-#[path = "../../src/limits.rs"]
-pub mod limits;
+extern crate self as etchd_stdx;
 
-#[path = "../../src/stdx"]
-pub mod stdx {
-    pub mod append;
-    pub mod cow;
-    pub mod crc;
-    pub mod flipped;
-    pub mod pool;
-    pub mod prefetch;
-    pub mod prng;
-    pub mod sync;
-    pub mod varint;
-    pub mod work;
-    pub mod workers;
-}
+#[path = "../../src/stdx/lib.rs"]
+mod stdx;
+#[path = "../../src/pure/store/lib.rs"]
+mod store;
 
-#[path = "../../src/pure"]
-pub mod pure {
-    pub mod mvcc;
-    pub mod revfile;
-    pub mod types;
-}
+pub use crate::stdx::*;
+pub use crate::store::*;
 
-#[path = "../../src/edge"]
-pub mod edge {
-    pub mod mesh;
+#[path = "../../src/edge/member/shard"]
+pub mod shard {
+    pub mod slot;
 
-    pub mod shard {
-        pub mod slot;
-
-        #[cfg(all(test, etchd_loom))]
-        mod loom {
-            mod tests;
-        }
+    #[cfg(all(test, etchd_loom))]
+    mod loom {
+        mod tests;
     }
 }

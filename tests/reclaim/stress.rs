@@ -13,15 +13,15 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::thread;
 use std::time::Duration;
 
-use etchd_reclaim::edge::mesh::{Publisher, Reader, Sleep, mailbox, notice, published};
-use etchd_reclaim::edge::shard::slot::ShardSlot;
-use etchd_reclaim::pure::mvcc::{
+use etchd_reclaim::mesh::{Publisher, Reader, Sleep, mailbox, notice, published};
+use etchd_reclaim::mvcc::{
     Access, KeyRange, KvView, LogCursor, RangeQuery, RangeResult, RangeWalk, RecordRef, Retired, SortOrder,
     Store, Version,
 };
-use etchd_reclaim::pure::types::Revision;
-use etchd_reclaim::stdx::prng::Prng;
-use etchd_reclaim::stdx::work::{Step, Work};
+use etchd_reclaim::prng::Prng;
+use etchd_reclaim::shard::slot::ShardSlot;
+use etchd_reclaim::types::Revision;
+use etchd_reclaim::work::{Step, Work};
 
 const READERS: usize = 3;
 const KEYS: usize = 96;

@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Records what a client sends to a server, for the test of the bounds (src/pure/session/tests/traffic.rs).
+"""Records what a client sends to a server, for the test of the bounds (src/pure/protocol/session/tests/traffic.rs).
 
     record.py --server 127.0.0.1:2379 --listen 127.0.0.1:2400 --out NAME.gz [--bytes-max N] -- PROGRAM ARGUMENTS
 

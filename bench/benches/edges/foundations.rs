@@ -18,12 +18,12 @@ use std::task::{Poll, Waker};
 use std::time::Instant;
 
 use bytes::Bytes;
-use etchd::edge::disk::{DataDirectory, DiskOptions, Syncs};
-use etchd::edge::host::{HostIo, HostOptions};
-use etchd::edge::io::{Completion, SendPieces};
-use etchd::edge::net::{ListenAddress, Listener};
 use etchd_bench::suite::folder::Folder;
 use etchd_bench::system::{cpu_of, own_cpu};
+use etchd_platform::disk::{DataDirectory, DiskOptions, Syncs};
+use etchd_platform::io::{Completion, SendPieces};
+use etchd_platform::net::{ListenAddress, Listener};
+use etchd_platform::reactor::host::{HostIo, HostOptions};
 
 use super::{CONNECTIONS, Cost, SEGMENT_BYTES, compare, epoll, ring_all};
 

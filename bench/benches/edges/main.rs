@@ -21,12 +21,12 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use etchd::edge::disk::{DataDirectory, DiskOptions, Syncs};
-use etchd::edge::epoll::Epoll;
-use etchd::edge::host::{Faults, HostIo, HostOptions, Operation};
-use etchd::edge::io::{Completion, ConnId, SendPieces};
-use etchd::edge::net::{ListenAddress, Listener};
-use etchd::edge::ring::{Features, Ring};
+use etchd_platform::disk::{DataDirectory, DiskOptions, Syncs};
+use etchd_platform::io::{Completion, ConnId, SendPieces};
+use etchd_platform::net::{ListenAddress, Listener};
+use etchd_platform::reactor::epoll::Epoll;
+use etchd_platform::reactor::host::{Faults, HostIo, HostOptions, Operation};
+use etchd_platform::reactor::ring::{Features, Ring};
 
 const ROUNDS: usize = 9;
 const CONNECTIONS: usize = 32;

@@ -4,7 +4,7 @@ use std::io::{IsTerminal, Write};
 use std::sync::mpsc::channel;
 use std::time::{Duration, SystemTime};
 
-use etchd::stdx::prng::Prng;
+use etchd_stdx::prng::Prng;
 
 use crate::control::Control;
 use crate::load::kinds::Kind;

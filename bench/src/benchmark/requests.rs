@@ -1,7 +1,7 @@
 //! The requests of the simple subcommands: those that are one call each, and reads page by page.
 
-use etchd::pure::wire::protobuf::{Value, put_bytes_field, put_int_field, put_uint_field};
-use etchd::stdx::prng::Prng;
+use etchd_protocol::wire::protobuf::{Value, put_bytes_field, put_int_field, put_uint_field};
+use etchd_stdx::prng::Prng;
 
 use super::go::put_varint;
 use super::samples::Own;

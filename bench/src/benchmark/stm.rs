@@ -2,8 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use etchd::pure::wire::protobuf::{Value, put_bytes_field, put_int_field, put_uint_field};
-use etchd::stdx::prng::Prng;
+use etchd_protocol::wire::protobuf::{Value, put_bytes_field, put_int_field, put_uint_field};
+use etchd_stdx::prng::Prng;
 
 use super::requests::{add_operation, error_text, key};
 use super::samples::Own;

@@ -4,7 +4,7 @@ use std::collections::VecDeque;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 
-use etchd::pure::wire::protobuf::{Value, put_bytes_field, put_int_field, put_uint_field};
+use etchd_protocol::wire::protobuf::{Value, put_bytes_field, put_int_field, put_uint_field};
 
 use super::requests::error_text;
 use super::samples::Own;

@@ -11,17 +11,17 @@ use std::net::{IpAddr, SocketAddr, TcpStream, ToSocketAddrs};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use etchd::edge::tls;
-use etchd::pure::api::login;
-use etchd::pure::api::status::{AUTH_NOT_ENABLED, PERMISSION_DENIED};
-use etchd::pure::wire::protobuf::{Value, put_bytes_field, put_int_field, put_uint_field};
+use etchd_platform::tls;
+use etchd_protocol::wire::protobuf::{Value, put_bytes_field, put_int_field, put_uint_field};
+use etchd_state::api::login;
+use etchd_state::api::status::{AUTH_NOT_ENABLED, PERMISSION_DENIED};
 use rustls::crypto::aws_lc_rs;
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
 use rustls::{ClientConfig, RootCertStore};
 
-pub use etchd::edge::grpc_client::Login;
-pub use etchd::edge::tls::ClientSettings;
+pub use etchd_platform::grpc_client::Login;
+pub use etchd_platform::tls::ClientSettings;
 use socket2::{Domain, Socket, Type};
 
 use crate::checks::Found;

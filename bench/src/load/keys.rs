@@ -1,6 +1,6 @@
 //! The keys that requests are about.
 
-use etchd::stdx::prng::Prng;
+use etchd_stdx::prng::Prng;
 
 use crate::scenario::{Keys, Pick};
 

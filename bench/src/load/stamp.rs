@@ -1,6 +1,6 @@
 //! What values say about themselves, so that a watcher knows when a write was due.
 
-use etchd::stdx::prng::Prng;
+use etchd_stdx::prng::Prng;
 
 use super::Nanos;
 

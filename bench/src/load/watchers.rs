@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use etchd::pure::wire::protobuf::{Value, put_bytes_field, put_int_field};
+use etchd_protocol::wire::protobuf::{Value, put_bytes_field, put_int_field};
 
 use super::keys::{key_number, range_end, write_key};
 use super::kinds::for_each_field;

@@ -2,7 +2,7 @@
 
 use std::fmt::Write;
 
-use etchd::stdx::time::civil_date;
+use etchd_stdx::time::civil_date;
 
 use super::chart::{Axis, Line, draw, key};
 use super::escape::escape;

@@ -6,10 +6,10 @@ mod sockets;
 
 use std::collections::{BTreeMap, VecDeque};
 
-use etchd::pure::session::{Code, Config, RpcKind, Session, SessionEvent, StreamId, Transmit};
-use etchd::pure::wire::grpc::head::Resolved;
-use etchd::pure::wire::protobuf::{Value, put_bytes_field, put_int_field, put_uint_field};
-use etchd::stdx::time::Monotonic;
+use etchd_protocol::session::{Code, Config, RpcKind, Session, SessionEvent, StreamId, Transmit};
+use etchd_protocol::wire::grpc::head::Resolved;
+use etchd_protocol::wire::protobuf::{Value, put_bytes_field, put_int_field, put_uint_field};
+use etchd_stdx::time::Monotonic;
 
 use crate::checks::Found;
 use crate::load::Nanos;

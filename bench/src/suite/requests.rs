@@ -5,7 +5,7 @@
 use std::ops::Range;
 use std::sync::Arc;
 
-use etchd::pure::wire::protobuf::{put_bytes_field, put_int_field, put_message_head, put_uint_field};
+use etchd_protocol::wire::protobuf::{put_bytes_field, put_int_field, put_message_head, put_uint_field};
 
 use crate::control::Control;
 use crate::load::Values;
@@ -75,7 +75,7 @@ impl Which {
     fn number(self, request: u64) -> u64 {
         match self {
             Which::Hot => 0,
-            Which::Random { keys, seed } => etchd::stdx::prng::Prng::new(seed << 40 ^ request).below(keys),
+            Which::Random { keys, seed } => etchd_stdx::prng::Prng::new(seed << 40 ^ request).below(keys),
             Which::From(first) => first + request,
         }
     }

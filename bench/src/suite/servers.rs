@@ -11,7 +11,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
-use etchd::pure::wire::protobuf::put_bytes_field;
+use etchd_protocol::wire::protobuf::put_bytes_field;
 use socket2::{Domain, Socket, Type};
 
 use super::certificates::{Certificates, Keys};

@@ -2,13 +2,13 @@
 
 use std::collections::{HashMap, VecDeque};
 
-use etchd::limits::http2::{FRAME_BYTES_MAX, HEADER_BLOCK_BYTES_MAX};
-use etchd::pure::wire::client::{Refusal, plain};
-use etchd::pure::wire::grpc::message::{PREFIX_BYTES, prefix};
-use etchd::pure::wire::h2::frame::{
+use etchd_protocol::wire::client::{Refusal, plain};
+use etchd_protocol::wire::grpc::message::{PREFIX_BYTES, prefix};
+use etchd_protocol::wire::h2::frame::{
     self, FrameHead, HEAD_BYTES, INITIAL_WINDOW, PREFACE, WINDOW_MAX, flag, kind, setting,
 };
-use etchd::pure::wire::hpack::{Decoder, FieldSink};
+use etchd_protocol::wire::hpack::{Decoder, FieldSink};
+use etchd_stdx::limits::http2::{FRAME_BYTES_MAX, HEADER_BLOCK_BYTES_MAX};
 use foldhash::fast::RandomState;
 
 use super::Headers;
@@ -506,7 +506,7 @@ impl<T: Copy> Connection<T> {
         if let Some(stream) = self.streams.remove(&id) {
             if !stream.is_whole || !stream.unsent.is_empty() {
                 // The server has answered before the request was whole.
-                frame::write_reset(&mut self.output, id, etchd::pure::wire::h2::error::Code::Cancel);
+                frame::write_reset(&mut self.output, id, etchd_protocol::wire::h2::error::Code::Cancel);
             }
             receiver.end(stream.call, result.map_err(|(code, text)| Refusal { code, text }));
             self.start_waiting();

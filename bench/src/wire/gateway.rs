@@ -4,9 +4,9 @@
 
 use std::collections::VecDeque;
 
-use etchd::pure::api::rpcs::Rpc;
-use etchd::pure::api::schema::SchemaRpc;
-use etchd::pure::wire::http1::{Body, Response, take_response};
+use etchd_protocol::wire::http1::{Body, Response, take_response};
+use etchd_state::api::rpcs::Rpc;
+use etchd_state::api::schema::SchemaRpc;
 use serde_json::Value as Json;
 
 use super::{ConnectionError, Receiver, Refusal, UNAVAILABLE, json};
@@ -173,7 +173,7 @@ impl<T> Current<T> {
 
 #[cfg(test)]
 mod tests {
-    use etchd::pure::wire::protobuf::{put_bytes_field, put_int_field, put_uint_field};
+    use etchd_protocol::wire::protobuf::{put_bytes_field, put_int_field, put_uint_field};
 
     use super::*;
     use crate::load::kinds::{bytes_field, int_field, path, revision, write_operation};

@@ -148,7 +148,7 @@ fn integer(block: &mut Vec<u8>, pattern: u8, prefix_bits: u8, value: usize) {
 
 #[cfg(test)]
 mod tests {
-    use etchd::pure::wire::hpack::{Decoder, FieldSink};
+    use etchd_protocol::wire::hpack::{Decoder, FieldSink};
 
     use super::*;
 

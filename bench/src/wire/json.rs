@@ -6,8 +6,10 @@ use std::sync::LazyLock;
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
-use etchd::pure::api::schema::{API_FILES, Schema, SchemaField, SchemaRpc};
-use etchd::pure::wire::protobuf::{Value, put_bytes_field, put_int_field, put_message_head, put_uint_field};
+use etchd_protocol::wire::protobuf::{
+    Value, put_bytes_field, put_int_field, put_message_head, put_uint_field,
+};
+use etchd_state::api::schema::{API_FILES, Schema, SchemaField, SchemaRpc};
 use serde_json::{Map, Value as Json};
 
 use crate::load::kinds::for_each_field;

@@ -12,6 +12,6 @@ mod json;
 mod protocol;
 
 pub use connection::{Connection, ConnectionError, Follow, Receiver, UNAVAILABLE};
-pub use etchd::pure::wire::client::Refusal;
+pub use etchd_protocol::wire::client::Refusal;
 pub use headers::{Headers, get_block};
 pub use protocol::{Either, Protocol};

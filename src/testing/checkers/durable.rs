@@ -6,9 +6,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 
 use super::locks::is_of_lock;
-use crate::pure::api::requests::{PutRequest, RequestOp, TxnRequest};
-use crate::pure::types::Revision;
-use crate::testing::history::{Answer, Call, Change, GroundTruth, History, Outcome, Request, Violation};
+use crate::history::{Answer, Call, Change, GroundTruth, History, Outcome, Request, Violation};
+use etchd_state::api::requests::{PutRequest, RequestOp, TxnRequest};
+use etchd_stdx::types::Revision;
 
 /// Checker C8 after a crash. `found` is what the recovered member has. `truth` is what was published, up to
 /// revision `least` before the member was restarted; other members may have published more since.

@@ -1,8 +1,8 @@
 //! C7: a lease never expires early, expires soon after it is due, and can't be renewed after its end.
 
-use crate::pure::types::LeaseId;
-use crate::testing::history::{GroundTruth, History, LeaseLife, Outcome, Request, Time, Violation};
-use crate::testing::model::Model;
+use crate::history::{GroundTruth, History, LeaseLife, Outcome, Request, Time, Violation};
+use crate::model::Model;
+use etchd_stdx::types::LeaseId;
 
 const SECOND: Time = 1_000_000_000;
 /// How late an expiry may be, in addition to the promised second. The log, the network and the turns of the

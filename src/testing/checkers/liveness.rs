@@ -2,7 +2,7 @@
 //! Another member takes over if the leader's disk hangs. A member that was removed stops. A client that asks for
 //! less than its share does not wait for greedy ones.
 
-use crate::testing::history::{Call, Departure, GroundTruth, History, LateLead, Outcome, Time, Violation};
+use crate::history::{Call, Departure, GroundTruth, History, LateLead, Outcome, Time, Violation};
 
 const SECOND: Time = 1_000_000_000;
 /// Fewer calls than this prove nothing, because each of them may have had too little time.

@@ -3,10 +3,8 @@
 
 use bytes::Bytes;
 
-use crate::pure::types::{LeaseId, Revision};
-use crate::testing::history::{
-    GroundTruth, History, LockCall, LockRpc, Outcome, Published, Request, Time, Violation,
-};
+use crate::history::{GroundTruth, History, LockCall, LockRpc, Outcome, Published, Request, Time, Violation};
+use etchd_stdx::types::{LeaseId, Revision};
 
 /// What the keys of all locks and elections begin with. No other call names such a key.
 pub const PREFIX: &str = "contest-";

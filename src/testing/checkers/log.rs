@@ -4,7 +4,7 @@
 
 use std::collections::BTreeMap;
 
-use crate::testing::history::{Committed, RaftStatus, SentRaftState, Violation};
+use crate::history::{Committed, RaftStatus, SentRaftState, Violation};
 
 /// Judges what all members knew of the log, in the order in which they learned it.
 pub fn check(statuses: &[RaftStatus]) -> Vec<Violation> {

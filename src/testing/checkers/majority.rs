@@ -4,9 +4,7 @@
 
 use super::leases::{is_revoked, shortest_life};
 use super::liveness::ANSWER_MAX;
-use crate::testing::history::{
-    Call, GroundTruth, History, Majority, Outcome, Renewal, Request, Time, Violation,
-};
+use crate::history::{Call, GroundTruth, History, Majority, Outcome, Renewal, Request, Time, Violation};
 
 const SECOND: Time = 1_000_000_000;
 /// Ten election timeouts.

@@ -2,8 +2,8 @@
 //! contain stored data, because reading them needs no permission.
 
 use super::replay::may_be_stale;
-use crate::pure::api::requests::{Permission, RequestOp, TxnRequest};
-use crate::testing::history::{GroundTruth, Guest, History, Outcome, Refusal, Request, Violation};
+use crate::history::{GroundTruth, Guest, History, Outcome, Refusal, Request, Violation};
+use etchd_state::api::requests::{Permission, RequestOp, TxnRequest};
 
 /// Judges the calls that the restricted client made while its role was in force.
 pub fn check(history: &History, truth: &GroundTruth) -> Vec<Violation> {

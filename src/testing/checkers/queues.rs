@@ -1,6 +1,6 @@
 //! C13: memory is bounded. No queue is ever longer than its declared bound.
 
-use crate::testing::history::{HighWater, Violation};
+use crate::history::{HighWater, Violation};
 
 /// Judges the high-water marks of all queues.
 pub fn check(marks: &[HighWater]) -> Vec<Violation> {

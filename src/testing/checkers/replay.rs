@@ -8,12 +8,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::locks::is_of_lock;
-use crate::pure::api::requests::{RangeRequest, RequestOp, TxnRequest};
-use crate::pure::types::{LeaseId, Revision};
-use crate::testing::history::{
+use crate::history::{
     Answer, Call, GroundTruth, History, Outcome, Published, Refusal, Request, Time, Violation,
 };
-use crate::testing::model::Model;
+use crate::model::Model;
+use etchd_state::api::requests::{RangeRequest, RequestOp, TxnRequest};
+use etchd_stdx::types::{LeaseId, Revision};
 
 /// The origin of a revision.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -416,7 +416,7 @@ fn refusals(history: &History, truth: &GroundTruth) -> Vec<Violation> {
                 asked.into_iter().any(|asked| asked > floor)
             }
             Refusal::LeaseNotFound => named_leases(&call.request).into_iter().any(|lease| {
-                let sure = |life: &&crate::testing::history::LeaseLife| {
+                let sure = |life: &&crate::history::LeaseLife| {
                     life.id == lease
                         && life.from < call.invoked
                         && life.gone.is_none_or(|gone| gone > call.returned)

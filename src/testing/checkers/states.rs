@@ -3,8 +3,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::pure::mvcc::HistoryHash;
-use crate::testing::history::{AppliedState, Violation};
+use crate::history::{AppliedState, Violation};
+use etchd_store::mvcc::HistoryHash;
 
 /// Compares all states that were seen after the same entry.
 pub fn check(states: &[AppliedState]) -> Vec<Violation> {

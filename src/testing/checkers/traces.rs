@@ -1,6 +1,6 @@
 //! C14: the same seed gives the same trace in every process.
 
-use crate::testing::history::{Trace, Violation};
+use crate::history::{Trace, Violation};
 
 /// Compares two traces of one seed. If both kept their events, the violation names the first difference.
 pub fn compare(one: &Trace, other: &Trace) -> Option<Violation> {

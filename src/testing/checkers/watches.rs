@@ -3,11 +3,9 @@
 
 use std::ops::ControlFlow;
 
-use crate::pure::types::Revision;
-use crate::testing::history::{
-    Change, Event, GroundTruth, History, Request, ResponseKind, Time, Violation, Watch,
-};
-use crate::testing::model::{Model, contains};
+use crate::history::{Change, Event, GroundTruth, History, Request, ResponseKind, Time, Violation, Watch};
+use crate::model::{Model, contains};
+use etchd_stdx::types::Revision;
 
 /// Judges all watches of a run.
 pub fn check(history: &History, truth: &GroundTruth, model: &Model) -> Vec<Violation> {

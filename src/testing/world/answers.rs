@@ -2,9 +2,9 @@
 
 use bytes::Bytes;
 
-use crate::pure::types::{LeaseId, Revision};
-use crate::pure::wire::protobuf::{Reader, Value};
-use crate::testing::history::{Answer, Event, Found, KeyValue, LockRpc, Request};
+use crate::history::{Answer, Event, Found, KeyValue, LockRpc, Request};
+use etchd_protocol::wire::protobuf::{Reader, Value};
+use etchd_stdx::types::{LeaseId, Revision};
 
 /// Calls `each` for every field of a protobuf message.
 fn fields<'a>(message: &'a [u8], mut each: impl FnMut(u32, Value<'a>)) {

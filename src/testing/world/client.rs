@@ -6,15 +6,13 @@ use super::answers;
 use super::contests::OpenCall;
 use super::wire::{ServerEvent, Wire};
 use super::{Event, MILLI, Phase, SECOND, World};
-use crate::pure::api::codec::{Encode, encode};
-use crate::pure::api::requests::{
+use crate::history::{Call, Outcome, Refusal, Renewal, Request, ResponseKind, Time, Watch, WatchResponse};
+use etchd_state::api::codec::{Encode, encode};
+use etchd_state::api::requests::{
     LeaseKeepAliveRequest, RangeRequest, WatchCancelRequest, WatchCreateRequest, WatchRequest,
 };
-use crate::pure::types::{LeaseId, Revision};
-use crate::stdx::prng::Prng;
-use crate::testing::history::{
-    Call, Outcome, Refusal, Renewal, Request, ResponseKind, Time, Watch, WatchResponse,
-};
+use etchd_stdx::prng::Prng;
+use etchd_stdx::types::{LeaseId, Revision};
 
 /// A simulated client.
 pub(super) struct Client {
@@ -116,7 +114,7 @@ fn message(request: &Request) -> Vec<u8> {
     }
     match request {
         Request::Range(request) => bytes(request),
-        Request::Put(request) => bytes(&crate::pure::api::requests::PutView::from(request)),
+        Request::Put(request) => bytes(&etchd_state::api::requests::PutView::from(request)),
         Request::Delete(request) => bytes(request),
         Request::Txn(request) => bytes(request),
         Request::Compact(request) => bytes(request),

@@ -5,12 +5,12 @@
 
 use super::answers;
 use super::{Event, MILLI, World};
-use crate::pure::api::codec::encode;
-use crate::pure::api::requests::{CampaignRequest, LeaderKey, LockRequest, ResignRequest, UnlockRequest};
-use crate::pure::api::status::Code;
-use crate::pure::types::{LeaseId, Revision};
-use crate::testing::checkers::locks::PREFIX;
-use crate::testing::history::{LockCall, LockRpc, Time};
+use crate::checkers::locks::PREFIX;
+use crate::history::{LockCall, LockRpc, Time};
+use etchd_state::api::codec::encode;
+use etchd_state::api::requests::{CampaignRequest, LeaderKey, LockRequest, ResignRequest, UnlockRequest};
+use etchd_state::api::status::Code;
+use etchd_stdx::types::{LeaseId, Revision};
 
 /// The number of contenders. Those with even numbers want the lock, and the others want to lead.
 pub(super) const CONTENDERS: usize = 6;

@@ -10,13 +10,13 @@ use super::io::SimIo;
 use super::machine::Machine;
 use super::network::SimSocket;
 use super::{FIRST, MILLI, World};
-use crate::edge::io::Io as _;
-use crate::edge::mesh::Reader;
-use crate::edge::shard::{CoreParts, Links, Loop, Stopped};
-use crate::pure::front::Front;
-use crate::pure::node::{Node, View};
-use crate::stdx::time::Monotonic;
-use crate::testing::history::Time;
+use crate::history::Time;
+use etchd_clients::front::Front;
+use etchd_member::shard::{CoreParts, Links, Loop, Stopped};
+use etchd_platform::io::Io as _;
+use etchd_sequencer::node::{Node, View};
+use etchd_stdx::mesh::Reader;
+use etchd_stdx::time::Monotonic;
 
 /// The longest pause of a core.
 const PAUSE_MOST: Time = 30 * MILLI;

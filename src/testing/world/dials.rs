@@ -6,9 +6,9 @@ use std::collections::{BTreeMap, VecDeque};
 use super::machine::Process;
 use super::network::peer_url;
 use super::{Event, SECOND, World};
-use crate::pure::peers::DialFailed;
-use crate::testing::history::Time;
-use crate::testing::injected_bug::InjectedBug;
+use crate::history::Time;
+use crate::injected_bug::InjectedBug;
+use etchd_consensus::peers::DialFailed;
 
 /// With the injected bug M31, a member makes this many attempts at a time, and each of them for this long.
 const THREADS: usize = 4;

@@ -4,7 +4,7 @@
 //! members has all of it. Then nothing that was acknowledged may be lost, whatever the forgetful member does.
 
 use super::{Death, Event, MILLI, Phase, SECOND, World};
-use crate::stdx::simulated_disk::SimDisk;
+use etchd_stdx::simulated_disk::SimDisk;
 
 /// How a disk comes to hold less than it has acknowledged.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

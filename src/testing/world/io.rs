@@ -10,18 +10,18 @@ use std::time::Duration;
 use super::machine::{Process, segment_name};
 use super::network::SimSocket;
 use super::{Death, Event, FIRST, LogWrite, MILLI, Phase, World};
-use crate::edge::io::{
+use crate::history::Time;
+use crate::injected_bug::InjectedBug;
+use etchd_consensus::wal;
+use etchd_platform::io::{
     AlignedBuffer, Completion, ConnId, CredentialIo, FileError, FileIo, Io, LogIo, SendPieces, SocketIo,
     Wake, Waker,
 };
-use crate::pure::credentials::CredentialJob;
-use crate::pure::files::{FileJob, JobToken};
-use crate::pure::usage::ProcessorWaits;
-use crate::pure::wal;
-use crate::stdx::simulated_disk::{DiskError, SECTOR_BYTES};
-use crate::stdx::time::Monotonic;
-use crate::testing::history::Time;
-use crate::testing::injected_bug::InjectedBug;
+use etchd_state::credentials::CredentialJob;
+use etchd_state::usage::ProcessorWaits;
+use etchd_stdx::simulated_disk::{DiskError, SECTOR_BYTES};
+use etchd_stdx::time::Monotonic;
+use etchd_store::files::{FileJob, JobToken};
 
 /// The longest time that a turn of the event loop takes.
 const TURN_COST: Time = MILLI / 20;

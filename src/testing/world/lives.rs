@@ -10,15 +10,15 @@ use super::logs::Logs;
 use super::machine::{Process, segment_name};
 use super::member::Member;
 use super::{Death, FOREVER, MILLI, Options, Phase, RECOVERY, Report, SECOND, World};
-use crate::limits::log::BLOCK_BYTES;
-use crate::pure::wal;
-use crate::stdx::prng::Prng;
-use crate::stdx::simulated_disk::Survival;
-use crate::testing::checkers;
-use crate::testing::history::Time;
+use crate::checkers;
+use crate::history::Time;
+use etchd_consensus::wal;
+use etchd_stdx::limits::log::BLOCK_BYTES;
+use etchd_stdx::prng::Prng;
+use etchd_stdx::simulated_disk::Survival;
 
 /// The election timeout of all members, as `--election-timeout` would set it.
-pub(in crate::testing) const ELECTION: Duration = Duration::from_secs(1);
+pub(crate) const ELECTION: Duration = Duration::from_secs(1);
 /// The shortest TTL of a lease in seconds.
 pub(super) const TTL_SECONDS_MIN: i64 = 2;
 /// The longest time for which a member is down when the faults are about to end.

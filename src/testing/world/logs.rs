@@ -6,8 +6,8 @@ use std::sync::{Arc, Mutex};
 use tracing::Level;
 use tracing_subscriber::fmt::MakeWriter;
 
-use crate::testing::checkers::permissions;
-use crate::testing::history::Violation;
+use crate::checkers::permissions;
+use crate::history::Violation;
 
 /// A log writer that checks each line and keeps only violations.
 #[derive(Clone, Default)]
@@ -49,7 +49,7 @@ impl Write for &Logs {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::testing::world::workload::key;
+    use crate::world::workload::key;
 
     #[test]
     fn keys_and_values_are_found_in_any_event() {

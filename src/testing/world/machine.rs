@@ -13,12 +13,12 @@ use super::forgetful::Memory;
 use super::network::SimSocket;
 use super::operator::MemberConfig;
 use super::{Death, LogWrite, SECOND};
-use crate::edge::io::Completion;
-use crate::pure::files::{FileJob, RESERVE};
-use crate::stdx::simulated_disk::{DiskError, SimDisk};
-use crate::stdx::slab::Slab;
-use crate::stdx::time::Monotonic;
-use crate::testing::history::Time;
+use crate::history::Time;
+use etchd_platform::io::Completion;
+use etchd_stdx::simulated_disk::{DiskError, SimDisk};
+use etchd_stdx::slab::Slab;
+use etchd_stdx::time::Monotonic;
+use etchd_store::files::{FileJob, RESERVE};
 
 /// One life of a member's process.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -10,24 +10,24 @@ use super::cores::Cores;
 use super::forgetful::Memory;
 use super::start::{NotStarted, start};
 use super::{Death, FIRST, Options, Outage, Phase, SECOND, World};
-use crate::edge::shard::Stopped;
-use crate::limits;
-use crate::pure::apply::alarms::kind;
-use crate::pure::cluster;
-use crate::pure::front;
-use crate::pure::mvcc::{Access, LogCursor};
-use crate::pure::node::{self, View};
-use crate::pure::peers;
-use crate::pure::raft::{self, Message, MessageKind, Role};
-use crate::pure::types::{LogIndex, Revision};
-use crate::pure::wire::h2::frame::HEAD_BYTES;
-use crate::testing::checkers;
-use crate::testing::checkers::liveness::DEPARTURE_MAX;
-use crate::testing::history::{
+use crate::checkers;
+use crate::checkers::liveness::DEPARTURE_MAX;
+use crate::history::{
     AppliedState, Change, Committed, Departure, KeyValue, LateLead, LeaseLife, Life, Published, RaftStatus,
     Seen, SentRaftState, Time,
 };
-use crate::testing::injected_bug::InjectedBug;
+use crate::injected_bug::InjectedBug;
+use etchd_clients::front;
+use etchd_consensus::cluster;
+use etchd_consensus::peers;
+use etchd_consensus::raft::{self, Message, MessageKind, Role};
+use etchd_member::shard::Stopped;
+use etchd_protocol::wire::h2::frame::HEAD_BYTES;
+use etchd_sequencer::node::{self, View};
+use etchd_state::apply::alarms::kind;
+use etchd_stdx::limits;
+use etchd_stdx::types::{LogIndex, Revision};
+use etchd_store::mvcc::{Access, LogCursor};
 
 /// One member of the cluster.
 pub(super) struct Member {

@@ -2,9 +2,9 @@
 //! serve all the same.
 
 use super::{Death, FOREVER, Phase, World};
-use crate::stdx::prng::Prng;
-use crate::testing::checkers::liveness::ANSWER_MAX;
-use crate::testing::history::Time;
+use crate::checkers::liveness::ANSWER_MAX;
+use crate::history::Time;
+use etchd_stdx::prng::Prng;
 
 /// What is wrong with a member from the last fault to the end of the run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -47,13 +47,13 @@ pub use plan::{Plan, REMOVABLE_FAULTS};
 
 use super::history::{GroundTruth, Guest, History, Time, Trace, TraceEvent, Violation};
 use super::injected_bug::InjectedBug;
-use crate::edge::io::{AlignedBuffer, Completion};
-use crate::pure::cluster::Member;
-use crate::pure::credentials::CredentialResult;
-use crate::pure::files::{FileJob, JobToken};
-use crate::pure::peers::DialFailed;
-use crate::stdx::prng::Prng;
-use crate::stdx::simulated_disk::{DiskError, Faults};
+use etchd_consensus::cluster::Member;
+use etchd_consensus::peers::DialFailed;
+use etchd_platform::io::{AlignedBuffer, Completion};
+use etchd_state::credentials::CredentialResult;
+use etchd_stdx::prng::Prng;
+use etchd_stdx::simulated_disk::{DiskError, Faults};
+use etchd_store::files::{FileJob, JobToken};
 
 /// The core that sequences requests and accepts connections.
 const FIRST: usize = 0;

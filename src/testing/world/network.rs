@@ -9,11 +9,11 @@ use std::collections::VecDeque;
 
 use super::machine::Process;
 use super::{Event, FIRST, FOREVER, MILLI, Phase, SECOND, World};
-use crate::edge::io::{CloseCause, Completion, ConnId, ReceivedBytes};
-use crate::pure::peers::DialFailed;
-use crate::stdx::prng::Prng;
-use crate::stdx::slab::{Key, Slab};
-use crate::testing::history::Time;
+use crate::history::Time;
+use etchd_consensus::peers::DialFailed;
+use etchd_platform::io::{CloseCause, Completion, ConnId, ReceivedBytes};
+use etchd_stdx::prng::Prng;
+use etchd_stdx::slab::{Key, Slab};
 
 /// The largest number of bytes in one receive, which is the size of the ring's buffers.
 const RECEIVE_BYTES_MAX: usize = 16 * 1024;

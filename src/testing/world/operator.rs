@@ -13,13 +13,13 @@ use super::machine::Machine;
 use super::network::peer_url;
 use super::start::first_members;
 use super::{Death, Event, Phase, SECOND, World};
-use crate::pure::api::codec::encode;
-use crate::pure::api::requests::{
+use etchd_consensus::cluster::Member;
+use etchd_state::api::codec::encode;
+use etchd_state::api::requests::{
     AuthRoleAddRequest, AuthRoleGrantPermissionRequest, AuthUserAddRequest, AuthUserGrantRoleRequest,
     MemberAddRequest, MemberPromoteRequest, MemberRemoveRequest, UserAddOptions,
 };
-use crate::pure::auth::{Auth, ROOT};
-use crate::pure::cluster::Member;
+use etchd_state::auth::{Auth, ROOT};
 
 /// The user and the role of the client with restricted permissions.
 pub(super) const GUEST: &str = "guest";

@@ -3,12 +3,12 @@
 
 use super::plan::Plan;
 use super::{Event, FOREVER, MILLI, Phase, SECOND, World};
-use crate::limits::peers::STREAM_BYTES_MAX;
-use crate::limits::raft::{INFLIGHT_BYTES_MAX, MESSAGE_BYTES_MAX};
-use crate::stdx::prng::Prng;
-use crate::testing::checkers::liveness::ANSWER_MAX;
-use crate::testing::history::{Majority, Time};
-use crate::testing::injected_bug::InjectedBug;
+use crate::checkers::liveness::ANSWER_MAX;
+use crate::history::{Majority, Time};
+use crate::injected_bug::InjectedBug;
+use etchd_stdx::limits::peers::STREAM_BYTES_MAX;
+use etchd_stdx::limits::raft::{INFLIGHT_BYTES_MAX, MESSAGE_BYTES_MAX};
+use etchd_stdx::prng::Prng;
 
 /// The machines fall silent when the cluster has worked for this long.
 const SILENT_AFTER: Time = 6 * SECOND;

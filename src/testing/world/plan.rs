@@ -7,12 +7,12 @@ use super::lives::DOWN_TIME;
 use super::minority::{self, LastingFault};
 use super::outages::{FlowLimits, Outage};
 use super::{GAIN_MAX, LEADER_BACK, MILLI, SECOND, workload};
-use crate::limits::raft::LOG_BYTES_KEPT;
-use crate::pure::api::requests::Permission;
-use crate::pure::wire::h2::connection::SendLimits;
-use crate::stdx::prng::Prng;
-use crate::testing::history::Time;
-use crate::testing::injected_bug::InjectedBug;
+use crate::history::Time;
+use crate::injected_bug::InjectedBug;
+use etchd_protocol::wire::h2::connection::SendLimits;
+use etchd_state::api::requests::Permission;
+use etchd_stdx::limits::raft::LOG_BYTES_KEPT;
+use etchd_stdx::prng::Prng;
 
 /// Everything that is drawn before a run begins.
 #[derive(Clone, Debug)]

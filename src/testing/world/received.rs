@@ -1,21 +1,21 @@
 //! The snapshot that another member sends, on the disk of a machine: it is stored there, and the next start
 //! installs it.
 //!
-//! The server's own code decides about the steps and their order (`pure::etcd::received`,
-//! `edge::import::steps`). Here the steps are carried out on the simulated disk, and the power may fail
+//! The server's own code decides about the steps and their order (`sequencer::etcd::received`,
+//! `member::import::steps`). Here the steps are carried out on the simulated disk, and the power may fail
 //! between any two of them.
 
 use std::cell::Cell;
 
 use super::machine::Machine;
 use super::start::{NotStarted, Store};
-use crate::edge::import::steps::{self, ImportStore, StepError};
-use crate::edge::recovery::{DataStore, Loaded};
-use crate::pure::etcd::received::{self, InstallMark, Replace};
-use crate::pure::etcd::source::Source;
-use crate::pure::files::{FileName, ReceiveJob};
-use crate::pure::wal;
-use crate::stdx::simulated_disk::DiskError;
+use etchd_consensus::wal;
+use etchd_member::import::steps::{self, ImportStore, StepError};
+use etchd_member::recovery::{DataStore, Loaded};
+use etchd_sequencer::etcd::received::{self, InstallMark, Replace};
+use etchd_sequencer::etcd::source::Source;
+use etchd_stdx::simulated_disk::DiskError;
+use etchd_store::files::{FileName, ReceiveJob};
 
 /// The folder of the member's own data, which a snapshot may replace.
 pub(super) const OWN: &str = "";

@@ -15,29 +15,29 @@ use super::operator::GUEST;
 use super::operator::MemberConfig;
 use super::received::{self, OWN};
 use super::{Death, MILLI, Options, Phase, SECOND, World};
-use crate::edge::recovery::{self, DataStore, Found, Loaded, Log, RecoverError};
-use crate::edge::shard::Links;
-use crate::edge::shard::assemble::{Wiring, assemble};
-use crate::edge::tls;
-use crate::limits;
-use crate::pure::api::log_payload::RequestIds;
-use crate::pure::auth::ROOT;
-use crate::pure::checkpoint::{DamageKind, Restore};
-use crate::pure::cluster::{self, Member};
-use crate::pure::files::FileName;
-use crate::pure::front;
-use crate::pure::mvcc::ScannedSegment;
-use crate::pure::node::{self, ClusterPolicy, CorruptionChecks};
-use crate::pure::peers;
-use crate::pure::raft::{self, MemberId};
-use crate::pure::wal::{self, Identity, WalBugs};
-use crate::pure::watch::{HubConfig, WatchBug};
-use crate::pure::wire::h2::connection::SendLimits;
-use crate::stdx::append::{Appender, PageSource};
-use crate::stdx::prng::Prng;
-use crate::stdx::simulated_disk::DiskError;
-use crate::testing::history::Time;
-use crate::testing::injected_bug::InjectedBug;
+use crate::history::Time;
+use crate::injected_bug::InjectedBug;
+use etchd_clients::front;
+use etchd_clients::watch::{HubConfig, WatchBug};
+use etchd_consensus::cluster::{self, Member};
+use etchd_consensus::peers;
+use etchd_consensus::raft::{self, MemberId};
+use etchd_consensus::wal::{self, Identity, WalBugs};
+use etchd_member::recovery::{self, DataStore, Found, Loaded, Log, RecoverError};
+use etchd_member::shard::Links;
+use etchd_member::shard::assemble::{Wiring, assemble};
+use etchd_platform::tls;
+use etchd_protocol::wire::h2::connection::SendLimits;
+use etchd_sequencer::node::{self, ClusterPolicy, CorruptionChecks};
+use etchd_state::api::log_payload::RequestIds;
+use etchd_state::auth::ROOT;
+use etchd_state::checkpoint::{DamageKind, Restore};
+use etchd_stdx::append::{Appender, PageSource};
+use etchd_stdx::limits;
+use etchd_stdx::prng::Prng;
+use etchd_stdx::simulated_disk::DiskError;
+use etchd_store::files::FileName;
+use etchd_store::mvcc::ScannedSegment;
 
 /// Why a life did not begin.
 pub(super) enum NotStarted {
@@ -392,7 +392,7 @@ fn front_config(world: &World, identity: Identity, ids: RequestIds, seeds: &mut 
     front::Config {
         session,
         leaderless_max: limits::raft::LEADERLESS_ELECTIONS_MAX * ELECTION,
-        bcrypt_cost: crate::pure::credentials::password::COST_MIN,
+        bcrypt_cost: etchd_state::credentials::password::COST_MIN,
         hub,
         ..standard
     }

@@ -4,11 +4,11 @@ use std::collections::{BTreeMap, VecDeque};
 
 use bytes::Bytes;
 
-use crate::pure::wire::grpc::message::{Assembler, prefix};
-use crate::pure::wire::grpc::request;
-use crate::pure::wire::h2::error::Code;
-use crate::pure::wire::h2::frame::{self, FrameHead, HEAD_BYTES, PREFACE, flag, kind, setting};
-use crate::pure::wire::hpack::{Decoder, FieldSink};
+use etchd_protocol::wire::grpc::message::{Assembler, prefix};
+use etchd_protocol::wire::grpc::request;
+use etchd_protocol::wire::h2::error::Code;
+use etchd_protocol::wire::h2::frame::{self, FrameHead, HEAD_BYTES, PREFACE, flag, kind, setting};
+use etchd_protocol::wire::hpack::{Decoder, FieldSink};
 
 /// The length of the longest message in a run.
 const MESSAGE_BYTES_MAX: usize = 64 << 20;

@@ -5,12 +5,12 @@ use bytes::Bytes;
 use super::World;
 use super::client::Client;
 use super::plan::Plan;
-use crate::pure::api::requests::{
+use crate::history::Request;
+use etchd_state::api::requests::{
     CompactionRequest, Compare, CompareOperand, DeleteRangeRequest, LeaseGrantRequest, LeaseRevokeRequest,
     PutRequest, RangeRequest, RequestOp, TxnRequest, WatchCreateRequest, WatchFilters,
 };
-use crate::stdx::prng::Prng;
-use crate::testing::history::Request;
+use etchd_stdx::prng::Prng;
 
 /// The lease ids of a client begin at its number times this.
 const LEASES_PER_CLIENT: i64 = 1_000_000;

@@ -4,11 +4,11 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use bytes::Bytes;
-use etchd::pure::raft::{
+use etchd_consensus::raft::{
     ConfChange, ConfChangeKind, Config, Entry, EntryKind, MemberId, Message, MessageKind, MessageRefused,
     ProposeRefused, Raft, Role, Start,
 };
-use etchd::stdx::prng::Prng;
+use etchd_stdx::prng::Prng;
 
 use crate::differences::{self, Letter, Read};
 use crate::etcds::RawNodes;

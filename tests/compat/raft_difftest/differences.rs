@@ -16,8 +16,8 @@
 
 use std::collections::BTreeMap;
 
-use etchd::pure::raft::{ConfChange, Entry, EntryKind, Message, MessageKind, MessageRefused};
-use etchd::pure::types::{LogIndex, Term};
+use etchd_consensus::raft::{ConfChange, Entry, EntryKind, Message, MessageKind, MessageRefused};
+use etchd_stdx::types::{LogIndex, Term};
 
 use crate::outcome::Outcome;
 

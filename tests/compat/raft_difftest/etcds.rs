@@ -4,9 +4,9 @@ use std::io::{BufRead, BufReader, Read, Write};
 use std::process::{Child, ChildStdout, Command, Stdio};
 
 use bytes::Bytes;
-use etchd::pure::raft::Message;
-use etchd::pure::types::{LogIndex, Term};
-use etchd::pure::wire::peer;
+use etchd_consensus::peer_wire;
+use etchd_consensus::raft::Message;
+use etchd_stdx::types::{LogIndex, Term};
 
 use crate::outcome::Outcome;
 
@@ -30,7 +30,7 @@ impl RawNodes {
     /// Delivers a message to a member.
     pub fn step(&mut self, id: u64, message: &Message) -> Result<Outcome, String> {
         let mut bytes = Vec::new();
-        peer::encode_message(message, &[], &mut bytes);
+        peer_wire::encode_message(message, &[], &mut bytes);
         self.command("step", id, 0, &bytes)
     }
 
@@ -59,22 +59,23 @@ impl RawNodes {
                 "read" => outcome.reads.push((number(), number())),
                 "send" => {
                     let message =
-                        peer::decode_message(&self.bytes(number())).expect("our codec reads etcd's");
+                        peer_wire::decode_message(&self.bytes(number())).expect("our codec reads etcd's");
                     outcome.sent.push(message.expect("it may travel").message);
                 }
                 "append" | "log" => {
-                    let entry = peer::decode_entry(&self.bytes(number())).expect("our codec reads etcd's");
+                    let entry =
+                        peer_wire::decode_entry(&self.bytes(number())).expect("our codec reads etcd's");
                     let is_new = kind == "append";
                     if is_new { &mut outcome.appended } else { &mut outcome.start.entries }.push(entry);
                 }
                 "before" => outcome.start.before = (Term(number()), LogIndex(number())),
                 "applied" => outcome.start.applied = LogIndex(number()),
                 "hard" => {
-                    let state = peer::decode_hard_state(&self.bytes(number()));
+                    let state = peer_wire::decode_hard_state(&self.bytes(number()));
                     outcome.start.hard_state = state.expect("our codec reads etcd's");
                 }
                 "conf" => {
-                    let state = peer::decode_conf_state(&self.bytes(number()));
+                    let state = peer_wire::decode_conf_state(&self.bytes(number()));
                     outcome.start.conf_state = state.expect("our codec reads etcd's");
                 }
                 _ => panic!("etcd's members say {line:?}"),

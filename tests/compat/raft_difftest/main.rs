@@ -16,7 +16,7 @@ use std::process::ExitCode;
 
 use cluster::{Cluster, Tally};
 use etcds::RawNodes;
-use etchd::stdx::prng::Prng;
+use etchd_stdx::prng::Prng;
 
 /// With this number of seeds, every kind of event has to happen at least once.
 const SEEDS_ENOUGH: u64 = 100;

@@ -1,9 +1,9 @@
 //! A member with our Raft.
 
-use etchd::pure::raft::{
+use etchd_consensus::raft::{
     ConfChange, Config, Effect, Entry, EntryKind, MemberId, Persisted, Raft, Role, SnapshotMeta, Start,
 };
-use etchd::pure::types::{LogIndex, Term};
+use etchd_stdx::types::{LogIndex, Term};
 
 use crate::outcome::Outcome;
 

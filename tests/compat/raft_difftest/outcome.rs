@@ -1,6 +1,6 @@
 //! What a member did after an event, and its state afterwards. Both sides report it in the same format.
 
-use etchd::pure::raft::{Entry, Message, Start};
+use etchd_consensus::raft::{Entry, Message, Start};
 
 /// Everything that can be observed of a member from outside.
 #[derive(Debug, Default)]

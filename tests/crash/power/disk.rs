@@ -12,7 +12,7 @@ use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, LazyLock, Mutex, MutexGuard, PoisonError};
 
-use etchd::stdx::prng::Prng;
+use etchd_stdx::prng::Prng;
 
 use super::fuse::{Content, OneFile};
 

@@ -2,8 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use etchd::pure::api::requests::{LeaseTimeToLiveRequest, RangeRequest};
-use etchd::stdx::prng::Prng;
+use etchd_state::api::requests::{LeaseTimeToLiveRequest, RangeRequest};
+use etchd_stdx::prng::Prng;
 
 use super::super::client::{Client, Failure, KeyValue, everything, integer, keys, path, revision};
 

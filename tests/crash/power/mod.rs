@@ -22,7 +22,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::{Duration, Instant};
 
-use etchd::stdx::prng::Prng;
+use etchd_stdx::prng::Prng;
 
 use self::disk::{Disk, Medium, Record};
 use self::history::{History, Shown};

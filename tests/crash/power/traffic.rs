@@ -5,8 +5,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::JoinHandle;
 
-use etchd::pure::api::requests::{DeleteRangeRequest, PutRequest};
-use etchd::stdx::prng::Prng;
+use etchd_state::api::requests::{DeleteRangeRequest, PutRequest};
+use etchd_stdx::prng::Prng;
 
 use super::super::client::{
     Client, Endpoint, Event, compaction, get, grant, integer, path, put, puts, revision,

@@ -11,7 +11,7 @@ mod targets;
 
 use std::sync::LazyLock;
 
-use etchd::stdx::prng::Prng;
+use etchd_stdx::prng::Prng;
 use libfuzzer_sys::{fuzz_mutator, fuzz_target, fuzzer_mutate};
 
 static TARGET: LazyLock<&targets::Target> = LazyLock::new(|| {

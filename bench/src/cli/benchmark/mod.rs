@@ -8,7 +8,7 @@ use std::path::PathBuf;
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use clap::{Arg, ArgMatches, Command, value_parser};
-use etchd::stdx::time::civil_date;
+use etchd_stdx::time::civil_date;
 
 use super::files;
 use super::run::target_of;

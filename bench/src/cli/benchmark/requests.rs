@@ -5,8 +5,8 @@ use std::sync::mpsc::{RecvTimeoutError, channel};
 use std::time::Instant;
 
 use clap::{Arg, ArgMatches, Command, value_parser};
-use etchd::pure::wire::protobuf::{put_int_field, put_uint_field};
-use etchd::stdx::prng::Prng;
+use etchd_protocol::wire::protobuf::{put_int_field, put_uint_field};
+use etchd_stdx::prng::Prng;
 
 use super::{count, driver, is_on, load, number, print, report, switch, text};
 use crate::benchmark::drive::Driver;

@@ -7,8 +7,8 @@ use std::thread::JoinHandle;
 use std::time::Duration;
 
 use clap::{ArgMatches, Command};
-use etchd::pure::wire::protobuf::put_bytes_field;
-use etchd::stdx::prng::Prng;
+use etchd_protocol::wire::protobuf::put_bytes_field;
+use etchd_stdx::prng::Prng;
 
 use super::{count, driver, is_on, load, number, print, report, switch};
 use crate::benchmark::drive::{Driver, Load};

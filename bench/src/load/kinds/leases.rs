@@ -2,7 +2,7 @@
 
 use std::collections::HashMap;
 
-use etchd::pure::wire::protobuf::{put_int_field, put_uint_field};
+use etchd_protocol::wire::protobuf::{put_int_field, put_uint_field};
 use foldhash::fast::RandomState;
 
 use super::slots::Slots;

@@ -1,6 +1,6 @@
 //! Locks for which clients compete.
 
-use etchd::pure::wire::protobuf::{put_bytes_field, put_int_field, put_uint_field};
+use etchd_protocol::wire::protobuf::{put_bytes_field, put_int_field, put_uint_field};
 
 use super::slots::Slots;
 use super::{Call, Kind, Put, Times, bytes_field, int_field, path, revision};

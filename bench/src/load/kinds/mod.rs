@@ -7,7 +7,7 @@ mod single;
 pub mod slots;
 mod transactions;
 
-use etchd::pure::wire::protobuf::{Reader, Value};
+use etchd_protocol::wire::protobuf::{Reader, Value};
 
 use super::Nanos;
 use crate::checks::Log;

@@ -1,6 +1,6 @@
 //! Reads of many keys.
 
-use etchd::pure::wire::protobuf::{Value, put_bytes_field, put_int_field, put_uint_field};
+use etchd_protocol::wire::protobuf::{Value, put_bytes_field, put_int_field, put_uint_field};
 
 use super::slots::Slots;
 use super::{Call, Kind, Times, bytes_field, for_each_field, path, revision};

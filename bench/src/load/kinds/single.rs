@@ -1,6 +1,6 @@
 //! Requests for one key.
 
-use etchd::pure::wire::protobuf::{Value, put_bytes_field, put_message_head, put_uint_field};
+use etchd_protocol::wire::protobuf::{Value, put_bytes_field, put_message_head, put_uint_field};
 
 use super::{Call, Kind, Times, bytes_field, for_each_field, int_field, path, revision};
 use crate::checks::Log;

@@ -1,6 +1,6 @@
 //! Transactions that read and put several keys, and reads that are followed by a conditional put.
 
-use etchd::pure::wire::protobuf::{put_bytes_field, put_int_field, put_uint_field};
+use etchd_protocol::wire::protobuf::{put_bytes_field, put_int_field, put_uint_field};
 
 use super::single::{has_succeeded, read_get, write_get, write_operation};
 use super::slots::Slots;

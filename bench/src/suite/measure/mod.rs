@@ -8,7 +8,7 @@ pub mod store;
 
 use std::ops::Range;
 
-use etchd::pure::wire::protobuf::{put_int_field, put_uint_field};
+use etchd_protocol::wire::protobuf::{put_int_field, put_uint_field};
 
 use super::Settings;
 use super::drive::{self, Shape, Spent, Until};

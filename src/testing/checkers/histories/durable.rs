@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use super::*;
-use crate::testing::checkers::durable::recovered;
+use crate::checkers::durable::recovered;
 
 /// One transaction puts `zx` and `zy` as revision 5.
 fn two_unwatched(history: &mut History, truth: &mut GroundTruth) {

@@ -1,7 +1,7 @@
 //! Pairs for checker C7.
 
 use super::*;
-use crate::pure::api::requests::LeaseRevokeRequest;
+use etchd_state::api::requests::LeaseRevokeRequest;
 
 /// The client revokes the lease after 1.2 s.
 fn revoked(history: &mut History, truth: &mut GroundTruth) {

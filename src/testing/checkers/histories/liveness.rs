@@ -1,11 +1,9 @@
 //! Pairs for checker C12: a cluster that serves again after faults, and one that does not.
 
 use super::{Judged, SECOND, judge_pair};
-use crate::pure::api::requests::{CompactionRequest, RangeRequest};
-use crate::testing::checkers::liveness::check;
-use crate::testing::history::{
-    Answer, Call, Departure, GroundTruth, History, LateLead, Outcome, Refusal, Request,
-};
+use crate::checkers::liveness::check;
+use crate::history::{Answer, Call, Departure, GroundTruth, History, LateLead, Outcome, Refusal, Request};
+use etchd_state::api::requests::{CompactionRequest, RangeRequest};
 
 type Edit = fn(&mut Vec<Call>, &mut GroundTruth);
 type TruthEdit = fn(&mut GroundTruth);

@@ -1,8 +1,8 @@
 //! Pairs for checker C15.
 
 use super::*;
-use crate::pure::api::requests::LeaseRevokeRequest;
-use crate::testing::history::{LockCall, LockRpc};
+use crate::history::{LockCall, LockRpc};
+use etchd_state::api::requests::LeaseRevokeRequest;
 
 const FIRST: &str = "contest-l/1";
 const SECOND_KEY: &str = "contest-l/2";

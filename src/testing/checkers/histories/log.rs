@@ -1,8 +1,8 @@
 //! Pairs for checker C9: three members that agree on their log, and one change that Raft forbids.
 
 use super::{Judged, judge_pair};
-use crate::testing::checkers::log::{check, check_sent_states};
-use crate::testing::history::{Committed, RaftStatus, SentRaftState};
+use crate::checkers::log::{check, check_sent_states};
+use crate::history::{Committed, RaftStatus, SentRaftState};
 
 type Edit = fn(&mut Vec<RaftStatus>);
 

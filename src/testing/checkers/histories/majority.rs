@@ -1,11 +1,11 @@
 //! Pairs for checker C16: a healthy majority that takes writes and keeps leases, and one that does not.
 
 use super::{Edit, Judged, SECOND, judge_pair, put};
-use crate::pure::api::requests::LeaseRevokeRequest;
-use crate::testing::checkers::majority::check;
-use crate::testing::history::{
+use crate::checkers::majority::check;
+use crate::history::{
     Answer, Call, GroundTruth, History, LeaseLife, Majority, Outcome, Refusal, Renewal, Request,
 };
+use etchd_state::api::requests::LeaseRevokeRequest;
 
 const WRITE: &str = "was not taken";
 const LEASE: &str = "got a keepalive";

@@ -23,15 +23,15 @@ mod watches;
 use bytes::Bytes;
 
 use super::all;
-use crate::pure::api::requests::{
-    CompactionRequest, DeleteRangeRequest, LeaseGrantRequest, PutRequest, RangeRequest, RequestOp,
-    TxnRequest, WatchCreateRequest,
-};
-use crate::pure::types::Revision;
-use crate::testing::history::{
+use crate::history::{
     Answer, Call, Change, Event, Found, GroundTruth, History, KeyValue, LeaseLife, Life, Outcome, Published,
     Refusal, Renewal, Request, ResponseKind, Seen, Violation, Watch, WatchResponse,
 };
+use etchd_state::api::requests::{
+    CompactionRequest, DeleteRangeRequest, LeaseGrantRequest, PutRequest, RangeRequest, RequestOp,
+    TxnRequest, WatchCreateRequest,
+};
+use etchd_stdx::types::Revision;
 
 const SECOND: u64 = 1_000_000_000;
 

@@ -2,12 +2,10 @@
 //! without reason.
 
 use super::{Judged, SECOND, problem};
-use crate::pure::api::requests::{
+use crate::checkers::permissions::{check, check_text};
+use crate::history::{Answer, Call, GroundTruth, Guest, History, Outcome, Refusal, Request, Violation};
+use etchd_state::api::requests::{
     Compare, CompareOperand, DeleteRangeRequest, Permission, PutRequest, RangeRequest, RequestOp, TxnRequest,
-};
-use crate::testing::checkers::permissions::{check, check_text};
-use crate::testing::history::{
-    Answer, Call, GroundTruth, Guest, History, Outcome, Refusal, Request, Violation,
 };
 
 fn read(key: &'static str, range_end: &'static str) -> RangeRequest {

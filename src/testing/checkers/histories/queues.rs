@@ -1,8 +1,8 @@
 //! Pairs for checker C13: queues within their bounds, and one beyond its bound.
 
 use super::{Judged, judge_pair};
-use crate::testing::checkers::queues::check;
-use crate::testing::history::HighWater;
+use crate::checkers::queues::check;
+use crate::history::HighWater;
 
 type Edit = fn(&mut [HighWater; 3]);
 

@@ -3,9 +3,9 @@
 use std::collections::BTreeSet;
 
 use super::{Judged, judge_pair};
-use crate::pure::mvcc::HistoryHash;
-use crate::testing::checkers::states::{check, check_hashes};
-use crate::testing::history::AppliedState;
+use crate::checkers::states::{check, check_hashes};
+use crate::history::AppliedState;
+use etchd_store::mvcc::HistoryHash;
 
 type Edit = fn(&mut [AppliedState; 3]);
 

@@ -1,8 +1,8 @@
 //! Pairs for checker C14: two equal traces, and one that differs from them in one thing.
 
 use super::{Judged, problem};
-use crate::testing::checkers::traces::compare;
-use crate::testing::history::{Trace, TraceEvent};
+use crate::checkers::traces::compare;
+use crate::history::{Trace, TraceEvent};
 
 type Edit = fn(&mut Vec<TraceEvent>);
 

@@ -1,0 +1,190 @@
+//! Finds what can stand in the place of a word that a user has begun.
+
+use std::fmt;
+
+use super::words::{self, Value, Word};
+use etchd_member::config::commands::{self, COMMANDS};
+
+/// What a shell offers besides the candidates. The numbers are those of cobra, the library of etcdctl's command line.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum More {
+    Files = 0,
+    Nothing = 4,
+    /// Nothing, and it puts no space behind the candidates, because their values follow.
+    NothingYet = 6,
+    Folders = 16,
+}
+
+/// The candidates with their descriptions, and what else there is.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) struct Answer(Vec<(String, String)>, More);
+
+/// The form of cobra: each candidate on a line with its description behind a tab, and the number in the last line.
+impl fmt::Display for Answer {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        for (word, help) in &self.0 {
+            writeln!(f, "{word}\t{help}")?;
+        }
+        writeln!(f, ":{}", self.1 as u8)
+    }
+}
+
+impl Value {
+    /// What the value can be if it begins with this text.
+    fn complete(&self, begun: &str) -> Answer {
+        let beginning = |words: &[String], before: &str| {
+            let words = words.iter().map(|word| (format!("{before}{word}"), String::new()));
+            Answer(words.filter(|(word, _)| word.starts_with(begun)).collect(), More::Nothing)
+        };
+        match self {
+            Value::Switch => beginning(&["true".to_owned(), "false".to_owned()], ""),
+            Value::OneOf(words) => beginning(words, ""),
+            Value::SomeOf(words) => beginning(words, &begun[..begun.rfind(',').map_or(0, |comma| comma + 1)]),
+            Value::File => Answer(Vec::new(), More::Files),
+            Value::Folder => Answer(Vec::new(), More::Folders),
+            Value::Other(_) => Answer(Vec::new(), More::Nothing),
+        }
+    }
+}
+
+/// Completes the last of these words, which follow the program's name. For a flag with `=` the answer has the values alone.
+pub(super) fn complete(typed: &[&str]) -> Answer {
+    let (begun, before) = typed.split_last().map_or(("", typed), |(last, before)| (*last, before));
+    let command = before.first().and_then(|name| commands::find(name));
+    let words = command.map_or_else(words::of_server, words::of);
+    // Like Go's programs, the server takes flags with one dash, too.
+    let flag = |word: &str| {
+        let name = word.strip_prefix("--").or_else(|| word.strip_prefix('-'))?;
+        words.iter().find(|word| word.name.strip_prefix("--") == Some(name))
+    };
+    let mut waits: Option<&Word> = None;
+    for word in before {
+        waits = if waits.is_some() { None } else { flag(word).filter(|flag| flag.value != Value::Switch) };
+    }
+    if let Some(flag) = waits {
+        return flag.value.complete(begun);
+    }
+    if let Some((name, value)) = begun.split_once('=') {
+        if name.starts_with('-') {
+            return flag(name).map_or(Answer(Vec::new(), More::Nothing), |flag| flag.value.complete(value));
+        }
+        let setting = words.iter().find(|word| word.name == name && word.value != Value::Switch);
+        let Answer(values, _) =
+            setting.map_or(Answer(Vec::new(), More::Nothing), |word| word.value.complete(value));
+        let whole = values.into_iter().map(|(value, help)| (format!("{name}={value}"), help));
+        return Answer(whole.collect(), More::Nothing);
+    }
+    if begun.starts_with('-') {
+        let dashes = if begun == "-" || begun.starts_with("--") { "--" } else { "-" };
+        let flags = words
+            .into_iter()
+            .filter_map(|word| Some((format!("{dashes}{}", word.name.strip_prefix("--")?), word.help)));
+        return Answer(flags.filter(|(flag, _)| flag.starts_with(begun)).collect(), More::Nothing);
+    }
+    let Some(command) = command else {
+        let commands = COMMANDS.iter().filter(|command| before.is_empty() && command.name.starts_with(begun));
+        let described = commands.map(|command| (command.name.to_owned(), command.summary.to_owned()));
+        return Answer(described.collect(), More::Nothing);
+    };
+    let plain = words.into_iter().filter(|word| word.name.starts_with(begun) && !word.name.starts_with('-'));
+    let (plain, settings): (Vec<Word>, Vec<Word>) = plain.partition(|word| word.value == Value::Switch);
+    let candidates = plain.into_iter().map(|word| (word.name, word.help)).collect::<Vec<_>>();
+    if !settings.is_empty() {
+        let settings = settings.into_iter().map(|word| (format!("{}=", word.name), word.help));
+        return Answer(settings.collect(), More::NothingYet);
+    }
+    let operand = Value::named(command.arguments.split(' ').next().unwrap_or_default());
+    let more = if matches!(operand, Value::File | Value::Folder) {
+        operand.complete(begun).1
+    } else {
+        More::Nothing
+    };
+    Answer(candidates, more)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use etchd_member::config::arguments::from_arguments;
+    use etchd_member::config::flags::{FLAGS, Group};
+
+    /// The candidates with commas between them, and the number.
+    fn completed(line: &str) -> String {
+        let Answer(candidates, more) = complete(&line.split(' ').collect::<Vec<_>>());
+        let words: Vec<String> = candidates.into_iter().map(|(word, _)| word).collect();
+        format!("{} {}", words.join(" "), more as u8)
+    }
+
+    #[test]
+    fn the_server() {
+        for (line, expected) in [
+            ("", "import inspect recover set top size completion man 4"),
+            ("ins", "inspect 4"),
+            ("--heartbeat", "--heartbeat-interval 4"),
+            ("-heartbeat", "-heartbeat-interval 4"),
+            ("--io=", "auto uring epoll 4"),
+            ("--name x -io u", "uring 4"),
+            ("--pre-vote ins", " 4"),
+            ("--pre-vote=f", "false 4"),
+            ("--name --io", " 4"),
+            ("--name --io --io", "--io 4"),
+            ("--data-dir ", " 16"),
+            ("--cert-file=/x", " 0"),
+            ("--none=", " 4"),
+            (
+                "--feature-gates=AllBeta=true,Initial",
+                "AllBeta=true,InitialCorruptCheck=true AllBeta=true,InitialCorruptCheck=false 4",
+            ),
+        ] {
+            assert_eq!(completed(line), expected, "{line}");
+        }
+        // Those without an effect can be given, but nobody needs them.
+        let all = completed("--");
+        assert!(!all.contains("--max-wals") && !all.contains("--experimental"), "{all}");
+    }
+
+    #[test]
+    fn other_programs() {
+        for (line, expected) in [
+            ("inspect ", " 16"),
+            ("import /s", " 0"),
+            ("import --data-dir ", " 16"),
+            ("import --m", "--mark-compacted 4"),
+            ("set --end", "--endpoints 4"),
+            ("set --endpoints a:1 log", "log-level= 6"),
+            ("set log-level=e", "log-level=error 4"),
+            ("completion ", "bash zsh fish 4"),
+            ("man ", " 4"),
+        ] {
+            assert_eq!(completed(line), expected, "{line}");
+        }
+    }
+
+    #[test]
+    fn each_description_is_a_part_of_its_line() {
+        let lines = complete(&["--"]).to_string();
+        assert_eq!(lines.lines().count(), lines.matches('\t').count() + 1);
+        assert!(
+            lines.contains("\n--data-dir\tDirectory of the data; '${name}.etcd' when not set.\n"),
+            "{lines}"
+        );
+        assert!(lines.ends_with("\n:4\n"), "{lines}");
+    }
+
+    /// Some flags name their values only in their errors.
+    #[test]
+    fn the_server_takes_every_value_that_is_offered() {
+        for flag in FLAGS.iter().filter(|flag| flag.group != Group::Deprecated) {
+            let (Value::OneOf(words) | Value::SomeOf(words)) = Value::of(flag) else { continue };
+            for word in words {
+                let argument = format!("--{}={word}", flag.name);
+                // A gate may need another one.
+                let error = from_arguments(std::slice::from_ref(&argument)).err();
+                assert!(
+                    error.as_ref().is_none_or(|text| text.contains("requires enabling")),
+                    "{argument}: {error:?}"
+                );
+            }
+        }
+    }
+}

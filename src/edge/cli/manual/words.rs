@@ -1,0 +1,107 @@
+//! The words that the server and the other programs take, in one form.
+
+use etchd_member::config::commands::{Command, Row, meaning};
+use etchd_member::config::flags::{Class, FLAGS, Flag, GATES, Group, Kind, STAGES};
+
+/// A flag, a setting in the form `NAME=VALUE`, or a word that stands for itself.
+pub(super) struct Word {
+    /// The name. Only that of a flag begins with two dashes.
+    pub name: String,
+    pub value: Value,
+    pub help: String,
+}
+
+/// What a value may be.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) enum Value {
+    /// None is needed, but `true` or `false` can be given to a flag.
+    Switch,
+    /// One of these.
+    OneOf(Vec<String>),
+    /// Any of these, with commas between them.
+    SomeOf(Vec<String>),
+    File,
+    Folder,
+    /// Anything. The text stands for it.
+    Other(String),
+}
+
+impl Value {
+    /// The value that this text stands for in the table of commands.
+    pub(super) fn named(text: &str) -> Value {
+        match text {
+            "" => Value::Switch,
+            "DIR" => Value::Folder,
+            "FILE" | "SOURCE" => Value::File,
+            _ if text.contains('|') => Value::OneOf(text.split('|').map(str::to_owned).collect()),
+            _ => Value::Other(text.to_owned()),
+        }
+    }
+
+    /// The value of a flag of the server.
+    pub(super) fn of(flag: &Flag) -> Value {
+        let owned = |words: &[&str]| words.iter().map(|word| (*word).to_owned()).collect();
+        // These have errors of their own for other words, so that their kind does not name the right ones.
+        match flag.name {
+            "auto-compaction-mode" => return Value::named("periodic|revision"),
+            "log-format" => return Value::named("json|console"),
+            "log-level" => return Value::named("debug|info|warn|error|panic|fatal"),
+            "metrics" => return Value::named("basic|extensive"),
+            "tls-min-version" | "tls-max-version" => return Value::named("TLS1.2|TLS1.3"),
+            "data-dir" | "wal-dir" => return Value::Folder,
+            _ => {}
+        }
+        match flag.kind {
+            Kind::Bool => Value::Switch,
+            Kind::Path => Value::File,
+            Kind::OneOf(words) => Value::OneOf(owned(words)),
+            Kind::SomeOf(words) => Value::SomeOf(owned(words)),
+            Kind::Gates => {
+                let gates = GATES.iter().filter(|gate| gate.class == Class::Works).map(|gate| gate.name);
+                let all = STAGES.into_iter().chain(gates);
+                Value::SomeOf(
+                    all.flat_map(|gate| [format!("{gate}=true"), format!("{gate}=false")]).collect(),
+                )
+            }
+            Kind::Text => Value::Other("TEXT".to_owned()),
+            Kind::Int | Kind::Uint | Kind::Uint32 => Value::Other("NUMBER".to_owned()),
+            Kind::Size | Kind::SignedSize => Value::Other("SIZE".to_owned()),
+            Kind::Duration => Value::Other("TIME".to_owned()),
+            Kind::Urls | Kind::Origins => Value::Other("URL,...".to_owned()),
+        }
+    }
+
+    /// What stands for the value in a text.
+    pub(super) fn shown(&self) -> String {
+        match self {
+            Value::Switch => String::new(),
+            Value::OneOf(words) => words.join("|"),
+            Value::SomeOf(_) => "WORD,...".to_owned(),
+            Value::File => "FILE".to_owned(),
+            Value::Folder => "DIR".to_owned(),
+            Value::Other(text) => text.clone(),
+        }
+    }
+}
+
+/// The flags of the server that have an effect, under their present names.
+pub(super) fn of_server() -> Vec<Word> {
+    let flags = FLAGS.iter().filter(|flag| flag.class == Class::Works && flag.group != Group::Deprecated);
+    let word = |flag: &Flag| Word {
+        name: format!("--{}", flag.name),
+        value: Value::of(flag),
+        help: flag.help.to_owned(),
+    };
+    flags.map(word).collect()
+}
+
+/// The flags and settings of a program beside the server.
+pub(super) fn of(command: &Command) -> Vec<Word> {
+    let word = |row: &Row| match *row {
+        Row::Text(_) => None,
+        Row::Word(name, value, help) => {
+            Some(Word { name: name.to_owned(), value: Value::named(value), help: meaning(name, help) })
+        }
+    };
+    command.rows.iter().filter_map(word).collect()
+}

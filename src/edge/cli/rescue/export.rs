@@ -1,0 +1,130 @@
+//! Saves what a data directory has as a snapshot in etcd's format.
+
+use std::fmt::Write as _;
+use std::fs::{self, File, OpenOptions};
+use std::io::{self, ErrorKind, Write as _};
+use std::os::unix::fs::OpenOptionsExt;
+use std::path::Path;
+
+use aws_lc_rs::digest::{Context, SHA256};
+
+use super::{Contents, Resting, read};
+use etchd_consensus::cluster::{ETCD_CLUSTER_VERSION, major_minor};
+use etchd_platform::disk::sync_parent;
+use etchd_sequencer::etcd::snapshot::{Parts, Snapshot};
+use etchd_sequencer::node::View;
+use etchd_stdx::work::Work;
+
+/// The most losses that are listed one by one.
+const LISTED_MAX: usize = 100;
+
+/// What was saved.
+pub struct Exported {
+    /// A description, with a line for each loss.
+    pub report: String,
+    /// True if nothing is lost.
+    pub is_whole: bool,
+}
+
+/// Saves the data in `folder` as the snapshot `file`, which must not exist. `log` is the directory of the log if that is elsewhere.
+///
+/// # Errors
+/// Why nothing was saved.
+pub fn export(folder: &Path, log: Option<&Path>, file: &Path) -> Result<Exported, String> {
+    // This is known before the data is read, which may take long.
+    if fs::symlink_metadata(file).is_ok() {
+        return Err(exists(file));
+    }
+    let resting = Resting::open(folder, log)?;
+    let parent = file.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."));
+    let place =
+        parent.canonicalize().map_err(|error| format!("{} can't be used: {error}", parent.display()))?;
+    let own = [folder.to_owned(), resting.data.log().path().to_owned()];
+    if own.iter().filter_map(|own| own.canonicalize().ok()).any(|own| place.starts_with(own)) {
+        return Err(format!(
+            "{} is inside of the data, which is only read: save it elsewhere",
+            file.display()
+        ));
+    }
+    let mut contents = read(&resting.data)?;
+    let view = View::at_rest(&mut contents.state, contents.last);
+    let bytes = write(&view, file).map_err(|error| match error.kind() {
+        ErrorKind::AlreadyExists => exists(file),
+        _ => format!("{} can't be written: {error}", file.display()),
+    })?;
+    let saved = format!(
+        "{}: keys {}, revision {}, leases {}, users {}, bytes {bytes}",
+        file.display(),
+        view.kv.live_keys(),
+        view.kv.revision(),
+        view.leases.len(),
+        view.auth.users().count()
+    );
+    let report = describe(&contents, &saved);
+    Ok(Exported { report, is_whole: contents.lost.is_empty() })
+}
+
+fn exists(file: &Path) -> String {
+    format!("{} exists, and is never overwritten", file.display())
+}
+
+/// One line for each thing that an operator has to know.
+fn describe(contents: &Contents, saved: &str) -> String {
+    let mut report = String::new();
+    let mut list = |what: &str, texts: &[String]| {
+        for text in texts.iter().take(LISTED_MAX) {
+            writeln!(report, "{what:<12} {text}").expect("a string takes everything");
+        }
+        if let Some(more) = texts.len().checked_sub(LISTED_MAX).filter(|more| *more > 0) {
+            writeln!(report, "{what:<12} {more} more of this kind").expect("a string takes everything");
+        }
+    };
+    list("put right", &contents.mended);
+    list("lost", &contents.lost);
+    let voters = contents.state.members().iter().filter(|member| !member.is_learner).count();
+    // What a lone member has written is committed.
+    if voters > 1 && contents.committed < contents.last.1 {
+        let text = format!(
+            "the entries of the log from {} to {} are in the snapshot, but this member does not know whether the cluster has \
+             accepted them",
+            contents.committed.next().0,
+            contents.last.1.0
+        );
+        list("note", &[text]);
+    }
+    list("saved", &[saved.to_owned()]);
+    report
+}
+
+/// Writes the snapshot, and returns its length in bytes. Without its last bytes, which are the checksum, no program takes it.
+fn write(view: &View, path: &Path) -> io::Result<u64> {
+    let mut file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(path)?;
+    let written = fill(view, &mut file).and_then(|bytes| {
+        file.sync_all()?;
+        sync_parent(path)?;
+        Ok(bytes)
+    });
+    if written.is_err() {
+        // Only the first error is reported.
+        drop(fs::remove_file(path));
+    }
+    written
+}
+
+fn fill(view: &View, file: &mut File) -> io::Result<u64> {
+    // The format of a snapshot is that of the release that made the cluster's data, from the first one that notes it.
+    let version = view.cluster_version.as_deref().filter(|version| major_minor(version) >= Some((3, 6)));
+    let mut parts = Parts::new(Snapshot::new(view, version.unwrap_or(ETCD_CLUSTER_VERSION)));
+    let (mut sum, mut bytes) = (Context::new(&SHA256), 0);
+    loop {
+        let part = parts.step(&view.kv, &mut Work::new(u32::MAX), |new, _| sum.update(new));
+        let Some((part, _)) = part else { continue };
+        if part.is_empty() {
+            let sum = sum.finish();
+            file.write_all(sum.as_ref())?;
+            return Ok(bytes + sum.as_ref().len() as u64);
+        }
+        bytes += part.len() as u64;
+        file.write_all(&part)?;
+    }
+}

@@ -1,0 +1,152 @@
+//! Reads data directories of members that do not run, to save their data or to found a new cluster with it.
+//!
+//! Owns: the programs `etchd inspect --export` and `etchd recover`, and what they print.
+//! Always true: nothing is written to a directory that is only read, and no server can begin to use it meanwhile. What a start
+//! would accept is read by the same code.
+//! Not here: the formats, and what can be read of damaged files (`state::checkpoint`, `store::mvcc`, `consensus::wal`).
+
+mod ask;
+mod export;
+mod recover;
+mod salvage;
+
+use std::fs::File;
+use std::path::Path;
+
+pub use self::export::{Exported, export};
+pub use self::recover::{is_asked, run};
+use etchd_consensus::wal::{self, Identity, Outcome, Refused};
+use etchd_member::recovery::{self, RecoverError, recover_error};
+use etchd_platform::disk::{
+    DataDirectory, DiskError, ReceivedFiles, has_data_of_etcd, own_folder, share_lock, two_states,
+};
+use etchd_platform::log::progress::{Progress, Unit};
+use etchd_platform::os::clock::Clock;
+use etchd_sequencer::node;
+use etchd_state::apply::Applier;
+use etchd_state::apply::replay::replay;
+use etchd_state::checkpoint::{Damage, DamageKind, FormatError};
+use etchd_stdx::types::{LogIndex, Revision, Term};
+use etchd_store::mvcc::SegmentDamage;
+use etchd_store::revfile::HeaderError;
+
+/// A data directory that is only read.
+struct Resting {
+    data: DataDirectory,
+    /// Keeps servers away as long as it is open.
+    _lock: Option<File>,
+}
+
+impl Resting {
+    /// Opens a directory. `log` is the directory of its log if that is elsewhere.
+    fn open(folder: &Path, log: Option<&Path>) -> Result<Resting, String> {
+        let shown = folder.display();
+        let own = own_folder(folder);
+        if !own.try_exists().map_err(|error| format!("{shown}: {error}"))? {
+            return Err(if has_data_of_etcd(folder) {
+                format!("{shown} has the data of an etcd: etchd import reads it")
+            } else {
+                format!("{shown} has no data of etchd")
+            });
+        }
+        // A directory from which the lock was lost can't be in use.
+        let lock = File::open(own.join("LOCK")).ok();
+        if let Some(lock) = &lock
+            && !share_lock(lock).map_err(|error| format!("{shown} can't be locked: {error}"))?
+        {
+            return Err(format!("a server runs with {shown}"));
+        }
+        if two_states(folder) {
+            return Err(DiskError::TwoStates(folder.to_owned()).to_string());
+        }
+        let received = ReceivedFiles::new(folder);
+        if received.mark().is_ok_and(|mark| mark.is_some()) {
+            return Err(format!(
+                "{shown} has just received all data from another member, and its next start takes that: start it once, and stop \
+                 it again"
+            ));
+        }
+        let data = DataDirectory::unlocked(folder, log);
+        let is_empty = data.log().segments().is_ok_and(|segments| segments.is_empty());
+        if log.is_none()
+            && (is_empty || !data.log().path().exists())
+            && let Ok(Some(former)) = data.former_log()
+            // If that was the usual place, it was that of a directory from which this one was copied.
+            && !former.ends_with("etchd/log")
+        {
+            // If the directory is a copy, that path has the log of the original, or of another member.
+            return Err(format!(
+                "{shown} has its log in a directory of its own, which was {former:?} on its machine: add --wal-dir and that \
+                 directory, or its copy, after {shown}"
+            ));
+        }
+        Ok(Resting { data, _lock: lock })
+    }
+}
+
+/// The whole state of a member that does not run.
+struct Contents {
+    /// The state after the last entry of the log.
+    state: Applier,
+    /// The cluster and the member that the data belongs to, if that can be read.
+    identity: Option<Identity>,
+    /// Term and index of the last entry.
+    last: (Term, LogIndex),
+    /// The last entry that this member knows to be committed.
+    committed: LogIndex,
+    /// The revision after that entry, unless the data is damaged.
+    committed_revision: Option<Revision>,
+    /// What is lost.
+    lost: Vec<String>,
+    /// What was damaged, and could be put right.
+    mended: Vec<String>,
+}
+
+/// Reads everything that can be read.
+fn read(data: &DataDirectory) -> Result<Contents, String> {
+    let mut progress = Progress::of(Unit::Bytes);
+    let mut on_progress = |what, done, total| progress.note(what, done, total);
+    let found = recovery::read(wal::Config::standard(), data, Clock.entropy_u64(), &mut on_progress);
+    progress.end();
+    let (restored, log) = match found {
+        Ok((restored, Outcome::Log(log))) => (restored, log),
+        Ok((_, Outcome::NoLog(_))) => return salvage::salvage(data),
+        Err(error) if is_of_other_version(&error) => return Err(recover_error(error, data).to_string()),
+        Err(_) => return salvage::salvage(data),
+    };
+    let mut contents = Contents {
+        committed_revision: Some(restored.store.revision()),
+        state: Applier::new(restored.store, restored.replicated, lease_ttl_min()),
+        identity: Some(log.identity),
+        last: log.last,
+        committed: log.hard_state.commit.max(restored.applied.1),
+        lost: Vec::new(),
+        mended: Vec::new(),
+    };
+    for entry in log.entries.iter().filter(|entry| entry.index > restored.applied.1) {
+        if let Err(error) = replay(&mut contents.state, entry, None) {
+            contents.lost.push(error.to_string());
+        }
+        if entry.index <= contents.committed {
+            contents.committed_revision = Some(contents.state.store().revision());
+        }
+    }
+    Ok(contents)
+}
+
+/// The shortest TTL that a lease gets with the default election timeout, in seconds.
+fn lease_ttl_min() -> i64 {
+    node::Config::standard(0).ttl_seconds_min
+}
+
+fn is_of_other_version<E>(error: &RecoverError<E>) -> bool {
+    match error {
+        RecoverError::Refused(Refused::OtherVersion { .. }) => true,
+        RecoverError::Checkpoint(Damage { kind, .. }) => {
+            let is_newer = |error: &HeaderError| matches!(error, HeaderError::OtherVersion(_));
+            matches!(kind, DamageKind::Format(FormatError::OtherVersion(_)))
+                || matches!(kind, DamageKind::Records(SegmentDamage::Header(error)) if is_newer(error))
+        }
+        _ => false,
+    }
+}

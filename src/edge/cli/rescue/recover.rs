@@ -1,0 +1,344 @@
+//! `etchd recover` makes a new cluster out of what is left after most members of one are lost.
+
+use std::ffi::{OsStr, OsString};
+use std::fmt::Write;
+use std::fs;
+use std::os::unix::ffi::OsStrExt;
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
+
+use super::ask::ask;
+use super::{Contents, Resting, read};
+use etchd_consensus::cluster::survivors::{Survivor, Unfit, Verdict, judge};
+use etchd_consensus::cluster::{Member, context};
+use etchd_consensus::raft::{ConfChange, ConfChangeKind, EntryKind, MemberId};
+use etchd_consensus::wal;
+use etchd_member::config::commands;
+use etchd_member::recovery::{self, Found, append_committed, recover_error};
+use etchd_platform::disk::{DataDirectory, DiskOptions, MEMBER, OWN, Relocation, Syncs, own_folder};
+use etchd_platform::os::clock::Clock;
+use etchd_stdx::types::Revision;
+use etchd_store::mvcc::{Access, LogCursor};
+
+const NAME: &str = "recover";
+
+/// A data directory, and the directory of its log if that is elsewhere.
+type Place = (PathBuf, Option<PathBuf>);
+
+/// Returns true if a program's arguments ask for a recovery.
+pub fn is_asked(arguments: &[OsString]) -> bool {
+    arguments.get(1).is_some_and(|word| word == NAME)
+}
+
+/// Runs the program and returns the exit code: 0 if there is a cluster of one member now, 1 if nothing was changed, and 2 if the
+/// arguments are wrong. The first two arguments are the program's name and the word `recover`.
+pub fn run(arguments: &[OsString]) -> i32 {
+    let (folders, is_agreed) = match parse(&arguments[2..]) {
+        Ok(Some(asked)) => asked,
+        Ok(None) => {
+            print!("{}", commands::help(NAME));
+            return 0;
+        }
+        Err(problem) => {
+            eprintln!("etchd recover: {problem}; etchd recover --help tells more");
+            return 2;
+        }
+    };
+    match recover(&folders, is_agreed) {
+        Ok(()) => 0,
+        Err(problem) => {
+            eprintln!("etchd recover: {problem}");
+            1
+        }
+    }
+}
+
+/// Returns the directories, and whether the operator has agreed. Returns `None` if only help is wanted.
+fn parse(arguments: &[OsString]) -> Result<Option<(Vec<Place>, bool)>, String> {
+    let (mut folders, mut is_agreed): (Vec<Place>, _) = (Vec::new(), false);
+    let mut rest = arguments.iter();
+    while let Some(argument) = rest.next() {
+        let log = match argument.as_bytes() {
+            b"--help" | b"-h" => return Ok(None),
+            b"--yes" | b"-y" => {
+                is_agreed = true;
+                continue;
+            }
+            b"--wal-dir" => rest.next().ok_or("--wal-dir needs a directory")?.as_os_str(),
+            flag @ [b'-', ..] => {
+                let log = flag.strip_prefix(b"--wal-dir=");
+                OsStr::from_bytes(log.ok_or_else(|| format!("it has no flag {}", argument.display()))?)
+            }
+            _ => {
+                folders.push((argument.into(), None));
+                continue;
+            }
+        };
+        match folders.last_mut() {
+            Some((_, place @ None)) => *place = Some(log.into()),
+            Some(_) | None => return Err("each --wal-dir has to follow its own data directory".to_owned()),
+        }
+    }
+    if folders.is_empty() {
+        return Err("it needs the data directory of a member that is left".to_owned());
+    }
+    Ok(Some((folders, is_agreed)))
+}
+
+fn recover(folders: &[Place], is_agreed: bool) -> Result<(), String> {
+    let mut found = Vec::new();
+    for (folder, log) in folders {
+        // All of them are looked at before anything is said about one, because a server that runs makes all of it pointless.
+        found.push((folder, Resting::open(folder, log.as_deref())?));
+    }
+    let (mut survivors, mut places) = (Vec::new(), Vec::new());
+    for (folder, resting) in found {
+        println!("{}", folder.display());
+        match look(&resting) {
+            Ok((survivor, change)) => {
+                print!("{}", describe(&survivor));
+                survivors.push(survivor);
+                places.push((folder, resting, change));
+            }
+            Err(problem) => println!("  can't be used: {problem}"),
+        }
+    }
+    let told = |unfit| {
+        match unfit {
+        Unfit::Nobody => {
+            "none of these directories can be used. etchd inspect --export saves what can be read of one, or restore a backup"
+                .to_owned()
+        }
+        Unfit::Apart(one, other) => format!(
+            "{} and {} belong to different clusters: give only the directories of one",
+            places[one].0.display(),
+            places[other].0.display()
+        ),
+        Unfit::Twice(one, other) => format!(
+            "{} and {} have the log of the same member: give each member once, with its own log",
+            places[one].0.display(),
+            places[other].0.display()
+        ),
+        Unfit::Histories(one, other) => format!(
+            "{} and {} have different histories, so neither is the newer one. One of them is from before a restore or a recovery, \
+             which keep the ids. Nothing was changed: give only the directories that the cluster has used last",
+            places[one].0.display(),
+            places[other].0.display()
+        ),
+    }
+    };
+    let verdict = judge(&survivors).map_err(told)?;
+    if places.len() > 1 {
+        // Two histories can have numbers that fit. The data is read again, because that of all members may not fit into the memory.
+        let mut newest = read(&places[verdict.newest].1.data)?;
+        for (other, (survivor, (_, _, change))) in survivors.iter().zip(&places).enumerate() {
+            let in_newest = change_at(&mut newest, survivor.committed.1);
+            if change.is_some() && in_newest.is_some() && *change != in_newest {
+                return Err(told(Unfit::Histories(other, verdict.newest)));
+            }
+        }
+    }
+    let survivor = &survivors[verdict.newest];
+    let revision = survivor.revision;
+    let (folder, resting, _) = places.swap_remove(verdict.newest);
+    let Some(own) = survivor.members.iter().find(|member| member.id == survivor.id) else {
+        return Err(format!("{} is that of a member that was removed from its cluster", folder.display()));
+    };
+    let others: Vec<&Member> = survivor.members.iter().filter(|member| member.id != own.id).collect();
+    if others.is_empty() && !own.is_learner {
+        println!("\n{} has no other members: start it with its usual flags.", folder.display());
+        return Ok(());
+    }
+    println!("\nThe newest data is in {}, at revision {revision}.", folder.display());
+    print!("{}", losses(&verdict));
+    let question = format!("Make {} a new cluster, without the other members?", folder.display());
+    match is_agreed.then_some(true).or_else(|| ask(&question)) {
+        Some(true) => {}
+        Some(false) => return Err("nothing was changed".to_owned()),
+        None => return Err("nothing was changed: there is no terminal to ask. Add --yes to agree".to_owned()),
+    }
+    let log = resting.data.log().path().to_owned();
+    // This lets go of the lock, which the next step takes for itself.
+    drop(resting);
+    leave_others(folder, &log, own, &others)?;
+    print!("{}", next_steps(folder, own, &others, wrong_owner(folder, &log).as_deref()));
+    Ok(())
+}
+
+/// Reads the data of a member, and returns its last committed change, too.
+fn look(resting: &Resting) -> Result<(Survivor, Option<Vec<u8>>), String> {
+    let mut contents = read(&resting.data)?;
+    if let Some(damage) = contents.lost.first().or(contents.mended.first()) {
+        return Err(format!("it is damaged ({damage})"));
+    }
+    let identity = contents.identity.ok_or("it does not say whose it is")?;
+    let members = contents.state.members().to_vec();
+    let revision = contents.state.store().revision();
+    let committed = match contents.committed_revision {
+        Some(revision) => (contents.committed, revision),
+        None => (contents.last.1, revision),
+    };
+    let survivor = Survivor {
+        id: identity.member_id,
+        cluster: identity.cluster_id,
+        last: contents.last,
+        revision,
+        committed,
+        members,
+    };
+    Ok((survivor, change_at(&mut contents, committed.1)))
+}
+
+/// Returns the first record of a revision, unless a compaction may have removed some of them.
+fn change_at(contents: &mut Contents, revision: Revision) -> Option<Vec<u8>> {
+    let view = contents.state.store_mut().view();
+    let Access::Ready(record) = view.next_record(&mut LogCursor::at(revision)) else { return None };
+    let record = record.filter(|record| record.main() == revision && revision > view.compact_revision())?;
+    Some(record.stored_value().to_vec())
+}
+
+fn describe(survivor: &Survivor) -> String {
+    let revision = survivor.revision;
+    let own = survivor.members.iter().find(|member| member.id == survivor.id);
+    let name = own.map_or_else(|| format!("{:x}", survivor.id), shown);
+    let (term, index) = survivor.last;
+    format!(
+        "  {name} of the cluster {:x}: revision {revision}, entries up to {} of term {}\n",
+        survivor.cluster, index.0, term.0
+    )
+}
+
+/// Says what the cluster may have had besides the newest data.
+fn losses(verdict: &Verdict) -> String {
+    let missing: Vec<String> = verdict.missing.iter().map(shown).collect();
+    let missing = missing.join(", ");
+    if verdict.missing.is_empty() {
+        return "All members are here, so it has every write that a client was told of.\n".to_owned();
+    }
+    if verdict.is_complete {
+        return format!(
+            "Not here: {missing}. The others were most members, so they have every write that a client was told of.\n"
+        );
+    }
+    format!(
+        "Not here: {missing}. They may have had newer writes, which clients were told of and which are lost then. If you still \
+         have one of their data directories, name it, too.\n"
+    )
+}
+
+/// Notes in the log of the member that all others have left its cluster.
+fn leave_others(folder: &Path, log: &Path, own: &Member, others: &[&Member]) -> Result<(), String> {
+    let wal_dir = Some(log.to_owned()).filter(|log| *log != own_folder(folder).join("log"));
+    // A copy that has followed the link has the data twice, and the two must not come to differ.
+    if folder.join(MEMBER).join(OWN).exists() {
+        let relocated =
+            Relocation::begin(folder).and_then(|found| found.map(Relocation::carry_out).transpose());
+        relocated.map_err(|error| error.to_string())?;
+    }
+    let options = DiskOptions { data_dir: folder.to_owned(), wal_dir, syncs: Syncs::On };
+    let data = DataDirectory::open(&options).map_err(|error| error.to_string())?;
+    let found =
+        recovery::recover(wal::Config::standard(), &data, None, Clock.entropy_u64(), &mut |_, _, _| {});
+    let Found::Log(log) = found.map_err(|error| recover_error(error, &data).to_string())? else {
+        return Err(format!("{} has no log any more", folder.display()));
+    };
+    let change = |kind, member: u64, context: Vec<u8>| {
+        let change = ConfChange { id: 0, kind, member: MemberId(member), context: context.into() };
+        (EntryKind::ConfChange, change.encode())
+    };
+    // There has to be a voter at any time, so a learner gets its vote first.
+    let promotion =
+        own.is_learner.then(|| change(ConfChangeKind::AddNode, own.id, context::encode_promotion(own.id)));
+    let removals = others.iter().map(|member| change(ConfChangeKind::RemoveNode, member.id, Vec::new()));
+    append_committed(&data, *log, promotion.into_iter().chain(removals).collect())
+        .map_err(|error| error.to_string())
+}
+
+/// The command that gives the new files to the owner of the directory, if they belong to somebody else. The server could not
+/// open them.
+fn wrong_owner(folder: &Path, log: &Path) -> Option<String> {
+    let owner = fs::metadata(folder).ok()?;
+    let owner = (owner.uid(), owner.gid());
+    let mut files = fs::read_dir(log).ok()?.filter_map(|file| file.ok()?.metadata().ok());
+    let is_wrong = files.any(|file| file.uid() != owner.0);
+    let places = [Some(folder), Some(log).filter(|log| !log.starts_with(folder))];
+    let places: Vec<String> =
+        places.iter().flatten().map(|place| quoted(&place.display().to_string())).collect();
+    is_wrong.then(|| format!("chown -R {}:{} {}", owner.0, owner.1, places.join(" ")))
+}
+
+fn next_steps(folder: &Path, own: &Member, others: &[&Member], chown: Option<&str>) -> String {
+    let chown = chown.map_or_else(String::new, |command| format!(" Before that: {command}"));
+    let scheme = if own.peer_urls.iter().any(|url| url.starts_with("https:")) { "https" } else { "http" };
+    let mut text = format!(
+        "
+{} is a cluster of its own now. Next:
+
+1. Never start the other members with their old data: together they would form the old cluster again. Move it away.
+2. Start this one with its usual flags. --force-new-cluster is not needed.{chown}
+3. If it runs at another address than before, tell it: etcdctl member update {:x} --peer-urls={scheme}://ADDRESS:2380
+4. Add the others again, one after the other:
+",
+        folder.display(),
+        own.id
+    );
+    for member in others {
+        let name = if member.name.is_empty() { "NAME" } else { &member.name };
+        writeln!(
+            text,
+            "   etcdctl member add {} --learner --peer-urls={}",
+            quoted(name),
+            quoted(&member.peer_urls.join(","))
+        )
+        .expect("a string takes everything");
+    }
+    text.push_str(
+        "   Start each with an empty data directory, the settings that this prints, and --auto-promote.\n",
+    );
+    text
+}
+
+/// The name of a member and its id.
+fn shown(member: &Member) -> String {
+    match member.name.as_str() {
+        "" => format!("{:x}", member.id),
+        name => format!("{} ({:x})", name.escape_debug(), member.id),
+    }
+}
+
+/// A word that a shell takes as it is.
+fn quoted(word: &str) -> String {
+    let is_plain = |c: char| c.is_ascii_alphanumeric() || "-_.,:/".contains(c);
+    if !word.is_empty() && word.chars().all(is_plain) {
+        return word.to_owned();
+    }
+    // Control characters could change what a terminal shows.
+    let word: String = word.chars().filter(|c| !c.is_control()).collect();
+    format!("'{}'", word.replace('\'', r"'\''"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_log_belongs_to_the_directory_before_it() {
+        let parsed = |line: &str| parse(&line.split(' ').map(OsString::from).collect::<Vec<_>>());
+        let place = |folder: &str, log: Option<&str>| (folder.into(), log.map(PathBuf::from));
+        let places = vec![place("a", Some("x")), place("b", None), place("c", Some("y"))];
+        assert_eq!(parsed("a --wal-dir x b -y c --wal-dir=y"), Ok(Some((places, true))));
+        for wrong in ["--wal-dir x a", "a --wal-dir x --wal-dir y", "a --wal-dir", "a --wal", "-y"] {
+            assert!(parsed(wrong).is_err(), "{wrong}");
+        }
+    }
+
+    #[test]
+    fn names_stay_words_of_a_command() {
+        assert_eq!(quoted("node1"), "node1");
+        assert_eq!(quoted("http://node1:2380,http://[::1]:2380"), "'http://node1:2380,http://[::1]:2380'");
+        assert_eq!(quoted("a b; rm -r '$HOME'\n"), r"'a b; rm -r '\''$HOME'\'''");
+        assert_eq!(quoted(""), "''");
+        let member = Member { id: 0xab, name: "\u{1b}[2Jx".to_owned(), ..Member::default() };
+        assert_eq!(shown(&member), r"\u{1b}[2Jx (ab)");
+    }
+}

@@ -1,0 +1,294 @@
+//! Puts together what is left of a damaged data directory.
+
+use std::fmt::Display;
+use std::fs::{self, File};
+use std::io::{self, ErrorKind};
+use std::os::unix::fs::FileExt;
+use std::path::Path;
+
+use super::{Contents, lease_ttl_min};
+use etchd_consensus::wal::{self, RecoveryStart, SalvagedLog, SegmentBlock};
+use etchd_platform::disk::DataDirectory;
+use etchd_platform::os::clock::Clock;
+use etchd_platform::os::system;
+use etchd_state::apply::Applier;
+use etchd_state::apply::align::last_applied;
+use etchd_state::apply::replay::replay;
+use etchd_state::checkpoint::{
+    FormatError, LEASE_TTL_UNKNOWN, Manifest, Replicated, Restore, SegmentEntry, in_order, mend, rebuild,
+};
+use etchd_stdx::limits::log::BLOCK_BYTES;
+use etchd_stdx::types::{LogIndex, Revision, Term};
+use etchd_store::files::FileName;
+use etchd_store::mvcc::{CheckedImage, LostRecords, Marks, SalvagedSegment, salvage_segment};
+use etchd_store::revfile::DeadRecords;
+
+/// What was found while the files were read.
+#[derive(Default)]
+struct Findings {
+    lost: Vec<String>,
+    mended: Vec<String>,
+}
+
+/// The state of a checkpoint, as far as it can be read.
+struct Checkpoint {
+    state: Applier,
+    /// The last entry whose effect is in the state; `None` if nobody knows it.
+    applied: Option<(Term, LogIndex)>,
+    start: RecoveryStart,
+    /// True if the leases are known only by their keys.
+    lacks_leases: bool,
+}
+
+/// Reads what is left.
+pub(super) fn salvage(data: &DataDirectory) -> Result<Contents, String> {
+    let mut findings = Findings::default();
+    let names = data.files().names().map_err(|error| error.to_string())?;
+    let segments = log_segments(data)?;
+    let manifest = match Restore::newest(&names) {
+        None => None,
+        Some(name) => findings.decode(data, name, Manifest::decode)?,
+    };
+    let has_checkpoint = names.iter().any(|name| matches!(name, FileName::State(_)));
+    let checkpoint = match manifest {
+        Some((number, manifest)) => findings.checkpoint(data, number, manifest)?,
+        None => {
+            // A log that begins with the first entry needs no checkpoint.
+            let log = wal::salvage(RecoveryStart::WHOLE, segments.clone());
+            if has_checkpoint && !log.entries.contains_key(&LogIndex(1)) {
+                findings.files(data, &names)?
+            } else {
+                Checkpoint {
+                    state: empty(),
+                    applied: Some(Default::default()),
+                    start: RecoveryStart::WHOLE,
+                    lacks_leases: false,
+                }
+            }
+        }
+    };
+    let log = wal::salvage(checkpoint.start, segments);
+    if log.entries.is_empty() && !has_checkpoint {
+        return Err(format!("nothing can be read in {}", data.files().path().display()));
+    }
+    Ok(findings.go_on(data, checkpoint, &log))
+}
+
+fn empty() -> Applier {
+    let marks = Marks { revision: 1, compact_revision: -1, cleaned_revision: 0, next_file: 1, keys: 0 };
+    let (store, replicated) =
+        rebuild(marks, Vec::new(), Some(Replicated::default()), Clock.entropy_u64(), system::PAGES);
+    Applier::new(store, replicated, lease_ttl_min())
+}
+
+impl Findings {
+    /// Reads a manifest or a state. Gives `None` if it can't be read.
+    fn decode<T>(
+        &mut self,
+        data: &DataDirectory,
+        name: FileName,
+        decode: impl Fn(&[u8]) -> Result<T, FormatError>,
+    ) -> Result<Option<(u64, T)>, String> {
+        let path = data.files().path_of(name);
+        let Some(bytes) = readable(&path)? else { return Ok(None) };
+        let decoded = match decode(&bytes) {
+            Err(FormatError::OtherVersion(version)) => {
+                return Err(format!(
+                    "{} has format {version}, which this version does not read",
+                    path.display()
+                ));
+            }
+            Err(FormatError::Damaged) => mend(&bytes).and_then(|bytes| decode(&bytes).ok()).inspect(|_| {
+                self.mended.push(format!("a flipped bit in {}", path.display()));
+            }),
+            decoded => decoded.ok(),
+        };
+        Ok(decoded.map(|decoded| (name.number(), decoded)))
+    }
+
+    /// Reads the files that a manifest names.
+    fn checkpoint(
+        &mut self,
+        data: &DataDirectory,
+        number: u64,
+        manifest: Manifest,
+    ) -> Result<Checkpoint, String> {
+        let Manifest { applied, marks, segments, log: start, .. } = manifest;
+        let mut kept: Vec<(CheckedImage, DeadRecords)> = Vec::new();
+        for SegmentEntry { file, bytes, dead } in segments {
+            let path = data.files().path_of(FileName::Records(file));
+            let content = readable(&path)?;
+            let salvaged = salvage_segment(
+                file,
+                content.as_deref().unwrap_or_default(),
+                usize::try_from(bytes).map_err(|_| format!("{} is too large", path.display()))?,
+                dead.as_deref(),
+                kept.last().map(|(image, _)| image),
+                marks.revision,
+                system::PAGES,
+            );
+            self.records(&path, &salvaged, content.is_none());
+            kept.extend(salvaged.segment);
+        }
+        let state = self.state(data, number)?;
+        let lacks_leases = state.is_none();
+        let (store, replicated) = rebuild(marks, kept, state, Clock.entropy_u64(), system::PAGES);
+        let state = Applier::new(store, replicated, lease_ttl_min());
+        Ok(Checkpoint { state, applied: Some(applied), start, lacks_leases })
+    }
+
+    /// Reads the files of a checkpoint without its manifest.
+    fn files(&mut self, data: &DataDirectory, names: &[FileName]) -> Result<Checkpoint, String> {
+        self.lost.push(format!(
+            "the manifest of the checkpoint in {}: keys that were deleted before the last compaction may be there again, and \
+             the history is gone",
+            data.files().path().display()
+        ));
+        let mut found = Vec::new();
+        for name in names.iter().copied().filter(|name| matches!(name, FileName::Records(_))) {
+            let path = data.files().path_of(name);
+            let content = readable(&path)?.unwrap_or_default();
+            let salvaged = salvage_segment(
+                name.number(),
+                &content,
+                content.len(),
+                None,
+                None,
+                Revision::MAX,
+                system::PAGES,
+            );
+            self.records(&path, &salvaged, false);
+            found.extend(salvaged.segment.map(|segment| (name.number(), segment)));
+        }
+        let segments = in_order(found);
+        let revision = segments.last().map_or(1, |(image, _)| image.span()[1].0);
+        let next_file = names.iter().map(|name| name.number()).max().unwrap_or(0) + 1;
+        let marks = Marks { revision, compact_revision: revision, cleaned_revision: 0, next_file, keys: 0 };
+        let newest = names.iter().filter(|name| matches!(name, FileName::State(_))).max();
+        let state = newest.map_or(Ok(None), |name| self.state(data, name.number()))?;
+        let lacks_leases = state.is_none();
+        let (store, replicated) = rebuild(marks, segments, state, Clock.entropy_u64(), system::PAGES);
+        let state = Applier::new(store, replicated, lease_ttl_min());
+        Ok(Checkpoint { state, applied: None, start: RecoveryStart::WHOLE, lacks_leases })
+    }
+
+    fn state(&mut self, data: &DataDirectory, number: u64) -> Result<Option<Replicated>, String> {
+        let name = FileName::State(number);
+        let state = self.decode(data, name, Replicated::decode)?.map(|(_, state)| state);
+        if state.is_none() {
+            self.lost.push(format!(
+                "{}: all users and roles, so that authentication is off, and the TTL of the leases, so that keys stay until \
+                 somebody deletes them",
+                data.files().path_of(name).display()
+            ));
+        }
+        Ok(state)
+    }
+
+    /// Says what a segment of records lacks.
+    fn records(&mut self, path: &Path, salvaged: &SalvagedSegment, is_missing: bool) {
+        let path = path.display();
+        if salvaged.mended > 0 {
+            self.mended.push(flipped_bits(salvaged.mended, &path));
+        }
+        for LostRecords { offset, bytes, after, before, change } in &salvaged.lost {
+            let place = if is_missing {
+                format!("{path} is missing")
+            } else {
+                format!("{bytes} bytes of {path} from byte {offset} on")
+            };
+            self.lost.push(match (change, before) {
+                (Some((key, revision)), _) => {
+                    format!(
+                        "the change of the key \"{}\" at revision {revision}: {place}",
+                        key.escape_ascii()
+                    )
+                }
+                (None, Some(before)) => format!("changes from revision {after} to {before}: {place}"),
+                (None, None) => format!("changes from revision {after} on: {place}"),
+            });
+        }
+    }
+
+    /// Applies the log to the checkpoint.
+    fn go_on(mut self, data: &DataDirectory, checkpoint: Checkpoint, log: &SalvagedLog) -> Contents {
+        let Checkpoint { mut state, applied, lacks_leases, .. } = checkpoint;
+        let path = data.log().path().display().to_string();
+        if log.mended > 0 {
+            self.mended.push(flipped_bits(log.mended, &path));
+        }
+        let newest = log.entries.last_key_value().map(|(index, entry)| (entry.term, *index));
+        let last = newest.max(applied).unwrap_or_default();
+        let applied = match applied {
+            Some((_, applied)) => applied,
+            // The entries themselves tell how far the checkpoint has come.
+            None => last_applied(&state.store_mut().view(), &log.entries),
+        };
+        for (first, last) in log.gaps_after(applied) {
+            self.lost.push(match last.0 - first.0 {
+                0 => format!("the entry {} of the log in {path}", first.0),
+                _ => format!("the entries {} to {} of the log in {path}", first.0, last.0),
+            });
+        }
+        let lost_ttl = lacks_leases.then_some(LEASE_TTL_UNKNOWN);
+        for (_, entry) in log.entries_after(applied) {
+            if let Err(error) = replay(&mut state, entry, lost_ttl) {
+                self.lost.push(error.to_string());
+            }
+        }
+        if log.is_cut || newest.is_none_or(|(_, newest)| newest < applied) {
+            self.lost.push(format!(
+                "what came after revision {}, if there was anything: the log in {path} is missing, or ends too early",
+                state.store().revision()
+            ));
+        }
+        let Findings { lost, mended } = self;
+        Contents {
+            state,
+            identity: log.identity,
+            last,
+            committed: log.hard_state.commit.max(applied),
+            committed_revision: None,
+            lost,
+            mended,
+        }
+    }
+}
+
+fn flipped_bits(count: usize, path: &dyn Display) -> String {
+    if count == 1 { format!("a flipped bit in {path}") } else { format!("{count} flipped bits in {path}") }
+}
+
+/// The segments of the log with their content. Those that can't be read are left out.
+fn log_segments(data: &DataDirectory) -> Result<Vec<SegmentBlock>, String> {
+    let log = data.log();
+    if !log.path().exists() {
+        return Ok(Vec::new());
+    }
+    let mut segments = Vec::new();
+    for (number, _) in log.segments().map_err(|error| error.to_string())? {
+        segments.extend(readable(&log.segment_path(number))?.map(|bytes| SegmentBlock { number, bytes }));
+    }
+    Ok(segments)
+}
+
+/// Reads a file. Blocks that the disk can't read are zeros. Gives `None` if the file is missing.
+fn readable(path: &Path) -> Result<Option<Vec<u8>>, String> {
+    let by_blocks = || -> io::Result<Vec<u8>> {
+        let file = File::open(path)?;
+        let bytes = usize::try_from(file.metadata()?.len()).map_err(|_| ErrorKind::FileTooLarge)?;
+        let mut content = vec![0; bytes];
+        for (block, offset) in content.chunks_mut(BLOCK_BYTES).zip((0..).step_by(BLOCK_BYTES)) {
+            if file.read_exact_at(block, offset).is_err() {
+                block.fill(0);
+            }
+        }
+        Ok(content)
+    };
+    let content = match fs::read(path) {
+        Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
+        Err(error) if error.raw_os_error() == Some(libc::EIO) => by_blocks(),
+        content => content,
+    };
+    content.map(Some).map_err(|error| format!("{} can't be read: {error}", path.display()))
+}

@@ -1,0 +1,167 @@
+//! `etchd set` shows and changes settings of running members.
+//!
+//! Owns: the arguments of the program, and what it prints.
+//! Always true: values are read as a start would read them. A member changes either all settings of a request or none.
+//! Not here: who may change settings (`clients::front::admission`), and what a change does (`sequencer::node`).
+
+use std::ffi::OsString;
+use std::time::Duration;
+
+use crate::remote::{self, Arguments, OwnFlags, Servers};
+use etchd_member::config::arguments::from_arguments;
+use etchd_member::config::changeable::{SETTINGS, words};
+use etchd_state::api::codec::{decode, encode};
+use etchd_state::api::requests::SettingsMessage;
+
+const NAME: &str = "set";
+const CHANGE: &str = "/etchdpb.Settings/Change";
+
+const FLAGS: OwnFlags = OwnFlags { values: &[], switches: &[], timeout: Duration::from_secs(5) };
+
+/// Returns true if a program's arguments ask for a change of settings.
+pub fn is_asked(arguments: &[OsString]) -> bool {
+    arguments.get(1).is_some_and(|word| word == NAME)
+}
+
+/// Runs the program and returns the exit code: 0 if all servers have answered, 1 if one has not, and 2 if the arguments are
+/// wrong. The first two arguments are the program's name and the word `set`.
+pub fn run(arguments: &[OsString]) -> i32 {
+    let read =
+        |arguments: &Arguments| change(&arguments.words.iter().map(String::as_str).collect::<Vec<_>>());
+    remote::run(NAME, arguments, &FLAGS, read, |change, servers| {
+        let each = |endpoint: &String| match send(&servers, endpoint, &change) {
+            Ok(settings) => remote::print(&show(endpoint, &settings)),
+            Err(error) => {
+                eprintln!("{endpoint}: {error}");
+                1
+            }
+        };
+        servers.endpoints.iter().map(each).fold(0, i32::max)
+    })
+}
+
+fn send(servers: &Servers, endpoint: &str, change: &SettingsMessage) -> Result<SettingsMessage, String> {
+    let answer = servers.connect(endpoint)?.call(CHANGE, &encode(change))?.map_err(|refusal| refusal.text)?;
+    decode(&answer.into()).map_err(|error| format!("the answer can't be read: {error}"))
+}
+
+/// Reads settings such as `log-level=debug` as the flags of a server, so that values and errors are the same.
+fn change(settings: &[&str]) -> Result<SettingsMessage, String> {
+    let mut names = Vec::new();
+    for setting in settings {
+        let name = setting.split_once('=').map_or(*setting, |(name, _)| name);
+        if !SETTINGS.iter().any(|(known, _)| *known == name) {
+            return Err(format!("{name:?} is no setting that can be changed while a server runs"));
+        }
+        if name == *setting {
+            return Err(format!("{name} needs a value: {name}=..."));
+        }
+        names.push(name);
+    }
+    let flags: Vec<String> = settings.iter().map(|setting| format!("--{setting}")).collect();
+    let config = from_arguments(&flags)?;
+    let mut all = SettingsMessage::from(&config.settings());
+    let has = |name: &str| names.contains(&name);
+    for (name, text) in [("log-level", &mut all.log_level), ("access-log-keys", &mut all.access_log_keys)] {
+        if !has(name) {
+            text.clear();
+        }
+    }
+    for (name, number) in [
+        ("quota-backend-bytes", &mut all.quota_bytes),
+        ("warning-apply-duration", &mut all.slow_apply),
+        ("warning-unary-request-duration", &mut all.slow_request),
+        ("client-max-requests-per-second", &mut all.client_requests),
+        ("client-max-watches", &mut all.client_watches),
+        ("client-max-bytes", &mut all.client_bytes),
+        ("greedy-client-percent", &mut all.greedy_percent),
+        ("access-log-sample", &mut all.access_log_sample),
+    ] {
+        if !has(name) {
+            *number = 0;
+        }
+    }
+    if has("auto-compaction-mode") && !has("auto-compaction-retention") {
+        return Err("auto-compaction-mode needs auto-compaction-retention with it".to_owned());
+    }
+    if !has("auto-compaction-retention") {
+        (all.compaction_period, all.compaction_revisions) = (0, 0);
+    }
+    Ok(all)
+}
+
+/// All settings of a server, one on each line.
+fn show(endpoint: &str, settings: &SettingsMessage) -> String {
+    words(settings).map(|word| format!("{endpoint} {word}\n")).concat()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn parse(line: &str) -> Result<SettingsMessage, String> {
+        change(&line.split_whitespace().collect::<Vec<_>>())
+    }
+
+    fn request(line: &str) -> SettingsMessage {
+        parse(line).expect("it is right")
+    }
+
+    #[test]
+    fn only_what_is_named_changes() {
+        let expected = SettingsMessage {
+            log_level: "debug".into(),
+            quota_bytes: -1,
+            client_watches: -1,
+            ..SettingsMessage::default()
+        };
+        assert_eq!(request("log-level=debug quota-backend-bytes=-1 client-max-watches=0"), expected);
+        assert_eq!(request(""), SettingsMessage::default());
+        let sizes = request("quota-backend-bytes=8GiB client-max-bytes=16M");
+        assert_eq!((sizes.quota_bytes, sizes.client_bytes), (8 << 30, 16 << 20));
+        let compaction = |line: &str| {
+            let SettingsMessage { compaction_period, compaction_revisions, .. } = request(line);
+            (compaction_period, compaction_revisions)
+        };
+        let hour = 3_600_000_000_000;
+        assert_eq!(compaction("auto-compaction-mode=revision auto-compaction-retention=1000"), (0, 1_000));
+        assert_eq!(compaction("auto-compaction-retention=1"), (hour, 0));
+        assert_eq!(compaction("auto-compaction-retention=0"), (-1, 0));
+    }
+
+    #[test]
+    fn the_help_page_has_all_settings_and_flags() {
+        remote::check_help(NAME, &FLAGS);
+        let page = etchd_member::config::commands::help(NAME);
+        for (name, _) in SETTINGS {
+            assert!(page.contains(&format!("\n  {name}=")), "{name}");
+        }
+    }
+
+    #[test]
+    fn errors_name_the_argument() {
+        for (line, text) in [
+            ("name=x", "\"name\" is no setting that can be changed while a server runs"),
+            ("log-level", "log-level needs a value: log-level=..."),
+            ("client-max-bytes=much", "parse error (expected a size such as 1048576, 512MiB or 8G)"),
+            ("log-level=loud", "unrecognized level: \"loud\""),
+            ("auto-compaction-mode=revision", "auto-compaction-mode needs auto-compaction-retention with it"),
+        ] {
+            let error = parse(line).expect_err(line);
+            assert!(error.contains(text), "{line}: {error}");
+        }
+    }
+
+    #[test]
+    fn all_settings_are_shown_as_flags_take_them() {
+        let all = request(
+            "log-level=warn quota-backend-bytes=9 warning-apply-duration=1s warning-unary-request-duration=1500ms \
+             auto-compaction-retention=8h client-max-requests-per-second=1 client-max-watches=0 client-max-bytes=3 \
+             greedy-client-percent=30 access-log-sample=4 access-log-keys=whole",
+        );
+        let shown = show("a:1", &all);
+        let values: Vec<&str> = shown.lines().filter_map(|line| line.strip_prefix("a:1 ")).collect();
+        assert_eq!(values.len(), SETTINGS.len());
+        assert_eq!(change(&values), Ok(all));
+    }
+}

@@ -1,0 +1,149 @@
+//! The live view in a terminal. Each member has a thread that asks it, so that one that hangs does not stop the view.
+
+use std::io::{self, Write};
+use std::sync::Arc;
+use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, channel};
+use std::thread;
+use std::time::Duration;
+
+use termion::event::Key;
+use termion::input::TermRead as _;
+use termion::raw::IntoRawMode as _;
+use termion::screen::IntoAlternateScreen as _;
+use termion::{clear, cursor, style};
+
+use super::ask::{Asker, Failure};
+use super::screen;
+use super::summary::{Choice, MEASURES, Summary};
+use crate::remote::Servers;
+use etchd_platform::os::clock::Clock;
+use etchd_platform::os::signals::{self, Signals};
+use etchd_state::usage::Window;
+use etchd_state::usage::messages::{SizeRequest, SizeResponse, TopResponse};
+
+/// The time between two questions to a member.
+const REFRESH: Duration = Duration::from_secs(1);
+/// A search for the largest prefixes reads all records of one member. The pause after it is so many times as long as it took.
+const SIZES_PAUSE_FACTOR: u32 = 100;
+const SIZES_PAUSE_MAX: Duration = Duration::from_secs(60);
+/// The time between two looks at the size of the terminal.
+const RESIZE_CHECK: Duration = Duration::from_millis(100);
+
+enum News {
+    Answer(usize, Box<Result<TopResponse, Failure>>),
+    Sizes(SizeResponse),
+    Key(Key),
+}
+
+/// Shows the view until the user ends it, and returns the exit code.
+pub(super) fn run(servers: Servers, choice: Choice) -> i32 {
+    let (servers, (sender, news)) = (Arc::new(servers), channel());
+    let begin = |member| {
+        let (servers, sender, (ask, asked)) = (Arc::clone(&servers), sender.clone(), channel());
+        thread::spawn(move || poll(&servers, member, choice.window, &asked, &sender));
+        ask
+    };
+    let windows: Vec<Sender<Window>> = (0..servers.endpoints.len()).map(begin).collect();
+    let (for_sizes, sizes) = (Arc::clone(&servers), sender.clone());
+    thread::spawn(move || poll_sizes(&for_sizes, &sizes));
+    let for_signal = sender.clone();
+    thread::spawn(move || {
+        let keys = io::stdin().keys().map_while(Result::ok).chain([Key::Char('q')]);
+        keys.map(News::Key).try_for_each(|key| sender.send(key).ok())
+    });
+    // A signal ends the view as a key does, so that the terminal is given back.
+    let shown = Signals::install().and_then(|mut signals| {
+        signals.on_signal(move || _ = for_signal.send(News::Key(Key::Char('q'))))?;
+        show(&servers.endpoints, choice, &windows, &news)
+    });
+    match shown {
+        Ok(()) => signals::received().map_or(0, signals::end_by),
+        Err(error) => {
+            eprintln!("etchd top: the terminal can't be used: {error}; --once needs none");
+            1
+        }
+    }
+}
+
+/// Asks a member again and again, and at once when the user has chosen another window.
+fn poll(servers: &Servers, member: usize, mut window: Window, asked: &Receiver<Window>, news: &Sender<News>) {
+    let mut asker = Asker::new(servers, &servers.endpoints[member]);
+    while news.send(News::Answer(member, Box::new(asker.top(window)))).is_ok() {
+        match asked.recv_timeout(REFRESH) {
+            Ok(other) => window = other,
+            Err(RecvTimeoutError::Timeout) => {}
+            Err(RecvTimeoutError::Disconnected) => return,
+        }
+    }
+}
+
+fn poll_sizes(servers: &Servers, news: &Sender<News>) {
+    loop {
+        let began = Clock.now();
+        let ask = |endpoint: &String| Asker::new(servers, endpoint).size(&SizeRequest::for_largest()).ok();
+        if servers.endpoints.iter().find_map(ask).is_some_and(|sizes| news.send(News::Sizes(sizes)).is_err())
+        {
+            return;
+        }
+        thread::sleep(REFRESH.max(SIZES_PAUSE_FACTOR * Clock.now().since(began)).min(SIZES_PAUSE_MAX));
+    }
+}
+
+fn show(
+    endpoints: &[String],
+    mut choice: Choice,
+    windows: &[Sender<Window>],
+    news: &Receiver<News>,
+) -> io::Result<()> {
+    let mut terminal = cursor::HideCursor::from(io::stdout().into_raw_mode()?.into_alternate_screen()?);
+    let (mut answers, mut sizes) =
+        (vec![Err(Failure::Other("no answer yet".to_owned())); endpoints.len()], None);
+    loop {
+        let size = terminal_size();
+        draw(&mut terminal, &Summary::new(endpoints, &answers, sizes.as_ref(), choice), size)?;
+        let mut next = news.recv_timeout(RESIZE_CHECK);
+        while matches!(next, Err(RecvTimeoutError::Timeout)) && terminal_size() == size {
+            next = news.recv_timeout(RESIZE_CHECK);
+        }
+        match next {
+            Ok(News::Answer(member, answer)) => answers[member] = *answer,
+            Ok(News::Sizes(found)) => sizes = Some(found),
+            Ok(News::Key(Key::Char('q') | Key::Ctrl('c' | 'd'))) | Err(RecvTimeoutError::Disconnected) => {
+                return Ok(());
+            }
+            Ok(News::Key(Key::Char('t'))) => {
+                choice.window = Window::ALL[(choice.window as usize + 1) % Window::ALL.len()].0;
+                windows.iter().for_each(|member| {
+                    member.send(choice.window).expect("its thread runs until the view ends")
+                });
+            }
+            Ok(News::Key(Key::Char(letter))) => {
+                let chosen = MEASURES.iter().find(|(_, name)| name.starts_with(letter));
+                choice.measure = chosen.map_or(choice.measure, |(measure, _)| *measure);
+            }
+            Ok(News::Key(_)) | Err(RecvTimeoutError::Timeout) => {}
+        }
+    }
+}
+
+/// The columns and lines of the terminal. A serial line has no size, and gets the usual one.
+fn terminal_size() -> (u16, u16) {
+    termion::terminal_size().ok().filter(|(width, height)| *width > 0 && *height > 0).unwrap_or((80, 24))
+}
+
+fn draw(terminal: &mut impl Write, summary: &Summary<'_>, (width, height): (u16, u16)) -> io::Result<()> {
+    let (width, mut frame) = (usize::from(width), Vec::new());
+    let mut lines = screen::table(summary, (width, usize::from(height) - 1));
+    lines.resize(usize::from(height) - 1, String::new());
+    lines.push(screen::KEYS[..screen::KEYS.len().min(width - 1)].to_owned());
+    for (line, row) in lines.iter().zip(1..) {
+        write!(frame, "{}{}", cursor::Goto(1, row), clear::CurrentLine)?;
+        if screen::is_heading(line) {
+            write!(frame, "{}{line:width$}{}", style::Invert, style::Reset)?;
+        } else {
+            frame.extend(line.as_bytes());
+        }
+    }
+    terminal.write_all(&frame)?;
+    terminal.flush()
+}

@@ -1,0 +1,129 @@
+//! `etchd size`: how many keys and bytes lie under each prefix.
+
+use std::cmp::Reverse;
+use std::ffi::OsString;
+use std::fmt::Write as _;
+use std::time::Duration;
+
+use serde_json::{Value, json};
+
+use super::ask::Asker;
+use super::{FORMATS, units};
+use crate::remote::{self, Arguments, OwnFlags};
+use etchd_state::usage::messages::{SizeRequest, SizeResponse, SizeRow};
+use etchd_state::usage::printable;
+
+pub(super) const NAME: &str = "size";
+pub(super) const FLAGS: OwnFlags =
+    OwnFlags { values: &["depth", "write-out"], switches: &[], timeout: Duration::from_secs(300) };
+
+const DEPTHS: [(u32, &str); 4] = [(2, "2"), (1, "1"), (3, "3"), (4, "4")];
+
+/// Asks the first server that answers, because all members have the same keys.
+pub(super) fn run(arguments: &[OsString]) -> i32 {
+    remote::run(NAME, arguments, &FLAGS, read, |(request, is_json), servers| {
+        for endpoint in &servers.endpoints {
+            match Asker::new(&servers, endpoint).size(&request) {
+                Ok(sizes) if is_json => {
+                    return remote::print(&format!("{}\n", json(&request.prefix, &sizes)));
+                }
+                Ok(sizes) => return remote::print(&table(&request.prefix, &sizes)),
+                Err(failure) => eprintln!("{endpoint}: {failure}"),
+            }
+        }
+        1
+    })
+}
+
+/// Returns the request, and whether JSON is wanted.
+fn read(arguments: &Arguments) -> Result<(SizeRequest, bool), String> {
+    let prefix = match &arguments.words[..] {
+        [] => Vec::new(),
+        [prefix] => prefix.clone().into_bytes(),
+        [_, further, ..] => return Err(format!("unexpected argument {further:?}: there is only one prefix")),
+    };
+    let request = SizeRequest { prefix, levels: arguments.choice("depth", &DEPTHS)?, counts_keys: true };
+    Ok((request, arguments.choice("write-out", &FORMATS)?))
+}
+
+/// The rows with their whole prefixes, and with the number of rows that include each. Each is followed by those that it
+/// includes, and the largest come first among their equals.
+fn tree<'a>(prefix: &[u8], sizes: &'a SizeResponse) -> Vec<(Vec<u8>, usize, &'a SizeRow)> {
+    let includes = |outer: &SizeRow, inner: &SizeRow| {
+        let has_further_levels = !outer.prefix.is_empty() && (outer.prefix != b"/" || !prefix.is_empty());
+        outer.prefix == inner.prefix || has_further_levels && inner.prefix.starts_with(&outer.prefix)
+    };
+    let path = |row| {
+        sizes
+            .prefixes
+            .iter()
+            .filter(|outer| includes(outer, row))
+            .map(|outer| (Reverse(outer.bytes), &outer.prefix))
+            .collect()
+    };
+    let mut rows: Vec<(Vec<_>, &SizeRow)> = sizes.prefixes.iter().map(|row| (path(row), row)).collect();
+    rows.sort_by(|a, b| a.0.cmp(&b.0));
+    rows.into_iter().map(|(path, row)| ([prefix, &row.prefix].concat(), path.len() - 1, row)).collect()
+}
+
+fn table(prefix: &[u8], sizes: &SizeResponse) -> String {
+    let mut text = format!("{:>9} {:>9} {:>10} {:>10}  PREFIX\n", "BYTES", "CURRENT", "KEYS", "VERSIONS");
+    let mut line = |name: String, SizeRow { bytes, live_bytes, keys, versions, .. }: &SizeRow| {
+        let (bytes, live_bytes) = (units::bytes(*bytes as f64), units::bytes(*live_bytes as f64));
+        writeln!(text, "{bytes:>9} {live_bytes:>9} {keys:>10} {versions:>10}  {name}")
+            .expect("a String takes everything");
+    };
+    for (whole, depth, row) in tree(prefix, sizes) {
+        let is_rest = !whole.is_empty() && (row.prefix.is_empty() || whole == b"/");
+        line(
+            format!(
+                "{}{}{}",
+                "  ".repeat(depth),
+                units::prefix(&whole),
+                if is_rest { " (no further level)" } else { "" }
+            ),
+            row,
+        );
+    }
+    line(format!("(total at revision {})", sizes.revision), &sizes.total.clone().unwrap_or_default());
+    if !sizes.is_complete {
+        text += "There are more prefixes. Only the largest are shown, and their numbers may be too low.\n";
+    }
+    text
+}
+
+fn json(prefix: &[u8], sizes: &SizeResponse) -> Value {
+    let object = |whole: &[u8], row: &SizeRow| json!({ "prefix": printable(whole), "bytes": row.bytes, "current_bytes": row.live_bytes, "keys": row.keys, "versions": row.versions });
+    json!({
+        "revision": sizes.revision,
+        "is_complete": sizes.is_complete,
+        "total": sizes.total.as_ref().map(|total| object(prefix, total)),
+        "prefixes": tree(prefix, sizes).iter().map(|(whole, _, row)| object(whole, row)).collect::<Value>(),
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn each_prefix_is_followed_by_its_parts_and_the_largest_come_first() {
+        let rows = [("/", 5), ("/a/", 10), ("/a/x/", 10), ("/b\n/", 90), ("/b\n/x/", 20), ("/b\n/y/", 70)];
+        let row =
+            |(prefix, bytes): (&str, u64)| SizeRow { prefix: prefix.into(), bytes, ..SizeRow::default() };
+        let sizes =
+            SizeResponse { revision: 7, prefixes: rows.map(row).into(), is_complete: true, total: None };
+        let table = table(b"", &sizes);
+        let names: Vec<&str> = table.lines().skip(1).map(|line| &line[43..]).collect();
+        let expected = [
+            "/b\\n/",
+            "  /b\\n/y/",
+            "  /b\\n/x/",
+            "/a/",
+            "  /a/x/",
+            "/ (no further level)",
+            "(total at revision 7)",
+        ];
+        assert_eq!(names, expected);
+    }
+}

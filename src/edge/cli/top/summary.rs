@@ -1,0 +1,220 @@
+//! The answers of all members, added up and sorted.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use serde_json::{Value, json};
+
+use super::ask::Failure;
+use etchd_state::usage::messages::{Latency, SizeResponse, TopResponse, UsageRow};
+use etchd_state::usage::{Measure, Window, prefixes, printable};
+
+/// The measures with their names, beginning with the usual one. The first letter of each is its key in the live view.
+pub(super) const MEASURES: [(Measure, &str); 5] = [
+    (Measure::Time, "cpu"),
+    (Measure::Requests, "requests"),
+    (Measure::Bytes, "bytes"),
+    (Measure::Watches, "watches"),
+    (Measure::Events, "events"),
+];
+
+/// The number of largest prefixes that are named.
+const LARGEST: usize = 5;
+
+/// What the user wants to see.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct Choice {
+    pub(super) measure: Measure,
+    pub(super) window: Window,
+}
+
+impl Choice {
+    pub(super) fn measure_name(self) -> &'static str {
+        MEASURES.iter().find(|(measure, _)| *measure == self.measure).map_or("", |(_, name)| name)
+    }
+}
+
+/// A client or a prefix, over all members.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub(super) struct Row {
+    pub(super) name: Vec<u8>,
+    /// Each measure for a second.
+    pub(super) rates: [f64; 5],
+    pub(super) open_watches: u64,
+}
+
+/// All that is shown.
+pub(super) struct Summary<'a> {
+    pub(super) choice: Choice,
+    pub(super) members: Vec<(&'a str, &'a Result<TopResponse, Failure>)>,
+    pub(super) clients: Vec<Row>,
+    pub(super) prefixes: Vec<Row>,
+    /// The largest prefixes and their bytes, if they are known.
+    pub(super) largest: Option<Vec<(&'a [u8], u64)>>,
+}
+
+impl<'a> Summary<'a> {
+    /// There is one answer for each endpoint.
+    pub(super) fn new(
+        endpoints: &'a [String],
+        answers: &'a [Result<TopResponse, Failure>],
+        sizes: Option<&'a SizeResponse>,
+        choice: Choice,
+    ) -> Summary<'a> {
+        // A member may have several of the addresses.
+        let mut seen = BTreeSet::new();
+        let reports: Vec<&TopResponse> =
+            answers.iter().flatten().filter(|report| seen.insert(report.member_id)).collect();
+        let open = |row: &Row| if choice.measure == Measure::Watches { row.open_watches as f64 } else { 0.0 };
+        let weight = |row: &Row| row.rates[choice.measure as usize] + open(row);
+        let mut clients = add_up(&reports, |report| &report.clients);
+        clients.sort_by(|a, b| weight(b).total_cmp(&weight(a)));
+        let prefixes = add_up(&reports, |report| &report.prefixes);
+        let largest = |sizes: &'a SizeResponse| {
+            sizes.largest().iter().take(LARGEST).map(|row| (&row.prefix[..], row.bytes)).collect()
+        };
+        Summary {
+            choice,
+            members: endpoints.iter().map(String::as_str).zip(answers).collect(),
+            clients,
+            prefixes: prefixes::most_telling(&prefixes, |row| &row.name, weight)
+                .into_iter()
+                .cloned()
+                .collect(),
+            largest: sizes.map(largest),
+        }
+    }
+
+    /// The form for scripts.
+    pub(super) fn json(&self) -> Value {
+        let row = |label: &str, row: &Row| {
+            let mut object = rates_json(row.rates);
+            object[label] = printable(&row.name).into();
+            if label == "client" {
+                object["open_watches"] = row.open_watches.into();
+            }
+            object
+        };
+        let size = |(prefix, bytes): &(&[u8], u64)| json!({ "prefix": printable(prefix), "bytes": bytes });
+        json!({
+            "window": Window::ALL[self.choice.window as usize].1,
+            "sort": self.choice.measure_name(),
+            "members": self.members.iter().map(|(endpoint, answer)| member_json(endpoint, answer)).collect::<Value>(),
+            "clients": self.clients.iter().map(|client| row("client", client)).collect::<Value>(),
+            "prefixes": self.prefixes.iter().map(|prefix| row("prefix", prefix)).collect::<Value>(),
+            "largest": self.largest.as_ref().map(|largest| largest.iter().map(size).collect::<Value>()),
+        })
+    }
+}
+
+fn add_up(reports: &[&TopResponse], rows: impl Fn(&TopResponse) -> &Vec<UsageRow>) -> Vec<Row> {
+    let mut sums: BTreeMap<&[u8], Row> = BTreeMap::new();
+    for report in reports {
+        for row in rows(report) {
+            let sum =
+                sums.entry(&row.name).or_insert_with(|| Row { name: row.name.clone(), ..Row::default() });
+            sum.rates.iter_mut().zip(row.per_second(report.nanoseconds)).for_each(|(sum, rate)| *sum += rate);
+            sum.open_watches = sum.open_watches.saturating_add(row.open_watches);
+        }
+    }
+    sums.into_values().collect()
+}
+
+/// What a member's clients do together in a second.
+pub(super) fn total_rates(report: &TopResponse) -> [f64; 5] {
+    report.total.as_ref().map_or([0.0; 5], |total| total.per_second(report.nanoseconds))
+}
+
+/// The part of a report's window that so many nanoseconds are.
+pub(super) fn load(report: &TopResponse, nanoseconds: u64) -> f64 {
+    (nanoseconds as f64 / report.nanoseconds.max(1) as f64).min(1.0)
+}
+
+/// The rate of something that a report has counted, for a second.
+pub(super) fn per_second(report: &TopResponse, count: u64) -> f64 {
+    count as f64 * 1e9 / report.nanoseconds.max(1) as f64
+}
+
+fn rates_json([requests, bytes, cores, watches, events]: [f64; 5]) -> Value {
+    json!({
+        "requests_per_second": requests,
+        "bytes_per_second": bytes,
+        "cores": cores,
+        "watches_per_second": watches,
+        "events_per_second": events,
+    })
+}
+
+fn member_json(endpoint: &str, answer: &Result<TopResponse, Failure>) -> Value {
+    let report = match answer {
+        Ok(report) => report,
+        Err(Failure::IsEtcd) => return json!({ "endpoint": endpoint, "server": "etcd" }),
+        Err(failure) => return json!({ "endpoint": endpoint, "error": failure.to_string() }),
+    };
+    let seconds = |nanoseconds: u64| nanoseconds as f64 / 1e9;
+    let latency = |latency: Latency| json!({ "p50": seconds(latency.p50_nanoseconds), "p99": seconds(latency.p99_nanoseconds) });
+    json!({
+        "endpoint": endpoint,
+        "server": "etchd",
+        "id": format!("{:x}", report.member_id),
+        "name": printable(report.member_name.as_bytes()),
+        "is_leader": report.is_leader,
+        "window_seconds": seconds(report.nanoseconds),
+        "core_loads": report.core_nanoseconds.iter().map(|time| load(report, *time)).collect::<Value>(),
+        "log": {
+            "load": load(report, report.log_nanoseconds),
+            "writes_per_second": per_second(report, report.log_writes),
+            "bytes_per_second": per_second(report, report.log_bytes),
+        },
+        "read_seconds": report.reads.map(latency),
+        "write_seconds": report.writes.map(latency),
+        "total": rates_json(total_rates(report)),
+    })
+}
+
+#[cfg(test)]
+pub(super) mod tests {
+    use super::*;
+
+    /// Two members, one of them at two addresses, an etcd, and a server that fails.
+    pub fn cluster() -> (Vec<String>, Vec<Result<TopResponse, Failure>>) {
+        let member = |member_id: u64, seconds: u64, requests: [u64; 2]| TopResponse {
+            member_id,
+            member_name: format!("m{member_id}\x1b[2J"),
+            nanoseconds: seconds * 1_000_000_000,
+            core_nanoseconds: vec![500_000_000; 1 << (3 * member_id - 2)],
+            clients: vec![
+                UsageRow::new(b"modest", [requests[0], 9, 0, 0, 0]),
+                UsageRow { open_watches: 1, ..UsageRow::new(b"user:hog\n", [requests[1], 0, 0, 0, 0]) },
+            ],
+            prefixes: vec![
+                UsageRow::new(b"/a/", [10, 0, 0, 0, 0]),
+                UsageRow::new(&[b"/a/\x07", &[b'x'; 200][..], b"/"].concat(), [9, 0, 0, 0, 0]),
+            ],
+            ..TopResponse::default()
+        };
+        let answers = vec![
+            Ok(member(1, 1, [30, 20])),
+            Ok(member(1, 1, [30, 20])),
+            Ok(member(2, 2, [0, 40])),
+            Err(Failure::IsEtcd),
+            Err(Failure::Other("no\r\u{9b}".into())),
+        ];
+        ((0..answers.len()).map(|host| format!("10.0.0.{host}:2379")).collect(), answers)
+    }
+
+    #[test]
+    fn rates_are_added_over_the_members_and_sorted_by_the_chosen_measure() {
+        let (endpoints, answers) = cluster();
+        let json = |measure| {
+            Summary::new(&endpoints, &answers, None, Choice { measure, window: Window::Now }).json()
+        };
+        let by_requests = json(Measure::Requests);
+        assert_eq!(by_requests["clients"][0]["client"], "user:hog\\n");
+        assert_eq!(by_requests["clients"][0]["requests_per_second"], 40.0);
+        assert_eq!(by_requests["prefixes"].as_array().map(Vec::len), Some(1));
+        assert_eq!(by_requests["members"][2]["core_loads"][0], 0.25);
+        assert_eq!(by_requests["members"][3]["server"], "etcd");
+        assert_eq!(json(Measure::Bytes)["clients"][0]["client"], "modest");
+        assert_eq!(json(Measure::Watches)["clients"][0]["open_watches"], 2);
+    }
+}

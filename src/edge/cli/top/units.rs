@@ -1,0 +1,63 @@
+//! Numbers and names in the short forms that tables show. All of it is ASCII, so that a byte takes one column.
+
+use etchd_state::usage::printable;
+
+/// A number with three digits at most, after it was divided by `step` until it fits, with the unit that it has then.
+fn scaled(mut number: f64, step: f64, units: &[&str]) -> String {
+    let mut unit = 0;
+    while number >= 999.5 && unit + 1 < units.len() {
+        (number, unit) = (number / step, unit + 1);
+    }
+    let decimals = usize::from(number < 9.95 && (number - number.round()).abs() >= 0.05);
+    format!("{number:.decimals$}{}", units[unit])
+}
+
+/// A count or a rate, such as `12k`.
+pub(super) fn count(number: f64) -> String {
+    scaled(number, 1_000.0, &["", "k", "M", "G"])
+}
+
+/// Bytes, such as `1.5 MiB`.
+pub(super) fn bytes(number: f64) -> String {
+    scaled(number, 1_024.0, &[" B", " KiB", " MiB", " GiB", " TiB"])
+}
+
+/// A part of 1, such as `35%`.
+pub(super) fn percent(part: f64) -> String {
+    format!("{:.0}%", 100.0 * part)
+}
+
+/// Nanoseconds as milliseconds. A member measures from turn to turn, so it can't tell the shortest times apart.
+pub(super) fn milliseconds(nanoseconds: u64) -> String {
+    if nanoseconds < 100_000 { "<0.1".to_owned() } else { count(nanoseconds as f64 / 1e6) }
+}
+
+/// A prefix for people.
+pub(super) fn prefix(bytes: &[u8]) -> String {
+    if bytes.is_empty() { "(no prefix)".to_owned() } else { printable(bytes) }
+}
+
+/// Cuts the middle out of an ASCII text that is wider than `width`, because both ends of a name tell most.
+pub(super) fn fit(text: &str, width: usize) -> String {
+    if text.len() <= width {
+        return text.to_owned();
+    }
+    let kept = width.saturating_sub(2);
+    let whole = format!("{}..{}", &text[..kept / 2], &text[text.len() - kept.div_ceil(2)..]);
+    whole[..width].to_owned()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn numbers_are_short_and_names_keep_their_ends() {
+        assert_eq!(
+            [0.0, 0.34, 7.0, 9.96, 999.4, 999.6, 12_345.0].map(count),
+            ["0", "0.3", "7", "10", "999", "1k", "12k"]
+        );
+        assert_eq!([512.0, 1_536.0, 1e9].map(bytes), ["512 B", "1.5 KiB", "954 MiB"]);
+        assert_eq!([9, 7, 1, 0].map(|width| fit("abcdefghi", width)), ["abcdefghi", "ab..ghi", ".", ""]);
+    }
+}

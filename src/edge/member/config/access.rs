@@ -1,0 +1,88 @@
+//! The flags that say which requests are served, and how many of a client at a time.
+
+use super::options::{Notice, Options};
+use etchd_clients::front::{Access, Allowed};
+use etchd_consensus::cluster::urls;
+use etchd_stdx::limits::http2::STREAMS_ADVERTISED_MAX;
+
+/// Reads `--cors` and `--host-whitelist`. As in etcd, an empty `--host-whitelist=` allows no host at all, while an
+/// empty value in a configuration file stands for the default.
+pub(super) fn access(options: &Options) -> Access {
+    let (origins, hosts) = (options.text("cors"), options.text("host-whitelist"));
+    let origins = match &*origins {
+        "" | "*" => Allowed::All,
+        // The list was checked when the flag was read.
+        list => Allowed::These(
+            urls::parse_list(list).unwrap_or_default().iter().map(|url| url.as_str().to_owned()).collect(),
+        ),
+    };
+    let is_default = hosts.is_empty() && options.is_from_file();
+    let hosts = if is_default || hosts.split(',').any(|host| host == "*") {
+        Allowed::All
+    } else {
+        Allowed::These(hosts.split(',').map(str::to_owned).collect())
+    };
+    Access { origins, hosts }
+}
+
+/// Reads `--max-concurrent-streams`.
+pub(super) fn concurrent_streams_max(options: &Options, notices: &mut Vec<Notice>) -> u32 {
+    let wanted = u32::try_from(options.uint("max-concurrent-streams")).unwrap_or(u32::MAX);
+    // The default stands for any number.
+    if wanted != u32::MAX && wanted > STREAMS_ADVERTISED_MAX {
+        notices.push(Notice::Adjusted(format!(
+            "--max-concurrent-streams is {wanted}, but one connection gets at most {STREAMS_ADVERTISED_MAX} streams at a time; \
+             clients let further requests wait"
+        )));
+    }
+    wanted
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::options::{Command, Files, parse};
+    use super::*;
+
+    fn options(argument: &str, file: &str) -> Result<Box<Options>, String> {
+        let files = Files { read: &|_| Ok(file.as_bytes().to_vec()), exists: &|_| true };
+        match parse(&[argument.to_owned()], &[], &files) {
+            Ok(Command::Serve(options, _)) => Ok(options),
+            other => Err(format!("{other:?}")),
+        }
+    }
+
+    fn read(argument: &str, file: &str) -> Result<Access, String> {
+        options(argument, file).map(|options| access(&options))
+    }
+
+    #[test]
+    fn more_streams_than_there_can_be_are_noted() {
+        for (number, notices) in [("1", 0), ("1048576", 0), ("1048577", 1), ("4294967295", 0)] {
+            let options = options(&format!("--max-concurrent-streams={number}"), "").expect("is valid");
+            let mut told = Vec::new();
+            assert_eq!(concurrent_streams_max(&options, &mut told).to_string(), number);
+            assert_eq!(told.len(), notices, "{told:?}");
+        }
+    }
+
+    #[test]
+    fn flags_and_files_are_read_as_etcd_reads_them() {
+        let these = |texts: &[&str]| Allowed::These(texts.iter().map(|text| (*text).to_owned()).collect());
+        let origins = |argument| read(argument, "").map(|access| access.origins);
+        let hosts = |argument| read(argument, "").map(|access| access.hosts);
+        assert_eq!(origins("--cors=*"), Ok(Allowed::All));
+        assert_eq!(
+            origins("--cors=https://b.example:443, http://a.example:80"),
+            Ok(these(&["http://a.example:80", "https://b.example:443"]))
+        );
+        assert!(origins("--cors=a.example").is_err_and(|text| text.contains("URL scheme must be")));
+        assert_eq!(hosts("--host-whitelist="), Ok(these(&[""])), "nobody is let in");
+        assert_eq!(hosts("--host-whitelist=a,b"), Ok(these(&["a", "b"])));
+        assert_eq!(hosts("--host-whitelist=a,*"), Ok(Allowed::All));
+        assert_eq!(read("--config-file=f", "host-whitelist: ''\ncors: ''"), Ok(Access::default()));
+        assert_eq!(
+            read("--config-file=f", "host-whitelist: a").map(|access| access.hosts),
+            Ok(these(&["a"]))
+        );
+    }
+}

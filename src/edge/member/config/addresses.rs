@@ -1,0 +1,237 @@
+//! The URLs and addresses at which the server listens, and those that it tells others.
+
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::path::PathBuf;
+
+use super::error::Findings;
+use super::options::{Notice, Options};
+use super::security::{Security, spoken};
+use super::{ConfigError, Host};
+use etchd_clients::front::Serves;
+use etchd_consensus::cluster::urls::{self, Scheme, Url};
+use etchd_platform::tls;
+
+/// The URL at which other members reach this one if no flag gives another.
+pub const PEER_URL_DEFAULT: &str = "http://localhost:2380";
+const CLIENT_URL_DEFAULT: &str = "http://localhost:2379";
+
+/// Where the server listens, and where others reach it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Addresses {
+    /// The addresses on which clients are served. Addresses for monitoring alone come first, because they are
+    /// answered first. At least one other address follows them.
+    pub listen_client: Vec<Listen>,
+    /// The URLs that clients are told (`--advertise-client-urls`), sorted.
+    pub advertise_client_urls: Vec<String>,
+    /// The URLs on which other members are served (`--listen-peer-urls`), sorted.
+    pub listen_peer_urls: Vec<String>,
+    /// The URLs that other members are told (`--initial-advertise-peer-urls`), sorted.
+    pub advertise_peer_urls: Vec<String>,
+    /// Whether another process may listen on the same ports (`--socket-reuse-port`).
+    pub shares_ports: bool,
+}
+
+/// An address on which the server listens.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Listen {
+    /// The URL as it was given.
+    pub url: String,
+    /// The address or file to bind.
+    pub target: ListenTarget,
+    /// The kind of clients that are served there.
+    pub serves: Serves,
+    /// Whether TLS is used there.
+    pub spoken: tls::Security,
+}
+
+/// The address or file that a listener binds.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum ListenTarget {
+    /// A single address.
+    Tcp(SocketAddr),
+    /// All addresses of the machine at this port. One socket serves both families (`[::]` that also accepts
+    /// IPv4) or, without IPv6, `0.0.0.0`. Like Go, and therefore etcd, this treats `0.0.0.0` and `::` alike.
+    TcpAny(u16),
+    /// A socket file. If an earlier run has left one, it has to be removed first.
+    Unix(PathBuf),
+}
+
+impl Addresses {
+    /// Reads the flags. `security` is `None` if the settings for TLS are wrong, which was already reported.
+    pub(super) fn new(
+        options: &Options,
+        security: Option<&Security>,
+        host: &Host<'_>,
+        found: &mut Findings,
+    ) -> Addresses {
+        let listen_peer = options.urls("listen-peer-urls");
+        let listen_client = options.urls("listen-client-urls");
+        let listeners = listeners(options, &listen_peer, &listen_client, security, found);
+        let mut advertise_peer = options.urls("initial-advertise-peer-urls");
+        let mut advertise_client = options.urls("advertise-client-urls");
+        check_hosts(&advertise_peer, &advertise_client, found);
+        // If a configuration file leaves these URLs out, they have their defaults.
+        let needs_advertised = options.is_set("listen-client-urls") && !options.is_from_file();
+        if needs_advertised && !options.is_set("advertise-client-urls") {
+            found.refuse("--advertise-client-urls is required when --listen-client-urls is set explicitly");
+        }
+        let peer_replaced = replace_host(&mut advertise_peer, PEER_URL_DEFAULT, &listen_peer, host);
+        let client_replaced = replace_host(&mut advertise_client, CLIENT_URL_DEFAULT, &listen_client, host);
+        if let (true, Some(address)) = (peer_replaced || client_replaced, host.default_address) {
+            found.notices.push(Notice::Adjusted(format!("detected default host for advertise: {address}")));
+        }
+        Addresses {
+            listen_client: listeners,
+            advertise_client_urls: texts(&advertise_client),
+            listen_peer_urls: texts(&listen_peer),
+            advertise_peer_urls: texts(&advertise_peer),
+            shares_ports: options.bool("socket-reuse-port"),
+        }
+    }
+
+    /// The addresses on which other members are served. `security` has the settings for TLS.
+    ///
+    /// # Errors
+    /// Returns an error if one is not an address of a machine, or needs TLS without a certificate.
+    pub fn listen_peers(
+        &self,
+        security: &Security,
+    ) -> Result<Vec<(ListenTarget, tls::Security)>, ConfigError> {
+        let targets = self.listen_peer_urls.iter().map(|url| {
+            let url = urls::parse(url).map_err(|error| ConfigError(error.to_string()))?;
+            let how = spoken(url.scheme);
+            if how == tls::Security::Tls && security.peers.is_none() {
+                return Err(ConfigError(format!(
+                    "{} wants TLS: --peer-cert-file and --peer-key-file must both be present",
+                    url.as_str()
+                )));
+            }
+            Ok((address_of(&url)?, how))
+        });
+        targets.collect()
+    }
+}
+
+/// Checks all listeners, and returns those for clients. [`Addresses::listen_peers`] returns those for other
+/// members.
+fn listeners(
+    options: &Options,
+    peer: &[Url],
+    client: &[Url],
+    security: Option<&Security>,
+    found: &mut Findings,
+) -> Vec<Listen> {
+    let peers_lack_certificate = security.is_some_and(|security| security.peers.is_none());
+    for url in peer {
+        if let Err(ConfigError(text)) = address_of(url) {
+            found.refuse(text);
+        } else if peers_lack_certificate && url.scheme == Scheme::Https {
+            found.refuse(format!(
+                "cannot listen on TLS for {}: KeyFile and CertFile are not presented (--peer-cert-file, --peer-key-file)",
+                url.socket_path()
+            ));
+        }
+    }
+    let http = options.urls("listen-client-http-urls");
+    let is_taken = |url: &&Url| client.iter().any(|other| other.socket_path() == url.socket_path());
+    if let Some(url) = http.iter().find(is_taken) {
+        found.refuse(format!(
+            "cannot bind both --listen-client-urls and --listen-client-http-urls on the same url {}",
+            url.as_str()
+        ));
+    }
+    let metrics = options.urls("listen-metrics-urls");
+    let has_certificate = security.is_none_or(|security| security.clients.is_some());
+    if !has_certificate {
+        for url in client.iter().chain(&http).filter(|url| url.scheme.is_secure()) {
+            found.refuse(format!(
+                "TLS key/cert (--cert-file, --key-file) must be provided for client url {} with HTTPS scheme",
+                url.as_str()
+            ));
+        }
+    }
+    if !has_certificate && metrics.iter().any(|url| url.scheme.is_secure()) {
+        found.refuse("client TLS key/cert (--cert-file, --key-file) must be provided for metrics secure url");
+    }
+    let clients = if http.is_empty() { Serves::Clients } else { Serves::Grpc };
+    let urls = client.iter().map(|url| (url, clients));
+    let urls = urls.chain(http.iter().map(|url| (url, Serves::Http)));
+    let mut listens: Vec<Listen> = Vec::new();
+    for (url, serves) in urls.chain(metrics.iter().map(|url| (url, Serves::Metrics))) {
+        let (target, spoken) = match address_of(url) {
+            Ok(target) => (target, spoken(url.scheme)),
+            Err(ConfigError(text)) => {
+                found.refuse(text);
+                continue;
+            }
+        };
+        // One address can serve clients with and without TLS. Their first byte tells which they use.
+        let same = listens.iter_mut().find(|listen| listen.target == target && listen.serves == serves);
+        match same {
+            Some(same) if serves != Serves::Metrics => same.spoken = tls::Security::Both,
+            _ => listens.push(Listen { url: url.as_str().to_owned(), target, serves, spoken }),
+        }
+    }
+    listens.sort_by_key(|listen| listen.serves != Serves::Metrics);
+    listens
+}
+
+fn address_of(url: &Url) -> Result<ListenTarget, ConfigError> {
+    if url.scheme.is_unix() {
+        let path = url.socket_path();
+        if path.is_empty() {
+            return Err(ConfigError(format!("expected a socket file in URL for binding ({})", url.as_str())));
+        }
+        return Ok(ListenTarget::Unix(PathBuf::from(path)));
+    }
+    let no_address = || ConfigError(format!("expected IP in URL for binding ({})", url.as_str()));
+    let (host, port) = url.host_port().ok_or_else(no_address)?;
+    // The name is not resolved: for etcd it means the loopback address, preferably that of IPv4.
+    let address = if host == "localhost" {
+        IpAddr::V4(Ipv4Addr::LOCALHOST)
+    } else {
+        host.parse::<IpAddr>().map_err(|_| no_address())?
+    };
+    let port = match port {
+        "" => 0,
+        digits => digits.parse::<u16>().map_err(|_| {
+            ConfigError(format!("listen tcp: address {digits}: invalid port ({})", url.as_str()))
+        })?,
+    };
+    let any = address == IpAddr::V4(Ipv4Addr::UNSPECIFIED) || address == IpAddr::V6(Ipv6Addr::UNSPECIFIED);
+    Ok(if any { ListenTarget::TcpAny(port) } else { ListenTarget::Tcp(SocketAddr::new(address, port)) })
+}
+
+fn check_hosts(peer: &[Url], client: &[Url], found: &mut Findings) {
+    let empty_host = |urls: &[Url]| {
+        urls.iter()
+            .find(|url| !url.scheme.is_unix() && url.host_port().is_none_or(|(host, _)| host.is_empty()))
+            .map(|url| format!("unexpected empty host ({})", url.as_str()))
+    };
+    if let Some(reason) = empty_host(peer) {
+        let all = texts(peer).join(",");
+        found.refuse(format!("--initial-advertise-peer-urls {all:?} must be \"host:port\" ({reason})"));
+    }
+    if let Some(reason) = empty_host(client) {
+        let all = texts(client).join(",");
+        found.refuse(format!(
+            "--advertise-client-urls {all:?} must be in the format \"host:port\", \"unix:/path/to/socket\" or \
+             \"unixs:/path/to/socket\" ({reason})"
+        ));
+    }
+}
+
+/// Replaces the host in an advertised URL if the member listens on all addresses and the URL has its default.
+/// Other machines cannot use `localhost`, so they get the address on the default route.
+fn replace_host(advertised: &mut [Url], default: &str, listened: &[Url], host: &Host<'_>) -> bool {
+    let Some(address) = host.default_address else { return false };
+    let [only] = advertised else { return false };
+    let first = listened.first().and_then(Url::host_port);
+    let Some(("0.0.0.0", port)) = first.filter(|_| only.as_str() == default) else { return false };
+    *only = only.with_host_port(&address.to_string(), port);
+    true
+}
+
+pub(super) fn texts(urls: &[Url]) -> Vec<String> {
+    urls.iter().map(|url| url.as_str().to_owned()).collect()
+}

@@ -1,0 +1,66 @@
+//! The settings that `etchd set` changes while a member runs: their names, their values as text, and the line in the log.
+
+use std::time::Duration;
+
+use etchd_sequencer::node::{LogLevel, SettingsChanged};
+use etchd_state::api::requests::SettingsMessage;
+use etchd_state::usage::printable;
+
+type Show = fn(&SettingsMessage) -> String;
+
+/// The settings that can be changed, and how their values are shown.
+pub const SETTINGS: [(&str, Show); 12] = [
+    ("log-level", |settings| settings.log_level.clone()),
+    ("quota-backend-bytes", |settings| settings.quota_bytes.to_string()),
+    ("warning-apply-duration", |settings| duration(settings.slow_apply)),
+    ("warning-unary-request-duration", |settings| duration(settings.slow_request)),
+    ("auto-compaction-mode", |settings| {
+        if settings.compaction_revisions > 0 { "revision" } else { "periodic" }.to_owned()
+    }),
+    ("auto-compaction-retention", |settings| match settings {
+        SettingsMessage { compaction_revisions: kept @ 1.., .. } => kept.to_string(),
+        SettingsMessage { compaction_period: ..=0, .. } => "0".to_owned(),
+        SettingsMessage { compaction_period, .. } => duration(*compaction_period),
+    }),
+    ("client-max-requests-per-second", |settings| settings.client_requests.max(0).to_string()),
+    ("client-max-watches", |settings| settings.client_watches.max(0).to_string()),
+    ("client-max-bytes", |settings| settings.client_bytes.max(0).to_string()),
+    ("greedy-client-percent", |settings| settings.greedy_percent.max(0).to_string()),
+    ("access-log-sample", |settings| settings.access_log_sample.max(0).to_string()),
+    ("access-log-keys", |settings| settings.access_log_keys.clone()),
+];
+
+/// All settings in the form in which `etchd set` takes them.
+pub fn words(settings: &SettingsMessage) -> [String; SETTINGS.len()] {
+    SETTINGS.map(|(name, value)| format!("{name}={}", value(settings)))
+}
+
+/// Logs who has changed which settings of this member, which differs from its flags until it restarts. The log then gets
+/// its new level.
+pub(crate) fn log_change(SettingsChanged { before, after, by }: &SettingsChanged) {
+    let (old, new) = (words(&before.into()), words(&after.into()));
+    let only = |these: &[String], others: &[String]| {
+        these.iter().filter(|word| !others.contains(word)).cloned().collect::<Vec<_>>().join(" ")
+    };
+    // The line is written whatever the level is.
+    if matches!(before.log_level, LogLevel::Error | LogLevel::Fatal) {
+        etchd_platform::log::set_level(LogLevel::Warn);
+    }
+    tracing::warn!(
+        client = printable(&by.client),
+        remote_addr = by.address.as_deref().unwrap_or("local"),
+        changed = only(&new, &old),
+        before = only(&old, &new),
+        settings = new.join(" "),
+        "settings were changed while the server runs"
+    );
+    etchd_platform::log::set_level(after.log_level);
+}
+
+/// A duration in the form in which flags take it.
+fn duration(nanoseconds: i64) -> String {
+    match u64::try_from(nanoseconds) {
+        Ok(nanoseconds) => format!("{:?}", Duration::from_nanos(nanoseconds)),
+        Err(_) => "never".to_owned(),
+    }
+}

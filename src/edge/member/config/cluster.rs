@@ -1,0 +1,289 @@
+//! This member's name, and the cluster that it founds or joins.
+
+use std::collections::BTreeMap;
+use std::net::IpAddr;
+use std::time::Duration;
+
+use super::addresses::{Addresses, texts};
+use super::discovery::{Discovery, Source};
+use super::options::{Notice, Options};
+use super::{ConfigError, Host, Resolve};
+use etchd_consensus::cluster::urls::{self, Url};
+use etchd_consensus::cluster::{Member, cluster_id, member_id};
+use etchd_consensus::peers::Timeouts;
+use etchd_platform::tls;
+use etchd_protocol::wire::grpc::status::quote;
+
+const NAME_DEFAULT: &str = "default";
+pub(super) const INITIAL_CLUSTER_DEFAULT: &str = "default=http://localhost:2380";
+
+/// This member and its cluster.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Cluster {
+    /// The name of this member (`--name`).
+    pub name: String,
+    /// The cluster that a member without data starts with. A member with data takes its ids from the data and
+    /// has to ignore this, including errors, as etcd does.
+    pub bootstrap: Result<Bootstrap, ConfigError>,
+    /// How to find the first members if no flag names them. Until they are found, `bootstrap` is an error.
+    pub discovery: Option<Discovery>,
+    /// Whether the member continues as the only one of its cluster (`--force-new-cluster`).
+    pub force_new_cluster: bool,
+    /// When a connection to another member is considered dead.
+    pub timeouts: Timeouts,
+}
+
+/// The identity of a new cluster, and of this member in it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Bootstrap {
+    /// The id of this member.
+    pub member_id: u64,
+    /// The id of the cluster.
+    pub cluster_id: u64,
+    /// All members of the initial cluster.
+    pub members: Vec<Member>,
+    /// True if the cluster already exists and knows this member. It then determines all ids.
+    pub joins: bool,
+    /// The text that makes the ids of clusters different (`--initial-cluster-token`).
+    pub token: String,
+}
+
+impl Cluster {
+    /// Reads the flags. `source` is what [`Source::new`] has found.
+    pub(super) fn new(
+        options: &Options,
+        addresses: &Addresses,
+        source: Option<Source>,
+        host: &Host<'_>,
+        notices: &mut Vec<Notice>,
+    ) -> Cluster {
+        let name = options.text("name");
+        let (bootstrap, discovery) =
+            first_members(options, &name, &addresses.advertise_peer_urls, source, host);
+        Cluster {
+            name,
+            bootstrap,
+            discovery,
+            force_new_cluster: options.bool("force-new-cluster"),
+            timeouts: timeouts(options, notices),
+        }
+    }
+
+    /// True if SRV records name the members. Their peer URLs are then those of the records, and not those of the flags.
+    pub fn is_named_by_records(&self) -> bool {
+        matches!(self.discovery, Some(Discovery { source: Source::Records { .. }, .. }))
+    }
+}
+
+/// As in etcd, shorter times are raised to the default.
+fn timeouts(options: &Options, notices: &mut Vec<Notice>) -> Timeouts {
+    let mut read = |flag: &str, least: Duration| match options.positive(flag) {
+        Some(timeout) if timeout >= least => timeout,
+        _ => {
+            notices
+                .push(Notice::Adjusted(format!("{flag} increased to minimum value: {}s", least.as_secs())));
+            least
+        }
+    };
+    let least = Timeouts::default();
+    Timeouts { read: read("raft-read-timeout", least.read), write: read("raft-write-timeout", least.write) }
+}
+
+/// The first members, or the source that has to be asked for them.
+fn first_members(
+    options: &Options,
+    name: &str,
+    advertised: &[String],
+    source: Option<Source>,
+    host: &Host<'_>,
+) -> (Result<Bootstrap, ConfigError>, Option<Discovery>) {
+    let joins = options.text("initial-cluster-state") == "existing";
+    let token = match &source {
+        None => return (bootstrap(options, name, advertised, host), None),
+        Some(Source::Service(_)) if joins => {
+            let text = "discovery URL should not be set when joining existing initial cluster";
+            return (Err(ConfigError(text.to_owned())), None);
+        }
+        Some(Source::Service(service)) => service.token.clone(),
+        Some(Source::Records { .. }) => options.text("initial-cluster-token"),
+    };
+    let own = Bootstrap::alone(name, advertised, token, joins);
+    let discovery = source.map(|source| Discovery { source, own });
+    (Err(ConfigError("the members are not found yet".to_owned())), discovery)
+}
+
+/// The identity of a new cluster, by etcd's rules for `--initial-cluster`.
+fn bootstrap(
+    options: &Options,
+    name: &str,
+    advertised: &[String],
+    host: &Host<'_>,
+) -> Result<Bootstrap, ConfigError> {
+    let token = options.text("initial-cluster-token");
+    let mut text = options.text("initial-cluster");
+    let names_nobody = !options.is_set("initial-cluster") && !options.is_from_file();
+    if names_nobody && !options.text("discovery-srv-name").is_empty() {
+        return Err(ConfigError("--discovery-srv-name is of no use without --discovery-srv".to_owned()));
+    }
+    if name != NAME_DEFAULT && text == INITIAL_CLUSTER_DEFAULT {
+        // Only `--name` was given, so the initial cluster follows it.
+        let shown = if name.is_empty() { NAME_DEFAULT } else { name };
+        text = advertised.iter().map(|url| format!("{shown}={url}")).collect::<Vec<_>>().join(",");
+    }
+    let joins = options.text("initial-cluster-state") == "existing";
+    Bootstrap::alone(name, advertised, token, joins).with_members(&text, host.resolve)
+}
+
+impl Bootstrap {
+    /// A cluster that consists only of this member.
+    fn alone(name: &str, advertised: &[String], token: String, joins: bool) -> Bootstrap {
+        let peer_urls = advertised.to_vec();
+        let id = member_id(&peer_urls, &token);
+        let own = Member { id, name: name.to_owned(), peer_urls, ..Member::default() };
+        Bootstrap { member_id: id, cluster_id: cluster_id(&[id]), members: vec![own], joins, token }
+    }
+
+    /// The cluster of the members in `text`, which has the form of `--initial-cluster` and must contain this
+    /// member.
+    ///
+    /// # Errors
+    /// Returns an error if this member is missing, or if the text is invalid.
+    pub fn with_members(&self, text: &str, resolve: Resolve<'_>) -> Result<Bootstrap, ConfigError> {
+        let Member { name, peer_urls, .. } = self.own();
+        let advertised = peer_urls.iter().map(|url| urls::parse(url)).collect::<Result<Vec<Url>, _>>();
+        let advertised = advertised.map_err(|error| ConfigError(error.to_string()))?;
+        let members = initial_cluster(text)?;
+        let local = members.get(name).ok_or_else(|| {
+            let name = quote(name.as_bytes());
+            ConfigError(format!("couldn't find local name {name} in the initial cluster configuration"))
+        })?;
+        advertised_match(name, &advertised, local, resolve)?;
+        let mut all: Vec<&str> = members.values().flatten().map(Url::as_str).collect();
+        all.sort_unstable();
+        if all.windows(2).any(|pair| pair[0] == pair[1]) {
+            return Err(ConfigError(format!("initial cluster {} has duplicate url", pairs(&members))));
+        }
+        let own = member_id(&texts(local), &self.token);
+        let members: Vec<Member> = members
+            .iter()
+            .map(|(name, urls)| {
+                let (name, peer_urls) = (name.clone(), texts(urls));
+                Member { id: member_id(&peer_urls, &self.token), name, peer_urls, ..Member::default() }
+            })
+            .collect();
+        let ids: Vec<u64> = members.iter().map(|member| member.id).collect();
+        let token = self.token.clone();
+        Ok(Bootstrap { member_id: own, cluster_id: cluster_id(&ids), members, joins: self.joins, token })
+    }
+
+    /// The entry of this member.
+    pub fn own(&self) -> &Member {
+        let own = self.members.iter().find(|member| member.id == self.member_id);
+        own.expect("the initial cluster was checked to name this member")
+    }
+}
+
+/// Parses `name=url,name=url`. A name with several URLs occurs several times.
+fn initial_cluster(text: &str) -> Result<BTreeMap<String, Vec<Url>>, ConfigError> {
+    let mut members: BTreeMap<String, Vec<Url>> = BTreeMap::new();
+    for pair in text.split(',').filter(|pair| !pair.is_empty()) {
+        let (name, url) = pair.split_once('=').unwrap_or((pair, ""));
+        let url = urls::parse(url.trim())
+            .map_err(|error| ConfigError(format!("error setting up initial cluster: {error}")))?;
+        members.entry(name.to_owned()).or_default().push(url);
+    }
+    for urls in members.values_mut() {
+        urls.sort_by(|left, right| left.as_str().cmp(right.as_str()));
+    }
+    Ok(members)
+}
+
+fn pairs(members: &BTreeMap<String, Vec<Url>>) -> String {
+    let mut pairs: Vec<String> = members
+        .iter()
+        .flat_map(|(name, urls)| urls.iter().map(move |url| format!("{name}={}", url.as_str())))
+        .collect();
+    pairs.sort_unstable();
+    pairs.join(",")
+}
+
+/// Checks that the advertised URLs are those of the initial cluster, as text or after host names were
+/// resolved.
+fn advertised_match(
+    name: &str,
+    advertised: &[Url],
+    listed: &[Url],
+    host_address: Resolve<'_>,
+) -> Result<(), ConfigError> {
+    let reason = match difference(advertised, listed, host_address) {
+        None => return Ok(()),
+        Some(reason) => reason,
+    };
+    let missing = |from: &[Url], other: &[Url], prefix: &str| {
+        let texts: Vec<String> = from
+            .iter()
+            .filter(|url| !other.iter().any(|known| known.as_str() == url.as_str()))
+            .map(|url| format!("{prefix}{}", url.as_str()))
+            .collect();
+        texts.join(",")
+    };
+    let from_cluster = missing(listed, advertised, &format!("{name}="));
+    let shown = texts(advertised).join(",");
+    if !from_cluster.is_empty() {
+        return Err(ConfigError(format!(
+            "--initial-cluster has {from_cluster} but missing from --initial-advertise-peer-urls={shown} ({reason})"
+        )));
+    }
+    let from_advertised = missing(advertised, listed, "");
+    let map: Vec<String> = advertised.iter().map(|url| format!("{name}={}", url.as_str())).collect();
+    Err(ConfigError(format!(
+        "--initial-advertise-peer-urls has {from_advertised} but missing from --initial-cluster={}",
+        map.join(",")
+    )))
+}
+
+/// True if two members have the same URLs, as text or after host names were resolved.
+pub fn have_same_urls(left: &Member, right: &Member, host_address: Resolve<'_>) -> bool {
+    let [left, right] = [left, right].map(|member| urls::parse_list(&member.peer_urls.join(",")));
+    left.is_ok_and(|left| right.is_ok_and(|right| difference(&left, &right, host_address).is_none()))
+}
+
+/// The difference between two lists of URLs, if there is one.
+fn difference(advertised: &[Url], listed: &[Url], host_address: Resolve<'_>) -> Option<String> {
+    let quoted = |urls: &[Url]| tls::quoted(&texts(urls));
+    if advertised.len() != listed.len() {
+        return Some(format!("len({}) != len({})", quoted(advertised), quoted(listed)));
+    }
+    if texts(advertised) == texts(listed) {
+        return None;
+    }
+    let resolved = |urls: &[Url]| {
+        let mut texts: Vec<String> =
+            urls.iter().map(|url| resolve(&url.normalized(), host_address)).collect();
+        texts.sort_unstable();
+        texts
+    };
+    let (left, right) = (resolved(advertised), resolved(listed));
+    let (left, right) = left.iter().zip(&right).find(|(left, right)| left != right)?;
+    Some(format!("resolved urls: {left:?} != {right:?}"))
+}
+
+/// True if the host is an address, not a name.
+fn has_address(url: &Url) -> bool {
+    url.host_port().is_some_and(|(host, _)| host.parse::<IpAddr>().is_ok())
+}
+
+/// The URL with its host name replaced by an address, or unchanged if the name cannot be resolved. As in etcd
+/// (`netutil`), `localhost` is not replaced: otherwise a member that names itself so could match one at
+/// 127.0.0.1, which has another id.
+fn resolve(url: &Url, host_address: Resolve<'_>) -> String {
+    let is_name =
+        |(name, _): &(&str, &str)| !url.scheme.is_unix() && !has_address(url) && *name != "localhost";
+    let Some((name, port)) = url.host_port().filter(is_name) else {
+        return url.as_str().to_owned();
+    };
+    match host_address(name) {
+        Some(address) => url.with_host_port(&address.to_canonical().to_string(), port).as_str().to_owned(),
+        None => url.as_str().to_owned(),
+    }
+}

@@ -1,0 +1,57 @@
+//! The settings of the log.
+
+use super::ConfigError;
+use super::error::Findings;
+use super::options::Options;
+use etchd_platform::log::{LogConfig, LogFormat, LogLevel, LogOutput, Rotation};
+
+/// Reads `--log-level`, `--log-format`, `--log-outputs` and the flags for rotation.
+pub(super) fn read(options: &Options, found: &mut Findings) -> LogConfig {
+    match options.text("logger").as_str() {
+        "zap" => {}
+        "capnslog" => found.refuse("--logger=capnslog is removed in v3.5 (expected zap)"),
+        other => found.refuse(format!("unknown logger option {other:?} (expected zap)")),
+    }
+    let level = match options.text("log-level").to_lowercase().as_str() {
+        // This is `--debug` of etcd 3.4, which counts only if `--log-level` is not set.
+        _ if options.bool("debug") && !options.is_set("log-level") => LogLevel::Debug,
+        "debug" => LogLevel::Debug,
+        "info" | "" => LogLevel::Info,
+        "warn" | "warning" => LogLevel::Warn,
+        "error" => LogLevel::Error,
+        "dpanic" | "panic" | "fatal" => LogLevel::Fatal,
+        _ => {
+            let level = options.text("log-level");
+            found.refuse(format!(
+                "unrecognized level: {level:?} (expected debug, info, warn, error, panic or fatal)"
+            ));
+            LogLevel::Info
+        }
+    };
+    let format = match options.text("log-format").as_str() {
+        "json" | "" => LogFormat::Json,
+        "console" => LogFormat::Console,
+        other => {
+            found.refuse(format!("unknown log format: {other}, supported values json, console"));
+            LogFormat::Json
+        }
+    };
+    let outputs = LogOutput::parse_list(&options.text("log-outputs")).unwrap_or_else(|text| {
+        found.refuse(text);
+        Vec::new()
+    });
+    let rotation = options.bool("enable-log-rotation").then(|| rotation(options, &outputs)).transpose();
+    let rotation = rotation.unwrap_or_else(|ConfigError(text)| {
+        found.refuse(text);
+        None
+    });
+    LogConfig { level, format, outputs, rotation }
+}
+
+fn rotation(options: &Options, outputs: &[LogOutput]) -> Result<Rotation, ConfigError> {
+    if outputs.iter().filter(|output| matches!(output, LogOutput::File(_))).count() != 1 {
+        let text = "--log-outputs requires a single file path when --log-rotate-config-json is defined";
+        return Err(ConfigError(text.to_owned()));
+    }
+    Ok(Rotation::parse(&options.text("log-rotation-config-json"))?)
+}

@@ -1,0 +1,1001 @@
+//! Converts arguments and the environment to [`Options`], by the rules of Go's `flag` package and of etcd.
+//!
+//! This does not use clap, because its grammar differs in each of these points: long names can have one dash,
+//! switches never use the next argument, `--x=false` is possible, numbers and durations are in Go's notation,
+//! and the texts of errors are fixed.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::time::Duration;
+
+use super::file;
+use super::flags::{self, Class, FLAGS, Flag, GATES, Gate, Group, Kind, STAGES};
+use super::values::{
+    ValueError, parse_bool, parse_duration, parse_int, parse_signed_size, parse_size, parse_uint,
+    parse_uint32,
+};
+use etchd_consensus::cluster::urls::{self, Url};
+use etchd_platform::net::reason;
+
+/// A value that was parsed.
+#[derive(Clone, Debug, PartialEq, Eq)]
+enum Value {
+    Text(String),
+    Bool(bool),
+    Int(i64),
+    Uint(u64),
+    /// The number of nanoseconds.
+    Duration(i64),
+    Urls(Vec<Url>),
+    /// The state of each gate, in the order of the table.
+    Gates(Vec<bool>),
+}
+
+/// The values of all flags, which are set or have their defaults. They were not checked against each other.
+#[derive(Clone, Debug, Default)]
+pub struct Options {
+    set: BTreeMap<&'static str, Value>,
+    /// True if the values come from a configuration file.
+    from_file: bool,
+}
+
+/// The request on the command line.
+#[derive(Debug)]
+pub enum Command {
+    /// Starts the server.
+    Serve(Box<Options>, Vec<Notice>),
+    /// Says what a start with these options would do.
+    Check(Box<Options>, Vec<Notice>, Form),
+    /// Prints the version.
+    Version,
+    /// Prints the usage and all flags.
+    Help,
+}
+
+/// How the answer to `--check` is written (`--write-out`).
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Form {
+    /// Lines for people.
+    Text,
+    /// One JSON object.
+    Json,
+}
+
+/// The access to files that the options need.
+pub struct Files<'a> {
+    /// Reads a whole file.
+    pub read: &'a dyn Fn(&str) -> io::Result<Vec<u8>>,
+    /// Whether there is a file or folder of this name.
+    pub exists: &'a dyn Fn(&str) -> bool,
+}
+
+impl Files<'static> {
+    /// The files of this machine.
+    pub fn of_this_machine() -> Files<'static> {
+        Files { read: &|path| std::fs::read(path), exists: &|path| std::path::Path::new(path).exists() }
+    }
+
+    /// No files at all.
+    pub fn none() -> Files<'static> {
+        Files { read: &|_| Err(io::ErrorKind::NotFound.into()), exists: &|_| false }
+    }
+}
+
+/// Why the arguments do not start a server.
+#[derive(Debug, PartialEq, Eq)]
+pub enum OptionsError {
+    /// Go's parser would stop here. The usage goes to standard error, and the exit code is 2.
+    Usage(String),
+    /// etcd would log these errors and exit with code 1.
+    Refused(Vec<String>, Vec<Notice>),
+    /// A flag and its variable are both set.
+    Conflict {
+        /// The name of the variable.
+        variable: String,
+        /// The other messages to log.
+        notices: Vec<Notice>,
+    },
+}
+
+/// A message for the log, once that is set up.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Notice {
+    /// The variable `ETCD_VERSION` is set.
+    SpecialVariable(String),
+    /// A variable without a flag, as `NAME=value`.
+    UnknownVariable(String),
+    /// A variable that was used.
+    UsedVariable {
+        /// The name of the variable.
+        variable: String,
+        /// The value of the variable.
+        value: String,
+    },
+    /// Flags and feature gates that have no effect in etchd.
+    Ignored(Vec<&'static str>),
+    /// A flag is set in two spellings. The second one counts.
+    Shadowed(&'static str, &'static str),
+    /// The flag `--bootstrap-defrag-threshold-megabytes` is set.
+    NothingToDefragment,
+    /// The path of the configuration file that was read.
+    File(String),
+    /// A setting that etcd also warns about or changes.
+    Adjusted(String),
+}
+
+impl Notice {
+    /// Writes the message to the log.
+    pub fn log(&self) {
+        match self {
+            Notice::SpecialVariable(value) => {
+                tracing::warn!(key = "ETCD_VERSION", %value, "cannot set special environment variable");
+            }
+            Notice::UnknownVariable(variable) => {
+                tracing::warn!(environment_variable = %variable, "unrecognized environment variable");
+            }
+            Notice::UsedVariable { variable, value } => {
+                tracing::info!(
+                    variable_name = %variable,
+                    variable_value = %value,
+                    "recognized and used environment variable"
+                );
+            }
+            Notice::Ignored(flags) => {
+                tracing::warn!(?flags, "these flags have no effect in etchd and are ignored");
+            }
+            Notice::Shadowed(loser, winner) => {
+                tracing::warn!(ignored = %loser, used = %winner, "a flag is set in two spellings");
+            }
+            Notice::NothingToDefragment => tracing::info!(
+                reason = "what is dead is given back while the server runs",
+                "Skipping defragmentation"
+            ),
+            Notice::File(path) => tracing::info!(
+                %path,
+                "loaded server configuration, other configuration command line flags and environment variables will \
+                 be ignored if provided"
+            ),
+            Notice::Adjusted(text) => tracing::warn!("{text}"),
+        }
+    }
+}
+
+impl Options {
+    /// True if the flag was set by an argument, a variable or the configuration file.
+    pub fn is_set(&self, name: &str) -> bool {
+        self.set.contains_key(name)
+    }
+
+    /// True if the values come from a configuration file, for which some rules differ.
+    pub fn is_from_file(&self) -> bool {
+        self.from_file
+    }
+
+    /// The value of a text flag.
+    pub fn text(&self, name: &str) -> String {
+        match self.value(name) {
+            Value::Text(text) => text,
+            other => unreachable!("--{name} is no text: {other:?}"),
+        }
+    }
+
+    /// The value of a boolean flag.
+    pub fn bool(&self, name: &str) -> bool {
+        match self.value(name) {
+            Value::Bool(value) => value,
+            other => unreachable!("--{name} is no switch: {other:?}"),
+        }
+    }
+
+    /// The state of a feature gate.
+    pub fn gate(&self, name: &str) -> bool {
+        let Value::Gates(gates) = self.value("feature-gates") else { unreachable!("its flag has them all") };
+        GATES.iter().zip(gates).any(|(gate, is_on)| gate.name == name && is_on)
+    }
+
+    /// True if a feature gate is on, or the flag that it replaced in etcd 3.6.
+    pub fn is_on(&self, gate: &str, former: &str) -> bool {
+        self.gate(gate) || self.bool(former)
+    }
+
+    /// The state of each feature gate, in the order of [`GATES`].
+    pub fn gates(&self) -> Vec<bool> {
+        let Value::Gates(gates) = self.value("feature-gates") else { unreachable!("its flag has them all") };
+        gates
+    }
+
+    /// The value of a flag with an unsigned number.
+    pub fn uint(&self, name: &str) -> u64 {
+        match self.value(name) {
+            Value::Uint(value) => value,
+            other => unreachable!("--{name} is no unsigned number: {other:?}"),
+        }
+    }
+
+    /// The nanoseconds of a duration, which may be negative.
+    pub fn nanoseconds(&self, name: &str) -> i64 {
+        match self.value(name) {
+            Value::Duration(value) => value,
+            other => unreachable!("--{name} is no duration: {other:?}"),
+        }
+    }
+
+    /// The duration of a flag if it is above zero.
+    pub fn positive(&self, name: &str) -> Option<Duration> {
+        let nanoseconds = u64::try_from(self.nanoseconds(name)).ok()?;
+        (nanoseconds > 0).then(|| Duration::from_nanos(nanoseconds))
+    }
+
+    /// The value of a flag with a signed number.
+    pub fn int(&self, name: &str) -> i64 {
+        match self.value(name) {
+            Value::Int(value) => value,
+            other => unreachable!("--{name} is no signed number: {other:?}"),
+        }
+    }
+
+    /// The value of a flag with URLs.
+    pub fn urls(&self, name: &str) -> Vec<Url> {
+        match self.value(name) {
+            Value::Urls(urls) => urls,
+            other => unreachable!("--{name} is no list of URLs: {other:?}"),
+        }
+    }
+
+    /// The value of any flag. Durations are numbers of nanoseconds, and lists are joined with commas.
+    pub fn shown(&self, name: &str) -> serde_json::Value {
+        match self.value(name) {
+            Value::Text(text) => text.into(),
+            Value::Bool(value) => value.into(),
+            Value::Int(number) | Value::Duration(number) => number.into(),
+            Value::Uint(number) => number.into(),
+            Value::Urls(urls) => urls.iter().map(Url::as_str).collect::<Vec<_>>().join(",").into(),
+            Value::Gates(gates) => {
+                let gate = |(gate, is_on): (&Gate, &bool)| format!("{}={is_on}", gate.name);
+                GATES.iter().zip(&gates).map(gate).collect::<Vec<_>>().join(",").into()
+            }
+        }
+    }
+
+    fn value(&self, name: &str) -> Value {
+        self.set.get(name).cloned().unwrap_or_else(|| {
+            let flag = flags::find(name).unwrap_or_else(|| unreachable!("--{name} is not in the table"));
+            read(flag, flag.default).unwrap_or_else(|error| unreachable!("default of --{name}: {error}"))
+        })
+    }
+}
+
+/// Reads the arguments (without the program's name) and the environment, or the configuration file that they
+/// name.
+///
+/// # Errors
+///
+/// Returns an [`OptionsError`]. The order of the checks is that of etcd.
+pub fn parse(
+    arguments: &[String],
+    environment: &[(String, String)],
+    files: &Files<'_>,
+) -> Result<Command, OptionsError> {
+    let mut options = Options::default();
+    let rest = match parse_arguments(arguments, &mut options)? {
+        Parsed::Help => return Ok(Command::Help),
+        Parsed::Rest(rest) => rest,
+    };
+    let refused = |text: String| Err(OptionsError::Refused(vec![text], Vec::new()));
+    if let Some(program @ ("gateway" | "grpc-proxy")) = arguments.first().map(String::as_str) {
+        return refused(format!(
+            "'etcd {program}' is not a server but another program of etcd, which etchd does not have: run the program `etcd \
+             {program}` of an etcd release, whose endpoints may be etchd"
+        ));
+    }
+    if let Some(positional) = rest.first() {
+        return refused(format!("{positional:?} is not a valid flag"));
+    }
+    if options.bool("version") {
+        return Ok(Command::Version);
+    }
+    let form = options.bool("check").then(|| match options.text("write-out").as_str() {
+        "json" => Form::Json,
+        _ => Form::Text,
+    });
+    let command = |options: Options, notices| match form {
+        None => Command::Serve(Box::new(options), notices),
+        Some(form) => Command::Check(Box::new(options), notices, form),
+    };
+    let variable =
+        |name: &str| environment.iter().rev().find(|(key, _)| key == name).map(|(_, v)| v.as_str());
+    let mut notices = Vec::new();
+    let named = match options.text("config-file") {
+        name if name.is_empty() => variable("ETCD_CONFIG_FILE").unwrap_or_default().to_owned(),
+        name => name,
+    };
+    let named = without_quotes("config-file", named, files, &mut notices);
+    let errors = if named.is_empty() {
+        let errors = read_environment(environment, &mut options, &mut notices)?;
+        resolve_aliases(&mut options, &mut notices);
+        errors
+    } else {
+        let bytes = match (files.read)(&named) {
+            Ok(bytes) => bytes,
+            Err(error) => return refused(format!("open {named}: {}", reason(&error))),
+        };
+        notices.push(Notice::File(named));
+        let (settings, errors) = read_settings(&bytes, &mut notices)
+            .map_err(|text| OptionsError::Refused(vec![text], Vec::new()))?;
+        options = settings;
+        errors
+    };
+    for (name, value) in &mut options.set {
+        if let (Some(Kind::Path), Value::Text(path)) = (flags::find(name).map(|flag| flag.kind), value) {
+            *path = without_quotes(name, std::mem::take(path), files, &mut notices);
+        }
+    }
+    judge_all(&options, notices, errors).map(|notices| command(options, notices))
+}
+
+/// Takes off quotes that enclose a whole path. `docker --env-file` and some supervisors hand them on as a part of
+/// the value. No other values lose theirs, because etcd computes ids with them. A file whose name really has
+/// quotes is kept, such as the data directory of an earlier start.
+fn without_quotes(flag: &str, path: String, files: &Files<'_>, notices: &mut Vec<Notice>) -> String {
+    let inner = ['"', '\''].iter().find_map(|quote| path.strip_prefix(*quote)?.strip_suffix(*quote));
+    let Some(inner) = inner.filter(|_| !(files.exists)(&path)) else { return path };
+    notices.push(Notice::Adjusted(format!("--{flag}: {path} is in quotes; {inner} is used without them")));
+    inner.to_owned()
+}
+
+/// Reads a configuration file. Returns its settings, and the texts about invalid values.
+fn read_settings(bytes: &[u8], notices: &mut Vec<Notice>) -> Result<(Options, Vec<String>), String> {
+    let mut options = Options { from_file: true, ..Options::default() };
+    let mut errors = Vec::new();
+    let contents = file::read(bytes)?;
+    notices.extend(contents.warnings.into_iter().map(Notice::Adjusted));
+    for (flag, text) in contents.settings {
+        match read(flag, &text) {
+            Ok(value) => drop(options.set.insert(flag.name, value)),
+            // etcd accepts any word here.
+            Err(_) if flag.name == "v2-deprecation" => {}
+            Err(_) if flag.name == "initial-cluster-state" => {
+                errors.push(format!("unexpected clusterState {text:?} (expected {})", flag.kind.expected()));
+            }
+            Err(error) if flag.kind == Kind::Urls => {
+                errors.push(format!("unexpected error setting up {}: {error}", flag.name));
+            }
+            Err(error) => errors.push(format!("invalid value {text:?} for {}: {error}", flag.name)),
+        }
+    }
+    resolve_aliases(&mut options, &mut Vec::new());
+    Ok((options, errors))
+}
+
+enum Parsed<'a> {
+    Help,
+    Rest(&'a [String]),
+}
+
+/// Works like Go's `FlagSet.Parse`: it stops at the first argument that is not a flag, or after `--`.
+fn parse_arguments<'a>(mut rest: &'a [String], options: &mut Options) -> Result<Parsed<'a>, OptionsError> {
+    let usage = |text: String| Err(OptionsError::Usage(text));
+    while let Some((argument, after)) = rest.split_first() {
+        if argument.len() < 2 || !argument.starts_with('-') {
+            break;
+        }
+        rest = after;
+        if argument == "--" {
+            break;
+        }
+        let body = argument.strip_prefix("--").unwrap_or(&argument[1..]);
+        if body.starts_with(['-', '=']) {
+            return usage(format!("bad flag syntax: {argument}"));
+        }
+        let (name, inline) = match body.split_once('=') {
+            Some((name, value)) => (name, Some(value)),
+            None => (body, None),
+        };
+        let Some(flag) = flags::find(name) else {
+            if matches!(name, "h" | "help") {
+                return Ok(Parsed::Help);
+            }
+            return usage(format!("flag provided but not defined: -{name}"));
+        };
+        if flag.kind == Kind::Bool {
+            let text = inline.unwrap_or("true");
+            match read(flag, text) {
+                Ok(value) => options.set.insert(flag.name, value),
+                Err(error) => return usage(format!("invalid boolean value {text:?} for -{name}: {error}")),
+            };
+            continue;
+        }
+        let text = match (inline, rest.split_first()) {
+            (Some(text), _) => text,
+            (None, Some((next, after))) => {
+                rest = after;
+                next
+            }
+            (None, None) => return usage(format!("flag needs an argument: -{name}")),
+        };
+        match read(flag, text) {
+            Ok(value) => options.set.insert(flag.name, value),
+            Err(error) => return usage(format!("invalid value {text:?} for flag -{name}: {error}")),
+        };
+    }
+    Ok(Parsed::Rest(rest))
+}
+
+/// Uses variables for the flags that no argument has set. Returns the texts about invalid values.
+fn read_environment(
+    environment: &[(String, String)],
+    options: &mut Options,
+    notices: &mut Vec<Notice>,
+) -> Result<Vec<String>, OptionsError> {
+    let mut errors = Vec::new();
+    let mut used = Vec::new();
+    let already: Vec<String> = FLAGS.iter().filter(|f| options.is_set(f.name)).map(Flag::variable).collect();
+    let mut sorted: Vec<&Flag> = FLAGS.iter().collect();
+    sorted.sort_by_key(|flag| flag.name);
+    let lookup = |name: &str| environment.iter().rev().find(|(key, _)| key == name).map(|(_, v)| v.as_str());
+    if let Some(value) = lookup("ETCD_VERSION").filter(|value| !value.is_empty()) {
+        notices.push(Notice::SpecialVariable(value.to_owned()));
+    }
+    for flag in sorted {
+        let variable = flag.variable();
+        if ["check", "version", "write-out"].contains(&flag.name)
+            || matches!(flag.class, Class::Gone(_))
+            || already.contains(&variable)
+        {
+            continue;
+        }
+        let Some(value) = lookup(&variable).filter(|value| !value.is_empty()) else { continue };
+        match read(flag, value) {
+            Ok(read) => {
+                options.set.insert(flag.name, read);
+                notices.push(Notice::UsedVariable { variable: variable.clone(), value: value.to_owned() });
+            }
+            // etcd 3.7 ignores these variables, because it has no flags for them.
+            Err(_) if matches!(flag.class, Class::Alias(_)) => continue,
+            Err(error) => errors.push(format!("invalid value {value:?} for {variable}: {error}")),
+        }
+        used.push(variable);
+    }
+    for (variable, value) in environment {
+        if used.contains(variable) || KNOWN_VARIABLES.contains(&variable.as_str()) {
+            continue;
+        }
+        if already.contains(variable) {
+            return Err(OptionsError::Conflict {
+                variable: variable.clone(),
+                notices: std::mem::take(notices),
+            });
+        }
+        if variable.starts_with("ETCD_") {
+            notices.push(Notice::UnknownVariable(format!("{variable}={value}")));
+        }
+    }
+    Ok(errors)
+}
+
+/// Variables that belong to no flag and need no warning. There is another message for `ETCD_VERSION`; the
+/// other two belong to etcd's platform check and to its self-tests.
+const KNOWN_VARIABLES: &[&str] = &["ETCD_VERSION", "ETCD_UNSUPPORTED_ARCH", "ETCD_VERIFY"];
+
+/// Moves the values of older spellings to the current flags.
+fn resolve_aliases(options: &mut Options, notices: &mut Vec<Notice>) {
+    for flag in FLAGS {
+        let Class::Alias(of) = flag.class else { continue };
+        let Some(value) = options.set.remove(flag.name) else { continue };
+        if options.is_set(of) {
+            notices.push(Notice::Shadowed(flag.name, of));
+        } else {
+            options.set.insert(of, value);
+        }
+    }
+}
+
+/// Checks the values that were set against the classes of their flags.
+fn judge_all(
+    options: &Options,
+    mut notices: Vec<Notice>,
+    mut errors: Vec<String>,
+) -> Result<Vec<Notice>, OptionsError> {
+    let mut ignored = Vec::new();
+    for (name, value) in &options.set {
+        let flag = flags::find(name).unwrap_or_else(|| unreachable!("only flags of the table are set"));
+        if let Some((_, warning)) = DEPRECATED.iter().find(|(name, _)| *name == flag.name) {
+            notices.push(Notice::Adjusted((*warning).to_owned()));
+        }
+        match (flag.class, value) {
+            (Class::Works | Class::Alias(_), Value::Gates(gates)) => {
+                judge_gates(gates, &mut ignored, &mut errors);
+            }
+            (Class::Works | Class::Alias(_), _) => {}
+            (Class::Ignored | Class::Legacy, _) => match fault_of_ignored(flag, value) {
+                Some(fault) => errors.push(fault),
+                None if flag.class != Class::Legacy && is_any(flag, value, &[flag.default]) => {}
+                None if flag.name == "bootstrap-defrag-threshold-megabytes" => {
+                    notices.push(Notice::NothingToDefragment);
+                }
+                None => ignored.push(flag.name),
+            },
+            (Class::Gone(harmless), _) => {
+                if !is_any(flag, value, &[flag.default]) && !is_any(flag, value, harmless) {
+                    errors.push(refusal(flag));
+                }
+            }
+        }
+    }
+    if !ignored.is_empty() {
+        notices.push(Notice::Ignored(ignored));
+    }
+    if errors.is_empty() { Ok(notices) } else { Err(OptionsError::Refused(errors, notices)) }
+}
+
+/// The flags that etcd 3.7 warns about, with its texts.
+const DEPRECATED: [(&str, &str); 2] = [
+    ("max-snapshots", "--max-snapshots is deprecated in 3.6 and will be decommissioned in 3.8."),
+    (
+        "v2-deprecation",
+        "--v2-deprecation is deprecated and scheduled for removal in v3.8. The default value is enforced, ignoring \
+         user input.",
+    ),
+];
+
+/// True if the value equals one of these texts.
+fn is_any(flag: &Flag, value: &Value, texts: &[&str]) -> bool {
+    texts.iter().any(|text| read(flag, text).is_ok_and(|other| other == *value))
+}
+
+/// Checks the feature gates, and collects those that were changed but have no effect.
+fn judge_gates(gates: &[bool], ignored: &mut Vec<&'static str>, errors: &mut Vec<String>) {
+    let is_on = |name: &str| GATES.iter().zip(gates).any(|(gate, on)| gate.name == name && *on);
+    if is_on("LeaseCheckpointPersist") && !is_on("LeaseCheckpoint") {
+        errors.push(
+            "enabling feature gate LeaseCheckpointPersist requires enabling feature gate LeaseCheckpoint"
+                .to_owned(),
+        );
+    }
+    for (gate, _) in GATES.iter().zip(gates).filter(|(gate, on)| gate.default != **on) {
+        match gate.class {
+            Class::Works => {}
+            _ => ignored.push(gate.name),
+        }
+    }
+}
+
+/// The error of etcd for a value that has no effect in etchd.
+fn fault_of_ignored(flag: &Flag, value: &Value) -> Option<String> {
+    match (flag.name, value) {
+        ("discovery-fallback", Value::Text(word)) if word == "proxy" => Some(
+            "v2 proxy is deprecated, and --discovery-fallback can't be configured as \"proxy\"".to_owned(),
+        ),
+        _ => None,
+    }
+}
+
+/// The text for a value of a flag that etcd has removed.
+fn refusal(flag: &Flag) -> String {
+    let default = if flag.default.is_empty() { "''" } else { flag.default };
+    format!("--{} is gone from etcd 3.7: remove it or set its default, {default}", flag.name)
+}
+
+/// Parses a value according to the flag's type. An error has etcd's text, and then says what is expected.
+fn read(flag: &Flag, text: &str) -> Result<Value, ValueError> {
+    read_as_kind(flag, text)
+        .map_err(|error| ValueError(format!("{error} (expected {})", flag.kind.expected())))
+}
+
+fn read_as_kind(flag: &Flag, text: &str) -> Result<Value, ValueError> {
+    // These old switches accepted any value.
+    if flag.class == Class::Legacy {
+        return Ok(Value::Bool(true));
+    }
+    Ok(match flag.kind {
+        Kind::Text | Kind::Path => Value::Text(text.to_owned()),
+        Kind::Bool => Value::Bool(parse_bool(text)?),
+        Kind::Int => Value::Int(parse_int(text)?),
+        Kind::Uint => Value::Uint(parse_uint(text)?),
+        Kind::Uint32 => Value::Uint(u64::from(parse_uint32(text)?)),
+        Kind::Size => Value::Uint(parse_size(text)?),
+        Kind::SignedSize => Value::Int(parse_signed_size(text)?),
+        Kind::Duration => Value::Duration(parse_duration(text)?),
+        // An empty list means the default, but the flag counts as set.
+        Kind::Urls if text.is_empty() && flag.default.is_empty() => Value::Urls(Vec::new()),
+        Kind::Urls if text.is_empty() => Value::Urls(urls::parse_list(flag.default)?),
+        Kind::Urls => Value::Urls(urls::parse_list(text)?),
+        Kind::Origins if text.is_empty() || text == "*" => Value::Text(text.to_owned()),
+        Kind::Origins => urls::parse_list(text).map(|_| Value::Text(text.to_owned()))?,
+        Kind::OneOf(words) if words.contains(&text) => Value::Text(text.to_owned()),
+        Kind::OneOf(_) => return Err(ValueError("invalid value".to_owned())),
+        Kind::SomeOf(words) => match text.split(',').find(|word| !words.contains(word)) {
+            None => Value::Text(text.to_owned()),
+            Some(word) => return Err(ValueError(format!("invalid value {word:?}"))),
+        },
+        Kind::Gates => Value::Gates(read_gates(text)?),
+    })
+}
+
+/// Parses `A=true,B=false`. Other gates keep their defaults. The value of a gate takes precedence over that
+/// of its stage.
+fn read_gates(text: &str) -> Result<Vec<bool>, ValueError> {
+    let mut gates = BTreeMap::new();
+    for pair in text.split(',').map(str::trim).filter(|pair| !pair.is_empty()) {
+        let (name, value) =
+            pair.split_once('=').ok_or_else(|| ValueError(format!("missing bool value for {pair}")))?;
+        let (name, value) = (name.trim(), value.trim());
+        if !STAGES.contains(&name) && !GATES.iter().any(|gate| gate.name == name) {
+            return Err(ValueError(format!("unrecognized feature gate: {name}")));
+        }
+        let on = parse_bool(value).map_err(|_| {
+            let reason = format!("strconv.ParseBool: parsing {value:?}: invalid syntax");
+            ValueError(format!("invalid value of {name}={value}, err: {reason}"))
+        })?;
+        gates.insert(name, on);
+    }
+    let state = |gate: &Gate| gates.get(gate.name).or(gates.get(gate.stage)).copied().unwrap_or(gate.default);
+    Ok(GATES.iter().map(state).collect())
+}
+
+/// All flags with their defaults, ordered by heading, as `--help` prints them.
+pub fn help() -> String {
+    let mut page = String::new();
+    for group in Group::ALL {
+        page.push_str(&format!("\n{}:\n", group.title()));
+        for flag in FLAGS.iter().filter(|flag| flag.group == group && flag.class != Class::Legacy) {
+            page.push_str(&format!("  --{} '{}'\n    {}", flag.name, flag.default, flag.help));
+            page.push_str(match flag.class {
+                Class::Works | Class::Legacy | Class::Alias(_) => "\n",
+                Class::Ignored => " (ignored)\n",
+                Class::Gone(_) => " (gone from etcd)\n",
+            });
+        }
+    }
+    page
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The files that exist in these tests.
+    const FILES: Files<'static> = Files {
+        read: &|path| match path {
+            "x.yml" => Ok(b"name: y\nlisten-client-urls: http://127.0.0.1:1\nmax-snapshots: 3".to_vec()),
+            "bad.yml" => Ok(b"initial-cluster-state: foo\nlisten-metrics-urls: foo".to_vec()),
+            _ => Err(io::Error::from_raw_os_error(libc::ENOENT)),
+        },
+        exists: &|path| path == "'old'",
+    };
+
+    fn parse(arguments: &[String], environment: &[(String, String)]) -> Result<Command, OptionsError> {
+        super::parse(arguments, environment, &FILES)
+    }
+
+    /// Only files and folders lose their quotes, and only if no file has quotes in its name.
+    #[test]
+    fn quotes_around_paths() {
+        for quoted in ["\"/d\"", "'/d'"] {
+            let (options, notices) = serve(&[], &[("ETCD_DATA_DIR", quoted), ("ETCD_NAME", quoted)]);
+            assert_eq!((options.text("data-dir").as_str(), options.text("name").as_str()), ("/d", quoted));
+            assert!(
+                notices
+                    .iter()
+                    .any(|notice| matches!(notice, Notice::Adjusted(text) if text.contains("quotes")))
+            );
+        }
+        for kept in ["'old'", "\"/d", "/d'", "\"/d'", "\""] {
+            assert_eq!(serve(&["--data-dir", kept], &[]).0.text("data-dir"), kept);
+        }
+        assert_eq!(serve(&["--config-file", "'x.yml'"], &[]).0.text("name"), "y");
+    }
+
+    #[test]
+    fn a_check_is_asked_for() {
+        for (words, expected) in [
+            (&["--check", "--name=z"][..], Form::Text),
+            (&["--check", "--write-out", "json", "--config-file=x.yml"], Form::Json),
+        ] {
+            match parse(&strings(words), &[]) {
+                Ok(Command::Check(options, _, form)) => {
+                    assert_eq!(form, expected);
+                    assert_ne!(options.text("name"), "default");
+                }
+                other => panic!("{words:?} gave {other:?}"),
+            }
+        }
+        let variable = [("ETCD_CHECK", "true")];
+        assert_eq!(serve(&[], &variable).1, [Notice::UnknownVariable("ETCD_CHECK=true".to_owned())]);
+    }
+
+    /// Flags and variables have no effect beside a file.
+    #[test]
+    fn a_file_of_options() {
+        let file = Notice::File("x.yml".to_owned());
+        for (words, variables) in [
+            (
+                &["--config-file=x.yml", "--name=z"][..],
+                &[("ETCD_NAME", "z"), ("ETCD_HEARTBEAT_INTERVAL", "bad")][..],
+            ),
+            (&[], &[("ETCD_CONFIG_FILE", "x.yml")]),
+        ] {
+            let (options, notices) = serve(words, variables);
+            assert_eq!(options.text("name"), "y");
+            assert!(options.is_from_file() && options.is_set("listen-client-urls"));
+            assert_eq!(notices[0], file);
+            assert_eq!(notices.len(), 3, "etcd deprecates a flag, and it has no effect: {notices:?}");
+        }
+        assert_eq!(refused(&["--config-file", "none"], &[]), "open none: no such file or directory");
+        assert_eq!(
+            refused(&["--config-file", "bad.yml"], &[]),
+            format!(
+                "unexpected clusterState \"foo\" (expected one of new, existing); \
+                 unexpected error setting up listen-metrics-urls: URL scheme must be \
+             http, https, unix, or unixs: foo (expected {})",
+                Kind::Urls.expected()
+            )
+        );
+    }
+
+    fn strings(words: &[&str]) -> Vec<String> {
+        words.iter().map(|word| (*word).to_owned()).collect()
+    }
+
+    fn variables(pairs: &[(&str, &str)]) -> Vec<(String, String)> {
+        pairs.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned())).collect()
+    }
+
+    fn serve(words: &[&str], pairs: &[(&str, &str)]) -> (Options, Vec<Notice>) {
+        match parse(&strings(words), &variables(pairs)) {
+            Ok(Command::Serve(options, notices)) => (*options, notices),
+            other => panic!("{words:?} {pairs:?} gave {other:?}"),
+        }
+    }
+
+    fn refused(words: &[&str], pairs: &[(&str, &str)]) -> String {
+        match parse(&strings(words), &variables(pairs)) {
+            Err(OptionsError::Refused(texts, _)) => texts.join("; "),
+            other => panic!("{words:?} {pairs:?} gave {other:?}"),
+        }
+    }
+
+    #[test]
+    fn defaults_can_be_read() {
+        for flag in FLAGS {
+            assert!(read(flag, flag.default).is_ok(), "default of {}", flag.name);
+            if let Class::Gone(harmless) = flag.class {
+                for text in harmless {
+                    assert!(read(flag, text).is_ok(), "{text:?} of {}", flag.name);
+                }
+            }
+        }
+    }
+
+    /// These are the texts of a real etcd 3.5.1. After each, it exits with code 2.
+    #[test]
+    fn usage_errors() {
+        let table: &[(&[&str], &str)] = &[
+            (&["--bogus"], "flag provided but not defined: -bogus"),
+            (&["-bogus=3"], "flag provided but not defined: -bogus"),
+            (&["---x"], "bad flag syntax: ---x"),
+            (&["--=x"], "bad flag syntax: --=x"),
+            (&["--name"], "flag needs an argument: -name"),
+            (&["--heartbeat-interval", "x"], "invalid value \"x\" for flag -heartbeat-interval: parse error"),
+            (&["--heartbeat-interval=-1"], "invalid value \"-1\" for flag -heartbeat-interval: parse error"),
+            (
+                &["--heartbeat-interval", "99999999999999999999999"],
+                "invalid value \"99999999999999999999999\" for flag -heartbeat-interval: value out of range",
+            ),
+            (
+                &["--grpc-keepalive-min-time", "5"],
+                "invalid value \"5\" for flag -grpc-keepalive-min-time: parse error",
+            ),
+            (&["--pre-vote=maybe"], "invalid boolean value \"maybe\" for -pre-vote: parse error"),
+            (&["--pre-vote="], "invalid boolean value \"\" for -pre-vote: parse error"),
+            (
+                &["--listen-client-urls", "foo"],
+                "invalid value \"foo\" for flag -listen-client-urls: URL scheme must be http, https, unix, or \
+                 unixs: foo",
+            ),
+            (
+                &["--initial-cluster-state", "foo"],
+                "invalid value \"foo\" for flag -initial-cluster-state: invalid value",
+            ),
+            (
+                &["--v2-deprecation=not-yet"],
+                "invalid value \"not-yet\" for flag -v2-deprecation: invalid value \"not-yet\"",
+            ),
+            (
+                &["--feature-gates", "Foo=true"],
+                "invalid value \"Foo=true\" for flag -feature-gates: unrecognized feature gate: Foo",
+            ),
+            (
+                &["--feature-gates", "AllBeta"],
+                "invalid value \"AllBeta\" for flag -feature-gates: missing bool value for AllBeta",
+            ),
+            // The first invalid flag ends the parsing, whatever follows it.
+            (&["--bogus", "--help"], "flag provided but not defined: -bogus"),
+        ];
+        for (words, expected) in table {
+            match parse(&strings(words), &[]) {
+                Err(OptionsError::Usage(text)) => {
+                    let (of_etcd, hint) = text.split_once(" (expected ").unwrap_or((&text, ""));
+                    assert_eq!(
+                        (of_etcd, !hint.is_empty()),
+                        (*expected, text.starts_with("invalid")),
+                        "{words:?}"
+                    );
+                }
+                other => panic!("{words:?} gave {other:?}"),
+            }
+        }
+    }
+
+    #[test]
+    fn spellings() {
+        for words in [&["-name", "x"][..], &["--name", "x"], &["--name=x"], &["--name", "y", "-name=x"]] {
+            assert_eq!(serve(words, &[]).0.text("name"), "x", "{words:?}");
+        }
+        assert!(serve(&["--unsafe-no-fsync"], &[]).0.bool("unsafe-no-fsync"));
+        assert!(!serve(&["--unsafe-no-fsync=F"], &[]).0.bool("unsafe-no-fsync"));
+        assert_eq!(serve(&["--name=a=b"], &[]).0.text("name"), "a=b");
+        // Like in Go, the next argument is the value even if it begins with a dash.
+        assert_eq!(serve(&["--name", "--pre-vote"], &[]).0.text("name"), "--pre-vote");
+        assert_eq!(serve(&["--heartbeat-interval", "0b11"], &[]).0.uint("heartbeat-interval"), 3);
+        assert_eq!(serve(&["--"], &[]).0.text("name"), "default");
+    }
+
+    #[test]
+    fn positional_arguments() {
+        assert_eq!(refused(&["extra"], &[]), "\"extra\" is not a valid flag");
+        assert_eq!(refused(&["--pre-vote", "false"], &[]), "\"false\" is not a valid flag");
+        assert_eq!(refused(&["--", "extra"], &[]), "\"extra\" is not a valid flag");
+        assert_eq!(refused(&["-", "extra"], &[]), "\"-\" is not a valid flag");
+        assert_eq!(refused(&["--version", "extra"], &[]), "\"extra\" is not a valid flag");
+        assert!(refused(&["gateway", "start"], &[]).starts_with("'etcd gateway' is not a server"));
+        assert!(refused(&["grpc-proxy"], &[]).starts_with("'etcd grpc-proxy' is not a server"));
+    }
+
+    #[test]
+    fn help_and_version() {
+        for words in [&["-h"][..], &["--help"], &["--help=false", "--bogus"], &["--name", "x", "-help"]] {
+            assert!(matches!(parse(&strings(words), &[]), Ok(Command::Help)), "{words:?}");
+        }
+        assert!(matches!(parse(&strings(&["--version"]), &[]), Ok(Command::Version)));
+        // Invalid variables do not prevent this, and `ETCD_VERSION` does not request the version.
+        assert!(matches!(
+            parse(&strings(&["--version"]), &variables(&[("ETCD_HEARTBEAT_INTERVAL", "x")])),
+            Ok(Command::Version)
+        ));
+        let (_, notices) = serve(&[], &[("ETCD_VERSION", "1")]);
+        assert_eq!(notices, [Notice::SpecialVariable("1".to_owned())]);
+        let page = help();
+        assert!(page.contains("  --listen-client-urls 'http://localhost:2379'\n"));
+        assert!(!page.contains("--vv"));
+    }
+
+    #[test]
+    fn variables_are_read() {
+        let (options, notices) = serve(&[], &[("ETCD_NAME", "x"), ("HOME", "/"), ("ETCD_WAL_DIR", "")]);
+        assert_eq!(options.text("name"), "x");
+        assert!(!options.is_set("wal-dir"), "an empty variable is not set");
+        let used = Notice::UsedVariable { variable: "ETCD_NAME".to_owned(), value: "x".to_owned() };
+        assert_eq!(notices, [used, Notice::UnknownVariable("ETCD_WAL_DIR=".to_owned())]);
+        let (_, notices) = serve(&[], &[("ETCD_PORT", "tcp://10.0.0.1:2379"), ("ETCD_VERIFY", "all")]);
+        assert_eq!(notices, [Notice::UnknownVariable("ETCD_PORT=tcp://10.0.0.1:2379".to_owned())]);
+    }
+
+    #[test]
+    fn bad_variables() {
+        assert_eq!(
+            refused(&[], &[("ETCD_GRPC_KEEPALIVE_MIN_TIME", "5"), ("ETCD_HEARTBEAT_INTERVAL", "zz")]),
+            "invalid value \"5\" for ETCD_GRPC_KEEPALIVE_MIN_TIME: parse error (expected a duration with a unit (ns, us, ms, s, \
+             m or h), such as 500ms or 1h30m); invalid value \"zz\" for ETCD_HEARTBEAT_INTERVAL: parse error (expected a whole \
+             number from 0 on, of up to 64 bits, without a unit)"
+        );
+    }
+
+    /// This is an error even if both have the same value, or the variable is empty.
+    #[test]
+    fn a_flag_and_its_variable_conflict() {
+        for value in ["x", ""] {
+            match parse(&strings(&["--name", "x"]), &variables(&[("ETCD_NAME", value)])) {
+                Err(OptionsError::Conflict { variable, .. }) => assert_eq!(variable, "ETCD_NAME"),
+                other => panic!("{other:?}"),
+            }
+        }
+    }
+
+    #[test]
+    fn classes() {
+        // A flag without an effect causes a warning, unless its value asks for nothing.
+        let words = ["--max-wals", "3", "--memory-mlock=false", "--vv=whatever", "--snapshot"];
+        assert_eq!(serve(&words, &[]).1, [Notice::Ignored(vec!["max-wals", "snapshot", "vv"])]);
+        let words = ["--downgrade-check-time=2s", "--feature-gates=SetMemberLocalAddr=true"];
+        let ignored = vec!["downgrade-check-time", "SetMemberLocalAddr"];
+        assert_eq!(serve(&words, &[]).1, [Notice::Ignored(ignored)]);
+        for words in [
+            &["--cert-file="][..],
+            &["--auth-token", "simple", "--logger=zap", "--metrics=basic"],
+            &["--log-outputs=stderr"],
+            &["--corrupt-check-time", "0ms"],
+            &["--listen-metrics-urls", ""],
+            &["--feature-gates", "InitialCorruptCheck=false"],
+            &["--strict-reconfig-check=true", "--pre-vote"],
+            &["--auto-compaction-retention=0", "--auto-compaction-mode=revision"],
+        ] {
+            assert_eq!(serve(words, &[]).1, [], "{words:?}");
+        }
+        assert_eq!(
+            refused(&["--enable-v2"], &[]),
+            "--enable-v2 is gone from etcd 3.7: remove it or set its default, false"
+        );
+        assert_eq!(
+            refused(&["--discovery-fallback", "proxy"], &[]),
+            "v2 proxy is deprecated, and --discovery-fallback can't be configured as \"proxy\""
+        );
+    }
+
+    /// A real etcd 3.7.3 knows none of these variables, either.
+    #[test]
+    fn variables_of_older_releases_stop_nobody() {
+        let variables = [("ETCD_DEBUG", "1"), ("ETCD_DISCOVERY", "http://x"), ("ETCD_ENABLE_V2", "true")];
+        let unknown = variables.map(|(name, value)| Notice::UnknownVariable(format!("{name}={value}")));
+        assert_eq!(serve(&[], &variables).1, unknown);
+        let (options, notices) = serve(&[], &[("ETCD_EXPERIMENTAL_WATCH_PROGRESS_NOTIFY_INTERVAL", "soon")]);
+        assert!(!options.is_set("watch-progress-notify-interval"));
+        assert_eq!(notices.len(), 1);
+    }
+
+    #[test]
+    fn what_etcd_deprecates_is_said_in_its_words() {
+        let (_, notices) = serve(&["--max-snapshots=10", "--v2-deprecation", "gone"], &[]);
+        let texts: Vec<&str> = DEPRECATED.iter().map(|(_, text)| *text).collect();
+        let said = notices.iter().filter_map(|notice| match notice {
+            Notice::Adjusted(text) => Some(text.as_str()),
+            _ => None,
+        });
+        assert_eq!(said.collect::<Vec<_>>(), texts);
+    }
+
+    #[test]
+    fn gates() {
+        let alone_and_ignored = |text| {
+            let notices = serve(&["--feature-gates", text], &[]).1;
+            let count = |notice: &Notice| match notice {
+                Notice::Ignored(names) => names.len(),
+                other => panic!("{other:?}"),
+            };
+            notices.iter().map(count).sum::<usize>()
+        };
+        assert_eq!(alone_and_ignored("AllAlpha=true"), 2);
+        assert_eq!(alone_and_ignored("AllAlpha=true,LeaseCheckpoint=true,SetMemberLocalAddr=false"), 1);
+        assert_eq!(alone_and_ignored("AllBeta=false"), 2);
+        assert_eq!(
+            refused(&["--feature-gates=LeaseCheckpointPersist=true"], &[]),
+            "enabling feature gate LeaseCheckpointPersist requires enabling feature gate LeaseCheckpoint"
+        );
+    }
+
+    #[test]
+    fn older_spellings() {
+        let (options, notices) = serve(&["--experimental-watch-progress-notify-interval", "5s"], &[]);
+        assert_eq!(options.nanoseconds("watch-progress-notify-interval"), 5_000_000_000);
+        assert_eq!(notices, []);
+        let both =
+            ["--experimental-watch-progress-notify-interval=5s", "--watch-progress-notify-interval=7s"];
+        let (options, notices) = serve(&both, &[]);
+        assert_eq!(options.nanoseconds("watch-progress-notify-interval"), 7_000_000_000);
+        assert_eq!(
+            notices,
+            [Notice::Shadowed(
+                "experimental-watch-progress-notify-interval",
+                "watch-progress-notify-interval"
+            )]
+        );
+    }
+
+    /// An empty list means the default, but the flag counts as set.
+    #[test]
+    fn empty_lists() {
+        let (options, _) = serve(&["--listen-client-urls", ""], &[]);
+        assert!(options.is_set("listen-client-urls"));
+        assert_eq!(options.urls("listen-client-urls")[0].as_str(), "http://localhost:2379");
+    }
+}

@@ -1,0 +1,183 @@
+//! The settings of connections and requests.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use super::access;
+use super::error::Findings;
+use super::options::{Notice, Options};
+use etchd_clients::front::{self, Access};
+use etchd_clients::watch::HubConfig;
+use etchd_protocol::session::PingPolicy;
+use etchd_sequencer::node::AccessLogSettings;
+use etchd_state::usage::ClientLimits;
+use etchd_stdx::limits::http2::HTTP_BODY_BYTES_MAX;
+use etchd_stdx::limits::request::{ENVELOPE_BYTES, REQUEST_BYTES_MAX};
+
+/// etcd warns about a higher limit, because a request of this size delays all others.
+const REQUEST_BYTES_ADVISED_MAX: u64 = 10 * 1024 * 1024;
+/// The defaults of gRPC, which apply if a flag is zero.
+const GRPC_PING_INTERVAL_MIN: Duration = Duration::from_secs(300);
+const GRPC_PING_AFTER: Duration = Duration::from_secs(7200);
+const GRPC_PING_TIMEOUT: Duration = Duration::from_secs(20);
+const PROGRESS_INTERVAL_MIN: Duration = Duration::from_millis(100);
+const SLOW_REQUEST_DEFAULT: Duration = Duration::from_millis(300);
+const PROGRESS_INTERVAL_DEFAULT: Duration = Duration::from_secs(600);
+
+/// What the shards need to know about connections and requests.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Requests {
+    /// The limits of requests.
+    pub limits: Limits,
+    /// The settings for pings between server and clients.
+    pub keepalive: Keepalive,
+    /// Whether the JSON gateway is served (`--enable-grpc-gateway`).
+    pub has_gateway: bool,
+    /// Which requests over HTTP are served (`--cors` and `--host-whitelist`).
+    pub access: Arc<Access>,
+    /// Whether the metrics contain the times of requests (`--metrics=extensive`).
+    pub extensive_metrics: bool,
+    /// Requests that take longer are logged (`--warning-unary-request-duration`).
+    pub slow_request: Duration,
+    /// The interval of progress notifications (`--watch-progress-notify-interval`), at least 100 ms.
+    pub progress_notify_interval: Duration,
+    /// Whether revokes of leases are accepted with a longer backlog (the feature gate `PriorityRequest`).
+    pub has_priorities: bool,
+    /// The limits for each client (`--client-max-requests-per-second` and the like).
+    pub client_limits: ClientLimits,
+    /// The part of each core that a greedy client gets while it is paced (`--greedy-client-percent`).
+    pub greedy_percent: Option<u64>,
+    /// What the access log has (`--access-log-sample` and `--access-log-keys`).
+    pub access_log: AccessLogSettings,
+}
+
+/// The limits of requests that the operator can set.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Limits {
+    /// The most operations of a transaction (`--max-txn-ops`).
+    pub txn_ops_max: usize,
+    /// The most bytes of a request (`--max-request-bytes`).
+    pub request_bytes_max: usize,
+    /// The most streams of a connection (`--max-concurrent-streams`).
+    pub concurrent_streams_max: u32,
+}
+
+/// The settings for pings between server and clients. As in etcd, gRPC's defaults apply if a flag is zero or
+/// less.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Keepalive {
+    /// Clients that ping more often are disconnected.
+    pub client_ping_interval_min: Duration,
+    /// The server pings after this time without traffic.
+    pub ping_after: Duration,
+    /// The time that a client has to answer a ping.
+    pub ping_timeout: Duration,
+}
+
+impl Requests {
+    /// Reads the flags.
+    pub(super) fn new(options: &Options, found: &mut Findings) -> Requests {
+        let request_bytes = options.uint("max-request-bytes");
+        if request_bytes > REQUEST_BYTES_ADVISED_MAX {
+            found.notices.push(Notice::Adjusted(format!(
+                "exceeded recommended request limit: --max-request-bytes={request_bytes} is above \
+                 {REQUEST_BYTES_ADVISED_MAX}"
+            )));
+        }
+        if let percent @ 101.. = options.uint("greedy-client-percent") {
+            found.refuse(format!("--greedy-client-percent must be at most 100 (set to {percent})"));
+        }
+        let limit = |flag: &str| Some(options.uint(flag)).filter(|most| *most > 0);
+        Requests {
+            limits: Limits {
+                txn_ops_max: saturate(options.uint("max-txn-ops")),
+                request_bytes_max: saturate(request_bytes).min(REQUEST_BYTES_MAX),
+                concurrent_streams_max: access::concurrent_streams_max(options, &mut found.notices),
+            },
+            keepalive: keepalive(options),
+            has_gateway: options.bool("enable-grpc-gateway"),
+            access: Arc::new(access::access(options)),
+            extensive_metrics: options.text("metrics") == "extensive",
+            // As in etcd, zero stands for the default here.
+            slow_request: options.positive("warning-unary-request-duration").unwrap_or(SLOW_REQUEST_DEFAULT),
+            progress_notify_interval: progress_interval(options, &mut found.notices),
+            has_priorities: options.gate("PriorityRequest"),
+            client_limits: ClientLimits {
+                requests_per_second: limit("client-max-requests-per-second"),
+                watches: limit("client-max-watches"),
+                bytes: limit("client-max-bytes"),
+            },
+            greedy_percent: limit("greedy-client-percent"),
+            access_log: AccessLogSettings {
+                one_in: options.uint("access-log-sample"),
+                has_whole_keys: options.text("access-log-keys") == AccessLogSettings::KEYS[1],
+            },
+        }
+    }
+
+    /// Puts these settings into the configuration of a shard.
+    pub fn front(&self, standard: front::Config) -> front::Config {
+        let Requests {
+            limits,
+            keepalive,
+            has_gateway,
+            ref access,
+            extensive_metrics,
+            progress_notify_interval,
+            has_priorities,
+            // These are in `Config::settings`.
+            slow_request: _,
+            client_limits: _,
+            greedy_percent: _,
+            access_log: _,
+        } = *self;
+        let mut session = standard.session;
+        session.message_bytes_max = limits.request_bytes_max + ENVELOPE_BYTES;
+        session.http_body_bytes_max = HTTP_BODY_BYTES_MAX.max(2 * session.message_bytes_max);
+        session.h2.concurrent_streams_max = limits.concurrent_streams_max;
+        let interval_min = keepalive.client_ping_interval_min;
+        session.h2.ping_policy = Some(PingPolicy { interval_min });
+        session.h2.keepalive_idle = keepalive.ping_after;
+        session.h2.keepalive_timeout = keepalive.ping_timeout;
+        front::Config {
+            session,
+            has_gateway,
+            access: Arc::clone(access),
+            txn_ops_max: limits.txn_ops_max,
+            request_bytes_max: limits.request_bytes_max,
+            is_timed: extensive_metrics,
+            has_priorities,
+            hub: HubConfig::new(standard.hub.seed, limits.request_bytes_max, progress_notify_interval),
+            ..standard
+        }
+    }
+}
+
+fn keepalive(options: &Options) -> Keepalive {
+    let pings = options.positive("grpc-keepalive-interval").zip(options.positive("grpc-keepalive-timeout"));
+    let (ping_after, ping_timeout) = pings.unwrap_or((GRPC_PING_AFTER, GRPC_PING_TIMEOUT));
+    Keepalive {
+        client_ping_interval_min: options
+            .positive("grpc-keepalive-min-time")
+            .unwrap_or(GRPC_PING_INTERVAL_MIN),
+        ping_after,
+        ping_timeout,
+    }
+}
+
+fn progress_interval(options: &Options, notices: &mut Vec<Notice>) -> Duration {
+    match options.positive("watch-progress-notify-interval") {
+        None => PROGRESS_INTERVAL_DEFAULT,
+        Some(interval) if interval < PROGRESS_INTERVAL_MIN => {
+            notices.push(Notice::Adjusted(
+                "adjusting watch progress notify interval to minimum period, 100ms".to_owned(),
+            ));
+            PROGRESS_INTERVAL_MIN
+        }
+        Some(interval) => interval,
+    }
+}
+
+pub(super) fn saturate(number: u64) -> usize {
+    usize::try_from(number).unwrap_or(usize::MAX)
+}

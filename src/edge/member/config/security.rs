@@ -1,0 +1,211 @@
+//! The flags for TLS, with etcd's rules.
+
+use std::path::{Path, PathBuf};
+
+use super::ConfigError;
+use super::options::{Notice, Options};
+use etchd_consensus::cluster::urls::{Scheme, Url};
+use etchd_platform::tls::{self, Settings, Version};
+
+/// The settings for TLS on one kind of listener.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Tls {
+    /// The files, and the limits of versions and ciphers.
+    pub settings: Settings,
+    /// If this is set, the certificate has to be generated when it does not exist.
+    pub generated: Option<Generated>,
+}
+
+/// The contents of a generated certificate.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Generated {
+    /// The hosts that the certificate is valid for.
+    pub hosts: Vec<String>,
+    /// The years that the certificate is valid (`--self-signed-cert-validity`).
+    pub years: u64,
+}
+
+/// The settings for TLS with clients and with other members.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Security {
+    /// The settings for clients, or `None` without a certificate.
+    pub clients: Option<Tls>,
+    /// The settings for other members, or `None` without a certificate.
+    pub peers: Option<Tls>,
+}
+
+/// The names of the flags for one kind of listener.
+struct Names {
+    /// The beginning of the other flags' names.
+    prefix: &'static str,
+    revoked: &'static str,
+    allowed_hosts: &'static str,
+    allowed_names: &'static str,
+    /// The folder for generated certificates, below the data directory.
+    fixtures: &'static str,
+}
+
+const CLIENTS: Names = Names {
+    prefix: "",
+    revoked: "client-crl-file",
+    allowed_hosts: "client-cert-allowed-hostname",
+    allowed_names: "client-cert-allowed-cn",
+    fixtures: "fixtures/client",
+};
+
+const PEERS: Names = Names {
+    prefix: "peer-",
+    revoked: "peer-crl-file",
+    allowed_hosts: "peer-cert-allowed-hostname",
+    allowed_names: "peer-cert-allowed-cn",
+    fixtures: "fixtures/peer",
+};
+
+impl Security {
+    /// Reads the flags.
+    ///
+    /// # Errors
+    /// Returns the first error, with etcd's text.
+    pub fn new(
+        options: &Options,
+        data_dir: &Path,
+        notices: &mut Vec<Notice>,
+    ) -> Result<Security, ConfigError> {
+        let version_min = version(options, "tls-min-version")?.unwrap_or(Version::Tls12);
+        let version_max = version(options, "tls-max-version")?;
+        if version_max.is_some_and(|max| version_min > max) {
+            return Err(ConfigError(format!(
+                "min version ({}) is greater than max version ({})",
+                options.text("tls-min-version"),
+                options.text("tls-max-version")
+            )));
+        }
+        let suites = list(options, "cipher-suites");
+        if version_min == Version::Tls13 && !suites.is_empty() {
+            return Err(ConfigError(
+                "cipher suites cannot be configured when only TLS1.3 is enabled".to_owned(),
+            ));
+        }
+        let missing = tls::missing_suites(&suites).map_err(|text| {
+            ConfigError(format!("{text} (expected names such as TLS_ECDHE_RSA_WITH_AES_128_GCM_SHA256)"))
+        })?;
+        if !missing.is_empty() {
+            notices.push(Notice::Adjusted(format!(
+                "--cipher-suites: these are no longer safe and not offered: {}",
+                missing.join(", ")
+            )));
+        }
+        let common = |settings| Settings {
+            suites: suites.clone(),
+            version_min,
+            version_max: version_max.unwrap_or(Version::Tls13),
+            ..settings
+        };
+        let clients = [options.urls("listen-client-urls"), options.urls("listen-client-http-urls")].concat();
+        let peers = options.urls("listen-peer-urls");
+        Ok(Security {
+            clients: CLIENTS.read(options, data_dir, &clients, notices, common)?,
+            peers: PEERS.read(options, data_dir, &peers, notices, common)?,
+        })
+    }
+}
+
+impl Names {
+    fn read(
+        &self,
+        options: &Options,
+        data_dir: &Path,
+        urls: &[Url],
+        notices: &mut Vec<Notice>,
+        common: impl Fn(Settings) -> Settings,
+    ) -> Result<Option<Tls>, ConfigError> {
+        let kind = if self.prefix.is_empty() { "client" } else { "peer" };
+        let name = |flag: &str| format!("{}{flag}", self.prefix);
+        let file = |flag: &str| options.text(&name(flag));
+        let path = |flag: &str| Some(file(flag)).filter(|text| !text.is_empty()).map(PathBuf::from);
+        let (certificate, key) = (file("cert-file"), file("key-file"));
+        let is_empty = certificate.is_empty() && key.is_empty();
+        if options.bool(&name("auto-tls")) {
+            if is_empty {
+                // As in etcd, no other setting is used in this case.
+                return self.generated(options, data_dir, urls, common).map(Some);
+            }
+            notices.push(Notice::Adjusted(format!("ignoring {kind} auto TLS since certs given")));
+        }
+        if is_empty {
+            return Ok(None);
+        }
+        let allowed_names = list(options, self.allowed_names);
+        let allowed_hosts = list(options, self.allowed_hosts);
+        if !allowed_names.is_empty() && !allowed_hosts.is_empty() {
+            return Err(ConfigError(format!(
+                "AllowedCNs and AllowedHostnames are mutually exclusive (cns={}, hostnames={})",
+                tls::quoted(&allowed_names),
+                tls::quoted(&allowed_hosts)
+            )));
+        }
+        let settings = Settings {
+            authorities: path("trusted-ca-file"),
+            names_clients: options.bool(&name("client-cert-auth")),
+            revoked: Some(options.text(self.revoked)).filter(|text| !text.is_empty()).map(PathBuf::from),
+            allowed_names,
+            allowed_hosts,
+            checks_address: !self.prefix.is_empty() && !options.bool("peer-skip-client-san-verification"),
+            outgoing: [file("client-cert-file"), file("client-key-file")].map(PathBuf::from),
+            ..common(Settings::new(certificate.into(), key.into()))
+        };
+        let ignored = |url: &Url, what: &str| {
+            Notice::Adjusted(format!("scheme is {} {what} ({kind}-url {})", url.scheme.name(), url.as_str()))
+        };
+        for url in urls.iter().filter(|url| !url.scheme.is_secure()) {
+            notices.push(ignored(url, "while key and cert files are present; ignoring key and cert files"));
+            if settings.names_clients {
+                notices.push(ignored(
+                    url,
+                    "while client cert auth is enabled; ignoring client cert auth for this URL",
+                ));
+            }
+        }
+        Ok(Some(Tls { settings, generated: None }))
+    }
+
+    fn generated(
+        &self,
+        options: &Options,
+        data_dir: &Path,
+        urls: &[Url],
+        common: impl Fn(Settings) -> Settings,
+    ) -> Result<Tls, ConfigError> {
+        let years = options.uint("self-signed-cert-validity");
+        if years == 0 {
+            let text = "selfSignedCertValidity is invalid,it should be greater than 0";
+            return Err(ConfigError(text.to_owned()));
+        }
+        let host = |url: &Url| url.host_port().map_or(String::new(), |(host, _)| host.to_owned());
+        let hosts = urls.iter().map(host).collect();
+        let folder = data_dir.join(self.fixtures);
+        let settings = common(Settings::new(folder.join("cert.pem"), folder.join("key.pem")));
+        Ok(Tls { settings, generated: Some(Generated { hosts, years }) })
+    }
+}
+
+/// Whether a URL needs TLS.
+pub fn spoken(scheme: Scheme) -> tls::Security {
+    if scheme.is_secure() { tls::Security::Tls } else { tls::Security::Plain }
+}
+
+fn version(options: &Options, flag: &str) -> Result<Option<Version>, ConfigError> {
+    match options.text(flag).as_str() {
+        "" => Ok(None),
+        "TLS1.2" => Ok(Some(Version::Tls12)),
+        "TLS1.3" => Ok(Some(Version::Tls13)),
+        other => {
+            Err(ConfigError(format!("unexpected TLS version {other:?} (must be one of: TLS1.2, TLS1.3)")))
+        }
+    }
+}
+
+fn list(options: &Options, flag: &str) -> Vec<String> {
+    let text = options.text(flag);
+    text.split(',').map(str::trim).filter(|item| !item.is_empty()).map(str::to_owned).collect()
+}

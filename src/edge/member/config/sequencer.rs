@@ -1,0 +1,249 @@
+//! The settings of elections, of changes of members, and of the data that all members have.
+
+use std::time::Duration;
+
+use super::ConfigError;
+use super::error::Findings;
+use super::options::{Notice, Options};
+use super::values::parse_duration;
+use etchd_consensus::raft;
+use etchd_sequencer::node::{self, AutoCompaction, ClusterPolicy, CorruptionChecks};
+use etchd_state::lease::CHECKPOINT_INTERVAL;
+use etchd_stdx::limits::mvcc::{QUOTA_BYTES_ADVISED_MAX, QUOTA_BYTES_DEFAULT};
+use etchd_stdx::limits::raft::CATCH_UP_ENTRIES;
+
+/// The longest election timeout, so that a split vote does not last for minutes.
+const ELECTION_MS_MAX: u64 = 50_000;
+
+/// The settings of the sequencer.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Sequencer {
+    /// The interval of heartbeats (`--heartbeat-interval`), which is above zero.
+    pub heartbeat: Duration,
+    /// The election timeout (`--election-timeout`): at least five heartbeats, and at most 50 s.
+    pub election: Duration,
+    /// Whether a member asks the others before it starts an election (`--pre-vote`).
+    pub pre_vote: bool,
+    /// The shortest TTL of a lease in seconds: one and a half election timeouts, rounded up.
+    pub lease_ttl_seconds_min: i64,
+    /// The value of `--snapshot-count`.
+    pub snapshot_count: u64,
+    /// The value of `--snapshot-count` if it is not 0 and was given: a checkpoint is made after this many entries even if
+    /// the log has hardly grown.
+    pub checkpoint_entries: Option<u64>,
+    /// The value of `--snapshot-catchup-entries`. As in etcd, 0 stands for the default.
+    pub snapshot_catchup_entries: u64,
+    /// Whether the remaining times of leases are replicated (the feature gate `LeaseCheckpoint`).
+    pub keeps_lease_times: bool,
+    /// Whether the cluster's version stays when all members are newer (`--keep-cluster-version`).
+    pub keeps_version: bool,
+    /// Whether a member that joins as a learner asks for its vote (`--auto-promote`).
+    pub auto_promote: bool,
+    /// Whether changes of members that would lose the quorum are refused (`--strict-reconfig-check`).
+    pub strict_reconfig_check: bool,
+    /// The most learners at a time (`--max-learners`).
+    pub learners_max: usize,
+    /// The quota in bytes (`--quota-backend-bytes`). With `None`, there is no limit.
+    pub quota_bytes: Option<u64>,
+    /// The settings `--auto-compaction-mode` and `--auto-compaction-retention`.
+    pub auto_compaction: AutoCompaction,
+    /// The settings `--corrupt-check-time` and `--compact-hash-check-time`, with their feature gates.
+    pub corruption_checks: CorruptionChecks,
+    /// Entries whose application takes longer are logged (`--warning-apply-duration`).
+    pub slow_apply: Duration,
+}
+
+impl Sequencer {
+    /// Reads the flags.
+    pub(super) fn new(options: &Options, found: &mut Findings) -> Sequencer {
+        let (heartbeat_ms, election_ms) = timing(options, found);
+        let auto_compaction = found.accept(auto_compaction(options)).unwrap_or(AutoCompaction::Off);
+        Sequencer {
+            heartbeat: Duration::from_millis(heartbeat_ms),
+            election: Duration::from_millis(election_ms),
+            pre_vote: options.bool("pre-vote"),
+            lease_ttl_seconds_min: lease_ttl_seconds_min(heartbeat_ms, election_ms),
+            snapshot_count: options.uint("snapshot-count"),
+            checkpoint_entries: Some(options.uint("snapshot-count"))
+                .filter(|count| *count > 0 && options.is_set("snapshot-count")),
+            snapshot_catchup_entries: match options.uint("snapshot-catchup-entries") {
+                0 => CATCH_UP_ENTRIES,
+                entries => entries,
+            },
+            keeps_lease_times: options.is_on("LeaseCheckpoint", "experimental-enable-lease-checkpoint"),
+            keeps_version: options.bool("keep-cluster-version"),
+            auto_promote: options.bool("auto-promote") && options.text("initial-cluster-state") == "existing",
+            strict_reconfig_check: options.bool("strict-reconfig-check"),
+            learners_max: usize::try_from(options.int("max-learners")).unwrap_or_default(),
+            quota_bytes: quota(options, &mut found.notices),
+            auto_compaction,
+            corruption_checks: corruption_checks(options, found),
+            slow_apply: options.positive("warning-apply-duration").unwrap_or_default(),
+        }
+    }
+
+    /// Puts these settings into the configuration of Raft.
+    pub fn raft(&self, standard: raft::Config) -> raft::Config {
+        let ticks = self.election.as_millis() / self.heartbeat.as_millis().max(1);
+        raft::Config {
+            election_ticks: u32::try_from(ticks).unwrap_or(10),
+            pre_vote: self.pre_vote,
+            catch_up_entries: self.snapshot_catchup_entries,
+            ..standard
+        }
+    }
+
+    /// Puts these settings into the configuration of the node.
+    pub fn node(&self, standard: node::Config) -> node::Config {
+        let Sequencer {
+            heartbeat,
+            election,
+            lease_ttl_seconds_min,
+            checkpoint_entries,
+            // These are in `Config::settings`.
+            quota_bytes: _,
+            auto_compaction: _,
+            slow_apply: _,
+            // These are for Raft, for the policy and for the log.
+            snapshot_count: _,
+            snapshot_catchup_entries: _,
+            pre_vote: _,
+            keeps_lease_times: _,
+            keeps_version: _,
+            auto_promote: _,
+            strict_reconfig_check: _,
+            learners_max: _,
+            corruption_checks: _,
+        } = *self;
+        node::Config {
+            election_timeout: election,
+            heartbeat,
+            ttl_seconds_min: lease_ttl_seconds_min,
+            checkpoint_entries: checkpoint_entries.unwrap_or(u64::MAX),
+            ..standard
+        }
+    }
+
+    /// The rules for the cluster. `has_data` is false for a new member, which has no data to compare.
+    /// `leaves_others` is true if the member goes on without the others that it had.
+    pub fn policy(&self, has_data: bool, leaves_others: bool) -> ClusterPolicy {
+        let at_start = self.corruption_checks.at_start && has_data;
+        ClusterPolicy {
+            learners_max: self.learners_max,
+            is_strict: self.strict_reconfig_check,
+            corruption_checks: CorruptionChecks { at_start, ..self.corruption_checks },
+            asks_for_vote: self.auto_promote,
+            notes_lease_times: self.keeps_lease_times.then_some(CHECKPOINT_INTERVAL),
+            keeps_version: self.keeps_version,
+            leaves_others,
+        }
+    }
+}
+
+/// The heartbeat interval and the election timeout in milliseconds.
+fn timing(options: &Options, found: &mut Findings) -> (u64, u64) {
+    let heartbeat = options.uint("heartbeat-interval");
+    let election = options.uint("election-timeout");
+    if heartbeat == 0 {
+        found.refuse("--heartbeat-interval must be >0 (set to 0ms)");
+    }
+    if election == 0 {
+        found.refuse("--election-timeout must be >0 (set to 0ms)");
+    } else if heartbeat.saturating_mul(5) > election {
+        found.refuse(format!(
+            "--election-timeout[{election}ms] should be at least as 5 times as --heartbeat-interval[{heartbeat}ms]"
+        ));
+    }
+    if election > ELECTION_MS_MAX {
+        found.refuse(format!(
+            "--election-timeout[{election}ms] is too long, and should be set less than {ELECTION_MS_MAX}ms"
+        ));
+    }
+    (heartbeat, election)
+}
+
+/// The shortest TTL of a lease in seconds. As in etcd, it is counted in whole heartbeats: 3 × ticks / 2,
+/// rounded down, and then rounded up to seconds.
+fn lease_ttl_seconds_min(heartbeat_ms: u64, election_ms: u64) -> i64 {
+    let ticks = election_ms / heartbeat_ms.max(1);
+    let milliseconds = 3 * ticks / 2 * heartbeat_ms;
+    i64::try_from(milliseconds.div_ceil(1000)).unwrap_or(i64::MAX)
+}
+
+/// The quota in bytes. A flag of zero stands for the default, and a negative one for no limit.
+fn quota(options: &Options, notices: &mut Vec<Notice>) -> Option<u64> {
+    let quota = match u64::try_from(options.int("quota-backend-bytes")).ok()? {
+        0 => QUOTA_BYTES_DEFAULT,
+        bytes => bytes,
+    };
+    if quota > QUOTA_BYTES_ADVISED_MAX {
+        notices.push(Notice::Adjusted(format!(
+            "quota exceeds the maximum value: --quota-backend-bytes={quota} is above {QUOTA_BYTES_ADVISED_MAX}"
+        )));
+    }
+    Some(quota)
+}
+
+/// Interprets `--auto-compaction-retention`. An integer is a number of hours or revisions, and anything else
+/// is a duration.
+fn auto_compaction(options: &Options) -> Result<AutoCompaction, ConfigError> {
+    let mode = options.text("auto-compaction-mode");
+    let by_revisions = match mode.as_str() {
+        "periodic" => false,
+        "revision" => true,
+        "" => {
+            return Err(ConfigError(
+                "undefined auto-compaction-mode (expected periodic or revision)".to_owned(),
+            ));
+        }
+        _ => {
+            return Err(ConfigError(format!(
+                "unknown auto-compaction-mode {mode:?} (expected periodic or revision)"
+            )));
+        }
+    };
+    let text = options.text("auto-compaction-retention");
+    let text = if text.is_empty() { "0" } else { &text };
+    // Go's Atoi accepts a sign.
+    let number = text.strip_prefix('+').unwrap_or(text).parse::<i64>().ok().filter(|number| *number >= 0);
+    let retention = match number {
+        Some(number) if by_revisions => number,
+        Some(hours) => hours.saturating_mul(3_600_000_000_000),
+        None => go_duration(text)?,
+    };
+    Ok(match u64::try_from(retention) {
+        Err(_) => {
+            return Err(ConfigError(format!("--auto-compaction-retention must be >=0 (set to {text})")));
+        }
+        Ok(0) => AutoCompaction::Off,
+        // etcd also interprets a duration as one revision for each nanosecond.
+        Ok(_) if by_revisions => AutoCompaction::Revisions(retention),
+        Ok(nanoseconds) => AutoCompaction::Periodic(Duration::from_nanos(nanoseconds)),
+    })
+}
+
+/// The nanoseconds of a duration. The error has Go's text.
+fn go_duration(text: &str) -> Result<i64, ConfigError> {
+    parse_duration(text).map_err(|_| {
+        let digits = text.trim_start_matches(['-', '+']);
+        let is_number = !digits.is_empty() && digits.bytes().all(|byte| byte.is_ascii_digit());
+        let what = if is_number { "missing unit in duration" } else { "invalid duration" };
+        let expected = "a duration such as 30m or 8h, or a number of hours or of revisions";
+        ConfigError(format!("error parsing CompactionRetention: time: {what} {text:?} (expected {expected})"))
+    })
+}
+
+fn corruption_checks(options: &Options, found: &mut Findings) -> CorruptionChecks {
+    let interval = options.positive("compact-hash-check-time");
+    if interval.is_none() {
+        let nanoseconds = options.nanoseconds("compact-hash-check-time");
+        let shown = if nanoseconds == 0 { "0s".to_owned() } else { format!("{nanoseconds}ns") };
+        found.refuse(format!("--compact-hash-check-time must be >0 (set to {shown})"));
+    }
+    CorruptionChecks {
+        at_start: options.is_on("InitialCorruptCheck", "experimental-initial-corrupt-check"),
+        present: options.positive("corrupt-check-time"),
+        compactions: interval
+            .filter(|_| options.is_on("CompactHashCheck", "experimental-compact-hash-check-enabled")),
+    }
+}

@@ -1,0 +1,75 @@
+//! The settings in effect, for the answer to `--check`.
+
+use std::time::Duration;
+
+use serde_json::{Map, Value as Json};
+
+use super::Config;
+use super::flags::{Class, FLAGS, Group};
+use super::options::Options;
+use etchd_clients::front::Allowed;
+use etchd_platform::log::LogLevel;
+use etchd_sequencer::node::AutoCompaction;
+
+/// Flags that are no settings of the server, or that nobody else should see.
+const LEFT_OUT: [&str; 5] = ["check", "config-file", "discovery-password", "version", "write-out"];
+
+impl Config {
+    /// The value of each flag that is in effect, by the flag's name. Durations are numbers of nanoseconds, and lists
+    /// are joined with commas.
+    pub fn in_effect(&self, options: &Options) -> Map<String, Json> {
+        let is_current = |group| !matches!(group, Group::Deprecated);
+        let flags = FLAGS.iter().filter(|flag| is_current(flag.group) && !LEFT_OUT.contains(&flag.name));
+        let mut all: Map<String, Json> =
+            flags.map(|flag| (flag.name.to_owned(), options.shown(flag.name))).collect();
+        let nanoseconds = |duration: Duration| u64::try_from(duration.as_nanos()).unwrap_or(u64::MAX).into();
+        let retention = match self.sequencer.auto_compaction {
+            AutoCompaction::Off => 0.into(),
+            AutoCompaction::Periodic(duration) => nanoseconds(duration),
+            AutoCompaction::Revisions(count) => count.into(),
+        };
+        let level = match self.log.level {
+            LogLevel::Debug => "debug",
+            LogLevel::Info => "info",
+            LogLevel::Warn => "warn",
+            LogLevel::Error => "error",
+            LogLevel::Fatal => "fatal",
+        };
+        let origins = match &self.requests.access.origins {
+            Allowed::All => "*".to_owned(),
+            Allowed::These(origins) => origins.iter().cloned().collect::<Vec<_>>().join(","),
+        };
+        let user = options.text("discovery-user");
+        // These are not always as they were given.
+        let derived: [(&str, Json); 12] = [
+            ("advertise-client-urls", self.addresses.advertise_client_urls.join(",").into()),
+            ("auto-compaction-retention", retention),
+            ("cors", origins.into()),
+            ("data-dir", self.storage.data_dir.display().to_string().into()),
+            ("discovery-user", user.split(':').next().unwrap_or_default().into()),
+            ("initial-advertise-peer-urls", self.addresses.advertise_peer_urls.join(",").into()),
+            ("log-level", level.into()),
+            ("raft-read-timeout", nanoseconds(self.cluster.timeouts.read)),
+            ("raft-write-timeout", nanoseconds(self.cluster.timeouts.write)),
+            ("shards", self.threads.shards.into()),
+            ("warning-unary-request-duration", nanoseconds(self.requests.slow_request)),
+            ("watch-progress-notify-interval", nanoseconds(self.requests.progress_notify_interval)),
+        ];
+        all.extend(derived.map(|(name, value)| (name.to_owned(), value)));
+        all
+    }
+}
+
+/// The flags that were given, as a command line. Passwords are left out.
+pub fn given(options: &Options) -> String {
+    let is_shown = |name: &str| options.is_set(name) && !LEFT_OUT.contains(&name);
+    let flags = FLAGS.iter().filter(|flag| is_shown(flag.name) && !matches!(flag.class, Class::Alias(_)));
+    let texts = flags.map(|flag| match options.shown(flag.name) {
+        Json::String(text) if flag.name == "discovery-user" => {
+            format!("--{}={}", flag.name, text.split(':').next().unwrap_or_default())
+        }
+        Json::String(text) => format!("--{}={text}", flag.name),
+        other => format!("--{}={other}", flag.name),
+    });
+    texts.collect::<Vec<_>>().join(" ")
+}

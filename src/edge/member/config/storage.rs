@@ -1,0 +1,46 @@
+//! Where the data is, and how it is written.
+
+use std::path::PathBuf;
+
+use super::options::Options;
+use etchd_platform::disk::{DiskOptions, Syncs, separate_log};
+
+/// The settings of the files.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Storage {
+    /// The data directory (`--data-dir`), by default `<name>.etcd`.
+    pub data_dir: PathBuf,
+    /// The directory of the log. With `None`, the log is in the data directory.
+    pub wal_dir: Option<PathBuf>,
+    /// The value of `--wal-dir`, where an etcd with the same flags has its log.
+    pub wal_dir_of_etcd: Option<PathBuf>,
+    /// Whether the disk is not synced (`--unsafe-no-fsync`).
+    pub no_fsync: bool,
+    /// Whether the log is also written in etcd's format (`--mirror-wal`).
+    pub mirror_wal: bool,
+}
+
+impl Storage {
+    /// Reads the flags.
+    pub(super) fn new(options: &Options) -> Storage {
+        let data_dir = match options.text("data-dir") {
+            text if text.is_empty() => PathBuf::from(format!("{}.etcd", options.text("name"))),
+            text => PathBuf::from(text),
+        };
+        let wal_dir_of_etcd =
+            Some(options.text("wal-dir")).filter(|text| !text.is_empty()).map(PathBuf::from);
+        Storage {
+            wal_dir: separate_log(&data_dir, wal_dir_of_etcd.as_deref()),
+            wal_dir_of_etcd,
+            data_dir,
+            no_fsync: options.bool("unsafe-no-fsync"),
+            mirror_wal: options.bool("mirror-wal"),
+        }
+    }
+
+    /// The configuration of the data directory.
+    pub fn disk(&self) -> DiskOptions {
+        let syncs = if self.no_fsync { Syncs::Off } else { Syncs::On };
+        DiskOptions { data_dir: self.data_dir.clone(), wal_dir: self.wal_dir.clone(), syncs }
+    }
+}

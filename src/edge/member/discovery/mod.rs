@@ -1,0 +1,86 @@
+//! Finds the first members of a cluster whose flags do not name them. A start waits for the result before it
+//! serves anybody.
+//!
+//! Owns: the connections that this needs.
+//! Always true: every wait for an answer has a time limit, and a server that waits for other members says so
+//! in the log.
+//! Not here: the meaning of answers (`pure/consensus/cluster`), their formats (`pure/protocol/wire`), and the
+//! members themselves.
+
+mod names;
+mod service;
+
+use std::net::{SocketAddr, ToSocketAddrs};
+
+use crate::config;
+use crate::config::Bootstrap;
+use crate::config::discovery::{Discovery, Source};
+use crate::start::StartError;
+use etchd_consensus::cluster::records::{self, SERVICES, record_name};
+use etchd_consensus::cluster::urls::{self, Url};
+
+/// Finds the members.
+///
+/// # Errors
+/// No members are known, or this one is not among them.
+pub fn find(discovery: &Discovery) -> Result<Bootstrap, StartError> {
+    let Discovery { source, own } = discovery;
+    let members = match source {
+        Source::Service(service) => service::join(service, own)?,
+        Source::Records { domain, suffix } => by_records(own, domain, suffix).map_err(|reason| {
+            let [secure, plain] = SERVICES.map(|(_, service)| record_name(service, suffix, domain));
+            StartError::Other {
+                what: format!("error setting up initial cluster: {reason}"),
+                advice: format!(
+                    "give {secure} or {plain} a record for each member, with host and port of its --initial-advertise-peer-urls"
+                ),
+            }
+        })?,
+    };
+    own.with_members(&members, &config::first_address).map_err(StartError::Bootstrap)
+}
+
+/// Finds the members by SRV records. The result has the form of `--initial-cluster`.
+fn by_records(own: &Bootstrap, domain: &str, suffix: &str) -> Result<String, String> {
+    let member = own.own();
+    let own_urls = member.peer_urls.iter().map(|url| urls::parse(url)).collect::<Result<Vec<Url>, _>>();
+    let own_urls = own_urls.map_err(|error| error.to_string())?;
+    let (mut members, mut reasons) = (Vec::new(), Vec::new());
+    for (scheme, service) in SERVICES {
+        let name = record_name(service, suffix, domain);
+        let found = names::services(&name)
+            .and_then(|services| records::members(&member.name, &own_urls, scheme, &services, &address_of));
+        match found {
+            Ok(found) => {
+                for reason in found.passed_over {
+                    tracing::warn!(records = %name, %reason, "a record is passed over: no member comes of it");
+                    reasons.push(reason);
+                }
+                members.extend(found.members);
+            }
+            // Most clusters have records for only one of the services.
+            Err(reason) => {
+                tracing::info!(records = %name, %reason, "no members by these records");
+                reasons.push(format!("error querying DNS SRV records for {name}: {reason}"));
+            }
+        }
+    }
+    if members.is_empty() {
+        return Err(reasons.join("; "));
+    }
+    members.iter().for_each(|node| tracing::info!(%node, "got bootstrap from DNS for etcd-server"));
+    let is_own = |node: &String| node.split_once('=').is_some_and(|(name, _)| name == member.name);
+    if !members.iter().any(is_own) {
+        return Err(format!("cannot find local etcd member {:?} in SRV records", member.name));
+    }
+    Ok(members.join(","))
+}
+
+/// The address of a host. If it has several, the first IPv4 address is used, as in Go.
+fn address_of(host: &str, port: &str) -> Result<String, String> {
+    let no_host = || format!("lookup {host}: no such host");
+    let port = port.parse::<u16>().map_err(|_| format!("address {host}:{port}: invalid port"))?;
+    let addresses: Vec<SocketAddr> = (host, port).to_socket_addrs().map_err(|_| no_host())?.collect();
+    let first = addresses.iter().find(|address| address.is_ipv4()).or(addresses.first());
+    first.map(ToString::to_string).ok_or_else(no_host)
+}

@@ -1,0 +1,168 @@
+//! Finds the first members by a discovery service, a cluster of etcd or etchd in which the new members
+//! register themselves.
+
+use std::thread::sleep;
+use std::time::Duration;
+
+use crate::config::Bootstrap;
+use crate::config::discovery::Service;
+use crate::start::StartError;
+use etchd_consensus::cluster::registry::{self, RegistrationState, Registry, SizeError};
+use etchd_platform::grpc_client::{Connection, OpenError};
+use etchd_platform::tls;
+use etchd_stdx::limits::discovery::{PAUSE_DOUBLINGS_MAX, POLL_MILLISECONDS};
+
+const RANGE: &str = "/etcdserverpb.KV/Range";
+const PUT: &str = "/etcdserverpb.KV/Put";
+
+/// Registers this member and waits for the others. The result has the form of `--initial-cluster`. A service
+/// that cannot be reached is tried again without end, as in etcd.
+///
+/// # Errors
+/// The service has no place for this member, or refuses its login.
+pub(super) fn join(service: &Service, own: &Bootstrap) -> Result<String, StartError> {
+    let registry = Registry::new(&service.token, own.member_id);
+    let member = own.own();
+    let urls: Vec<String> = member.peer_urls.iter().map(|url| format!("{}={url}", member.name)).collect();
+    let mut client = DiscoveryClient::new(service)?;
+    let (mut has_come, mut known) = (false, None);
+    loop {
+        let size = client.ask(RANGE, &registry.ask_size(), |answer| registry::read_entries(answer).ok())?;
+        let size = registry::size(&size).map_err(|error| no_size(&registry, error))?;
+        let entries =
+            client.ask(RANGE, &registry.ask_members(), |answer| registry::read_entries(answer).ok())?;
+        let found = match registry.registration_state(entries, size) {
+            RegistrationState::Complete(members) => return Ok(members),
+            RegistrationState::Full => return Err(full()),
+            RegistrationState::Ambiguous(name) => {
+                let advice = "give each its own --name, and the cluster a new --discovery-token".to_owned();
+                return Err(refused(&format!("two members are called {name:?}"), advice));
+            }
+            RegistrationState::Waiting(found) => found,
+        };
+        if !has_come {
+            client.ask(PUT, &registry.register_request(&urls.join(",")), |_| Some(()))?;
+            has_come = true;
+            continue;
+        }
+        if known != Some(found) {
+            tracing::info!(
+                cluster_size = size,
+                found_peers = found,
+                "waiting for peers from discovery service"
+            );
+            known = Some(found);
+        }
+        sleep(Duration::from_millis(POLL_MILLISECONDS));
+    }
+}
+
+fn refused(why: &str, advice: String) -> StartError {
+    StartError::Other { what: format!("failed to join discovery cluster ({why})"), advice }
+}
+
+fn no_size(registry: &Registry, error: SizeError) -> StartError {
+    let why = match error {
+        SizeError::Missing => "discovery: size key not found",
+        SizeError::Bad => "discovery: size key is bad",
+    };
+    let advice = format!("write there how many members there will be: etcdctl put {} 3", registry.size_key());
+    refused(why, advice)
+}
+
+fn full() -> StartError {
+    refused(
+        "discovery: cluster is full",
+        "do not reuse a --discovery-token: each new cluster needs its own; members that come later are added with `etcdctl \
+         member add`"
+            .to_owned(),
+    )
+}
+
+/// Why there is no answer.
+enum RequestError {
+    /// A later attempt may succeed.
+    Transient(String),
+    /// Later attempts would fail, too.
+    Permanent(StartError),
+}
+
+/// Sends requests to the service, through any endpoint that answers.
+struct DiscoveryClient<'a> {
+    service: &'a Service,
+    tls: tls::Client,
+    connection: Option<Connection>,
+    failures: u32,
+}
+
+impl DiscoveryClient<'_> {
+    fn new(service: &Service) -> Result<DiscoveryClient<'_>, StartError> {
+        let tls = tls::Client::new(&service.access.security).map_err(|why| {
+            refused(&why, "look at --discovery-cert, --discovery-key and --discovery-cacert".to_owned())
+        })?;
+        Ok(DiscoveryClient { service, tls, connection: None, failures: 0 })
+    }
+
+    /// Repeats a request until there is an answer that can be decoded.
+    fn ask<T>(
+        &mut self,
+        path: &str,
+        request: &[u8],
+        read: impl Fn(&[u8]) -> Option<T>,
+    ) -> Result<T, StartError> {
+        loop {
+            let answer = self.ask_once(path, request).and_then(|answer| {
+                read(&answer).ok_or_else(|| RequestError::Transient("the answer can't be read".to_owned()))
+            });
+            let why = match answer {
+                Ok(answer) => {
+                    self.failures = 0;
+                    return Ok(answer);
+                }
+                Err(RequestError::Permanent(error)) => return Err(error),
+                Err(RequestError::Transient(why)) => why,
+            };
+            self.connection = None;
+            let pause = Duration::from_secs(2 << self.failures);
+            self.failures = (self.failures + 1).min(PAUSE_DOUBLINGS_MAX);
+            tracing::warn!(reason = %why, backoff = ?pause, "retry connecting to discovery service");
+            sleep(pause);
+        }
+    }
+
+    /// Sends a request on the open connection. If there is none or it fails, the endpoints are tried in
+    /// their order.
+    fn ask_once(&mut self, path: &str, request: &[u8]) -> Result<Box<[u8]>, RequestError> {
+        // Servers close connections that have been open for long, so a failure here is no reason
+        // to wait.
+        if let Some(connection) = &mut self.connection
+            && let Ok(answer) = connection.call(path, request)
+        {
+            return answer.map_err(|refusal| RequestError::Transient(refusal.text));
+        }
+        let mut reasons = Vec::new();
+        for endpoint in &self.service.endpoints {
+            let opened = Connection::open(&self.service.access, &self.tls, endpoint).map_err(not_open);
+            let answer = opened.and_then(|mut connection| {
+                let answer = connection.call(path, request).map_err(RequestError::Transient)?;
+                self.connection = Some(connection);
+                answer.map_err(|refusal| RequestError::Transient(refusal.text))
+            });
+            match answer {
+                Err(RequestError::Transient(why)) => reasons.push(format!("{endpoint}: {why}")),
+                done => return done,
+            }
+        }
+        Err(RequestError::Transient(reasons.join("; ")))
+    }
+}
+
+fn not_open(error: OpenError) -> RequestError {
+    match error {
+        OpenError::Failed(why) => RequestError::Transient(why),
+        OpenError::LoginRefused(why) => {
+            let advice = "look at --discovery-user and --discovery-password".to_owned();
+            RequestError::Permanent(refused(&why, advice))
+        }
+    }
+}

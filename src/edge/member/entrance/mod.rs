@@ -1,0 +1,266 @@
+//! The place where clients come in: listeners, certificates, and the keys of tokens.
+//!
+//! Owns: the listeners until the first core takes them, and the files of certificates and keys.
+//! Always true: a server that can't bind its addresses or read these files does not start.
+//! Not here: the connections of a server that is ready.
+
+mod unready;
+
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+
+use self::unready::StandIn;
+pub(crate) use self::unready::while_unready;
+use crate::config::security::{Generated, Tls};
+use crate::config::{Config, ListenTarget};
+use crate::start::{CLIENT_ADDRESS, StartError};
+use etchd_clients::front::Serves;
+use etchd_platform::net::{self, ListenAddress, ListenError, Listener};
+use etchd_platform::os::clock::Clock;
+use etchd_platform::os::system;
+use etchd_platform::tls::{self, Settings};
+use etchd_state::credentials::jwt::{self, Jwt};
+use etchd_stdx::limits;
+
+/// A killed process holds its addresses for some more milliseconds.
+const BIND_PATIENCE: Duration = Duration::from_millis(limits::shard::BIND_RETRY_MILLISECONDS);
+
+/// Everything that a start needs before the first client comes, and that can be missing.
+pub(crate) struct Entrance {
+    pub listeners: Vec<Listener>,
+    /// The settings for TLS with clients, or `None` if clients do not use TLS.
+    server: Option<Arc<tls::Server>>,
+    /// The settings for TLS with other members, or `None` if there is no certificate.
+    pub members: Option<tls::Members>,
+    /// `None`: tokens are simple ones.
+    pub jwt: Option<Arc<Jwt>>,
+    pub connections_max: u64,
+    /// The listeners for other members that are still open from before a restart within this process.
+    pub kept: Vec<Listener>,
+    /// Answers monitoring until it is dropped. `None` if no address is for monitoring alone.
+    pub monitoring: Option<StandIn>,
+    /// Answers all other clients until it is dropped. With `None`, clients wait until the server is ready.
+    pub refusing: Option<StandIn>,
+}
+
+/// The reason that monitoring gets while the member starts and its clients wait.
+const STARTING: &str = "the member is starting";
+
+impl Entrance {
+    /// Binds the addresses and reads the files. From now on monitoring is answered, and clients wait.
+    pub fn open(config: &Config, connections_max: u64) -> Result<Entrance, StartError> {
+        Entrance::open_with(config, connections_max, Vec::new(), None)
+    }
+
+    /// Continues to listen on the same addresses after a restart within this process. Clients have to wait if
+    /// the member will serve `soon`. Otherwise they are told why nobody serves them.
+    pub(crate) fn go_on(
+        config: &Config,
+        connections_max: u64,
+        kept: Vec<Listener>,
+        soon: bool,
+    ) -> Result<Entrance, StartError> {
+        let why = "it starts with the state of another member";
+        Entrance::open_with(config, connections_max, kept, (!soon).then_some(why))
+    }
+
+    fn open_with(
+        config: &Config,
+        connections_max: u64,
+        mut kept: Vec<Listener>,
+        refusal: Option<&'static str>,
+    ) -> Result<Entrance, StartError> {
+        let targets = config.addresses.listen_client.iter().map(|listen| &listen.target);
+        let listeners = listen(targets, CLIENT_ADDRESS, config.addresses.shares_ports, &mut kept)?;
+        let members = tls_members(config)?;
+        let (server, jwt) = (tls_server(config)?, jwt(config)?);
+        let mut entrance = Entrance {
+            listeners,
+            server,
+            members,
+            jwt,
+            connections_max,
+            kept,
+            monitoring: None,
+            refusing: None,
+        };
+        let is_monitoring = |serves| serves == Serves::Metrics;
+        let why = refusal.unwrap_or(STARTING);
+        entrance.monitoring = StandIn::start(&entrance, config, why, is_monitoring)?;
+        if let Some(why) = refusal {
+            entrance.refusing = StandIn::start(&entrance, config, why, |serves| !is_monitoring(serves))?;
+        }
+        Ok(entrance)
+    }
+
+    /// Starts the threads for handshakes, if there are to be any.
+    pub(crate) fn handshakes(&self, config: &Config) -> Result<Option<tls::Secure>, StartError> {
+        let Some(server) = &self.server else { return Ok(None) };
+        let threads = config.threads.shards.min(limits::tls::THREADS_MAX);
+        let listeners = config.addresses.listen_client.iter().map(|listen| listen.spoken).collect();
+        handshakes("client", server, threads, config.threads.shards, listeners).map(Some)
+    }
+}
+
+/// The number of connections that the limit of open files allows. As Go's runtime does, this first raises the
+/// soft limit to the hard one.
+pub fn connections_max() -> Result<u64, StartError> {
+    let limit = system::raised_descriptor_limit().map_err(|error| StartError::Other {
+        what: format!("the limit of open files can't be read: {error}"),
+        advice: "allow the system call prlimit64".to_owned(),
+    })?;
+    net::connections_max(limit).ok_or(StartError::FewDescriptors { limit })
+}
+
+/// Binds addresses, unless their listeners were kept open. Waits for a while if an address is in use. With
+/// `shares_ports`, other processes may listen there, too.
+pub(crate) fn listen<'a>(
+    targets: impl Iterator<Item = &'a ListenTarget>,
+    flags: &'static str,
+    shares_ports: bool,
+    kept: &mut Vec<Listener>,
+) -> Result<Vec<Listener>, StartError> {
+    let mut bind = |address: &ListenAddress| {
+        let place = kept.iter().position(|kept| kept.address() == address);
+        place.map_or_else(
+            || Listener::bind_within(address, shares_ports, BIND_PATIENCE),
+            |place| Ok(kept.swap_remove(place)),
+        )
+    };
+    let mut listeners = Vec::new();
+    for target in targets {
+        let address = address_of(target);
+        let bound = bind(&address).or_else(|error| match (target, &error) {
+            // The machine has no IPv6.
+            (ListenTarget::TcpAny(port), ListenError { error: reason, .. })
+                if reason.kind() != std::io::ErrorKind::AddrInUse =>
+            {
+                bind(&ListenAddress::Tcp((std::net::Ipv4Addr::UNSPECIFIED, *port).into()))
+            }
+            _ => Err(error),
+        });
+        listeners.push(bound.map_err(|failed| address_error(failed, flags))?);
+    }
+    Ok(listeners)
+}
+
+fn address_error(failed: ListenError, flags: &'static str) -> StartError {
+    let address = match failed.address {
+        ListenAddress::Tcp(address) => address.to_string(),
+        ListenAddress::Unix(path) => path.display().to_string(),
+    };
+    match failed.error {
+        error if error.kind() == std::io::ErrorKind::AddrInUse => StartError::AddressInUse { address, flags },
+        error => StartError::Address { address, flags, error },
+    }
+}
+
+/// Reads the settings for TLS with clients, if there is a certificate and an address that uses TLS. As with
+/// etcd, the files are not read otherwise.
+fn tls_server(config: &Config) -> Result<Option<Arc<tls::Server>>, StartError> {
+    let is_secure = config.addresses.listen_client.iter().any(|listen| listen.spoken != tls::Security::Plain);
+    let Some(clients) = config.security.clients.as_ref().filter(|_| is_secure) else { return Ok(None) };
+    generate(clients)?;
+    tls::Server::new(&clients.settings).map(|server| Some(Arc::new(server))).map_err(unusable_files)
+}
+
+/// Reads the settings for TLS with other members. These files must be valid even if no address uses TLS.
+fn tls_members(config: &Config) -> Result<Option<tls::Members>, StartError> {
+    let Some(peers) = &config.security.peers else { return Ok(None) };
+    generate(peers)?;
+    tls::Members::new(&peers.settings, peers.generated.is_some()).map(Some).map_err(unusable_files)
+}
+
+fn unusable_files(what: String) -> StartError {
+    StartError::Other {
+        what,
+        advice: "give files of PEM that this user may read, a certificate and its own key".to_owned(),
+    }
+}
+
+/// Makes a certificate if the server is to have one of its own.
+fn generate(tls: &Tls) -> Result<(), StartError> {
+    let Some(Generated { hosts, years }) = &tls.generated else { return Ok(()) };
+    let Settings { certificate, key, .. } = &tls.settings;
+    let folder = certificate.parent().unwrap_or(certificate).to_owned();
+    tls::generate(certificate, key, hosts, *years, Clock.unix_time()).map_err(|error| StartError::Data {
+        doing: "make a certificate in",
+        path: folder,
+        error,
+    })
+}
+
+/// The keys for signed tokens, if these are to be used.
+fn jwt(config: &Config) -> Result<Option<Arc<Jwt>>, StartError> {
+    let Some(signed) = &config.credentials.signed else { return Ok(None) };
+    let unusable = |what: String| StartError::Other {
+        what: format!("--auth-token: {what}"),
+        advice: "give the signing method and PEM files of its keys that this user may read".to_owned(),
+    };
+    let read = |path: &Option<PathBuf>| {
+        let Some(path) = path else { return Ok(Vec::new()) };
+        std::fs::read(path).map_err(|error| unusable(format!("{}: {error}", path.display())))
+    };
+    let options = jwt::Options {
+        method: &signed.method,
+        public_key: &read(&signed.public_key)?,
+        private_key: &read(&signed.private_key)?,
+        ttl_seconds: signed.ttl_seconds,
+    };
+    Jwt::new(&options).map(|jwt| Some(Arc::new(jwt))).map_err(|error| unusable(error.to_string()))
+}
+
+/// Reads the files of certificates and keys as a start does, and tells what came of each use. Certificates that the
+/// start would make are not made.
+pub(crate) fn check_files(config: &Config, tell: &mut dyn FnMut(Result<String, String>)) {
+    let is_there = |tls: &Option<Tls>| tls.as_ref().is_some_and(|tls| tls.generated.is_none());
+    let mut judge = |what: &str, is_used: Result<bool, StartError>| match is_used {
+        Ok(true) => tell(Ok(format!("{what} can be used"))),
+        Ok(false) => {}
+        Err(error) => tell(Err(format!("{what} can't be used: {error}"))),
+    };
+    if is_there(&config.security.clients) {
+        judge("the certificate for clients", tls_server(config).map(|used| used.is_some()));
+    }
+    if is_there(&config.security.peers) {
+        judge("the certificate for members", tls_members(config).map(|used| used.is_some()));
+    }
+    judge("the key for tokens", jwt(config).map(|used| used.is_some()));
+}
+
+/// Looks whether a start could listen on its addresses, and tells the result for each.
+pub(crate) fn check_addresses(config: &Config, tell: &mut dyn FnMut(Result<String, String>)) {
+    let clients = config.addresses.listen_client.iter().map(|listen| listen.target.clone());
+    let peers = config.addresses.listen_peers(&config.security).map_err(|error| tell(Err(error.to_string())));
+    let peers = peers.into_iter().flatten().map(|(target, _)| target);
+    for address in clients.chain(peers).map(|target| address_of(&target)) {
+        let result = net::try_address(&address, config.addresses.shares_ports);
+        tell(result.map(|()| format!("{address} is free")).map_err(|error| error.to_string()));
+    }
+}
+
+fn address_of(target: &ListenTarget) -> ListenAddress {
+    match target {
+        ListenTarget::Tcp(address) => ListenAddress::Tcp(*address),
+        ListenTarget::TcpAny(port) => ListenAddress::Tcp((std::net::Ipv6Addr::UNSPECIFIED, *port).into()),
+        ListenTarget::Unix(path) => ListenAddress::Unix(path.clone()),
+    }
+}
+
+/// Starts threads for the TLS handshakes on these listeners. `shards` is the number of shards that have the
+/// connections.
+pub(crate) fn handshakes(
+    endpoint: &'static str,
+    server: &Arc<tls::Server>,
+    threads: usize,
+    shards: usize,
+    listeners: Arc<[tls::Security]>,
+) -> Result<tls::Secure, StartError> {
+    let threads =
+        tls::HandshakeThreads::start(server, threads, shards).map_err(|error| StartError::Other {
+            what: format!("the threads for TLS can't be started: {error}"),
+            advice: "raise the limit of processes".to_owned(),
+        })?;
+    Ok(tls::Secure { endpoint, listeners, threads })
+}

@@ -1,0 +1,430 @@
+//! Answers clients while the server is alive but cannot serve yet. Probes see that it is alive and not ready,
+//! and RPCs get Unavailable. It is therefore not restarted, and clients try other members.
+//!
+//! A single thread polls all connections, because there are few of them and no answer is long.
+
+use std::io::{self, IoSlice};
+use std::net::TcpListener;
+use std::os::fd::{AsFd, OwnedFd};
+use std::sync::Arc;
+use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, channel};
+use std::thread;
+use std::time::Duration;
+
+use super::Entrance;
+use crate::config::Config;
+use crate::start::{CLIENT_ADDRESS, StartError};
+use crate::status::http::{self, Step, decide, fields};
+use crate::status::metrics::Process;
+use etchd_clients::front::{self, Access, Peer, Serves};
+use etchd_platform::io::{Wake, Waker};
+use etchd_platform::os::clock::Clock;
+use etchd_platform::os::system;
+use etchd_platform::tls;
+use etchd_protocol::session::{self, Code, Session, SessionEvent, Transmit};
+use etchd_stdx::limits::shard::{SEND_BYTES_MAX, SEND_PIECES_MAX, UNREADY_CLIENTS_MAX};
+use etchd_stdx::slab::{Key, Slab};
+use etchd_stdx::time::Monotonic;
+
+/// The time between two polls.
+const PAUSE: Duration = Duration::from_millis(10);
+
+/// Does long work before the server can serve, and tells clients the reason meanwhile. The addresses are free
+/// again afterwards.
+///
+/// # Errors
+/// Returns an error if the server can't listen. The work was not done then.
+pub(crate) fn while_unready<T>(
+    config: &Config,
+    why: &'static str,
+    work: impl FnOnce() -> T,
+) -> Result<T, StartError> {
+    // The limit for connections to a ready server has no effect here, because `UNREADY_CLIENTS_MAX` is lower.
+    let _entrance = Entrance::open_with(config, 0, Vec::new(), Some(why))?;
+    Ok(work())
+}
+
+/// When the stand-in ends, its clients have this time to send their requests and to get the answers.
+const LAST_ANSWERS: Duration = Duration::from_secs(1);
+
+/// The thread that answers. Dropping this value ends it, and it accepts no more connections.
+pub(crate) struct StandIn {
+    working: Option<Sender<()>>,
+    has_left: Receiver<()>,
+}
+
+/// A listener on which clients are answered: its number among all listeners, its socket, and the kind of
+/// clients that it serves.
+type Answered = (usize, TcpListener, Serves);
+
+impl StandIn {
+    /// Answers on the listeners for which `is_answered` returns true. Returns `None` if there are none.
+    pub(super) fn start(
+        entrance: &Entrance,
+        config: &Config,
+        why: &'static str,
+        is_answered: impl Fn(Serves) -> bool,
+    ) -> Result<Option<StandIn>, StartError> {
+        let mut listeners: Vec<Answered> = Vec::new();
+        for (place, (listener, listen)) in
+            entrance.listeners.iter().zip(&config.addresses.listen_client).enumerate()
+        {
+            if !is_answered(listen.serves) {
+                continue;
+            }
+            let unusable = |error| {
+                let address = listener.address().to_string();
+                StartError::Address { address, flags: CLIENT_ADDRESS, error }
+            };
+            let socket = listener.another().map_err(unusable)?;
+            socket.set_nonblocking(true).map_err(unusable)?;
+            listeners.push((place, socket, listen.serves));
+        }
+        if listeners.is_empty() {
+            return Ok(None);
+        }
+        let secure = entrance.handshakes(config)?;
+        let access = Access::clone(&config.requests.access);
+        let ((working, over), (leave, has_left)) = (channel(), channel());
+        thread::spawn(move || {
+            let clients = answer(&listeners, secure, access, why, &over);
+            for (_, socket, _) in &listeners {
+                socket.set_nonblocking(false).expect("it could be changed before");
+            }
+            drop(listeners);
+            leave.send(()).expect("it is waited for");
+            clients.finish(why);
+        });
+        Ok(Some(StandIn { working: Some(working), has_left }))
+    }
+}
+
+impl Drop for StandIn {
+    fn drop(&mut self) {
+        self.working = None;
+        let has_left = self.has_left.recv();
+        if !thread::panicking() {
+            has_left.expect("it does not panic");
+        }
+    }
+}
+
+/// Answers until the other end of the channel is gone. Returns the clients that are still connected.
+fn answer(
+    listeners: &[Answered],
+    secure: Option<tls::Secure>,
+    access: Access,
+    why: &str,
+    over: &Receiver<()>,
+) -> Clients {
+    let secure = secure.map(|secure| secure.clients(Waker::new(Arc::new(Awake)))).unwrap_or_default();
+    let mut clients = Clients { clients: Slab::default(), secure, access };
+    while over.recv_timeout(PAUSE) == Err(RecvTimeoutError::Timeout) {
+        let now = Clock.now();
+        for (place, listener, serves) in listeners {
+            while let Ok(socket) = system::accept(listener.as_fd()) {
+                clients.accept(socket, *place, *serves, now);
+            }
+        }
+        clients.turn(why, now);
+    }
+    clients
+}
+
+/// A waker that does nothing, because the thread polls anyway.
+struct Awake;
+
+impl Wake for Awake {
+    fn wake(&self) {}
+}
+
+struct Clients {
+    clients: Slab<Client>,
+    /// The TLS layer between the sockets and the sessions of clients.
+    secure: tls::Clients,
+    access: Access,
+}
+
+struct Client {
+    since: Monotonic,
+    socket: OwnedFd,
+    serves: Serves,
+    session: Session,
+    /// True if the session may send, because there is no TLS handshake or it has ended.
+    is_open: bool,
+    unsent: Vec<u8>,
+}
+
+impl Clients {
+    fn accept(&mut self, socket: OwnedFd, listener: usize, serves: Serves, now: Monotonic) {
+        let session =
+            Session::new(serves.session(session::Config::new(front::resolve), &Peer::default()), now);
+        let is_open = !self.secure.is_secure(listener);
+        let key =
+            self.clients.insert(Client { since: now, socket, serves, session, is_open, unsent: Vec::new() });
+        if !is_open {
+            self.secure.accept(key, listener, None, now);
+        }
+        if self.clients.len() > UNREADY_CLIENTS_MAX {
+            let oldest = self.clients.iter().min_by_key(|(_, client)| client.since).map(|(key, _)| key);
+            self.remove(oldest.expect("the new one is there"));
+        }
+    }
+
+    /// Answers the requests of clients that are still connected, because a probe counts a closed connection
+    /// as a failure.
+    fn finish(mut self, why: &str) {
+        let until = Clock.now() + LAST_ANSWERS;
+        while !self.clients.is_empty() && Clock.now() < until {
+            self.turn(why, Clock.now());
+            thread::sleep(PAUSE);
+        }
+    }
+
+    fn remove(&mut self, key: Key) {
+        self.secure.forget(key);
+        self.clients.remove(key);
+    }
+
+    /// Receives what has arrived and sends the answers, as far as the sockets allow.
+    fn turn(&mut self, why: &str, now: Monotonic) {
+        let keys: Vec<Key> = self.clients.iter().map(|(key, _)| key).collect();
+        for key in &keys {
+            if self.receive(*key, now).is_err() {
+                self.remove(*key);
+            }
+        }
+        self.secure.turn(now);
+        self.carry_out(now);
+        for key in &keys {
+            if self.send(*key, why, now).is_err() {
+                self.remove(*key);
+            }
+        }
+        self.carry_out(now);
+    }
+
+    fn receive(&mut self, key: Key, now: Monotonic) -> io::Result<()> {
+        let Some(client) = self.clients.get_mut(key) else { return Ok(()) };
+        let mut received = [0; 4_096];
+        match system::receive(client.socket.as_fd(), &mut received) {
+            Ok(0) => Err(io::ErrorKind::UnexpectedEof.into()),
+            Ok(bytes) if self.secure.has(key) => {
+                self.secure.receive(key, &mut received[..bytes]);
+                Ok(())
+            }
+            Ok(bytes) => {
+                client.session.handle_bytes(now, &received[..bytes]);
+                Ok(())
+            }
+            Err(error) if error.kind() == io::ErrorKind::WouldBlock => Ok(()),
+            Err(error) => Err(error),
+        }
+    }
+
+    /// Handles the events of connections with TLS.
+    fn carry_out(&mut self, now: Monotonic) {
+        while let Some(event) = self.secure.poll() {
+            let (tls::Event::Accepted { key, .. }
+            | tls::Event::Received(key, _)
+            | tls::Event::Ended(key, _)
+            | tls::Event::Sent(key)
+            | tls::Event::Send(key, _)
+            | tls::Event::Pause(key)
+            | tls::Event::Resume(key)
+            | tls::Event::Close(key)) = event;
+            let Some(client) = self.clients.get_mut(key) else { continue };
+            match event {
+                tls::Event::Accepted { .. } => client.is_open = true,
+                tls::Event::Received(_, plain) => client.session.handle_bytes(now, &plain),
+                tls::Event::Send(_, records) => client.unsent.extend(records),
+                tls::Event::Sent(_) | tls::Event::Resume(_) => {}
+                // No client has a reason to send so much here.
+                tls::Event::Pause(_) | tls::Event::Ended(..) | tls::Event::Close(_) => self.remove(key),
+            }
+        }
+    }
+
+    fn send(&mut self, key: Key, why: &str, now: Monotonic) -> io::Result<()> {
+        let Some(client) = self.clients.get_mut(key) else { return Ok(()) };
+        client.answer_all(&self.access, self.secure.has(key), why, now);
+        loop {
+            if client.unsent.is_empty() && client.is_open {
+                let mut transmit = Transmit::new(SEND_BYTES_MAX, SEND_PIECES_MAX);
+                client.session.poll_transmit(&mut transmit);
+                client.unsent = transmit.slices().collect::<Vec<_>>().concat();
+                if !client.unsent.is_empty() && self.secure.has(key) {
+                    let sealed = self.secure.seal(key, std::iter::once(&client.unsent[..]));
+                    client.unsent = sealed.unwrap_or_default();
+                }
+            }
+            if client.unsent.is_empty() {
+                break;
+            }
+            match system::send(client.socket.as_fd(), &[IoSlice::new(&client.unsent)]) {
+                Ok(bytes) => drop(client.unsent.drain(..bytes)),
+                Err(error) if error.kind() == io::ErrorKind::WouldBlock => return Ok(()),
+                Err(error) => return Err(error),
+            }
+            if client.unsent.is_empty() && self.secure.has(key) {
+                self.secure.sent(key);
+                // An event follows when everything was sent.
+                break;
+            }
+        }
+        if client.session.wants_close() && client.unsent.is_empty() {
+            if self.secure.has(key) {
+                self.secure.end(key);
+            } else {
+                self.remove(key);
+            }
+        }
+        Ok(())
+    }
+}
+
+impl Client {
+    fn answer_all(&mut self, access: &Access, is_encrypted: bool, why: &str, now: Monotonic) {
+        if self.session.next_timeout().is_some_and(|at| at <= now) {
+            self.session.handle_timeout(now);
+        }
+        loop {
+            while let Some(event) = self.session.poll_event() {
+                self.answer(event, access, is_encrypted, why, now);
+            }
+            if !self.session.handle_unread(now) {
+                return;
+            }
+        }
+    }
+
+    fn answer(
+        &mut self,
+        event: SessionEvent,
+        access: &Access,
+        is_encrypted: bool,
+        why: &str,
+        now: Monotonic,
+    ) {
+        match event {
+            SessionEvent::Call { stream, .. } | SessionEvent::Request { stream, .. } => {
+                self.session.send_status(stream, Code::Unavailable, &format!("etcdserver: not ready: {why}"));
+            }
+            SessionEvent::Http { stream, request } => {
+                let (origin, served) = access.check(&request, self.serves, is_encrypted, false);
+                let step = match served {
+                    Ok(()) => decide(&request, self.serves, &http::Status::default()),
+                    Err(reason) => Step::Answer(http::not_served(reason, &request.method)),
+                };
+                let response = match step {
+                    Step::Answer(response) => response,
+                    Step::NeedsRead(waiting) => waiting.finish(Err(why)),
+                    Step::NeedsMetrics => http::metrics(Process::text_at_start()),
+                    Step::NeedsVars | Step::NeedsProfile(_) => http::not_ready(why),
+                };
+                let date = http::date(Clock.unix_millis() / 1_000);
+                let fields = fields(&response, &origin, &date);
+                self.session.respond(now, stream, response.code, &fields, response.body.clone());
+            }
+            // These events belong to requests that were already answered.
+            SessionEvent::Message { .. }
+            | SessionEvent::HalfClosed { .. }
+            | SessionEvent::Cancelled { .. }
+            | SessionEvent::DeadlineExceeded { .. }
+            | SessionEvent::Room { .. }
+            | SessionEvent::Undone { .. } => {}
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::io::{Read, Write};
+    use std::net::{SocketAddr, TcpStream};
+
+    use super::*;
+
+    fn listener() -> (TcpListener, SocketAddr) {
+        let listener = TcpListener::bind("127.0.0.1:0").expect("binds");
+        listener.set_nonblocking(true).expect("a socket");
+        let address = listener.local_addr().expect("is bound");
+        (listener, address)
+    }
+
+    #[test]
+    fn probes_and_clients_are_told_why() {
+        let (listener, address) = listener();
+        let (working, over) = channel::<()>();
+        let thread = thread::spawn(move || {
+            answer(&[(0, listener, Serves::Clients)], None, Access::default(), "it imports", &over)
+        });
+        let ask = |request: &[u8]| {
+            let mut stream = TcpStream::connect(address).expect("it listens");
+            stream.write_all(request).expect("sends");
+            let mut answer = Vec::new();
+            stream.read_to_end(&mut answer).expect("it answers and closes");
+            String::from_utf8_lossy(&answer).into_owned()
+        };
+        let get = |path: &str| {
+            ask(format!("GET {path} HTTP/1.1\r\nHost: a\r\nConnection: close\r\n\r\n").as_bytes())
+        };
+        for (path, code, body) in [
+            ("/livez", "200 OK", "ok\n"),
+            ("/readyz", "503 Service Unavailable", "[-]linearizable_read failed: it imports\n"),
+            ("/health", "503 Service Unavailable", r#"{"health":"false","reason":"RAFT NO LEADER"}"#),
+            ("/metrics", "200 OK", "\netcd_server_has_leader 0\n"),
+        ] {
+            let answer = get(path);
+            assert!(
+                answer.starts_with(&format!("HTTP/1.1 {code}\r\n")) && answer.contains(body),
+                "{path}: {answer}"
+            );
+        }
+        drop(working);
+        thread.join().expect("it ends");
+        assert!(TcpStream::connect(address).is_err(), "the address is free");
+    }
+
+    #[test]
+    fn by_tls_too() {
+        let folder = std::env::temp_dir().join(format!("etchd-unready-{}", std::process::id()));
+        let (certificate, key) = (folder.join("cert.pem"), folder.join("key.pem"));
+        tls::generate(&certificate, &key, &["127.0.0.1".to_owned()], 1, Clock.unix_time())
+            .expect("makes them");
+        let settings = tls::Settings::new(certificate, key);
+        let server = Arc::new(tls::Server::new(&settings).expect("they are good"));
+        let threads = tls::HandshakeThreads::start(&server, 1, 1).expect("a thread");
+        let secure = tls::Secure { endpoint: "client", listeners: [tls::Security::Tls].into(), threads };
+        let (listener, address) = listener();
+        let (working, over) = channel::<()>();
+        let thread = thread::spawn(move || {
+            answer(&[(0, listener, Serves::Clients)], Some(secure), Access::default(), "it imports", &over)
+        });
+
+        let client = tls::Members::new(&settings, true).expect("they are good");
+        let mut tunnel = client.connect(&format!("https://{address}")).expect("a host");
+        let mut stream = TcpStream::connect(address).expect("it listens");
+        stream.write_all(&tunnel.records(false).expect("it begins")).expect("sends");
+        let (mut answer, mut part) = (Vec::new(), [0; 4_096]);
+        loop {
+            let length = stream.read(&mut part).expect("it answers and closes");
+            if length == 0 {
+                break;
+            }
+            tunnel.sent();
+            let received = tunnel.receive(&part[..length]).expect("the server is right");
+            received.records.iter().for_each(|records| stream.write_all(records).expect("sends"));
+            if received.has_opened {
+                tunnel.sent();
+                let request = b"GET /readyz HTTP/1.1\r\nHost: a\r\nConnection: close\r\n\r\n";
+                stream.write_all(&tunnel.write(request).expect("nothing else is sent")).expect("sends");
+            }
+            answer.extend(received.plain);
+        }
+        let answer = String::from_utf8_lossy(&answer);
+        assert!(answer.starts_with("HTTP/1.1 503 ") && answer.contains("it imports"), "{answer}");
+        drop(working);
+        thread.join().expect("it ends");
+        std::fs::remove_dir_all(&folder).expect("removes them");
+    }
+}

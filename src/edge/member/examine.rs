@@ -1,0 +1,141 @@
+//! Finds out what a start would do with a data directory, for `etchd inspect` and `etchd --check`.
+//!
+//! Always true: nothing is written and no lock is held. Every byte that a start would read is read and checked by the same code.
+
+use std::fmt::Write;
+use std::path::Path;
+
+use crate::import;
+use crate::recovery::{self, DataStore, recover_error};
+use crate::start::DAMAGED_ADVICE;
+use etchd_consensus::wal::{self, Outcome};
+use etchd_platform::disk::{DataDirectory, DiskError, has_data_of_etcd, has_former_layout, own_folder};
+use etchd_state::checkpoint::{DamageKind, Manifest, Restore, Restored};
+use etchd_store::files::FileName;
+
+/// What a start would find in a data directory.
+pub enum Found {
+    /// Data of etchd, and what the start would do with it.
+    Own(String),
+    /// The data of an etcd.
+    OfEtcd,
+    /// No data.
+    Nothing,
+}
+
+/// Reads a data directory, and adds a description of data of etchd to the report. `log` is the directory of the log
+/// if the log is not in the data directory.
+///
+/// # Errors
+/// Returns why a start would refuse the directory.
+pub fn examine(folder: &Path, log: Option<&Path>, report: &mut String) -> Result<Found, String> {
+    if let Some(problem) = import::refusal_in(folder, log) {
+        return Err(problem);
+    }
+    if own_folder(folder).exists() {
+        if has_former_layout(folder) {
+            line(
+                report,
+                "layout",
+                "the data is in the folder etchd: a start moves it below member if it can",
+            );
+        }
+        return inspect(&DataDirectory::unlocked(folder, log), report).map(Found::Own);
+    }
+    Ok(if has_data_of_etcd(folder) { Found::OfEtcd } else { Found::Nothing })
+}
+
+/// Adds a description of the data to the report. Returns what a start would say.
+fn inspect(data: &DataDirectory, report: &mut String) -> Result<String, String> {
+    let told = |error: DiskError| error.to_string();
+    let mut names = data.names().map_err(told)?;
+    names.sort_unstable();
+    match Restore::newest(&names) {
+        None => line(report, "checkpoint", "none: the log holds everything"),
+        Some(newest) => {
+            let bytes = data.read(newest).map_err(told)?;
+            let manifest = Manifest::decode(&bytes).map_err(|error| {
+                line(report, "what to do", DAMAGED_ADVICE);
+                format!("{newest}: {}", DamageKind::Format(error))
+            })?;
+            describe(&manifest, newest, &names, report);
+        }
+    }
+    let segments = if data.log().path().exists() { data.segments().map_err(told)? } else { Vec::new() };
+    if let Some(former) = data.former_log().map_err(told)?.filter(|_| segments.is_empty()) {
+        line(report, "what to do", &recovery::missing_log_advice());
+        return Err(format!(
+            "the log was in {}, and {} has none",
+            former.display(),
+            data.log().path().display()
+        ));
+    }
+    let sizes: Vec<String> =
+        segments.iter().map(|(number, bytes)| format!("{number:x} ({} MiB)", bytes >> 20)).collect();
+    line(report, "log", &format!("{} segments: {}", segments.len(), sizes.join(", ")));
+
+    recovery::check_memory(data).map_err(|error| error.to_string())?;
+    let found = recovery::read(wal::Config::standard(), data, 1, &mut |_, _, _| {});
+    let (restored, outcome) = found.map_err(|error| {
+        let error = recover_error(error, data);
+        line(report, "what to do", &error.advice());
+        error.to_string()
+    })?;
+    if restored.identity.is_some() {
+        describe_state(&restored, report);
+    }
+    let Outcome::Log(log) = outcome else { return Ok("empty: a start would begin a new member".to_owned()) };
+    let applied = restored.applied.1;
+    line(report, "member", &format!("{:x} of cluster {:x}", log.identity.member_id, log.identity.cluster_id));
+    let entries = log.last.1.0.saturating_sub(applied.0);
+    if let Some(warning) = log.verdict.warning() {
+        line(report, "warning", &warning);
+    }
+    Ok(format!(
+        "good: a start would apply {entries} entries of the log (up to {} of term {})",
+        log.last.1.0, log.last.0.0
+    ))
+}
+
+/// Describes the state in the checkpoint, without the changes in the log.
+fn describe_state(restored: &Restored, report: &mut String) {
+    let bytes = restored.store.bytes();
+    line(
+        report,
+        "state",
+        &format!(
+            "at the checkpoint: revision {}, compacted to {}, {} MiB of records, {} MiB of them alive; {} leases, {} members, {} alarms",
+            restored.store.revision(),
+            restored.store.compact_revision(),
+            bytes.total >> 20,
+            bytes.retained >> 20,
+            restored.replicated.leases.len(),
+            restored.replicated.members.len(),
+            restored.replicated.alarms.len()
+        ),
+    );
+}
+
+fn describe(manifest: &Manifest, newest: FileName, names: &[FileName], report: &mut String) {
+    let (term, index) = manifest.applied;
+    let bytes: u64 = manifest.segments.iter().map(|segment| segment.bytes).sum();
+    line(report, "checkpoint", &format!("{newest}: everything up to entry {} of term {}", index.0, term.0));
+    line(report, "records", &format!("{} files, {} MiB", manifest.segments.len(), bytes >> 20));
+    let is_named = |name: &&FileName| match name {
+        FileName::Records(file) => manifest.segments.iter().any(|segment| segment.file == *file),
+        FileName::State(number) | FileName::Manifest(number) => *number == newest.number(),
+        FileName::Unfinished(_) => false,
+    };
+    let left = names.iter().filter(|name| !is_named(name)).count();
+    if left > 0 {
+        line(
+            report,
+            "leftovers",
+            &format!("{left} files that the checkpoint does not name; a server removes them"),
+        );
+    }
+}
+
+fn line(report: &mut String, what: &str, text: &str) {
+    writeln!(report, "{what:<12} {text}").expect("a string takes everything");
+}

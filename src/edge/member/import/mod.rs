@@ -1,0 +1,226 @@
+//! `etchd import` makes a data directory of etchd from one of etcd, or from a snapshot.
+//!
+//! Owns: the course of the program, and what it prints.
+//! Takes: arguments.
+//! Gives: a data directory and an exit code.
+//! Always true: the source is only read. The new directory gets its name only when all of it is durable.
+//! Not here: etcd's formats (`sequencer::etcd`), and what a checkpoint is (`state::checkpoint`).
+
+mod options;
+mod received;
+mod source;
+pub mod steps;
+mod take_over;
+mod target;
+#[cfg(test)]
+pub(crate) mod tests;
+
+use std::ffi::OsString;
+use std::fmt;
+use std::io;
+use std::path::Path;
+
+use self::options::{Asked, Request};
+pub use self::received::{has_received, prepare_received};
+use self::source::Opened;
+use self::target::Origin;
+use crate::config::{Config, commands};
+use crate::entrance::while_unready;
+use crate::recovery::data_error;
+use crate::start::StartError;
+use etchd_platform::disk::{
+    MEMBER, OWN, Relocated, Relocation, advice_on, keep_etcd_out, lock_for_take_over, outlives_member,
+};
+use etchd_platform::log;
+use etchd_platform::os::system;
+use etchd_sequencer::etcd::import::{self, Import};
+use etchd_sequencer::etcd::source::{Error, Source, check_snapshot};
+
+/// The word on the command line that asks for an import.
+const NAME: &str = "import";
+
+/// Returns true if a program's arguments ask for an import.
+pub fn is_asked(arguments: &[OsString]) -> bool {
+    arguments.get(1).is_some_and(|word| word == NAME)
+}
+
+/// Imports data that a server has to start with and that is not in etchd's form yet: the state that another
+/// member has sent, or the data of an etcd. Moves the data below `member` if it is not there. `is_listening` is true if clients
+/// are told already why nobody serves them.
+///
+/// # Errors
+/// The obstacle, and what to do about it.
+pub fn prepare_data_dir(config: &Config, is_listening: bool) -> Result<(), StartError> {
+    received::take_received(config)?;
+    let data_dir = &config.storage.data_dir;
+    let _lock = lock_for_take_over(data_dir);
+    if outlives_member(data_dir) {
+        tracing::warn!(
+            data_dir = %data_dir.display(),
+            what_to_do = "if member was deleted to begin without data, stop this server and delete it again",
+            "there is no folder member, but data of an earlier release in the folder etchd: this server goes on with that data"
+        );
+    }
+    if data_dir.join(MEMBER).join(OWN).exists() && !data_dir.join(MEMBER).join("snap").exists() {
+        tracing::warn!(
+            data_dir = %data_dir.display(),
+            what_to_do = "if snap and wal were deleted to begin without data, stop this server and delete the whole folder member",
+            "there is no folder member/snap, but the data is in member/etchd: this server goes on with that data"
+        );
+    }
+    let is_imported = take_over::take_over(config)?;
+    let Some(relocation) = Relocation::begin(data_dir).map_err(data_error)? else { return Ok(()) };
+    let relocated = if relocation.is_long() && !is_listening {
+        while_unready(config, "the data is being moved", || relocation.carry_out())?
+    } else {
+        relocation.carry_out()
+    };
+    match relocated.map_err(data_error)? {
+        // Data that was just imported from etcd has no backups that refer to the former place.
+        Relocated::Moved if is_imported => {}
+        Relocated::Moved => tracing::warn!(
+            data_dir = %data_dir.display(),
+            what_to_do = "change backups and scripts that name the folder etchd, so that they take member or the whole data directory",
+            "the data was moved to member/etchd; etchd is only a link now, and a backup of it may be empty"
+        ),
+        Relocated::Stays(reason) => tracing::warn!(
+            data_dir = %data_dir.display(),
+            reason,
+            what_to_do = "back up, replace or delete the whole data directory; each start tries the move again",
+            "the data stays in the folder etchd: unlike with etcd, a copy of member has none of it, and deleting member deletes none"
+        ),
+    }
+    Ok(())
+}
+
+/// Runs the program and returns the exit code. The first two arguments are the program's name and the word
+/// `import`.
+pub fn run(arguments: &[OsString]) -> i32 {
+    log::set_up_early();
+    let arguments = arguments.iter().skip(2).map(|argument| argument.to_str().map(str::to_owned));
+    let asked = match arguments.collect::<Option<Vec<String>>>() {
+        Some(arguments) => options::parse(&arguments),
+        None => Err("an argument is not UTF-8".to_owned()),
+    };
+    match asked {
+        Ok(Asked::Help) => {
+            print!("{}", commands::help(NAME));
+            0
+        }
+        Ok(Asked::Import(request)) => match carry_out(&request) {
+            Ok(report) => {
+                println!("{report}");
+                0
+            }
+            Err(Failure { what, advice }) => {
+                eprintln!("etchd import: {what}");
+                if !advice.is_empty() {
+                    eprintln!("{advice}");
+                }
+                1
+            }
+        },
+        Err(text) => {
+            eprint!("etchd import: {text}\n{}", commands::help(NAME));
+            2
+        }
+    }
+}
+
+/// Returns why a start would refuse the data of an etcd in this directory, or the lack of it.
+pub fn refusal_in(data_dir: &Path, wal_dir: Option<&Path>) -> Option<String> {
+    take_over::refusal(data_dir, wal_dir).map(|failure| failure.what)
+}
+
+/// Why nothing was imported.
+struct Failure {
+    what: String,
+    /// What the operator can do, as a sentence. It may be empty.
+    advice: String,
+}
+
+impl Failure {
+    fn new(what: impl fmt::Display, advice: &str) -> Failure {
+        Failure { what: what.to_string(), advice: advice.to_owned() }
+    }
+}
+
+/// Makes an error of the file system that names what was tried.
+fn failed(doing: &'static str, path: &Path) -> impl FnOnce(io::Error) -> Failure {
+    let path = path.to_owned();
+    move |error| Failure::new(format!("cannot {doing} {}: {error}", path.display()), advice_on(&error))
+}
+
+const DAMAGED_ADVICE: &str = "Nothing was changed. Try another member's data directory, or a snapshot.";
+
+fn carry_out(request: &Request) -> Result<String, Failure> {
+    let target = target::Target::prepare(&request.data_dir)?;
+    let opened = source::open(&request.source, request.log.as_deref())?;
+    let absolute = |path| std::path::absolute(path).map_err(failed("find", path));
+    if absolute(&request.data_dir)?.starts_with(absolute(&request.source)?) {
+        let what = format!("{} is inside of {}", request.data_dir.display(), request.source.display());
+        return Err(Failure::new(what, "Choose another --data-dir: the source is only read."));
+    }
+    let report = import_to(&target, request, &opened)?;
+    target.clear()?;
+    keep_etcd_out(&request.data_dir);
+    let relocated =
+        Relocation::begin(&request.data_dir).and_then(|found| found.map(Relocation::carry_out).transpose());
+    if let Some(Relocated::Stays(reason)) = relocated.map_err(|error| Failure::new(error, ""))? {
+        eprintln!(
+            "the data is in the folder etchd and not below member, so only the whole directory may be moved: {reason}"
+        );
+    }
+    Ok(report)
+}
+
+/// Imports the opened source, and returns a description of what was done.
+fn import_to(target: &target::Target, request: &Request, opened: &Opened) -> Result<String, Failure> {
+    let failed = |error| Failure::new(format!("{}: {error}", request.source.display()), DAMAGED_ADVICE);
+    let source = match opened {
+        Opened::Member(member) => Source::of_member(&member.files()).map_err(failed)?,
+        Opened::Database(file) if request.skips_hash_check => Source::of_database(file).map_err(failed)?,
+        Opened::Database(file) => {
+            let database = check_snapshot(file).map_err(|error| {
+                let advice = match error {
+                    Error::NoChecksum => {
+                        "A database that was copied from member/snap/db has no checksum: --skip-hash-check takes it."
+                    }
+                    _ => DAMAGED_ADVICE,
+                };
+                Failure::new(format!("{}: {error}", request.source.display()), advice)
+            })?;
+            Source::of_database(database).map_err(failed)?
+        }
+    };
+    if let Some((segment, offset)) = source.torn {
+        eprintln!(
+            "{segment} ends within a record, at byte {offset}: what follows was never acknowledged, and is left out"
+        );
+    }
+    let import_as = request.import_as.clone();
+    let options = import::Options { import_as, revision_bump: request.revision_bump, pages: system::PAGES };
+    let import = Import::new(source, options).map_err(refused(&request.source))?;
+    let state = source::state(&request.source, import.transaction_id())?;
+    target.fill(import, Origin { path: &request.source, state: &state, bytes: opened.bytes() })
+}
+
+/// Explains why a source was not imported, or not completely.
+fn refused(path: &Path) -> impl FnOnce(import::Error) -> Failure {
+    let path = path.to_owned();
+    move |error| {
+        let advice = match &error {
+            import::Error::OtherMembers(_) => {
+                "To replace a member of a running cluster, let a new one join it: `etcdctl member add`. \
+                 --force-new-cluster goes on with this member alone; stop the others first."
+            }
+            import::Error::OldCluster(_) => {
+                "Nothing was changed. Upgrade all members of the cluster to etcd 3.5 or newer first: those of 3.4 would end \
+                 as soon as this one says who it is."
+            }
+            import::Error::RevisionBump => "Choose a smaller --bump-revision.",
+            import::Error::NoMember | import::Error::Record(_) => DAMAGED_ADVICE,
+        };
+        Failure::new(format!("{}: {error}", path.display()), advice)
+    }
+}

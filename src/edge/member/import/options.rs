@@ -1,0 +1,190 @@
+//! The command line of `etchd import`.
+
+use std::path::PathBuf;
+
+use crate::config::Bootstrap;
+use crate::config::arguments::from_arguments;
+use etchd_consensus::raft::MemberId;
+use etchd_sequencer::etcd::import::ImportAs;
+use etchd_stdx::types::Revision;
+
+/// What the arguments ask for.
+pub(super) enum Asked {
+    Help,
+    Import(Box<Request>),
+}
+
+/// The settings of an import.
+pub(super) struct Request {
+    pub source: PathBuf,
+    /// The source's log, if it has a directory of its own: `--source-wal-dir`.
+    pub log: Option<PathBuf>,
+    pub data_dir: PathBuf,
+    pub import_as: ImportAs,
+    pub skips_hash_check: bool,
+    pub revision_bump: Revision,
+}
+
+/// Flags that the server also has. The server's own parser checks them.
+const OF_SERVER: [&str; 5] =
+    ["data-dir", "name", "initial-cluster", "initial-cluster-token", "initial-advertise-peer-urls"];
+const SWITCHES: [&str; 3] = ["force-new-cluster", "skip-hash-check", "mark-compacted"];
+const VALUES: [&str; 2] = ["source-wal-dir", "bump-revision"];
+
+/// Parses the arguments after the word `import`.
+pub(super) fn parse(arguments: &[String]) -> Result<Asked, String> {
+    let (mut sources, mut switches, mut for_server) = (Vec::new(), Vec::new(), Vec::new());
+    let (mut log, mut revision_bump, mut is_new, mut has_target) = (None, 0, false, false);
+    let mut rest = arguments.iter();
+    while let Some(argument) = rest.next() {
+        let Some(flag) = argument.strip_prefix("--").or_else(|| argument.strip_prefix('-')) else {
+            sources.push(PathBuf::from(argument));
+            continue;
+        };
+        let (name, value) =
+            flag.split_once('=').map_or((flag, None), |(name, value)| (name, Some(value.to_owned())));
+        match name {
+            "h" | "help" => return Ok(Asked::Help),
+            _ if SWITCHES.contains(&name) => match value.as_deref() {
+                None | Some("true") => switches.push(name.to_owned()),
+                Some("false") => {}
+                Some(value) => return Err(format!("invalid value {value:?} for --{name}: true or false")),
+            },
+            _ if VALUES.contains(&name) || OF_SERVER.contains(&name) => {
+                let value = value.or_else(|| rest.next().cloned());
+                let value = value.ok_or_else(|| format!("--{name} needs a value"))?;
+                match name {
+                    "source-wal-dir" => log = Some(PathBuf::from(value)),
+                    "bump-revision" => {
+                        let number = value.parse().ok().filter(|number: &Revision| *number >= 0);
+                        revision_bump =
+                            number.ok_or_else(|| format!("--bump-revision {value:?} is no number"))?;
+                    }
+                    _ => {
+                        has_target |= name == "data-dir";
+                        is_new |= name != "data-dir";
+                        for_server.push(format!("--{name}={value}"));
+                    }
+                }
+            }
+            _ => return Err(format!("it has no flag --{name}")),
+        }
+    }
+    let has = |name: &str| switches.iter().any(|switch| switch == name);
+    let source = match <[PathBuf; 1]>::try_from(sources) {
+        Ok([source]) => source,
+        Err(sources) => return Err(format!("it takes one source, not {}", sources.len())),
+    };
+    if !has_target {
+        return Err("--data-dir is needed".to_owned());
+    }
+    if has("mark-compacted") != (revision_bump > 0) {
+        return Err("--bump-revision and --mark-compacted go together".to_owned());
+    }
+    if is_new && has("force-new-cluster") {
+        return Err(
+            "--force-new-cluster keeps the member, the flags of a new cluster make another".to_owned()
+        );
+    }
+    let config = from_arguments(&for_server)?;
+    let import_as = if is_new || source.is_file() {
+        let Bootstrap { member_id, members, .. } =
+            config.cluster.bootstrap.map_err(|error| error.to_string())?;
+        // The directories of former members differ in how many entries they have applied, but the new members
+        // would assume that they are equal.
+        if members.len() > 1 && source.is_dir() {
+            return Err(format!(
+                "--initial-cluster: its members have to begin with the same data, and {} is that of one member; save a \
+                 snapshot, and import that for each of them",
+                source.display()
+            ));
+        }
+        ImportAs::New { own: MemberId(member_id), members }
+    } else if has("force-new-cluster") {
+        ImportAs::ItselfAlone
+    } else {
+        ImportAs::Itself
+    };
+    Ok(Asked::Import(Box::new(Request {
+        source,
+        log,
+        data_dir: config.storage.data_dir,
+        import_as,
+        skips_hash_check: has("skip-hash-check"),
+        revision_bump,
+    })))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn request(line: &str) -> Result<Request, String> {
+        let arguments: Vec<String> = line.split_whitespace().map(str::to_owned).collect();
+        match parse(&arguments)? {
+            Asked::Import(request) => Ok(*request),
+            Asked::Help => Err("help".to_owned()),
+        }
+    }
+
+    #[test]
+    fn the_help_page_has_all_flags() {
+        let page = crate::config::commands::help("import");
+        for flag in OF_SERVER.iter().chain(&SWITCHES).chain(&VALUES) {
+            assert!(page.contains(&format!("\n  --{flag}")), "{flag}");
+        }
+    }
+
+    #[test]
+    fn flags_say_what_the_member_becomes() {
+        let itself = request("old --data-dir new").unwrap();
+        assert_eq!((itself.source, itself.data_dir), (PathBuf::from("old"), PathBuf::from("new")));
+        assert_eq!((itself.import_as, itself.revision_bump), (ImportAs::Itself, 0));
+        let alone = request("--force-new-cluster -data-dir=new old --source-wal-dir log").unwrap();
+        assert_eq!((alone.import_as, alone.log), (ImportAs::ItselfAlone, Some(PathBuf::from("log"))));
+        let new = request(
+            "old --data-dir new --name m1 --initial-cluster m1=http://127.0.0.1:42381 --initial-cluster-token tok-demo \
+             --initial-advertise-peer-urls http://127.0.0.1:42381 --bump-revision 1000 --mark-compacted",
+        );
+        let new = new.unwrap();
+        let ImportAs::New { own, members } = new.import_as else { panic!("a new cluster was asked for") };
+        assert_eq!(
+            (own.0, members[0].id, new.revision_bump),
+            (8128108202461973020, 8128108202461973020, 1_000)
+        );
+        assert_eq!((members.len(), members[0].name.as_str()), (1, "m1"));
+    }
+
+    #[test]
+    fn a_new_cluster_may_have_several_members() {
+        let flags = "--data-dir new --name b --initial-cluster a=http://127.0.0.1:1,b=http://127.0.0.1:2 \
+                     --initial-advertise-peer-urls http://127.0.0.1:2";
+        let ImportAs::New { own, members } = request(&format!("snapshot {flags}")).unwrap().import_as else {
+            panic!("a new cluster was asked for")
+        };
+        let names: Vec<&str> = members.iter().map(|member| member.name.as_str()).collect();
+        assert_eq!((names, own.0), (vec!["a", "b"], members[1].id));
+        let refused = request(&format!("/ {flags}")).err().unwrap();
+        assert!(refused.contains("/ is that of one member; save a snapshot"), "{refused}");
+    }
+
+    #[test]
+    fn what_does_not_fit_is_refused_by_name() {
+        for (line, text) in [
+            ("--data-dir new", "it takes one source, not 0"),
+            ("a b --data-dir new", "it takes one source, not 2"),
+            ("old", "--data-dir is needed"),
+            ("old --data-dir", "--data-dir needs a value"),
+            ("old --data-dir new --wal-dir x", "it has no flag --wal-dir"),
+            ("old --data-dir new --bump-revision 5", "--bump-revision and --mark-compacted go together"),
+            ("old --data-dir new --bump-revision x", "--bump-revision \"x\" is no number"),
+            (
+                "old --data-dir new --name x --force-new-cluster",
+                "--force-new-cluster keeps the member, the flags of a new cluster make another",
+            ),
+            ("old --help", "help"),
+        ] {
+            assert_eq!(request(line).err().unwrap(), text, "{line}");
+        }
+    }
+}

@@ -1,0 +1,138 @@
+//! Installs the snapshot of another member. A member that lacks too much of the log receives the whole state,
+//! and starts again with that.
+//!
+//! The folder `member`, or a data directory with the former layout, goes through these stages:
+//!
+//! ```text
+//! etchd/, received-snapshot/                        the snapshot is arriving, or never arrived completely
+//! etchd/, received-snapshot/ready                   it is complete and valid
+//! etchd/, ..., unfinished-import/etchd/             it is being read; after a kill, the next start continues
+//! ..., unfinished-import/former/, etchd/            the new state is in the place of the old one
+//! received-snapshot/ without ready, ..., etchd/     the new state is the member's own
+//! to-be-removed/, etchd/                            the rest is removed while the member serves clients
+//! ```
+
+use std::fs;
+use std::path::{Path, PathBuf};
+
+use super::source::{self, Opened};
+use super::target::{Origin, Target};
+use super::{Failure, failed, refused};
+use crate::config::Config;
+use crate::recovery::Loaded;
+use crate::start::StartError;
+use etchd_platform::disk::{Discarded, ReceivedFiles, home};
+use etchd_platform::os::system;
+use etchd_sequencer::etcd::import::Import;
+use etchd_sequencer::etcd::received::{InstallMark, Replace, install_received};
+use etchd_sequencer::etcd::source::Source;
+
+/// Imports the state that another member has sent, if there is one.
+///
+/// # Errors
+/// The obstacle, and what to do about it.
+pub(super) fn take_received(config: &Config) -> Result<(), StartError> {
+    let files = Files::new(&config.storage.data_dir, config.storage.wal_dir.clone());
+    install_received(&files).map_err(|Failure { what, advice }| StartError::Other { what, advice })
+}
+
+/// True if the next start takes a state that another member has sent.
+pub fn has_received(config: &Config) -> bool {
+    let files = Files::new(&config.storage.data_dir, config.storage.wal_dir.clone());
+    // An unreadable mark stops the start itself, which says why.
+    matches!(files.mark(), Ok(Some(_)))
+}
+
+/// Does most of the import before the restart, while this member still serves its former state. This only
+/// saves time: if something goes wrong here, the start meets the same problem and reports it.
+pub fn prepare_received(config: &Config) -> Option<Loaded> {
+    Files::new(&config.storage.data_dir, config.storage.wal_dir.clone()).prepare().unwrap_or_else(
+        |Failure { what, .. }| {
+            tracing::debug!(error = what, "the state of another member can't be prepared");
+            None
+        },
+    )
+}
+
+/// The folders in the data directory that a start has to consider.
+pub(super) struct Files {
+    pub(super) received: ReceivedFiles,
+    target: Target,
+    discarded: Discarded,
+}
+
+impl Files {
+    pub(super) fn new(data_dir: &Path, wal_dir: Option<PathBuf>) -> Files {
+        let home = home(data_dir);
+        Files {
+            received: ReceivedFiles::new(data_dir),
+            target: Target::replacing(&home, wal_dir),
+            discarded: Discarded::new(&home),
+        }
+    }
+
+    /// Imports the state beside the member's own one, as far as the latter can stay unchanged.
+    pub(super) fn prepare(&self) -> Result<Option<Loaded>, Failure> {
+        let Some(mark) = self.mark()? else { return Ok(None) };
+        self.import(mark, |import, origin| self.target.begin(import, origin))
+    }
+
+    /// Imports the database that was received.
+    fn import<T>(
+        &self,
+        mark: InstallMark,
+        import_to: impl FnOnce(Import<'_>, Origin<'_>) -> Result<T, Failure>,
+    ) -> Result<T, Failure> {
+        let path = self.received.database();
+        let Opened::Database(opened) = source::open(&path, None)? else { unreachable!("it is a file") };
+        let source = Source::of_database(&opened)
+            .map_err(|error| Failure::new(format!("{}: {error}", path.display()), ADVICE))?;
+        let import = mark.import(source, system::PAGES).map_err(refused(&path))?;
+        let state = source::state(&path, import.transaction_id())?;
+        import_to(import, Origin { path: &path, state: &state, bytes: opened.len() as u64 })
+    }
+}
+
+const ADVICE: &str = "Remove the folder: it comes again.";
+
+impl Replace for Files {
+    type Error = Failure;
+
+    fn mark(&self) -> Result<Option<InstallMark>, Failure> {
+        let folder = self.received.folder();
+        let cannot_read = |error| {
+            // Usually the folder does not exist, and the data directory belongs to another user.
+            let parent = folder.ancestors().skip(1).find(|parent| parent.exists());
+            let parent = parent.filter(|parent| fs::read_dir(parent).is_err());
+            failed("read", parent.unwrap_or(folder))(error)
+        };
+        let Some(text) = self.received.mark().map_err(cannot_read)? else { return Ok(None) };
+        let unreadable = || Failure::new(format!("{}: its mark can't be read", folder.display()), ADVICE);
+        InstallMark::parse(&text).ok_or_else(unreadable).map(Some)
+    }
+
+    fn is_replaced(&self) -> Result<bool, Failure> {
+        Ok(self.target.has_replaced())
+    }
+
+    fn replace(&self, mark: InstallMark) -> Result<(), Failure> {
+        let report = self.import(mark, |import, origin| self.target.fill(import, origin))?;
+        tracing::info!("took the state of another member: {report}");
+        Ok(())
+    }
+
+    fn unmark(&self) -> Result<(), Failure> {
+        self.received.unmark().map_err(failed("remove the mark in", self.received.folder()))
+    }
+
+    fn clear(&self) -> Result<(), Failure> {
+        let discard = |folder: &Path| self.discarded.add(folder).map_err(failed("remove", folder));
+        // An import that was never marked belongs to another source.
+        if self.target.has_replaced() {
+            discard(self.target.unfinished())?;
+        }
+        discard(self.received.folder())?;
+        self.discarded.remove();
+        Ok(())
+    }
+}

@@ -1,0 +1,170 @@
+//! Opens the files of the source for reading. They are mapped because they may be larger than the free
+//! memory.
+
+use std::fs::{self, File};
+use std::io;
+use std::os::fd::AsFd;
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
+
+use bytes::Bytes;
+
+use super::{DAMAGED_ADVICE, Failure, failed};
+use etchd_platform::disk::{has_note, own_folder};
+use etchd_platform::os::system::{self, MappedFile};
+use etchd_sequencer::etcd::bolt::{Database, TransactionId};
+use etchd_sequencer::etcd::source::Files;
+use etchd_sequencer::etcd::wal::{Segment, SegmentName, hex16};
+use etchd_stdx::types::LogIndex;
+
+/// What was found at the source's path.
+pub(super) enum Opened {
+    /// A data directory.
+    Member(MemberFiles),
+    /// A file: a snapshot or a copied database.
+    Database(MappedFile),
+}
+
+/// The files of a data directory.
+pub(super) struct MemberFiles {
+    database: MappedFile,
+    received: Vec<(LogIndex, MappedFile)>,
+    snapshots: Vec<Bytes>,
+    log: Vec<Segment>,
+    /// This file is locked, so that no etcd begins to write meanwhile.
+    _lock: File,
+}
+
+impl Opened {
+    /// Returns the size of the database in bytes.
+    pub fn bytes(&self) -> u64 {
+        match self {
+            Opened::Member(member) => member.database.len() as u64,
+            Opened::Database(file) => file.len() as u64,
+        }
+    }
+}
+
+impl MemberFiles {
+    /// Returns the files in the form in which `sequencer::etcd` takes them.
+    pub fn files(&self) -> Files<'_> {
+        Files {
+            database: &self.database,
+            received: self.received.iter().map(|(index, file)| (*index, &file[..])).collect(),
+            snapshots: self.snapshots.clone(),
+            log: self.log.clone(),
+        }
+    }
+}
+
+/// Returns a text that identifies the state of a source. Two states with different content have different
+/// texts.
+pub(super) fn state(path: &Path, transaction_id: TransactionId) -> Result<String, Failure> {
+    let file = if path.is_file() { path.to_owned() } else { database_of(path) };
+    let metadata = fs::metadata(&file).map_err(failed("read", &file))?;
+    let (bytes, seconds, nanoseconds) = (metadata.len(), metadata.mtime(), metadata.mtime_nsec());
+    let TransactionId { transaction, checksum } = transaction_id;
+    Ok(format!(
+        "database of etcd: {bytes} bytes, written at {seconds}.{nanoseconds:09}, transaction {transaction}, checksum \
+         {checksum:016x}\n"
+    ))
+}
+
+/// Returns the text of [`state`] for a data directory as it is now.
+pub(super) fn state_of_member(data_dir: &Path) -> Result<String, Failure> {
+    let file = map(&database_of(data_dir))?;
+    let database = Database::open(&file).map_err(|error| Failure::new(error, DAMAGED_ADVICE))?;
+    state(data_dir, database.transaction_id())
+}
+
+fn database_of(data_dir: &Path) -> PathBuf {
+    data_dir.join("member").join("snap").join("db")
+}
+
+/// Opens a source. `log` is the directory of its log if that is elsewhere.
+pub(super) fn open(path: &Path, log: Option<&Path>) -> Result<Opened, Failure> {
+    if path.is_file() {
+        return Ok(Opened::Database(map(path)?));
+    }
+    let snap = path.join("member").join("snap");
+    let database = database_of(path);
+    let is_there = database.try_exists().map_err(|error| {
+        Failure::new(
+            format!("{}: {error}", path.display()),
+            "Run this as the user of the server, or as root.",
+        )
+    })?;
+    if !is_there || has_note(path) {
+        let advice = match own_folder(path).exists() {
+            true => "It is etchd's own: start etchd with it.",
+            false => "Give the directory that etcd had as --data-dir, or a snapshot file.",
+        };
+        return Err(Failure::new(format!("{}: there is no data of etcd", path.display()), advice));
+    }
+    let lock = File::open(&database).map_err(failed("open", &database))?;
+    if !system::try_lock_shared(lock.as_fd()).map_err(failed("lock", &database))? {
+        let what = format!("{}: an etcd runs with it", path.display());
+        return Err(Failure::new(what, "Stop it, or import a snapshot: etcdctl snapshot save FILE"));
+    }
+    let names = names(&snap)?;
+    // The newest snapshots come first, because their names begin with the term.
+    let snapshots: Vec<(u64, &String)> =
+        names.iter().rev().filter_map(|name| Some((cut_of(name)?, name))).collect();
+    let received = names.iter().filter_map(|name| Some((hex16(name.strip_suffix(".snap.db")?)?, name)));
+    let received = received.map(|(index, name)| Ok((LogIndex(index), map(&snap.join(name))?)));
+    let read = |name: &String| fs::read(snap.join(name)).map_err(failed("read", &snap.join(name)));
+    let oldest = snapshots.iter().map(|(index, _)| *index).min().unwrap_or(0);
+    Ok(Opened::Member(MemberFiles {
+        database: map(&database)?,
+        received: received.collect::<Result<_, Failure>>()?,
+        snapshots: snapshots
+            .iter()
+            .map(|(_, name)| read(name).map(Bytes::from))
+            .collect::<Result<_, Failure>>()?,
+        log: log_of(path, log, oldest)?,
+        _lock: lock,
+    }))
+}
+
+/// Returns the index in the name of a Raft snapshot, `TERM-INDEX.snap`.
+fn cut_of(name: &str) -> Option<u64> {
+    let (term, index) = name.strip_suffix(".snap")?.split_once('-')?;
+    hex16(term).and(hex16(index))
+}
+
+/// Returns the log of a data directory, or the one in the `named` directory.
+fn log_of(data_dir: &Path, named: Option<&Path>, oldest: u64) -> Result<Vec<Segment>, Failure> {
+    let log = named.map_or_else(|| data_dir.join("member").join("wal"), Path::to_owned);
+    if log.exists() {
+        return segments(&log, oldest);
+    }
+    let advice = "If that etcd was started with --wal-dir, etchd needs the same flag; `etchd import` calls it --source-wal-dir.";
+    Err(Failure::new(format!("{} is missing: the log of the etcd", log.display()), advice))
+}
+
+/// Returns the files of a log that may have entries after this index.
+fn segments(path: &Path, after: u64) -> Result<Vec<Segment>, Failure> {
+    let names: Vec<SegmentName> = names(path)?.iter().filter_map(|name| SegmentName::parse(name)).collect();
+    let first = names.iter().rposition(|name| name.index <= after).unwrap_or(0);
+    let segment = |name: &SegmentName| {
+        let file = map(&path.join(name.to_string()))?;
+        Ok(Segment { name: *name, bytes: Bytes::from_owner(file) })
+    };
+    names[first..].iter().map(segment).collect()
+}
+
+/// Returns the names in a directory, sorted.
+fn names(path: &Path) -> Result<Vec<String>, Failure> {
+    let list = || {
+        let entries = fs::read_dir(path)?.collect::<io::Result<Vec<_>>>()?;
+        Ok(entries.into_iter().filter_map(|entry| entry.file_name().into_string().ok()).collect::<Vec<_>>())
+    };
+    let mut names = list().map_err(failed("list", path))?;
+    names.sort_unstable();
+    Ok(names)
+}
+
+fn map(path: &Path) -> Result<MappedFile, Failure> {
+    let map = || MappedFile::new(File::open(path)?.as_fd());
+    map().map_err(failed("read", path))
+}

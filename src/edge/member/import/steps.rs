@@ -1,0 +1,192 @@
+//! The steps that fill a new data directory. The server and the simulator use the same steps with different
+//! stores.
+
+use std::fmt;
+use std::sync::Arc;
+
+use crate::recovery::{self, DataStore, Loaded, RecoverError};
+use etchd_consensus::wal::{self, Identity};
+use etchd_sequencer::etcd::import::{self, Import, Imported};
+use etchd_state::checkpoint::{Manifest, check_segment};
+use etchd_stdx::append::Appender;
+use etchd_stdx::types::Revision;
+use etchd_store::files::FileName;
+use etchd_store::mvcc::{CheckedImage, SealedSegment};
+
+/// The manifest of the only checkpoint that an import makes.
+const MANIFEST: FileName = FileName::Manifest(1);
+
+/// A data directory that is being filled. The calls follow each other, and the work of each is done when it
+/// returns.
+pub trait ImportStore: DataStore {
+    /// Makes a file with this content, and replaces any file that had the name before. The content is durable
+    /// afterwards, the name is not.
+    fn write(&self, name: FileName, content: &[u8]) -> Result<(), Self::Error>;
+
+    /// Renames a file.
+    fn rename(&self, source: FileName, target: FileName) -> Result<(), Self::Error>;
+
+    /// Makes the names of files durable.
+    fn sync_names(&self) -> Result<(), Self::Error>;
+
+    /// Removes a file.
+    fn remove(&self, name: FileName) -> Result<(), Self::Error>;
+
+    /// Removes a segment of the log.
+    fn remove_segment(&self, number: u64) -> Result<(), Self::Error>;
+}
+
+/// Why a step failed.
+#[derive(Debug)]
+pub enum StepError<E> {
+    /// The store failed.
+    Store(E),
+    /// The source is damaged or can't be imported.
+    Source(import::Error),
+}
+
+/// A summary of the filled data directory.
+#[derive(Clone, Copy, Debug)]
+pub struct Filled {
+    /// The cluster and the member that the directory belongs to.
+    pub identity: Identity,
+    /// The last revision in the records.
+    pub revision: Revision,
+    leases: usize,
+    /// Number of entries in the log that follow this revision.
+    entries: usize,
+}
+
+impl fmt::Display for Filled {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Identity { cluster_id, member_id } = self.identity;
+        write!(
+            formatter,
+            "member {member_id:x} of cluster {cluster_id:x} now: all up to revision {}, leases {}",
+            self.revision, self.leases
+        )?;
+        match self.entries {
+            0 => Ok(()),
+            some => write!(formatter, ", and {some} entries of the log, which the first start applies"),
+        }
+    }
+}
+
+/// Continues after the records that an earlier import of the same source has written, if `has_begun` says
+/// that there may be any. Removes all other files. Returns the bytes of the records that are kept, or `None`
+/// if the import begins again.
+///
+/// # Errors
+/// The store failed, or the source is damaged.
+pub fn resume<S: ImportStore>(
+    import: &mut Import<'_>,
+    store: &S,
+    has_begun: bool,
+) -> Result<Option<u64>, StepError<S::Error>> {
+    let written = match has_begun.then(|| read_written(store)).flatten() {
+        Some((manifest, last)) => {
+            import.resume(&manifest, &last).map_err(StepError::Source)?.then_some(manifest)
+        }
+        None => None,
+    };
+    let named = written.iter().flat_map(|manifest| &manifest.segments);
+    let records = named.clone().map(|segment| FileName::Records(segment.file));
+    let kept: Vec<FileName> = records.chain(written.is_some().then_some(MANIFEST)).collect();
+    let others = store.names().map_err(StepError::Store)?.into_iter().filter(|name| !kept.contains(name));
+    others.into_iter().try_for_each(|name| store.remove(name)).map_err(StepError::Store)?;
+    // The log was made last, and is made again.
+    remove_log(store).map_err(StepError::Store)?;
+    Ok(written.as_ref().map(|_| named.map(|segment| segment.bytes).sum()))
+}
+
+/// Removes the log.
+///
+/// # Errors
+/// The store failed.
+pub fn remove_log<S: ImportStore>(store: &S) -> Result<(), S::Error> {
+    store.segments()?.into_iter().try_for_each(|(number, _)| store.remove_segment(number))
+}
+
+/// Reads the manifest that an import has written, and the last segment that it names. Returns `None` if they
+/// can't be used.
+fn read_written<S: ImportStore>(store: &S) -> Option<(Manifest, CheckedImage)> {
+    let names = store.names().ok()?;
+    if !names.contains(&MANIFEST) {
+        return None;
+    }
+    let manifest = Manifest::decode(&store.read(MANIFEST).ok()?).ok()?;
+    if !manifest.segments.iter().all(|segment| names.contains(&FileName::Records(segment.file))) {
+        return None;
+    }
+    let last = manifest.segments.last()?;
+    let name = FileName::Records(last.file);
+    let content = store.read(name).ok()?;
+    let mut image = Appender::new(content.len(), S::PAGES);
+    image.append(&[&content]);
+    let checked = check_segment(name, last.bytes, Arc::clone(image.buffer())).ok()?;
+    Some((manifest, checked))
+}
+
+/// Writes the segments as they arrive, each of them with a manifest that includes it. Whenever `step_bytes`
+/// more bytes are written, the last manifest is written, too. An interrupted import can then continue from
+/// there.
+///
+/// # Errors
+/// The store failed.
+pub fn write_segments<S: ImportStore>(
+    store: &S,
+    segments: impl IntoIterator<Item = (SealedSegment, Manifest)>,
+    step_bytes: usize,
+) -> Result<(), S::Error> {
+    let mut unnamed_bytes = 0;
+    for (segment, manifest) in segments {
+        store.write(FileName::Records(segment.file), segment.image.bytes())?;
+        unnamed_bytes += segment.image.len();
+        if unnamed_bytes >= step_bytes {
+            write_manifest(store, &manifest)?;
+            unnamed_bytes = 0;
+        }
+    }
+    Ok(())
+}
+
+/// Reads what was written, for the start that follows [`finish`]. All segments have to be there. `hash_seed`
+/// is the key of private hash maps.
+///
+/// # Errors
+/// The store failed, or a file is damaged.
+pub fn load<S: ImportStore>(
+    Imported { manifest, replicated, .. }: &Imported,
+    store: &S,
+    hash_seed: u64,
+) -> Result<Loaded, RecoverError<S::Error>> {
+    Loaded::read(store, (MANIFEST, manifest.encode()), replicated.encode(), hash_seed)
+}
+
+/// Writes the remaining files once all segments are there. After that, a start finds a member in the
+/// directory. `salt` is random.
+///
+/// # Errors
+/// The store failed.
+pub fn finish<S: ImportStore>(
+    config: wal::Config,
+    Imported { manifest, replicated, hard_state, entries }: &Imported,
+    store: &S,
+    salt: u64,
+) -> Result<Filled, S::Error> {
+    let identity = manifest.identity;
+    recovery::create_after(config, store, salt, identity, *hard_state, manifest.applied, entries)?;
+    store.write(FileName::State(MANIFEST.number()), &replicated.encode())?;
+    write_manifest(store, manifest)?;
+    let (revision, leases) = (manifest.marks.revision, replicated.leases.len());
+    Ok(Filled { identity, revision, leases, entries: entries.len() })
+}
+
+/// Replaces the former manifest. Everything that the new one names is durable.
+fn write_manifest<S: ImportStore>(store: &S, manifest: &Manifest) -> Result<(), S::Error> {
+    let unfinished = FileName::Unfinished(MANIFEST.number());
+    store.write(unfinished, &manifest.encode())?;
+    store.sync_names()?;
+    store.rename(unfinished, MANIFEST)?;
+    store.sync_names()
+}

@@ -1,0 +1,217 @@
+//! Takes over the data directory of an etcd when a server is started on it, so that an operator only has to
+//! replace the binary.
+//!
+//! The directory goes through these stages:
+//!
+//! ```text
+//! member/                                       etcd's data
+//! member/, unfinished-import/                   it is being read; after a kill, the next start continues
+//! member/, unfinished-import/source, etchd/     everything is written and durable
+//! unfinished-import/source, etchd/              etcd's data is unchanged in imported/member/
+//! member/etchd/                                 etchd's data is in its place (`disk::relocate`)
+//! ```
+//!
+//! A `member` that is a mount point or a symbolic link can't be moved itself. Its content is moved then, and to `member/imported/` if it
+//! is on another file system.
+//!
+//! All of this happens before the first request is served. The file `source` says which state of etcd's data
+//! etchd has. If etcd's data is found beside etchd's in another state, or at a later time, somebody has put it
+//! there, and only the operator knows which of the two is valid.
+
+use std::fs::{self, DirBuilder};
+use std::io::{self, ErrorKind};
+use std::os::unix::fs::DirBuilderExt;
+use std::path::{Path, PathBuf};
+
+use super::options::Request;
+use super::source::{self, Opened};
+use super::target::{Target, imported_state};
+use super::{Failure, failed, import_to};
+use crate::config::Config;
+use crate::entrance::while_unready;
+use crate::start::StartError;
+use etchd_platform::disk::{
+    DiskError, IMPORTED, MEMBER, has_data_of_etcd, has_former_layout, has_note, is_mirrored, own_folder,
+    set_aside, sync_directory, two_states,
+};
+use etchd_platform::os::memory;
+use etchd_sequencer::etcd::import::ImportAs;
+use etchd_sequencer::etcd::source::Source;
+use etchd_sequencer::node::MemoryUse;
+
+/// Takes over the data of an etcd, if the directory has any that was not taken over yet. Returns true if it has.
+///
+/// # Errors
+/// The obstacle, and what to do about it.
+pub(super) fn take_over(config: &Config) -> Result<bool, StartError> {
+    if is_mirrored(&config.storage.data_dir) {
+        return Ok(false);
+    }
+    let refused = |Failure { what, advice }| StartError::Other { what, advice };
+    if let Some(failure) = conflict(&config.storage.data_dir) {
+        return Err(refused(failure));
+    }
+    if !has_data_of_etcd(&config.storage.data_dir) {
+        return Ok(false);
+    }
+    if !own_folder(&config.storage.data_dir).exists() {
+        // If an etcd still runs with this data, its lock reveals that now. Later only its addresses would.
+        let opened =
+            open(&config.storage.data_dir, config.storage.wal_dir_of_etcd.as_deref()).map_err(refused)?;
+        let why = "the data of etcd is being imported";
+        while_unready(config, why, || import(config, &opened))?.map_err(refused)?;
+    }
+    let kept = keep(&config.storage.data_dir).map_err(refused)?;
+    tracing::info!(
+        "the data of etcd is kept in {}; to go back with all that is written from now on, save a snapshot and restore it with \
+         etcdutl",
+        kept.display()
+    );
+    Ok(true)
+}
+
+/// Returns why a start would refuse a directory before it reads etchd's own data.
+pub(super) fn refusal(data_dir: &Path, wal_dir: Option<&Path>) -> Option<Failure> {
+    if two_states(data_dir) {
+        return Some(Failure::new(DiskError::TwoStates(data_dir.to_owned()), ""));
+    }
+    conflict(data_dir).or_else(|| {
+        let is_to_be_imported = !own_folder(data_dir).exists() && has_data_of_etcd(data_dir);
+        is_to_be_imported.then(|| {
+            open(data_dir, wal_dir).and_then(|opened| check_memory(&opened, memory::measure())).err()
+        })?
+    })
+}
+
+/// Opens the data of etcd. `wal_dir` is the directory of its log if the log is not in the data directory.
+fn open(data_dir: &Path, wal_dir: Option<&Path>) -> Result<Opened, Failure> {
+    let log = fs::read_dir(data_dir.join(MEMBER).join("wal"));
+    let has_log = log.is_ok_and(|mut files| files.next().is_some());
+    source::open(data_dir, wal_dir.filter(|_| !has_log))
+}
+
+/// Refuses data with which etchd would be killed, or would take no write. An etcd needs less, because it leaves its data in a file,
+/// and it could not start again after the take-over. `before` is the memory without the data.
+pub(super) fn check_memory(opened: &Opened, before: MemoryUse) -> Result<(), Failure> {
+    // The import reports a source that can't be read.
+    let Opened::Member(member) = opened else { return Ok(()) };
+    let Ok(source) = Source::of_member(&member.files()) else { return Ok(()) };
+    let Some(needed) = memory::lacks_room_for(&source, opened.bytes(), before) else { return Ok(()) };
+    let advice = format!(
+        "Nothing was changed, so etcd can start here again. {}, or make the data smaller with etcd",
+        memory::ADVICE
+    );
+    Err(Failure::new(memory::shortage("the data of etcd", needed, before.limit), &advice))
+}
+
+/// Returns what is wrong if data is missing, or if there is data of an etcd beside etchd's that was not
+/// imported.
+fn conflict(data_dir: &Path) -> Option<Failure> {
+    let (member, own) = (data_dir.join(MEMBER), own_folder(data_dir));
+    if has_note(data_dir) && !own.exists() {
+        let what =
+            format!("{} says that the data is etchd's, but {} is missing", member.display(), own.display());
+        return Some(Failure::new(
+            what,
+            "A copy of member that was made under an earlier release has no data: that is in the folder etchd beside it. If the cluster has \
+             other members, replace this one. If it is alone, restore a backup. To begin without data, remove member",
+        ));
+    }
+    if !has_data_of_etcd(data_dir) || !own.exists() || is_mirrored(data_dir) {
+        return None;
+    }
+    // The process was killed before it had moved all of the imported data.
+    let imported = imported_state(data_dir).filter(|_| has_former_layout(data_dir));
+    let is_same = || imported == source::state_of_member(data_dir).ok() || member.join(IMPORTED).exists();
+    if imported.is_some() && is_same() {
+        return None;
+    }
+    let what = format!(
+        "{} holds the data of etchd and, in {}, data of an etcd that was put there later, or written to",
+        data_dir.display(),
+        member.display()
+    );
+    let advice = format!(
+        "To go on with etchd's data, move snap and wal out of {}; to begin again from that of etcd, move {} away",
+        member.display(),
+        own.display()
+    );
+    Some(Failure::new(what, &advice))
+}
+
+fn import(config: &Config, opened: &Opened) -> Result<(), Failure> {
+    let data_dir = &config.storage.data_dir;
+    check_memory(opened, memory::measure())?;
+    tracing::info!(data_dir = %data_dir.display(), "found the data of an etcd: importing it");
+    let request = Request {
+        source: data_dir.clone(),
+        log: None,
+        data_dir: data_dir.clone(),
+        import_as: if config.cluster.force_new_cluster {
+            ImportAs::ItselfAlone
+        } else {
+            ImportAs::ItselfInPlace
+        },
+        skips_hash_check: false,
+        revision_bump: 0,
+    };
+    let target = Target::in_place(data_dir, config.storage.wal_dir.clone());
+    let report = import_to(&target, &request, opened)?;
+    tracing::info!("imported the data of etcd: {report}");
+    Ok(())
+}
+
+/// Moves etcd's data to a place where no etcd looks for it, and returns that place. Data from an earlier take-over gets another name.
+pub(super) fn keep(data_dir: &Path) -> Result<PathBuf, Failure> {
+    let (member, outside) = (data_dir.join(MEMBER), data_dir.join(IMPORTED));
+    let (kept, inside) = (outside.join(MEMBER), member.join(IMPORTED));
+    let move_outside = || {
+        if is_taken(&kept, &member) {
+            set_aside(&outside)?;
+        }
+        DirBuilder::new().recursive(true).mode(0o700).create(&outside)?;
+        sync_directory(data_dir)?;
+        if member.is_symlink() || kept.exists() {
+            move_content(&member, &kept)
+        } else {
+            fs::rename(&member, &kept)
+        }?;
+        sync_directory(&outside)?;
+        sync_directory(data_dir)
+    };
+    let is_fixed =
+        |error: &io::Error| matches!(error.kind(), ErrorKind::ResourceBusy | ErrorKind::CrossesDevices);
+    if !inside.exists() {
+        match move_outside() {
+            // These folders are removed only if they are empty.
+            Err(error) if is_fixed(&error) => drop((fs::remove_dir(&kept), fs::remove_dir(&outside))),
+            moved => return moved.map(|()| kept).map_err(failed("move", &member)),
+        }
+    }
+    if is_taken(&inside, &member) {
+        set_aside(&inside).map_err(failed("move", &inside))?;
+    }
+    move_content(&member, &inside).map_err(failed("move what is in", &member))?;
+    Ok(inside)
+}
+
+/// The folders of an etcd in `member`.
+const FOLDERS: [&str; 2] = ["wal", "snap"];
+
+/// Returns true if `kept` has other data of an etcd, and not a part of that in `member`.
+fn is_taken(kept: &Path, member: &Path) -> bool {
+    FOLDERS.iter().any(|name| kept.join(name).exists() && member.join(name).exists())
+}
+
+/// Moves etcd's data out of a `member` that can't be moved itself. The next start finishes this if it is interrupted.
+fn move_content(member: &Path, kept: &Path) -> io::Result<()> {
+    DirBuilder::new().recursive(true).mode(0o700).create(kept)?;
+    for name in FOLDERS {
+        match fs::rename(member.join(name), kept.join(name)) {
+            Err(error) if error.kind() == ErrorKind::NotFound => {}
+            moved => moved?,
+        }
+    }
+    sync_directory(kept)?;
+    sync_directory(member)
+}

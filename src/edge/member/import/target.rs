@@ -1,0 +1,323 @@
+//! The new data directory, which is made in a folder beside its final place.
+//!
+//! ```text
+//! unfinished-import/source         identifies the state of the source
+//! unfinished-import/etchd/data/    segments of records, and a manifest that names the durable ones
+//! etchd/                           the complete data, after it was moved to its place
+//! ```
+//!
+//! An import that is killed leaves the first two, and the next import of the same source continues after the
+//! segments in the manifest. A received state is made in the folder that has the data which it replaces. All other imports make the
+//! former layout, from which the data is then moved below `member` (`disk::layout`).
+
+use std::fs::{self, DirBuilder, File};
+use std::io;
+use std::os::fd::AsFd;
+use std::os::unix::fs::DirBuilderExt;
+use std::path::{Path, PathBuf};
+use std::sync::mpsc::sync_channel;
+use std::thread;
+
+use super::steps::{self, ImportStore, StepError};
+use super::{Failure, failed, refused};
+use crate::recovery::Loaded;
+use etchd_consensus::wal;
+use etchd_platform::disk::{
+    DataDirectory, DiskError, DiskOptions, IMPORTED, OWN, REPLACED, Syncs, UNFINISHED_IMPORT, is_own_link,
+    is_there, sync_directory, sync_parent,
+};
+use etchd_platform::log::progress::{Progress, Unit};
+use etchd_platform::os::clock::Clock;
+use etchd_platform::os::memory;
+use etchd_platform::os::system;
+use etchd_sequencer::etcd::import::Import;
+use etchd_stdx::limits::import::{ROOM_BYTES, SEGMENTS_AHEAD, STEP_BYTES};
+use etchd_store::files::FileName;
+
+/// Name of the file that identifies the state of the source.
+const SOURCE: &str = "source";
+
+/// A directory that may become a data directory.
+pub(super) struct Target {
+    path: PathBuf,
+    /// The folder in which the data is made. It is moved from there when it is complete.
+    unfinished: PathBuf,
+    /// The directory of the log, if that is elsewhere.
+    wal_dir: Option<PathBuf>,
+    /// True if the directory existed before.
+    existed: bool,
+    /// True if the directory has data of etchd, which the new data replaces.
+    replaces: bool,
+}
+
+/// The source of the import.
+#[derive(Clone, Copy)]
+pub(super) struct Origin<'a> {
+    pub path: &'a Path,
+    /// Identifies the source's state, because two states must not be mixed.
+    pub state: &'a str,
+    /// Size of the source's database in bytes.
+    pub bytes: u64,
+}
+
+impl Target {
+    /// Checks whether new data can be made in this directory.
+    pub fn prepare(path: &Path) -> Result<Target, Failure> {
+        let unfinished = path.join(UNFINISHED_IMPORT);
+        let existed = path.exists();
+        if existed {
+            let entries = fs::read_dir(path).map_err(failed("list", path))?;
+            // What an earlier import has left does not count, nor does the folder that a new file system has.
+            // Nor does what is left when `member` is deleted.
+            let is_ignored = |entry: &fs::DirEntry| {
+                [UNFINISHED_IMPORT, IMPORTED, "lost+found"].iter().any(|name| entry.file_name() == *name)
+                    || is_own_link(&entry.path())
+            };
+            if entries.filter_map(Result::ok).any(|entry| !is_ignored(&entry)) {
+                let what = format!("{} is not empty", path.display());
+                return Err(Failure::new(what, "Choose another --data-dir, or remove what is there."));
+            }
+        }
+        Ok(Target { path: path.to_owned(), unfinished, wal_dir: None, existed, replaces: false })
+    }
+
+    /// Returns the target for an import into the directory of the source itself.
+    pub fn in_place(path: &Path, wal_dir: Option<PathBuf>) -> Target {
+        let unfinished = path.join(UNFINISHED_IMPORT);
+        Target { path: path.to_owned(), unfinished, wal_dir, existed: true, replaces: false }
+    }
+
+    /// Returns the target for an import that replaces the data of etchd in this folder.
+    pub fn replacing(path: &Path, wal_dir: Option<PathBuf>) -> Target {
+        let unfinished = path.join(UNFINISHED_IMPORT);
+        Target { path: path.to_owned(), unfinished, wal_dir, existed: true, replaces: true }
+    }
+
+    /// Imports, and returns a description of what was done.
+    pub fn fill(&self, import: Import<'_>, origin: Origin<'_>) -> Result<String, Failure> {
+        let made = DirBuilder::new().recursive(true).mode(0o700).create(&self.path);
+        made.map_err(failed("create", &self.path))?;
+        let (data_dir, wal_dir) = (self.unfinished.clone(), self.wal_dir.clone());
+        // Another import may be running there. Its files are not touched.
+        let data = DataDirectory::open_unfinished(&DiskOptions { data_dir, wal_dir, syncs: Syncs::On })
+            .map_err(disk_failed)?;
+        let has_begun = self.unfinished.join(SOURCE).exists();
+        if let Some(wal_dir) = self.wal_dir.as_ref().filter(|_| !has_begun && !self.replaces)
+            && !data.log().segments().map_err(disk_failed)?.is_empty()
+        {
+            let what = format!("{} holds the log of another data directory of etchd", wal_dir.display());
+            return Err(Failure::new(what, "Move its .log files away, or choose another --wal-dir"));
+        }
+        let filled = self.fill_locked(import, origin, &data);
+        if filled.is_err() && !self.replaces && !self.path.join(OWN).exists() {
+            // Only the first error is reported. The next import removes what can't be removed now.
+            drop(steps::remove_log(&data));
+            drop(fs::remove_dir_all(&self.unfinished));
+            if !self.existed {
+                drop(fs::remove_dir(&self.path));
+            }
+        }
+        filled
+    }
+
+    /// Does the long part of [`Target::fill`] in advance, while the former data is still in use. Returns the
+    /// data that the start needs, or `None` if there is not enough memory for it beside the former data.
+    pub fn begin(&self, mut import: Import<'_>, origin: Origin<'_>) -> Result<Option<Loaded>, Failure> {
+        // If the log's directory is elsewhere, it is still in use.
+        let options = DiskOptions { data_dir: self.unfinished.clone(), wal_dir: None, syncs: Syncs::On };
+        let data = DataDirectory::open_unfinished(&options).map_err(disk_failed)?;
+        self.copy(&mut import, origin, &data)?;
+        if memory::available() < origin.bytes + ROOM_BYTES {
+            return Ok(None);
+        }
+        // If a file is damaged, the start finds and reports that.
+        Ok(steps::load(&import.finish(), &data, Clock.entropy_u64()).ok())
+    }
+
+    fn fill_locked(
+        &self,
+        mut import: Import<'_>,
+        origin: Origin<'_>,
+        data: &DataDirectory,
+    ) -> Result<String, Failure> {
+        self.copy(&mut import, origin, data)?;
+        let filled = steps::finish(wal::Config::standard(), &import.finish(), data, Clock.entropy_u64());
+        let filled = filled.map_err(disk_failed)?;
+        self.name()?;
+        Ok(format!("{} is {filled}", self.path.display()))
+    }
+
+    /// Copies all records, except for those that an earlier import of the same source has written.
+    fn copy(&self, import: &mut Import<'_>, origin: Origin<'_>, data: &DataDirectory) -> Result<(), Failure> {
+        let kept = self.resume(import, origin, data)?;
+        self.check_room(origin.bytes.saturating_sub(kept) + ROOM_BYTES)?;
+        copy(import, origin, data)
+    }
+
+    /// Continues an earlier import of the same source, or begins again. Returns the bytes that are already
+    /// there.
+    fn resume(
+        &self,
+        import: &mut Import<'_>,
+        origin: Origin<'_>,
+        data: &DataDirectory,
+    ) -> Result<u64, Failure> {
+        let mark = self.unfinished.join(SOURCE);
+        let began = fs::read_to_string(&mark).ok();
+        let is_same = began.as_deref() == Some(origin.state);
+        // This is logged before the files of the other state are removed, which may take a while.
+        let begins_again =
+            || tracing::info!("beginning again: there is nothing of this state of the source yet");
+        if began.is_some() && !is_same {
+            begins_again();
+        }
+        let written = steps::resume(import, data, is_same).map_err(step_failed(origin.path))?;
+        if let Some(bytes) = written {
+            let (revision, mib) = (import.manifest().marks.revision, bytes >> 20);
+            tracing::info!(revision, mib, "going on with the import that had begun");
+            return Ok(bytes);
+        }
+        if is_same {
+            begins_again();
+        }
+        // This is written only when everything that belongs to another source is gone.
+        let begin = || -> io::Result<()> {
+            data.files().sync_names()?;
+            fs::write(&mark, origin.state)?;
+            File::open(&mark)?.sync_all()?;
+            sync_directory(&self.unfinished)
+        };
+        begin().map_err(failed("write", &mark))?;
+        Ok(0)
+    }
+
+    /// Checks whether there is space for this many more bytes.
+    fn check_room(&self, needed: u64) -> Result<(), Failure> {
+        let available = File::open(&self.path).and_then(|folder| system::available_bytes(folder.as_fd()));
+        let available = available.map_err(failed("measure", &self.path))?;
+        if available >= needed {
+            return Ok(());
+        }
+        let what = format!(
+            "importing the data of etcd in {} needs {} MiB of free space, there are {}",
+            self.path.display(),
+            needed >> 20,
+            available >> 20
+        );
+        Err(Failure::new(what, "Free some; nothing was changed"))
+    }
+
+    /// Returns true if the new data is in its place and the replaced data still exists.
+    pub fn has_replaced(&self) -> bool {
+        is_there(&self.unfinished.join(REPLACED)) && self.path.join(OWN).exists()
+    }
+
+    /// Moves the data to its final place. The file that identifies the source stays, because the source may
+    /// be moved only after this.
+    fn name(&self) -> Result<(), Failure> {
+        let (made, name) = (self.unfinished.join(OWN), self.path.join(OWN));
+        let former = self.unfinished.join(REPLACED);
+        if self.replaces && name.exists() {
+            fs::rename(&name, &former).map_err(failed("move", &name))?;
+        }
+        if is_own_link(&name) {
+            fs::remove_file(&name).map_err(failed("remove", &name))?;
+        }
+        let kept = former.join(IMPORTED);
+        if kept.exists() {
+            fs::rename(&kept, made.join(IMPORTED)).map_err(failed("move", &kept))?;
+        }
+        fs::rename(made, &name).map_err(failed("name", &name))?;
+        sync_directory(&self.path).map_err(failed("sync", &self.path))?;
+        sync_parent(&self.path).map_err(failed("sync the parent directory of", &self.path))
+    }
+
+    /// Returns the folder in which the data was made. Other files may still be there.
+    pub fn unfinished(&self) -> &Path {
+        &self.unfinished
+    }
+
+    /// Removes the files that are left beside the data.
+    pub fn clear(&self) -> Result<(), Failure> {
+        fs::remove_dir_all(&self.unfinished).map_err(failed("remove", &self.unfinished))
+    }
+}
+
+/// Returns the state of the source whose import is complete, if the directory still records it.
+pub(super) fn imported_state(path: &Path) -> Option<String> {
+    fs::read_to_string(path.join(UNFINISHED_IMPORT).join(SOURCE)).ok()
+}
+
+fn disk_failed(error: DiskError) -> Failure {
+    Failure::new(error, "")
+}
+
+fn step_failed(path: &Path) -> impl FnOnce(StepError<DiskError>) -> Failure {
+    let path = path.to_owned();
+    move |error| match error {
+        StepError::Store(error) => disk_failed(error),
+        StepError::Source(error) => refused(&path)(error),
+    }
+}
+
+impl ImportStore for DataDirectory {
+    fn write(&self, name: FileName, content: &[u8]) -> Result<(), DiskError> {
+        self.files().write_at_once(name, content).map_err(self.file_failed("write", name))
+    }
+
+    fn rename(&self, source: FileName, target: FileName) -> Result<(), DiskError> {
+        self.files().rename(source, target).map_err(self.file_failed("rename", source))
+    }
+
+    fn sync_names(&self) -> Result<(), DiskError> {
+        let path = self.files().path().to_owned();
+        self.files().sync_names().map_err(|error| DiskError::Failed {
+            action: "sync",
+            path,
+            error: error.into(),
+        })
+    }
+
+    fn remove(&self, name: FileName) -> Result<(), DiskError> {
+        self.files().remove(name).map_err(self.file_failed("remove", name))
+    }
+
+    fn remove_segment(&self, number: u64) -> Result<(), DiskError> {
+        self.log().remove_segment(number).map_err(|error| DiskError::Failed {
+            action: "remove",
+            path: self.log().segment_path(number),
+            error: error.into(),
+        })
+    }
+}
+
+/// Reads all records while another thread writes them, and reports the progress.
+fn copy(import: &mut Import<'_>, origin: Origin<'_>, data: &DataDirectory) -> Result<(), Failure> {
+    let mut progress = Progress::of(Unit::Bytes);
+    let mut note = |import: &Import<'_>| {
+        let (done, total) = import.progress();
+        progress.note("importing", done, total);
+    };
+    note(import);
+    let copied = thread::scope(|scope| {
+        let (full, segments) = sync_channel(SEGMENTS_AHEAD);
+        let writer = scope.spawn(move || steps::write_segments(data, segments, STEP_BYTES));
+        let read = loop {
+            let segment = match import.next_segment() {
+                Ok(Some(segment)) => segment,
+                Ok(None) => break Ok(()),
+                Err(error) => break Err(refused(origin.path)(error)),
+            };
+            if full.send((segment, import.manifest())).is_err() {
+                // The writer has failed, and its result says why.
+                break Ok(());
+            }
+            note(import);
+        };
+        drop(full);
+        let written = writer.join().expect("the writer does not panic");
+        read.and(written.map_err(disk_failed))
+    });
+    progress.end();
+    copied
+}

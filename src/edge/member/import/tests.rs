@@ -1,0 +1,362 @@
+use std::fs::{self, File};
+use std::os::fd::AsFd;
+use std::os::unix::fs::PermissionsExt;
+use std::path::{Path, PathBuf};
+use std::thread;
+use std::time::SystemTime;
+
+use super::options::{Asked, Request};
+use super::*;
+use crate::recovery::{self, Found};
+use etchd_consensus::raft::MemberId;
+use etchd_consensus::wal;
+use etchd_platform::disk::{
+    DataDirectory, DiskError, DiskOptions, MEMBER, OWN, Scratch, Syncs, UNFINISHED_IMPORT, has_note,
+};
+use etchd_protocol::wire::grpc::gzip;
+use etchd_sequencer::etcd::bolt::Database;
+use etchd_sequencer::etcd::import::ImportAs;
+use etchd_sequencer::etcd::received::{InstallMark, Replace, install_received};
+use etchd_sequencer::etcd::samples::long_database;
+use etchd_sequencer::node::MemoryUse;
+use etchd_state::checkpoint::Manifest;
+use etchd_stdx::types::Term;
+use etchd_store::files::{FileName, ReceiveJob};
+
+/// Makes the data directory that an etcd 3.7.3 has left, in a scratch directory.
+pub(crate) fn member(scratch: &Scratch) -> String {
+    let member = scratch.0.join("old").join("member");
+    let files: [(&str, &[u8]); 3] = [
+        ("snap/db", include_bytes!("../../../pure/sequencer/etcd/cases/3.7.3/db.gz")),
+        (
+            "snap/0000000000000002-000000000000001a.snap",
+            include_bytes!("../../../pure/sequencer/etcd/cases/3.7.3/snap.gz"),
+        ),
+        (
+            "wal/0000000000000000-0000000000000000.wal",
+            include_bytes!("../../../pure/sequencer/etcd/cases/3.7.3/wal.gz"),
+        ),
+    ];
+    for (name, packed) in files {
+        let path = member.join(name);
+        fs::create_dir_all(path.parent().expect("it has a folder")).expect("makes a folder");
+        fs::write(path, gzip::inflate(packed, 1 << 20).expect("packed")).expect("writes a file");
+    }
+    scratch.0.join("old").to_str().expect("UTF-8").to_owned()
+}
+
+fn request(scratch: &Scratch, flags: &[&str]) -> Request {
+    let source = member(scratch);
+    let target = format!("--data-dir={}", scratch.0.join("new").display());
+    let arguments = [&[source.as_str(), &target], flags].concat().into_iter().map(str::to_owned);
+    match options::parse(&arguments.collect::<Vec<_>>()) {
+        Ok(Asked::Import(request)) => *request,
+        Ok(Asked::Help) => panic!("no help was asked for"),
+        Err(text) => panic!("{text}"),
+    }
+}
+
+fn failure(request: &Request) -> String {
+    carry_out(request).expect_err("it is refused").what
+}
+
+fn open(path: &Path) -> Result<DataDirectory, DiskError> {
+    DataDirectory::open(&DiskOptions { data_dir: path.to_owned(), wal_dir: None, syncs: Syncs::On })
+}
+
+#[test]
+fn a_server_finds_what_was_imported() {
+    let scratch = Scratch::new("import");
+    let request = request(&scratch, &[]);
+    let report = carry_out(&request).unwrap_or_else(|failure| panic!("{}", failure.what));
+    let end = "cluster 1c45a069f3a1d796 now: all up to revision 32, leases 0, and 4 entries of the log, which the first \
+               start applies";
+    assert!(report.ends_with(end), "{report}");
+    let mode = fs::metadata(&request.data_dir).expect("it is there").permissions().mode();
+    assert_eq!(mode & 0o777, 0o700, "for the server's user alone");
+    let data = open(&request.data_dir).expect("opens");
+    let found = recovery::recover(wal::Config::standard(), &data, None, 1, &mut |_, _, _| ()).expect("whole");
+    let Found::Log(log) = found else { panic!("it is no new member") };
+    assert!(log.identity.cluster_id == 0x1c45_a069_f3a1_d796 && !log.is_new());
+    drop(data);
+    // The process was killed after the data had got its name.
+    fs::create_dir(request.data_dir.join(UNFINISHED_IMPORT)).expect("makes a folder");
+    drop(open(&request.data_dir).expect("opens"));
+    assert_eq!(names(&request.data_dir), ["etchd", "member"]);
+    assert!(has_note(&request.data_dir), "no etcd starts there");
+    assert!(request.data_dir.join("member/etchd/log").is_dir(), "member can be moved to another directory");
+    let text = failure(&request);
+    assert!(text.ends_with("is not empty"), "{text}");
+    // The file that etchd has left there is not a database.
+    let Err(own) = source::open(&request.data_dir, None) else { panic!("it is etchd's own") };
+    assert!(
+        own.what.ends_with("there is no data of etcd") && own.advice.contains("start etchd"),
+        "{}",
+        own.what
+    );
+}
+
+/// Returns the names in a directory.
+fn names(path: &Path) -> Vec<String> {
+    let entries = fs::read_dir(path).expect("lists");
+    let mut names: Vec<String> =
+        entries.map(|entry| entry.expect("lists").file_name().into_string().expect("UTF-8")).collect();
+    names.sort();
+    names
+}
+
+/// Returns the files of records in a data directory, finished or not, and when they were written.
+fn records(data: &Path) -> Vec<(PathBuf, SystemTime)> {
+    let files = fs::read_dir(data.join("etchd/data")).expect("lists");
+    let files = files.map(|file| file.expect("lists").path());
+    let mut records: Vec<_> = files
+        .filter(|path| path.extension().is_some_and(|extension| extension == "records"))
+        .map(|path| {
+            (path.file_name().expect("a file").into(), fs::metadata(&path).expect("is there").modified())
+        })
+        .map(|(path, modified)| (path, modified.expect("known")))
+        .collect();
+    records.sort();
+    records
+}
+
+#[test]
+fn a_killed_import_goes_on() {
+    let scratch = Scratch::new("import");
+    let source = scratch.0.join("db");
+    fs::write(&source, long_database(1)).expect("writes");
+    let arguments = [source.display().to_string(), format!("--data-dir={}", scratch.0.join("new").display())];
+    let Ok(Asked::Import(request)) =
+        options::parse(&[&arguments[..], &["--skip-hash-check".to_owned()]].concat())
+    else {
+        panic!("an import was asked for")
+    };
+    let import = || carry_out(&request).unwrap_or_else(|failure| panic!("{}", failure.what));
+    let (report, new) = (import(), &request.data_dir);
+    let whole = records(new);
+    assert!(whole.len() > 4, "{whole:?}");
+
+    // Restores the state after `named` segments were durable. Later files are incomplete or left over.
+    let unfinished = new.join(UNFINISHED_IMPORT);
+    let database = Database::open(&fs::read(&source).expect("reads")).expect("a database").transaction_id();
+    let state = source::state(&source, database).unwrap_or_else(|failure| panic!("{}", failure.what));
+    let kill = |named: usize, state: &str| {
+        fs::create_dir(&unfinished).expect("makes a folder");
+        fs::rename(new.join("member/etchd"), unfinished.join("etchd")).expect("renames");
+        fs::remove_dir_all(new.join(MEMBER)).expect("removes the note");
+        fs::write(unfinished.join("source"), state).expect("writes");
+        let data = unfinished.join("etchd/data");
+        let manifest = data.join("0000000000000001.checkpoint");
+        let mut content = Manifest::decode(&fs::read(&manifest).expect("reads")).expect("a manifest");
+        content.segments.truncate(named);
+        fs::write(&manifest, content.encode()).expect("writes");
+        fs::write(data.join(&whole[named].0), "half").expect("writes");
+        records(&unfinished)
+    };
+    for named in [1, whole.len() - 1] {
+        let before = kill(named, &state);
+        assert_eq!(import(), report);
+        let after = records(new);
+        assert_eq!(after[..named], before[..named], "written once");
+        assert!(after.len() == whole.len() && after[named] != before[named]);
+    }
+    let before = kill(2, "another state");
+    assert_eq!(import(), report);
+    assert!(
+        records(new).iter().zip(&before).all(|(after, before)| after.1 > before.1),
+        "all was written again"
+    );
+    let data = open(new).expect("opens");
+    assert!(matches!(
+        recovery::recover(wal::Config::standard(), &data, None, 1, &mut |_, _, _| ()),
+        Ok(Found::Log(_))
+    ));
+}
+
+#[test]
+fn a_failed_import_leaves_nothing() {
+    let scratch = Scratch::new("import");
+    let request = request(&scratch, &[]);
+    let database = request.source.join("member/snap/db");
+    let lock = File::open(&database).expect("opens");
+    assert!(etchd_platform::os::system::try_lock(lock.as_fd()).expect("locks"));
+    assert!(failure(&request).ends_with("an etcd runs with it"));
+    drop(lock);
+
+    let whole = fs::read(&database).expect("reads");
+    fs::write(&database, &whole[..whole.len() / 2]).expect("writes");
+    assert!(failure(&request).contains("the database is damaged: cut short"));
+    fs::write(&database, whole).expect("writes");
+
+    // This is the state after the import was killed.
+    fs::create_dir_all(request.data_dir.join(UNFINISHED_IMPORT).join("etchd")).expect("makes a folder");
+    let error = open(&request.data_dir).expect_err("half an import is none").to_string();
+    assert!(error.contains("has not ended"), "{error}");
+    assert!(carry_out(&request).is_ok(), "another one takes its place");
+    assert_eq!(names(&request.data_dir), ["etchd", "member"]);
+}
+
+/// etcd's data may be beside etchd's in the state that was imported, if the process was killed before it was
+/// moved. Any other state is refused, and so is the same state later.
+#[test]
+fn data_of_etcd_beside_that_of_etchd_is_told_apart() {
+    let scratch = Scratch::new("beside");
+    let data_dir = PathBuf::from(member(&scratch));
+    let member = data_dir.join(MEMBER);
+    let refusal = || take_over::refusal(&data_dir, None).map(|failure| failure.what);
+    assert_eq!(refusal(), None);
+    let opened = source::open(&data_dir, None).unwrap_or_else(|failure| panic!("{}", failure.what));
+    let request = Request {
+        source: data_dir.clone(),
+        log: None,
+        data_dir: data_dir.clone(),
+        import_as: ImportAs::Itself,
+        skips_hash_check: false,
+        revision_bump: 0,
+    };
+    let target = target::Target::in_place(&data_dir, None);
+    import_to(&target, &request, &opened).unwrap_or_else(|failure| panic!("{}", failure.what));
+    drop(opened);
+    assert_eq!(names(&data_dir), ["etchd", "member", UNFINISHED_IMPORT]);
+    assert_eq!(refusal(), None, "killed here, it is moved by the next start");
+
+    let database = File::options().append(true).open(member.join("snap/db")).expect("opens");
+    let written = database.metadata().and_then(|metadata| metadata.modified()).expect("known");
+    database.set_modified(SystemTime::UNIX_EPOCH).expect("sets the time");
+    assert!(
+        refusal().is_some_and(|text| text.contains("put there later")),
+        "an etcd has written to it since"
+    );
+    database.set_modified(written).expect("sets the time");
+    assert_eq!(refusal(), None);
+
+    // A mount point or a link stays where it is, and the next start finishes what a killed process has begun.
+    let volume = scratch.0.join("volume");
+    fs::rename(&member, &volume).expect("moves it");
+    std::os::unix::fs::symlink(&volume, &member).expect("makes a link");
+    fs::create_dir(volume.join("imported")).expect("makes a folder");
+    fs::rename(volume.join("wal"), volume.join("imported/wal")).expect("moves it");
+    assert_eq!(refusal(), None, "it is being moved");
+    let keep = || take_over::keep(&data_dir).unwrap_or_else(|failure| panic!("{}", failure.what));
+    assert_eq!(keep(), member.join("imported"));
+    assert_eq!(
+        (names(&volume), names(&volume.join("imported"))),
+        (vec!["imported".into()], vec!["snap".into(), "wal".into()])
+    );
+    fs::remove_file(&member).expect("removes the link");
+    fs::rename(volume.join("imported"), &member).expect("moves it back");
+
+    let kept = keep();
+    assert_eq!(kept, data_dir.join("imported/member"));
+    let relocation = Relocation::begin(&data_dir).expect("is free").expect("it is beside member");
+    assert_eq!(relocation.carry_out().expect("moves"), Relocated::Moved);
+    drop(open(&data_dir).expect("opens"));
+    assert!(refusal().is_none() && has_note(&data_dir));
+    let own = member.join(OWN);
+    fs::rename(&own, scratch.0.join("gone")).expect("moves it away");
+    assert!(refusal().is_some_and(|text| text.contains("is missing")));
+    fs::rename(scratch.0.join("gone"), &own).expect("moves it back");
+    // The operator goes back to etcd, and then to etchd again.
+    for name in ["snap", "wal"] {
+        fs::remove_dir_all(member.join(name)).expect("removes the note");
+        fs::rename(kept.join(name), member.join(name)).expect("moves it back");
+    }
+    assert!(refusal().is_some_and(|text| text.contains("put there later")));
+    fs::rename(&own, scratch.0.join("away")).expect("moves it away");
+    assert_eq!(refusal(), None, "it is taken over again");
+
+    // Each restore by etcdutl leaves such data, and none of it is lost.
+    assert_eq!(keep(), kept);
+    fs::create_dir_all(member.join("snap")).expect("makes a folder");
+    assert_eq!((keep(), names(&kept)), (kept.clone(), vec!["etchd-mirror".into(), "snap".into()]));
+    assert_eq!(names(&data_dir.join("imported.1/member")), ["snap", "wal"]);
+}
+
+#[test]
+fn data_of_etcd_is_compared_with_the_memory() {
+    let scratch = Scratch::new("memory");
+    let opened =
+        source::open(Path::new(&member(&scratch)), None).unwrap_or_else(|failure| panic!("{}", failure.what));
+    let refusal = |limit| take_over::check_memory(&opened, MemoryUse { limit, used: 0 }).err();
+    assert!(refusal(opened.bytes()).is_none(), "free pages of the database take no memory");
+    let Failure { what, advice } = refusal(1_000).expect("the records do not fit");
+    assert!(
+        what.contains("MiB of memory, and this process may have")
+            && advice.starts_with("Nothing was changed")
+    );
+}
+
+/// A start that installs another member's state may be killed at any of these points. The next start then
+/// finishes the work.
+#[test]
+fn a_start_that_was_killed_takes_the_received_state_once() {
+    let scratch = Scratch::new("received");
+    let data_dir = scratch.0.join("data");
+    drop(open(&data_dir).expect("opens"));
+    let (files, home) = (received::Files::new(&data_dir, None), data_dir.join(MEMBER));
+    let identity = wal::Identity { cluster_id: 7, member_id: 8 };
+    let mark = InstallMark { identity, term: Term(9), vote: MemberId(8) };
+    let send = || {
+        let carry_out = |job| files.received.carry_out(job).expect("there is room");
+        carry_out(ReceiveJob::Begin(0));
+        carry_out(ReceiveJob::Add(vec![long_database(1).into()]));
+        carry_out(ReceiveJob::Sync);
+        carry_out(ReceiveJob::Mark(mark.to_string()));
+    };
+    let is_taken = || {
+        install_received(&files).unwrap_or_else(|failure| panic!("{}", failure.what));
+        // The rest is removed while the member serves clients.
+        while names(&home) == ["etchd", "to-be-removed"] {
+            thread::yield_now();
+        }
+        assert_eq!(names(&home), ["etchd"]);
+        assert_eq!(names(&data_dir), ["etchd", "member"]);
+        let data = open(&data_dir).expect("opens");
+        let found =
+            recovery::recover(wal::Config::standard(), &data, None, 1, &mut |_, _, _| ()).expect("whole");
+        matches!(found, Found::Log(log) if log.identity == identity)
+    };
+    let replace = || files.replace(mark).unwrap_or_else(|failure| panic!("{}", failure.what));
+    send();
+    assert!(is_taken(), "nobody was killed");
+
+    send();
+    let (data, before) = (open(&data_dir).expect("opens"), records(&data_dir));
+    files.prepare().unwrap_or_else(|failure| panic!("{}", failure.what));
+    assert_eq!(records(&data_dir), before, "it still serves that");
+    assert!(home.join(UNFINISHED_IMPORT).join("etchd/data").exists(), "most of it is done");
+    drop(data);
+    assert!(is_taken(), "it was prepared");
+
+    // The best proof that data was read earlier is that it can't be read any more.
+    for (has_changed, is_read) in [(false, false), (true, true)] {
+        send();
+        let loaded = files.prepare().unwrap_or_else(|failure| panic!("{}", failure.what));
+        install_received(&files).unwrap_or_else(|failure| panic!("{}", failure.what));
+        let path = data_dir.join("etchd/data");
+        fs::write(path.join(&records(&data_dir)[0].0), "damaged").expect("is there");
+        if has_changed {
+            fs::write(path.join(FileName::State(9).to_string()), "").expect("makes a file");
+        }
+        let data = open(&data_dir).expect("opens");
+        let found = recovery::recover(wal::Config::standard(), &data, loaded, 1, &mut |_, _, _| ());
+        assert_eq!(found.is_err(), is_read, "has something changed: {has_changed}");
+    }
+
+    send();
+    replace();
+    let before = records(&data_dir);
+    assert!(is_taken(), "killed before the mark was gone");
+    assert_eq!(records(&data_dir), before, "it is not taken again");
+
+    send();
+    let (own, unfinished) = (home.join(OWN), home.join(UNFINISHED_IMPORT));
+    fs::create_dir(&unfinished).expect("makes a folder");
+    fs::rename(&own, unfinished.join("former")).expect("moves it");
+    assert!(is_taken(), "killed when the old state had lost its name");
+
+    send();
+    replace();
+    files.unmark().unwrap_or_else(|failure| panic!("{}", failure.what));
+    assert!(is_taken(), "killed before the rest was gone");
+}

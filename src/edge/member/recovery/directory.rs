@@ -1,0 +1,226 @@
+//! Recovery from a data directory on a disk, and the texts for the operator if it fails.
+
+use std::panic::resume_unwind;
+use std::path::{Path, PathBuf};
+use std::thread;
+
+use super::{DataStore, Found, Loaded, Log, RecoverError, create};
+use crate::config::Config;
+use crate::start::{DAMAGED_ADVICE, StartError};
+use etchd_consensus::wal::{self, Identity, Refused};
+use etchd_platform::disk::{DataDirectory, DiskError, LogFiles, load_workers};
+use etchd_platform::log::progress::{Progress, Unit};
+use etchd_platform::os::clock::Clock;
+use etchd_platform::os::memory;
+use etchd_platform::os::pages::STORE_PAGES;
+use etchd_sequencer::node::MemoryUse;
+use etchd_state::checkpoint::{DamageKind, Manifest, Restore};
+use etchd_stdx::append::PageSource;
+use etchd_stdx::workers::Workers;
+use etchd_store::files::FileName;
+use etchd_store::mvcc::ScannedSegment;
+
+/// The error for the operator if the data directory can't be used.
+pub fn data_error(error: DiskError) -> StartError {
+    let advice = match &error {
+        DiskError::Locked { .. } => "stop the process that holds the lock, or choose another --data-dir",
+        DiskError::ForeignData(_) => "import it, or choose another --data-dir",
+        DiskError::UnfinishedImport(_) => "run the import again, or choose another --data-dir",
+        DiskError::TwoStates(_) => "move one of the two away",
+        DiskError::Failed { .. } => "",
+    };
+    match error {
+        DiskError::Locked { .. }
+        | DiskError::ForeignData(_)
+        | DiskError::UnfinishedImport(_)
+        | DiskError::TwoStates(_) => StartError::Other { what: error.to_string(), advice: advice.to_owned() },
+        DiskError::Failed { action, path, error } => StartError::Data { doing: action, path, error },
+    }
+}
+
+impl DataStore for DataDirectory {
+    type Error = DiskError;
+
+    const PAGES: PageSource = STORE_PAGES;
+
+    fn segments(&self) -> Result<Vec<(u64, u64)>, DiskError> {
+        self.log().segments()
+    }
+
+    fn read_head(&self, number: u64, bytes: usize) -> Result<Vec<u8>, DiskError> {
+        self.log().read_head(number, bytes)
+    }
+
+    fn read_segment(&self, number: u64) -> Result<Vec<u8>, DiskError> {
+        self.log().read_segment(number)
+    }
+
+    fn read_beside<L, E, R: Send>(
+        &self,
+        load: impl FnOnce() -> Result<L, E>,
+        read: impl FnOnce(&DataDirectory) -> R + Send,
+    ) -> Result<(L, R), E> {
+        thread::scope(|scope| {
+            let reader = scope.spawn(|| read(self));
+            Ok((load()?, reader.join().unwrap_or_else(|panic| resume_unwind(panic))))
+        })
+    }
+
+    fn create_segment(&self, number: u64, bytes: u64) -> Result<(), DiskError> {
+        self.log().create_segment(number, bytes)
+    }
+
+    fn recycle_segment(&self, old: u64, number: u64) -> Result<(), DiskError> {
+        self.log().reuse_segment(old, number)
+    }
+
+    fn write_synced(&self, number: u64, offset: u64, bytes: &[u8]) -> Result<(), DiskError> {
+        self.log().write_synced(number, offset, bytes)
+    }
+
+    fn is_full(error: &DiskError) -> bool {
+        error.is_full()
+    }
+
+    fn settle_segments(&self) -> Result<(), DiskError> {
+        self.log().settle()
+    }
+
+    fn names(&self) -> Result<Vec<FileName>, DiskError> {
+        self.files().names()
+    }
+
+    fn read(&self, name: FileName) -> Result<Vec<u8>, DiskError> {
+        self.files().read(name)
+    }
+
+    fn read_segments(
+        &self,
+        restore: &Restore,
+        on_read: &mut (dyn FnMut(u64) + Send),
+    ) -> Result<Vec<Result<ScannedSegment, DamageKind>>, DiskError> {
+        self.files().read_segments(restore, on_read)
+    }
+
+    fn workers(bytes: u64) -> Workers {
+        load_workers(bytes)
+    }
+}
+
+/// Recovers the member's log, or creates the log of a new member.
+///
+/// # Errors
+/// Returns the reason why the data can't be used, or why no new member can be created.
+pub fn open(config: &Config, data: &DataDirectory, loaded: Option<Loaded>) -> Result<Log, StartError> {
+    check_memory(data)?;
+    let wal_config = wal::Config::standard();
+    let mut progress = Progress::of(Unit::Bytes);
+    let mut on_progress = |what, done, total| progress.note(what, done, total);
+    let found = super::recover(wal_config, data, loaded, Clock.entropy_u64(), &mut on_progress);
+    progress.end();
+    match found.map_err(|error| recover_error(error, data))? {
+        Found::Log(log) => Ok(*log),
+        Found::Nothing(none, restored) => {
+            let bootstrap = config.cluster.bootstrap.clone().map_err(StartError::Bootstrap)?;
+            let identity = Identity { cluster_id: bootstrap.cluster_id, member_id: bootstrap.member_id };
+            let salt = Clock.entropy_u64();
+            create(wal_config, data, &none, *restored, salt, identity).map_err(data_error)
+        }
+    }
+}
+
+/// Refuses a checkpoint whose records alone are more than the memory, because the kernel would kill the process without a word.
+///
+/// # Errors
+/// Both figures.
+pub fn check_memory(data: &DataDirectory) -> Result<(), StartError> {
+    // The recovery reports a manifest that can't be read.
+    let read = || Manifest::decode(&data.read(Restore::newest(&data.names().ok()?)?).ok()?).ok();
+    let Some(manifest) = read() else { return Ok(()) };
+    let used = manifest.segments.iter().fold(0, |sum: u64, segment| sum.saturating_add(segment.bytes));
+    let records = MemoryUse { used, ..memory::measure() };
+    if used <= records.limit {
+        return Ok(());
+    }
+    let what = memory::shortage(
+        &format!("the data in {}", data.files().path().display()),
+        records.needed(),
+        records.limit,
+    );
+    Err(StartError::Other { what, advice: memory::ADVICE.to_owned() })
+}
+
+/// The error for the operator if the data was refused.
+pub fn recover_error(error: RecoverError<DiskError>, data: &DataDirectory) -> StartError {
+    match error {
+        RecoverError::Store(error) => data_error(error),
+        RecoverError::Refused(refused) => refused_error(&refused, data.log()),
+        RecoverError::Checkpoint(damage) => StartError::Other {
+            what: format!(
+                "the checkpoint is damaged at {}: {}; nothing was changed",
+                data.files().path_of(damage.file).display(),
+                damage.kind
+            ),
+            advice: DAMAGED_ADVICE.to_owned(),
+        },
+        RecoverError::ManifestMissing(name) => StartError::Other {
+            what: format!(
+                "{} is missing: the log goes on from that checkpoint; nothing was changed",
+                data.files().path_of(name).display()
+            ),
+            advice: DAMAGED_ADVICE.to_owned(),
+        },
+        RecoverError::LogMissing => StartError::Other {
+            what: format!(
+                "{} lacks the log that belongs to the checkpoint in {}; nothing was changed",
+                data.log().path().display(),
+                data.files().path().display()
+            ),
+            advice: missing_log_advice(),
+        },
+    }
+}
+
+/// The error if the log is missing. Starting with empty data would lose what the member's clients and the
+/// other members rely on.
+pub fn log_is_gone(data_dir: &Path, log: &LogFiles, former: &Path) -> StartError {
+    StartError::Other {
+        what: format!(
+            "the log of the data in {} is gone: {} has none, it was in {}; nothing was changed",
+            data_dir.display(),
+            log.path().display(),
+            former.display()
+        ),
+        advice: format!("{}. To begin with empty data, choose another --data-dir", missing_log_advice()),
+    }
+}
+
+/// What to do about a log that is not where it was.
+pub fn missing_log_advice() -> String {
+    format!(
+        "mount what is missing, or give the --wal-dir that was used before. If the log is lost, {DAMAGED_ADVICE}"
+    )
+}
+
+fn refused_error(refused: &Refused, files: &LogFiles) -> StartError {
+    match refused {
+        Refused::Corrupt(corrupt) => {
+            let file: PathBuf = files.segment_path(corrupt.segment);
+            StartError::Other {
+                what: format!(
+                    "the log is damaged at {}, offset {} ({corrupt}); nothing was changed",
+                    file.display(),
+                    corrupt.offset
+                ),
+                advice: DAMAGED_ADVICE.to_owned(),
+            }
+        }
+        Refused::OtherVersion { segment, found, known } => StartError::Other {
+            what: format!(
+                "{} was written in format {found} of a newer etchd; this one reads format {known}",
+                files.segment_path(*segment).display()
+            ),
+            advice: "start the newer version, or choose another --data-dir".to_owned(),
+        },
+    }
+}

@@ -1,0 +1,488 @@
+//! Recovery: reads the newest checkpoint and the log after it, and resumes Raft.
+//!
+//! Owns: the order in which the data directory is read and first written.
+//! Always true: data that cannot be used is not changed. The server and the simulator recover by the same
+//! steps.
+//! Not here: formats (`consensus::wal`, `state::checkpoint`), and how files are read (`platform::disk`).
+
+mod append;
+mod directory;
+
+pub use self::append::append_committed;
+pub use self::directory::{check_memory, data_error, log_is_gone, missing_log_advice, open, recover_error};
+use etchd_consensus::cluster::{Member, context};
+use etchd_consensus::raft::{self, ConfState, Entry, EntryKind, MemberId, Raft, StartRefused};
+use etchd_consensus::wal::{
+    self, FreshSegment, Identity, NoLog, Outcome, Recovered, Recovery, RecoveryStart, Refused, Resume,
+    SegmentBlock, Writer,
+};
+use etchd_state::checkpoint::{Damage, DamageKind, Restore, Restored};
+use etchd_stdx::append::PageSource;
+use etchd_stdx::types::{LogIndex, Term};
+use etchd_stdx::workers::Workers;
+use etchd_store::files::FileName;
+use etchd_store::mvcc::ScannedSegment;
+
+/// The operations that recovery needs from the data directory. Each is complete when its function returns.
+pub trait DataStore {
+    /// Why a call failed.
+    type Error: Send;
+
+    /// Numbers and sizes of all segments of the log, in any order.
+    fn segments(&self) -> Result<Vec<(u64, u64)>, Self::Error>;
+
+    /// The first bytes of a segment, at most `bytes` of them.
+    fn read_head(&self, number: u64, bytes: usize) -> Result<Vec<u8>, Self::Error>;
+
+    /// The whole content of a segment.
+    fn read_segment(&self, number: u64) -> Result<Vec<u8>, Self::Error>;
+
+    /// Makes a segment of zeros, durably.
+    fn create_segment(&self, number: u64, bytes: u64) -> Result<(), Self::Error>;
+
+    /// Gives a segment another number, durably.
+    fn recycle_segment(&self, old: u64, number: u64) -> Result<(), Self::Error>;
+
+    /// Writes whole blocks, durably.
+    fn write_synced(&self, number: u64, offset: u64, bytes: &[u8]) -> Result<(), Self::Error>;
+
+    /// True if there was no room.
+    fn is_full(error: &Self::Error) -> bool;
+
+    /// Syncs the segments of the log, so that they stay as they are read from now on.
+    fn settle_segments(&self) -> Result<(), Self::Error>;
+
+    /// All files of checkpoints, in any order.
+    fn names(&self) -> Result<Vec<FileName>, Self::Error>;
+
+    /// The content of a file.
+    fn read(&self, name: FileName) -> Result<Vec<u8>, Self::Error>;
+
+    /// Reads and scans the segments of a checkpoint, and returns them in their order. Those after a damaged one may
+    /// be missing. Calls `on_read` with the bytes that were read so far, on any thread.
+    fn read_segments(
+        &self,
+        restore: &Restore,
+        on_read: &mut (dyn FnMut(u64) + Send),
+    ) -> Result<Vec<Result<ScannedSegment, DamageKind>>, Self::Error>;
+
+    /// The threads that make a store of so many bytes of records.
+    fn workers(_bytes: u64) -> Workers {
+        Workers::ALONE
+    }
+
+    /// Where the store's records lie in memory.
+    const PAGES: PageSource;
+
+    /// Runs both functions, at the same time if that is possible. If `load` fails, `read` may be left out.
+    fn read_beside<L, E, R: Send>(
+        &self,
+        load: impl FnOnce() -> Result<L, E>,
+        read: impl FnOnce(&Self) -> R + Send,
+    ) -> Result<(L, R), E> {
+        Ok((load()?, read(self)))
+    }
+}
+
+/// The reason why the data can't be used. Nothing was changed.
+#[derive(Debug)]
+pub enum RecoverError<E> {
+    /// The store failed.
+    Store(E),
+    /// The log was refused.
+    Refused(Refused),
+    /// A file of the checkpoint is damaged.
+    Checkpoint(Damage),
+    /// There is a checkpoint, but no log.
+    LogMissing,
+    /// The log begins after a checkpoint whose manifest is missing, though other files of checkpoints exist.
+    ManifestMissing(FileName),
+}
+
+/// The data of a member, ready to be continued.
+pub struct Log {
+    /// The ids of the cluster and the member that the data belongs to.
+    pub identity: Identity,
+    pub(crate) writer: Writer,
+    pub(crate) restored: Restored,
+    /// Entries to replay; `None` for a new member.
+    start: Option<raft::Start>,
+    /// The last term and vote of the member.
+    hard_state: raft::HardState,
+}
+
+/// The content of a data directory.
+pub enum Found {
+    /// Nothing: this is a new member.
+    Nothing(NoLog, Box<Restored>),
+    /// Data, ready to be continued.
+    Log(Box<Log>),
+}
+
+/// A checkpoint that was read before the start that goes on from it.
+pub struct Loaded {
+    manifest: (FileName, Vec<u8>),
+    state: Vec<u8>,
+    /// The files that belong to the checkpoint.
+    files: Vec<FileName>,
+    restored: Box<Restored>,
+}
+
+impl Loaded {
+    /// Reads the records of a checkpoint. Its manifest and state may not be written yet. `hash_seed` is the
+    /// seed of the private hash maps.
+    ///
+    /// # Errors
+    /// Returns the error of an operation, or the damage of a file.
+    pub fn read<S: DataStore>(
+        store: &S,
+        manifest: (FileName, Vec<u8>),
+        state: Vec<u8>,
+        hash_seed: u64,
+    ) -> Result<Loaded, RecoverError<S::Error>> {
+        let restore = begin_restore::<S>(&manifest, &state, hash_seed)?;
+        let files = restore.files();
+        let restored = Box::new(load(store, restore, &files, &mut |_, _, _| ())?);
+        Ok(Loaded { manifest, state, files, restored })
+    }
+
+    /// Returns the checkpoint if the data directory contains exactly its files.
+    fn of<S: DataStore>(self, store: &S, names: &[FileName]) -> Result<Option<Restored>, S::Error> {
+        let Loaded { manifest: (name, manifest), state, files, restored } = self;
+        let are_same = files.len() == names.len() && files.iter().all(|file| names.contains(file));
+        let is_current =
+            are_same && store.read(name)? == manifest && store.read(FileName::State(name.number()))? == state;
+        Ok(is_current.then_some(*restored))
+    }
+}
+
+/// A function that gets the progress of a start: the current work, how much of it is done, and how much there
+/// is in total.
+pub type OnProgress<'a> = &'a mut (dyn FnMut(&'static str, u64, u64) + Send);
+
+/// Reads the newest checkpoint and the log above it, and changes nothing. `hash_seed` keys private hash maps.
+///
+/// # Errors
+/// Returns the error of an operation, or the reason why the data cannot be used.
+pub fn read<S: DataStore>(
+    config: wal::Config,
+    store: &S,
+    hash_seed: u64,
+    on_progress: OnProgress<'_>,
+) -> Result<(Restored, Outcome), RecoverError<S::Error>> {
+    read_with(config, store, None, hash_seed, on_progress)
+}
+
+fn read_with<S: DataStore>(
+    config: wal::Config,
+    store: &S,
+    loaded: Option<Loaded>,
+    hash_seed: u64,
+    on_progress: OnProgress<'_>,
+) -> Result<(Restored, Outcome), RecoverError<S::Error>> {
+    let names = store.names().map_err(RecoverError::Store)?;
+    let loaded = loaded.map(|loaded| loaded.of(store, &names)).transpose().map_err(RecoverError::Store)?;
+    let with_log = |restored: Restored, on_progress| {
+        let log = read_log(config, store, restored.log, on_progress);
+        (restored, log)
+    };
+    let (restored, log) = match (loaded.flatten(), Restore::newest(&names)) {
+        (Some(restored), _) => with_log(restored, on_progress),
+        (None, None) => with_log(Restored::empty(hash_seed, S::PAGES, &names), on_progress),
+        (None, Some(newest)) => {
+            let read = |name| store.read(name).map_err(RecoverError::Store);
+            let (manifest, state) = ((newest, read(newest)?), read(FileName::State(newest.number()))?);
+            let restore = begin_restore::<S>(&manifest, &state, hash_seed)?;
+            let start = restore.log();
+            // The log was written without the page cache, so reading it waits for the disk. It is short, and only
+            // the progress of the checkpoint is shown.
+            store.read_beside(
+                || load(store, restore, &names, on_progress),
+                |store| read_log(config, store, start, &mut |_, _, _| ()),
+            )?
+        }
+    };
+    match log.and_then(|outcome| fits_checkpoint(outcome, &restored)) {
+        Err(RecoverError::Refused(refused)) if restored.identity.is_none() => {
+            let states = names.iter().filter(|name| matches!(name, FileName::State(_)));
+            let newest = states.map(|state| FileName::Manifest(state.number())).max();
+            Err(newest.map_or(RecoverError::Refused(refused), RecoverError::ManifestMissing))
+        }
+        outcome => Ok((restored, outcome?)),
+    }
+}
+
+/// Reads the log from `start` on.
+fn read_log<S: DataStore>(
+    config: wal::Config,
+    store: &S,
+    start: RecoveryStart,
+    on_progress: OnProgress<'_>,
+) -> Result<Outcome, RecoverError<S::Error>> {
+    let segments = store.segments().map_err(RecoverError::Store)?;
+    let mut blocks = Vec::with_capacity(segments.len());
+    for (number, _) in &segments {
+        let bytes = store.read_head(*number, wal::SEGMENT_HEADER_BYTES).map_err(RecoverError::Store)?;
+        blocks.push(SegmentBlock { number: *number, bytes });
+    }
+    let mut recovery = Recovery::new(config, start, blocks).map_err(RecoverError::Refused)?;
+    let (log_bytes, mut read) = (segments.iter().map(|(_, bytes)| bytes).sum(), 0);
+    while let Some(number) = recovery.poll_segment() {
+        on_progress("reading the log", read, log_bytes);
+        if let Some((_, bytes)) = segments.iter().find(|(other, _)| *other == number)
+            && recovery.skip_segment(*bytes)
+        {
+            read += bytes;
+            continue;
+        }
+        let image = store.read_segment(number).map_err(RecoverError::Store)?;
+        read += image.len() as u64;
+        recovery.handle_segment(number, image.into()).map_err(RecoverError::Refused)?;
+    }
+    recovery.finish().map_err(RecoverError::Refused)
+}
+
+/// Returns the log if it belongs to the checkpoint.
+fn fits_checkpoint<E>(outcome: Outcome, restored: &Restored) -> Result<Outcome, RecoverError<E>> {
+    let Some(identity) = restored.identity else { return Ok(outcome) };
+    match &outcome {
+        Outcome::Log(log) if log.identity == identity && log.last.1 >= restored.applied.1 => Ok(outcome),
+        Outcome::Log(_) | Outcome::NoLog(_) => Err(RecoverError::LogMissing),
+    }
+}
+
+/// Reads the newest checkpoint, unless it was `loaded` before, and the log after it. Then gives the log a
+/// fresh segment to continue in, if the disk has room for one. `hash_seed` is the seed of the private hash
+/// maps.
+///
+/// # Errors
+/// Returns the error of an operation, or the reason why the data cannot be used. Nothing was changed then.
+pub fn recover<S: DataStore>(
+    config: wal::Config,
+    store: &S,
+    loaded: Option<Loaded>,
+    hash_seed: u64,
+    on_progress: OnProgress<'_>,
+) -> Result<Found, RecoverError<S::Error>> {
+    let (restored, outcome) = read_with(config, store, loaded, hash_seed, on_progress)?;
+    let recovered = match outcome {
+        Outcome::NoLog(none) => return Ok(Found::Nothing(none, Box::new(restored))),
+        Outcome::Log(recovered) => recovered,
+    };
+    if let Some(warning) = recovered.verdict.warning() {
+        tracing::warn!("{warning}");
+    }
+    let applied = restored.applied.1;
+    let (recovered, writer) = match make_fresh(store, &recovered.fresh) {
+        Err(error) if S::is_full(&error) => go_on_in_place(config, store, &restored, on_progress)?,
+        made => {
+            let written = made.and_then(|()| fill_fresh(store, &recovered.fresh));
+            written.map_err(RecoverError::Store)?;
+            let writer = Writer::resume(config, recovered.resume.clone());
+            (recovered, writer)
+        }
+    };
+    // A crash between the log's creation and its first batch leaves an empty log.
+    let is_new = recovered.last.1 == LogIndex(0);
+    // A higher commit index alone is no reason to write to the log, because everything in a checkpoint was
+    // committed.
+    let commit = recovered.hard_state.commit.max(applied);
+    let (before, entries) = after_checkpoint(&restored, recovered.entries);
+    let start = raft::Start {
+        conf_state: conf_state(&restored.replicated.members),
+        hard_state: raft::HardState { commit, ..recovered.hard_state },
+        before,
+        entries,
+        applied,
+    };
+    let start = (!is_new).then_some(start);
+    let (identity, hard_state) = (recovered.identity, recovered.hard_state);
+    Ok(Found::Log(Box::new(Log { identity, writer, restored, start, hard_state })))
+}
+
+/// Returns the log's entries and the position before them. Entries before the segment where reading began may
+/// have been replaced in that segment. If so, only those that the checkpoint does not contain are returned.
+fn after_checkpoint(restored: &Restored, mut entries: Vec<Entry>) -> ((Term, LogIndex), Vec<Entry>) {
+    let before = restored.log.before;
+    if entries.first().is_none_or(|first| first.index == before.1.next()) {
+        return (before, entries);
+    }
+    entries.retain(|entry| entry.index > restored.applied.1);
+    (restored.applied, entries)
+}
+
+/// The voters and learners in a list of members.
+fn conf_state(members: &[Member]) -> ConfState {
+    let of = |are_learners| {
+        let some = members.iter().filter(move |member| member.is_learner == are_learners);
+        some.map(|member| MemberId(member.id)).collect()
+    };
+    ConfState { voters: of(false), learners: of(true) }
+}
+
+/// Continues in the last segment because the disk is full, so that there is a server that can delete data.
+fn go_on_in_place<S: DataStore>(
+    config: wal::Config,
+    store: &S,
+    restored: &Restored,
+    on_progress: OnProgress<'_>,
+) -> Result<(Box<Recovered>, Writer), RecoverError<S::Error>> {
+    store.settle_segments().map_err(RecoverError::Store)?;
+    let outcome = fits_checkpoint(read_log(config, store, restored.log, on_progress)?, restored)?;
+    let Outcome::Log(recovered) = outcome else {
+        return Err(RecoverError::LogMissing);
+    };
+    let writer = Writer::resume(config, recovered.in_place.clone());
+    Ok((recovered, writer))
+}
+
+/// Decodes the manifest and the state of a checkpoint.
+fn begin_restore<S: DataStore>(
+    (name, manifest): &(FileName, Vec<u8>),
+    state: &[u8],
+    hash_seed: u64,
+) -> Result<Restore, RecoverError<S::Error>> {
+    let mut restore = Restore::new(*name, manifest, hash_seed, S::PAGES).map_err(RecoverError::Checkpoint)?;
+    restore.add_state(state).map_err(RecoverError::Checkpoint)?;
+    Ok(restore)
+}
+
+/// Reads the records of a checkpoint, and makes the state. `names` are all files of the directory.
+fn load<S: DataStore>(
+    store: &S,
+    mut restore: Restore,
+    names: &[FileName],
+    on_progress: OnProgress<'_>,
+) -> Result<Restored, RecoverError<S::Error>> {
+    let total = restore.bytes();
+    let segments =
+        store.read_segments(&restore, &mut |read| on_progress("reading the checkpoint", read, total));
+    for segment in segments.map_err(RecoverError::Store)? {
+        restore.add_segment(segment).map_err(RecoverError::Checkpoint)?;
+    }
+    Ok(restore.finish(names, S::workers(total)))
+}
+
+/// Creates the log of a new member. `salt` is random.
+///
+/// # Errors
+/// Returns the error of an operation.
+pub fn create<S: DataStore>(
+    config: wal::Config,
+    store: &S,
+    none: &NoLog,
+    restored: Restored,
+    salt: u64,
+    identity: Identity,
+) -> Result<Log, S::Error> {
+    let (fresh, resume) = none.create(&config, salt, identity);
+    let writer = write_fresh(config, store, &fresh, resume)?;
+    Ok(Log { identity, writer, restored, start: None, hard_state: raft::HardState::default() })
+}
+
+/// Creates the log of a member whose state up to `applied` has another source, with `entries` as the first
+/// ones. The member's checkpoint begins to read the log at [`wal::RecoveryStart::after`] that position.
+///
+/// # Errors
+/// Returns the error of an operation.
+pub fn create_after<S: DataStore>(
+    config: wal::Config,
+    store: &S,
+    salt: u64,
+    identity: Identity,
+    hard_state: raft::HardState,
+    applied: (Term, LogIndex),
+    entries: &[Entry],
+) -> Result<(), S::Error> {
+    let (fresh, resume) = NoLog::EMPTY.create_after(&config, salt, identity, hard_state, applied, entries);
+    write_fresh(config, store, &fresh, resume).map(drop)
+}
+
+/// Carries out the writes that recovery requires before any other.
+fn write_fresh<S: DataStore>(
+    config: wal::Config,
+    store: &S,
+    fresh: &FreshSegment,
+    resume: Resume,
+) -> Result<Writer, S::Error> {
+    make_fresh(store, fresh)?;
+    fill_fresh(store, fresh)?;
+    Ok(Writer::resume(config, resume))
+}
+
+fn make_fresh<S: DataStore>(store: &S, fresh: &FreshSegment) -> Result<(), S::Error> {
+    make_segment(store, fresh.number, fresh.segment_bytes, fresh.recycled)
+}
+
+/// Makes a segment, from one that is not needed any more if there is one.
+fn make_segment<S: DataStore>(
+    store: &S,
+    number: u64,
+    bytes: u64,
+    recycled: Option<u64>,
+) -> Result<(), S::Error> {
+    match recycled {
+        Some(old) => store.recycle_segment(old, number),
+        None => store.create_segment(number, bytes),
+    }
+}
+
+fn fill_fresh<S: DataStore>(store: &S, fresh: &FreshSegment) -> Result<(), S::Error> {
+    store.write_synced(fresh.number, wal::SEGMENT_HEADER_BYTES as u64, &fresh.batches)?;
+    store.write_synced(fresh.number, 0, &fresh.header)
+}
+
+impl Log {
+    /// True if Raft has to be bootstrapped, because the log has no entries yet.
+    pub fn is_new(&self) -> bool {
+        self.start.is_none()
+    }
+
+    /// True if there were other members, as far as a start can tell.
+    pub fn has_others(&self) -> bool {
+        let logged = self.start.iter().flat_map(|start| &start.entries);
+        // The log also holds entries whose effect is in the checkpoint.
+        let applied = self.restored.applied.1;
+        let is_change = |entry: &&Entry| entry.kind == EntryKind::ConfChange && entry.index > applied;
+        let changes = logged.filter(is_change).count();
+        self.restored.replicated.members.len() + changes > 1
+    }
+
+    /// The last entry that is in the log.
+    pub fn last_index(&self) -> LogIndex {
+        self.writer.persisted().index
+    }
+
+    /// Makes this member the only voter, so that it continues without the others. The cluster policy then
+    /// needs `leaves_others`.
+    pub fn leave_others(&mut self) {
+        let alone = ConfState { voters: vec![MemberId(self.identity.member_id)], learners: Vec::new() };
+        self.start.as_mut().expect("a new log has no others").conf_state = alone;
+    }
+
+    /// Resumes Raft from the log.
+    ///
+    /// # Errors
+    /// Returns an error if the log and the checkpoint contradict each other.
+    ///
+    /// # Panics
+    /// Panics if the log is new (see [`Log::is_new`]).
+    pub fn resume_raft(&mut self, config: raft::Config) -> Result<Raft, StartRefused> {
+        let start = self.start.take().expect("a new log has nothing to resume");
+        Raft::restart(config, start)
+    }
+
+    /// Raft for a member that joins a cluster and has no entries. It may already have voted, and has to stand
+    /// by that vote.
+    pub fn join_raft(&self, config: raft::Config) -> Raft {
+        let hard_state = raft::HardState { commit: LogIndex(0), ..self.hard_state };
+        let start = raft::Start { hard_state, ..raft::Start::default() };
+        Raft::restart(config, start).expect("nothing can't be wrong")
+    }
+}
+
+/// Raft for a member of a new cluster.
+pub fn bootstrap_raft(config: raft::Config, members: &[Member]) -> Raft {
+    let members = members.iter().map(|member| (MemberId(member.id), context::encode(member).into()));
+    Raft::bootstrap(config, members.collect())
+}

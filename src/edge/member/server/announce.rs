@@ -1,0 +1,218 @@
+//! The log lines about a server's start and stop. Scripts wait for some of them.
+
+use std::net::{IpAddr, SocketAddr, ToSocketAddrs};
+use std::thread::Builder;
+
+use crate::config::{Config, Listen, ListenTarget, PEER_URL_DEFAULT};
+use etchd_clients::front::Serves;
+use etchd_consensus::cluster::{Member, urls};
+use etchd_consensus::wal::Identity;
+use etchd_platform::os::signals::Signal;
+use etchd_platform::reactor::pick::Kind;
+use etchd_platform::tls;
+use etchd_stdx::types::LogIndex;
+
+/// Logs what is being started. The disk and the network have not been used yet.
+pub fn start(config: &Config) {
+    tracing::info!(
+        etcd_version = etchd_consensus::cluster::ETCD_VERSION,
+        git_sha = super::program::build(),
+        etchd_version = env!("CARGO_PKG_VERSION"),
+        name = %config.cluster.name,
+        data_dir = %config.storage.data_dir.display(),
+        snapshot_count = config.sequencer.snapshot_count,
+        snapshot_catchup_entries = config.sequencer.snapshot_catchup_entries,
+        listen_client_urls = ?urls(config, &[Serves::Clients, Serves::Grpc]),
+        listen_client_http_urls = ?urls(config, &[Serves::Http]),
+        listen_metrics_urls = ?urls(config, &[Serves::Metrics]),
+        advertise_client_urls = ?config.addresses.advertise_client_urls,
+        v2_deprecation = "write-only",
+        "starting etchd"
+    );
+}
+
+/// The URLs of the client addresses that serve one of these kinds of clients.
+fn urls<'a>(config: &'a Config, serves: &[Serves]) -> Vec<&'a str> {
+    let listens = config.addresses.listen_client.iter().filter(|listen| serves.contains(&listen.serves));
+    listens.map(|listen| listen.url.as_str()).collect()
+}
+
+/// Logs which interface to the kernel is used, and which of its fast paths.
+pub fn io(kind: Kind, fast_paths: &[(&'static str, bool)]) {
+    let named =
+        |used| -> Vec<&str> { fast_paths.iter().filter(|path| path.1 == used).map(|path| path.0).collect() };
+    tracing::info!(io = kind.name(), in_use = ?named(true), not_in_use = ?named(false), "fast paths of the kernel");
+}
+
+/// Logs that all addresses are bound. Monitoring is answered at the addresses in `monitoring`, and clients
+/// wait. Scripts wait for the last of these lines.
+pub fn listening(config: &Config, member_id: u64, monitoring: &[String]) {
+    monitoring.iter().for_each(|address| tracing::info!(%address, "serving metrics"));
+    tracing::info!(
+        local_member_id = %format_args!("{member_id:x}"),
+        initial_advertise_peer_urls = ?config.addresses.advertise_peer_urls,
+        advertise_client_urls = ?config.addresses.advertise_client_urls,
+        listen_metrics_urls = ?urls(config, &[Serves::Metrics]),
+        "now serving peer/client/metrics"
+    );
+}
+
+/// Warns if the data seems to belong to another member. As with etcd, this member continues as that one.
+pub fn differences(config: &Config, own: &Member) {
+    let (own, name, advertised) =
+        (own.clone(), config.cluster.name.clone(), config.addresses.advertise_peer_urls.clone());
+    // If the flag has its default, the operator has not said where other members reach this one.
+    let has_said = advertised != [PEER_URL_DEFAULT] && !config.cluster.is_named_by_records();
+    let has_other_name = !own.name.is_empty() && own.name != name;
+    let has_other_texts = has_said && own.peer_urls != advertised;
+    let needs_name_server = own.peer_urls.iter().chain(&advertised).any(|url| has_remote_name(url));
+    let warn = move || {
+        if !has_other_name && lead_to_same_places(&own.peer_urls, &advertised) {
+            return;
+        }
+        tracing::warn!(
+            local_member_id = %format_args!("{:x}", own.id),
+            name = %name,
+            name_in_data = %own.name,
+            initial_advertise_peer_urls = ?advertised,
+            peer_urls_in_data = ?own.peer_urls,
+            what_to_do = "if this is the data directory of another member, stop this one at once and correct --data-dir; if the member has \
+                          moved, tell the cluster with `etcdctl member update`",
+            "the data is that of a member with another name or other peer URLs, and this server goes on as that member"
+        );
+    };
+    if has_other_name || has_other_texts && !needs_name_server {
+        warn();
+    } else if has_other_texts {
+        // The loop must not wait for a name server. Without a thread, only this warning is lost.
+        drop(Builder::new().name("etchd-lookup".into()).spawn(warn));
+    }
+}
+
+/// True if the URL has a host name that only a name server may know.
+fn has_remote_name(url: &str) -> bool {
+    let is_remote = |(host, _): (&str, &str)| host != "localhost" && host.parse::<IpAddr>().is_err();
+    urls::parse(url).is_ok_and(|url| url.host_port().is_some_and(is_remote))
+}
+
+/// True if each URL of either list is another spelling of one in the other list, or has an address in common with it.
+fn lead_to_same_places(left: &[String], right: &[String]) -> bool {
+    let places = |url: &str| -> Vec<_> {
+        let Ok(url) = urls::parse(url) else { return Vec::new() };
+        let addresses = url.authority.to_socket_addrs().into_iter().flatten();
+        addresses.map(|address| (url.scheme, address)).collect()
+    };
+    let is_in = |url: &String, list: &[String]| {
+        list.iter().any(|other| urls::are_same(url, other))
+            || places(url).iter().any(|place| list.iter().any(|other| places(other).contains(place)))
+    };
+    left.iter().all(|url| is_in(url, right)) && right.iter().all(|url| is_in(url, left))
+}
+
+/// Logs that the cluster knows the addresses of this member.
+pub fn published(config: &Config, identity: &Identity) {
+    tracing::info!(
+        local_member_id = %format_args!("{:x}", identity.member_id),
+        local_member_attributes =
+            format!("{{Name:{} ClientURLs:[{}]}}", config.cluster.name, config.addresses.advertise_client_urls.join(" ")),
+        cluster_id = %format_args!("{:x}", identity.cluster_id),
+        "published local member to cluster through raft"
+    );
+}
+
+/// Logs that the member goes on with its log. With `is_forced` it leaves the other members
+/// (`--force-new-cluster`).
+pub fn restart(identity: &Identity, committed: LogIndex, is_forced: bool) {
+    tracing::info!(
+        cluster_id = %format_args!("{:x}", identity.cluster_id),
+        local_member_id = %format_args!("{:x}", identity.member_id),
+        commit_index = committed.0,
+        "{}",
+        if is_forced { "forcing restart member" } else { "restarting local member" }
+    );
+}
+
+/// Logs the line that scripts wait for, once for each address, and then where the data is.
+///
+/// `addresses` are the client addresses that are bound, such as `127.0.0.1:2379` or the path of a socket
+/// file. A port of 0 is replaced by the port that the kernel has chosen.
+pub fn ready(config: &Config, addresses: &[String]) {
+    let listens = config.addresses.listen_client.iter().filter(|listen| listen.serves != Serves::Metrics);
+    for (listen, address) in listens.clone().zip(addresses) {
+        let traffic = match listen.serves {
+            Serves::Clients => "grpc+http",
+            Serves::Grpc => "grpc",
+            Serves::Http => "http",
+            Serves::Metrics => continue,
+        };
+        tracing::info!(address = %address, "ready to serve client requests");
+        if listen.spoken != tls::Security::Tls {
+            tracing::info!(
+                traffic,
+                address = %address,
+                "serving client traffic insecurely; this is strongly discouraged!"
+            );
+        }
+        if listen.spoken != tls::Security::Plain {
+            tracing::info!(traffic, address = %address, "serving client traffic securely");
+        }
+    }
+    let data_dir =
+        std::path::absolute(&config.storage.data_dir).unwrap_or_else(|_| config.storage.data_dir.clone());
+    tracing::info!("data is in {}", data_dir.display());
+}
+
+/// Logs a command with which an operator can try a new cluster. `addresses` are those of [`ready`].
+pub fn first_command(config: &Config, addresses: &[String]) {
+    let listens = config.addresses.listen_client.iter().filter(|listen| listen.serves != Serves::Metrics);
+    let mut served = listens.zip(addresses).filter(|(listen, _)| listen.serves != Serves::Http);
+    let options = served.find_map(|(listen, address)| client_options(config, listen, address));
+    if let Some(options) = options {
+        tracing::info!("try it: etcdctl {options} put hello world");
+    }
+}
+
+/// The options with which etcdctl reaches an address. `None` if it needs files that this server does not know.
+fn client_options(config: &Config, listen: &Listen, address: &str) -> Option<String> {
+    if let ListenTarget::Unix(path) = &listen.target {
+        let is_plain = listen.spoken != tls::Security::Tls;
+        return is_plain
+            .then(|| format!("--endpoints={}", shell_word(&format!("unix://{}", path.display()))));
+    }
+    let address = address.replace("[::]", "127.0.0.1").replace("0.0.0.0", "127.0.0.1");
+    if listen.spoken != tls::Security::Tls {
+        return Some(format!("--endpoints={address}"));
+    }
+    let settings = &config.security.clients.as_ref()?.settings;
+    let host = address.parse::<SocketAddr>().ok()?.ip();
+    let authority = tls::proves_itself(&settings.certificate, host) && !settings.asks_clients();
+    let certificate = std::path::absolute(&settings.certificate).ok()?;
+    authority.then(|| {
+        format!("--endpoints=https://{address} --cacert={}", shell_word(&certificate.display().to_string()))
+    })
+}
+
+/// A text as one word of a shell's command line.
+fn shell_word(text: &str) -> String {
+    let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || b"/._-:@=+,%".contains(&byte);
+    if text.bytes().all(is_plain) { text.to_owned() } else { format!("'{}'", text.replace('\'', r"'\''")) }
+}
+
+/// Logs that a signal ends the server, and that the graceful stop begins.
+pub fn stop(signal: Signal) {
+    tracing::info!(signal = signal.name(), "received signal; shutting down");
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_name_beside_its_address_is_no_other_member() {
+        let are_same = |left: &str, right: &str| lead_to_same_places(&[left.to_owned()], &[right.to_owned()]);
+        assert!(are_same("http://localhost:2380", "http://127.0.0.1:2380"));
+        assert!(are_same("http://[fd00::0e5f]:2380", "http://[FD00::e5f]:2380"));
+        assert!(!are_same("http://localhost:2380", "http://127.0.0.1:2381"));
+        assert!(!are_same("https://localhost:2380", "http://127.0.0.1:2380"));
+    }
+}

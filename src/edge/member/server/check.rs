@@ -1,0 +1,284 @@
+//! `etchd --check`: says what a start with these options would do, and whether it would succeed.
+//!
+//! Always true: no file is written, nobody is served, and no other machine is asked, except for the addresses of
+//! names in `--initial-cluster`. Everything is judged by the code that a start runs.
+
+use std::fs::File;
+use std::os::fd::AsFd;
+use std::path::Path;
+
+use serde_json::{Map, Value as Json, json};
+
+use super::program::{Exit, print};
+use crate::config::options::{Form, Options};
+use crate::config::{Config, settings};
+use crate::entrance;
+use crate::examine::{Found, examine};
+use etchd_platform::disk::{MEMBER, bytes_below, has_former_layout, is_in_use};
+use etchd_platform::log::LogOutput;
+use etchd_platform::os::memory;
+use etchd_platform::os::system;
+use etchd_platform::tls;
+use etchd_stdx::limits::files::RESERVE_BYTES;
+use etchd_stdx::limits::log::SEGMENT_BYTES_FIRST;
+
+/// The subject of what does not prevent a start.
+const WARNING: &str = "warning";
+
+/// What was found out.
+#[derive(Default)]
+struct Report {
+    /// Each has its subject first, such as `data`.
+    lines: Vec<(&'static str, String)>,
+    /// Why a start would fail.
+    problems: Vec<String>,
+}
+
+impl Report {
+    fn add(&mut self, subject: &'static str, text: impl Into<String>) {
+        self.lines.push((subject, text.into()));
+    }
+
+    fn judge(&mut self, subject: &'static str, result: Result<String, String>) {
+        match result {
+            Ok(text) => self.add(subject, text),
+            Err(problem) => self.problems.push(problem),
+        }
+    }
+}
+
+/// Checks everything, and prints the answer. The exit code is 0 if a start would succeed.
+pub(super) fn check(options: &Options, config: &Config, form: Form) -> Exit {
+    let report = judge(config);
+    let text = match form {
+        Form::Json => json_of(options, config, &report),
+        Form::Text => text_of(options, &report),
+    };
+    match print(&text) {
+        Exit::Code(0) if !report.problems.is_empty() => Exit::Code(1),
+        other => other,
+    }
+}
+
+fn judge(config: &Config) -> Report {
+    let mut report = Report::default();
+    let is_new = check_data(config, &mut report);
+    if is_new {
+        check_members(config, &mut report);
+    }
+    if let Some(warning) = memory::quota_warning(config.sequencer.quota_bytes, memory::measure().limit) {
+        report.add(WARNING, warning);
+    }
+    let is_running = is_in_use(&config.storage.data_dir);
+    if is_running {
+        report.add("server", "one runs with this data, and has to be stopped before another start");
+    }
+    entrance::check_files(config, &mut |result| report.judge("certificate", result));
+    // As with etcd, a server starts with them.
+    for text in tls::warnings(super::used_certificates(config)) {
+        report.add(WARNING, text);
+    }
+    entrance::check_addresses(config, &mut |result| match result {
+        Err(text) if is_running => report.add("address", text),
+        result => report.judge("address", result),
+    });
+    for output in &config.log.outputs {
+        let LogOutput::File(path) = output else { continue };
+        let result = system::may_write(if path.exists() { path } else { folder_of(path) });
+        let error = |error| format!("the log can't be written to {}: {error}", path.display());
+        report.judge("log", result.map(|()| path.display().to_string()).map_err(error));
+    }
+    report
+}
+
+fn text_of(options: &Options, report: &Report) -> String {
+    let mut lines = vec![("flags", settings::given(options))];
+    lines.extend(report.lines.iter().cloned());
+    lines.extend(report.problems.iter().map(|problem| ("problem", problem.clone())));
+    let verdict = if report.problems.is_empty() { "a start would succeed" } else { "a start would fail" };
+    lines.push(("verdict", verdict.to_owned()));
+    lines.iter().map(|(subject, text)| format!("{subject:<12} {text}\n")).collect()
+}
+
+fn json_of(options: &Options, config: &Config, report: &Report) -> String {
+    let mut findings = Map::new();
+    for (subject, text) in &report.lines {
+        if let Json::Array(texts) = findings.entry(*subject).or_insert_with(|| json!([])) {
+            texts.push(text.as_str().into());
+        }
+    }
+    let mut answer = json!({
+        "settings": config.in_effect(options),
+        "findings": findings,
+        "problems": report.problems,
+    });
+    if let Ok(bootstrap) = &config.cluster.bootstrap {
+        let member = |member: &etchd_consensus::cluster::Member| {
+            (format!("{:x}", member.id), format!("{}={}", member.name, member.peer_urls.join(",")).into())
+        };
+        answer["cluster-id"] = format!("{:x}", bootstrap.cluster_id).into();
+        answer["members"] = Json::Object(bootstrap.members.iter().map(member).collect());
+    }
+    format!("{answer:#}\n")
+}
+
+/// Looks at the data directory. Returns true if the start would make a new member.
+fn check_data(config: &Config, report: &mut Report) -> bool {
+    let (folder, log) = (&config.storage.data_dir, config.storage.wal_dir_of_etcd.as_deref());
+    let (text, needed, is_new) = match examine(folder, log, &mut String::new()) {
+        Err(problem) => {
+            report.problems.push(problem);
+            return false;
+        }
+        Ok(Found::Own(verdict)) => (verdict, 0, false),
+        Ok(Found::OfEtcd) => {
+            let bytes = bytes_below(&folder.join(MEMBER));
+            let text = format!("that of an etcd, {} MiB: a start imports it, and keeps it", bytes >> 20);
+            (text, bytes, false)
+        }
+        Ok(Found::Nothing) => ("none yet: a start makes a new member".to_owned(), 0, true),
+    };
+    report.add("data", format!("{}: {text}", folder.display()));
+    if has_former_layout(folder) {
+        report.add(WARNING, "a start moves the data from etchd to member/etchd if it can: backups of the folder etchd have to change");
+    }
+    if config.cluster.force_new_cluster && !is_new {
+        report.add(
+            WARNING,
+            "--force-new-cluster: this member goes on alone with its data, and all others are dropped from the cluster; \
+             stop them before the start",
+        );
+    }
+    for place in std::iter::once(folder.as_path()).chain(log) {
+        report.judge("disk", check_disk(place, needed + if is_new { SEGMENT_BYTES_FIRST } else { 0 }));
+    }
+    is_new
+}
+
+/// Looks whether there is room for a start, and for the reserve that it keeps.
+fn check_disk(place: &Path, needed: u64) -> Result<String, String> {
+    let mut existing = std::path::absolute(place).unwrap_or_else(|_| place.to_owned());
+    while !existing.exists() && existing.pop() {}
+    let failed = |error| format!("{} can't be used: {error}", existing.display());
+    if !existing.is_dir() {
+        return Err(failed(std::io::ErrorKind::NotADirectory.into()));
+    }
+    system::may_write(&existing).map_err(failed)?;
+    let free = File::open(&existing).and_then(|folder| system::available_bytes(folder.as_fd()));
+    let free = free.map_err(failed)?;
+    let text = format!("{} MiB are free below {}", free >> 20, existing.display());
+    // A member with data starts on a full disk, so that data can be deleted.
+    if needed > 0 && free < needed + RESERVE_BYTES {
+        return Err(format!("{text}, and the start needs {}", (needed + RESERVE_BYTES) >> 20));
+    }
+    Ok(text)
+}
+
+fn check_members(config: &Config, report: &mut Report) {
+    match (&config.cluster.bootstrap, &config.cluster.discovery) {
+        (Ok(bootstrap), _) => {
+            for member in &bootstrap.members {
+                let urls = member.peer_urls.join(",");
+                report.add("member", format!("{:x}: {}={urls}", member.id, member.name));
+            }
+            if bootstrap.joins {
+                report.add("cluster", "it exists already, and is asked for the member's id");
+            }
+        }
+        (Err(_), Some(_)) => report.add("cluster", "its members are asked for at the start"),
+        (Err(error), None) => report.problems.push(error.to_string()),
+    }
+}
+
+fn folder_of(path: &Path) -> &Path {
+    path.parent().filter(|folder| !folder.as_os_str().is_empty()).unwrap_or(Path::new("."))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::fs;
+    use std::net::TcpListener;
+    use std::time::Duration;
+
+    use super::*;
+    use crate::config::arguments::from_arguments;
+    use crate::import;
+    use etchd_platform::disk::Scratch;
+
+    /// The server starts with such a certificate, but no client accepts it.
+    #[test]
+    fn a_certificate_that_has_ended_is_a_warning() {
+        let scratch = Scratch::new("check-ended");
+        let [certificate, key] = ["own.crt", "own.key"].map(|name| scratch.0.join(name));
+        tls::generate(&certificate, &key, &["127.0.0.1".to_owned()], 1, Duration::ZERO)
+            .expect("it is written");
+        let flags = format!(
+            "--data-dir={folder}/data --listen-peer-urls=http://127.0.0.1:0 --listen-client-urls=https://127.0.0.1:0 \
+             --quota-backend-bytes=1000000 \
+             --advertise-client-urls=https://127.0.0.1:0 --cert-file={folder}/own.crt --key-file={folder}/own.key",
+            folder = scratch.0.display()
+        );
+        let flags: Vec<String> = flags.split_whitespace().map(str::to_owned).collect();
+        let report = judge(&from_arguments(&flags).expect("the flags are right"));
+        assert_eq!(report.problems, [""; 0]);
+        let warnings: Vec<&String> =
+            report.lines.iter().filter(|(subject, _)| *subject == WARNING).map(|(_, text)| text).collect();
+        assert!(
+            matches!(warnings[..], [text] if text.contains("own.crt, valid until 1971-01-01T")),
+            "{warnings:?}"
+        );
+    }
+
+    #[test]
+    fn members_that_are_dropped_are_a_warning() {
+        let scratch = Scratch::new("check-forced");
+        let warnings = |folder: &str, forced: bool| {
+            let flags = format!(
+                "--data-dir={folder} --force-new-cluster={forced} --quota-backend-bytes=1000000 --listen-peer-urls=http://127.0.0.1:0 \
+                 --listen-client-urls=http://127.0.0.1:0 --advertise-client-urls=http://127.0.0.1:0"
+            );
+            let flags: Vec<String> = flags.split_whitespace().map(str::to_owned).collect();
+            let report = judge(&from_arguments(&flags).expect("the flags are right"));
+            report.lines.iter().filter(|(subject, _)| *subject == WARNING).count()
+        };
+        let old = import::tests::member(&scratch);
+        let new = scratch.0.join("new").display().to_string();
+        assert_eq!([warnings(&old, true), warnings(&old, false), warnings(&new, true)], [1, 0, 0]);
+    }
+
+    #[test]
+    fn a_file_is_no_place_for_data() {
+        let scratch = Scratch::new("check-file");
+        let file = scratch.0.join("etchd.yaml");
+        fs::write(&file, "").expect("it can be written");
+        for place in [file.clone(), file.join("data")] {
+            assert!(check_disk(&place, 0).is_err_and(|problem| problem.contains("not a directory")));
+        }
+    }
+
+    #[test]
+    fn problems_are_named_and_nothing_changes() {
+        let scratch = Scratch::new("check");
+        let taken = TcpListener::bind("127.0.0.1:0").expect("a port is free");
+        let taken = taken.local_addr().expect("it is bound");
+        let folder = scratch.0.display().to_string();
+        let problems = |client: &str, more: &str| {
+            let flags = format!(
+                "--data-dir={folder}/data --listen-peer-urls=http://127.0.0.1:0 --listen-client-urls={client} \
+                 --advertise-client-urls={client} {more}"
+            );
+            let flags: Vec<String> = flags.split_whitespace().map(str::to_owned).collect();
+            let report = judge(&from_arguments(&flags).expect("the flags are right"));
+            assert!(report.lines.iter().any(|(_, text)| text.ends_with("a start makes a new member")));
+            report.problems.join("; ")
+        };
+        assert_eq!(problems("http://127.0.0.1:0", ""), "");
+        assert!(problems(&format!("http://{taken}"), "").contains("address already in use"));
+        let files = format!("--cert-file={folder}/none.crt --key-file={folder}/none.key");
+        assert!(problems("https://127.0.0.1:0", &files).contains("none.crt"));
+        assert!(
+            problems("http://127.0.0.1:0", &format!("--log-outputs={folder}/none/log")).contains("the log")
+        );
+        assert_eq!(fs::read_dir(&scratch.0).expect("it is there").count(), 0);
+    }
+}

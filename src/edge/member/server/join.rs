@@ -1,0 +1,260 @@
+//! Asks the members of a cluster about the cluster and about this member, before it joins.
+//!
+//! It comes before anything else is served, so these requests simply wait for their answers.
+
+use std::io::{Read, Write};
+use std::net::TcpStream;
+use std::thread::sleep;
+use std::time::Duration;
+
+use serde_json::Value as Json;
+
+use crate::config::discovery::Source;
+use crate::config::security::Tls;
+use crate::config::{Bootstrap, Config, first_address, have_same_urls};
+use crate::discovery;
+use crate::entrance::Entrance;
+use crate::start::StartError;
+use etchd_consensus::cluster::context::decode_member;
+use etchd_consensus::cluster::joining::{Incompatible, Versions, check_versions};
+use etchd_consensus::cluster::{ETCD_CLUSTER_VERSION, Member, urls};
+use etchd_platform::log::progress::Waiting;
+use etchd_platform::net::dial;
+use etchd_platform::os::clock::Clock;
+use etchd_platform::tls::Members;
+use etchd_protocol::wire::http1::{Response, take_response};
+use etchd_stdx::limits::peers::FRAME_BYTES_MAX;
+
+/// A member that does not answer is given up after this, as by etcd.
+const TIMEOUT: Duration = Duration::from_secs(10);
+
+/// The timeout if the cluster may not exist yet.
+const TIMEOUT_OF_NEW: Duration = Duration::from_secs(1);
+
+/// How long a member that has lost its data waits for the others to elect a leader, in election timeouts.
+const ELECTIONS_AWAITED: u32 = 6;
+
+/// Finds the members of the cluster, for a member without data.
+///
+/// # Errors
+/// Returns an error if they cannot be found, or do not accept this member.
+pub(super) fn discover_members(config: &mut Config, entrance: &mut Entrance) -> Result<(), StartError> {
+    let _waiting = Waiting::begin("looking for the other members");
+    if let Some(discovery) = &config.cluster.discovery {
+        let found = discovery::find(discovery)?;
+        let is_trusted = |peers: &Tls| peers.settings.authorities.is_some();
+        if let Source::Records { domain, .. } = &discovery.source
+            && let Some(members) = &mut entrance.members
+            && !config.security.peers.as_ref().is_some_and(is_trusted)
+            && found.members.iter().flat_map(|member| &member.peer_urls).any(|url| urls::is_secure(url))
+        {
+            // As in etcd, this applies only until the next start.
+            members.expect_name(domain);
+        }
+        config.cluster.bootstrap = Ok(found);
+    }
+    match &config.cluster.bootstrap {
+        Ok(bootstrap) if bootstrap.joins => {
+            let secure = entrance.members.as_ref();
+            let found = find_cluster(bootstrap.clone(), secure)?;
+            if has_started(found.member_id, &found.members) {
+                check_return(&found, secure, config.sequencer.election)?;
+            }
+            config.cluster.bootstrap = Ok(found);
+        }
+        Ok(bootstrap) => check_new(bootstrap, entrance.members.as_ref())?,
+        // The error is reported if a new member needs this.
+        Err(_) => {}
+    }
+    Ok(())
+}
+
+/// Checks that this member, which is about to start a new cluster with others, did not already belong to it.
+/// If it did, its data is gone, and acknowledged writes could be lost if it voted again.
+///
+/// # Errors
+/// Returns an error if another member knows this one.
+fn check_new(bootstrap: &Bootstrap, secure: Option<&Members>) -> Result<(), StartError> {
+    let found = urls_of_others(bootstrap).iter().find_map(|url| ask(url, secure, TIMEOUT_OF_NEW));
+    if found.is_some_and(|(_, members)| has_started(bootstrap.member_id, &members)) {
+        return Err(bootstrapped(
+            bootstrap.member_id,
+            "its data is gone: remove it with `etcdctl member remove`, add it again, and start it as that says",
+        ));
+    }
+    Ok(())
+}
+
+/// Lets a member that has lost its data return under its former id, as etcd does, but only once the others have a
+/// leader without it. It no longer knows what it has acknowledged, so its vote could elect a member that lacks
+/// acknowledged writes.
+///
+/// # Errors
+/// Returns an error if no other member leads within `ELECTIONS_AWAITED` election timeouts.
+fn check_return(found: &Bootstrap, secure: Option<&Members>, election: Duration) -> Result<(), StartError> {
+    // Only the leader knows that a lease does not exist. An empty request names the lease 0, which never does.
+    let leads = |url: &&String| {
+        let answer = request("POST", url, "/leases", secure, TIMEOUT_OF_NEW);
+        answer.is_some_and(|(head, body)| head.status == 404 && body.starts_with(b"lease not found"))
+    };
+    let until = Clock.now() + election * ELECTIONS_AWAITED;
+    while !urls_of_others(found).iter().any(leads) {
+        if Clock.now() > until {
+            return Err(bootstrapped(
+                found.member_id,
+                "its data is gone, and the other members have no leader without it: start those that are down. If they are \
+                 lost, too, continue with a survivor, as `etchd recover` says",
+            ));
+        }
+        sleep(election / 10);
+    }
+    tracing::warn!(
+        what_to_do = "if it ends with `tocommit is out of range`, start it again after `etcdctl move-leader`, or replace it",
+        "this member has lost its data, and returns under its former id"
+    );
+    Ok(())
+}
+
+/// A member says where it serves once it has started.
+fn has_started(member_id: u64, members: &[Member]) -> bool {
+    members.iter().any(|member| member.id == member_id && !member.client_urls.is_empty())
+}
+
+fn bootstrapped(member_id: u64, advice: &str) -> StartError {
+    refused(&format!("member {member_id:x} has already been bootstrapped"), advice)
+}
+
+fn urls_of_others(bootstrap: &Bootstrap) -> Vec<&String> {
+    let others = bootstrap.members.iter().filter(|member| member.id != bootstrap.member_id);
+    let mut urls: Vec<&String> = others.flat_map(|member| &member.peer_urls).collect();
+    urls.sort_unstable();
+    urls
+}
+
+/// Finds the cluster as its members know it. They also know this member, because it was added before it was
+/// started.
+///
+/// # Errors
+/// Returns an error if none of them answers, or if they do not have the members that `--initial-cluster`
+/// names.
+fn find_cluster(bootstrap: Bootstrap, secure: Option<&Members>) -> Result<Bootstrap, StartError> {
+    let mut refusal = refused(
+        "cannot fetch cluster info from peer urls: could not retrieve cluster information from the given URLs",
+        "look whether the members that --initial-cluster names can be reached from here",
+    );
+    // One of them may not have heard of this member yet.
+    for (cluster_id, members) in urls_of_others(&bootstrap).iter().filter_map(|url| ask(url, secure, TIMEOUT))
+    {
+        match find_own(&bootstrap, &members) {
+            Ok(member_id) => {
+                check_compatible(member_id, &members, secure)?;
+                return Ok(Bootstrap { cluster_id, member_id, members, ..bootstrap });
+            }
+            Err(what) => refusal = refused(what, ADVICE),
+        }
+    }
+    Err(refusal)
+}
+
+/// Asks all members that can be reached which version the cluster has.
+///
+/// # Errors
+/// Returns an error if this server is not compatible with the cluster.
+fn check_compatible(member_id: u64, members: &[Member], secure: Option<&Members>) -> Result<(), StartError> {
+    let others = members.iter().filter(|member| member.id != member_id);
+    let ask = |member: &Member, path| {
+        let mut answers = member.peer_urls.iter().filter_map(|url| get(url, path, secure, TIMEOUT));
+        answers.find_map(|(_, body)| serde_json::from_slice::<Json>(&body).ok())
+    };
+    let answers: Vec<Json> = others.clone().filter_map(|member| ask(member, "/version")).collect();
+    let versions = answers.iter().map(|answer| {
+        let text = |name| answer.get(name).and_then(Json::as_str).unwrap_or_default();
+        Versions { server: text("etcdserver"), cluster: text("etcdcluster") }
+    });
+    let is_downgraded = || others.clone().find_map(|member| ask(member, "/downgrade/enabled")?.as_bool());
+    let judged = match check_versions(ETCD_CLUSTER_VERSION, versions) {
+        Ok(()) if is_downgraded() == Some(true) => Err(Incompatible::Downgrading),
+        judged => judged,
+    };
+    judged.map_err(|why| refused(&format!("incompatible with current running cluster: {why}"), why.advice()))
+}
+
+/// The id that the cluster's members have for this one, if they are those that `--initial-cluster` names.
+fn find_own(named: &Bootstrap, members: &[Member]) -> Result<u64, &'static str> {
+    let is_same = |named: &Member, known: &Member| have_same_urls(named, known, &first_address);
+    if members.len() != named.members.len() {
+        return Err("error validating peerURLs: member count is unequal");
+    }
+    let own = members.iter().find(|known| is_same(named.own(), known));
+    own.filter(|_| members.iter().all(|known| named.members.iter().any(|named| is_same(named, known))))
+        .map(|own| own.id)
+        .ok_or("error validating peerURLs: unmatched member while checking PeerURLs")
+}
+
+const ADVICE: &str = "add this member with `etcdctl member add` first, and start it with the --initial-cluster that this prints";
+
+fn refused(what: &str, advice: &str) -> StartError {
+    StartError::Other { what: what.to_owned(), advice: advice.to_owned() }
+}
+
+/// Asks a member for the id of the cluster and its members.
+fn ask(url: &str, secure: Option<&Members>, timeout: Duration) -> Option<(u64, Vec<Member>)> {
+    let (response, members) = get(url, "/members", secure, timeout)?;
+    let cluster = std::str::from_utf8(response.field("x-etcd-cluster-id")?).ok()?;
+    let cluster = u64::from_str_radix(cluster, 16).ok()?;
+    let Json::Array(members) = serde_json::from_slice(&members).ok()? else { return None };
+    let members = members.iter().map(|member| decode_member(member.get("id")?.as_u64()?, &[member]));
+    Some((cluster, members.collect::<Option<Vec<Member>>>()?))
+}
+
+/// Requests a path from a member. Returns `None` unless the answer has the status 200.
+fn get(url: &str, path: &str, secure: Option<&Members>, timeout: Duration) -> Option<(Response, Vec<u8>)> {
+    request("GET", url, path, secure, timeout).filter(|(head, _)| head.status == 200)
+}
+
+/// Sends a request without a body to a member, and returns the head and the body of the answer.
+fn request(
+    method: &str,
+    url: &str,
+    path: &str,
+    secure: Option<&Members>,
+    timeout: Duration,
+) -> Option<(Response, Vec<u8>)> {
+    // The functions that are called here work for Unix sockets, too.
+    let mut stream = TcpStream::from(dial(url, timeout).ok()?);
+    stream.set_read_timeout(Some(timeout)).ok()?;
+    let (host, is_secure) = (urls::authority(url), urls::is_secure(url));
+    let request = format!("{method} {path} HTTP/1.1\r\nHost: {host}\r\nConnection: close\r\n\r\n");
+    let mut tunnel = if is_secure { Some(secure?.connect(url).ok()?) } else { None };
+    let first = tunnel.as_mut().map_or(Some(request.clone().into_bytes()), |tunnel| tunnel.records(false));
+    stream.write_all(&first?).ok()?;
+    let (mut input, mut content, mut head) = (Vec::new(), Vec::new(), None);
+    // The connection may stay open behind the answer.
+    let response = loop {
+        let mut part = [0; 4_096];
+        let length = stream.read(&mut part).ok().filter(|length| *length > 0)?;
+        match &mut tunnel {
+            None => input.extend_from_slice(&part[..length]),
+            Some(tunnel) => {
+                // All that was sent before has left: this thread waited for it.
+                tunnel.sent();
+                let received = tunnel.receive(&part[..length]).ok()?;
+                received.records.iter().try_for_each(|records| stream.write_all(records)).ok()?;
+                if received.has_opened {
+                    tunnel.sent();
+                    stream.write_all(&tunnel.write(request.as_bytes())?).ok()?;
+                }
+                input.extend(received.plain);
+            }
+        }
+        if head.is_none() {
+            head = take_response(&mut input).ok()?;
+        }
+        let Some((_, body)) = &mut head else { continue };
+        let room = FRAME_BYTES_MAX - content.len();
+        if body.take(&mut input, room, |part| content.extend_from_slice(part)).ok()? {
+            break head.take().expect("it has come").0;
+        }
+    };
+    Some((response, content))
+}

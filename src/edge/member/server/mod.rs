@@ -1,0 +1,631 @@
+//! The life of a server: it opens the data, recovers, becomes ready, serves and stops.
+//!
+//! Owns: the order of a start and of a stop, and the threads of the cores.
+//! Always true: clients are served only after the member has replayed its log and the cluster knows its
+//! addresses. Monitoring is always answered.
+//! Not here: what a core does (`member::shard`), and how data is read (`member::recovery`).
+
+mod announce;
+mod check;
+mod join;
+mod program;
+mod threads;
+
+use std::cell::Cell;
+use std::rc::Rc;
+use std::sync::Arc;
+use std::sync::mpsc::{Receiver, TryRecvError, channel};
+use std::thread::{self, JoinHandle};
+
+use self::join::discover_members;
+pub use self::program::{EXIT_LOG_FAILED, Exit, run, run_with};
+use self::threads::CoreThreads;
+use crate::config::flags::{GATES, Gate};
+use crate::config::{Config, Listen};
+use crate::entrance::{self, Entrance, connections_max};
+use crate::import;
+use crate::recovery::{self, Loaded, Log, data_error, log_is_gone};
+use crate::shard::assemble::{Wiring, assemble};
+use crate::shard::{Links, Loop, Stopped};
+use crate::start::{DAMAGED_ADVICE, PEER_ADDRESS, StartError, Stop};
+use crate::status::metrics::Feature;
+use crate::traces;
+use etchd_clients::front::{self, Serves};
+use etchd_consensus::cluster::ETCD_VERSION;
+use etchd_consensus::peers;
+use etchd_consensus::raft::{self, MemberId, Raft, StartRefused};
+use etchd_consensus::wal::Identity;
+use etchd_platform::disk::{DataDirectory, Mirror, is_in_use, keep_etcd_out};
+use etchd_platform::io::Waker;
+use etchd_platform::log::progress::{Progress, Unit, Waiting};
+use etchd_platform::net::{ListenAddress, Listener};
+use etchd_platform::os::clock::Clock;
+use etchd_platform::os::memory;
+use etchd_platform::os::signals::{self, Signals};
+use etchd_platform::os::system;
+use etchd_platform::profile;
+use etchd_platform::reactor::epoll::Epoll;
+use etchd_platform::reactor::host::HostIo;
+use etchd_platform::reactor::pick::{self, Kind, Preference};
+use etchd_platform::reactor::ring::{Features, Ring};
+use etchd_platform::tls;
+use etchd_protocol::session;
+use etchd_sequencer::node::{self, FatalError};
+use etchd_state::api::log_payload::RequestIds;
+use etchd_state::credentials::jwt::Jwt;
+use etchd_stdx::limits;
+use etchd_stdx::prng::Prng;
+use etchd_stdx::types::LogIndex;
+
+/// What stays the same when the member restarts within this process.
+struct Process {
+    config: Config,
+    connections_max: u64,
+    /// The processors for the cores, if they are to be pinned.
+    cpus: Vec<usize>,
+    /// What the last run has left, until the next one takes it.
+    unsaved: Cell<Option<Box<Unsaved>>>,
+}
+
+/// What a member has only in memory, and must not lose by a restart that no operator has asked for.
+struct Unsaved {
+    tokens: node::KeptTokens,
+    /// They differ from the flags after `etchd set`.
+    settings: node::Settings,
+}
+
+/// How a run of the member has ended.
+enum Ended {
+    /// The process ends, too.
+    Stopped(Stop),
+    /// The member has received the state of another one, and restarts with that state within this process.
+    Restored(Kept),
+}
+
+/// What a member keeps for its restart within this process.
+struct Kept {
+    listeners: Vec<Listener>,
+    /// The received state, if it was already read.
+    loaded: Option<Loaded>,
+    unsaved: Box<Unsaved>,
+}
+
+/// Runs a server until it is told to stop.
+///
+/// # Errors
+/// Why it did not start.
+pub fn serve(config: Config) -> Result<Stop, StartError> {
+    // This raises the limit of open files, so it has to come before anything that opens some.
+    let connections_max = connections_max()?;
+    if config.threads.memory_lock
+        && let Err(error) = system::lock_memory()
+    {
+        tracing::warn!(
+            %error,
+            what_to_do = "raise the limit of locked memory to unlimited (systemd: LimitMEMLOCK, Docker: --ulimit memlock), or give the \
+                          capability IPC_LOCK",
+            "--memory-mlock has no effect"
+        );
+    }
+    // This has to come before the thread is pinned to a processor.
+    let cpus = cpus(&config);
+    if config.threads.has_profiles {
+        profile::enable();
+        tracing::info!(path = "/debug/pprof", "pprof is enabled");
+    }
+    if let Some(config) = &config.traces {
+        traces::start(config).map_err(|error| StartError::Other {
+            what: format!("no thread can be started that sends traces: {error}"),
+            advice: "raise the limit of processes".to_owned(),
+        })?;
+    }
+    if let Some(warning) = memory::quota_warning(config.sequencer.quota_bytes, memory::measure().limit) {
+        tracing::warn!("{warning}");
+    }
+    if config.addresses.shares_ports {
+        await_predecessor(&config);
+    }
+    let mut process = Process { config, connections_max, cpus, unsaved: Cell::new(None) };
+    let (mut entrance, mut loaded) = (None, None);
+    if import::has_received(&process.config) {
+        // Reading a large state takes long, so clients are told the reason.
+        entrance = Some(Entrance::go_on(&process.config, connections_max, Vec::new(), false)?);
+    }
+    loop {
+        import::prepare_data_dir(&process.config, entrance.is_some())?;
+        match live(&mut process, entrance, loaded)? {
+            Ended::Stopped(stop) => {
+                traces::finish();
+                return Ok(stop);
+            }
+            Ended::Restored(kept) => {
+                if let Some(signal) = signals::received() {
+                    return Ok(Stop::Signal(signal));
+                }
+                loaded = kept.loaded;
+                process.unsaved.set(Some(kept.unsaved));
+                entrance = Some(Entrance::go_on(
+                    &process.config,
+                    connections_max,
+                    kept.listeners,
+                    loaded.is_some(),
+                )?);
+            }
+        }
+        if !process.cpus.is_empty() {
+            // The thread may be pinned to one processor, which new threads would inherit.
+            system::run_thread_on(&process.cpus).map_err(pin_error)?;
+        }
+    }
+}
+
+/// Waits until no other server has the data directory, as etcd does. With `--socket-reuse-port` a successor is started
+/// on purpose before its predecessor stops.
+fn await_predecessor(config: &Config) {
+    const WHAT: &str = "waiting until the server that has the data directory ends";
+    if is_in_use(&config.storage.data_dir) {
+        tracing::warn!(data_dir = %config.storage.data_dir.display(), "{WHAT}");
+        let _waiting = Waiting::begin(WHAT);
+        // Each check waits for the lock for a moment.
+        while is_in_use(&config.storage.data_dir) {}
+    }
+}
+
+/// Serves from what is in the data directory.
+fn live(
+    process: &mut Process,
+    mut entrance: Option<Entrance>,
+    loaded: Option<Loaded>,
+) -> Result<Ended, StartError> {
+    let preference = process.config.threads.io;
+    let choice =
+        pick::choose(preference, Features::probe).map_err(|error| StartError::SetUp(Kind::Uring, error))?;
+    if let Some(warning) = &choice.warning {
+        tracing::warn!("{warning}");
+    }
+    if choice.kind == Kind::Epoll {
+        return serve_by::<Epoll>(Kind::Epoll, process, &mut entrance, loaded);
+    }
+    match serve_by::<Ring>(Kind::Uring, process, &mut entrance, loaded) {
+        // The limits allow one ring and not one for each core, or not all that is registered with it.
+        Err(StartError::SetUp(_, error)) if preference == Preference::Auto => {
+            tracing::warn!("{}", pick::falls_back(&error));
+            // A restart within this process keeps this choice, and with it the listeners and the state that was read.
+            process.config.threads.io = Preference::Epoll;
+            serve_by::<Epoll>(Kind::Epoll, process, &mut entrance, None)
+        }
+        other => other,
+    }
+}
+
+/// Serves with one kind of interface to the kernel. The entrance is taken only when that could be set up.
+fn serve_by<I: HostIo>(
+    kind: Kind,
+    process: &Process,
+    entrance: &mut Option<Entrance>,
+    loaded: Option<Loaded>,
+) -> Result<Ended, StartError> {
+    let Process { connections_max, cpus, .. } = process;
+    let mut config = process.config.clone();
+    let opened = match entrance.take() {
+        Some(opened) => opened,
+        None => Entrance::open(&config, *connections_max)?,
+    };
+    let opened = entrance.insert(opened);
+    let mut data = open_data(&config)?;
+    let has_none = data.log().segments().map_err(data_error)?.is_empty();
+    if has_none {
+        if let Some(former) = data.former_log().map_err(data_error)? {
+            return Err(log_is_gone(&config.storage.data_dir, data.log(), &former));
+        }
+        discover_members(&mut config, opened)?;
+    }
+    for warning in data.warnings() {
+        tracing::warn!("{warning}");
+    }
+    let log = recovery::open(&config, &data, loaded)?;
+    let joins = config.cluster.bootstrap.as_ref().is_ok_and(|bootstrap| bootstrap.joins);
+    if !has_none && log.is_new() && (joins || config.cluster.discovery.is_some()) {
+        // An earlier start came no further than to make the log, and what it had found is forgotten.
+        discover_members(&mut config, opened)?;
+    }
+    match data.note_log() {
+        // The note only helps later starts to notice that the log is missing. On a full disk, the server has
+        // to run now, so that data can be deleted.
+        Err(error) if error.is_full() => tracing::warn!(%error, "this start does not note where the log is"),
+        noted => noted.map_err(data_error)?,
+    }
+    if config.storage.mirror_wal {
+        let mirror = Mirror::open(&config.storage.data_dir, log.identity, log.last_index());
+        data.set_mirror(mirror.map_err(data_error)?);
+    }
+    // This has to come before the other threads are started, because they inherit it.
+    if let Err(error) = system::ask_for_short_turns(limits::shard::TURN_NANOSECONDS) {
+        tracing::debug!(%error, "the scheduler gives turns of the usual length");
+    }
+    // The rings of the other cores come first, because they are necessary. What the first core registers in
+    // addition to its ring is optional.
+    let threads = CoreThreads::start::<I>(kind, config.threads.shards, cpus)?;
+    let io = I::set_up(Some(data)).map_err(|error| StartError::SetUp(kind, error))?;
+    announce::io(kind, &io.fast_paths());
+    let opened = entrance.take().expect("it was opened above");
+    run_member(config, log, io, threads, opened, cpus.first().copied(), process.unsaved.take())
+}
+
+/// The processors for the cores, if the threads are to be pinned. There must be at least as many processors
+/// as cores.
+fn cpus(config: &Config) -> Vec<usize> {
+    if !config.threads.pin {
+        return Vec::new();
+    }
+    let cpus = system::allowed_cpus();
+    if cpus.len() < config.threads.shards {
+        tracing::warn!(
+            shards = config.threads.shards,
+            processors = cpus.len(),
+            "--pin has no effect: there are more shards than processors"
+        );
+        return Vec::new();
+    }
+    cpus
+}
+
+fn pin_error(error: std::io::Error) -> StartError {
+    StartError::Other {
+        what: format!("--pin: the thread can't be tied to its processor: {error}"),
+        advice: "start without --pin".to_owned(),
+    }
+}
+
+fn open_data(config: &Config) -> Result<DataDirectory, StartError> {
+    let data = DataDirectory::open(&config.storage.disk()).map_err(data_error)?;
+    if !config.storage.mirror_wal {
+        keep_etcd_out(&config.storage.data_dir);
+    }
+    Ok(data)
+}
+
+/// True if the member is to go on without the others that it had.
+fn leaves_others(config: &Config, log: &Log) -> bool {
+    config.cluster.force_new_cluster && !log.is_new() && log.has_others()
+}
+
+/// Resumes Raft from the log, or starts it for a new member.
+fn start_raft(config: &Config, log: &mut Log) -> Result<Raft, StartError> {
+    let standard = raft::Config::standard(MemberId(log.identity.member_id), Clock.entropy_u64());
+    let raft_config = config.sequencer.raft(standard);
+    let is_forced = leaves_others(config, log);
+    if is_forced {
+        log.leave_others();
+    }
+    if !log.is_new() {
+        let raft = log.resume_raft(raft_config).map_err(|StartRefused| StartError::Other {
+            what: "the log can't be continued: it does not fit to its checkpoint".to_owned(),
+            advice: DAMAGED_ADVICE.to_owned(),
+        })?;
+        announce::restart(&log.identity, raft.committed(), is_forced);
+        return Ok(raft);
+    }
+    let bootstrap = config.cluster.bootstrap.clone().map_err(StartError::Bootstrap)?;
+    if bootstrap.joins {
+        return Ok(log.join_raft(raft_config));
+    }
+    Ok(recovery::bootstrap_raft(raft_config, &bootstrap.members))
+}
+
+/// Makes the connections to other members, and the listeners for theirs. A single member needs them, too,
+/// because another one may join.
+fn links(
+    config: &Config,
+    log: &Log,
+    secure: Option<tls::Members>,
+    jwt: Option<Arc<Jwt>>,
+    waker: Waker,
+    mut kept: Vec<Listener>,
+) -> Result<(Links, Vec<Listener>), StartError> {
+    let bootstrap = config.cluster.bootstrap.as_ref().ok();
+    let targets = config.addresses.listen_peers(&config.security).map_err(StartError::Bootstrap)?;
+    let addresses = targets.iter().map(|(target, _)| target);
+    let listeners = entrance::listen(addresses, PEER_ADDRESS, config.addresses.shares_ports, &mut kept)?;
+    let spoken = targets.iter().map(|(_, spoken)| *spoken).collect();
+    let peers = peers::Config {
+        member: MemberId(log.identity.member_id),
+        cluster: log.identity.cluster_id,
+        version: ETCD_VERSION.to_owned(),
+        urls: config.addresses.advertise_peer_urls.clone(),
+        election_timeout: config.sequencer.election,
+        timeouts: config.cluster.timeouts,
+    };
+    let accepted = match &secure {
+        Some(secure) => {
+            entrance::handshakes("peer", secure.server(), limits::tls::MEMBER_THREADS, 1, spoken)?
+                .clients(waker)
+        }
+        None => tls::Clients::default(),
+    };
+    let mut links = Links::new(peers, secure, accepted, jwt);
+    if let Some(bootstrap) = bootstrap.filter(|bootstrap| bootstrap.joins) {
+        links.add_told(&bootstrap.members);
+    }
+    Ok((links, listeners))
+}
+
+fn run_member<I: HostIo>(
+    config: Config,
+    mut log: Log,
+    io: I,
+    threads: CoreThreads,
+    entrance: Entrance,
+    cpu: Option<usize>,
+    unsaved: Option<Box<Unsaved>>,
+) -> Result<Ended, StartError> {
+    let secure = entrance.handshakes(&config)?;
+    let Entrance { mut listeners, members, jwt, connections_max, kept, monitoring, refusing, .. } = entrance;
+    // Only a member that has served before has kept listeners.
+    let goes_on = !kept.is_empty();
+    let (links, peer_listeners) = links(&config, &log, members, jwt.clone(), io.waker(), kept)?;
+    let (has_data, leaves_others) = (!log.is_new(), leaves_others(&config, &log));
+    let begins_cluster =
+        !has_data && config.cluster.bootstrap.as_ref().is_ok_and(|bootstrap| !bootstrap.joins);
+    let raft = start_raft(&config, &mut log)?;
+    let identity = log.identity;
+    let ids = RequestIds::new(identity.member_id, Clock.unix_millis());
+    let mut seeds = Prng::new(Clock.entropy_u64());
+    let node_config = config.sequencer.node(node::Config {
+        name: config.cluster.name.clone(),
+        client_urls: config.addresses.advertise_client_urls.clone(),
+        settings: unsaved.as_ref().map_or(config.settings(), |unsaved| unsaved.settings),
+        token_ttl: config.credentials.token_ttl,
+        ..node::Config::standard(identity.member_id)
+    });
+    let front_config = front_config(&config, identity, ids, jwt, &mut seeds);
+    let wiring = Wiring { cores: config.threads.shards, connections_max };
+    let mut parts = assemble(log, raft, node_config, front_config, wiring);
+    parts.iter_mut().for_each(|parts| parts.secure.clone_from(&secure));
+    let (mut core, others) = threads.assign(io, parts);
+    core.sequencer().node.set_policy(config.sequencer.policy(has_data, leaves_others));
+    core.sequencer().memory = Some(memory::Gauge::default());
+    if let Some(unsaved) = unsaved {
+        core.sequencer().node.keep_tokens(unsaved.tokens);
+    }
+    let waker = core.io().waker();
+    let loaded = Rc::new(Cell::new(None));
+    core.restart_when(prepared(config.clone(), waker, Rc::clone(&loaded)));
+    let gates = GATES.iter().zip(&config.gates);
+    let feature =
+        |(gate, is_on): (&Gate, &bool)| Feature { name: gate.name, stage: gate.stage_name(), is_on: *is_on };
+    core.set_features(gates.map(feature).collect());
+    core.set_certificate_ends(tls::CertificateEnds::watch(used_certificates(&config)));
+    core.set_links(links, peer_listeners.len());
+    core.io().listen(peer_listeners);
+    // As with etcd, monitoring is served from now on. Clients are served when the member has replayed its log
+    // and published itself.
+    let is_monitoring = |listen: &&Listen| listen.serves == Serves::Metrics;
+    let client_listeners =
+        listeners.split_off(config.addresses.listen_client.iter().filter(is_monitoring).count());
+    drop(monitoring);
+    let monitored = addresses(&listeners);
+    core.io().listen(listeners);
+    announce::listening(&config, identity.member_id, &monitored);
+    if let Some(stopped) = become_ready(&config, identity, &mut core, goes_on)? {
+        return Ok(ended(stopped, core, others, client_listeners, &loaded));
+    }
+    announce::published(&config, &identity);
+    // Reading and replaying the data needed more memory than serving does.
+    system::return_freed_memory();
+    let client_addresses = addresses(&client_listeners);
+    drop(refusing);
+    core.io().listen(client_listeners);
+    let failed = |error: std::io::Error| StartError::Other {
+        what: error.to_string(),
+        advice: "free resources".into(),
+    };
+    let mut signals = Signals::install().map_err(failed)?;
+    let waker = core.io().waker();
+    signals.on_signal(move || waker.wake()).map_err(failed)?;
+    // This is the last step, so that threads which were started before are not pinned, too.
+    cpu.map_or(Ok(()), |cpu| system::run_thread_on(&[cpu])).map_err(pin_error)?;
+    announce::ready(&config, &client_addresses);
+    if begins_cluster {
+        announce::first_command(&config, &client_addresses);
+    }
+    program::announce_to_init();
+    core.stop_when(Box::new(move || {
+        let signal = signals::received();
+        signal.into_iter().for_each(announce::stop);
+        signal.is_some()
+    }));
+    let stopped = core.run();
+    Ok(ended(stopped, core, others, Vec::new(), &loaded))
+}
+
+/// Runs the member until it has replayed its log and the cluster knows its addresses. Returns the reason if the loop
+/// ends before. `goes_on` is true for a restart within this process.
+fn become_ready<I: HostIo>(
+    config: &Config,
+    identity: Identity,
+    core: &mut Loop<I>,
+    goes_on: bool,
+) -> Result<Option<Stopped>, StartError> {
+    let mut busy = true;
+    let mut progress = Progress::of(Unit::Entries);
+    let (first, _) = core.sequencer().node.status().replayed();
+    let mut is_compared = false;
+    while !core.sequencer().node.status().is_ready() {
+        let status = core.sequencer().node.status();
+        if status.is_publishing() && !is_compared {
+            is_compared = true;
+            let own = status.members().iter().find(|member| member.id == identity.member_id);
+            own.into_iter().for_each(|own| announce::differences(config, own));
+        }
+        if status.has_other_data() {
+            return Err(StartError::Other {
+                what: format!("{:x} found data inconsistency with peers", identity.member_id),
+                advice: "remove this member from the cluster and add it again without data, unless it is the others that are \
+                         damaged"
+                    .to_owned(),
+            });
+        }
+        let (applied, committed) = status.replayed();
+        if first < applied && applied < committed {
+            progress.note("replaying the log", applied, committed);
+        } else if applied < committed {
+            progress.wait("waiting for another member to send what this one lacks");
+        } else if status.has_leader() {
+            progress.wait("waiting for the cluster to note where this member serves");
+        } else {
+            progress.wait("waiting for a quorum of the cluster's members to elect a leader");
+        }
+        busy = match core.turn(busy) {
+            Ok(busy) => busy,
+            // As in etcd, the start fails. Later starts usually fail, too.
+            Err(Stopped::Removed) if !goes_on => {
+                return Err(StartError::Other {
+                    what: REMOVED.to_owned(),
+                    advice: REMOVED_ADVICE.to_owned(),
+                });
+            }
+            Err(stopped) => return Ok(Some(stopped)),
+        };
+    }
+    progress.end();
+    Ok(None)
+}
+
+/// The certificates that a server with this configuration uses.
+fn used_certificates(config: &Config) -> impl Iterator<Item = tls::Used<'_>> {
+    let is_secure = config.addresses.listen_client.iter().any(|listen| listen.spoken != tls::Security::Plain);
+    let clients = config.security.clients.as_ref().filter(|_| is_secure).map(|clients| ("", clients));
+    let peers = config.security.peers.as_ref().map(|peers| ("peer-", peers));
+    let used = clients.into_iter().chain(peers);
+    used.map(|(prefix, tls)| (prefix, &tls.settings, tls.generated.is_some()))
+}
+
+/// The addresses that are bound, such as `127.0.0.1:2379` or the path of a socket file. A port of 0 is
+/// replaced by the port that the kernel has chosen.
+fn addresses(listeners: &[Listener]) -> Vec<String> {
+    let address = |listener: &Listener| match listener.address() {
+        ListenAddress::Tcp(address) => address.to_string(),
+        ListenAddress::Unix(path) => path.display().to_string(),
+    };
+    listeners.iter().map(address).collect()
+}
+
+/// The returned function begins to prepare the restart when it is first called, and returns true when the
+/// preparation has ended. The result is then in `loaded`.
+fn prepared(config: Config, waker: Waker, loaded: Rc<Cell<Option<Loaded>>>) -> Box<dyn FnMut() -> bool> {
+    let (mut over, mut is_over): (Option<Receiver<Option<Loaded>>>, _) = (None, false);
+    Box::new(move || {
+        let over = over.get_or_insert_with(|| {
+            let (give, over) = channel();
+            let (config, waker) = (config.clone(), waker.clone());
+            thread::spawn(move || {
+                // Sending fails only if the server stops, and nobody waits for the result then.
+                drop(give.send(import::prepare_received(&config)));
+                waker.wake();
+            });
+            over
+        });
+        match over.try_recv() {
+            Ok(found) => {
+                loaded.set(found);
+                is_over = true;
+            }
+            Err(error) => is_over |= error == TryRecvError::Disconnected,
+        }
+        is_over
+    })
+}
+
+/// These are etcd's texts.
+const REMOVED: &str = "the member has been permanently removed from the cluster";
+const REMOVED_ADVICE: &str = "remove its data directory; to have it back, add it to the cluster as a new member, and start it with initial-cluster-state \
+     'existing', which has to be in the configuration file if there is one";
+
+/// Ends a run. Before a restart within this process, everything that belonged to the run has to be gone,
+/// except for the listeners: those in use, and `listeners`.
+fn ended<I: HostIo>(
+    stopped: Stopped,
+    mut core: Loop<I>,
+    others: Vec<JoinHandle<()>>,
+    mut listeners: Vec<Listener>,
+    loaded: &Cell<Option<Loaded>>,
+) -> Ended {
+    Ended::Stopped(match stopped {
+        Stopped::Restored => {
+            listeners.extend(core.io().take_listeners());
+            let node = &mut core.sequencer().node;
+            let unsaved =
+                Box::new(Unsaved { tokens: node.take_tokens(), settings: *node.status().settings() });
+            drop(core);
+            for other in others {
+                other.join().expect("a core's thread that panics ends the process");
+            }
+            return Ended::Restored(Kept { listeners, loaded: loaded.take(), unsaved });
+        }
+        Stopped::Asked => signals::received().map_or(Stop::Finished, Stop::Signal),
+        Stopped::Removed => {
+            tracing::error!(error = REMOVED, what_to_do = REMOVED_ADVICE, "server error");
+            Stop::Finished
+        }
+        Stopped::Unfit(unfit) => {
+            let (what, advice) = unfit_text(&unfit);
+            Stop::Failed { what, advice }
+        }
+        Stopped::LogFailed(error) => Stop::LogFailed {
+            what: format!("a write to the data directory failed: {error}"),
+            advice: "nothing was acknowledged after it; check the disk, then start again".to_owned(),
+        },
+    })
+}
+
+/// The text and the advice for a fatal error. The text contains etcd's own, because operators search for
+/// that.
+fn unfit_text(unfit: &FatalError) -> (String, String) {
+    match unfit {
+        FatalError::LogLost { acknowledged: LogIndex(acknowledged), last: LogIndex(last) } => (
+            format!(
+                "a part of this member's log is lost: it has acknowledged entries up to {acknowledged}, and has them up to {last} \
+                 (tocommit({acknowledged}) is out of range [lastIndex({last})])"
+            ),
+            "do not start it with this data again, which is an older copy or damaged: remove the member with `etcdctl member \
+             remove`, remove its data directory, and add it again with `etcdctl member add`"
+                .to_owned(),
+        ),
+        FatalError::TooOld(cluster) => (
+            format!(
+                "invalid downgrade; server version is lower than determined cluster version: this is {ETCD_VERSION}, the cluster \
+                 has decided on {cluster}"
+            ),
+            format!(
+                "start a server of version {cluster} or newer; to go down by one minor version, first have the cluster do so: \
+                 `etcdctl downgrade enable`"
+            ),
+        ),
+    }
+}
+
+fn front_config(
+    config: &Config,
+    identity: Identity,
+    ids: RequestIds,
+    jwt: Option<Arc<Jwt>>,
+    seeds: &mut Prng,
+) -> front::Config {
+    let standard = front::Config::standard(identity.cluster_id, identity.member_id, ids, seeds);
+    config.requests.front(front::Config {
+        session: session::Config {
+            refusal: etchd_clients::gateway::refusal,
+            is_traced: config.traces.is_some(),
+            ..standard.session
+        },
+        listeners: config.addresses.listen_client.iter().map(|listen| listen.serves).collect(),
+        asks_certificates: config.security.clients.as_ref().is_some_and(|tls| tls.settings.asks_clients()),
+        traced_per_million: config.traces.as_ref().map(|traces| traces.per_million),
+        leaderless_max: limits::raft::LEADERLESS_ELECTIONS_MAX * config.sequencer.election,
+        jwt,
+        bcrypt_cost: config.credentials.bcrypt_cost,
+        memory_limit: memory::measure().limit,
+        ..standard
+    })
+}

@@ -1,0 +1,206 @@
+//! The program `etchd` as a server: arguments in, exit code out.
+
+use std::ffi::OsString;
+use std::io::Write as _;
+use std::sync::OnceLock;
+
+use super::{announce, check};
+use crate::config::options::{self, Command, Files, Notice, OptionsError};
+use crate::config::{Config, Host, commands};
+use crate::start::{StartError, Stop};
+use etchd_consensus::cluster::ETCD_VERSION;
+use etchd_platform::log::{self, FATAL};
+use etchd_platform::os::signals;
+use etchd_platform::os::system;
+use etchd_stdx::limits::shard::MAPPED_BLOCK_BYTES_MIN;
+
+/// Exit code after a failed write or sync of the log (EX_IOERR of sysexits.h).
+pub const EXIT_LOG_FAILED: i32 = 74;
+
+/// How the process has to end after [`run_with`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Exit {
+    /// The process exits with this code.
+    Code(i32),
+    /// The process ends by this signal.
+    Signal(signals::Signal),
+}
+
+/// The commit that the program is built from. Tests run without one.
+static COMMIT: OnceLock<&str> = OnceLock::new();
+
+/// The version of etchd and its commit, such as `etchd-0.1.0-1a2b3c4d5`.
+pub(super) fn build() -> String {
+    format!("etchd-{}-{}", env!("CARGO_PKG_VERSION"), COMMIT.get().unwrap_or(&"unknown"))
+}
+
+/// Runs the program with its arguments, the first of which is its name, and with this server. Returns the
+/// exit code.
+pub fn run(
+    arguments: Vec<OsString>,
+    commit: &'static str,
+    serve: impl FnOnce(Config) -> Result<Stop, StartError>,
+) -> i32 {
+    COMMIT.get_or_init(|| commit);
+    system::map_blocks_from(MAPPED_BLOCK_BYTES_MIN);
+    let environment = std::env::vars_os().collect();
+    let exit = run_with(arguments, environment, serve);
+    // Lines that an output does not take now are lost.
+    log::flush();
+    match exit {
+        Exit::Code(code) => code,
+        Exit::Signal(signal) => signals::end_by(signal),
+    }
+}
+
+/// Runs the program with a given environment. `serve` gets the configuration once the log is set up. When it
+/// is ready, it has to call [`announce::ready`], [`signals::Signals::install`] and [`announce_to_init`].
+pub fn run_with(
+    arguments: Vec<OsString>,
+    environment: Vec<(OsString, OsString)>,
+    serve: impl FnOnce(Config) -> Result<Stop, StartError>,
+) -> Exit {
+    let arguments: Result<Vec<String>, OsString> =
+        arguments.into_iter().skip(1).map(OsString::into_string).collect();
+    let arguments = match arguments {
+        Ok(arguments) => arguments,
+        Err(argument) => return usage(&format!("argument {argument:?} is not UTF-8")),
+    };
+    // A variable whose name is not UTF-8 cannot belong to a flag.
+    let environment: Vec<(String, String)> = environment
+        .into_iter()
+        .filter_map(|(name, value)| Some((name.into_string().ok()?, value.to_string_lossy().into_owned())))
+        .collect();
+    match options::parse(&arguments, &environment, &Files::of_this_machine()) {
+        Ok(Command::Version) => print(&version()),
+        Ok(Command::Help) => print(&format!("{}{}", commands::usage(), options::help())),
+        Err(OptionsError::Usage(text)) => usage(&text),
+        Err(OptionsError::Refused(texts, notices)) => {
+            log::set_up_early();
+            notices.iter().for_each(Notice::log);
+            refuse(texts.iter())
+        }
+        Err(OptionsError::Conflict { variable, notices }) => {
+            log::set_up_early();
+            notices.iter().for_each(Notice::log);
+            tracing::error!(
+                target: FATAL,
+                environment_variable = %variable,
+                "conflicting environment variable is shadowed by corresponding command-line flag (either unset \
+                 environment variable or disable flag))"
+            );
+            Exit::Code(1)
+        }
+        Ok(Command::Serve(options, notices)) => start(&options, notices, serve),
+        Ok(Command::Check(options, mut notices, form)) => {
+            log::set_up_early();
+            match configure(&options, &mut notices) {
+                Ok(config) => {
+                    notices.iter().for_each(Notice::log);
+                    check::check(&options, &config, form)
+                }
+                Err(exit) => exit,
+            }
+        }
+    }
+}
+
+/// Makes the configuration. If the options are refused, this is logged.
+fn configure(options: &options::Options, notices: &mut Vec<Notice>) -> Result<Config, Exit> {
+    system::look_names_up_without_modules();
+    match Config::new(options, &Host::of_this_machine()) {
+        Ok((config, more)) => {
+            notices.extend(more);
+            Ok(config)
+        }
+        Err(errors) => {
+            log::set_up_early();
+            notices.iter().for_each(Notice::log);
+            Err(refuse(errors.iter()))
+        }
+    }
+}
+
+fn start(
+    options: &options::Options,
+    mut notices: Vec<Notice>,
+    serve: impl FnOnce(Config) -> Result<Stop, StartError>,
+) -> Exit {
+    let config = match configure(options, &mut notices) {
+        Ok(config) => config,
+        Err(exit) => return exit,
+    };
+    if let Err(error) = log::set_up(&config.log) {
+        log::set_up_early();
+        notices.iter().for_each(Notice::log);
+        return refuse([error].iter());
+    }
+    notices.iter().for_each(Notice::log);
+    if let Err(error) = signals::ignore_harmless() {
+        tracing::warn!(%error, "cannot ignore SIGPIPE and SIGUSR1");
+    }
+    announce::start(&config);
+    match serve(config) {
+        Ok(Stop::Finished) => Exit::Code(0),
+        Ok(Stop::Signal(signal)) => Exit::Signal(signal),
+        Ok(Stop::LogFailed { what, advice }) => {
+            tracing::error!(target: FATAL, error = %what, what_to_do = %advice, "server failed");
+            Exit::Code(EXIT_LOG_FAILED)
+        }
+        Ok(Stop::Failed { what, advice }) => {
+            tracing::error!(target: FATAL, error = %what, what_to_do = %advice, "server failed");
+            Exit::Code(1)
+        }
+        Err(error) => {
+            error.log();
+            Exit::Code(1)
+        }
+    }
+}
+
+/// Tells the init daemon that the server is ready. For the server to call once, after
+/// [`announce::ready`].
+pub fn announce_to_init() {
+    match signals::notify_ready() {
+        // etcd logs this line even if nothing listens for the notification. Scripts wait for it.
+        Ok(()) => tracing::info!("successfully notified init daemon"),
+        Err(error) => tracing::error!(%error, "failed to notify systemd for readiness"),
+    }
+}
+
+fn refuse(texts: impl Iterator<Item = impl std::fmt::Display>) -> Exit {
+    for error in texts {
+        tracing::warn!(%error, "failed to verify flags");
+    }
+    Exit::Code(1)
+}
+
+fn usage(text: &str) -> Exit {
+    print_error(&format!("{text}\n{}", commands::usage()));
+    Exit::Code(2)
+}
+
+/// Writes to standard error. If that fails, nobody can be told, and the exit code has to be enough.
+fn print_error(text: &str) {
+    drop(std::io::stderr().write_all(text.as_bytes()));
+}
+
+pub(super) fn print(text: &str) -> Exit {
+    let mut output = std::io::stdout().lock();
+    // Nobody is left to tell when standard output is closed.
+    let written = output.write_all(text.as_bytes()).and_then(|()| output.flush());
+    Exit::Code(if written.is_ok() { 0 } else { 1 })
+}
+
+/// What `--version` prints: etcd's four lines, of which scripts read the first. Where etcd has its commit, there is that of
+/// etchd.
+fn version() -> String {
+    format!(
+        "etcd Version: {ETCD_VERSION}\nGit SHA: {}\nGo Version: none (etchd, Rust)\nGo OS/Arch: linux/{}\n",
+        build(),
+        if cfg!(target_arch = "x86_64") { "amd64" } else { std::env::consts::ARCH },
+    )
+}
+
+#[cfg(test)]
+mod tests;

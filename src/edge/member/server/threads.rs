@@ -1,0 +1,113 @@
+//! The threads of the other cores: set up, given their parts, run.
+//!
+//! Always true: a thread that panics ends the process, because its clients would otherwise wait forever. A
+//! server starts either with all its threads or not at all.
+
+use std::os::fd::OwnedFd;
+use std::sync::mpsc;
+use std::thread::{self, JoinHandle};
+
+use crate::shard::{CoreParts, Loop};
+use crate::start::StartError;
+use etchd_platform::io::{SetupError, Waker};
+use etchd_platform::os::system;
+use etchd_platform::reactor::host::HostIo;
+use etchd_platform::reactor::pick::Kind;
+
+/// The threads of the other cores, waiting for their parts.
+pub struct CoreThreads {
+    others: Vec<Other>,
+}
+
+struct Other {
+    thread: JoinHandle<()>,
+    waker: Waker,
+    parts: mpsc::Sender<(CoreParts<OwnedFd>, Vec<Waker>)>,
+}
+
+enum Ready {
+    Yes(Waker),
+    No(Failed),
+}
+
+enum Failed {
+    Pin(std::io::Error),
+    SetUp(SetupError),
+}
+
+/// Ends the process if its thread panics.
+struct EndsWithItsThread;
+
+impl Drop for EndsWithItsThread {
+    fn drop(&mut self) {
+        if thread::panicking() {
+            std::process::abort();
+        }
+    }
+}
+
+impl CoreThreads {
+    /// Starts the threads of all cores except the first, with this `kind` of interface to the kernel. `cpus`
+    /// has a processor for each core if the threads are to be pinned.
+    ///
+    /// # Errors
+    /// Why a thread could not be set up.
+    pub fn start<I: HostIo>(kind: Kind, cores: usize, cpus: &[usize]) -> Result<CoreThreads, StartError> {
+        let mut others = Vec::new();
+        for core in 1..cores {
+            let cpu = cpus.get(core).copied();
+            let (say, ready) = mpsc::channel();
+            let (parts, received) = mpsc::channel();
+            let body = move || run_core::<I>(cpu, &say, &received);
+            let spawned = thread::Builder::new().name(format!("shard-{core}")).spawn(body);
+            let thread = spawned.map_err(|error| StartError::Other {
+                what: format!("thread {core} of {cores} can't be started: {error}"),
+                advice: "lower --shards, or raise the limit of processes".to_owned(),
+            })?;
+            match ready.recv().expect("a thread says whether it is ready") {
+                Ready::Yes(waker) => others.push(Other { thread, waker, parts }),
+                Ready::No(Failed::Pin(error)) => return Err(super::pin_error(error)),
+                Ready::No(Failed::SetUp(error)) => return Err(StartError::SetUp(kind, error)),
+            }
+        }
+        Ok(CoreThreads { others })
+    }
+
+    /// Passes each core its parts. Returns the loop of the first core and the other threads, which end after
+    /// that loop.
+    pub fn assign<I: HostIo>(self, io: I, parts: Vec<CoreParts<OwnedFd>>) -> (Loop<I>, Vec<JoinHandle<()>>) {
+        let wakers = std::iter::once(io.waker()).chain(self.others.iter().map(|other| other.waker.clone()));
+        let wakers: Vec<Waker> = wakers.collect();
+        let mut parts = parts.into_iter();
+        let first = parts.next().expect("there is a first core");
+        for (other, parts) in self.others.iter().zip(parts) {
+            other.parts.send((parts, wakers.clone())).expect("the thread waits for its parts");
+        }
+        (Loop::new(io, first, wakers), self.others.into_iter().map(|other| other.thread).collect())
+    }
+}
+
+fn set_up<I: HostIo>(cpu: Option<usize>) -> Result<I, Failed> {
+    let io = I::set_up(None).map_err(Failed::SetUp)?;
+    // The thread is pinned after this, so that threads which it starts are not pinned, too.
+    cpu.map_or(Ok(()), |cpu| system::run_thread_on(&[cpu])).map_err(Failed::Pin)?;
+    Ok(io)
+}
+
+/// The life of another core's thread.
+fn run_core<I: HostIo>(
+    cpu: Option<usize>,
+    say: &mpsc::Sender<Ready>,
+    received: &mpsc::Receiver<(CoreParts<OwnedFd>, Vec<Waker>)>,
+) {
+    let _ends = EndsWithItsThread;
+    let io = match set_up::<I>(cpu) {
+        Ok(io) => io,
+        Err(failed) => return say.send(Ready::No(failed)).expect("the first core waits"),
+    };
+    say.send(Ready::Yes(io.waker())).expect("the first core waits");
+    // Without parts the server did not start.
+    let Ok((parts, wakers)) = received.recv() else { return };
+    // Another core stops only because the first one said so.
+    let _stopped = Loop::new(io, parts, wakers).run();
+}

@@ -1,0 +1,231 @@
+//! HTTP requests on the client port: health checks, the version, the metrics and profiles.
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+
+use bytes::Bytes;
+
+use super::compress::{Compressing, accepts_gzip};
+use super::reports;
+use crate::status::debug;
+use crate::status::http::{self, HealthCounters, Response, Step, Waiting, decide, fields};
+use crate::status::metrics::{self, ShardCounts};
+use etchd_clients::front::{AllowedOrigin, Front, HttpOrigin, NotServed, Serves};
+use etchd_platform::io::Waker;
+use etchd_platform::os::clock::Clock;
+use etchd_platform::profile::Recording;
+use etchd_protocol::session::{Bound, HttpRequest};
+use etchd_sequencer::node::View;
+use etchd_state::apply::alarms::kind;
+use etchd_state::usage::Board;
+use etchd_stdx::time::Monotonic;
+
+/// The HTTP requests of a core, and the results of its health checks.
+#[derive(Default)]
+pub struct Http {
+    health: HealthCounters,
+    /// Requests for metrics or variables that have come since these were last asked for.
+    wanting: Vec<(Asker, Wanted)>,
+    /// Requests that get the metrics or variables that were asked for last.
+    asked: Vec<(Asker, Wanted)>,
+    /// The metrics that are being compressed, and the requests that get them.
+    compressing: Option<(Compressing, Vec<Asker>)>,
+    /// Requests that wait for a CPU profile.
+    profiles: Vec<(Asker, Recording)>,
+    /// Wakes the loop when a profile is ready. It is set before the first request.
+    pub(super) waker: Option<Waker>,
+    /// The member's figures about clients. It is set before the first request.
+    pub(super) board: Arc<Board>,
+    /// Requests that wait for ReadIndex, in order.
+    reading: VecDeque<(Asker, Waiting)>,
+}
+
+/// What a request gets of the numbers that the first core collects.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Wanted {
+    Metrics,
+    Vars,
+}
+
+/// The numbers of the member, in both forms.
+#[derive(Clone, Debug)]
+pub struct Numbers {
+    /// The answer to `/metrics`.
+    pub metrics: String,
+    /// The answer to `/debug/vars`.
+    pub vars: String,
+}
+
+/// A request that waits for its answer.
+struct Asker {
+    from: HttpOrigin,
+    origin: AllowedOrigin,
+    accepts_gzip: bool,
+}
+
+impl Http {
+    /// Answers all HTTP requests of the shard's clients, except that those for metrics have to wait.
+    pub(super) fn answer(&mut self, front: &mut Front, view: &View, now: Monotonic) {
+        while let Some((from, request)) = front.poll_http() {
+            let (origin, served) = front.check_http(&request, &from);
+            if served.is_ok() && from.serves != Serves::Metrics && front.is_for_gateway(&request) {
+                let cors =
+                    http::cors_fields(&origin).into_iter().map(|(name, value)| (name, value.to_owned()));
+                let date = [("Date", http::date(Clock.unix_millis() / 1_000))];
+                front.begin_json(from, &request, cors.chain(date).collect(), view, now);
+                continue;
+            }
+            let accepts_gzip = request.field("accept-encoding").is_some_and(accepts_gzip);
+            let asker = Asker { from, origin, accepts_gzip };
+            let step = match served {
+                Ok(()) => respond(&request, from.serves, view),
+                Err(reason) => {
+                    if let NotServed::Host(host) = &reason {
+                        reports::log_unknown_host(host, now);
+                    }
+                    Step::Answer(http::not_served(reason, &request.method))
+                }
+            };
+            match step {
+                Step::Answer(response) => self.send(front, &asker, now, &response),
+                Step::NeedsMetrics => self.wanting.push((asker, Wanted::Metrics)),
+                Step::NeedsVars => self.wanting.push((asker, Wanted::Vars)),
+                Step::NeedsProfile(time) => {
+                    let waker = self.waker.clone();
+                    match Recording::begin(time, move || waker.iter().for_each(Waker::wake)) {
+                        Ok(recording) => self.profiles.push((asker, recording)),
+                        Err(error) => {
+                            self.send(front, &asker, now, &debug::profile(Err(error.to_string())));
+                        }
+                    }
+                }
+                // The state of a member without others is always the newest.
+                Step::NeedsRead(waiting) if view.local_read_ok => {
+                    self.send(front, &asker, now, &waiting.finish(Ok(())));
+                }
+                Step::NeedsRead(waiting) => {
+                    front.begin_read_index();
+                    self.reading.push_back((asker, waiting));
+                }
+            }
+        }
+        if !self.profiles.is_empty() {
+            self.give_profiles(front, now);
+        }
+        while let Some(result) = front.poll_read_index() {
+            let (asker, waiting) = self.reading.pop_front().expect("each has asked once");
+            let result = result.map_err(|refusal| refusal.status().message);
+            let response = waiting.finish(result.as_ref().copied().map_err(AsRef::as_ref));
+            self.send(front, &asker, now, &response);
+        }
+    }
+
+    /// Sends the profiles that are ready, and ends those whose clients have gone.
+    fn give_profiles(&mut self, front: &mut Front, now: Monotonic) {
+        self.profiles.retain(|(asker, recording)| {
+            let Some(result) = recording.poll() else { return front.has_connection(asker.from.connection) };
+            send(front, asker, now, &debug::profile(result));
+            false
+        });
+    }
+
+    fn send(&mut self, front: &mut Front, to: &Asker, now: Monotonic, response: &Response) {
+        self.health.record(response);
+        send(front, to, now, response);
+    }
+
+    /// True if [`Http::take_want`] would return true.
+    pub(super) fn has_want(&self) -> bool {
+        self.asked.is_empty() && self.compressing.is_none() && !self.wanting.is_empty()
+    }
+
+    /// True if metrics have to be asked for now. [`Http::give_metrics`] has to follow.
+    pub(super) fn take_want(&mut self) -> bool {
+        let is_due = self.has_want();
+        if is_due {
+            // Those that get the same text are answered together.
+            let may_see_usage = self.wanting[0].0.from.may_see_usage;
+            let wanting = std::mem::take(&mut self.wanting).into_iter();
+            (self.asked, self.wanting) =
+                wanting.partition(|(asker, _)| asker.from.may_see_usage == may_see_usage);
+        }
+        is_due
+    }
+
+    /// Sends the metrics and variables that were asked for.
+    pub(super) fn give_metrics(&mut self, front: &mut Front, numbers: Numbers, now: Monotonic) {
+        let has_names = self.asked.iter().all(|(asker, _)| asker.from.may_see_usage);
+        let text = Bytes::from(numbers.metrics + &metrics::render_usage(&self.board, has_names, now));
+        let (mut zipped, mut plain, mut variables) = (Vec::new(), Vec::new(), Vec::new());
+        for (asker, wanted) in std::mem::take(&mut self.asked) {
+            match wanted {
+                Wanted::Vars => variables.push(asker),
+                Wanted::Metrics if asker.accepts_gzip => zipped.push(asker),
+                Wanted::Metrics => plain.push(asker),
+            }
+        }
+        if !variables.is_empty() {
+            send_all(front, &variables, now, &debug::vars(numbers.vars));
+        }
+        if !plain.is_empty() {
+            send_all(front, &plain, now, &http::metrics(text.clone()));
+        }
+        if !zipped.is_empty() {
+            self.compressing = Some((Compressing::new(text), zipped));
+        }
+    }
+
+    /// Goes on with the compression of metrics, and sends them at its end. Returns true if more is left.
+    pub(super) fn compress(&mut self, front: &mut Front, now: Monotonic) -> bool {
+        let Some((compressing, askers)) = &mut self.compressing else { return false };
+        let Some(gzip) = compressing.turn() else { return true };
+        send_all(front, askers, now, &http::compressed_metrics(gzip));
+        self.compressing = None;
+        // Further requests may have waited for this.
+        !self.wanting.is_empty()
+    }
+
+    /// The counters of this core.
+    pub(super) fn counts(&self, front: &Front) -> ShardCounts {
+        let (counters, gauges) = (front.counters(), front.gauges());
+        let (received_bytes, sent_bytes) = counters.traffic();
+        ShardCounts {
+            calls: counters.rpcs().to_vec(),
+            seconds: counters.seconds().to_vec(),
+            durations: counters.durations().to_vec(),
+            clients: counters.clients().to_vec(),
+            received_bytes,
+            sent_bytes,
+            bounds_reached: *counters.bounds_reached(),
+            held_bytes: gauges.held_bytes,
+            outstanding: gauges.outstanding,
+            proposals_failed: counters.proposals_failed(),
+            over_limits: counters.over_limits + counters.bounds_reached()[Bound::ClientBytes as usize],
+            paused: gauges.paused,
+            watch: gauges.watch,
+            health: self.health.clone(),
+        }
+    }
+}
+
+fn respond(request: &HttpRequest, serves: Serves, view: &View) -> Step {
+    let status = http::Status {
+        cluster_version: view.cluster_version.as_deref().map(str::to_owned),
+        // Only their kinds are used.
+        alarms: view.shown_alarms(0, kind::NONE).iter().map(|alarm| http::Alarm::of(alarm.alarm)).collect(),
+        has_leader: view.leader != 0,
+        is_learner: view.is_learner,
+    };
+    decide(request, serves, &status)
+}
+
+fn send_all(front: &mut Front, to: &[Asker], now: Monotonic, response: &Response) {
+    to.iter().for_each(|asker| send(front, asker, now, response));
+}
+
+fn send(front: &mut Front, to: &Asker, now: Monotonic, response: &Response) {
+    let date = http::date(Clock.unix_millis() / 1_000);
+    let fields = fields(response, &to.origin, &date);
+    // For a HEAD request, the session sends only the length of the body.
+    front.answer_http(to.from, now, response.code, &fields, response.body.clone());
+}

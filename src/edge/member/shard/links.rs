@@ -1,0 +1,636 @@
+//! The connections to other members, which belong to the first core.
+//!
+//! Owns: the sockets to and from other members, and the connections that are being made. It passes their
+//! messages and answers to the node, and sends what the node wants to be sent.
+//! Not here: the protocol between members (`consensus::peers`), and the meaning of messages (`sequencer::node`).
+
+use std::collections::{BTreeMap, HashMap, HashSet};
+use std::io;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+
+use super::reports;
+use super::snapshots::Outgoing;
+use crate::status::metrics::Peer;
+use etchd_consensus::cluster::{ETCD_CLUSTER_VERSION, Member, urls};
+use etchd_consensus::peers::{
+    self, Answer, ConnectionId, Contact, DialFailed, Effect, PeerRequest, Peers, Question, QuestionId,
+};
+use etchd_consensus::raft::{HardState, MemberId, Message};
+use etchd_consensus::wal::Identity;
+use etchd_platform::io::{ConnId, FileError, Io, SendPieces};
+use etchd_platform::log::repeats::Repeats;
+use etchd_platform::tls::{Clients, Event, Members, Received, Tunnel};
+use etchd_sequencer::etcd::received::{InstallMark, JobResult, Receiver};
+use etchd_sequencer::etcd::snap::encode_store;
+use etchd_sequencer::etcd::snapshot::Snapshot;
+use etchd_sequencer::node::{Asker, Event as NodeEvent, Node};
+use etchd_state::credentials::jwt::Jwt;
+use etchd_stdx::slab::Key;
+use etchd_stdx::time::Monotonic;
+use etchd_stdx::types::Revision;
+use etchd_store::files::{FileJob, JobToken};
+
+/// The time between the answer to the sender of a snapshot and the restart with that snapshot.
+const RESTART_DELAY: Duration = Duration::from_millis(50);
+/// Members that were removed are still sent committed entries for this time, so that they learn of their own
+/// removal.
+const LEAVING: Duration = Duration::from_secs(1);
+
+/// The connections between this member and all others.
+pub struct Links {
+    peers: Peers,
+    /// The URLs of the connections that are being made, until the end of their handshakes.
+    dials: HashMap<ConnectionId, String>,
+    /// The sockets of connections by their ids in `peers`, and the ids by socket.
+    sockets: HashMap<ConnectionId, ConnId>,
+    names: HashMap<Key, ConnectionId>,
+    /// The questions that other members were asked.
+    asked: HashMap<QuestionId, (MemberId, Asker)>,
+    /// Messages that the node wants to be sent.
+    messages: Vec<Message>,
+    /// Connections with TLS that other members have made, with the rules that decide about them.
+    accepted: Clients,
+    /// `None` if there is no certificate.
+    secure: Option<Members>,
+    /// Checks the signed tokens that other members pass on. `None` if there are no signed tokens.
+    jwt: Option<Arc<Jwt>>,
+    /// Connections with TLS to other members.
+    tunnels: HashMap<Key, Tunnel>,
+    /// Connections that are closed as soon as the reason was sent to the other side.
+    refused: HashSet<Key>,
+    /// Counts failed TLS connections and refused snapshots, so that the log does not repeat each one.
+    failures: Repeats,
+    identity: Identity,
+    /// Requests for snapshots that were not begun yet, and snapshots that are being sent.
+    wanted: Vec<Message>,
+    outgoing: BTreeMap<MemberId, Outgoing>,
+    /// The connection on which a snapshot arrives, and the message that Raft gets when it is complete.
+    incoming: Option<(ConnectionId, Message)>,
+    receiver: Receiver,
+    /// The time from which on this member restarts with a received snapshot, after Raft has accepted it. The loop
+    /// takes it.
+    restart_at: Option<Monotonic>,
+    /// The members that `peers` knows.
+    members: Arc<Vec<Member>>,
+    /// Members that were removed recently, with the time until which they are still sent messages.
+    leaving: Vec<(Monotonic, Contact)>,
+    pieces: SendPieces,
+}
+
+/// The other members report that this one was removed from the cluster.
+pub(super) struct Removed;
+
+impl Links {
+    /// `secure` is for connections with TLS to other members, and `accepted` for those from them.
+    pub fn new(
+        config: peers::Config,
+        secure: Option<Members>,
+        accepted: Clients,
+        jwt: Option<Arc<Jwt>>,
+    ) -> Links {
+        let identity = Identity { cluster_id: config.cluster, member_id: config.member.0 };
+        Links {
+            peers: Peers::new(config),
+            dials: HashMap::new(),
+            sockets: HashMap::new(),
+            names: HashMap::new(),
+            asked: HashMap::new(),
+            messages: Vec::new(),
+            accepted,
+            secure,
+            jwt,
+            tunnels: HashMap::new(),
+            refused: HashSet::new(),
+            failures: Repeats::default(),
+            identity,
+            wanted: Vec::new(),
+            outgoing: BTreeMap::new(),
+            incoming: None,
+            receiver: Receiver::default(),
+            restart_at: None,
+            members: Arc::default(),
+            leaving: Vec::new(),
+            pieces: SendPieces::default(),
+        }
+    }
+
+    pub(super) fn has(&self, conn: ConnId) -> bool {
+        // A member without others calls this for each packet of its clients, so the empty case has to be
+        // fast.
+        !self.names.is_empty() && self.names.contains_key(&conn.0) || self.accepted.has(conn.0)
+    }
+
+    /// Accepts the connection of another member.
+    pub(super) fn accept<I: Io>(&mut self, io: &mut I, socket: I::Socket, listener: usize, now: Monotonic) {
+        let conn = io.adopt(socket);
+        if self.accepted.is_secure(listener) {
+            return self.accepted.accept(conn.0, listener, io.peer_address(conn), now);
+        }
+        let connection = self.peers.handle_accepted(now);
+        self.name(conn, connection);
+    }
+
+    /// Handles the events of connections with TLS that other members have made.
+    fn carry_out_accepted(&mut self, io: &mut impl Io, now: Monotonic) {
+        while let Some(event) = self.accepted.poll() {
+            match event {
+                Event::Accepted { key, .. } => {
+                    let connection = self.peers.handle_accepted(now);
+                    self.name(ConnId(key), connection);
+                }
+                Event::Received(key, plain) => {
+                    if let Some(connection) = self.names.get(&key) {
+                        self.peers.handle_bytes(now, *connection, &plain);
+                    }
+                    self.accepted.recycle(plain);
+                }
+                Event::Ended(key, _) if self.names.contains_key(&key) => self.fail(io, ConnId(key), now),
+                Event::Sent(key) => {
+                    if let Some(connection) = self.names.get(&key) {
+                        self.peers.handle_written(now, *connection);
+                    }
+                }
+                Event::Send(key, records) => send(&mut self.pieces, io, ConnId(key), Some(records)),
+                Event::Pause(key) => io.pause_receive(ConnId(key)),
+                Event::Resume(key) => io.resume_receive(ConnId(key)),
+                Event::Close(key) => io.close(ConnId(key)),
+                // The connection was given up just before.
+                Event::Ended(..) => {}
+            }
+        }
+    }
+
+    fn name(&mut self, conn: ConnId, connection: ConnectionId) {
+        self.sockets.insert(connection, conn);
+        self.names.insert(conn.0, connection);
+    }
+
+    pub(super) fn receive(&mut self, io: &mut impl Io, conn: ConnId, bytes: &mut [u8], now: Monotonic) {
+        if self.accepted.has(conn.0) {
+            self.accepted.receive(conn.0, bytes);
+            return self.carry_out_accepted(io, now);
+        }
+        if self.refused.contains(&conn.0) {
+            return;
+        }
+        let connection = self.names[&conn.0];
+        let Some(tunnel) = self.tunnels.get_mut(&conn.0) else {
+            return self.peers.handle_bytes(now, connection, bytes);
+        };
+        match tunnel.receive(bytes) {
+            Ok(Received { plain, has_opened, records }) => {
+                send(&mut self.pieces, io, conn, records);
+                if has_opened {
+                    self.dials.remove(&connection);
+                    self.peers.handle_connected(now, connection);
+                }
+                if !plain.is_empty() {
+                    self.peers.handle_bytes(now, connection, &plain);
+                }
+            }
+            Err(error) => {
+                let remote_addr = io.peer_address(conn).map(|remote| remote.to_string()).unwrap_or_default();
+                // The connection is tried again several times a second.
+                if let Some(repeated) = self.failures.count(format!("{remote_addr} {error}"), now) {
+                    let repeated = (repeated > 0).then_some(repeated);
+                    tracing::warn!(%remote_addr, error, repeated, "no secure connection to another member");
+                }
+                match tunnel.records(false) {
+                    None => self.fail(io, conn, now),
+                    reason => {
+                        self.refused.insert(conn.0);
+                        send(&mut self.pieces, io, conn, reason);
+                    }
+                }
+            }
+        }
+    }
+
+    pub(super) fn sent(&mut self, io: &mut impl Io, conn: ConnId, now: Monotonic) {
+        if self.accepted.has(conn.0) {
+            self.accepted.sent(conn.0);
+            return self.carry_out_accepted(io, now);
+        }
+        if self.refused.contains(&conn.0) {
+            return self.fail(io, conn, now);
+        }
+        let mut is_written = true;
+        if let Some(tunnel) = self.tunnels.get_mut(&conn.0) {
+            let (next, was_awaited) = tunnel.sent();
+            send(&mut self.pieces, io, conn, next);
+            is_written = was_awaited;
+        }
+        if is_written {
+            self.peers.handle_written(now, self.names[&conn.0]);
+        }
+    }
+
+    /// Handles a socket that has ended or, if `is_broken` is set, cannot be used any more. It is closed here.
+    pub(super) fn closed(&mut self, io: &mut impl Io, conn: ConnId, is_broken: bool, now: Monotonic) {
+        if !self.accepted.has(conn.0)
+            || self.accepted.ended(conn.0, is_broken) && self.names.contains_key(&conn.0)
+        {
+            self.fail(io, conn, now);
+        }
+        self.carry_out_accepted(io, now);
+    }
+
+    fn fail(&mut self, io: &mut impl Io, conn: ConnId, now: Monotonic) {
+        let connection = self.close(io, conn);
+        if self.dials.remove(&connection).is_some() {
+            self.peers.handle_dial_failed(now, connection, DialFailed::Other);
+        } else {
+            self.peers.handle_closed(now, connection);
+        }
+    }
+
+    /// Closes a socket. Returns the id of its connection in `peers`.
+    fn close(&mut self, io: &mut impl Io, conn: ConnId) -> ConnectionId {
+        if self.accepted.has(conn.0) {
+            self.accepted.end(conn.0);
+        } else {
+            self.tunnels.remove(&conn.0);
+            self.refused.remove(&conn.0);
+            io.close(conn);
+        }
+        let connection = self.names.remove(&conn.0).expect("only such connections are told of here");
+        self.sockets.remove(&connection);
+        connection
+    }
+
+    /// Queues a message of the node, which the next [`Links::turn`] sends.
+    pub(super) fn send(&mut self, message: Message) {
+        self.messages.push(message);
+    }
+
+    /// Queues a question of the node to another member.
+    pub(super) fn ask(&mut self, member: MemberId, asker: Asker, question: Question, now: Monotonic) {
+        self.asked.insert(self.peers.ask(now, member, question), (member, asker));
+    }
+
+    /// Gives up the questions to a former leader.
+    pub(super) fn withdraw_questions(&mut self, now: Monotonic) {
+        self.peers.withdraw_questions(now);
+    }
+
+    /// Handles the result of a connection attempt.
+    pub(super) fn dialled<I: Io>(
+        &mut self,
+        io: &mut I,
+        token: u64,
+        result: Result<I::Socket, DialFailed>,
+        now: Monotonic,
+    ) {
+        let connection = ConnectionId(token);
+        // The attempt may have been given up.
+        let Some(url) = self.dials.get(&connection).cloned() else { return };
+        match result {
+            Ok(socket) => {
+                let conn = io.adopt(socket);
+                self.name(conn, connection);
+                if !urls::is_secure(&url) {
+                    self.dials.remove(&connection);
+                    return self.peers.handle_connected(now, connection);
+                }
+                match self.secure.as_ref().map(|secure| secure.connect(&url)) {
+                    Some(Ok(mut tunnel)) => {
+                        send(&mut self.pieces, io, conn, tunnel.records(false));
+                        self.tunnels.insert(conn.0, tunnel);
+                    }
+                    _ => self.fail(io, conn, now),
+                }
+            }
+            Err(why) => {
+                self.dials.remove(&connection);
+                self.peers.handle_dial_failed(now, connection, why);
+            }
+        }
+    }
+
+    /// Queues the node's answer to a question of another member.
+    pub(super) fn answer(&mut self, request: PeerRequest, answer: &Answer, now: Monotonic) {
+        self.peers.answer(now, request, answer);
+    }
+
+    /// Queues a snapshot for a member that needs entries which are no longer in the log.
+    pub(super) fn send_snapshot(&mut self, message: Message) {
+        self.wanted.push(message);
+    }
+
+    /// The counters about the other members.
+    pub(super) fn counts(&self) -> Vec<Peer> {
+        let peers = self.peers.counts();
+        peers.map(|(id, counts, is_active)| Peer { id: id.0, is_active, counts: counts.clone() }).collect()
+    }
+
+    /// The lengths of the queues to and from other members.
+    #[cfg(any(test, feature = "testing"))]
+    pub fn queues(&self) -> peers::Queues {
+        self.peers.queues()
+    }
+
+    /// Lowers the bound of the streams to other members.
+    #[cfg(any(test, feature = "testing"))]
+    pub fn set_stream_bytes_max(&mut self, bytes: usize) {
+        self.peers.set_stream_bytes_max(bytes);
+    }
+
+    /// The floor of cleaning that is needed for snapshots that are being sent.
+    pub(super) fn floor(&self) -> Option<Revision> {
+        self.outgoing.values().map(|outgoing| outgoing.floor).min()
+    }
+
+    /// Notes that Raft has accepted the received snapshot, so that the next start uses it.
+    pub(super) fn restore(&mut self, HardState { term, vote, .. }: HardState) {
+        self.receiver.mark(InstallMark { identity: self.identity, term, vote });
+    }
+
+    /// After a state was received, returns once when this member has to restart with it.
+    pub(super) fn take_restart(&mut self) -> Option<Monotonic> {
+        self.restart_at.take()
+    }
+
+    /// Adds members that others have named. A member that has just joined knows the cluster only from there.
+    pub fn add_told(&mut self, members: &[Member]) {
+        members.iter().map(contact).for_each(|told| self.peers.add_told(&told));
+    }
+
+    /// Continues with snapshots that are sent. Returns true if there is more to do at once.
+    fn turn_snapshots(&mut self, node: &mut Node, now: Monotonic) -> bool {
+        self.wanted.retain(|message| {
+            let Some((message, view)) = node.state_for(message) else { return true };
+            let version = view.cluster_version.as_deref().unwrap_or_default();
+            let store = encode_store(&view.members, &view.removed_members.ids, version);
+            if self.peers.send_snapshot(now, &message, &store) {
+                tracing::info!(
+                    to = format!("{:x}", message.to.0),
+                    "sending a snapshot: the log does not go back far enough"
+                );
+                self.outgoing.insert(message.to, Outgoing::new(Snapshot::new(&view, ETCD_CLUSTER_VERSION)));
+            } else {
+                node.handle_event(NodeEvent::SnapshotSent { member: message.to, has_arrived: false }, now);
+            }
+            false
+        });
+        let mut is_busy = !self.wanted.is_empty();
+        for (to, outgoing) in self.outgoing.iter_mut().filter(|(_, outgoing)| outgoing.is_wanted) {
+            let part = node.keys().and_then(|view| outgoing.step(&view));
+            is_busy |= part.is_none();
+            part.iter().for_each(|part| self.peers.send_snapshot_part(*to, part));
+        }
+        is_busy
+    }
+
+    /// Handles the end of a step in storing a received snapshot.
+    pub(super) fn received(&mut self, node: &mut Node, result: Result<(), FileError>, now: Monotonic) {
+        let Some(news) = self.receiver.handle_done(result) else { return };
+        let (connection, taken) = match (news, self.incoming.take()) {
+            (Ok(JobResult::Kept(bytes)), Some((connection, message))) => {
+                self.incoming = Some((connection, message));
+                return self.peers.handle_snapshot_kept(now, connection, bytes);
+            }
+            (Ok(_), Some((connection, message))) => {
+                let taken = node.handle_message(message);
+                (connection, taken.map_err(|refused| format!("{refused:?}")))
+            }
+            (Err(error), Some((connection, _))) => (connection, Err(io::Error::from(error).to_string())),
+            (marked, None) => {
+                match marked {
+                    Ok(_) => node.handle_event(NodeEvent::RestoreSaved, now),
+                    // Nothing that depends on the snapshot was acknowledged. This member may restart with its
+                    // former state, and is sent the snapshot again.
+                    Err(error) => {
+                        tracing::error!(error = %io::Error::from(error), "the state of another member can't be kept");
+                    }
+                }
+                // The delay gives the sender of the snapshot time to receive its answer.
+                self.restart_at = Some(now + RESTART_DELAY);
+                return;
+            }
+        };
+        if let Err(error) = &taken
+            && let Some(repeated) = self.failures.count(error.clone(), now)
+        {
+            let repeated = (repeated > 0).then_some(repeated);
+            tracing::error!(error, repeated, "a snapshot of another member can't be taken");
+        }
+        self.peers.answer_snapshot(now, connection, taken.as_ref().copied().map_err(String::as_str));
+    }
+
+    /// Begins to receive a snapshot. An earlier one that is incomplete is given up, because its sender is no
+    /// longer the leader, or has lost its connection.
+    fn begin_incoming(&mut self, node: &Node, connection: ConnectionId, message: Message, now: Monotonic) {
+        if node.is_replaced() {
+            return self.peers.answer_snapshot(now, connection, Err("another snapshot was taken"));
+        }
+        if let Some((former, _)) = self.incoming.replace((connection, message)) {
+            self.peers.answer_snapshot(now, former, Err("another snapshot comes"));
+        }
+        self.receiver.begin();
+    }
+
+    /// Does everything that is due, and passes received messages to the node. Returns true if the node has
+    /// something to do then.
+    ///
+    /// # Errors
+    /// Returns an error if this member was removed from the cluster.
+    pub(super) fn turn(
+        &mut self,
+        io: &mut impl Io,
+        node: &mut Node,
+        now: Monotonic,
+    ) -> Result<bool, Removed> {
+        self.follow_members(node, now);
+        node.handle_event(NodeEvent::Connected(self.connected()), now);
+        let mut voters = self.members.iter().filter(|member| !member.is_learner);
+        let all_mark = voters.all(|member| self.peers.marks_locks(MemberId(member.id)));
+        node.handle_event(NodeEvent::OthersMarkLocks(all_mark), now);
+        if !self.messages.is_empty() {
+            self.peers.send(now, std::mem::take(&mut self.messages));
+        }
+        let is_busy = self.turn_snapshots(node, now);
+        self.accepted.turn(now);
+        self.carry_out_accepted(io, now);
+        self.peers.handle_timeout(now);
+        let has_news = self.carry_out(io, node, now)?;
+        self.carry_out_accepted(io, now);
+        if let Some(job) = self.receiver.poll_job() {
+            io.file_job(JobToken::Received, FileJob::Receive(job));
+        }
+        let may_forward = self.tell_forwarding_room(node, now);
+        Ok(has_news || is_busy || may_forward)
+    }
+
+    /// Tells a follower how much the stream to its leader takes. Returns true if proposals have waited for this room.
+    fn tell_forwarding_room(&self, node: &mut Node, now: Monotonic) -> bool {
+        let Some(leader) = node.status().leader().filter(|_| !node.status().leads()) else { return false };
+        let bytes = self.peers.forwarding_room(leader);
+        node.handle_event(NodeEvent::ForwardingRoom(bytes), now);
+        bytes > 0 && node.status().holds_proposals() && !node.is_replaced()
+    }
+
+    /// Begins to connect to new members, and ends the connections to removed ones after a while.
+    fn follow_members(&mut self, node: &Node, now: Monotonic) {
+        let has_left = self.leaving.first().is_some_and(|(until, _)| *until <= now);
+        if Arc::ptr_eq(&self.members, node.status().members()) && !has_left {
+            return;
+        }
+        let before = std::mem::replace(&mut self.members, Arc::clone(node.status().members()));
+        let mut removed = node.status().removed_members();
+        self.leaving.retain(|(until, _)| *until > now);
+        let gone = before.iter().filter(|member| removed.contains(&MemberId(member.id)));
+        self.leaving.extend(gone.map(|member| (now + LEAVING, contact(member))));
+        let leaving = self.leaving.iter().map(|(_, contact)| contact.clone());
+        let contacts: Vec<Contact> = self.members.iter().map(contact).chain(leaving).collect();
+        removed.retain(|id| !contacts.iter().any(|contact| contact.id == *id));
+        self.peers.set_members(now, &contacts, &removed);
+    }
+
+    fn connected(&self) -> Vec<(MemberId, Monotonic)> {
+        let ids = self.members.iter().map(|member| MemberId(member.id));
+        ids.filter_map(|id| Some((id, self.peers.connected_since(id)?))).collect()
+    }
+
+    fn carry_out(&mut self, io: &mut impl Io, node: &mut Node, now: Monotonic) -> Result<bool, Removed> {
+        let mut has_news = false;
+        while let Some(effect) = self.peers.poll_effect(now) {
+            match effect {
+                Effect::Dial { connection, url } => {
+                    io.dial(connection.0, &url);
+                    self.dials.insert(connection, url);
+                }
+                Effect::Write { connection, bytes } => self.write(io, connection, bytes),
+                Effect::Close(connection) => {
+                    let is_dialled = self.dials.remove(&connection).is_some();
+                    if let Some(conn) = self.sockets.get(&connection).copied() {
+                        self.close(io, conn);
+                    } else if is_dialled {
+                        io.cancel_dial(connection.0);
+                    }
+                }
+                Effect::Pause(connection) => self.with_socket(connection, |conn| io.pause_receive(conn)),
+                Effect::Resume(connection) => self.with_socket(connection, |conn| io.resume_receive(conn)),
+                Effect::Deliver(message) => {
+                    has_news = true;
+                    let (from, kind) = (message.from, message.kind);
+                    if let Err(refused) = node.handle_message(message) {
+                        tracing::debug!(
+                            from = format!("{:x}", from.0),
+                            ?kind,
+                            ?refused,
+                            "a member's message was not taken"
+                        );
+                    }
+                }
+                Effect::Unreachable(member) => {
+                    has_news = true;
+                    node.handle_event(NodeEvent::Unreachable(member), now);
+                }
+                Effect::Gone(member) => {
+                    has_news = true;
+                    node.handle_event(NodeEvent::Gone(member), now);
+                }
+                Effect::Removed => return Err(Removed),
+                Effect::Asked { request, question } => {
+                    let answer = match question {
+                        Question::Clock => Some(Answer::Clock(io.unix_time())),
+                        question => {
+                            let claims = match (&self.jwt, &question) {
+                                (Some(jwt), Question::Promote { token, .. }) => {
+                                    jwt.verify(token, io.unix_time().as_secs())
+                                }
+                                _ => None,
+                            };
+                            let signed_for = claims.as_ref().map(|claims| &claims.name[..]);
+                            node.answer_member(request, &question, signed_for, now)
+                        }
+                    };
+                    has_news |= answer.is_none();
+                    answer.iter().for_each(|answer| self.peers.answer(now, request, answer));
+                }
+                Effect::Answered { question, reply } => {
+                    has_news = true;
+                    if let Some((member, asker)) = self.asked.remove(&question) {
+                        node.handle_event(NodeEvent::Answered { member, asker, answer: reply }, now);
+                    }
+                }
+                Effect::Probed(probe) => self.peers.compare_clock(now, probe, io.unix_time()),
+                Effect::SnapshotWanted(to) => {
+                    has_news = true;
+                    if let Some(outgoing) = self.outgoing.get_mut(&to) {
+                        outgoing.is_wanted = true;
+                    }
+                }
+                Effect::SnapshotSent { to, is_done } => {
+                    has_news = true;
+                    self.outgoing.remove(&to);
+                    node.handle_event(NodeEvent::SnapshotSent { member: to, has_arrived: is_done }, now);
+                }
+                Effect::SnapshotBegins { connection, message, .. } => {
+                    self.begin_incoming(node, connection, message, now);
+                }
+                Effect::SnapshotPart { connection, bytes } if self.comes_by(connection) => {
+                    self.receiver.add(bytes);
+                }
+                Effect::SnapshotEnds(connection) if self.comes_by(connection) => self.receiver.end(),
+                Effect::SnapshotLost(connection) if self.comes_by(connection) => {
+                    self.incoming = None;
+                    self.receiver.give_up();
+                }
+                // These belong to a snapshot that was given up.
+                Effect::SnapshotPart { .. } | Effect::SnapshotEnds(_) | Effect::SnapshotLost(_) => {}
+            }
+        }
+        while let Some(news) = self.peers.poll_news() {
+            reports::log_link(&news, &self.identity);
+        }
+        Ok(has_news)
+    }
+
+    /// True if a snapshot arrives on this connection.
+    fn comes_by(&self, connection: ConnectionId) -> bool {
+        self.incoming.as_ref().is_some_and(|(of, _)| *of == connection)
+    }
+
+    fn with_socket(&self, connection: ConnectionId, act: impl FnOnce(ConnId)) {
+        if let Some(conn) = self.sockets.get(&connection) {
+            act(*conn);
+        }
+    }
+
+    fn write(&mut self, io: &mut impl Io, connection: ConnectionId, bytes: Bytes) {
+        // If the connection has just ended, its own completion reports that.
+        let Some(conn) = self.sockets.get(&connection).copied() else { return };
+        if self.accepted.has(conn.0) {
+            let records = self.accepted.seal(conn.0, std::iter::once(&bytes[..]));
+            return send(&mut self.pieces, io, conn, records);
+        }
+        match self.tunnels.get_mut(&conn.0) {
+            Some(tunnel) => send(&mut self.pieces, io, conn, tunnel.write(&bytes)),
+            None => send(&mut self.pieces, io, conn, Some(bytes)),
+        }
+    }
+
+    /// The time of the next call of [`Links::turn`].
+    pub(super) fn next_timeout(&self) -> Monotonic {
+        let left = self.leaving.first().map(|(until, _)| *until);
+        [left, self.accepted.next_timeout()]
+            .into_iter()
+            .flatten()
+            .fold(self.peers.next_timeout(), Monotonic::min)
+    }
+}
+
+fn send(pieces: &mut SendPieces, io: &mut impl Io, conn: ConnId, bytes: Option<impl Into<Bytes>>) {
+    if let Some(bytes) = bytes {
+        pieces.push(bytes.into());
+        io.send(conn, pieces);
+    }
+}
+
+fn contact(member: &Member) -> Contact {
+    Contact { id: MemberId(member.id), urls: member.peer_urls.clone() }
+}

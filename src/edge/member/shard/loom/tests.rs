@@ -1,0 +1,95 @@
+//! Runs a shard's announcements against the sequencer, in every order in which the two can take turns.
+
+use std::sync::Arc;
+
+use ::loom::thread;
+
+use super::super::slot::{ShardSlot, mark_interested};
+use etchd_stdx::mesh::published;
+use etchd_stdx::sync::{AtomicI64, Life, Ordering, check};
+
+/// A shard that is about to sleep has either seen the new view, or is woken for it.
+#[test]
+fn a_watcher_sees_the_view_or_is_woken() {
+    check(3, || {
+        let slot = ShardSlot::new();
+        let (mut publisher, mut readers) = published::<i64, ()>(1, 1);
+        let mut reader = readers.pop().expect("one was made");
+        let thread = {
+            let slot = slot.clone();
+            thread::spawn(move || {
+                slot.announce_interest(true);
+                let revision = *reader.enter().load();
+                (revision, reader)
+            })
+        };
+        publisher.publish(2);
+        let mut to_wake = [false];
+        mark_interested(&[slot], &mut to_wake);
+        let (seen, _reader) = thread.join().expect("the shard ends its turn");
+        assert!(seen == 2 || to_wake[0], "it sleeps on the old view and nobody wakes it");
+    });
+}
+
+/// When all shards have left the epochs before the view of a compaction, every read of a revision below it is
+/// announced, and the records that it needs are still there in its following turns.
+#[test]
+fn the_cleaner_sees_the_floors_of_all_who_saw_an_older_view() {
+    // The compact revision takes the place of the view. The store has one record below it, which cleaning
+    // would free.
+    check(3, || {
+        let slot = ShardSlot::new();
+        let record = Arc::new(Life::new());
+        let (mut publisher, mut readers) = published::<i64, ()>(1, 1);
+        let mut reader = readers.pop().expect("one was made");
+        let thread = {
+            let (slot, record) = (slot.clone(), Arc::clone(&record));
+            thread::spawn(move || {
+                let views = reader.enter();
+                let reads_old = *views.load() < 2;
+                slot.announce_floor(reads_old.then_some(1));
+                drop(views);
+                if reads_old {
+                    // This is the next turn of the long read.
+                    let views = reader.enter();
+                    assert!(*views.load() >= 1);
+                    record.look();
+                    slot.announce_floor(None);
+                    drop(views);
+                }
+                reader
+            })
+        };
+        publisher.publish(2);
+        let compacted = publisher.epoch();
+        for _ in 0..2 {
+            if publisher.has_passed(compacted) && slot.floor().is_none_or(|floor| floor >= 2) {
+                record.end();
+                break;
+            }
+            thread::yield_now();
+        }
+        drop(thread.join().expect("the shard ends its turns"));
+    });
+}
+
+/// If the first core sees that a shard has adopted a connection, it also sees that connection among the open
+/// ones.
+#[test]
+fn an_adopted_connection_is_counted() {
+    check(3, || {
+        let slot = ShardSlot::new();
+        let adopted_by = Arc::new(AtomicI64::new(0));
+        let thread = {
+            let (slot, adopted_by) = (slot.clone(), Arc::clone(&adopted_by));
+            thread::spawn(move || {
+                slot.announce_connections(1, 1);
+                adopted_by.store(1, Ordering::Relaxed);
+            })
+        };
+        let (open, adopted) = slot.connections();
+        assert!(open >= adopted, "it would get one more than its share");
+        thread.join().expect("it ends");
+        assert_eq!((adopted_by.load(Ordering::Relaxed), slot.connections()), (1, (1, 1)));
+    });
+}

@@ -1,0 +1,799 @@
+//! The event loop of a core. Each turn waits for completions, passes them to `pure`, sends what `pure` wants
+//! to be sent, and wakes other cores. It decides nothing.
+//!
+//! Owns: one `Io`, the parts of this core (a shard, the sequencer, or both), and its ends of the lines to
+//! other cores.
+//! Always true: a view is loaded after the bytes that it answers were received. A failed log write ends the
+//! process before any further completion is handled. A core is woken after something was left for it, never
+//! before.
+//! Not here: the meaning of bytes, and of Raft's terms.
+
+pub mod assemble;
+mod compress;
+mod http;
+mod links;
+mod load;
+mod placement;
+mod post;
+mod reports;
+mod restart;
+mod secure;
+mod sequencer;
+mod slot;
+mod snapshots;
+#[cfg(test)]
+mod tests;
+
+#[cfg(all(test, etchd_loom))]
+mod loom {
+    mod tests;
+}
+
+use std::ops::Range;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+
+pub use assemble::CoreParts;
+pub use links::Links;
+pub use sequencer::Sequencer;
+pub use slot::ShardSlot;
+
+use self::http::{Http, Numbers};
+use self::load::Load;
+use self::placement::{Acceptor, FIRST};
+use self::post::{Post, ToFirst, ToOther, send_first};
+use self::reports::ForeignClients;
+use self::restart::{PARTING, Restart, Step};
+use crate::status::debug;
+use crate::status::metrics::{self, Feature, Process, ShardCounts, Sources};
+use crate::traces;
+use etchd_clients::front::{Front, Outgoing, Peer, Records};
+use etchd_platform::io::{Completion, ConnId, Io, SendPieces, Waker};
+use etchd_platform::os::heap;
+use etchd_platform::tls;
+use etchd_protocol::session::{Bound, Part, Piece, SharedBytes, Transmit};
+use etchd_sequencer::node::{Event, FatalError, FromSequencer, ToSequencer, View};
+use etchd_state::usage::Period;
+use etchd_stdx::limits;
+use etchd_stdx::mesh::{Reader, Receiver, Sender};
+use etchd_stdx::time::Monotonic;
+
+/// A shard: its clients, and its connection to the sequencer.
+pub struct Shard {
+    /// The clients of this shard.
+    pub front: Front,
+    /// The published view, with the epoch slot of this shard.
+    pub views: Reader<View>,
+    /// Requests to the sequencer. There is room for all credits of the shard.
+    requests: Sender<ToSequencer>,
+    /// Replies from the sequencer. There is room for all credits of the shard.
+    replies: Receiver<FromSequencer>,
+    /// The numbers that this shard announces.
+    slot: ShardSlot,
+    /// The numbers that all shards announce.
+    slots: Arc<[ShardSlot]>,
+    /// The number of watches that was announced last.
+    watches: usize,
+    /// The number of connections that were ever adopted.
+    adopted: u64,
+    http: Http,
+    foreign: ForeignClients,
+}
+
+/// The parts that only the first core has.
+struct First {
+    sequencer: Sequencer,
+    acceptor: Acceptor,
+    member_id: u64,
+    /// The feature gates, for the metrics.
+    features: Vec<Feature>,
+    /// The times at which certificates end, for the metrics.
+    certificate_ends: Arc<tls::CertificateEnds>,
+    /// The numbers that all shards announce.
+    slots: Arc<[ShardSlot]>,
+    /// The published view, for the metrics.
+    views: Reader<View>,
+}
+
+/// Why an event loop has ended.
+#[derive(Debug)]
+pub enum Stopped {
+    /// It was asked to stop, and its clients are gone.
+    Asked,
+    /// The other members report that this one was removed from the cluster.
+    Removed,
+    /// The member has received its state from another one, and restarts with that state.
+    Restored,
+    /// The member cannot continue, because of its data or its version.
+    Unfit(FatalError),
+    /// A write to the log failed. The exit code is 74.
+    LogFailed(std::io::Error),
+}
+
+/// The event loop of one core, with a shard, the sequencer, or both.
+pub struct Loop<I: Io> {
+    io: I,
+    core: usize,
+    shard: Option<Shard>,
+    first: Option<First>,
+    post: Post<I::Socket>,
+    /// The TLS layer between the sockets and the sessions of this core's clients.
+    secure: tls::Clients,
+    /// The wakers of all cores, and whether each core has to be woken.
+    wakers: Vec<Waker>,
+    to_wake: Vec<bool>,
+    completions: Vec<Completion<I::Socket>>,
+    pieces: SendPieces,
+    transmit: Transmit,
+    /// The first listeners, up to this number, are for other members.
+    peer_listeners: usize,
+    stop: Box<dyn FnMut() -> bool>,
+    /// While the core stops: the time at which the remaining connections are closed.
+    stop_by: Option<Monotonic>,
+    restart: Restart,
+    load: Load,
+}
+
+/// The time that clients have to end their connections before a stop.
+const DRAIN: Duration = Duration::from_secs(5);
+
+impl<I: Io> Loop<I> {
+    /// Makes the loop of a core. `wakers` are those of all cores, including this one.
+    pub fn new(io: I, parts: CoreParts<I::Socket>, wakers: Vec<Waker>) -> Loop<I> {
+        let CoreParts { core, mut shard, first, post, secure, board } = parts;
+        if let Some(shard) = &mut shard {
+            shard.http.waker = Some(io.waker());
+            shard.http.board = Arc::clone(&board);
+        }
+        let secure = secure.map(|secure| secure.clients(io.waker())).unwrap_or_default();
+        let transmit = Transmit::new(limits::shard::SEND_BYTES_MAX, limits::shard::SEND_PIECES_MAX);
+        Loop {
+            io,
+            core,
+            shard,
+            first,
+            post,
+            secure,
+            to_wake: vec![false; wakers.len()],
+            wakers,
+            completions: Vec::new(),
+            pieces: SendPieces::default(),
+            transmit,
+            peer_listeners: 0,
+            stop: Box::new(|| false),
+            stop_by: None,
+            restart: Restart::new(),
+            load: Load::new(board),
+        }
+    }
+
+    /// Sets the function that tells the first core when to stop. It is called each time the core was woken.
+    pub fn stop_when(&mut self, stop: Box<dyn FnMut() -> bool>) {
+        self.stop = stop;
+    }
+
+    /// Sets the function that tells if a restart can begin after this member has received the state of
+    /// another one. It is called in each turn of the first core. Until it returns true, clients read the
+    /// former state.
+    pub fn restart_when(&mut self, is_prepared: Box<dyn FnMut() -> bool>) {
+        self.restart.prepare_with(is_prepared);
+    }
+
+    /// Connects this member to others. The first `listeners` of the table are for their connections.
+    pub fn set_links(&mut self, links: Links, listeners: usize) {
+        self.sequencer().links = Some(links);
+        self.peer_listeners = listeners;
+    }
+
+    /// Sets the feature gates that the metrics show. Only for the first core.
+    pub(crate) fn set_features(&mut self, features: Vec<Feature>) {
+        self.first.as_mut().expect("the first core renders them").features = features;
+    }
+
+    /// Sets the times at which certificates end, for the metrics. Only for the first core.
+    pub(crate) fn set_certificate_ends(&mut self, ends: Arc<tls::CertificateEnds>) {
+        self.first.as_mut().expect("the first core renders them").certificate_ends = ends;
+    }
+
+    /// The interface to the kernel.
+    pub fn io(&mut self) -> &mut I {
+        &mut self.io
+    }
+
+    /// The sequencer. Only for the first core.
+    pub fn sequencer(&mut self) -> &mut Sequencer {
+        &mut self.first.as_mut().expect("the first core has the sequencer").sequencer
+    }
+
+    /// The newest view. Only for the first core.
+    #[cfg(any(test, feature = "internals"))]
+    pub fn views(&mut self) -> &mut Reader<View> {
+        &mut self.first.as_mut().expect("the first core has a reader of its own").views
+    }
+
+    /// The shard, if this core serves clients.
+    #[cfg(any(test, feature = "internals"))]
+    pub fn shard(&mut self) -> Option<&mut Shard> {
+        self.shard.as_mut()
+    }
+
+    /// The text of the metrics with the counters of this core only. Only for the first core.
+    #[cfg(any(test, feature = "testing"))]
+    pub fn metrics(&mut self) -> String {
+        let counts =
+            self.shard.as_ref().map_or_else(ShardCounts::none, |shard| shard.http.counts(&shard.front));
+        self.first.as_mut().expect("the first core renders them").numbers(&counts).metrics
+    }
+
+    /// Runs until the core is asked to stop or the log fails.
+    pub fn run(&mut self) -> Stopped {
+        let mut busy = true;
+        heap::with_free_lists(|| {
+            loop {
+                match self.turn(busy) {
+                    Ok(more) => busy = more,
+                    Err(stopped) => return stopped,
+                }
+            }
+        })
+    }
+
+    /// Runs one turn. If `busy` is set, there is more to do, and the turn does not wait for completions.
+    /// Returns the value of `busy` for the next turn.
+    ///
+    /// # Errors
+    /// Returns the reason if the loop ends.
+    pub fn turn(&mut self, busy: bool) -> Result<bool, Stopped> {
+        let timeout = if busy { Some(Duration::ZERO) } else { self.until_next_timeout() };
+        let mut completions = std::mem::take(&mut self.completions);
+        let due = timeout.map(|timeout| self.io.now() + timeout);
+        self.io.wait(timeout, &mut completions);
+        let now = self.io.now();
+        if let Some(shard) = &mut self.shard {
+            let io = &self.io;
+            shard.front.read_clocks(
+                || io.unix_time().as_secs(),
+                || io.cpu_time(),
+                || io.processor_waits(),
+                now,
+            );
+        }
+        self.tell_if_blocked(due, now);
+        for completion in completions.drain(..) {
+            self.feed(completion, now)?;
+        }
+        self.completions = completions;
+        if self.load.is_due(now) {
+            self.report_usage(now);
+        }
+        self.take_post(now);
+        self.turn_secure(now);
+        self.pass_requests();
+        let mut busy = self.turn_sequencer(now);
+        busy |= self.turn_shard(now);
+        self.gather_metrics(now);
+        busy |= self.shard.as_ref().is_some_and(|shard| shard.http.has_want());
+        self.pass_requests();
+        if self.shard.as_mut().is_some_and(|shard| shard.front.gives_way_to_bulk()) {
+            busy |= self.submit_sends(limits::shard::SEND_BYTES_PER_TURN);
+            busy |= self.is_reading();
+        } else {
+            busy |= self.read();
+            busy |= self.submit_sends(0);
+        }
+        if let Some(First { sequencer, .. }) = &self.first {
+            busy |= sequencer.has_requests();
+        }
+        self.announce_connections();
+        if self.is_drained(now) {
+            return Err(Stopped::Asked);
+        }
+        if self.first.as_ref().is_some_and(|first| first.sequencer.is_removed) {
+            return Err(Stopped::Removed);
+        }
+        if let Some(unfit) = self.first.as_ref().and_then(|first| first.sequencer.node.status().fatal_error())
+        {
+            return Err(Stopped::Unfit(unfit.clone()));
+        }
+        let links = self.first.as_mut().and_then(|first| first.sequencer.links.as_mut());
+        if let Some(due) = links.and_then(Links::take_restart) {
+            self.restart.begin(due);
+        }
+        let has_clients = self.has_clients();
+        match self.restart.turn(has_clients, now) {
+            Step::Serve => {}
+            Step::Part => {
+                self.sequencer().node.handle_event(Event::Restarting, now);
+                self.io.keep_listeners();
+                self.send_clients_away(now, PARTING);
+                busy = true;
+            }
+            Step::End => return Err(Stopped::Restored),
+        }
+        self.wake_others();
+        Ok(busy)
+    }
+
+    /// The time that the next turn may wait for completions, if it is not busy.
+    pub fn until_next_timeout(&self) -> Option<Duration> {
+        let now = self.io.now();
+        let first = self.first.as_ref().and_then(|first| first.sequencer.next_timeout(now));
+        let shard = self.shard.as_ref().and_then(|shard| shard.front.next_timeout());
+        let next = [first, shard, self.stop_by, self.restart.next_timeout(), self.secure.next_timeout()]
+            .into_iter()
+            .flatten()
+            .min()?;
+        Some(next.since(now))
+    }
+
+    fn feed(&mut self, completion: Completion<I::Socket>, now: Monotonic) -> Result<(), Stopped> {
+        match completion {
+            Completion::Incoming { socket, listener } => match listener.checked_sub(self.peer_listeners) {
+                Some(listener) => self.place(socket, listener, now),
+                None => self.with_links(|links, io| links.accept(io, socket, listener, now)),
+            },
+            Completion::Received { conn, mut bytes } if self.is_links(conn) => {
+                self.with_links(|links, io| links.receive(io, conn, &mut bytes, now));
+            }
+            Completion::Closed { conn, cause } if self.is_links(conn) => {
+                self.with_links(|links, io| links.closed(io, conn, cause.is_break(), now));
+            }
+            Completion::Sent { conn } if self.is_links(conn) => {
+                self.with_links(|links, io| links.sent(io, conn, now))
+            }
+            Completion::Dialled { token, result } => {
+                self.with_links(|links, io| links.dialled(io, token, result, now));
+            }
+            // A core without clients gets these for a connection of another member that was just closed.
+            Completion::Received { .. } | Completion::Closed { .. } | Completion::Sent { .. }
+                if self.shard.is_none() => {}
+            Completion::Received { conn, bytes } if self.secure.has(conn.0) => {
+                self.receive_secure(conn, bytes, now);
+            }
+            Completion::Received { conn, bytes } => {
+                self.serving().with_front(|front, view| front.handle_bytes(conn.0, &bytes, view, now));
+            }
+            Completion::Closed { conn, cause } => {
+                let at_once = cause.is_break();
+                if self.secure.has(conn.0) {
+                    self.close_secure(conn, at_once, now);
+                } else if self.serving().handle_closed(conn, at_once, now) {
+                    self.io.close(conn);
+                }
+            }
+            Completion::Sent { conn } if self.secure.has(conn.0) => {
+                self.secure.sent(conn.0);
+                self.carry_out(now);
+            }
+            Completion::Sent { conn } => {
+                self.serving().with_front(|front, view| front.handle_sent(conn.0, view, now));
+            }
+            Completion::LogWritten { token, buffer } => self.sequencer().log_written(token, &buffer, now),
+            Completion::LogFailed { token, error } => self.sequencer().log_failed(token, error)?,
+            Completion::FileDone { token, result, writes } => {
+                self.sequencer().files_written(&writes);
+                self.sequencer().file_done(token, result, now)?;
+            }
+            Completion::CredentialDone { token, result } => {
+                let done = |front: &mut Front, view: &View| {
+                    front.handle_credential_done(token, result, view, now);
+                };
+                self.serving().with_front(done);
+            }
+            Completion::Woken => {
+                if self.first.is_some() && self.stop_by.is_none() && (self.stop)() {
+                    self.io.stop_accepting();
+                    self.begin_to_stop(now, DRAIN);
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// True for connections to and from other members.
+    fn is_links(&self, conn: ConnId) -> bool {
+        let links = self.first.as_ref().and_then(|first| first.sequencer.links.as_ref());
+        links.is_some_and(|links| links.has(conn))
+    }
+
+    fn with_links(&mut self, act: impl FnOnce(&mut Links, &mut I)) {
+        let links = self.first.as_mut().and_then(|first| first.sequencer.links.as_mut());
+        act(links.expect("only the first core of a member with others has such connections"), &mut self.io);
+    }
+
+    fn serving(&mut self) -> &mut Shard {
+        self.shard.as_mut().expect("only a serving core has connections")
+    }
+
+    /// Passes a new client to a shard, or turns it away.
+    fn place(&mut self, socket: I::Socket, listener: usize, now: Monotonic) {
+        let first = self.first.as_mut().expect("the first core accepts");
+        let Some(core) = first.acceptor.choose(now) else { return };
+        if core == self.core {
+            return self.adopt(socket, listener, now);
+        }
+        let Post::First(lines, _) = &mut self.post else { unreachable!("the first core has all lines") };
+        if lines[core - 1].send_connection(socket, listener) {
+            self.to_wake[core] = true;
+        } else {
+            first.acceptor.take_back(core);
+        }
+    }
+
+    fn adopt(&mut self, socket: I::Socket, listener: usize, now: Monotonic) {
+        let conn = self.io.adopt(socket);
+        self.serving().adopted += 1;
+        if self.secure.is_secure(listener) {
+            let client = self.io.peer_address(conn);
+            return self.secure.accept(conn.0, listener, client, now);
+        }
+        let peer = self.peer(conn, None, false);
+        if !self.serving().front.handle_accepted(conn.0, listener, peer, now) {
+            self.io.close(conn);
+        }
+    }
+
+    /// What the front has to know about a client.
+    fn peer(&mut self, conn: ConnId, common_name: Option<Arc<str>>, is_encrypted: bool) -> Peer {
+        let server = if traces::is_started() { self.io.local_address(conn) } else { None };
+        let is_local = self.io.is_local(conn);
+        Peer {
+            common_name,
+            address: self.io.peer_address(conn).map(|address| address.ip().to_canonical().to_string().into()),
+            is_local,
+            is_encrypted,
+            server: server.map(|server| (server.ip().to_string().into(), server.port())),
+        }
+    }
+
+    fn begin_to_stop(&mut self, now: Monotonic, within: Duration) {
+        self.stop_by = Some(now + within);
+        if let Some(first) = &mut self.first {
+            first.sequencer.node.handle_event(Event::Stopping, now);
+        }
+        if !self.restart.is_parting() {
+            self.send_clients_away(now, within);
+        }
+    }
+
+    /// Asks the clients of all cores to end their connections.
+    fn send_clients_away(&mut self, now: Monotonic, within: Duration) {
+        if let Some(shard) = &mut self.shard {
+            shard.front.drain(now);
+        }
+        if let Post::First(lines, _) = &mut self.post {
+            for (line, wake) in lines.iter_mut().zip(&mut self.to_wake[1..]) {
+                line.send(ToOther::Stop { within });
+                *wake = true;
+            }
+        }
+    }
+
+    /// Handles the messages of other cores.
+    fn take_post(&mut self, now: Monotonic) {
+        match &mut self.post {
+            Post::First(lines, gathering) => {
+                for (line, core) in lines.iter_mut().zip(1..) {
+                    while let Some(message) = line.receive() {
+                        match message {
+                            ToFirst::Counts(counts) => gathering.add(line, &counts),
+                            ToFirst::WantMetrics => gathering.want(core),
+                            ToFirst::Drained(last) => gathering.drained(line, last),
+                        }
+                    }
+                }
+            }
+            Post::Other { .. } => {
+                while let Some(message) = self.next_of_first() {
+                    self.handle_first(message, now);
+                }
+            }
+        }
+    }
+
+    fn next_of_first(&mut self) -> Option<ToOther<I::Socket>> {
+        match &mut self.post {
+            Post::First(..) => None,
+            Post::Other { receiver, .. } => receiver.receive(),
+        }
+    }
+
+    fn handle_first(&mut self, message: ToOther<I::Socket>, now: Monotonic) {
+        match message {
+            ToOther::Connection { socket, listener } => self.adopt(socket, listener, now),
+            ToOther::Report => {
+                let counts = self.serving().counts();
+                self.tell_first(ToFirst::Counts(Box::new(counts)));
+            }
+            ToOther::Metrics(numbers) => {
+                let shard = self.serving();
+                shard.http.give_metrics(&mut shard.front, numbers, now);
+            }
+            ToOther::Stop { within } => self.begin_to_stop(now, within),
+        }
+    }
+
+    fn tell_first(&mut self, message: ToFirst) {
+        let Post::Other { sender, .. } = &mut self.post else {
+            unreachable!("the first core tells itself nothing")
+        };
+        send_first(sender, message);
+        self.to_wake[FIRST] = true;
+    }
+
+    /// Tells the node if its core could not listen to clients: it has made a log write itself, or this turn begins long after it
+    /// was `due`, because the last one took long or the thread did not get a processor.
+    fn tell_if_blocked(&mut self, due: Option<Monotonic>, now: Monotonic) {
+        let Some(first) = &mut self.first else { return };
+        first.sequencer.node.handle_event(Event::KeepAlivesHeld(self.load.board.holds_keepalives()), now);
+        let mut blocked = self.io.blocked();
+        let late = due.map_or(Duration::ZERO, |due| now.since(due));
+        if late >= Duration::from_millis(limits::shares::DEAF_MILLISECONDS_MIN) {
+            blocked = blocked.max(late + Duration::from_millis(limits::shares::CATCH_UP_MILLISECONDS));
+        }
+        if blocked >= Duration::from_nanos(limits::log::BLOCKED_NANOSECONDS_MIN) {
+            first.sequencer.node.handle_event(Event::Blocked(blocked), now);
+        }
+    }
+
+    /// Adds what this core has done to the member's board.
+    fn report_usage(&mut self, now: Monotonic) {
+        let disk = self.first.as_ref().map(|first| &first.sequencer.disk);
+        let (core, (cpu, log)) = (self.core, self.load.take(self.io.cpu_time(), disk, now));
+        match &mut self.shard {
+            Some(shard) => shard.with_front(|front, view| front.report_usage(core, cpu, log, view, now)),
+            None => _ = self.load.board.add(core, cpu, Period::of_log(log), &[], now),
+        }
+    }
+
+    fn pass_requests(&mut self) {
+        let Some(shard) = &mut self.shard else { return };
+        while let Some((token, job)) = shard.front.poll_credential_job() {
+            self.io.credential_job(token, job);
+        }
+        while let Some(request) = shard.front.poll_request() {
+            let sent = shard.requests.send(request);
+            assert!(sent.is_ok(), "a shard stays within its credits");
+            self.to_wake[FIRST] = true;
+        }
+    }
+
+    fn turn_sequencer(&mut self, now: Monotonic) -> bool {
+        let Some(First { sequencer, slots, .. }) = &mut self.first else { return false };
+        sequencer.turn(&mut self.io, now, slots, &mut self.to_wake)
+    }
+
+    /// Passes the replies and the newest view of the sequencer to the clients. Returns true if there is more
+    /// work to do.
+    fn turn_shard(&mut self, now: Monotonic) -> bool {
+        let Some(shard) = &mut self.shard else { return false };
+        let has_watchers = shard.front.has_watchers();
+        shard.slot.announce_interest(has_watchers);
+        let busy = shard.drain(now);
+        // If the first watcher arrived in this turn, it arrived after the interest was announced. Another
+        // turn is needed then.
+        busy || (!has_watchers && shard.front.has_watchers())
+    }
+
+    /// Metrics are sums over all cores. A core that wants them asks the first core, which asks the others.
+    fn gather_metrics(&mut self, now: Monotonic) {
+        let wants = self.shard.as_mut().is_some_and(|shard| shard.http.take_want());
+        let Loop { shard, first, post, to_wake, .. } = self;
+        let Post::First(lines, gathering) = post else {
+            if wants {
+                self.tell_first(ToFirst::WantMetrics);
+            }
+            return;
+        };
+        if wants {
+            gathering.want(FIRST);
+        }
+        if gathering.is_due() {
+            let own = shard.as_ref().map_or_else(ShardCounts::none, Shard::counts);
+            let asked = gathering.begin(own, lines);
+            to_wake[1..].iter_mut().zip(asked).for_each(|(wake, asked)| *wake |= asked);
+        }
+        let Some((sum, cores)) = gathering.finish() else { return };
+        let numbers = first.as_mut().expect("the first core gathers").numbers(&sum);
+        for core in cores {
+            if core == FIRST {
+                let shard = shard.as_mut().expect("it asked");
+                shard.http.give_metrics(&mut shard.front, numbers.clone(), now);
+            } else {
+                lines[core - 1].send(ToOther::Metrics(numbers.clone()));
+                to_wake[core] = true;
+            }
+        }
+    }
+
+    fn is_reading(&self) -> bool {
+        self.shard.as_ref().is_some_and(|shard| shard.front.is_reading())
+    }
+
+    /// Continues long reads after short answers were sent. Returns true if some are not finished.
+    fn read(&mut self) -> bool {
+        if !self.is_reading() {
+            return false;
+        }
+        self.submit_sends(0);
+        self.io.submit();
+        let shard = self.serving();
+        shard.with_front(Front::read);
+        shard.front.is_reading()
+    }
+
+    /// Sends short answers, and about `budget` bytes of long ones. Returns true if there is more to send in
+    /// the next turn.
+    fn submit_sends(&mut self, mut budget: usize) -> bool {
+        let Some(shard) = &mut self.shard else { return false };
+        while let Some(outgoing) = shard.front.poll_outgoing(&mut self.transmit, &mut budget) {
+            match outgoing {
+                Outgoing::Send(conn) if self.secure.has(conn) => {
+                    if let Some(records) = self.secure.seal(conn, self.transmit.slices()) {
+                        self.pieces.push(records.into());
+                        self.io.send(ConnId(conn), &mut self.pieces);
+                    }
+                    self.transmit.clear();
+                }
+                Outgoing::Send(conn) => {
+                    fill(&mut self.pieces, &mut self.transmit);
+                    self.io.send(ConnId(conn), &mut self.pieces);
+                }
+                Outgoing::Close(conn) if self.secure.has(conn) => self.secure.end(conn),
+                Outgoing::Close(conn) => self.io.close(ConnId(conn)),
+                Outgoing::PauseReceive(conn) => self.io.pause_receive(ConnId(conn)),
+                Outgoing::ResumeReceive(conn) => self.io.resume_receive(ConnId(conn)),
+            }
+        }
+        shard.front.has_bulk() || self.secure.has_events()
+    }
+
+    fn announce_connections(&mut self) {
+        if let Some(shard) = &self.shard {
+            shard.slot.announce_connections(self.io.connections() as u64, shard.adopted);
+        }
+    }
+
+    fn is_drained(&mut self, now: Monotonic) -> bool {
+        let Some(by) = self.stop_by else { return false };
+        let is_late = now >= by;
+        let is_done =
+            !self.has_clients() && self.first.as_ref().is_none_or(|first| first.sequencer.node.is_idle(now));
+        if !is_late && (!is_done || self.proves_end(now)) {
+            return false;
+        }
+        match &mut self.first {
+            Some(first) => first.sequencer.node.handle_event(Event::Stopped, now),
+            None => {
+                let last = self.serving().counts();
+                self.tell_first(ToFirst::Drained(Box::new(last)));
+                self.wake_others();
+                // This submits the notice that wakes the first core.
+                self.io.wait(Some(Duration::ZERO), &mut Vec::new());
+            }
+        }
+        true
+    }
+
+    /// True while there are clients that were asked to leave. The first core includes the clients of other
+    /// cores.
+    fn has_clients(&self) -> bool {
+        let others_have = match &self.post {
+            Post::First(lines, _) => !lines.iter().all(post::Line::is_drained),
+            Post::Other { .. } => false,
+        };
+        others_have
+            || self.shard.as_ref().is_some_and(|shard| !shard.front.is_empty())
+            || self.secure.is_telling()
+    }
+
+    /// True during the last write before the stop. It shows the next start that the log is complete.
+    fn proves_end(&mut self, now: Monotonic) -> bool {
+        self.first.as_mut().is_some_and(|first| first.sequencer.proves_end(&mut self.io, now))
+    }
+
+    /// Wakes the cores for which this turn has left something. They see it when they wake.
+    fn wake_others(&mut self) {
+        for (core, wake) in self.to_wake.iter_mut().enumerate() {
+            if std::mem::take(wake) && core != self.core {
+                self.io.wake(&self.wakers[core]);
+            }
+        }
+    }
+}
+
+impl Shard {
+    /// Lets the clients of the shard see the newest view. A read that continues in a later turn announces its
+    /// floor before the epoch is left, because cleaning may begin then.
+    fn with_front<T>(&mut self, handle: impl FnOnce(&mut Front, &View) -> T) -> T {
+        let views = self.views.enter();
+        let result = handle(&mut self.front, views.load());
+        self.slot.announce_floor(self.front.floor());
+        result
+    }
+
+    /// Handles a client that sends nothing more, or whose connection is broken. Returns true if the
+    /// connection has to be closed now.
+    fn handle_closed(&mut self, conn: ConnId, at_once: bool, now: Monotonic) -> bool {
+        self.with_front(|front, view| front.handle_closed(conn.0, at_once, view, now))
+    }
+
+    fn counts(&self) -> ShardCounts {
+        self.http.counts(&self.front)
+    }
+
+    /// Passes on replies and events of watches, and answers HTTP requests. Returns true if there is more to
+    /// do.
+    fn drain(&mut self, now: Monotonic) -> bool {
+        let views = self.views.enter();
+        let front = &mut self.front;
+        front.set_time(now);
+        front.handle_replies(std::iter::from_fn(|| Some((self.replies.receive()?, views.load()))));
+        let busy = front.turn(views.load(), now);
+        self.http.answer(front, views.load(), now);
+        let is_compressing = self.http.compress(front, now);
+        let Records { spans, lines, slow } = front.take_records(now);
+        if !spans.is_empty() {
+            traces::push(spans);
+        }
+        lines.iter().for_each(reports::log_access);
+        slow.iter().for_each(reports::log_slow);
+        self.foreign.tell(front.counters().bounds_reached()[Bound::Tls as usize], now);
+        self.slot.announce_floor(front.floor());
+        let watches = front.gauges().watch.watchers;
+        if watches != self.watches {
+            // The numbers of other shards are read only after a change. Otherwise, puts would read them all
+            // the time even if a million watches are idle.
+            self.watches = watches;
+            front.set_watches_elsewhere(self.slot.announce_watches(watches, &self.slots));
+        }
+        busy || is_compressing
+    }
+}
+
+impl First {
+    fn numbers(&mut self, sum: &ShardCounts) -> Numbers {
+        let views = self.views.enter();
+        let Sequencer { node, links, disk, .. } = &self.sequencer;
+        let peers = links.as_ref().map(Links::counts).unwrap_or_default();
+        let now = Sources {
+            member_id: self.member_id,
+            features: &self.features,
+            certificate_ends: &self.certificate_ends.get().collect::<Vec<_>>(),
+            shards: sum,
+            view: views.load(),
+            node,
+            disk,
+            peers: &peers,
+        };
+        let process = Process::read().ok();
+        Numbers {
+            metrics: metrics::render(&now, process.as_ref()),
+            vars: debug::render(process.as_ref(), &node.status().raft_status()),
+        }
+    }
+}
+
+/// A piece of shared memory, as bytes that the kernel can read.
+struct Referenced(SharedBytes, Range<usize>);
+
+impl AsRef<[u8]> for Referenced {
+    fn as_ref(&self) -> &[u8] {
+        &(*self.0).as_ref()[self.1.clone()]
+    }
+}
+
+/// Moves what a session wants to send to the pieces of a send. `transmit` is empty afterwards.
+fn fill(pieces: &mut SendPieces, transmit: &mut Transmit) {
+    let (copied, parts) = transmit.take();
+    let copied = Bytes::from(copied);
+    for part in parts {
+        pieces.push(match part {
+            Part::Copied(range) => copied.slice(range),
+            Part::Piece(Piece::Bytes(bytes)) => bytes,
+            Part::Piece(Piece::Shared(memory, range)) => Bytes::from_owner(Referenced(memory, range)),
+        });
+    }
+}

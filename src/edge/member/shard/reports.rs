@@ -1,0 +1,415 @@
+//! Writes the node's reports to the log, with the texts that etcd has for the same events.
+
+use std::time::Duration;
+
+use crate::status::metrics::CODES;
+use etchd_clients::front::{AccessLine, SlowRequests};
+use etchd_consensus::cluster::major_minor;
+use etchd_consensus::peers::News;
+use etchd_consensus::wal::Identity;
+use etchd_platform::log::repeats::Repeats;
+use etchd_sequencer::node::{AutoCompaction, Compared, Disk, Report};
+use etchd_state::apply::status_of;
+use etchd_state::usage::printable;
+use etchd_stdx::limits::files::ROOM_AGAIN_BYTES;
+use etchd_stdx::time::Monotonic;
+use etchd_stdx::types::Term;
+
+/// Logs an event about the connection to another member.
+pub(super) fn log_link(news: &News, own: &Identity) {
+    let (own, cluster) = (format!("{:x}", own.member_id), format!("{:x}", own.cluster_id));
+    match news {
+        News::Heard(member) => {
+            let peer = format!("{:x}", member.0);
+            // Start scripts wait for this line. A member that can be heard has accepted this one as a member
+            // of its cluster.
+            tracing::info!(
+                local_member_id = own,
+                remote_peer_id = peer,
+                "established TCP streaming connection with remote peer"
+            );
+            tracing::info!(peer_id = peer, "peer became active");
+        }
+        News::Silent(member) => tracing::warn!(
+            peer_id = %format_args!("{:x}", member.0),
+            "peer became inactive: it is not heard; this member goes on looking for it"
+        ),
+        News::OfOtherCluster { member, cluster: theirs } => tracing::error!(
+            remote_peer_id = %format_args!("{:x}", member.0),
+            remote_peer_cluster_id = %format_args!("{theirs:x}"),
+            local_member_id = own,
+            local_member_cluster_id = cluster,
+            error = "cluster ID mismatch",
+            what_to_do = "look whether --initial-cluster and --initial-cluster-token are those that the cluster was made with",
+            "request sent was ignored by remote peer due to cluster ID mismatch"
+        ),
+        News::Stranger { member, cluster: theirs } => tracing::warn!(
+            remote_peer_server_name = %format_args!("{:x}", member.0),
+            remote_peer_cluster_id = %format_args!("{theirs:x}"),
+            local_member_id = own,
+            local_member_cluster_id = cluster,
+            "request cluster ID mismatch: a member of another cluster looks for its own here"
+        ),
+        News::SnapshotFailed { member, reason } => tracing::warn!(
+            remote_peer_id = %format_args!("{:x}", member.0),
+            error = reason,
+            what_to_do = "look whether the member can be reached at its peer URL and has room on its disk; it is tried again after growing pauses",
+            "failed to send database snapshot"
+        ),
+        News::ClockBehind { probe, drift } => tracing::warn!(
+            round_tripper_name = "ROUND_TRIPPER_RAFT_MESSAGE",
+            remote_peer_id = %format_args!("{:x}", probe.member.0),
+            clock_drift = %go_duration(*drift),
+            rtt = %go_duration(probe.round_trip),
+            "prober found high clock drift"
+        ),
+    }
+}
+
+/// Logs a report. `compacting` is the duration of the last compaction so far.
+pub(super) fn log(report: &Report, own: &Identity, compacting: Duration) {
+    let (own, cluster) = (format!("{:x}", own.member_id), format!("{:x}", own.cluster_id));
+    match report {
+        Report::Checkpointed { applied } => tracing::info!(snapshot_index = applied.0, "saved snapshot"),
+        Report::Compacted { revision, hash, bytes, bytes_in_use } => tracing::info!(
+            compact_revision = revision,
+            took = %go_duration(compacting),
+            hash = hash.map(|hash| hash.hash),
+            current_db_size_bytes = bytes,
+            current_db_size_in_use_bytes = bytes_in_use,
+            "finished scheduled compaction"
+        ),
+        Report::LeaderChanged { leader: Some(leader), term } => {
+            tracing::info!(leader = %format_args!("{:x}", leader.0), term = term.0, "elected leader");
+        }
+        // The next leader may follow at once, so [`Leaderless`] decides about the warning.
+        Report::LeaderChanged { leader: None, .. } => {}
+        Report::MemberAdded(member) => tracing::info!(
+            cluster_id = cluster,
+            local_member_id = own,
+            added_peer_id = %format_args!("{:x}", member.id),
+            added_peer_peer_urls = ?member.peer_urls,
+            added_peer_is_learner = member.is_learner,
+            "added member"
+        ),
+        Report::MemberRemoved(member) => tracing::info!(
+            cluster_id = cluster,
+            local_member_id = own,
+            removed_remote_peer_id = %format_args!("{:x}", member.id),
+            removed_remote_peer_urls = ?member.peer_urls,
+            removed_remote_peer_is_learner = member.is_learner,
+            "removed member"
+        ),
+        Report::MemberUpdated(member) => tracing::info!(
+            cluster_id = cluster,
+            local_member_id = own,
+            updated_remote_peer_id = %format_args!("{:x}", member.id),
+            updated_remote_peer_urls = ?member.peer_urls,
+            updated_remote_peer_is_learner = member.is_learner,
+            "updated member"
+        ),
+        Report::MemberPromoted(member) => tracing::info!(
+            cluster_id = cluster,
+            local_member_id = own,
+            promoted_member_id = %format_args!("{:x}", member.0),
+            "promote member"
+        ),
+        Report::ClusterVersion { from: None, to } => tracing::info!(
+            cluster_id = cluster,
+            local_member_id = own,
+            cluster_version = minor(to),
+            "set initial cluster version"
+        ),
+        Report::ClusterVersion { from: Some(from), to } => {
+            tracing::info!(
+                cluster_id = cluster,
+                local_member_id = own,
+                from = minor(from),
+                to = minor(to),
+                "updated cluster version"
+            );
+            if major_minor(from) < major_minor(to) {
+                tracing::warn!(
+                    what_to_do = "to go back to an older etcd, go down by one minor version at a time: `etcdctl downgrade enable`, \
+                                  then replace every member by an etcd of that version",
+                    "the cluster's version has risen: an etcd that is older than {} can't be a member any more",
+                    minor(to)
+                );
+            }
+        }
+        Report::Downgraded(version) => {
+            tracing::info!(cluster_version = version, "the cluster has been downgraded");
+        }
+        Report::DataCompared { what: Compared::Start, .. } => {
+            tracing::info!("finished initial corruption check");
+        }
+        Report::DataCompared { what: Compared::Present, members, .. } => {
+            tracing::info!(number_of_peers_checked = members, "finished peer corruption check");
+        }
+        Report::DataCompared { what: Compared::Compactions, compactions, .. } => {
+            tracing::info!(number_of_hashes_checked = compactions, "finished compaction hash check");
+        }
+        Report::DataDiffers { what, own, member, theirs } => tracing::error!(
+            compared = ?what,
+            revision = own.revision,
+            compact_revision = own.compact_revision,
+            hash = own.hash,
+            peer_id = %format_args!("{:x}", member.0),
+            peer_hash = theirs.hash,
+            "found different hash values from remote peer"
+        ),
+        Report::AlarmRaised(alarm) => {
+            tracing::warn!(alarm = alarm.kind(), from = %format_args!("{:x}", alarm.member_id), "alarm raised");
+        }
+        Report::AlarmActive(alarm) => {
+            tracing::warn!(alarm = alarm.kind(), from = %format_args!("{:x}", alarm.member_id), "an alarm from before this start is still active");
+        }
+        Report::LargestPrefixes(largest) => {
+            let shown =
+                largest.iter().map(|(prefix, bytes)| format!("\"{}\" {bytes} bytes", printable(prefix)));
+            tracing::warn!(
+                alarm = "NOSPACE",
+                largest_prefixes = shown.collect::<Vec<_>>().join(", "),
+                "the data has reached the quota; etchd size shows all prefixes"
+            );
+        }
+        Report::AlarmDisarmed(alarm) => {
+            tracing::warn!(alarm = alarm.kind(), from = %format_args!("{:x}", alarm.member_id), "alarm disarmed");
+        }
+        Report::DiskFull { disk, is_alone } => tracing::warn!(
+            disk = match disk {
+                Disk::Log => "that of the log (--wal-dir, if it is given)",
+                Disk::Data => "that of the data directory",
+            },
+            mib_needed = ROOM_AGAIN_BYTES >> 20,
+            "no space on the disk: {}",
+            if *is_alone {
+                "until there is, what would add to the data is refused; reads, deletes and compactions work"
+            } else {
+                "this member can't follow the others until there is, and sends its clients to them"
+            }
+        ),
+        Report::DiskHasRoom => tracing::info!("there is space on the disk again"),
+        Report::MemoryFull(memory) => tracing::warn!(
+            mib_used = memory.used >> 20,
+            mib_limit = memory.limit >> 20,
+            what_to_do = "raise the limit of memory, or delete keys and compact",
+            "no space in memory: until there is, this member refuses what would add to the data; reads, deletes and compactions work"
+        ),
+        Report::DeleteRefused { needed, left } => tracing::warn!(
+            mib_needed = needed.div_ceil(1 << 20),
+            mib_left = left >> 20,
+            what_to_do =
+                "delete fewer keys at a time and compact after each part, or raise the limit of memory",
+            "no space in memory for a delete, which was refused: deleted keys take more memory until they are compacted"
+        ),
+        Report::MemoryHasRoom => tracing::info!("there is space in memory again"),
+        Report::LearnerOverQuota { bytes, quota } => tracing::warn!(
+            bytes,
+            quota_size_bytes = quota,
+            what_to_do = "raise --quota-backend-bytes before this member is promoted",
+            "the data is larger than the quota of this learner, which goes on; with a vote it would raise NOSPACE for the whole cluster"
+        ),
+        Report::SlowApply { operation, took } => {
+            tracing::warn!(took = %go_duration(*took), request = operation, "apply request took too long");
+        }
+        Report::SettingsChanged(changed) => crate::config::changeable::log_change(changed),
+        Report::AutoCompactionBegins { kept, revision } => match kept {
+            AutoCompaction::Revisions(kept) => tracing::info!(
+                revision,
+                revision_compaction_retention = kept,
+                "starting auto revision compaction"
+            ),
+            _ => tracing::info!(
+                revision,
+                compact_period = %period(*kept),
+                "starting auto periodic compaction"
+            ),
+        },
+        Report::AutoCompactionEnds { kept, revision, took, error: None } => match kept {
+            AutoCompaction::Revisions(kept) => tracing::info!(
+                revision,
+                revision_compaction_retention = kept,
+                took = %go_duration(*took),
+                "completed auto revision compaction"
+            ),
+            _ => tracing::info!(
+                revision,
+                compact_period = %period(*kept),
+                took = %go_duration(*took),
+                "completed auto periodic compaction"
+            ),
+        },
+        Report::AutoCompactionEnds { kept, revision, error: Some(error), .. } => {
+            let error = status_of(*error).message;
+            match kept {
+                AutoCompaction::Revisions(kept) => tracing::warn!(
+                    revision,
+                    revision_compaction_retention = kept,
+                    %error,
+                    "failed auto revision compaction"
+                ),
+                _ => tracing::warn!(
+                    revision,
+                    compact_period = %period(*kept),
+                    %error,
+                    "failed auto periodic compaction"
+                ),
+            }
+        }
+    }
+}
+
+/// The version without its last number, as etcd logs it.
+fn minor(version: &str) -> &str {
+    version.rsplit_once('.').map_or(version, |(minor, _)| minor)
+}
+
+/// Writes a line of the access log. Its times are in microseconds.
+pub(super) fn log_access(line: &AccessLine) {
+    let microseconds = |time: Duration| u64::try_from(time.as_micros()).unwrap_or(u64::MAX);
+    tracing::info!(
+        client = printable(&line.client),
+        user = line.user.as_ref().map(|user| printable(user.as_bytes())),
+        rpc = line.rpc.row().path,
+        key = line.key.as_deref().map(printable),
+        revision = line.revision,
+        code = CODES[line.code as usize],
+        request_bytes = line.request_bytes,
+        response_bytes = line.response_bytes,
+        waiting_us = microseconds(line.waiting),
+        disk_us = microseconds(line.disk),
+        quorum_us = microseconds(line.quorum),
+        applying_us = microseconds(line.applying),
+        sending_us = microseconds(line.sending),
+        "access"
+    );
+}
+
+/// Logs that requests were slow.
+pub(super) fn log_slow(slow: &SlowRequests) {
+    tracing::warn!(
+        time_spent = %go_duration(slow.took),
+        response_type = slow.rpc.row().path,
+        other_slow_requests = slow.others,
+        "request stats"
+    );
+}
+
+/// Logs that an HTTP request named a host that `--host-whitelist` does not contain, at most every 10 seconds.
+pub(super) fn log_unknown_host(host: &str, now: Monotonic) {
+    static REPEATS: Repeats = Repeats::new();
+    let Some(repeated) = REPEATS.count(String::new(), now) else { return };
+    let repeated = (repeated > 0).then_some(repeated);
+    tracing::warn!(host, repeated, "rejecting HTTP request to prevent DNS rebinding attacks");
+}
+
+/// Counts clients that use TLS on an address without it, and how many of them were already reported.
+#[derive(Default)]
+pub(super) struct ForeignClients {
+    told: u64,
+    told_at: Option<Monotonic>,
+}
+
+impl ForeignClients {
+    /// Logs the number of new clients of this kind, but not more often than every 10 seconds, because they
+    /// keep trying.
+    pub(super) fn tell(&mut self, clients: u64, now: Monotonic) {
+        const INTERVAL: Duration = Duration::from_secs(10);
+        if clients == self.told || self.told_at.is_some_and(|at| now.since(at) < INTERVAL) {
+            return;
+        }
+        tracing::warn!(
+            clients = clients - self.told,
+            error = "the client speaks TLS, and this address does not",
+            what_to_do = "connect to http://, or serve by https:// in --listen-client-urls, with --cert-file and --key-file",
+            "rejected connection on client endpoint"
+        );
+        (self.told, self.told_at) = (clients, Some(now));
+    }
+}
+
+/// The period of automatic compactions as Go prints a duration, such as `1h0m0s`, `5m0s` or `1.5s`.
+fn period(kept: AutoCompaction) -> String {
+    let AutoCompaction::Periodic(period) = kept else { return String::new() };
+    go_duration(period)
+}
+
+fn go_duration(duration: Duration) -> String {
+    let (seconds, nanoseconds) = (duration.as_secs(), duration.subsec_nanos());
+    if seconds == 0 {
+        return if nanoseconds == 0 { "0s".to_owned() } else { format!("{duration:?}") };
+    }
+    let fraction = match format!("{nanoseconds:09}").trim_end_matches('0') {
+        "" => String::new(),
+        digits => format!(".{digits}"),
+    };
+    match (seconds / 3_600, seconds / 60 % 60, seconds % 60) {
+        (0, 0, second) => format!("{second}{fraction}s"),
+        (0, minute, second) => format!("{minute}m{second}{fraction}s"),
+        (hour, minute, second) => format!("{hour}h{minute}m{second}{fraction}s"),
+    }
+}
+
+/// The time since which no leader is known, and the term. It is `None` when there is a leader, or when the
+/// log has the warning.
+#[derive(Default)]
+pub(super) struct Leaderless(Option<(Monotonic, Term)>);
+
+impl Leaderless {
+    /// After a hand-over the next leader follows within milliseconds, which is no reason for a warning.
+    const HANDOVER: Duration = Duration::from_millis(100);
+
+    /// Takes note of a report about a leader.
+    pub(super) fn note(&mut self, report: &Report, now: Monotonic) {
+        if let Report::LeaderChanged { leader, term } = report {
+            self.0 = leader.is_none().then_some((now, *term));
+        }
+    }
+
+    /// Logs a warning if there has been no leader for a while. Returns true if it did.
+    pub(super) fn tell(&mut self, now: Monotonic) -> bool {
+        let overdue = self.0.take_if(|(since, _)| now.since(*since) >= Self::HANDOVER);
+        let Some((_, term)) = overdue else { return false };
+        tracing::warn!(
+            term = term.0,
+            "no leader is heard: writes and linearizable reads wait for the next one"
+        );
+        true
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use etchd_consensus::raft::MemberId;
+
+    #[test]
+    fn a_handover_causes_no_warning() {
+        let at = |milliseconds| Monotonic(0) + Duration::from_millis(milliseconds);
+        let changed =
+            |leader: Option<u64>| Report::LeaderChanged { leader: leader.map(MemberId), term: Term(2) };
+        let mut leaderless = Leaderless::default();
+        leaderless.note(&changed(None), at(0));
+        assert!(!leaderless.tell(at(3)));
+        leaderless.note(&changed(Some(1)), at(3));
+        assert!(!leaderless.tell(at(1_000)), "the next one leads");
+        leaderless.note(&changed(None), at(2_000));
+        assert!(leaderless.tell(at(2_100)), "nobody does");
+        assert!(!leaderless.tell(at(2_200)), "once");
+    }
+
+    #[test]
+    fn durations_as_go_prints_them() {
+        for (milliseconds, text) in [
+            (0, "0s"),
+            (5, "5ms"),
+            (1_500, "1.5s"),
+            (300_000, "5m0s"),
+            (3_600_000, "1h0m0s"),
+            (3_661_010, "1h1m1.01s"),
+        ] {
+            assert_eq!(go_duration(Duration::from_millis(milliseconds)), text);
+        }
+    }
+}

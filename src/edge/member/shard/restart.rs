@@ -1,0 +1,85 @@
+//! The restart of a member within its process, after it has received the state of another member.
+//!
+//! ```text
+//! None --received--> Due --time--> Preparing --prepared--> Parting --clients are gone, or time--> the loop ends
+//! ```
+
+use std::time::Duration;
+
+use etchd_stdx::time::Monotonic;
+
+/// The time that clients have to end their connections. It is short, because nobody is served until the restart.
+pub(super) const PARTING: Duration = Duration::from_millis(100);
+
+/// How far the restart has come.
+pub(super) struct Restart {
+    stage: Stage,
+    is_prepared: Box<dyn FnMut() -> bool>,
+}
+
+#[derive(Clone, Copy)]
+enum Stage {
+    None,
+    /// The sender of the state gets its answer until then.
+    Due(Monotonic),
+    /// The next start is being prepared, and clients read the former state.
+    Preparing,
+    /// The remaining connections are closed at this time.
+    Parting(Monotonic),
+}
+
+/// What the loop has to do for the restart in this turn.
+pub(super) enum Step {
+    /// Go on as usual.
+    Serve,
+    /// Ask the clients to leave within [`PARTING`].
+    Part,
+    /// End, so that the member can restart.
+    End,
+}
+
+impl Restart {
+    pub(super) fn new() -> Restart {
+        Restart { stage: Stage::None, is_prepared: Box::new(|| true) }
+    }
+
+    /// Sets the function that prepares the restart, and returns true when that is done. It is called in each turn of
+    /// the stage `Preparing`.
+    pub(super) fn prepare_with(&mut self, is_prepared: Box<dyn FnMut() -> bool>) {
+        self.is_prepared = is_prepared;
+    }
+
+    /// The member has received a state, and restarts with it at the earliest at `due`.
+    pub(super) fn begin(&mut self, due: Monotonic) {
+        if matches!(self.stage, Stage::None) {
+            self.stage = Stage::Due(due);
+        }
+    }
+
+    pub(super) fn turn(&mut self, has_clients: bool, now: Monotonic) -> Step {
+        if matches!(self.stage, Stage::Due(due) if due <= now) {
+            self.stage = Stage::Preparing;
+        }
+        match self.stage {
+            Stage::Preparing if (self.is_prepared)() => {
+                self.stage = Stage::Parting(now + PARTING);
+                Step::Part
+            }
+            Stage::Parting(until) if !has_clients || until <= now => Step::End,
+            Stage::None | Stage::Due(_) | Stage::Preparing | Stage::Parting(_) => Step::Serve,
+        }
+    }
+
+    /// True if the clients were already asked to leave.
+    pub(super) fn is_parting(&self) -> bool {
+        matches!(self.stage, Stage::Parting(_))
+    }
+
+    /// The time at which the next stage begins, if it does not depend on anything else.
+    pub(super) fn next_timeout(&self) -> Option<Monotonic> {
+        match self.stage {
+            Stage::Due(at) | Stage::Parting(at) => Some(at),
+            Stage::None | Stage::Preparing => None,
+        }
+    }
+}

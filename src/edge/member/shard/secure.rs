@@ -1,0 +1,65 @@
+//! The TLS layer between sockets and sessions, for the connections that use it.
+
+use super::Loop;
+use etchd_platform::io::{ConnId, Io, ReceivedBytes};
+use etchd_platform::tls::Event;
+use etchd_stdx::time::Monotonic;
+
+impl<I: Io> Loop<I> {
+    /// Handles bytes that were received on a connection with TLS.
+    pub(super) fn receive_secure(&mut self, conn: ConnId, mut bytes: ReceivedBytes, now: Monotonic) {
+        self.secure.receive(conn.0, &mut bytes);
+        drop(bytes);
+        self.carry_out(now);
+    }
+
+    /// Handles the end of such a connection's socket.
+    pub(super) fn close_secure(&mut self, conn: ConnId, at_once: bool, now: Monotonic) {
+        if self.secure.ended(conn.0, at_once) && self.serving().handle_closed(conn, at_once, now) {
+            self.secure.end(conn.0);
+        }
+        self.carry_out(now);
+    }
+
+    /// Continues handshakes, and ends those that take too long.
+    pub(super) fn turn_secure(&mut self, now: Monotonic) {
+        self.secure.turn(now);
+        self.carry_out(now);
+    }
+
+    /// Handles the events of connections with TLS.
+    pub(super) fn carry_out(&mut self, now: Monotonic) {
+        while let Some(event) = self.secure.poll() {
+            match event {
+                Event::Accepted { key, listener, common_name } => {
+                    // A client without TLS is already forgotten there, if the listener accepts both.
+                    let is_encrypted = self.secure.has(key);
+                    let peer = self.peer(ConnId(key), common_name, is_encrypted);
+                    if !self.serving().front.handle_accepted(key, listener, peer, now) {
+                        self.secure.forget(key);
+                        self.io.close(ConnId(key));
+                    }
+                }
+                Event::Received(key, plain) => {
+                    self.serving().with_front(|front, view| front.handle_bytes(key, &plain, view, now));
+                    self.secure.recycle(plain);
+                }
+                Event::Ended(key, at_once) => {
+                    if self.serving().handle_closed(ConnId(key), at_once, now) {
+                        self.secure.end(key);
+                    }
+                }
+                Event::Sent(key) => {
+                    self.serving().with_front(|front, view| front.handle_sent(key, view, now));
+                }
+                Event::Send(key, records) => {
+                    self.pieces.push(records.into());
+                    self.io.send(ConnId(key), &mut self.pieces);
+                }
+                Event::Pause(key) => self.io.pause_receive(ConnId(key)),
+                Event::Resume(key) => self.io.resume_receive(ConnId(key)),
+                Event::Close(key) => self.io.close(ConnId(key)),
+            }
+        }
+    }
+}

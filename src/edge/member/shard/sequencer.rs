@@ -1,0 +1,334 @@
+//! The sequencer of the first core: the node, its log writes, its mailboxes, and its published views.
+
+use std::time::Duration;
+
+use super::links::{Links, Removed};
+use super::reports::{self, Leaderless};
+use super::slot::mark_interested;
+use super::{ShardSlot, Stopped};
+use crate::status::metrics::DiskCounts;
+use etchd_consensus::wal::BatchBuffer;
+use etchd_platform::io::{AlignedBuffer, FileError, Io};
+use etchd_platform::os::clock::Clock;
+use etchd_platform::os::heap;
+use etchd_platform::os::memory::Gauge;
+use etchd_platform::os::system;
+use etchd_sequencer::node::{Effect, Event, FromSequencer, Node, Report, ToSequencer, View};
+use etchd_stdx::limits;
+use etchd_stdx::mesh::{Publisher, Receiver, Sender};
+use etchd_stdx::time::Monotonic;
+use etchd_stdx::types::Revision;
+use etchd_store::files::{JobToken, NoSpace};
+use etchd_store::mvcc::Retired;
+
+/// How long to wait for a shard to leave its epoch, which it does within a slice of its work.
+const EPOCH_RETRY: Duration = Duration::from_millis(1);
+/// How long to wait for a floor to be given up. A long read does that when it ends.
+const FLOOR_RETRY: Duration = Duration::from_millis(20);
+
+/// The number of turns with applied entries between two turns that are timed.
+const TURNS_UNTIMED: u32 = 63;
+
+/// Runs the node, and connects it to the shards, the disk and other members.
+pub struct Sequencer {
+    /// The node of this member.
+    pub node: Node,
+    /// The connections to other members. A member that will always be alone has none.
+    pub links: Option<Links>,
+    /// Measures the memory. A member that shares its process with others has none.
+    pub(crate) memory: Option<Gauge>,
+    pub(super) is_removed: bool,
+    leaderless: Leaderless,
+    publisher: Publisher<View, Vec<Retired>>,
+    requests: Vec<Receiver<ToSequencer>>,
+    replies: Vec<Sender<FromSequencer>>,
+    /// The compact revision of the current view, and the epoch that all readers must have left before records
+    /// below that revision may be cleaned away (`mvcc::clean` explains why).
+    compacted: (Revision, u64),
+    compacted_at: Monotonic,
+    /// The earliest time for the next slice of cleaning.
+    next_slice: Option<Monotonic>,
+    /// The value of `published` when watchers were last woken.
+    announced: (Revision, bool),
+    /// The revision of the last view, and whether there was a leader.
+    published: (Revision, bool),
+    write_began: Monotonic,
+    /// The number of turns with applied entries until the next one that is timed.
+    untimed_turns: u32,
+    /// The bytes of records after the last compaction. It is `u64::MAX` at first, so that the first compaction returns what a
+    /// large load has left.
+    bytes_in_use: u64,
+    /// The measurements of the disk, for the metrics.
+    pub(super) disk: DiskCounts,
+}
+
+impl Sequencer {
+    /// Makes a sequencer. There is one pair of mailboxes for each shard.
+    pub fn new(
+        node: Node,
+        publisher: Publisher<View, Vec<Retired>>,
+        requests: Vec<Receiver<ToSequencer>>,
+        replies: Vec<Sender<FromSequencer>>,
+    ) -> Sequencer {
+        Sequencer {
+            node,
+            links: None,
+            memory: None,
+            is_removed: false,
+            leaderless: Leaderless::default(),
+            publisher,
+            requests,
+            replies,
+            compacted: (-1, 0),
+            compacted_at: Monotonic(0),
+            next_slice: None,
+            announced: (0, false),
+            published: (0, false),
+            write_began: Monotonic(0),
+            untimed_turns: 0,
+            bytes_in_use: u64::MAX,
+            disk: DiskCounts::default(),
+        }
+    }
+
+    /// Runs one turn: takes requests, carries out the effects of the node, and begins the next log write.
+    /// Marks the shards that have to be woken. Returns true if there is more to do at once.
+    pub fn turn(
+        &mut self,
+        io: &mut impl Io,
+        now: Monotonic,
+        slots: &[ShardSlot],
+        to_wake: &mut [bool],
+    ) -> bool {
+        if let Some(gauge) = &mut self.memory {
+            self.node.watch_memory(now, || gauge.measure(now));
+        }
+        for mailbox in &mut self.requests {
+            for _ in 0..limits::request::PROPOSALS_OUTSTANDING_MAX {
+                let Some(request) = mailbox.receive() else { break };
+                self.node.handle_ask(request, now);
+            }
+        }
+        self.turn_links(io, now);
+        let mut busy = self.turn_node(now);
+        self.carry_out(io, to_wake);
+        busy |= self.turn_links(io, now);
+        self.is_removed |= self.node.is_removed(now);
+        // The write begins before the following work, so that the disk is busy in the meantime.
+        self.begin_write(io, now);
+        let may_clean = self.next_slice.is_none_or(|at| at <= now);
+        if may_clean {
+            self.next_slice = None;
+        }
+        if may_clean && self.node.wants_cleaning(None) && self.publisher.has_passed(self.compacted.1) {
+            // From here on, all floors are visible that shards announced before they left the epoch.
+            let sent = self.links.as_ref().and_then(Links::floor);
+            let floor = slots.iter().filter_map(ShardSlot::floor).chain(sent).min();
+            if self.node.wants_cleaning(floor) {
+                // Without a pause between slices, the loop would never sleep, and the scheduler would make it
+                // wait for a processor. The time is set after the last slice, too, so that another turn
+                // follows for everything that waited for the end of cleaning, such as a checkpoint or
+                // requests without room.
+                let pause = if self.node.clean(floor) {
+                    Duration::ZERO
+                } else {
+                    Duration::from_nanos(limits::slice::CLEAN_INTERVAL_NANOSECONDS)
+                };
+                self.carry_out(io, to_wake);
+                self.next_slice = Some(now + pause);
+            }
+        }
+        self.wake_watchers(slots, to_wake);
+        self.publisher.collect();
+        self.leaderless.tell(now);
+        busy
+    }
+
+    /// Runs the node's turn, and times it now and then. Reading the clock takes as long as applying a small
+    /// entry.
+    fn turn_node(&mut self, now: Monotonic) -> bool {
+        // `now` does not change within a turn, so the clock is read again. This time is used only for the
+        // metrics.
+        let began = (self.untimed_turns == 0).then(|| Clock.now());
+        let before = self.node.status().counters().apply_times.count();
+        let busy = self.node.turn(now);
+        let applied = self.node.status().counters().apply_times.count() - before;
+        if applied == 0 {
+            return busy;
+        }
+        match began {
+            Some(began) => {
+                let entries = u32::try_from(applied).unwrap_or(u32::MAX);
+                self.node.handle_event(Event::ApplyTimed(Clock.now().since(began) / entries), now);
+                self.untimed_turns = TURNS_UNTIMED;
+            }
+            None => self.untimed_turns -= 1,
+        }
+        busy
+    }
+
+    /// Sends the messages of the node, and passes received ones to it. Returns true if there were any.
+    fn turn_links(&mut self, io: &mut impl Io, now: Monotonic) -> bool {
+        let Some(links) = &mut self.links else { return false };
+        links.turn(io, &mut self.node, now).unwrap_or_else(|Removed| {
+            self.is_removed = true;
+            false
+        })
+    }
+
+    /// Wakes the shards with watchers when there is a new revision, or when a leader was lost or found; see
+    /// [`ShardSlot::announce_interest`].
+    fn wake_watchers(&mut self, slots: &[ShardSlot], to_wake: &mut [bool]) {
+        if self.published == self.announced {
+            return;
+        }
+        self.announced = self.published;
+        mark_interested(slots, to_wake);
+    }
+
+    fn carry_out(&mut self, io: &mut impl Io, to_wake: &mut [bool]) {
+        while let Some(effect) = self.node.poll_effect() {
+            match effect {
+                Effect::File(token, job) => io.file_job(token, job),
+                Effect::Publish(view) => {
+                    let compact_revision = view.kv.compact_revision();
+                    self.published = (view.kv.revision(), view.leader != 0);
+                    self.publisher.publish(*view);
+                    if compact_revision != self.compacted.0 {
+                        self.compacted = (compact_revision, self.publisher.epoch());
+                        self.compacted_at = io.now();
+                    }
+                }
+                Effect::Report(report) => {
+                    let compacting = io.now().since(self.compacted_at);
+                    if let Report::Compacted { bytes_in_use, .. } = &report {
+                        // Searching the allocator's memory takes time, which is worth it only when there is much to return.
+                        if *bytes_in_use < std::mem::replace(&mut self.bytes_in_use, *bytes_in_use) / 2 {
+                            heap::empty_free_lists();
+                            system::return_freed_memory();
+                        }
+                        self.disk.compaction_milliseconds.observe(compacting.as_secs_f64() * 1_000.0);
+                    }
+                    self.leaderless.note(&report, io.now());
+                    reports::log(&report, &self.node.identity(), compacting);
+                }
+                Effect::Send(message) => self.links().send(message),
+                Effect::SendSnapshot(message) => self.links().send_snapshot(message),
+                Effect::Restore(hard_state) => self.links().restore(hard_state),
+                Effect::Answer(request, answer) => self.links().answer(request, &answer, io.now()),
+                Effect::Ask { member, asker, question } => {
+                    self.links().ask(member, asker, question, io.now())
+                }
+                Effect::WithdrawQuestions => self.links().withdraw_questions(io.now()),
+                Effect::Retire(garbage) => self.publisher.retire(garbage),
+                Effect::Replies(replies) => {
+                    for reply in replies {
+                        let shard = usize::from(reply.ticket.shard);
+                        let sent = self.replies[shard].send(reply);
+                        assert!(sent.is_ok(), "a shard's replies have room for its credits");
+                        to_wake[shard] = true;
+                    }
+                }
+            }
+        }
+    }
+
+    fn links(&mut self) -> &mut Links {
+        self.links.as_mut().expect("a member with others has links to them")
+    }
+
+    /// Writes to the log that it is complete; see [`Node::prove_end`]. Returns true while this takes.
+    pub(super) fn proves_end(&mut self, io: &mut impl Io, now: Monotonic) -> bool {
+        let is_writing = self.node.prove_end();
+        self.begin_write(io, now);
+        is_writing
+    }
+
+    fn begin_write(&mut self, io: &mut impl Io, now: Monotonic) {
+        let mut lend = Lend { io, buffer: None };
+        let Some(write) = self.node.poll_log_write(&mut lend, now) else { return };
+        let buffer = lend.buffer.expect("a batch was formed in the lent buffer");
+        self.write_began = now;
+        self.disk.log_bytes_written += write.bytes as u64;
+        #[cfg(any(test, feature = "testing"))]
+        if write.skip_sync {
+            io.log_skip_sync();
+        }
+        io.log_write(write.token, write.segment, write.offset, buffer);
+    }
+
+    pub(super) fn log_written(&mut self, token: u64, buffer: &AlignedBuffer, now: Monotonic) {
+        self.disk.sync_seconds.observe(now.since(self.write_began).as_secs_f64());
+        self.node.handle_log_written(token, buffer.len(), now);
+    }
+
+    pub(super) fn log_failed(&mut self, token: u64, error: std::io::Error) -> Result<(), Stopped> {
+        self.node.handle_log_failed(token).map_err(|_| Stopped::LogFailed(error))
+    }
+
+    /// Counts the durable writes of a file job.
+    pub(super) fn files_written(&mut self, writes: &[Duration]) {
+        writes.iter().for_each(|took| self.disk.commit_seconds.observe_duration(*took));
+    }
+
+    pub(super) fn file_done(
+        &mut self,
+        token: JobToken,
+        result: Result<(), FileError>,
+        now: Monotonic,
+    ) -> Result<(), Stopped> {
+        if token == JobToken::Received {
+            // Whatever has failed, this member still has its own state.
+            let links = self.links.as_mut().expect("they have asked for it");
+            links.received(&mut self.node, result, now);
+            return Ok(());
+        }
+        let result = match result {
+            Ok(()) => Ok(()),
+            Err(FileError::NoSpace) => Err(NoSpace),
+            Err(FileError::Damaged(damage)) => {
+                let JobToken::Check(name) = token else { unreachable!("only what is read can be damaged") };
+                tracing::error!(file = %name, damage, "a file of the checkpoint is damaged on the disk: it is written again; check the disk");
+                self.node.handle_event(Event::FileDamaged(name), now);
+                return Ok(());
+            }
+            Err(FileError::Failed(error)) => return Err(Stopped::LogFailed(error)),
+        };
+        self.node.handle_file_done(token, result, now);
+        Ok(())
+    }
+
+    /// True if there are requests that this turn did not take.
+    pub fn has_requests(&self) -> bool {
+        self.requests.iter().any(|mailbox| !mailbox.is_empty())
+    }
+
+    /// The time of the next turn. Shards do not report that they leave an epoch or give up a floor, so the
+    /// sequencer checks that again a little later.
+    pub fn next_timeout(&self, now: Monotonic) -> Option<Monotonic> {
+        let wants_cleaning = self.node.wants_cleaning(None);
+        let waits_for_epoch = self.publisher.retired_count() > 0
+            || wants_cleaning && !self.publisher.has_passed(self.compacted.1);
+        let retry = match (waits_for_epoch, wants_cleaning) {
+            (true, _) => Some(now + EPOCH_RETRY),
+            (false, true) => Some(now + FLOOR_RETRY),
+            (false, false) => None,
+        };
+        let links = self.links.as_ref().map(Links::next_timeout);
+        [self.node.next_timeout(), retry, self.next_slice, links].into_iter().flatten().min()
+    }
+}
+
+/// Lends a registered buffer of the ring to the writer of the log.
+struct Lend<'a, I> {
+    io: &'a mut I,
+    buffer: Option<AlignedBuffer>,
+}
+
+impl<I: Io> BatchBuffer for Lend<'_, I> {
+    fn lend(&mut self, bytes: usize) -> &mut [u8] {
+        let mut buffer = self.io.log_buffer(bytes);
+        buffer.resize_for_overwrite(bytes);
+        self.buffer.insert(buffer)
+    }
+}

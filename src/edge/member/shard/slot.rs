@@ -1,0 +1,104 @@
+//! The numbers that one shard shows to others. Only that shard writes them.
+
+use std::sync::Arc;
+
+use etchd_stdx::sync::{AtomicBool, AtomicI64, AtomicU64, Ordering, fence};
+use etchd_stdx::types::Revision;
+
+/// The numbers that one shard announces. All clones share them.
+#[derive(Clone)]
+pub struct ShardSlot(Arc<Numbers>);
+
+#[repr(align(128))]
+struct Numbers {
+    /// The lowest revision that running reads and watches need, or `Revision::MAX`.
+    floor: AtomicI64,
+    /// True if a new view has to wake the shard.
+    interest: AtomicBool,
+    /// The number of connections, including those that are being closed.
+    open: AtomicU64,
+    /// The number of connections that were ever adopted.
+    adopted: AtomicU64,
+    /// The number of watches, including those that are behind.
+    watches: AtomicU64,
+}
+
+impl ShardSlot {
+    /// The slot of a shard without clients.
+    pub fn new() -> ShardSlot {
+        ShardSlot(Arc::new(Numbers {
+            floor: AtomicI64::new(Revision::MAX),
+            interest: AtomicBool::new(false),
+            open: AtomicU64::new(0),
+            adopted: AtomicU64::new(0),
+            watches: AtomicU64::new(0),
+        }))
+    }
+
+    /// Announces the lowest revision that the shard's reads still need, if there is one. This has to be
+    /// called before the shard leaves the epoch in which it saw the view for this floor, because cleaning may
+    /// begin then.
+    pub fn announce_floor(&self, floor: Option<Revision>) {
+        self.0.floor.store(floor.unwrap_or(Revision::MAX), Ordering::Release);
+    }
+
+    /// The floor that was announced last. Nothing that reads at or above it need is cleaned away.
+    pub fn floor(&self) -> Option<Revision> {
+        Some(self.0.floor.load(Ordering::Acquire)).filter(|floor| *floor != Revision::MAX)
+    }
+
+    /// Announces if a new view has to wake the shard. This has to be called before the shard enters the epoch
+    /// in which it loads its last view before it sleeps. The fence of that entry and the one in
+    /// [`mark_interested`] form a Dekker pair: either this shard sees the new view, or the sequencer sees the
+    /// interest and wakes the shard.
+    pub(super) fn announce_interest(&self, interest: bool) {
+        self.0.interest.store(interest, Ordering::Relaxed);
+    }
+
+    pub(super) fn announce_connections(&self, open: u64, adopted: u64) {
+        self.0.open.store(open, Ordering::Relaxed);
+        self.0.adopted.store(adopted, Ordering::Release);
+    }
+
+    /// Announces the number of the shard's watches. Returns the sum of those that the other shards have
+    /// announced.
+    pub(super) fn announce_watches(&self, watches: usize, all: &[ShardSlot]) -> usize {
+        self.0.watches.store(watches as u64, Ordering::Relaxed);
+        let others = all.iter().filter(|slot| !Arc::ptr_eq(&slot.0, &self.0));
+        others.map(|slot| slot.0.watches.load(Ordering::Relaxed) as usize).sum()
+    }
+
+    /// The number of open connections, and the number of connections that were ever adopted.
+    pub(super) fn connections(&self) -> (u64, u64) {
+        let adopted = self.0.adopted.load(Ordering::Acquire);
+        (self.0.open.load(Ordering::Relaxed), adopted)
+    }
+}
+
+/// Marks the shards that a new view has to wake. This has to be called after the view was published.
+pub(super) fn mark_interested(slots: &[ShardSlot], to_wake: &mut [bool]) {
+    fence(Ordering::SeqCst);
+    for (slot, wake) in slots.iter().zip(to_wake) {
+        *wake |= slot.0.interest.load(Ordering::Relaxed);
+    }
+}
+
+impl Default for ShardSlot {
+    fn default() -> ShardSlot {
+        ShardSlot::new()
+    }
+}
+
+#[cfg(all(test, not(etchd_loom)))]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn each_shard_is_told_of_the_watches_of_the_others() {
+        let slots: Vec<ShardSlot> = (0..3).map(|_| ShardSlot::new()).collect();
+        assert_eq!(slots[0].announce_watches(5, &slots), 0);
+        assert_eq!(slots[1].announce_watches(7, &slots), 5);
+        assert_eq!(slots[2].clone().announce_watches(1, &slots), 12);
+        assert_eq!(slots[0].announce_watches(0, &slots), 8);
+    }
+}

@@ -1,0 +1,216 @@
+//! The reasons for which a server stops or does not start, with texts for the operator.
+
+use std::fmt;
+use std::io;
+use std::path::PathBuf;
+
+use crate::config::ConfigError;
+use etchd_platform::io::SetupError;
+use etchd_platform::log::FATAL;
+use etchd_platform::net::reason;
+use etchd_platform::os::signals::Signal;
+use etchd_platform::reactor::pick::Kind;
+use etchd_stdx::limits::shard::RESERVED_DESCRIPTORS;
+
+/// etcd's text for a limit of open files that leaves none for clients.
+const FEW_DESCRIPTORS: &str = "file descriptor limit of etcd process is too low; please set higher";
+
+/// The flags that set where clients reach a member.
+pub const CLIENT_ADDRESS: &str = "--listen-client-urls and --advertise-client-urls";
+/// The flag that sets where other members reach it.
+pub const PEER_ADDRESS: &str = "--listen-peer-urls";
+
+/// What to do about damaged data: a cluster with other members has all of it, and a lone member has only its backups.
+pub const DAMAGED_ADVICE: &str = "keep a copy of the directory, and check the disk. If the cluster has other members, replace this \
+                                  one: `etcdctl member remove`, clear its directory, `etcdctl member add`. If it is alone, restore \
+                                  a backup, or save what can be read with `etchd inspect DIR --export FILE`";
+
+/// Why a running server has stopped.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Stop {
+    /// The server stopped by itself, for example after it was removed from its cluster.
+    Finished,
+    /// A signal asked for it. The same signal has to end the process.
+    Signal(Signal),
+    /// A write or a sync of the log failed. Nothing was acknowledged after that, and the exit code is 74.
+    LogFailed {
+        /// What happened, and to which object.
+        what: String,
+        /// What the operator can do.
+        advice: String,
+    },
+    /// The server could not continue.
+    Failed {
+        /// What happened, and to which object.
+        what: String,
+        /// What the operator can do.
+        advice: String,
+    },
+}
+
+/// Why a server did not start. This is logged once, when the program ends.
+#[derive(Debug)]
+pub enum StartError {
+    /// There is no data yet, and `Config::bootstrap` has no identity for a new member.
+    Bootstrap(ConfigError),
+    /// Another process uses the address, even after some seconds of retries.
+    AddressInUse {
+        /// The address, as in `127.0.0.1:2379`.
+        address: String,
+        /// The flags that set the address.
+        flags: &'static str,
+    },
+    /// The address can't be bound for another reason.
+    Address {
+        /// The address, as in `127.0.0.1:2379`.
+        address: String,
+        /// The flags that set the address.
+        flags: &'static str,
+        /// The kernel's reason.
+        error: io::Error,
+    },
+    /// A file of the data directory can't be used.
+    Data {
+        /// The operation that failed, as a verb in the present tense: `create`, `lock`, `read`.
+        doing: &'static str,
+        /// The file or directory.
+        path: PathBuf,
+        /// The kernel's reason.
+        error: io::Error,
+    },
+    /// The limit of open files leaves none for clients.
+    FewDescriptors {
+        /// The limit, after it was raised as far as allowed.
+        limit: u64,
+    },
+    /// A reactor of this kind can't be set up.
+    SetUp(Kind, SetupError),
+    /// Any other reason, as a text.
+    Other {
+        /// What happened, and to which object.
+        what: String,
+        /// What the operator can do.
+        advice: String,
+    },
+}
+
+impl StartError {
+    /// Returns what the operator can do.
+    pub fn advice(&self) -> String {
+        match self {
+            StartError::Bootstrap(_) => "correct the flags named".to_owned(),
+            StartError::AddressInUse { flags, .. } => {
+                format!("stop the process that listens there, or choose another address with {flags}")
+            }
+            StartError::Address { flags, .. } => {
+                format!("choose an address of this machine with {flags}; ports below 1024 need a privilege")
+            }
+            StartError::Data { error, .. } if error.kind() == io::ErrorKind::PermissionDenied => {
+                "give this user the right to it, or choose another directory with --data-dir".to_owned()
+            }
+            StartError::Data { error, .. } if error.kind() == io::ErrorKind::StorageFull => {
+                "free space on that disk, or choose another directory with --data-dir".to_owned()
+            }
+            // With another directory, the server would begin with an empty cluster.
+            StartError::Data { doing, .. } if doing.starts_with("read") => DAMAGED_ADVICE.to_owned(),
+            StartError::Data { .. } => {
+                "check the disk, or choose another directory with --data-dir".to_owned()
+            }
+            StartError::FewDescriptors { .. } => format!(
+                "raise the limit of open files, the hard one too (ulimit -n, systemd: LimitNOFILE, Docker: --ulimit \
+                 nofile): {RESERVED_DESCRIPTORS} are kept for the server itself, each client needs one more"
+            ),
+            StartError::SetUp(Kind::Uring, _) => {
+                "do what the reason says; without --io=uring, or with --io=epoll, etchd serves by epoll"
+                    .to_owned()
+            }
+            StartError::SetUp(Kind::Epoll, _) => {
+                "do what the reason says, or lower --shards, as each shard needs queues of its own".to_owned()
+            }
+            StartError::Other { advice, .. } => advice.clone(),
+        }
+    }
+
+    /// Writes the error to the log, with etcd's message for this error if it has one, and otherwise with its
+    /// message for any failed start.
+    pub fn log(&self) {
+        if let StartError::FewDescriptors { limit } = self {
+            return tracing::error!(
+                target: FATAL,
+                limit,
+                recommended_limit = RESERVED_DESCRIPTORS,
+                what_to_do = %self.advice(),
+                "{FEW_DESCRIPTORS}"
+            );
+        }
+        tracing::error!(
+            target: FATAL,
+            error = %self,
+            what_to_do = %self.advice(),
+            "discovery failed"
+        );
+    }
+}
+
+impl fmt::Display for StartError {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            StartError::Bootstrap(error) => error.fmt(formatter),
+            StartError::AddressInUse { address, .. } => {
+                write!(formatter, "listen tcp {address}: bind: address already in use")
+            }
+            StartError::Address { address, error, .. } => {
+                write!(formatter, "listen tcp {address}: bind: {}", reason(error))
+            }
+            StartError::Data { doing, path, error } => {
+                write!(formatter, "cannot {doing} {}: {}", path.display(), reason(error))
+            }
+            StartError::FewDescriptors { limit } => write!(
+                formatter,
+                "{FEW_DESCRIPTORS}: it is {limit}, recommended is more than {RESERVED_DESCRIPTORS}"
+            ),
+            StartError::SetUp(_, error) => error.fmt(formatter),
+            StartError::Other { what, .. } => formatter.write_str(what),
+        }
+    }
+}
+
+impl std::error::Error for StartError {
+    fn source(&self) -> Option<&(dyn std::error::Error + 'static)> {
+        match self {
+            StartError::Bootstrap(error) => Some(error),
+            StartError::Address { error, .. } | StartError::Data { error, .. } => Some(error),
+            StartError::SetUp(_, error) => Some(error),
+            StartError::AddressInUse { .. }
+            | StartError::FewDescriptors { .. }
+            | StartError::Other { .. } => None,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn texts() {
+        let busy = StartError::AddressInUse { address: "127.0.0.1:34900".to_owned(), flags: PEER_ADDRESS };
+        assert_eq!(busy.to_string(), "listen tcp 127.0.0.1:34900: bind: address already in use");
+        assert!(busy.advice().ends_with("--listen-peer-urls"), "{}", busy.advice());
+        let denied = StartError::Data {
+            doing: "create",
+            path: PathBuf::from("/data"),
+            error: io::Error::from_raw_os_error(libc::EACCES),
+        };
+        assert_eq!(denied.to_string(), "cannot create /data: permission denied");
+        assert!(denied.advice().starts_with("give this user the right"));
+        let few = StartError::FewDescriptors { limit: 64 };
+        assert!(few.to_string().starts_with(FEW_DESCRIPTORS) && few.advice().contains("ulimit -n"), "{few}");
+        let full = |kind| {
+            let error = io::Error::from_raw_os_error(libc::EMFILE);
+            StartError::SetUp(kind, SetupError::of_step("set up its queues", error)).advice()
+        };
+        assert!(full(Kind::Uring).contains("serves by epoll"));
+        assert!(!full(Kind::Epoll).contains("epoll") && full(Kind::Epoll).contains("--shards"));
+    }
+}

@@ -1,0 +1,253 @@
+//! The answers at `/debug/vars` and `/debug/pprof/`, which exist where etcd has them: for clients, but not at
+//! `--listen-metrics-urls`.
+
+use std::time::Duration;
+
+use serde_json::{Map, Value, json};
+
+use super::http::{Response, Step};
+use super::metrics::Process;
+use etchd_consensus::raft::RaftStatus;
+use etchd_platform::profile;
+
+/// Seconds of a profile for which the client has not asked for another time, as in Go.
+const PROFILE_SECONDS_DEFAULT: u64 = 30;
+/// Seconds of the longest profile.
+const PROFILE_SECONDS_MAX: u64 = 600;
+
+const TEXT: (&str, &str) = ("Content-Type", "text/plain; charset=utf-8");
+
+/// Go's profiles that describe its runtime.
+const PROFILES_OF_GO: [&str; 7] = ["allocs", "block", "goroutine", "heap", "mutex", "threadcreate", "trace"];
+
+const INDEX: &str = "<html>
+<head>
+<title>/debug/pprof/</title>
+</head>
+<body>
+<h1>/debug/pprof/</h1>
+<ul>
+<li><a href='profile?seconds=30'>profile</a>: the CPU time of each function. Give the time as <code>seconds</code>, and look at
+the result with <code>go tool pprof</code>.</li>
+<li><a href='cmdline'>cmdline</a>: the arguments of this server.</li>
+</ul>
+</body>
+</html>
+";
+
+/// Decides about a request with a path below `/debug/`; `None` if there is nothing at this path.
+pub(super) fn decide(method: &str, path: &str, query: &str) -> Option<Step> {
+    if path == "/debug/vars" {
+        return Some(if method == "GET" {
+            Step::NeedsVars
+        } else {
+            Step::Answer(Response::not_allowed("GET"))
+        });
+    }
+    let below = path.strip_prefix("/debug/pprof").filter(|_| profile::is_enabled())?;
+    let Some(profile) = below.strip_prefix('/') else {
+        let moved = Response::new(307, vec![("Location", "/debug/pprof/")], Vec::new());
+        return below.is_empty().then_some(Step::Answer(moved));
+    };
+    let text = |code, text: String| Some(Step::Answer(Response::new(code, vec![TEXT], text.into_bytes())));
+    match profile {
+        "" => {
+            let html = ("Content-Type", "text/html; charset=utf-8");
+            Some(Step::Answer(Response::new(200, vec![html], INDEX)))
+        }
+        "profile" => match seconds(query) {
+            seconds if seconds > PROFILE_SECONDS_MAX => {
+                text(400, format!("a profile can't last longer than {PROFILE_SECONDS_MAX} seconds\n"))
+            }
+            seconds => Some(Step::NeedsProfile(Duration::from_secs(seconds))),
+        },
+        // As in Go, the arguments are separated by zeros.
+        "cmdline" => text(200, arguments().join("\0")),
+        // Profiles of this server have the names of functions, so there is nothing to look up.
+        "symbol" => text(200, "num_symbols: 0\n".to_owned()),
+        name if PROFILES_OF_GO.contains(&name) => text(
+            501,
+            format!(
+                "there is no profile {name:?}, because this server has no Go runtime: see /debug/pprof/ for what there is\n"
+            ),
+        ),
+        _ => text(404, "Unknown profile\n".to_owned()),
+    }
+}
+
+/// The time in the query. As in Go, the default replaces what is no positive number.
+fn seconds(query: &str) -> u64 {
+    let given = query.split('&').find_map(|pair| pair.strip_prefix("seconds="));
+    given
+        .and_then(|given| given.parse().ok())
+        .filter(|seconds| *seconds > 0)
+        .unwrap_or(PROFILE_SECONDS_DEFAULT)
+}
+
+/// The answer with a profile, or with the reason why there is none.
+pub fn profile(result: Result<Vec<u8>, String>) -> Response {
+    match result {
+        Ok(profile) => {
+            let kind = ("Content-Type", "application/octet-stream");
+            let file = ("Content-Disposition", "attachment; filename=\"profile\"");
+            Response::new(200, vec![kind, file], profile)
+        }
+        Err(reason) => {
+            let text = format!("Could not enable CPU profiling: {reason}\n");
+            Response::new(500, vec![TEXT], text.into_bytes())
+        }
+    }
+}
+
+/// The answer to `/debug/vars`.
+pub fn vars(text: String) -> Response {
+    Response::new(200, vec![("Content-Type", "application/json; charset=utf-8")], text.into_bytes())
+}
+
+/// The text of `/debug/vars` in the form of Go's package `expvar`, with the names that etcd has there. `process` is `None`
+/// if `/proc` cannot be read.
+pub fn render(process: Option<&Process>, raft: &RaftStatus) -> String {
+    let mut vars = vec![("cmdline", json!(arguments()))];
+    if let Some(process) = process {
+        vars.push(("file_descriptor_limit", json!(process.descriptors_max)));
+        // The memory that the process has, and the part of it that holds data. There is no garbage collector.
+        let (all, data) = (process.resident_bytes, process.data_bytes);
+        let memory = json!({"Alloc": data, "Sys": all, "HeapAlloc": data, "HeapSys": data, "NumGC": 0, "PauseTotalNs": 0});
+        vars.push(("memstats", memory));
+    }
+    vars.push(("raft.status", raft_status(raft)));
+    let lines: Vec<String> = vars.into_iter().map(|(name, value)| format!("{:?}: {value}", name)).collect();
+    format!("{{\n{}\n}}\n", lines.join(",\n"))
+}
+
+fn raft_status(raft: &RaftStatus) -> Value {
+    let id = |id: u64| format!("{id:x}");
+    let progress: Map<String, Value> = raft
+        .progress
+        .iter()
+        .map(|one| (id(one.member), json!({"match": one.matched, "next": one.next, "state": one.state})))
+        .collect();
+    json!({
+        "id": id(raft.member),
+        "term": raft.term,
+        "vote": id(raft.vote),
+        "commit": raft.committed,
+        "lead": id(raft.leader),
+        "raftState": raft.role,
+        "applied": raft.applied,
+        "progress": progress,
+        "leadtransferee": id(raft.transferee),
+    })
+}
+
+/// The arguments of this process without what is secret in them.
+fn arguments() -> Vec<String> {
+    let all = std::env::args_os().map(|argument| argument.to_string_lossy().into_owned());
+    without_secrets(all)
+}
+
+/// Replaces the values of flags that are secret, and user names with passwords in URLs.
+fn without_secrets(arguments: impl Iterator<Item = String>) -> Vec<String> {
+    const SECRETS: [&str; 2] = ["discovery-password", "discovery-token"];
+    const HIDDEN: &str = "[hidden]";
+    let mut is_secret = false;
+    arguments
+        .map(|argument| {
+            if std::mem::take(&mut is_secret) {
+                return HIDDEN.to_owned();
+            }
+            let flag = argument.strip_prefix("--").or_else(|| argument.strip_prefix('-'));
+            let (name, value) =
+                match flag.map(|flag| flag.split_once('=').map_or((flag, None), |(a, b)| (a, Some(b)))) {
+                    Some((name, value)) => (name, value),
+                    None => ("", None),
+                };
+            match value {
+                Some(_) if SECRETS.contains(&name) => format!("--{name}={HIDDEN}"),
+                None if SECRETS.contains(&name) => {
+                    is_secret = true;
+                    argument
+                }
+                _ => without_logins(&argument),
+            }
+        })
+        .collect()
+}
+
+/// Replaces `user:password` in each URL of a list.
+fn without_logins(text: &str) -> String {
+    let urls = text.split(',').map(|url| {
+        let Some((scheme, rest)) = url.split_once("://") else { return url.to_owned() };
+        let authority = rest.find(['/', '?', '#']).unwrap_or(rest.len());
+        match rest[..authority].rfind('@') {
+            Some(end) => format!("{scheme}://[hidden]{}", &rest[end..]),
+            None => url.to_owned(),
+        }
+    });
+    urls.collect::<Vec<_>>().join(",")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use etchd_consensus::raft::MemberProgress;
+
+    #[test]
+    fn secrets_are_hidden() {
+        let hidden = |words: &str| without_secrets(words.split(' ').map(str::to_owned)).join(" ");
+        for (given, shown) in [
+            (
+                "etchd --name a -discovery-password=x=y --discovery-user u",
+                "etchd --name a --discovery-password=[hidden] --discovery-user u",
+            ),
+            (
+                "--discovery-password x --name --discovery-password",
+                "--discovery-password [hidden] --name --discovery-password",
+            ),
+            ("-discovery-token --name", "-discovery-token [hidden]"),
+            (
+                "--discovery-endpoints=http://a:b@c:1,d:2,http://u:p@e:3/x@y",
+                "--discovery-endpoints=http://[hidden]@c:1,d:2,http://[hidden]@e:3/x@y",
+            ),
+            ("--initial-cluster=a=http://b:2380", "--initial-cluster=a=http://b:2380"),
+        ] {
+            assert_eq!(hidden(given), shown);
+        }
+    }
+
+    #[test]
+    fn variables_have_the_form_of_go() {
+        let progress = vec![MemberProgress { member: 0x1f, matched: 4, next: 5, state: "StateReplicate" }];
+        let raft = RaftStatus {
+            member: 0x1f,
+            term: 2,
+            vote: 0x1f,
+            committed: 4,
+            leader: 0x1f,
+            role: "StateLeader",
+            applied: 4,
+            progress,
+            transferee: 0,
+        };
+        let text = render(Some(&Process { descriptors_max: 20_000, ..Process::default() }), &raft);
+        let vars: Value = serde_json::from_str(&text).expect("is JSON");
+        assert!(text.starts_with("{\n\"cmdline\": [") && text.ends_with("}\n}\n"), "{text}");
+        assert_eq!(vars["file_descriptor_limit"], 20_000);
+        assert_eq!(vars["raft.status"]["id"], "1f");
+        assert_eq!(vars["raft.status"]["leadtransferee"], "0");
+        assert_eq!(
+            vars["raft.status"]["progress"]["1f"],
+            json!({"match": 4, "next": 5, "state": "StateReplicate"})
+        );
+        assert!(vars["memstats"]["Alloc"].is_u64());
+    }
+
+    #[test]
+    fn the_time_of_a_profile_is_read_as_in_go() {
+        for (query, expected) in
+            [("", 30), ("seconds=5", 5), ("a=1&seconds=2", 2), ("seconds=0", 30), ("seconds=x", 30)]
+        {
+            assert_eq!(seconds(query), expected, "{query}");
+        }
+    }
+}

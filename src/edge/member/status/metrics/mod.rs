@@ -1,0 +1,835 @@
+//! The text for `/metrics`, with etcd's names, types and labels.
+//!
+//! Owns: the names and descriptions of metrics, and the format of the text.
+//! Always true: all metric families are built anew for each scrape from [`Sources`], and nothing is
+//! registered or shared.
+//! Not here: counting, and how the text is requested (`status::http`).
+//!
+//! Some metrics are gauges although their names end in `_total`, because etcd defines them so.
+
+mod peers;
+mod process;
+mod shards;
+mod usage;
+
+use std::cmp::Ordering;
+
+use prometheus::proto::{Bucket, Counter, Gauge, LabelPair, Metric, MetricFamily, MetricType};
+use prometheus::{Encoder, TextEncoder};
+
+use super::http::{Alarm, HealthCounters};
+use crate::traces;
+use etchd_clients::front::{Durations, RpcCounts};
+use etchd_consensus::peers::Counts;
+use etchd_protocol::session::Bound;
+use etchd_sequencer::node::{Applies, Disk, Node, View};
+use etchd_state::api::rpcs::{Kind, Rpc};
+use etchd_state::apply::alarms::kind;
+use etchd_stdx::histogram::Histogram;
+
+pub use process::Process;
+pub use shards::ShardCounts;
+pub use usage::render as render_usage;
+
+/// The content type of the text.
+pub const CONTENT_TYPE: &str = "text/plain; version=0.0.4; charset=utf-8; escaping=underscores";
+
+/// The names of the gRPC codes, ordered by number.
+pub const CODES: [&str; 17] = [
+    "OK",
+    "Canceled",
+    "Unknown",
+    "InvalidArgument",
+    "DeadlineExceeded",
+    "NotFound",
+    "AlreadyExists",
+    "PermissionDenied",
+    "ResourceExhausted",
+    "FailedPrecondition",
+    "Aborted",
+    "OutOfRange",
+    "Unimplemented",
+    "Internal",
+    "Unavailable",
+    "DataLoss",
+    "Unauthenticated",
+];
+
+/// A current or former member, other than this one.
+#[derive(Clone, Debug)]
+pub struct Peer {
+    /// The id of the member.
+    pub id: u64,
+    /// True if the member is active now.
+    pub is_active: bool,
+    /// The counters about the member.
+    pub counts: Counts,
+}
+
+/// A feature gate, as the metrics show it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Feature {
+    /// The name of the gate.
+    pub name: &'static str,
+    /// The stage, either `ALPHA` or `BETA`.
+    pub stage: &'static str,
+    /// True if the gate is on.
+    pub is_on: bool,
+}
+
+/// The sources of the numbers in a scrape. Totals are counted since the process began.
+pub struct Sources<'a> {
+    /// The id of this member.
+    pub member_id: u64,
+    /// The feature gates.
+    pub features: &'a [Feature],
+    /// The flags that name certificates, and the Unix time in seconds at which each of these ends.
+    pub certificate_ends: &'a [(&'a str, u64)],
+    /// The sum of the counters of all shards.
+    pub shards: &'a ShardCounts,
+    /// The newest view.
+    pub view: &'a View,
+    /// The node, which has the counters of the sequencer.
+    pub node: &'a Node,
+    /// The measurements of the disk.
+    pub disk: &'a DiskCounts,
+    /// The other members, including former ones.
+    pub peers: &'a [Peer],
+}
+
+/// The measurements of the disk that the first core makes.
+#[derive(Clone, Debug)]
+pub struct DiskCounts {
+    /// The duration of each log write, in seconds.
+    pub sync_seconds: Histogram,
+    /// The duration of each durable write to a checkpoint, in seconds.
+    pub commit_seconds: Histogram,
+    /// The bytes that were written to the log.
+    pub log_bytes_written: u64,
+    /// The time from each compaction until its space was reclaimed.
+    pub compaction_milliseconds: Histogram,
+}
+
+impl Default for DiskCounts {
+    fn default() -> DiskCounts {
+        DiskCounts {
+            sync_seconds: disk_histogram(),
+            commit_seconds: disk_histogram(),
+            log_bytes_written: 0,
+            compaction_milliseconds: Histogram::doubling(100.0, 14),
+        }
+    }
+}
+
+/// The buckets for syncs and commits, from 1 ms to 8.192 s.
+fn disk_histogram() -> Histogram {
+    Histogram::doubling(0.001, 14)
+}
+
+/// Returns the text of a scrape. `process` is `None` if `/proc` cannot be read.
+pub fn render(now: &Sources<'_>, process: Option<&Process>) -> String {
+    let mut families = Families::default();
+    server(&mut families, now);
+    peers::add(&mut families, now);
+    storage(&mut families, now);
+    debugging(&mut families, now);
+    calls(&mut families, now);
+    health(&mut families, &now.shards.health);
+    clients(&mut families, now);
+    if let Some(process) = process {
+        process::add(&mut families, process);
+    }
+    families.encode()
+}
+
+fn has_leader(families: &mut Families, is_known: bool) {
+    families.gauge("etcd_server_has_leader", "1 when a leader is known.", flag(is_known));
+}
+
+fn server(families: &mut Families, now: &Sources<'_>) {
+    let counters = now.node.status().counters();
+    let id = format!("{:x}", now.member_id);
+    families.labelled_gauge(
+        "etcd_server_id",
+        "The member's id in hexadecimal, as a label.",
+        &[("server_id", &id)],
+        1.0,
+    );
+    let version = [("server_version", etchd_consensus::cluster::ETCD_VERSION)];
+    families.labelled_gauge("etcd_server_version", "The version that runs, as a label.", &version, 1.0);
+    if let Some(version) = &now.view.cluster_version {
+        // etcd leaves out the patch version, which is always 0.
+        let label = [("cluster_version", version.strip_suffix(".0").unwrap_or(version))];
+        families.labelled_gauge("etcd_cluster_version", "The cluster's version, as a label.", &label, 1.0);
+    }
+    has_leader(families, now.view.leader != 0);
+    families.gauge(
+        "etcd_server_is_leader",
+        "1 when this member leads.",
+        flag(now.view.leader == now.member_id),
+    );
+    families.gauge("etcd_server_is_learner", "1 when this member has no vote.", flag(now.view.is_learner));
+    families.counter(
+        "etcd_server_leader_changes_seen_total",
+        "Leaders seen, the first one included.",
+        counters.leader_changes,
+    );
+    families.gauge(
+        "etcd_server_proposals_committed_total",
+        "Index of the last committed entry.",
+        number(now.view.committed.0),
+    );
+    families.gauge(
+        "etcd_server_proposals_applied_total",
+        "Index of the last applied entry.",
+        number(now.view.applied.0),
+    );
+    families.gauge(
+        "etcd_server_proposals_pending",
+        "Proposals in flight.",
+        number(now.shards.outstanding as u64),
+    );
+    families.counter(
+        "etcd_server_proposals_failed_total",
+        "Proposals that timed out or were dropped.",
+        counters.proposals_failed + now.shards.proposals_failed,
+    );
+    families.counter(
+        "etcd_server_heartbeat_send_failures_total",
+        "Heartbeats that this leader sent late.",
+        counters.late_heartbeats,
+    );
+    families.counter(
+        "etcd_server_learner_promote_successes",
+        "Learners that got their vote while this member led.",
+        counters.promotions,
+    );
+    families.add(
+        "etcd_server_learner_promote_failures",
+        "Learners that were refused their vote while this member led.",
+        MetricType::COUNTER,
+        counters.refused_promotions.iter().map(|(reason, count)| counter(&[("Reason", reason)], *count)),
+    );
+    families.gauge(
+        "etcd_server_snapshot_apply_in_progress_total",
+        "1 while the leader's state takes the place of this member's.",
+        flag(now.node.is_replaced()),
+    );
+    families.add(
+        "etcd_server_feature_enabled",
+        "Feature gates: 1 for those that are on.",
+        MetricType::GAUGE,
+        now.features
+            .iter()
+            .map(|feature| gauge(&[("name", feature.name), ("stage", feature.stage)], flag(feature.is_on))),
+    );
+    families.counter("etcd_server_slow_apply_total", "Applies that took too long.", counters.slow_applies);
+    families.counter(
+        "etcd_server_read_indexes_failed_total",
+        "Times that the leader changed while linearizable reads waited for it.",
+        counters.read_indexes_failed,
+    );
+    families.counter(
+        "etcd_server_slow_read_indexes_total",
+        "Times that no leader confirmed the waiting linearizable reads in time.",
+        counters.slow_read_indexes,
+    );
+    // As in etcd, this is negative without a quota, because alerts divide by it.
+    let quota = now.node.status().settings().quota_bytes.map_or(-1.0, number);
+    families.gauge("etcd_server_quota_backend_bytes", "Quota of the data in bytes.", quota);
+    families.add(
+        "etcd_debugging_server_alarms",
+        "1 for each active alarm.",
+        MetricType::GAUGE,
+        now.view.shown_alarms(now.node.status().own_id().0, kind::NONE).iter().map(|alarm| {
+            let kind = Alarm::of(alarm.alarm).name();
+            gauge(&[("alarm_type", kind), ("server_id", &format!("{:x}", alarm.member_id))], 1.0)
+        }),
+    );
+    families.add(
+        "etcd_server_client_requests_total",
+        "Requests by kind of client.",
+        MetricType::COUNTER,
+        now.shards.clients.iter().map(|client| {
+            let version = if client.version.is_empty() { "unknown" } else { &client.version };
+            let kind = if client.is_unary { "unary" } else { "stream" };
+            counter(&[("client_api_version", version), ("type", kind)], client.requests)
+        }),
+    );
+    applies(families, counters.apply_times.kinds());
+    families.add(
+        "etcd_server_request_duration_seconds",
+        "Time of requests by their kind.",
+        MetricType::HISTOGRAM,
+        Rpc::ALL.iter().zip(&now.shards.durations).flat_map(|(rpc, durations)| {
+            let results = [("true", &durations.succeeded), ("false", &durations.failed)];
+            let kind = rpc.row().duration_type;
+            let counted =
+                results.into_iter().filter(move |(_, duration)| kind.is_some() && duration.count() > 0);
+            counted.map(move |(success, duration)| {
+                histogram(&[("success", success), ("type", kind.unwrap_or_default())], duration)
+            })
+        }),
+    );
+}
+
+fn applies(families: &mut Families, applies: &[Applies]) {
+    families.add(
+        "etcd_server_apply_duration_seconds",
+        "Time of applies by kind of request.",
+        MetricType::HISTOGRAM,
+        applies.iter().map(|applies| {
+            let success = if applies.success { "true" } else { "false" };
+            let labels = [("op", applies.operation), ("success", success), ("version", "v3")];
+            histogram(&labels, &applies.seconds)
+        }),
+    );
+}
+
+fn storage(families: &mut Families, now: &Sources<'_>) {
+    let counters = now.node.status().counters();
+    families.histogram(
+        "etcd_disk_wal_fsync_duration_seconds",
+        "Time of the log's syncs.",
+        &now.disk.sync_seconds,
+    );
+    families.histogram(
+        "etcd_disk_backend_commit_duration_seconds",
+        "Time of commits of the data's storage.",
+        &now.disk.commit_seconds,
+    );
+    families.add(
+        "etchd_certificate_expiration_timestamp_seconds",
+        "Unix time at which the certificate that a flag names ends.",
+        MetricType::GAUGE,
+        now.certificate_ends.iter().map(|(name, end)| gauge(&[("flag", name)], number(*end))),
+    );
+    families.add(
+        "etchd_disk_full",
+        "1 for a disk that has no room, so that what adds to the data is refused.",
+        MetricType::GAUGE,
+        [(Disk::Log, "log"), (Disk::Data, "data")]
+            .into_iter()
+            .map(|(disk, name)| gauge(&[("disk", name)], flag(now.view.full_disk == Some(disk)))),
+    );
+    families.gauge(
+        "etcd_disk_wal_write_bytes_total",
+        "Bytes written to the log.",
+        number(now.disk.log_bytes_written),
+    );
+    let succeeded = |rpc: Rpc| -> &Histogram {
+        let durations: &Durations = &now.shards.durations[rpc as usize];
+        &durations.succeeded
+    };
+    families.histogram(
+        "etcd_disk_backend_defrag_duration_seconds",
+        "Time of defragmentations.",
+        succeeded(Rpc::Defragment),
+    );
+    families.histogram(
+        "etcd_disk_backend_snapshot_duration_seconds",
+        "Time of answers with the whole database.",
+        succeeded(Rpc::Snapshot),
+    );
+    families.histogram(
+        "etcd_mvcc_hash_duration_seconds",
+        "Time of hashes of the database.",
+        succeeded(Rpc::Hash),
+    );
+    families.histogram(
+        "etcd_mvcc_hash_rev_duration_seconds",
+        "Time of hashes of the key space.",
+        succeeded(Rpc::HashKV),
+    );
+    families.gauge("etcd_disk_defrag_inflight", "1 while the storage is defragmented.", 0.0);
+    families.gauge(
+        "etcd_mvcc_db_total_size_in_bytes",
+        "Bytes of all records, also of those that a compaction has not removed yet.",
+        number(now.view.db_bytes),
+    );
+    families.gauge(
+        "etcd_mvcc_db_total_size_in_use_in_bytes",
+        "Bytes of the data in use.",
+        number(now.view.db_bytes_in_use),
+    );
+    families.counter("etcd_mvcc_range_total", "Ranges.", now.shards.calls[Rpc::Range as usize].started);
+    families.counter("etcd_mvcc_put_total", "Puts applied.", counters.puts);
+    families.counter("etcd_mvcc_delete_total", "Deletes applied.", counters.deletes);
+    families.counter("etcd_mvcc_txn_total", "Transactions.", counters.txns);
+    families.counter(
+        "etcd_network_client_grpc_received_bytes_total",
+        "Bytes of messages from gRPC clients.",
+        now.shards.received_bytes,
+    );
+    families.counter(
+        "etcd_network_client_grpc_sent_bytes_total",
+        "Bytes of messages to gRPC clients.",
+        now.shards.sent_bytes,
+    );
+}
+
+fn debugging(families: &mut Families, now: &Sources<'_>) {
+    let counters = now.node.status().counters();
+    let watch = now.shards.watch;
+    families.gauge(
+        "etcd_debugging_auth_revision",
+        "Revision of users and roles.",
+        number(now.view.auth.revision()),
+    );
+    families.gauge("etcd_debugging_mvcc_keys_total", "Live keys.", number(now.view.kv.live_keys()));
+    families.gauge(
+        "etcd_debugging_mvcc_current_revision",
+        "Revision of the store.",
+        now.view.kv.revision() as f64,
+    );
+    families.gauge(
+        "etcd_debugging_mvcc_compact_revision",
+        "Revision of the last compaction.",
+        now.view.kv.compact_revision() as f64,
+    );
+    families.histogram(
+        "etcd_debugging_mvcc_db_compaction_total_duration_milliseconds",
+        "Time of whole compactions.",
+        &now.disk.compaction_milliseconds,
+    );
+    families.counter("etcd_debugging_mvcc_events_total", "Events sent to watchers.", watch.events_sent);
+    families.gauge(
+        "etcd_debugging_mvcc_pending_events_total",
+        "Events queued for watchers.",
+        number(watch.events_pending),
+    );
+    families.gauge(
+        "etcd_debugging_mvcc_watch_stream_total",
+        "Open watch streams.",
+        number(watch.streams as u64),
+    );
+    families.gauge("etcd_debugging_mvcc_watcher_total", "Open watchers.", number(watch.watchers as u64));
+    families.gauge(
+        "etcd_debugging_mvcc_slow_watcher_total",
+        "Watchers that lag behind.",
+        number(watch.slow_watchers as u64),
+    );
+    families.counter("etcd_debugging_lease_granted_total", "Leases granted.", counters.leases_granted);
+    families.histogram(
+        "etcd_debugging_lease_ttl_total",
+        "Seconds that leases were granted for.",
+        &counters.lease_ttls,
+    );
+    families.counter("etcd_debugging_lease_renewed_total", "Leases renewed.", counters.leases_renewed);
+    families.counter("etcd_debugging_lease_revoked_total", "Leases revoked.", counters.leases_revoked);
+    families.counter("etcd_debugging_server_lease_expired_total", "Leases expired.", counters.leases_expired);
+}
+
+/// The labels of etcd's metrics about RPCs.
+fn labels_of(rpc: Rpc) -> [(&'static str, &'static str); 3] {
+    let row = rpc.row();
+    let kind = match row.kind {
+        Kind::Unary => "unary",
+        Kind::ServerStream => "server_stream",
+        Kind::ClientStream => "client_stream",
+        Kind::Bidi => "bidi_stream",
+    };
+    [("grpc_method", row.method), ("grpc_service", row.service), ("grpc_type", kind)]
+}
+
+/// Adds the metrics about RPCs. Every series exists from the start, because `rate()` would miss the first
+/// event of a series that begins at 1.
+fn calls(families: &mut Families, now: &Sources<'_>) {
+    let pairs = || Rpc::ALL.iter().zip(&now.shards.calls);
+    let total = |count: fn(&RpcCounts) -> u64| {
+        pairs().map(move |(rpc, counts)| counter(&labels_of(*rpc), count(counts)))
+    };
+    families.add(
+        "grpc_server_started_total",
+        "Calls begun.",
+        MetricType::COUNTER,
+        total(|counts| counts.started),
+    );
+    families.add(
+        "grpc_server_msg_received_total",
+        "Messages from clients.",
+        MetricType::COUNTER,
+        total(|counts| counts.received),
+    );
+    families.add(
+        "grpc_server_msg_sent_total",
+        "Messages to clients.",
+        MetricType::COUNTER,
+        total(|counts| counts.sent),
+    );
+    families.add(
+        "grpc_server_handling_seconds",
+        "Time of calls.",
+        MetricType::HISTOGRAM,
+        Rpc::ALL.iter().zip(&now.shards.seconds).map(|(rpc, seconds)| histogram(&labels_of(*rpc), seconds)),
+    );
+    let handled = pairs().flat_map(|(rpc, counts)| {
+        CODES.iter().zip(counts.handled).map(|(code, count)| {
+            let [method, service, kind] = labels_of(*rpc);
+            counter(&[("grpc_code", code), method, service, kind], count)
+        })
+    });
+    families.add("grpc_server_handled_total", "Calls ended, by code.", MetricType::COUNTER, handled);
+}
+
+/// Adds the metrics that etcd does not have.
+fn clients(families: &mut Families, now: &Sources<'_>) {
+    families.counter(
+        "etchd_client_limit_refusals_total",
+        "Requests and watches that were refused because their client was over a limit.",
+        now.shards.over_limits,
+    );
+    families.add(
+        "etchd_greedy_client_pause_seconds_total",
+        "Time for which greedy clients have paused in favour of modest ones, summed over clients and cores.",
+        MetricType::COUNTER,
+        std::iter::once(counter_value(&[], now.shards.paused.as_secs_f64())),
+    );
+    let watch = now.shards.watch;
+    families.add(
+        "etchd_client_bounds_reached_total",
+        "Times that clients have reached a bound.",
+        MetricType::COUNTER,
+        Bound::ALL
+            .iter()
+            .zip(&now.shards.bounds_reached)
+            .map(|((_, bound), count)| counter(&[("bound", bound)], *count)),
+    );
+    families.gauge(
+        "etchd_client_held_bytes",
+        "Bytes held for clients: requests under way, answers not sent.",
+        number(now.shards.held_bytes as u64),
+    );
+    families.counter(
+        "etchd_watchers_turned_behind_total",
+        "Times that a watcher found no room in its stream's queue; it reads on from the store.",
+        watch.became_unsynced,
+    );
+    families.counter(
+        "etchd_trace_spans_dropped_total",
+        "Spans of requests that were not sent to the collector of traces.",
+        traces::dropped(),
+    );
+    families.gauge(
+        "etchd_watch_queued_bytes",
+        "Bytes of events that wait in the queues of watch streams.",
+        number(watch.queued_bytes as u64),
+    );
+}
+
+fn health(families: &mut Families, counters: &HealthCounters) {
+    families.counter("etcd_server_health_success", "Requests for /health that found it good.", counters.good);
+    families.counter("etcd_server_health_failures", "Requests for /health that found it bad.", counters.bad);
+    let done = || counters.checks().filter(|check| check.passed_count + check.failed_count > 0);
+    families.add(
+        "etcd_server_healthcheck",
+        "Last result of each check of /livez and /readyz.",
+        MetricType::GAUGE,
+        done().map(|check| gauge(&[("name", check.name), ("type", check.kind)], flag(check.passed_last))),
+    );
+    families.add(
+        "etcd_server_healthchecks_total",
+        "Checks of /livez and /readyz.",
+        MetricType::COUNTER,
+        done()
+            .flat_map(|check| [(check, "success", check.passed_count), (check, "error", check.failed_count)])
+            .filter(|(_, _, count)| *count > 0)
+            .map(|(check, status, count)| {
+                counter(&[("name", check.name), ("status", status), ("type", check.kind)], count)
+            }),
+    );
+}
+
+/// Converts a number for Prometheus, which has only floats. Above 2^53, it is rounded.
+fn number(value: u64) -> f64 {
+    value as f64
+}
+
+fn flag(value: bool) -> f64 {
+    if value { 1.0 } else { 0.0 }
+}
+
+fn labelled(labels: &[(&str, &str)]) -> Metric {
+    Metric::from_label(
+        labels
+            .iter()
+            .map(|(name, value)| {
+                let mut pair = LabelPair::default();
+                pair.set_name((*name).to_owned());
+                pair.set_value((*value).to_owned());
+                pair
+            })
+            .collect(),
+    )
+}
+
+fn counter(labels: &[(&str, &str)], value: u64) -> Metric {
+    counter_value(labels, number(value))
+}
+
+fn counter_value(labels: &[(&str, &str)], value: f64) -> Metric {
+    let mut metric = labelled(labels);
+    let mut counter = Counter::default();
+    counter.set_value(value);
+    metric.set_counter(counter);
+    metric
+}
+
+fn gauge(labels: &[(&str, &str)], value: f64) -> Metric {
+    let mut metric = labelled(labels);
+    let mut gauge = Gauge::default();
+    gauge.set_value(value);
+    metric.set_gauge(gauge);
+    metric
+}
+
+fn histogram(labels: &[(&str, &str)], values: &Histogram) -> Metric {
+    let mut metric = labelled(labels);
+    let mut histogram = prometheus::proto::Histogram::default();
+    let buckets = values.cumulative().map(|(bound, count)| {
+        let mut bucket = Bucket::default();
+        bucket.set_upper_bound(bound);
+        bucket.set_cumulative_count(count);
+        bucket
+    });
+    histogram.set_bucket(buckets.collect());
+    histogram.set_sample_count(values.count());
+    histogram.set_sample_sum(values.sum());
+    metric.set_histogram(histogram);
+    metric
+}
+
+#[derive(Default)]
+struct Families(Vec<MetricFamily>);
+
+impl Families {
+    fn counter(&mut self, name: &str, help: &str, value: u64) {
+        self.add(name, help, MetricType::COUNTER, std::iter::once(counter(&[], value)));
+    }
+
+    fn gauge(&mut self, name: &str, help: &str, value: f64) {
+        self.labelled_gauge(name, help, &[], value);
+    }
+
+    fn labelled_gauge(&mut self, name: &str, help: &str, labels: &[(&str, &str)], value: f64) {
+        self.add(name, help, MetricType::GAUGE, std::iter::once(gauge(labels, value)));
+    }
+
+    fn histogram(&mut self, name: &str, help: &str, values: &Histogram) {
+        self.add(name, help, MetricType::HISTOGRAM, std::iter::once(histogram(&[], values)));
+    }
+
+    /// Adds a metric family. As in etcd, a family without series is left out.
+    fn add(&mut self, name: &str, help: &str, kind: MetricType, metrics: impl Iterator<Item = Metric>) {
+        let mut metrics: Vec<Metric> = metrics.collect();
+        if metrics.is_empty() {
+            return;
+        }
+        metrics.sort_by(by_labels);
+        let mut family = MetricFamily::default();
+        family.set_name(name.to_owned());
+        family.set_help(help.to_owned());
+        family.set_field_type(kind);
+        family.set_metric(metrics);
+        self.0.push(family);
+    }
+
+    fn encode(mut self) -> String {
+        self.0.sort_by(|left, right| left.name().cmp(right.name()));
+        let mut bytes = Vec::with_capacity(160 * 1024);
+        let encoded = TextEncoder::new().encode(&self.0, &mut bytes);
+        assert!(encoded.is_ok(), "families have names and series: {encoded:?}");
+        String::from_utf8(bytes).expect("names, help and numbers are texts")
+    }
+}
+
+fn by_labels(left: &Metric, right: &Metric) -> Ordering {
+    let values = |metric: &Metric| -> Vec<String> {
+        metric.get_label().iter().map(|label| label.value().to_owned()).collect()
+    };
+    values(left).cmp(&values(right))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use bytes::Bytes;
+
+    use super::*;
+    use etchd_clients::front::ClientCount;
+    use etchd_consensus::cluster::{Member, RemovedMembers};
+    use etchd_consensus::raft::{self, Raft};
+    use etchd_consensus::wal;
+    use etchd_sequencer::node;
+    use etchd_state::api::log_payload::RequestIds;
+    use etchd_state::api::responses::AlarmMember;
+    use etchd_state::apply::alarms::Alarms;
+    use etchd_state::checkpoint::Restored;
+    use etchd_stdx::append::PageSource;
+    use etchd_stdx::types::LogIndex;
+
+    /// A single member, whose log is not written anywhere.
+    fn node() -> Node {
+        let config = wal::Config::standard();
+        let (_, resume) =
+            wal::NoLog::EMPTY.create(&config, 1, wal::Identity { cluster_id: 1, member_id: OWN });
+        let member = (raft::MemberId(OWN), Bytes::new());
+        let raft = Raft::bootstrap(raft::Config::standard(member.0, 1), vec![member]);
+        let config_of_node = {
+            let settings = node::Settings { quota_bytes: Some(53_248), ..node::Settings::STANDARD };
+            node::Config { settings, ..node::Config::standard(OWN) }
+        };
+        let restored = Restored::empty(1, PageSource::HEAP, &[]);
+        Node::new(
+            config_of_node,
+            raft,
+            wal::Writer::resume(config, resume),
+            RequestIds::new(OWN, 0),
+            restored,
+        )
+    }
+
+    const OWN: u64 = 0x03db_3ab4_d40c_c978;
+
+    fn text() -> String {
+        let mut node = node();
+        let mut view = node.view();
+        view.cluster_version = Some("3.7.0".into());
+        view.leader = OWN;
+        view.committed = LogIndex(1_234_000);
+        view.alarms = Alarms::new(vec![AlarmMember { member_id: 0x7a, alarm: 1 }]);
+        let ids = [OWN, 0x7a];
+        view.members = Arc::new(ids.map(|id| Member { id, ..Member::default() }).to_vec());
+        view.removed_members = Arc::new(RemovedMembers { ids: vec![0x7b] });
+        let mut disk = DiskCounts::default();
+        disk.sync_seconds.observe(0.0015);
+        let mut shards = ShardCounts::none();
+        shards.calls[Rpc::Range as usize].started = 2;
+        shards.calls[Rpc::Range as usize].handled[5] = 1;
+        shards.clients = vec![ClientCount { is_unary: true, version: "3.5".to_owned(), requests: 2 }];
+        shards.watch.became_unsynced = 3;
+        shards.watch.queued_bytes = 4_096;
+        let mut counts = Counts { sent_bytes: 700, send_failures: 2, disconnections: 1, ..Counts::default() };
+        counts.round_trip_seconds.observe(0.0002);
+        let peers = [Peer { id: 0x7a, is_active: true, counts }];
+        let now = Sources {
+            member_id: OWN,
+            features: &[],
+            certificate_ends: &[("peer-cert-file", 1_800_000_000)],
+            shards: &shards,
+            view: &view,
+            node: &node,
+            disk: &disk,
+            peers: &peers,
+        };
+        render(&now, Some(&Process { open_descriptors: 9, ..Process::default() }))
+    }
+
+    #[test]
+    fn times_of_applies() {
+        let mut seconds = Histogram::doubling(0.0001, 20);
+        seconds.observe(0.0001);
+        let mut families = Families::default();
+        applies(&mut families, &[Applies { operation: "Put", success: true, seconds }]);
+        let text = families.encode();
+        assert!(text.contains("# TYPE etcd_server_apply_duration_seconds histogram\n"), "{text}");
+        for bound in ["0.0001", "52.4288"] {
+            let labels = format!("op=\"Put\",success=\"true\",version=\"v3\",le=\"{bound}\"");
+            let line = format!("etcd_server_apply_duration_seconds_bucket{{{labels}}} 1");
+            assert!(text.lines().any(|other| other == line), "{line} is missing in {text}");
+        }
+    }
+
+    fn lines<'a>(text: &'a str, start: &str) -> Vec<&'a str> {
+        text.lines().filter(|line| line.starts_with(start)).collect()
+    }
+
+    #[test]
+    fn golden_lines() {
+        let text = text();
+        for line in [
+            "# TYPE etcd_server_proposals_committed_total gauge",
+            "etcd_server_proposals_committed_total 1234000",
+            "# TYPE etcd_server_proposals_failed_total counter",
+            "etcd_server_proposals_failed_total 0",
+            "etcd_server_id{server_id=\"3db3ab4d40cc978\"} 1",
+            "etcd_server_version{server_version=\"3.7.4\"} 1",
+            "etcd_cluster_version{cluster_version=\"3.7\"} 1",
+            "etchd_watchers_turned_behind_total 3",
+            "etcd_server_quota_backend_bytes 53248",
+            "etcd_debugging_server_alarms{alarm_type=\"NOSPACE\",server_id=\"7a\"} 1",
+            "etchd_watch_queued_bytes 4096",
+            "# TYPE etcd_disk_wal_fsync_duration_seconds histogram",
+            "etcd_disk_wal_fsync_duration_seconds_bucket{le=\"0.001\"} 0",
+            "etcd_disk_wal_fsync_duration_seconds_bucket{le=\"0.002\"} 1",
+            "etcd_disk_wal_fsync_duration_seconds_bucket{le=\"8.192\"} 1",
+            "etcd_disk_wal_fsync_duration_seconds_bucket{le=\"+Inf\"} 1",
+            "etcd_disk_wal_fsync_duration_seconds_sum 0.0015",
+            "etcd_disk_wal_fsync_duration_seconds_count 1",
+            "# TYPE etcd_debugging_mvcc_watcher_total gauge",
+            "etcd_server_client_requests_total{client_api_version=\"3.5\",type=\"unary\"} 2",
+            "grpc_server_started_total{grpc_method=\"Range\",grpc_service=\"etcdserverpb.KV\",grpc_type=\"unary\"} 2",
+            "grpc_server_handled_total{grpc_code=\"NotFound\",grpc_method=\"Range\",grpc_service=\"etcdserverpb.KV\",\
+             grpc_type=\"unary\"} 1",
+            "grpc_server_handled_total{grpc_code=\"OK\",grpc_method=\"Watch\",\
+             grpc_service=\"etcdserverpb.Watch\",grpc_type=\"bidi_stream\"} 0",
+            "process_open_fds 9",
+            "etchd_certificate_expiration_timestamp_seconds{flag=\"peer-cert-file\"} 1800000000",
+            "etchd_disk_full{disk=\"data\"} 0",
+            "etcd_network_known_peers{Local=\"3db3ab4d40cc978\",Remote=\"3db3ab4d40cc978\"} 1",
+            "etcd_network_known_peers{Local=\"3db3ab4d40cc978\",Remote=\"7b\"} 0",
+            "etcd_network_active_peers{Local=\"3db3ab4d40cc978\",Remote=\"7a\"} 1",
+            "etcd_network_disconnected_peers_total{Local=\"3db3ab4d40cc978\",Remote=\"7a\"} 1",
+            "# TYPE etcd_network_peer_sent_bytes_total counter",
+            "etcd_network_peer_sent_bytes_total{To=\"7a\"} 700",
+            "etcd_network_peer_received_bytes_total{From=\"7a\"} 0",
+            "etcd_network_peer_sent_failures_total{To=\"7a\"} 2",
+            "etcd_network_peer_round_trip_time_seconds_bucket{To=\"7a\",le=\"0.0002\"} 1",
+            "etcd_network_peer_round_trip_time_seconds_bucket{To=\"7a\",le=\"3.2768\"} 1",
+            "etcd_network_snapshot_send_total_duration_seconds_bucket{To=\"7a\",le=\"51.2\"} 0",
+            "etcd_network_snapshot_receive_success{From=\"7a\"} 0",
+        ] {
+            assert!(text.lines().any(|other| other == line), "{line:?} is missing in\n{text}");
+        }
+        assert_eq!(lines(&text, "grpc_server_handled_total{").len(), Rpc::ALL.len() * CODES.len());
+        assert_eq!(lines(&text, "grpc_server_started_total{").len(), Rpc::ALL.len());
+        assert!(text.ends_with('\n') && !text.contains("_created"));
+    }
+
+    #[test]
+    fn families_are_sorted_and_unique() {
+        let text = text();
+        let names: Vec<&str> =
+            lines(&text, "# TYPE ").iter().map(|line| line.split(' ').nth(2).unwrap()).collect();
+        let mut sorted = names.clone();
+        sorted.sort_unstable();
+        sorted.dedup();
+        assert_eq!(names, sorted);
+    }
+
+    /// These are the names and types of a real etcd 3.5.1 that dashboards and alerts use.
+    #[test]
+    fn names_and_types_of_etcd() {
+        let expected = "etcd_server_has_leader gauge, etcd_server_leader_changes_seen_total counter, \
+            etcd_server_proposals_failed_total counter, etcd_server_proposals_committed_total gauge, \
+            etcd_server_proposals_applied_total gauge, etcd_server_proposals_pending gauge, \
+            etcd_disk_wal_fsync_duration_seconds histogram, etcd_disk_backend_commit_duration_seconds histogram, \
+            etcd_mvcc_db_total_size_in_bytes gauge, etcd_mvcc_db_total_size_in_use_in_bytes gauge, \
+            etcd_server_quota_backend_bytes gauge, etcd_network_client_grpc_received_bytes_total counter, \
+            etcd_network_client_grpc_sent_bytes_total counter, grpc_server_handled_total counter, \
+            grpc_server_started_total counter, process_resident_memory_bytes gauge, process_open_fds gauge, \
+            process_max_fds gauge, process_cpu_seconds_total counter, process_start_time_seconds gauge, \
+            etcd_disk_wal_write_bytes_total gauge, etcd_debugging_mvcc_keys_total gauge, \
+            etcd_debugging_mvcc_slow_watcher_total gauge, etcd_debugging_mvcc_events_total counter, \
+            etcd_server_health_success counter, etcd_server_health_failures counter, \
+            etcd_server_client_requests_total counter, \
+            etcd_network_peer_round_trip_time_seconds histogram, etcd_network_peer_sent_failures_total counter, \
+            etcd_server_is_learner gauge, etcd_debugging_server_lease_expired_total counter";
+        let text = text();
+        for pair in expected.split(", ") {
+            let line = format!("# TYPE {}", pair.trim());
+            assert!(text.lines().any(|other| other == line), "{line:?} is missing");
+        }
+    }
+}

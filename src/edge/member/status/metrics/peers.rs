@@ -1,0 +1,105 @@
+//! The metrics about other members.
+
+use prometheus::proto::{Metric, MetricType};
+
+use super::{Families, Sources, counter, flag, gauge, histogram, number};
+use etchd_consensus::peers::{Counts, Transfers};
+
+/// Adds the metrics. Each member has its series as soon as it is known, because `rate()` would miss the first
+/// event of a series that begins at 1.
+pub(super) fn add(families: &mut Families, now: &Sources<'_>) {
+    let own = format!("{:x}", now.member_id);
+    let known = |ids: &[u64], value: f64| -> Vec<Metric> {
+        let known = |id: &u64| gauge(&[("Local", &own), ("Remote", &format!("{id:x}"))], value);
+        ids.iter().map(known).collect()
+    };
+    let members: Vec<u64> = now.view.members.iter().map(|member| member.id).collect();
+    families.add(
+        "etcd_network_known_peers",
+        "1 for each member of the cluster, 0 for those that were removed.",
+        MetricType::GAUGE,
+        known(&members, 1.0).into_iter().chain(known(&now.view.removed_members.ids, 0.0)),
+    );
+    let peers = || now.peers.iter().map(|peer| (format!("{:x}", peer.id), peer));
+    let between = |id: &str| [("Local", own.clone()), ("Remote", id.to_owned())];
+    families.add(
+        "etcd_network_active_peers",
+        "1 for each other member that is heard.",
+        MetricType::GAUGE,
+        peers().map(|(id, peer)| {
+            let [local, remote] = between(&id);
+            gauge(&[(local.0, &local.1), (remote.0, &remote.1)], flag(peer.is_active))
+        }),
+    );
+    families.add(
+        "etcd_network_disconnected_peers_total",
+        "How often another member was heard no more.",
+        MetricType::COUNTER,
+        peers().map(|(id, peer)| {
+            let [local, remote] = between(&id);
+            counter(&[(local.0, &local.1), (remote.0, &remote.1)], peer.counts.disconnections)
+        }),
+    );
+    families.add(
+        "etcd_network_peer_sent_bytes_total",
+        "Bytes to other members.",
+        MetricType::COUNTER,
+        peers().map(|(id, peer)| counter(&[("To", &id)], peer.counts.sent_bytes)),
+    );
+    families.add(
+        "etcd_network_peer_received_bytes_total",
+        "Bytes from other members.",
+        MetricType::COUNTER,
+        peers().map(|(id, peer)| counter(&[("From", &id)], peer.counts.received_bytes)),
+    );
+    families.add(
+        "etcd_network_peer_sent_failures_total",
+        "Messages to other members that did not get there.",
+        MetricType::COUNTER,
+        peers().map(|(id, peer)| counter(&[("To", &id)], peer.counts.send_failures)),
+    );
+    families.add(
+        "etcd_network_peer_round_trip_time_seconds",
+        "Time that other members take to answer.",
+        MetricType::HISTOGRAM,
+        peers().map(|(id, peer)| histogram(&[("To", &id)], &peer.counts.round_trip_seconds)),
+    );
+    snapshots(families, now, "send", "To", |counts| &counts.snapshots_sent);
+    snapshots(families, now, "receive", "From", |counts| &counts.snapshots_received);
+}
+
+/// Adds the metrics about snapshots that are sent or received.
+fn snapshots(
+    families: &mut Families,
+    now: &Sources<'_>,
+    verb: &str,
+    label: &str,
+    of: fn(&Counts) -> &Transfers,
+) {
+    let name = |end: &str| format!("etcd_network_snapshot_{verb}_{end}");
+    let peers = || now.peers.iter().map(|peer| (format!("{:x}", peer.id), of(&peer.counts)));
+    families.add(
+        &name("inflights_total"),
+        "Snapshots between this member and another one that are on their way.",
+        MetricType::GAUGE,
+        peers().map(|(id, transfers)| gauge(&[(label, &id)], number(transfers.under_way))),
+    );
+    families.add(
+        &name("success"),
+        "Those that have arrived.",
+        MetricType::COUNTER,
+        peers().map(|(id, transfers)| counter(&[(label, &id)], transfers.done)),
+    );
+    families.add(
+        &name("failures"),
+        "Those that were given up.",
+        MetricType::COUNTER,
+        peers().map(|(id, transfers)| counter(&[(label, &id)], transfers.failed)),
+    );
+    families.add(
+        &name("total_duration_seconds"),
+        "Time that it took until they had arrived.",
+        MetricType::HISTOGRAM,
+        peers().map(|(id, transfers)| histogram(&[(label, &id)], &transfers.seconds)),
+    );
+}

@@ -1,0 +1,90 @@
+//! The metrics about the heaviest clients and prefixes of the last minute.
+//!
+//! Each family has a few series, which are told apart by their rank. Only a scraper that may see names gets them as labels.
+
+use prometheus::proto::MetricType;
+
+use super::{Families, gauge};
+use etchd_state::usage::messages::UsageRow;
+use etchd_state::usage::{Board, Measure, Window, prefixes, printable};
+use etchd_stdx::limits::usage::{NAMES_IN_METRICS, NAMES_KEPT};
+use etchd_stdx::time::Monotonic;
+
+/// The end of the name of a measure's families, and what they count.
+fn describe(measure: Measure) -> (&'static str, &'static str) {
+    match measure {
+        Measure::Requests => ("requests_per_second", "Requests a second"),
+        Measure::Bytes => ("bytes_per_second", "Bytes a second that were received and sent"),
+        Measure::Time => ("cores", "Estimated cores that were kept busy"),
+        Measure::Watches => ("watches_per_second", "Watches a second that were created"),
+        Measure::Events => ("events_per_second", "Events a second that were sent to watchers"),
+    }
+}
+
+/// Returns the text of these families.
+pub fn render(board: &Board, has_names: bool, now: Monotonic) -> String {
+    let (report, mut families) = (board.report(Window::Minute, NAMES_KEPT, now), Families::default());
+    for measure in Measure::ALL {
+        let (name, what) = describe(measure);
+        let weight = |row: &UsageRow| row.per_second(report.nanoseconds)[measure as usize];
+        let clients = prefixes::most_telling(&report.clients, |_| b"", weight);
+        let keys = prefixes::most_telling(&report.prefixes, |row| &row.name, weight);
+        for (label, rows) in [("client", clients), ("prefix", keys)] {
+            let series = rows.iter().take(NAMES_IN_METRICS).zip(1..).map(|(row, rank): (_, u32)| {
+                let (name, rank) = (printable(&row.name), rank.to_string());
+                let labels = [(label, name.as_str()), ("rank", rank.as_str())];
+                gauge(&labels[usize::from(!has_names)..], weight(row))
+            });
+            let help = format!("{what} in the last minute, for each {label} that is among the heaviest.");
+            families.add(&format!("etchd_{label}_{name}"), &help, MetricType::GAUGE, series);
+        }
+    }
+    let share = |nanoseconds: u64| nanoseconds as f64 / report.nanoseconds as f64;
+    let cores = report.core_nanoseconds.iter().zip(0..);
+    let cores = cores.map(|(time, core): (_, u32)| gauge(&[("core", &core.to_string())], share(*time)));
+    families.add(
+        "etchd_core_load",
+        "The part of the last minute in which a core was busy.",
+        MetricType::GAUGE,
+        cores,
+    );
+    let help = "The part of the last minute in which a write of the log was under way.";
+    families.gauge("etchd_log_load", help, share(report.log_nanoseconds));
+    families.encode()
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use super::*;
+    use etchd_state::usage::Period;
+
+    #[test]
+    fn series_are_few_and_names_are_escaped_or_left_out() {
+        let (board, now, mut period) = (Board::default(), Monotonic(0), Period::default());
+        (1..50).for_each(|client| period.clients.add(format!("c{client}").as_bytes(), &[client, 0, 0, 0, 0]));
+        period.prefixes.add(b"a\n\x1b\"/", &[7, 0, 0, 0, 0]);
+        board.add(0, Duration::ZERO, period, &[], now);
+        let series = |has_names| -> Vec<String> {
+            render(&board, has_names, now)
+                .lines()
+                .filter(|line| line.contains("rank="))
+                .map(str::to_owned)
+                .collect()
+        };
+        let named = series(true);
+        assert_eq!(named.len(), NAMES_IN_METRICS + 1);
+        assert!(
+            named.contains(&"etchd_client_requests_per_second{client=\"c49\",rank=\"1\"} 49".to_owned()),
+            "{named:?}"
+        );
+        assert_eq!(
+            named[NAMES_IN_METRICS],
+            r#"etchd_prefix_requests_per_second{prefix="a\\n\\x1b\\\"/",rank="1"} 7"#
+        );
+        let unnamed = series(false);
+        assert_eq!(unnamed[0], "etchd_client_requests_per_second{rank=\"1\"} 49");
+        assert_eq!(unnamed[NAMES_IN_METRICS], "etchd_prefix_requests_per_second{rank=\"1\"} 7");
+    }
+}

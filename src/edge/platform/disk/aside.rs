@@ -1,0 +1,73 @@
+//! Writes files that nobody waits for, so that the log's writes are hardly delayed.
+
+use std::fs::{File, OpenOptions};
+use std::io;
+use std::os::unix::fs::{FileExt, OpenOptionsExt};
+use std::path::Path;
+use std::thread::sleep;
+use std::time::Duration;
+
+use super::Syncs;
+use crate::os::clock::Clock;
+use etchd_stdx::limits::files::PAUSE_MILLISECONDS_MAX;
+use etchd_stdx::limits::log::BLOCK_BYTES;
+
+/// What the write of a file does with the kernel's page cache.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum PageCache {
+    /// The content is copied there, so that a start need not read it from the disk.
+    Fill,
+    /// The content goes to the disk with O_DIRECT if the file system allows that.
+    Bypass,
+}
+
+/// A file that is written part by part, with the pauses of [`give_way`]. The caller has to sync it in the end.
+pub(super) struct Aside<'a> {
+    file: &'a File,
+    /// A second descriptor of `file`, with O_DIRECT, as long as that works.
+    direct: Option<File>,
+    syncs: Syncs,
+}
+
+impl Aside<'_> {
+    /// `file` is open for writing at `path`.
+    pub(super) fn new<'a>(file: &'a File, path: &Path, cache: PageCache, syncs: Syncs) -> Aside<'a> {
+        let open_direct = || OpenOptions::new().write(true).custom_flags(libc::O_DIRECT).open(path).ok();
+        Aside { file, direct: (cache == PageCache::Bypass).then(open_direct).flatten(), syncs }
+    }
+
+    /// Writes a part at an offset that is a multiple of [`BLOCK_BYTES`], and returns how long that took without the pause.
+    pub(super) fn write(&mut self, part: &[u8], offset: u64) -> io::Result<Duration> {
+        give_way(self.syncs, || {
+            if let Some(direct) = &self.direct {
+                // O_DIRECT takes only whole blocks. It leaves nothing in the cache that could pile up, and so needs no sync.
+                let (blocks, rest) = part.split_at(part.len() - part.len() % BLOCK_BYTES);
+                match direct.write_all_at(blocks, offset) {
+                    Err(error) if refuses_direct(&error) => self.direct = None,
+                    Err(error) => return Err(error),
+                    Ok(()) => return self.file.write_all_at(rest, offset + blocks.len() as u64),
+                }
+            }
+            self.file.write_all_at(part, offset)?;
+            if self.syncs == Syncs::On { self.file.sync_data() } else { Ok(()) }
+        })
+    }
+}
+
+/// Transfers a part of something that nobody waits for, and then pauses for as long as that took, unless syncs are off. So
+/// no write of the log has to wait for more than one such part, and the log has half of the disk's time for itself. Returns
+/// how long the transfer took.
+pub(super) fn give_way(syncs: Syncs, transfer: impl FnOnce() -> io::Result<()>) -> io::Result<Duration> {
+    let begun = Clock.now();
+    transfer()?;
+    let took = Clock.now().since(begun);
+    if syncs == Syncs::On {
+        sleep(took.min(Duration::from_millis(PAUSE_MILLISECONDS_MAX)));
+    }
+    Ok(took)
+}
+
+/// Returns true if an error says that the file system does not allow O_DIRECT, or not with our alignment.
+pub(super) fn refuses_direct(error: &io::Error) -> bool {
+    matches!(error.raw_os_error(), Some(libc::EINVAL | libc::EOPNOTSUPP))
+}

@@ -1,0 +1,969 @@
+//! The data directory: its checks, its lock and its segment files.
+
+use std::error::Error;
+use std::fmt;
+use std::fs::{self, DirBuilder, File, OpenOptions};
+use std::io::{self, Read, Write};
+use std::os::fd::{AsFd, AsRawFd, RawFd};
+use std::os::unix::fs::{DirBuilderExt, FileExt, OpenOptionsExt, PermissionsExt};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::thread::sleep;
+use std::time::Duration;
+
+use super::aside::{Aside, PageCache, refuses_direct};
+use super::layout::{MEMBER, OWN, UNFINISHED_IMPORT, home, is_there, make_link, own_folder, remove_if_there};
+use super::relocate::remove_leftovers;
+use super::{DataFiles, Mirror, ReceivedFiles, has_data_of_etcd};
+use crate::io::FileError;
+use crate::os::buffer::AlignedBuffer;
+use crate::os::system;
+use etchd_stdx::limits::files::WRITE_BYTES;
+use etchd_stdx::limits::log::{BLOCK_BYTES, LOCK_RETRY_MILLISECONDS, SHARED_LOCK_RETRY_MILLISECONDS};
+use etchd_store::files::FileName;
+
+/// How quickly a segment is filled with zeros.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Pace {
+    /// Somebody waits for it.
+    AtOnce,
+    /// The running log gets its time on the disk.
+    Aside,
+}
+
+/// Where the data is, and how it is written.
+#[derive(Clone, Debug)]
+pub struct DiskOptions {
+    /// The data directory, `--data-dir`.
+    pub data_dir: PathBuf,
+    /// `--wal-dir`: the directory of the log's files, in the place of `<data>/member/etchd/log`.
+    pub wal_dir: Option<PathBuf>,
+    /// `Off` with `--unsafe-no-fsync`.
+    pub syncs: Syncs,
+}
+
+/// Whether writes wait until the data is on the disk.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Syncs {
+    /// Writes wait for the disk.
+    On,
+    /// Writes do not wait for the disk. A crash of the machine loses acknowledged data.
+    Off,
+}
+
+/// Name of the file that a server locks.
+pub(super) const LOCK: &str = "LOCK";
+
+/// Name of the file that [`DataDirectory::former_log`] reads.
+const LOG_NOTE: &str = "log-path";
+
+/// An opened and locked data directory.
+#[derive(Debug)]
+pub struct DataDirectory {
+    /// The lock of the data directory, and that of a log directory elsewhere.
+    locks: Vec<File>,
+    log: LogFiles,
+    files: DataFiles,
+    received: ReceivedFiles,
+    /// The file that says where the log is, once there is one.
+    log_note: PathBuf,
+    mirror: Option<Mirror>,
+    warnings: Vec<String>,
+}
+
+/// The log's directory, with the names and files of the segments. Clones are cheap and refer to the same
+/// files.
+#[derive(Clone, Debug)]
+pub struct LogFiles {
+    path: PathBuf,
+    syncs: Syncs,
+    /// Behaves as if the file system refused O_DIRECT.
+    refuses_direct: bool,
+    /// Tests set this to pretend that the file system is of this kind.
+    assumed_kind: Option<i64>,
+}
+
+/// A segment that is open for the running log's writes.
+#[derive(Debug)]
+pub(crate) struct SegmentFile {
+    pub(crate) file: Arc<File>,
+    /// True if the file is open with O_DIRECT. Otherwise writes go through the page cache, one at a time (see
+    /// `writes`).
+    pub(crate) direct: bool,
+    /// True if a write with the flag `RWF_DSYNC` is durable as soon as it has ended.
+    pub(crate) keeps_flag: bool,
+}
+
+/// The kernel's `BTRFS_SUPER_MAGIC`, which `fstatfs` gives for btrfs.
+const BTRFS: i64 = 0x9123_683E;
+
+/// Magic numbers of the file systems that are known to make a write with `RWF_DSYNC` durable: ext2 to ext4,
+/// XFS, btrfs, F2FS, ZFS, tmpfs, and overlayfs, which passes the flag on. FUSE, virtiofs and 9p accept the
+/// flag and ignore it for direct writes, so the data may still be in a cache of the server behind them. On
+/// all file systems that are not listed, an `fdatasync` follows each write.
+const KEEP_FLAG: [i64; 7] = [0xEF53, 0x5846_5342, BTRFS, 0xF2F5_2010, 0x2FC1_2FC1, 0x0102_1994, 0x794C_7630];
+
+/// Why the data directory can't be used.
+#[derive(Debug)]
+pub enum DiskError {
+    /// The directory holds the data of etcd itself. Nothing was changed.
+    ForeignData(PathBuf),
+    /// An import into the directory is not complete.
+    UnfinishedImport(PathBuf),
+    /// The directory has different data below `member` and beside it. Nothing was changed.
+    TwoStates(PathBuf),
+    /// Another process holds the lock.
+    Locked {
+        /// The lock file.
+        path: PathBuf,
+        /// The text that the other process has written into it.
+        holder: String,
+    },
+    /// An operation on a file or directory has failed.
+    Failed {
+        /// The operation, as a verb phrase.
+        action: &'static str,
+        /// The file or directory.
+        path: PathBuf,
+        /// The cause.
+        error: io::Error,
+    },
+}
+
+impl fmt::Display for DiskError {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            DiskError::ForeignData(path) => write!(
+                formatter,
+                "data directory {path:?} holds data of etcd, which etchd does not read directly; it was left \
+                 unchanged. `etchd import {} --data-dir NEW` makes a directory of etchd out of it",
+                path.display()
+            ),
+            DiskError::UnfinishedImport(path) => write!(
+                formatter,
+                "an import into {path:?} has not ended, so its data is not there. Run `etchd import` again, which goes on with \
+                 it, or remove {UNFINISHED_IMPORT} there to begin with an empty cluster"
+            ),
+            DiskError::TwoStates(path) => write!(
+                formatter,
+                "data directory {path:?} has different data of etchd in member/etchd and in etchd; it was left unchanged. \
+                 Move the one away that you do not want to go on with"
+            ),
+            DiskError::Locked { path, holder } => write!(
+                formatter,
+                "data directory is in use: {holder} holds the lock {path:?} (waited {LOCK_RETRY_MILLISECONDS} ms). \
+                 Stop that process, or choose another --data-dir"
+            ),
+            DiskError::Failed { action, path, error } => {
+                write!(formatter, "failed to {action} {path:?}: {error}")?;
+                match advice_on(error) {
+                    "" => Ok(()),
+                    advice => write!(formatter, ". {advice}"),
+                }
+            }
+        }
+    }
+}
+
+impl DiskError {
+    /// Returns true if there was no space on the disk.
+    pub fn is_full(&self) -> bool {
+        let DiskError::Failed { error, .. } = self else { return false };
+        matches!(error.raw_os_error(), Some(libc::ENOSPC | libc::EDQUOT))
+    }
+}
+
+impl Error for DiskError {
+    fn source(&self) -> Option<&(dyn Error + 'static)> {
+        match self {
+            DiskError::Failed { error, .. } => Some(error),
+            DiskError::ForeignData(_)
+            | DiskError::UnfinishedImport(_)
+            | DiskError::TwoStates(_)
+            | DiskError::Locked { .. } => None,
+        }
+    }
+}
+
+/// Returns the directory of etchd's log if `--wal-dir` gives it one. A directory below `member` names the place of etcd's log in
+/// the data directory, where other files count as etcd's and a take-over moves them. It is used only if it has etchd's log already.
+pub fn separate_log(data_dir: &Path, wal_dir: Option<&Path>) -> Option<PathBuf> {
+    let (wal_dir, absolute) = (wal_dir?, |path: &Path| std::path::absolute(path).unwrap_or_default());
+    let is_segment = |entry: fs::DirEntry| entry.file_name().to_str().and_then(segment_number).is_some();
+    let is_separate = !absolute(wal_dir).starts_with(absolute(&data_dir.join(MEMBER)))
+        || fs::read_dir(wal_dir).is_ok_and(|entries| entries.flatten().any(is_segment));
+    is_separate.then(|| wal_dir.to_owned())
+}
+
+impl DataDirectory {
+    /// Makes the missing directories and takes the lock. It retries for a while, because a killed process may
+    /// still hold the lock.
+    pub fn open(options: &DiskOptions) -> Result<DataDirectory, DiskError> {
+        DataDirectory::open_within(options, Duration::from_millis(LOCK_RETRY_MILLISECONDS))
+    }
+
+    fn open_within(options: &DiskOptions, patience: Duration) -> Result<DataDirectory, DiskError> {
+        let (data_dir, home) = (&options.data_dir, home(&options.data_dir));
+        let mut data = DataDirectory::at(&home, options);
+        let is_ours = data.log.segments().is_ok_and(|segments| !segments.is_empty());
+        if !is_ours && has_data_of_etcd(data_dir) {
+            return Err(DiskError::ForeignData(data_dir.clone()));
+        }
+        let places = [data_dir, &home];
+        if let Some(place) = places.iter().find(|place| place.join(UNFINISHED_IMPORT).exists())
+            && !home.join(OWN).exists()
+        {
+            return Err(DiskError::UnfinishedImport((*place).clone()));
+        }
+        make_private_directory(data_dir, &mut data.warnings)?;
+        // The permissions of `member` do not matter, because the folders in it and around it are checked.
+        make_private_directory(&home, &mut Vec::new())?;
+        data.make_and_lock(&home, options, patience)?;
+        for unfinished in places.map(|place| place.join(UNFINISHED_IMPORT)) {
+            if unfinished.exists() {
+                // The import is complete: the data has its final name, and etcd's own data was moved away.
+                let removed = remove_if_there(&unfinished).and_then(|()| sync_parent(&unfinished));
+                removed.map_err(|error| DiskError::Failed { action: "remove", path: unfinished, error })?;
+            }
+        }
+        if home != *data_dir {
+            let tidied = remove_leftovers(data_dir);
+            tidied.map_err(|error| DiskError::Failed { action: "tidy up", path: data_dir.clone(), error })?;
+            let link = data_dir.join(OWN);
+            if !is_there(&link)
+                && let Err(error) = make_link(&link).and_then(|()| sync_directory(data_dir))
+            {
+                data.warnings.push(format!(
+                    "cannot make the link {link:?}, without which earlier releases do not start with this data: {error}"
+                ));
+            }
+        }
+        Ok(data)
+    }
+
+    /// Opens the folder in which an import makes new data. `options` names it as the data directory.
+    pub fn open_unfinished(options: &DiskOptions) -> Result<DataDirectory, DiskError> {
+        let mut data = DataDirectory::at(&options.data_dir, options);
+        make_private_directory(&options.data_dir, &mut data.warnings)?;
+        data.make_and_lock(&options.data_dir, options, Duration::from_millis(LOCK_RETRY_MILLISECONDS))?;
+        Ok(data)
+    }
+
+    /// Returns a directory that is only read. It is neither created nor locked.
+    pub fn unlocked(data_dir: &Path, wal_dir: Option<&Path>) -> DataDirectory {
+        let options = DiskOptions {
+            data_dir: data_dir.to_owned(),
+            wal_dir: separate_log(data_dir, wal_dir),
+            syncs: Syncs::On,
+        };
+        DataDirectory::at(&home(data_dir), &options)
+    }
+
+    fn at(home: &Path, options: &DiskOptions) -> DataDirectory {
+        let own = home.join(OWN);
+        let path = options.wal_dir.clone().unwrap_or_else(|| own.join("log"));
+        DataDirectory {
+            locks: Vec::new(),
+            log: LogFiles { path, syncs: options.syncs, refuses_direct: false, assumed_kind: None },
+            files: DataFiles::new(own.join("data"), options.syncs),
+            received: ReceivedFiles::new(&options.data_dir),
+            log_note: own.join(LOG_NOTE),
+            mirror: None,
+            warnings: Vec::new(),
+        }
+    }
+
+    fn make_and_lock(
+        &mut self,
+        home: &Path,
+        options: &DiskOptions,
+        patience: Duration,
+    ) -> Result<(), DiskError> {
+        let own = home.join(OWN);
+        for path in [&own, self.log.path(), self.files.path()] {
+            make_private_directory(path, &mut self.warnings)?;
+        }
+        self.locks.push(take_lock(&own.join(LOCK), patience)?);
+        if options.wal_dir.is_some() {
+            self.locks.push(take_lock(&self.log.path.join(LOCK), patience)?);
+        }
+        self.log.remove_unfinished()
+    }
+
+    /// Returns warnings about the directory that the operator should see once.
+    pub fn warnings(&self) -> &[String] {
+        &self.warnings
+    }
+
+    /// Returns where the log was when the directory was last served, or `None` if it never was. The data is
+    /// not complete without that log, and before the first checkpoint nothing else would reveal that the log
+    /// is missing.
+    pub fn former_log(&self) -> Result<Option<PathBuf>, DiskError> {
+        let note = read_note(&self.log_note);
+        let note =
+            note.map_err(|error| DiskError::Failed { action: "read", path: self.log_note.clone(), error });
+        Ok(note?.map(|text| PathBuf::from(text.trim_end())))
+    }
+
+    /// Notes the place of the log. From here on the directory is not served without that log.
+    pub fn note_log(&self) -> Result<(), DiskError> {
+        let path = std::path::absolute(self.log.path()).unwrap_or_else(|_| self.log.path().to_owned());
+        if self.former_log()?.as_ref() == Some(&path) {
+            return Ok(());
+        }
+        write_note(&self.log_note, &format!("{}\n", path.display())).map_err(|error| DiskError::Failed {
+            action: "write",
+            path: self.log_note.clone(),
+            error,
+        })
+    }
+
+    /// Returns the log's files.
+    pub fn log(&self) -> &LogFiles {
+        &self.log
+    }
+
+    /// Returns the files of checkpoints.
+    pub fn files(&self) -> &DataFiles {
+        &self.files
+    }
+
+    /// Returns the files of the state that another member sends.
+    pub fn received(&self) -> &ReceivedFiles {
+        &self.received
+    }
+
+    /// Returns a function that makes an error about a file of a checkpoint.
+    pub fn file_failed<E: Into<io::Error>>(
+        &self,
+        action: &'static str,
+        name: FileName,
+    ) -> impl FnOnce(E) -> DiskError {
+        let path = self.files.path_of(name);
+        move |error| DiskError::Failed { action, path, error: error.into() }
+    }
+
+    /// Sets the [`Mirror`] that receives the log's writes from here on.
+    pub fn set_mirror(&mut self, mirror: Mirror) {
+        self.mirror = Some(mirror);
+    }
+
+    /// Writes to the mirror, if there is one, what the log is about to receive.
+    pub(super) fn mirror(&mut self, batch: &[u8]) -> io::Result<()> {
+        self.mirror.as_mut().map_or(Ok(()), |mirror| mirror.write(batch))
+    }
+
+    /// Behaves from here on as if the file system refused O_DIRECT. This is for tests and measurements.
+    #[cfg(any(test, feature = "internals"))]
+    pub fn write_through_cache(&mut self) {
+        self.log.refuses_direct = true;
+    }
+
+    /// Behaves from here on as if the log's file system were of this kind.
+    #[cfg(test)]
+    pub(super) fn assume_file_system(&mut self, kind: i64) {
+        self.log.assumed_kind = Some(kind);
+    }
+
+    /// Returns the descriptors of the lock files. A ring that registers them keeps the locks until its last
+    /// write has reached the disk, even if the process is killed. The kernel releases an ordinary lock at
+    /// once, but the files of a ring only together with the ring.
+    pub(crate) fn lock_descriptors(&self) -> Vec<RawFd> {
+        self.locks.iter().map(AsRawFd::as_raw_fd).collect()
+    }
+}
+
+impl LogFiles {
+    /// Returns the log's directory.
+    pub fn path(&self) -> &Path {
+        &self.path
+    }
+
+    /// Returns whether writes wait for the disk.
+    pub fn syncs(&self) -> Syncs {
+        self.syncs
+    }
+
+    /// Returns the numbers and sizes of all segments, in the order of their numbers.
+    pub fn segments(&self) -> Result<Vec<(u64, u64)>, DiskError> {
+        let failed = |error| self.failed("list the log's directory", error);
+        let mut segments = Vec::new();
+        for entry in fs::read_dir(&self.path).map_err(failed)? {
+            let entry = entry.map_err(failed)?;
+            if let Some(number) = entry.file_name().to_str().and_then(segment_number) {
+                segments.push((number, entry.metadata().map_err(failed)?.len()));
+            }
+        }
+        segments.sort_unstable();
+        Ok(segments)
+    }
+
+    /// Returns the sum of the segments' sizes in bytes.
+    #[cfg(any(test, feature = "internals"))]
+    pub fn bytes(&self) -> Result<u64, DiskError> {
+        Ok(self.segments()?.iter().map(|segment| segment.1).sum())
+    }
+
+    /// Reads a whole segment for recovery.
+    pub fn read_segment(&self, number: u64) -> Result<Vec<u8>, DiskError> {
+        let path = self.segment_path(number);
+        let read = || {
+            let mut file = File::open(&path)?;
+            let bytes = usize::try_from(file.metadata()?.len()).map_err(|_| io::ErrorKind::FileTooLarge)?;
+            let mut content = Vec::new();
+            content.try_reserve_exact(bytes)?;
+            system::prefer_huge_pages(content.spare_capacity_mut());
+            file.read_to_end(&mut content).map(|_| content)
+        };
+        read().map_err(|error| DiskError::Failed { action: "read log segment", path: path.clone(), error })
+    }
+
+    /// Reads the first `bytes` bytes of a segment, or all of it if it is shorter.
+    pub fn read_head(&self, number: u64, bytes: usize) -> Result<Vec<u8>, DiskError> {
+        let path = self.segment_path(number);
+        let mut head = Vec::with_capacity(bytes);
+        let read = File::open(&path).and_then(|file| file.take(bytes as u64).read_to_end(&mut head));
+        match read {
+            Ok(_) => Ok(head),
+            Err(error) => Err(DiskError::Failed { action: "read log segment", path, error }),
+        }
+    }
+
+    /// Makes a segment of `bytes` zeros. When this returns, the segment is durable and has its name.
+    pub fn create_segment(&self, number: u64, bytes: u64) -> Result<(), DiskError> {
+        self.make_segment(number, bytes, Pace::AtOnce).map_err(|error| DiskError::Failed {
+            action: "create log segment",
+            path: self.segment_path(number),
+            error: error.into(),
+        })
+    }
+
+    /// Writes a part of a segment and syncs it (unless syncs are off). Recovery uses this.
+    pub fn write_synced(&self, number: u64, offset: u64, bytes: &[u8]) -> Result<(), DiskError> {
+        let path = self.segment_path(number);
+        let write = || {
+            let file = OpenOptions::new().write(true).open(&path)?;
+            file.write_all_at(bytes, offset)?;
+            self.sync(&file)
+        };
+        write().map_err(|error| DiskError::Failed { action: "write log segment", path: path.clone(), error })
+    }
+
+    /// Makes all segments durable in the state in which they are read from here on. Data that a failed write
+    /// has left only in the cache is discarded.
+    pub fn settle(&self) -> Result<(), DiskError> {
+        for (number, _) in self.segments()? {
+            let path = self.segment_path(number);
+            let settle = || {
+                let file = File::open(&path)?;
+                self.sync(&file)?;
+                system::forget_cached(file.as_fd())
+            };
+            settle().map_err(|error| DiskError::Failed {
+                action: "sync log segment",
+                path: path.clone(),
+                error,
+            })?;
+        }
+        Ok(())
+    }
+
+    /// Makes a segment like [`LogFiles::create_segment`], but leaves time for the writes of the running log.
+    pub(crate) fn prepare_segment(&self, number: u64, bytes: u64) -> Result<(), FileError> {
+        self.make_segment(number, bytes, Pace::Aside)
+    }
+
+    fn make_segment(&self, number: u64, bytes: u64, pace: Pace) -> Result<(), FileError> {
+        let path = self.segment_path(number);
+        let unfinished = path.with_extension("tmp");
+        let result = self.fill_and_name(&unfinished, &path, bytes, pace);
+        if result.is_err() {
+            // Only the first error is reported. A file that can't be removed now is removed at the next
+            // start.
+            ignore_failed_cleanup(fs::remove_file(&unfinished));
+        }
+        result.map_err(no_space)
+    }
+
+    /// Renames a segment that is not needed any more to another number. Its old content, including the
+    /// header, names the old number and is therefore ignored.
+    pub fn recycle_segment(&self, old: u64, number: u64) -> Result<(), FileError> {
+        let recycle = || {
+            fs::rename(self.segment_path(old), self.segment_path(number))?;
+            self.sync(&File::open(&self.path)?)
+        };
+        recycle().map_err(no_space)
+    }
+
+    /// Does the work of `recycle_segment` for a start, which needs another type of error.
+    pub fn reuse_segment(&self, old: u64, number: u64) -> Result<(), DiskError> {
+        self.recycle_segment(old, number).map_err(|error| DiskError::Failed {
+            action: "use log segment",
+            path: self.segment_path(old),
+            error: error.into(),
+        })
+    }
+
+    /// Removes a segment.
+    pub fn remove_segment(&self, number: u64) -> Result<(), FileError> {
+        fs::remove_file(self.segment_path(number)).map_err(no_space)
+    }
+
+    fn fill_and_name(&self, unfinished: &Path, path: &Path, bytes: u64, pace: Pace) -> io::Result<()> {
+        if path.exists() {
+            return Err(io::ErrorKind::AlreadyExists.into());
+        }
+        let file = OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).open(unfinished)?;
+        // The free space is checked first, because an attempt that fails would take the last free bytes from
+        // everybody.
+        if system::available_bytes(file.as_fd())? < bytes {
+            return Err(io::Error::from_raw_os_error(libc::ENOSPC));
+        }
+        keep_room_for_writes(&file)?;
+        match system::preallocate(file.as_fd(), bytes) {
+            // Some file systems can't preallocate. The zeros below reserve the space as well.
+            Err(error) if error.raw_os_error() == Some(libc::EOPNOTSUPP) => {}
+            other => other?,
+        }
+        let mut zeros = AlignedBuffer::new(WRITE_BYTES);
+        zeros.room().fill(0);
+        let cache = if self.refuses_direct { PageCache::Fill } else { PageCache::Bypass };
+        let mut aside = (pace == Pace::Aside).then(|| Aside::new(&file, unfinished, cache, self.syncs));
+        for offset in (0..bytes).step_by(WRITE_BYTES) {
+            let part = &zeros.room()[..(bytes - offset).min(WRITE_BYTES as u64) as usize];
+            match &mut aside {
+                Some(aside) => _ = aside.write(part, offset)?,
+                None => file.write_all_at(part, offset)?,
+            }
+        }
+        if self.syncs == Syncs::On {
+            file.sync_all()?;
+        }
+        fs::rename(unfinished, path)?;
+        self.sync(&File::open(&self.path)?)
+    }
+
+    /// Opens a segment for the running log's writes, with O_DIRECT if the file system supports it.
+    pub(crate) fn open_segment(&self, number: u64) -> io::Result<SegmentFile> {
+        let path = self.segment_path(number);
+        let open = |flags| OpenOptions::new().read(true).write(true).custom_flags(flags).open(&path);
+        let opened = |file: File, direct| {
+            let kind = self.assumed_kind.map_or_else(|| system::file_system_kind(file.as_fd()), Ok)?;
+            Ok(SegmentFile { file: Arc::new(file), direct, keeps_flag: KEEP_FLAG.contains(&kind) })
+        };
+        let buffered = || opened(open(0)?, false);
+        if self.syncs == Syncs::Off {
+            return buffered();
+        }
+        let direct = match self.refuses_direct {
+            false => open(libc::O_DIRECT),
+            true => Err(io::Error::from_raw_os_error(libc::EINVAL)),
+        };
+        let file = match direct {
+            Err(error) if refuses_direct(&error) => return buffered(),
+            other => other?,
+        };
+        // Some file systems refuse O_DIRECT only at the first transfer, because of the alignment that they
+        // require.
+        let mut probe = AlignedBuffer::new(BLOCK_BYTES);
+        match file.read_at(probe.room(), 0) {
+            Err(error) if refuses_direct(&error) => buffered(),
+            Err(error) => Err(error),
+            Ok(_) => opened(file, true),
+        }
+    }
+
+    /// Returns whether the newest segment can be opened with O_DIRECT, or `None` if there is no segment.
+    pub(crate) fn opens_direct(&self) -> Option<bool> {
+        let (newest, _) = *self.segments().ok()?.last()?;
+        self.open_segment(newest).ok().map(|segment| segment.direct)
+    }
+
+    /// Returns the path of a segment's file.
+    pub fn segment_path(&self, number: u64) -> PathBuf {
+        self.path.join(format!("{number:016x}.log"))
+    }
+
+    /// Removes segments that did not get their final names because of a crash.
+    fn remove_unfinished(&self) -> Result<(), DiskError> {
+        let failed = |error| self.failed("tidy up the log's directory", error);
+        for entry in fs::read_dir(&self.path).map_err(failed)? {
+            let path = entry.map_err(failed)?.path();
+            let is_unfinished = path.extension().is_some_and(|extension| extension == "tmp")
+                && path
+                    .with_extension("log")
+                    .file_name()
+                    .and_then(|name| name.to_str())
+                    .is_some_and(|name| segment_number(name).is_some());
+            if is_unfinished {
+                fs::remove_file(&path).map_err(failed)?;
+            }
+        }
+        Ok(())
+    }
+
+    fn sync(&self, file: &File) -> io::Result<()> {
+        match self.syncs {
+            Syncs::On => file.sync_all(),
+            Syncs::Off => Ok(()),
+        }
+    }
+
+    fn failed(&self, action: &'static str, error: io::Error) -> DiskError {
+        DiskError::Failed { action, path: self.path.clone(), error }
+    }
+}
+
+/// Makes writes to an empty file of the log stay in its blocks. btrfs copies on write, so that each write would need new space,
+/// although space was reserved for it.
+pub(super) fn keep_room_for_writes(file: &File) -> io::Result<()> {
+    if system::file_system_kind(file.as_fd())? == BTRFS
+        && let Err(error) = system::write_in_place(file.as_fd())
+    {
+        tracing::warn!(%error, "btrfs copies the log on each write: a full disk will stop this server");
+    }
+    Ok(())
+}
+
+/// Parses the number in a name of the form `%016x.log`.
+fn segment_number(name: &str) -> Option<u64> {
+    let digits = name.strip_suffix(".log")?;
+    let is_canonical = digits.len() == 16 && digits.bytes().all(|b| matches!(b, b'0'..=b'9' | b'a'..=b'f'));
+    is_canonical.then(|| u64::from_str_radix(digits, 16).ok())?
+}
+
+/// Makes a directory with mode 0700, or adds a warning if it exists with wider permissions.
+fn make_private_directory(path: &Path, warnings: &mut Vec<String>) -> Result<(), DiskError> {
+    let failed = |action, error| DiskError::Failed { action, path: path.to_owned(), error };
+    match fs::metadata(path) {
+        Ok(metadata) if !metadata.is_dir() => {
+            return Err(failed("use as a directory", io::ErrorKind::NotADirectory.into()));
+        }
+        Ok(metadata) => {
+            let mode = metadata.permissions().mode() & 0o777;
+            if mode != 0o700 {
+                warnings.push(format!(
+                    "directory {path:?} exist, but the permission is {:?}. The recommended permission is \
+                     \"-rwx------\" to prevent possible unprivileged access to the data",
+                    mode_text(mode)
+                ));
+            }
+            return Ok(());
+        }
+        Err(error) if error.kind() == io::ErrorKind::NotFound => {}
+        Err(error) => return Err(failed("look at", error)),
+    }
+    DirBuilder::new()
+        .recursive(true)
+        .mode(0o700)
+        .create(path)
+        .map_err(|error| failed("create directory", error))?;
+    // The new name has to survive a crash before anything in the directory counts.
+    sync_parent(path).map_err(|error| failed("sync the parent directory of", error))
+}
+
+/// Makes the names in a directory durable.
+pub fn sync_directory(path: &Path) -> io::Result<()> {
+    File::open(path)?.sync_all()
+}
+
+/// Makes the name of a file or directory durable by syncing the directory that contains it.
+pub fn sync_parent(path: &Path) -> io::Result<()> {
+    let parent = path.parent().filter(|parent| !parent.as_os_str().is_empty());
+    sync_directory(parent.unwrap_or(Path::new(".")))
+}
+
+/// Writes a text file atomically and durably. After a crash the file has either the whole text or its former
+/// content.
+pub(super) fn write_note(path: &Path, text: &str) -> io::Result<()> {
+    let unfinished = path.with_extension("tmp");
+    let mut file = File::create(&unfinished)?;
+    file.write_all(text.as_bytes())?;
+    file.sync_all()?;
+    fs::rename(&unfinished, path)?;
+    sync_parent(path)
+}
+
+/// Reads a text file, or returns `None` if it does not exist.
+pub(super) fn read_note(path: &Path) -> io::Result<Option<String>> {
+    match fs::read_to_string(path) {
+        Err(error) if matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::NotADirectory) => {
+            Ok(None)
+        }
+        text => text.map(Some),
+    }
+}
+
+/// Formats the permissions of a directory as Go does.
+fn mode_text(mode: u32) -> String {
+    let bits = (0..9).rev().zip("rwxrwxrwx".chars());
+    let letters = bits.map(|(bit, letter)| if mode >> bit & 1 == 1 { letter } else { '-' });
+    std::iter::once('d').chain(letters).collect()
+}
+
+/// Returns true if a server runs with this data directory, or an etcd.
+pub fn is_in_use(data_dir: &Path) -> bool {
+    let is_locked = |path: PathBuf| {
+        let lock = File::open(path);
+        lock.is_ok_and(|lock| share_lock(&lock).is_ok_and(|is_free| !is_free))
+    };
+    is_locked(own_folder(data_dir).join(LOCK)) || is_locked(data_dir.join("member/snap/db"))
+}
+
+/// Takes a lock for reading, or returns false if a server has it. One that has just ended holds it for a moment longer.
+pub fn share_lock(lock: &File) -> io::Result<bool> {
+    retry(Duration::from_millis(SHARED_LOCK_RETRY_MILLISECONDS), || system::try_lock_shared(lock.as_fd()))
+}
+
+/// Returns true as soon as `attempt` does, and false when the patience is over.
+pub(super) fn retry(patience: Duration, attempt: impl Fn() -> io::Result<bool>) -> io::Result<bool> {
+    const PAUSE: Duration = Duration::from_millis(2);
+    let mut waited = Duration::ZERO;
+    while !attempt()? {
+        if waited >= patience {
+            return Ok(false);
+        }
+        sleep(PAUSE);
+        waited += PAUSE;
+    }
+    Ok(true)
+}
+
+pub(super) fn take_lock(path: &Path, patience: Duration) -> Result<File, DiskError> {
+    const PROCESS_ID_BYTES_MAX: u64 = 16;
+    let failed = |error| DiskError::Failed { action: "lock", path: path.to_owned(), error };
+    let mut options = OpenOptions::new();
+    options.read(true).write(true).create(true).truncate(false).mode(0o600);
+    let lock = options.open(path).map_err(failed)?;
+    if !retry(patience, || system::try_lock(lock.as_fd())).map_err(failed)? {
+        let mut holder = String::new();
+        let read = (&lock).take(PROCESS_ID_BYTES_MAX).read_to_string(&mut holder);
+        let id = read.ok().and_then(|_| holder.trim().parse::<u32>().ok());
+        let holder = id.map_or("another process".into(), |id| format!("process {id}"));
+        return Err(DiskError::Locked { path: path.to_owned(), holder });
+    }
+    match name_holder(&lock) {
+        // The process id is only for an error message. A server has to start on a full disk, so that clients
+        // can delete keys.
+        Err(error) if matches!(error.raw_os_error(), Some(libc::ENOSPC | libc::EDQUOT)) => {}
+        named => named.map_err(failed)?,
+    }
+    Ok(lock)
+}
+
+/// Writes our process id into the lock file. It appears in the error message of a process that finds the file
+/// locked.
+fn name_holder(lock: &File) -> io::Result<()> {
+    let name = format!("{}\n", std::process::id());
+    lock.write_all_at(name.as_bytes(), 0)?;
+    lock.set_len(name.len() as u64)
+}
+
+/// Returns what an operator can do about a file that can't be used, or an empty text if there is no advice.
+pub fn advice_on(error: &io::Error) -> &'static str {
+    match error.raw_os_error() {
+        Some(libc::ENOSPC | libc::EDQUOT) => "Free space on that file system, then start again",
+        Some(libc::EACCES | libc::EPERM) => "Give the server's user access to it",
+        Some(libc::EROFS) => "Mount the file system writable",
+        Some(libc::EMFILE | libc::ENFILE) => "Raise the limit of open files",
+        _ => "",
+    }
+}
+
+/// Distinguishes a full disk from any other failure.
+pub(super) fn no_space(error: io::Error) -> FileError {
+    match error.raw_os_error() {
+        Some(libc::ENOSPC | libc::EDQUOT) => FileError::NoSpace,
+        _ => FileError::Failed(error),
+    }
+}
+
+/// Ignores the result of a clean-up that follows a failure, because that failure is reported.
+pub(super) fn ignore_failed_cleanup(_result: io::Result<()>) {}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::disk::Scratch;
+
+    fn mode_of(path: &Path) -> u32 {
+        fs::metadata(path).expect("exists").permissions().mode() & 0o777
+    }
+
+    #[test]
+    fn a_fresh_directory_is_private_and_locked() {
+        let scratch = Scratch::new("fresh");
+        let options = scratch.options();
+        let data = DataDirectory::open(&options).expect("opens");
+        assert!(data.warnings().is_empty());
+        for (path, mode) in
+            [("", 0o700), ("member", 0o700), ("member/etchd/log", 0o700), ("etchd/LOCK", 0o600)]
+        {
+            assert_eq!(mode_of(&options.data_dir.join(path)), mode, "{path}");
+        }
+
+        let error = DataDirectory::open_within(&options, Duration::from_millis(30)).expect_err("is locked");
+        let text = error.to_string();
+        assert!(text.contains(&format!("process {}", std::process::id())), "{text}");
+        assert!(text.contains("LOCK") && text.contains("--data-dir"), "{text}");
+        assert!(is_in_use(&options.data_dir));
+        let ending = std::thread::spawn(move || {
+            sleep(Duration::from_millis(10));
+            drop(data);
+        });
+        assert!(!is_in_use(&options.data_dir), "a server that is ending is waited for");
+        ending.join().expect("does not panic");
+        DataDirectory::open_within(&options, Duration::ZERO).expect("the lock is free");
+    }
+
+    /// A server has to start on a full disk, so that clients can delete keys.
+    #[test]
+    fn a_lock_without_room_for_a_name_is_taken() {
+        let scratch = Scratch::new("full");
+        let options = scratch.options();
+        drop(DataDirectory::open(&options).expect("opens"));
+        let lock = options.data_dir.join("etchd/LOCK");
+        fs::remove_file(&lock).expect("is there");
+        // Each write to this file fails because there is no space.
+        std::os::unix::fs::symlink("/dev/full", &lock).expect("makes a link");
+        let data = DataDirectory::open(&options).expect("needs no room");
+        DataDirectory::open_within(&options, Duration::ZERO).expect_err("is locked all the same");
+        drop(data);
+    }
+
+    #[test]
+    fn a_lock_that_is_let_go_in_time_is_taken() {
+        let scratch = Scratch::new("lock");
+        let options = scratch.options();
+        let data = DataDirectory::open(&options).expect("opens");
+        let holder = std::thread::spawn(move || {
+            sleep(Duration::from_millis(60));
+            drop(data);
+        });
+        DataDirectory::open(&options).expect("waits for the lock");
+        holder.join().expect("lets go");
+    }
+
+    #[test]
+    fn another_process_meets_the_lock() {
+        const CHILD: &str = "ETCHD_TEST_LOCK_CHILD";
+        if let Some(path) = std::env::var_os(CHILD) {
+            let options = DiskOptions { data_dir: path.into(), wal_dir: None, syncs: Syncs::On };
+            let error =
+                DataDirectory::open_within(&options, Duration::from_millis(20)).expect_err("is locked");
+            println!("child: {error}");
+            return;
+        }
+        let scratch = Scratch::new("process");
+        let data = DataDirectory::open(&scratch.options()).expect("opens");
+        let child = std::process::Command::new(std::env::current_exe().expect("this test"))
+            .args(["another_process_meets_the_lock", "--nocapture"])
+            .env(CHILD, scratch.options().data_dir)
+            .output()
+            .expect("starts itself");
+        let output = String::from_utf8_lossy(&child.stdout).into_owned();
+        assert!(child.status.success(), "{output}");
+        assert!(output.contains("child: data directory is in use: process"), "{output}");
+        drop(data);
+    }
+
+    #[test]
+    fn the_data_of_etcd_is_refused_and_left_alone() {
+        for name in ["snap", "wal"] {
+            let scratch = Scratch::new("foreign");
+            let options = scratch.options();
+            let folder = options.data_dir.join("member").join(name);
+            fs::create_dir_all(&folder).expect("makes etcd's directories");
+            assert!(!has_data_of_etcd(&options.data_dir), "an empty folder is no data");
+            fs::write(folder.join("a"), "").expect("writes a file");
+            let error = DataDirectory::open(&options).expect_err("is etcd's").to_string();
+            assert!(error.contains("etchd import") && error.contains("unchanged"), "{error}");
+            let entries = fs::read_dir(&options.data_dir).expect("lists").count();
+            assert_eq!(entries, 1, "nothing was added");
+        }
+    }
+
+    #[test]
+    fn a_wider_mode_is_warned_about() {
+        let scratch = Scratch::new("mode");
+        let options = scratch.options();
+        fs::create_dir(&options.data_dir).expect("makes the directory");
+        fs::set_permissions(&options.data_dir, fs::Permissions::from_mode(0o755)).expect("opens it up");
+        let data = DataDirectory::open(&options).expect("opens");
+        let [warning] = data.warnings() else { panic!("{:?}", data.warnings()) };
+        assert!(warning.contains("\"drwxr-xr-x\""), "{warning}");
+    }
+
+    #[test]
+    fn a_file_in_the_way_is_named() {
+        let scratch = Scratch::new("file");
+        let options = scratch.options();
+        fs::write(&options.data_dir, "").expect("writes a file");
+        let error = DataDirectory::open(&options).expect_err("is a file").to_string();
+        assert!(error.contains("as a directory") && error.contains("data"), "{error}");
+    }
+
+    #[test]
+    fn segments_are_made_listed_and_read() {
+        let scratch = Scratch::new("segments");
+        let mut options = scratch.options();
+        options.wal_dir = Some(scratch.0.join("elsewhere"));
+        let data = DataDirectory::open(&options).expect("opens");
+        let log = data.log();
+        assert_eq!(log.segments().expect("lists"), []);
+        log.create_segment(11, 5 << 20).expect("creates");
+        log.create_segment(2, 8192).expect("creates");
+        fs::write(log.path().join("0000000000000003.tmp"), "half").expect("leaves a half segment");
+        fs::write(log.path().join("3.log"), "not ours").expect("writes a stranger");
+        assert_eq!(log.segments().expect("lists"), [(2, 8192), (11, 5 << 20)]);
+        assert_eq!(log.bytes().expect("adds"), (5 << 20) + 8192);
+        log.write_synced(2, 4096, b"abc").expect("writes");
+        let content = log.read_segment(2).expect("reads");
+        assert_eq!((content.len(), &content[4096..4100]), (8192, &b"abc\0"[..]));
+        let error = log.create_segment(2, 8192).expect_err("exists").to_string();
+        assert!(error.contains("0000000000000002.log"), "{error}");
+        assert_eq!(&log.read_segment(2).expect("reads")[4096..4099], b"abc", "the old one is untouched");
+        assert!(scratch.0.join("elsewhere").join("0000000000000002.log").exists());
+
+        let other = DiskOptions { data_dir: scratch.0.join("other"), ..options.clone() };
+        let error = DataDirectory::open_within(&other, Duration::ZERO).expect_err("the log is in use");
+        assert!(matches!(error, DiskError::Locked { .. }), "{error}");
+        drop(data);
+        let data = DataDirectory::open(&options).expect("opens again");
+        assert!(!data.log().path().join("0000000000000003.tmp").exists(), "half segments are removed");
+        assert!(data.log().path().join("3.log").exists(), "strangers are left alone");
+    }
+
+    #[test]
+    fn no_room_is_told_apart_and_leaves_nothing() {
+        let scratch = Scratch::new("room");
+        let data = DataDirectory::open(&scratch.options()).expect("opens");
+        let result = data.log().prepare_segment(1, 8 << 40);
+        assert!(matches!(result, Err(FileError::NoSpace)), "{result:?}");
+        let error = data.log().create_segment(1, 8 << 40).expect_err("8 TiB").to_string();
+        assert!(error.contains("Free space on that file system"), "{error}");
+        assert_eq!(fs::read_dir(data.log().path()).expect("lists").count(), 0);
+    }
+
+    #[test]
+    fn a_segment_opens_direct_unless_syncs_are_off() {
+        let scratch = Scratch::new("direct");
+        let data = DataDirectory::open(&scratch.options()).expect("opens");
+        data.log().create_segment(1, 8192).expect("creates");
+        let opened = data.log().open_segment(1).expect("opens");
+        println!("direct on this file system: {}", opened.direct);
+        let log = LogFiles { syncs: Syncs::Off, ..data.log().clone() };
+        assert!(!log.open_segment(1).expect("opens").direct);
+    }
+
+    #[test]
+    fn where_direct_is_refused_a_segment_opens_buffered() {
+        let scratch = Scratch::new("refused");
+        let mut data = DataDirectory::open(&scratch.options()).expect("opens");
+        assert_eq!(data.log().opens_direct(), None);
+        data.log().create_segment(1, 8192).expect("creates");
+        data.write_through_cache();
+        assert!(!data.log().open_segment(1).expect("opens").direct);
+        assert_eq!(data.log().opens_direct(), Some(false));
+    }
+}

@@ -1,0 +1,89 @@
+//! A folder for folders that are not needed any more. Removing a large one takes seconds, and the server can
+//! serve clients meanwhile.
+
+use std::fs::{self, DirBuilder};
+use std::io;
+use std::os::unix::fs::DirBuilderExt;
+use std::path::{Path, PathBuf};
+use std::thread;
+
+use super::layout::DISCARDED;
+
+/// The folder for discarded folders.
+pub struct Discarded {
+    folder: PathBuf,
+}
+
+impl Discarded {
+    /// The folder in `home`, which has the folders of etchd. It need not exist.
+    pub fn new(home: &Path) -> Discarded {
+        Discarded { folder: home.join(DISCARDED) }
+    }
+
+    /// Moves a folder here if it exists. Its content may be removed at once.
+    pub fn add(&self, folder: &Path) -> io::Result<()> {
+        if !folder.exists() {
+            return Ok(());
+        }
+        // A full disk may have no space for another folder.
+        self.take(folder).or_else(|_| fs::remove_dir_all(folder))
+    }
+
+    fn take(&self, folder: &Path) -> io::Result<()> {
+        DirBuilder::new().recursive(true).mode(0o700).create(&self.folder)?;
+        let is_free = |place: &PathBuf| !place.exists();
+        let mut places = (0_u64..).map(|number| self.folder.join(number.to_string()));
+        fs::rename(folder, places.find(is_free).expect("numbers do not end"))
+    }
+
+    /// Removes the whole content on a thread of its own. If the process ends before that is done, the next
+    /// start removes the rest.
+    pub fn remove(&self) {
+        let folder = self.folder.clone();
+        if folder.exists() {
+            thread::spawn(move || {
+                if let Err(error) = remove_content(&folder) {
+                    tracing::warn!(folder = %folder.display(), %error, "what is not needed any more can't be removed");
+                }
+                // This fails if more folders were added meanwhile. Another call removes those.
+                drop(fs::remove_dir(&folder));
+            });
+        }
+    }
+}
+
+/// Removes everything in the folder. Another thread may be removing the same files.
+fn remove_content(folder: &Path) -> io::Result<()> {
+    for entry in fs::read_dir(folder)? {
+        match fs::remove_dir_all(entry?.path()) {
+            Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
+            _ => {}
+        }
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::disk::Scratch;
+
+    #[test]
+    fn folders_leave_their_place_at_once_and_go() {
+        let scratch = Scratch::new("discarded");
+        let folder = scratch.0.join("folder");
+        for _ in 0..2 {
+            fs::create_dir_all(folder.join("inner")).expect("makes it");
+            Discarded::new(&scratch.0).add(&folder).expect("moves it");
+            assert!(!folder.exists());
+        }
+        let discarded = Discarded::new(&scratch.0);
+        discarded.add(&folder).expect("there is nothing to do");
+        let all = discarded.folder.clone();
+        assert_eq!(fs::read_dir(&all).expect("is there").count(), 2);
+        discarded.remove();
+        while all.exists() {
+            thread::yield_now();
+        }
+    }
+}

@@ -1,0 +1,288 @@
+//! The files of checkpoints.
+
+use std::fs::{self, File, OpenOptions};
+use std::io::{self, Read, Write};
+use std::os::fd::AsFd;
+use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
+use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
+
+use super::aside::{Aside, PageCache, give_way};
+use super::directory::{ignore_failed_cleanup, no_space, sync_directory};
+use super::{DiskError, Syncs, load_workers};
+use crate::io::FileError;
+use crate::os::clock::Clock;
+use crate::os::pages::STORE_PAGES;
+use crate::os::system;
+use etchd_state::checkpoint::{DamageKind, Restore, Scan, check_file};
+use etchd_stdx::append::{AppendBuf, Appender};
+use etchd_stdx::limits::files::{READ_BYTES, WRITE_BYTES};
+use etchd_stdx::limits::import::SYNC_BYTES;
+use etchd_store::files::{FileName, RESERVE};
+use etchd_store::mvcc::ScannedSegment;
+
+/// The directory of checkpoints. Clones are cheap and refer to the same files.
+#[derive(Clone, Debug)]
+pub struct DataFiles {
+    path: PathBuf,
+    syncs: Syncs,
+}
+
+impl DataFiles {
+    pub(super) fn new(path: PathBuf, syncs: Syncs) -> DataFiles {
+        DataFiles { path, syncs }
+    }
+
+    /// Returns the path of the directory.
+    pub fn path(&self) -> &Path {
+        &self.path
+    }
+
+    /// Returns the path of a file.
+    pub fn path_of(&self, name: FileName) -> PathBuf {
+        self.path.join(name.to_string())
+    }
+
+    /// Returns the names of all files that belong to checkpoints, in any order. There are none if the
+    /// directory is missing, because early releases did not create it.
+    ///
+    /// # Errors
+    /// The directory can't be listed.
+    pub fn names(&self) -> Result<Vec<FileName>, DiskError> {
+        let failed = |error| DiskError::Failed { action: "list", path: self.path.clone(), error };
+        let mut names = Vec::new();
+        let entries = match fs::read_dir(&self.path) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(names),
+            entries => entries.map_err(failed)?,
+        };
+        for entry in entries {
+            names.extend(entry.map_err(failed)?.file_name().to_str().and_then(FileName::parse));
+        }
+        Ok(names)
+    }
+
+    /// Returns the content of a file.
+    ///
+    /// # Errors
+    /// The file can't be read.
+    pub fn read(&self, name: FileName) -> Result<Vec<u8>, DiskError> {
+        let path = self.path_of(name);
+        fs::read(&path).map_err(|error| DiskError::Failed { action: "read", path, error })
+    }
+
+    /// Reads and scans the segments of a checkpoint on several threads, and returns them in their order, up to the
+    /// first that is damaged. Calls `on_read` with the bytes that were read so far.
+    ///
+    /// # Errors
+    /// A segment can't be read, and none before it is damaged.
+    pub fn read_segments(
+        &self,
+        restore: &Restore,
+        on_read: &mut (dyn FnMut(u64) + Send),
+    ) -> Result<Vec<Result<ScannedSegment, DamageKind>>, DiskError> {
+        let (progress, first_failed) = (Mutex::new((0_u64, on_read)), AtomicUsize::new(usize::MAX));
+        let files = restore.segments().into_iter().enumerate();
+        let read = load_workers(restore.bytes()).map(files, |(nth, (name, bytes))| {
+            if nth > first_failed.load(Ordering::Relaxed) {
+                return None;
+            }
+            let mut scan = restore.scan(nth);
+            let segment = self.read_image(name, bytes, &mut scan).map(|image| scan.finish(image));
+            if !matches!(segment, Ok(Ok(_))) {
+                first_failed.fetch_min(nth, Ordering::Relaxed);
+            }
+            let (read, on_read) = &mut *progress.lock().unwrap_or_else(PoisonError::into_inner);
+            *read = read.saturating_add(bytes);
+            on_read(*read);
+            Some(segment)
+        });
+        read.into_iter().take(first_failed.into_inner().saturating_add(1)).flatten().collect()
+    }
+
+    /// Reads a segment of records into the kind of memory from which it was written. Reads `bytes` bytes, or
+    /// one more if the file is longer. `scan` gets each part while it is in the processor's cache.
+    fn read_image(
+        &self,
+        name: FileName,
+        bytes: u64,
+        scan: &mut Scan<'_>,
+    ) -> Result<Arc<AppendBuf>, DiskError> {
+        let path = self.path_of(name);
+        let mut read = || {
+            let file = File::open(&path)?;
+            let bytes = usize::try_from(file.metadata()?.len().min(bytes.saturating_add(1)));
+            let bytes = bytes.map_err(|_| io::ErrorKind::FileTooLarge)?;
+            let mut appender = Appender::new(bytes, STORE_PAGES);
+            while appender.room() > 0 {
+                let part = appender.room().min(READ_BYTES);
+                appender.append_with(|room| (&file).read_exact(&mut room[..part]).map(|()| part))?;
+                scan.advance(appender.buffer().bytes());
+            }
+            Ok(Arc::clone(appender.buffer()))
+        };
+        read().map_err(|error| DiskError::Failed { action: "read", path: path.clone(), error })
+    }
+
+    /// Makes a file with this content. The content is durable afterwards, the name is not. Adds the duration of
+    /// each write and of the last sync to `writes`, without the pauses between them.
+    pub(super) fn write(
+        &self,
+        name: FileName,
+        bytes: &[u8],
+        cache: PageCache,
+        writes: &mut Vec<Duration>,
+    ) -> Result<(), FileError> {
+        let path = self.path_of(name);
+        let mut write = || {
+            let begun = Clock.now();
+            let file = self.create(name)?;
+            let mut aside = Aside::new(&file, &path, cache, self.syncs);
+            let created = Clock.now().since(begun);
+            for (part, at) in bytes.chunks(WRITE_BYTES).zip((0..).step_by(WRITE_BYTES)) {
+                writes.push(aside.write(part, at)?);
+            }
+            let begun = Clock.now();
+            if self.syncs == Syncs::On {
+                file.sync_all()?;
+            }
+            writes.push(created + Clock.now().since(begun));
+            Ok(())
+        };
+        let written = write();
+        if written.is_err() {
+            // Only the first error is reported. A file that can't be removed now is removed at the next
+            // start.
+            ignore_failed_cleanup(fs::remove_file(&path));
+        }
+        written.map_err(no_space)
+    }
+
+    /// Writes a file like [`DataFiles::write`], but without pauses, because the caller waits for it. It syncs
+    /// part by part; a single sync at the end would block other users of the disk for a long time.
+    pub fn write_at_once(&self, name: FileName, bytes: &[u8]) -> io::Result<()> {
+        let mut file = self.create(name)?;
+        for part in bytes.chunks(SYNC_BYTES) {
+            file.write_all(part)?;
+            if self.syncs == Syncs::On {
+                file.sync_data()?;
+            }
+        }
+        if self.syncs == Syncs::On { file.sync_all() } else { Ok(()) }
+    }
+
+    /// Fails if `folder` is on the file system of these files, and that has less than `bytes` bytes free.
+    pub(super) fn check_room_beside(&self, folder: &Path, bytes: u64) -> Result<(), FileError> {
+        let has_room = || {
+            let own = File::open(&self.path)?;
+            Ok(own.metadata()?.dev() != fs::metadata(folder)?.dev()
+                || system::available_bytes(own.as_fd())? >= bytes)
+        };
+        if has_room().map_err(no_space)? { Ok(()) } else { Err(FileError::NoSpace) }
+    }
+
+    fn create(&self, name: FileName) -> io::Result<File> {
+        let mut options = OpenOptions::new();
+        options.write(true).create(true).truncate(true).mode(0o600).open(self.path_of(name))
+    }
+
+    /// Reads a file from the disk instead of the cache, and checks that it holds what was written.
+    pub(super) fn check(&self, name: FileName) -> Result<(), FileError> {
+        let path = self.path_of(name);
+        let read = || -> io::Result<Arc<AppendBuf>> {
+            let file = File::open(&path)?;
+            system::forget_cached(file.as_fd())?;
+            let bytes = usize::try_from(file.metadata()?.len()).map_err(|_| io::ErrorKind::FileTooLarge)?;
+            let mut appender = Appender::new(bytes, system::PAGES);
+            for at in (0..bytes).step_by(WRITE_BYTES) {
+                let part = WRITE_BYTES.min(bytes - at);
+                let mut fill =
+                    || appender.append_with(|room| (&file).read_exact(&mut room[..part]).map(|()| part));
+                give_way(self.syncs, &mut fill)?;
+            }
+            Ok(Arc::clone(appender.buffer()))
+        };
+        match read() {
+            Ok(image) => check_file(name, image).map_err(|damage| FileError::Damaged(damage.to_string())),
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+            // A sector can't be read.
+            Err(error) if error.raw_os_error() == Some(libc::EIO) => {
+                Err(FileError::Damaged(error.to_string()))
+            }
+            Err(error) => Err(FileError::Failed(error)),
+        }
+    }
+
+    /// Makes the file that reserves space on the disk, unless it exists.
+    pub(super) fn make_reserve(&self, bytes: u64) -> Result<(), FileError> {
+        let path = self.path.join(RESERVE);
+        let make = || {
+            let file = OpenOptions::new().write(true).create(true).truncate(false).mode(0o600).open(&path)?;
+            match system::preallocate(file.as_fd(), bytes) {
+                // Where space can't be reserved without writing to it, none is reserved.
+                Err(error) if error.raw_os_error() == Some(libc::EOPNOTSUPP) => Ok(()),
+                made => made,
+            }
+        };
+        let made = make();
+        if made.is_err() {
+            // A part of the reserve would only take space from others.
+            ignore_failed_cleanup(fs::remove_file(&path));
+        }
+        made.map_err(no_space)
+    }
+
+    pub(super) fn free_reserve(&self) -> Result<(), FileError> {
+        match fs::remove_file(self.path.join(RESERVE)) {
+            // A start without free space does not know whether the reserve exists.
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+            removed => removed.map_err(FileError::Failed),
+        }
+    }
+
+    /// Gives a file another name, which is not durable yet.
+    pub fn rename(&self, source: FileName, target: FileName) -> Result<(), FileError> {
+        fs::rename(self.path_of(source), self.path_of(target)).map_err(no_space)
+    }
+
+    /// Makes the names of all files durable.
+    pub fn sync_names(&self) -> Result<(), FileError> {
+        match self.syncs {
+            // Every error counts as a failure, even a full disk, because it is unknown what is on the disk
+            // now.
+            Syncs::On => sync_directory(&self.path).map_err(FileError::Failed),
+            Syncs::Off => Ok(()),
+        }
+    }
+
+    /// Removes a file, if it exists.
+    pub fn remove(&self, name: FileName) -> Result<(), FileError> {
+        match fs::remove_file(self.path_of(name)) {
+            // The file belongs to a checkpoint that was given up before the file was made.
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+            removed => removed.map_err(no_space),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::disk::Scratch;
+
+    #[test]
+    fn a_file_that_bypasses_the_page_cache_is_whole() {
+        let (scratch, name) = (Scratch::new("bypass"), FileName::Records(1));
+        let files = DataFiles::new(scratch.0.clone(), Syncs::On);
+        let bytes: Vec<u8> = (0..2 * WRITE_BYTES + 9_000).map(|at| (at % 251) as u8).collect();
+        let mut image = Appender::new(bytes.len(), STORE_PAGES);
+        image.append(&[&bytes]);
+        // O_DIRECT refuses memory that is not aligned, which then has to go through the cache.
+        for skipped in [0, 1] {
+            let content = &image.buffer().bytes()[skipped..];
+            assert!(files.write(name, content, PageCache::Bypass, &mut Vec::new()).is_ok());
+            assert!(files.read(name).expect("it was written") == content, "{skipped} bytes skipped");
+        }
+    }
+}

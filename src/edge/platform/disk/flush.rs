@@ -1,0 +1,279 @@
+//! Decides how a log write is made durable: by the faster of two ways in the machine's present state.
+//!
+//! Owns: how long recent writes took.
+//! Takes: the duration of each write.
+//! Gives: the way of the next write. It also carries out a write for a caller that waits for it.
+//! Always true: the flag `RWF_DSYNC` is used, except in three cases: the file system refuses or ignores it,
+//! it was slower than the other way, or the loop is busy. Each pause from using the flag ends.
+//! Not here: clocks and the order of the writes (`writes`).
+//!
+//! `RWF_DSYNC` saves one sleep compared with a write and an `fdatasync`. But for an asynchronous write, the
+//! kernel leaves the flush to a worker that is bound to one processor. If a program computes on that
+//! processor without a break, the worker waits until the next tick: 4 ms (at 250 Hz) instead of 0.2 ms. A
+//! worker that carries out an `fdatasync` of the ring may run on any processor, and inherits the short time
+//! slices of its loop. It therefore also ends sooner if the loop does not sleep (decision 0009).
+
+use std::fs::File;
+use std::io;
+use std::os::fd::AsFd;
+use std::time::Duration;
+
+use crate::os::system;
+use etchd_stdx::limits::log::{
+    DSYNC_PARDONED_WRITES, DSYNC_PAUSE_WRITES_MAX, DSYNC_PAUSE_WRITES_MIN, DSYNC_SLOW_NANOSECONDS_MIN,
+    DSYNC_SLOW_WITHIN_WRITES,
+};
+
+/// How a write is made durable.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Durability {
+    /// The write is not made durable, because syncs are off.
+    None,
+    /// The write itself is durable because of the flag `RWF_DSYNC`.
+    Write,
+    /// An `fdatasync` follows the write.
+    Sync,
+}
+
+impl Durability {
+    /// Writes, and returns when the data is durable in this way. The write may be short; it is not durable
+    /// then.
+    pub fn write(self, file: &File, bytes: &[u8], offset: u64) -> io::Result<usize> {
+        loop {
+            let result = system::write_at(file.as_fd(), bytes, offset, self.write_flags());
+            // A short write has failed, whatever a sync would report.
+            let is_whole = result.as_ref().is_ok_and(|count| *count == bytes.len());
+            let result = match self {
+                Durability::Sync if is_whole => file.sync_data().map(|()| bytes.len()),
+                _ => result,
+            };
+            // Signals from the operator may arrive on any thread. The whole write is then repeated.
+            if !result.as_ref().is_err_and(|error| error.kind() == io::ErrorKind::Interrupted) {
+                return result;
+            }
+        }
+    }
+
+    /// Returns the flags of the write.
+    pub(crate) fn write_flags(self) -> i32 {
+        match self {
+            Durability::Write => libc::RWF_DSYNC,
+            Durability::None | Durability::Sync => 0,
+        }
+    }
+}
+
+/// If a write with the flag takes this many times as long as one with an `fdatasync`, it waits for more than
+/// the disk.
+const OUT_OF_PROPORTION: u64 = 4;
+/// The average duration moves towards a new one by one part in this many of their difference.
+const FOLLOWS: u64 = 8;
+
+/// The state of the decision for one log.
+pub(super) struct Flush {
+    /// Whether `RWF_DSYNC` works here. `None` before the first write.
+    flag_works: Option<bool>,
+    /// Average duration of the writes with an `fdatasync` in the last pause, in nanoseconds.
+    sync_usual: u64,
+    /// How many more writes are made without the flag.
+    paused: u32,
+    /// Number of writes in the next pause.
+    next_pause: u32,
+    /// True while only few writes with the flag were quick since the last pause. The average that was
+    /// measured in that pause is still valid.
+    is_back: bool,
+    /// Number of quick writes with the flag since the last slow one or the last pause.
+    quick: u32,
+    /// How many more writes with the flag may be slow without a pause, because the disk itself is slow.
+    pardoned: u32,
+}
+
+impl Flush {
+    pub(super) fn new() -> Flush {
+        Flush {
+            flag_works: None,
+            sync_usual: 0,
+            paused: 0,
+            next_pause: DSYNC_PAUSE_WRITES_MIN,
+            is_back: false,
+            quick: DSYNC_SLOW_WITHIN_WRITES,
+            pardoned: 0,
+        }
+    }
+
+    /// Returns the way of the next write for a loop that sleeps until the write has ended. `is_busy` is true
+    /// if the loop has been busy with other work for a long time.
+    pub(super) fn way(&self, is_busy: bool) -> Durability {
+        match self.flag_works {
+            Some(works) if !works || self.paused > 0 || is_busy => Durability::Sync,
+            Some(_) | None => Durability::Write,
+        }
+    }
+
+    /// Returns the way for a caller that waits for the write in the system call, without a worker. `None`
+    /// before the first write.
+    pub(super) fn inline_durability(&self) -> Option<Durability> {
+        self.flag_works.map(|works| if works { Durability::Write } else { Durability::Sync })
+    }
+
+    /// Returns true until the first write with the flag has ended.
+    pub(super) fn is_untried(&self) -> bool {
+        self.flag_works.is_none()
+    }
+
+    /// Notes whether the flag works. This is found out before any other write.
+    pub(super) fn tried(&mut self, works: bool) {
+        assert!(self.is_untried(), "the flag is looked at once");
+        self.flag_works = Some(works);
+    }
+
+    /// Notes the duration of a successful write. No other write was in progress when it began.
+    pub(super) fn took(&mut self, way: Durability, time: Duration) {
+        let time = u64::try_from(time.as_nanos()).unwrap_or(u64::MAX);
+        match way {
+            Durability::None => {}
+            Durability::Sync => {
+                let usual = if self.sync_usual == 0 { time } else { self.sync_usual };
+                self.sync_usual = usual - usual / FOLLOWS + time / FOLLOWS;
+                self.paused = self.paused.saturating_sub(1);
+            }
+            Durability::Write => self.flag_took(time),
+        }
+    }
+
+    fn flag_took(&mut self, time: u64) {
+        let is_pardoned = self.pardoned > 0;
+        self.pardoned = self.pardoned.saturating_sub(1);
+        if time < DSYNC_SLOW_NANOSECONDS_MIN {
+            self.quick += 1;
+            self.is_back &= self.quick < DSYNC_SLOW_WITHIN_WRITES;
+            if self.quick >= DSYNC_PAUSE_WRITES_MIN {
+                (self.quick, self.next_pause) = (DSYNC_SLOW_WITHIN_WRITES, DSYNC_PAUSE_WRITES_MIN);
+            }
+            return;
+        }
+        // A single slow write may be due to the disk.
+        let is_first = std::mem::take(&mut self.quick) >= DSYNC_SLOW_WITHIN_WRITES;
+        if is_first || is_pardoned {
+            return;
+        }
+        if self.is_back && time / OUT_OF_PROPORTION < self.sync_usual {
+            // The disk is slow in both ways. This is assumed for some writes, and then checked again.
+            (self.pardoned, self.is_back) = (DSYNC_PARDONED_WRITES, false);
+            return;
+        }
+        self.sync_usual = 0;
+        self.paused = self.next_pause;
+        self.next_pause = (2 * self.next_pause).min(DSYNC_PAUSE_WRITES_MAX);
+        self.is_back = true;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const QUICK: Duration = Duration::from_micros(200);
+    const SLOW: Duration = Duration::from_millis(4);
+
+    fn tried() -> Flush {
+        let mut flush = Flush::new();
+        flush.tried(true);
+        flush
+    }
+
+    /// Makes this many writes on a machine where the two ways take the given times. Returns how many of the
+    /// writes used the flag.
+    fn with_flag(flush: &mut Flush, writes: u32, flag: Duration, sync: Duration) -> u32 {
+        let mut count = 0;
+        for _ in 0..writes {
+            let way = flush.way(false);
+            count += u32::from(way == Durability::Write);
+            flush.took(way, if way == Durability::Write { flag } else { sync });
+        }
+        count
+    }
+
+    #[test]
+    fn a_busy_loop_uses_no_flag() {
+        let mut flush = Flush::new();
+        assert_eq!(flush.way(true), Durability::Write, "the first write tries it");
+        flush.tried(true);
+        for _ in 0..1_000 {
+            assert_eq!(flush.way(true), Durability::Sync);
+            flush.took(Durability::Sync, QUICK);
+        }
+        assert_eq!(flush.way(false), Durability::Write);
+        let mut refused = Flush::new();
+        refused.tried(false);
+        assert_eq!((refused.way(true), refused.way(false)), (Durability::Sync, Durability::Sync));
+    }
+
+    #[test]
+    fn the_flag_is_used_while_it_is_quick() {
+        let mut flush = tried();
+        assert_eq!(with_flag(&mut flush, 1_000, QUICK, QUICK), 1_000);
+        // A write below the limit, or an occasional slow one, is attributed to the disk.
+        assert_eq!(with_flag(&mut flush, 10, Duration::from_micros(2_990), QUICK), 10);
+        for _ in 0..10 {
+            assert_eq!(with_flag(&mut flush, 1, SLOW, QUICK), 1);
+            assert_eq!(
+                with_flag(&mut flush, DSYNC_SLOW_WITHIN_WRITES, QUICK, QUICK),
+                DSYNC_SLOW_WITHIN_WRITES
+            );
+        }
+    }
+
+    #[test]
+    fn a_flag_that_waits_for_a_processor_is_asked_ever_less_often() {
+        let mut flush = tried();
+        let pause = DSYNC_PAUSE_WRITES_MIN;
+        assert_eq!(with_flag(&mut flush, 2, SLOW, QUICK), 2);
+        assert_eq!(with_flag(&mut flush, 7 * pause + 2, SLOW, QUICK), 2, "1, 1 + 1, 2 + 1, 4 pauses");
+        with_flag(&mut flush, 20 * DSYNC_PAUSE_WRITES_MAX, SLOW, QUICK);
+        assert_eq!(with_flag(&mut flush, 10 * (DSYNC_PAUSE_WRITES_MAX + 1), SLOW, QUICK), 10);
+        // The processor is free again. This takes effect after the current pause.
+        while flush.way(false) == Durability::Sync {
+            flush.took(Durability::Sync, QUICK);
+        }
+        assert_eq!(with_flag(&mut flush, pause, QUICK, QUICK), pause);
+        // The next series of pauses begins with a short one.
+        assert_eq!(with_flag(&mut flush, 2 + pause, SLOW, QUICK), 2);
+        assert_eq!(flush.way(false), Durability::Write);
+    }
+
+    #[test]
+    fn a_flag_that_is_slow_at_times_is_slow_for_few() {
+        let mut flush = tried();
+        let (mut slow, writes) = (0, 100_000);
+        for turn in 0..writes {
+            let way = flush.way(false);
+            let meets = way == Durability::Write && turn % 20 == 0;
+            slow += u32::from(meets);
+            flush.took(way, if meets { SLOW } else { QUICK });
+        }
+        assert!(slow * 1_000 < writes, "{slow} of {writes}");
+    }
+
+    #[test]
+    fn a_disk_that_has_become_slow_is_no_reason() {
+        let mut flush = tried();
+        let round = DSYNC_PAUSE_WRITES_MIN + DSYNC_PARDONED_WRITES;
+        let flagged = with_flag(&mut flush, 10 * round, SLOW, SLOW);
+        assert!(
+            flagged > 4 * DSYNC_PARDONED_WRITES && flagged < 9 * round,
+            "both ways are looked at: {flagged}"
+        );
+        // The disk is quick again, but the worker still waits for its processor.
+        with_flag(&mut flush, round, SLOW, QUICK);
+        assert!(with_flag(&mut flush, 10 * round, SLOW, QUICK) < 10);
+    }
+
+    #[test]
+    fn where_the_flag_is_refused_there_is_no_choice() {
+        let mut flush = Flush::new();
+        assert_eq!((flush.way(false), flush.is_untried()), (Durability::Write, true));
+        flush.tried(false);
+        assert_eq!(with_flag(&mut flush, 10_000, QUICK, SLOW), 0);
+    }
+}

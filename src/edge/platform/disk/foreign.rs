@@ -1,0 +1,224 @@
+//! The folder `member`, in which an etcd keeps its data: checks whether there is any, and writes what a
+//! directory of etchd has in its place, beside its own files (`layout`).
+//!
+//! ```text
+//! member/etchd-mirror    makes older releases of etchd ignore the folder; they expect a plain file `member`
+//! member/wal/            empty
+//! member/snap/db         a note for people; an etcd can't open it, and refuses to start
+//! ```
+//!
+//! Without the note, an etcd that is started on a directory of etchd would log a warning and serve an empty
+//! cluster. Start scripts and Kubernetes distributions look for the two folders to find out whether a member
+//! has data. Where the folders are missing, some of these scripts start a new member, and some delete the
+//! directory.
+
+use std::fs::{self, DirBuilder, File};
+use std::io::{self, ErrorKind, Read};
+use std::os::fd::AsFd;
+use std::os::unix::fs::DirBuilderExt;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use super::directory::{retry, sync_directory, sync_parent, write_note};
+use super::layout::MEMBER;
+use super::mirror::{MIRROR_NOTE, is_mirrored};
+use crate::os::system;
+
+/// The text with which each note begins, also in older releases.
+const BELONGS: &str = "The data here belongs to etchd";
+
+/// The text with which the notes begin that releases with the former layout have written.
+const EARLIER: &str = "The data here belongs to etchd and lies in";
+
+const NOTE: &str = "\
+The data here belongs to etchd. It lies in member/etchd, so copy, replace or delete the folder member as a whole, as with etcd.
+Deleting it deletes the data. This file is no database and no backup: it keeps an etcd from starting with an empty cluster here.
+
+etchd, beside member, is a link for earlier releases. If it is a folder, the data is still there, and the log of each start says why.
+
+To go to etcd with everything that is there:
+
+- A member of several: `etcdctl member remove ID`, then stop etchd. `etcdctl member add NAME --peer-urls=URL` at another member,
+  and start etcd with an empty data directory and --initial-cluster-state=existing. It gets everything from the others.
+- One that is alone: while etchd runs, `etcdctl snapshot save FILE`; then stop it, and
+  `etcdutl snapshot restore FILE --data-dir NEW`.
+
+If etchd has taken this directory over from an etcd, its data is in imported/member as it was then, or in member/imported if member is
+on another file system; a log in a --wal-dir of its own is still there. Only a member that is alone can go back to that, without what
+was written since: stop etchd, move etchd, snap and wal out of member, and move the former snap and wal here; in that --wal-dir,
+move the files *.log away, which are etchd's. An etchd that is started here later takes it over again. A member of
+several has told the others since that it has more, so it must not go back: remove and add it, as above.
+";
+
+const MARK: &str = "\
+No data of etcd is in this folder: see snap/db. Releases of etchd that would take the note there for data look for this file.
+";
+
+/// Returns true if an etcd has left data there. An etcd that was stopped before it had any data leaves empty
+/// folders.
+pub fn has_data_of_etcd(data_dir: &Path) -> bool {
+    ["snap", "wal"].iter().any(|name| match fs::read_dir(data_dir.join(MEMBER).join(name)) {
+        Ok(entries) => entries.flatten().any(|entry| !is_note(&entry.path())),
+        Err(error) => !matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory),
+    })
+}
+
+/// Waits until no other process takes over the data of an etcd in this directory, and keeps others waiting while the result lives.
+/// The locks in etchd's own folders can't do that, because a take-over moves them. Returns `None` without such data, or if the
+/// folder can't be locked.
+pub fn lock_for_take_over(data_dir: &Path) -> Option<File> {
+    let member = File::open(data_dir.join(MEMBER)).ok().filter(|_| has_data_of_etcd(data_dir))?;
+    retry(Duration::MAX, || system::try_lock(member.as_fd())).ok()?.then_some(member)
+}
+
+/// Returns true if a note says that the data belongs to etchd.
+pub fn has_note(data_dir: &Path) -> bool {
+    data_dir.join(MEMBER).is_file() || is_note(&note_in(data_dir))
+}
+
+/// Returns true if a release with the former layout was the last to start here. Each release writes its own note at a start.
+pub(super) fn has_earlier_note(data_dir: &Path) -> bool {
+    begins_with(&note_in(data_dir), EARLIER)
+}
+
+/// Writes the note into a directory of etchd, unless something else is in its place. A failure is only
+/// logged, because a server can run without the note.
+pub fn keep_etcd_out(data_dir: &Path) {
+    if let Err(error) = write_notes(data_dir) {
+        tracing::warn!(
+            file = %note_in(data_dir).display(),
+            %error,
+            "cannot leave the file that keeps an etcd from starting with this directory"
+        );
+    }
+}
+
+/// Does the work of [`keep_etcd_out`].
+pub(super) fn write_notes(data_dir: &Path) -> io::Result<()> {
+    let member = data_dir.join(MEMBER);
+    if is_mirrored(data_dir) || has_data_of_etcd(data_dir) || member.is_file() && !is_note(&member) {
+        return Ok(());
+    }
+    write(data_dir, &member)
+}
+
+fn note_in(data_dir: &Path) -> PathBuf {
+    data_dir.join(MEMBER).join("snap").join("db")
+}
+
+/// Returns true if the file is a note of this release or an older one.
+fn is_note(path: &Path) -> bool {
+    begins_with(path, BELONGS)
+}
+
+fn begins_with(path: &Path, text: &str) -> bool {
+    let mut beginning = Vec::new();
+    let read = File::open(path).and_then(|file| file.take(text.len() as u64).read_to_end(&mut beginning));
+    read.is_ok() && beginning == text.as_bytes()
+}
+
+/// Writes the missing parts of the folder. The mark comes first, so that an older release can start wherever
+/// this was interrupted.
+fn write(data_dir: &Path, member: &Path) -> io::Result<()> {
+    let (note, mark) = (note_in(data_dir), member.join(MIRROR_NOTE));
+    if fs::read_to_string(&note).is_ok_and(|text| text == NOTE) && mark.exists() {
+        return Ok(());
+    }
+    if member.is_file() {
+        fs::remove_file(member)?;
+    }
+    let make = |folder: &Path| DirBuilder::new().recursive(true).mode(0o700).create(folder);
+    make(member)?;
+    write_note(&mark, MARK)?;
+    make(&member.join("wal"))?;
+    make(&member.join("snap"))?;
+    // The unfinished note must not be in `snap`, where every other file counts as data of an etcd.
+    let unfinished = member.join("note");
+    write_note(&unfinished, NOTE)?;
+    fs::rename(unfinished, &note)?;
+    sync_parent(&note)?;
+    sync_directory(member)?;
+    sync_parent(member)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::disk::Scratch;
+
+    fn names(folder: &Path) -> Vec<String> {
+        let entries = fs::read_dir(folder).expect("is a folder");
+        let mut names: Vec<String> = entries
+            .map(|entry| entry.expect("is there").file_name().into_string().expect("a name"))
+            .collect();
+        names.sort();
+        names
+    }
+
+    #[test]
+    fn there_are_the_folders_of_an_etcd_and_no_data() {
+        let scratch = Scratch::new("note");
+        let (data_dir, member) = (&scratch.0, scratch.0.join(MEMBER));
+        assert!(!has_note(data_dir));
+        // The states are: nothing, the plain file of older releases, and three that an interruption of
+        // `keep_etcd_out` can leave.
+        let former = format!("{BELONGS} and lies in etchd/. ...\n");
+        let states: [&dyn Fn(); 5] = [
+            &|| (),
+            &|| fs::write(&member, &former).expect("writes"),
+            &|| fs::create_dir(&member).expect("makes"),
+            &|| {
+                fs::create_dir_all(member.join("snap")).expect("makes");
+                fs::write(member.join("note.tmp"), "The da").expect("writes");
+            },
+            &|| {
+                fs::create_dir_all(member.join("snap")).expect("makes");
+                fs::write(member.join("snap/db"), &former).expect("writes");
+            },
+        ];
+        for state in states {
+            state();
+            for _ in 0..2 {
+                keep_etcd_out(data_dir);
+                assert_eq!(names(&member), [MIRROR_NOTE, "snap", "wal"]);
+                assert_eq!(
+                    (names(&member.join("snap")), names(&member.join("wal"))),
+                    (vec!["db".into()], vec![])
+                );
+                assert_eq!(fs::read_to_string(note_in(data_dir)).expect("reads"), NOTE);
+                assert!(has_note(data_dir) && !has_data_of_etcd(data_dir) && !is_mirrored(data_dir));
+            }
+            fs::remove_dir_all(&member).expect("removes");
+        }
+    }
+
+    #[test]
+    fn one_process_at_a_time_takes_over() {
+        let scratch = Scratch::new("take-over");
+        keep_etcd_out(&scratch.0);
+        assert!(lock_for_take_over(&scratch.0).is_none(), "there is nothing to take over");
+        fs::write(note_in(&scratch.0), "an etcd's").expect("writes");
+        let other = File::open(scratch.0.join(MEMBER)).expect("opens");
+        let lock = lock_for_take_over(&scratch.0);
+        assert!(lock.is_some() && !system::try_lock(other.as_fd()).expect("can be locked"));
+    }
+
+    #[test]
+    fn what_somebody_else_has_put_there_is_left_alone() {
+        let scratch = Scratch::new("others");
+        let (data_dir, member) = (&scratch.0, scratch.0.join(MEMBER));
+        fs::write(&member, "mine").expect("writes");
+        keep_etcd_out(data_dir);
+        assert_eq!(fs::read_to_string(&member).expect("reads"), "mine");
+        fs::remove_file(&member).expect("removes");
+
+        keep_etcd_out(data_dir);
+        fs::write(member.join("wal/0.wal"), "an etcd's").expect("writes");
+        assert!(has_data_of_etcd(data_dir), "beside the note");
+        fs::remove_file(member.join("wal/0.wal")).expect("removes");
+        fs::write(member.join("snap/db"), "an etcd's").expect("writes");
+        keep_etcd_out(data_dir);
+        assert!(has_data_of_etcd(data_dir), "in its place");
+        assert_eq!(fs::read_to_string(member.join("snap/db")).expect("reads"), "an etcd's");
+    }
+}

@@ -1,0 +1,120 @@
+//! Threads for work on files that takes longer than a turn of the loop may take.
+//!
+//! Owns: the threads, a bounded queue to them, and a bounded queue back.
+//! Takes: jobs.
+//! Gives: their results; the threads wake the loop for each one.
+//! Always true: each job has one result. The threads end with their [`FileThreads`].
+//! Not here: writes of the running log, and the purpose of the jobs (`store::files`).
+
+use std::io;
+use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
+use std::sync::{Arc, Mutex, PoisonError};
+use std::thread::{Builder, JoinHandle};
+use std::time::Duration;
+
+use super::aside::PageCache;
+use super::{DataDirectory, DataFiles, LogFiles, ReceivedFiles};
+use crate::io::{FileError, Waker};
+use crate::os::clock::Clock;
+use etchd_stdx::limits::files::{JOBS_MAX, THREADS};
+use etchd_store::files::{Content, FileJob, JobToken};
+
+/// A job's token, its result, and the durations of its durable writes to a checkpoint.
+type JobDone = (JobToken, Result<(), FileError>, Vec<Duration>);
+
+/// The handle of the threads.
+pub(crate) struct FileThreads {
+    /// `None` once the threads were told to end.
+    jobs: Option<SyncSender<(JobToken, FileJob)>>,
+    /// `None` once the threads were told to end, so that no thread waits for space in this queue.
+    results: Option<Receiver<JobDone>>,
+    threads: Vec<JoinHandle<()>>,
+}
+
+impl FileThreads {
+    /// Starts the threads. They wake the loop after each result.
+    pub fn start(data: &DataDirectory, waker: &Waker) -> io::Result<FileThreads> {
+        let (jobs, asked) = sync_channel::<(JobToken, FileJob)>(JOBS_MAX);
+        // This queue has space for the results of all jobs that can be queued or in progress, so no thread
+        // waits for the loop.
+        let (answer, results) = sync_channel(JOBS_MAX + THREADS);
+        let asked = Arc::new(Mutex::new(asked));
+        let mut threads = Vec::with_capacity(THREADS);
+        for _ in 0..THREADS {
+            let (asked, answer, waker) = (Arc::clone(&asked), answer.clone(), waker.clone());
+            let (log, files, received) = (data.log().clone(), data.files().clone(), data.received().clone());
+            let work = move || {
+                // The thread that holds the lock waits for the next job, and the others wait for the lock.
+                let next = || asked.lock().unwrap_or_else(PoisonError::into_inner).recv();
+                while let Ok((token, job)) = next() {
+                    let mut writes = Vec::new();
+                    let result = carry_out(job, &log, &files, &received, &mut writes);
+                    if answer.send((token, result, writes)).is_err() {
+                        return;
+                    }
+                    waker.wake();
+                }
+            };
+            threads.push(Builder::new().name("etchd-files".into()).spawn(work)?);
+        }
+        Ok(FileThreads { jobs: Some(jobs), results: Some(results), threads })
+    }
+
+    /// Queues a job.
+    pub fn ask(&self, token: JobToken, job: FileJob) {
+        let jobs = self.jobs.as_ref().expect("told to end in drop only");
+        jobs.try_send((token, job)).expect("the loop has few jobs at a time, and the threads live");
+    }
+
+    /// Returns a result, if there is one.
+    pub fn next(&self) -> Option<JobDone> {
+        self.results.as_ref()?.try_recv().ok()
+    }
+}
+
+impl Drop for FileThreads {
+    fn drop(&mut self) {
+        self.jobs = None;
+        self.results = None;
+        for thread in self.threads.drain(..) {
+            let ended = thread.join();
+            if !std::thread::panicking() {
+                ended.expect("a thread for file work does not panic");
+            }
+        }
+    }
+}
+
+fn carry_out(
+    job: FileJob,
+    log: &LogFiles,
+    files: &DataFiles,
+    received: &ReceivedFiles,
+    writes: &mut Vec<Duration>,
+) -> Result<(), FileError> {
+    match job {
+        FileJob::MakeLogSegment { number, bytes, recycled: None, leaves } => {
+            files.check_room_beside(log.path(), bytes + leaves)?;
+            log.prepare_segment(number, bytes)
+        }
+        FileJob::MakeLogSegment { number, recycled: Some(old), .. } => log.recycle_segment(old, number),
+        FileJob::RemoveLogSegment { number } => log.remove_segment(number),
+        FileJob::MakeReserve { bytes } => files.make_reserve(bytes),
+        FileJob::FreeReserve => files.free_reserve(),
+        FileJob::Check { name } => files.check(name),
+        FileJob::Write { name, content } => {
+            let cache =
+                if matches!(content, Content::ShortLived(_)) { PageCache::Bypass } else { PageCache::Fill };
+            content.with_bytes(|bytes| files.write(name, bytes, cache, writes))
+        }
+        FileJob::Rename { source, target } => files.rename(source, target),
+        FileJob::SyncNames => {
+            let begun = Clock.now();
+            let synced = files.sync_names();
+            writes.push(Clock.now().since(begun));
+            synced
+        }
+        FileJob::Remove { name } => files.remove(name),
+        FileJob::Receive(job) => received.carry_out(job),
+    }
+}

@@ -1,0 +1,28 @@
+//! The threads with which a start loads a checkpoint.
+
+use std::thread;
+
+use crate::os::pages::load_into_huge_pages;
+use etchd_stdx::limits::files::READ_THREADS_MAX;
+use etchd_stdx::limits::mvcc::HUGE_PAGES_FROM_BYTES;
+use etchd_stdx::workers::Workers;
+
+/// Runs `work` on this thread and on others, so many in all. If the system refuses a thread, there are fewer.
+fn on_threads(threads: usize, work: &(dyn Fn() + Sync)) {
+    thread::scope(|scope| {
+        for _ in 1..threads {
+            drop(thread::Builder::new().name("etchd-load".into()).spawn_scoped(scope, work));
+        }
+        work();
+    });
+}
+
+/// The threads for loading a checkpoint with so many bytes of records.
+pub fn load_workers(bytes: u64) -> Workers {
+    // Even with one processor, a second thread can compute while the first waits for the disk.
+    let threads = thread::available_parallelism().map_or(2, |count| count.get().clamp(2, READ_THREADS_MAX));
+    if bytes < HUGE_PAGES_FROM_BYTES as u64 {
+        return Workers::new(threads, on_threads);
+    }
+    Workers::new(threads, |threads, work| on_threads(threads, &|| load_into_huge_pages(work)))
+}

@@ -1,0 +1,182 @@
+//! A second copy of the log in etcd's format: `--mirror-wal`, for test suites that read a member's
+//! `member/wal`.
+//!
+//! ```text
+//! member/etchd-mirror     says what this is; made first
+//! member/wal/0-0.wal      all entries from the first on; gets this name when its head is complete
+//! ```
+//!
+//! Each batch is written here before it is written to the log, so nothing is missing after the process was
+//! killed. If the log did not receive the last entries, the next ones replace them, in the way in which a
+//! leader replaces the entries of an earlier one. Nothing is synced, because that would take longer than the
+//! log's own write. After a power failure entries may therefore be missing, and then the next start refuses.
+
+use std::fs::{self, DirBuilder, File, OpenOptions};
+use std::io::{self, Write};
+use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
+use std::path::{Path, PathBuf};
+
+use bytes::Bytes;
+
+use super::DiskError;
+use super::directory::read_note;
+use etchd_consensus::raft::MemberId;
+use etchd_consensus::wal::{Identity, contents};
+use etchd_sequencer::etcd::wal::{Log, Segment, SegmentName};
+use etchd_sequencer::etcd::wal_writer::Writer;
+use etchd_stdx::types::LogIndex;
+
+/// Name of the note. Older releases only check whether it exists; `foreign` writes one with another text.
+pub(super) const MIRROR_NOTE: &str = "etchd-mirror";
+const NOTE_TEXT: &str = "\
+wal/ holds a copy of etchd's log in etcd's format, made by --mirror-wal. Etchd itself does not need it.
+";
+/// The only file. The mirror never begins a second one.
+const NAME: SegmentName = SegmentName { sequence: 0, index: 0 };
+
+/// The open mirror of a log.
+#[derive(Debug)]
+pub struct Mirror {
+    path: PathBuf,
+    file: File,
+    writer: Writer,
+    /// A buffer that is reused for each write.
+    records: Vec<u8>,
+}
+
+/// Returns true if the folder looks like the data of an etcd but is a mirror.
+pub fn is_mirrored(data_dir: &Path) -> bool {
+    let note = read_note(&data_dir.join("member").join(MIRROR_NOTE));
+    note.is_ok_and(|text| text.is_some_and(|text| text.starts_with("wal/ holds a copy")))
+}
+
+impl Mirror {
+    /// Continues the mirror of a log that ends with entry `last`, or begins a new one.
+    ///
+    /// # Errors
+    /// The log has entries that were never mirrored, or the files can't be read or written.
+    pub fn open(data_dir: &Path, identity: Identity, last: LogIndex) -> Result<Mirror, DiskError> {
+        let path = data_dir.join("member").join("wal").join(NAME.to_string());
+        let failed = |error| DiskError::Failed { action: "mirror the log in", path: path.clone(), error };
+        let log = match fs::read(&path) {
+            Ok(bytes) => {
+                let segment = Segment { name: NAME, bytes: Bytes::from(bytes) };
+                Some(Log::read(&[segment]).map_err(|error| failed(io::Error::other(error)))?)
+            }
+            Err(error) if matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::NotADirectory) => {
+                None
+            }
+            Err(error) => return Err(failed(error)),
+        };
+        let mirrored = log.as_ref().map_or(LogIndex(0), Log::last_index);
+        let is_same = log.as_ref().is_none_or(|log| {
+            (log.member, log.cluster) == (MemberId(identity.member_id), identity.cluster_id)
+        });
+        if mirrored < last || !is_same {
+            let text = "entries of the log are missing there; only a new data directory can have a mirror";
+            return Err(failed(io::Error::other(text)));
+        }
+        let (file, writer) = match log {
+            Some(log) => OpenOptions::new()
+                .append(true)
+                .open(&path)
+                .and_then(|file| file.set_len(log.end.offset).map(|()| (file, Writer::resume(&log)))),
+            None => begin(&path, identity),
+        }
+        .map_err(failed)?;
+        Ok(Mirror { path, file, writer, records: Vec::new() })
+    }
+
+    /// Writes a batch that the log is about to receive.
+    pub(super) fn write(&mut self, batch: &[u8]) -> io::Result<()> {
+        let Some((entries, hard_state)) = contents(batch) else { return Ok(()) };
+        self.records.clear();
+        self.writer.save(&entries, hard_state, &mut self.records);
+        let of_mirror =
+            |error: io::Error| io::Error::new(error.kind(), format!("{}: {error}", self.path.display()));
+        self.file.write_all(&self.records).map_err(of_mirror)
+    }
+}
+
+/// Makes the file with its head.
+fn begin(path: &Path, identity: Identity) -> io::Result<(File, Writer)> {
+    let folder = path.parent().expect("it is in a folder");
+    let member = folder.parent().expect("and that in another");
+    let make = |folder| DirBuilder::new().recursive(true).mode(0o700).create(folder);
+    make(member)?;
+    fs::write(member.join(MIRROR_NOTE), NOTE_TEXT)?;
+    make(folder)?;
+
+    let mut head = Vec::new();
+    let writer = Writer::begin(MemberId(identity.member_id), identity.cluster_id, &mut head);
+    let unfinished = folder.join("0.tmp");
+    let mut file = OpenOptions::new().create(true).append(true).mode(0o600).open(&unfinished)?;
+    file.set_len(0)?;
+    file.write_all(&head)?;
+    fs::rename(&unfinished, path)?;
+    Ok((file, writer))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::disk::Scratch;
+    use etchd_consensus::raft::{Entry, EntryKind, HardState, Ticket};
+    use etchd_consensus::wal;
+    use etchd_stdx::types::Term;
+
+    const IDENTITY: Identity = Identity { cluster_id: 8, member_id: 7 };
+
+    fn entry(term: u64, index: u64) -> Entry {
+        let payload = Bytes::from(format!("{term}.{index}"));
+        Entry { term: Term(term), index: LogIndex(index), kind: EntryKind::Normal, payload }
+    }
+
+    fn state(term: u64) -> HardState {
+        HardState { term: Term(term), vote: MemberId(7), commit: LogIndex(1) }
+    }
+
+    /// Returns the batch of a log with one more entry.
+    fn batch(log: &mut wal::Writer, ticket: u64, term: u64, index: u64) -> Vec<u8> {
+        log.append(Ticket(ticket), Some(state(term)), vec![entry(term, index)]);
+        let mut batch = Vec::new();
+        let write = log.poll_write(&mut batch).expect("there is an entry");
+        log.handle_written(write.token, write.bytes).expect("is whole");
+        batch
+    }
+
+    #[test]
+    fn nothing_is_missing_after_a_kill() {
+        let scratch = Scratch::new("mirror");
+        let open = |last| Mirror::open(&scratch.0, IDENTITY, LogIndex(last));
+        let (_, resume) = wal::NoLog::EMPTY.create(&wal::Config::standard(), 1, IDENTITY);
+        let mut log = wal::Writer::resume(wal::Config::standard(), resume);
+
+        assert!(!is_mirrored(&scratch.0));
+        let mut mirror = open(0).expect("begins");
+        assert!(is_mirrored(&scratch.0));
+        for index in 1..=3 {
+            mirror.write(&batch(&mut log, index, 1, index)).expect("writes");
+        }
+        let path = mirror.path.clone();
+        // The process was killed during the fourth write, and the log received nothing of the third one.
+        let whole = fs::read(&path).expect("reads");
+        mirror.write(&batch(&mut log, 4, 1, 4)).expect("writes");
+        mirror.file.set_len(whole.len() as u64 + 20).expect("cuts");
+        drop(mirror);
+        let mut mirror = open(2).expect("goes on");
+        assert_eq!(fs::read(&path).expect("reads"), whole);
+        mirror.write(&batch(&mut log, 5, 2, 3)).expect("writes");
+
+        let segment = Segment { name: NAME, bytes: fs::read(&path).expect("reads").into() };
+        let read = Log::read(&[segment]).expect("is whole");
+        assert_eq!((read.torn, read.hard_state), (None, state(2)));
+        let entries = read.entries_after(LogIndex(0)).expect("has no gap");
+        assert_eq!(entries, [entry(1, 1), entry(1, 2), entry(2, 3)]);
+
+        let refused = open(4).expect_err("entry 4 was not mirrored").to_string();
+        assert!(refused.contains("are missing"), "{refused}");
+        let other = Identity { member_id: 9, ..IDENTITY };
+        Mirror::open(&scratch.0, other, LogIndex(3)).expect_err("is of another member");
+    }
+}

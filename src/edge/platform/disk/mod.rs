@@ -1,0 +1,47 @@
+//! The data directory: the files of the log and those of checkpoints.
+//!
+//! Owns: the directory's layout and its lock, the names of segment files, the order of the log's writes, the threads for
+//! blocking work on files and for loading a checkpoint, and the log's mirror for tests.
+//! Takes: paths and options, numbers and sizes of segments, and the bytes that recovery writes.
+//! Gives: the content of segments, segments that are ready for writes, and errors that say what to do.
+//! Always true: a file gets a name of the form `*.log` only when it is complete, filled with zeros and
+//! synced, and its directory is synced then. A directory with etcd's own data is not changed. Only one
+//! process at a time uses a directory.
+//! Not here: what a segment holds, and how a write is carried out (`platform::reactor::ring`, `platform::reactor::epoll`).
+
+mod aside;
+mod directory;
+mod discarded;
+mod files;
+mod flush;
+mod foreign;
+mod inline_writes;
+mod jobs;
+mod layout;
+mod loading;
+mod mirror;
+mod received;
+mod relocate;
+#[cfg(any(test, feature = "testing"))]
+mod scratch;
+mod writes;
+
+pub(crate) use directory::SegmentFile;
+pub use directory::{DataDirectory, DiskError, DiskOptions, LogFiles, Syncs};
+pub use directory::{advice_on, is_in_use, separate_log, share_lock, sync_directory, sync_parent};
+pub use discarded::Discarded;
+pub use files::DataFiles;
+pub(crate) use flush::Durability;
+pub use foreign::{has_data_of_etcd, has_note, keep_etcd_out, lock_for_take_over};
+pub(crate) use jobs::FileThreads;
+pub use layout::{
+    IMPORTED, MEMBER, OWN, REPLACED, UNFINISHED_IMPORT, has_former_layout, home, is_own_link, is_there,
+    own_folder, set_aside,
+};
+pub use loading::load_workers;
+pub use mirror::{Mirror, is_mirrored};
+pub use received::ReceivedFiles;
+pub use relocate::{Relocated, Relocation, bytes_below, outlives_member, two_states};
+#[cfg(any(test, feature = "testing"))]
+pub use scratch::Scratch;
+pub(crate) use writes::{Left, LogWrites};

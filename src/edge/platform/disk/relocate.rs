@@ -1,0 +1,327 @@
+//! Moves the data of a directory with the former layout below `member` (see `layout`).
+//!
+//! ```text
+//! the note in member/ is rewritten               the former one tells people to empty that folder
+//! etchd/imported/   => imported/                 a backup of member/ should not carry it along
+//! etchd.link -> member/etchd                     made first, because a disk may have no room for it
+//! etchd/            => member/etchd/             from here on the directory has the new layout
+//! etchd.link        => etchd
+//! ```
+//!
+//! If `member` is on another file system, these steps take the place of the fourth:
+//!
+//! ```text
+//! etchd/ is copied to member/unfinished-move/, synced, and compared with what the disk gives back
+//! member/unfinished-move/ => member/etchd/
+//! etchd/                  => etchd.moved/        from here on the directory has the new layout
+//! ```
+//!
+//! Always true: the lock is held. After a kill at any step one complete folder counts, and the next start goes on. Data is removed only
+//! if an equal copy exists. An earlier release finds the same data, except between the last two renames, where it refuses to start.
+
+use std::fs::{self, DirBuilder, File, OpenOptions};
+use std::io::{self, ErrorKind, Read, Write};
+use std::os::fd::AsFd;
+use std::os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt};
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use super::DiskError;
+use super::directory::{LOCK, sync_directory, take_lock};
+use super::foreign::{has_earlier_note, has_note, write_notes};
+use super::layout::{
+    DISCARDED, IMPORTED, MEMBER, OWN, RECEIVED, has_former_layout, is_there, make_link, remove_if_there,
+    set_aside,
+};
+use crate::os::system;
+use etchd_stdx::limits::files::ROOM_AGAIN_BYTES;
+use etchd_stdx::limits::import::SYNC_BYTES;
+use etchd_stdx::limits::log::LOCK_RETRY_MILLISECONDS;
+
+/// The link for earlier releases, before it has its name.
+const NEW_LINK: &str = "etchd.link";
+/// The original, after it was copied to another file system.
+const COPIED: &str = "etchd.moved";
+/// A copy in `member` that does not count.
+const UNFINISHED: &str = "unfinished-move";
+
+/// What has become of a directory.
+#[derive(Debug, PartialEq, Eq)]
+pub enum Relocated {
+    /// The data is below `member` now.
+    Moved,
+    /// The directory keeps the former layout for this reason, and can be served as it is.
+    Stays(String),
+}
+
+/// The move of one data directory.
+pub struct Relocation {
+    data_dir: PathBuf,
+    member: PathBuf,
+    from: PathBuf,
+    to: PathBuf,
+    lock: File,
+}
+
+/// Is told of each step that was done. Tests end the move there.
+type OnStep<'a> = &'a mut dyn FnMut(&'static str);
+
+impl Relocation {
+    /// Takes the lock of a directory. Returns `None` if there is nothing to move.
+    ///
+    /// # Errors
+    /// A server runs with the directory, or it has two different states (see [`two_states`]).
+    pub fn begin(data_dir: &Path) -> Result<Option<Relocation>, DiskError> {
+        let (member, from) = (data_dir.join(MEMBER), data_dir.join(OWN));
+        if !has_former_layout(data_dir) {
+            return Ok(None);
+        }
+        let lock = take_lock(&from.join(LOCK), Duration::from_millis(LOCK_RETRY_MILLISECONDS))?;
+        // The former holder of the lock may have moved the data.
+        if !has_former_layout(data_dir) {
+            return Ok(None);
+        }
+        let relocation =
+            Relocation { data_dir: data_dir.to_owned(), to: member.join(OWN), member, from, lock };
+        relocation.clear_the_way()?;
+        Ok(Some(relocation))
+    }
+
+    /// Returns true if the data probably has to be copied, which takes long.
+    pub fn is_long(&self) -> bool {
+        device(&self.member).is_ok_and(|member| device(&self.from).is_ok_and(|from| from != member))
+    }
+
+    /// Moves the data.
+    ///
+    /// # Errors
+    /// The data has left its former place, and a later step has failed. The next start goes on.
+    pub fn carry_out(self) -> Result<Relocated, DiskError> {
+        self.carry_out_in_steps(&mut |step| tracing::debug!(step, "moving the data below member"))
+    }
+
+    fn carry_out_in_steps(self, on_step: OnStep<'_>) -> Result<Relocated, DiskError> {
+        if let Err(error) = self.prepare(on_step).and_then(|()| self.leave(on_step)) {
+            // A copy must not stay, because the original is going to change.
+            self.discard_copy().map_err(|error| failed("remove", &self.to, error))?;
+            drop(remove_if_there(&self.data_dir.join(NEW_LINK)));
+            return Ok(Relocated::Stays(error.to_string()));
+        }
+        on_step("the data has left its former place");
+        let mut finish = || {
+            fs::rename(self.data_dir.join(NEW_LINK), &self.from)?;
+            on_step("the link has its name");
+            sync_directory(&self.member)?;
+            sync_directory(&self.data_dir)
+        };
+        finish().map_err(|error| failed("make the link", &self.from, error))?;
+        if is_there(&self.data_dir.join(COPIED)) {
+            // A process that waits for the lock of the original must not get it, because it would go on with the copy.
+            std::mem::forget(self.lock);
+        }
+        Ok(Relocated::Moved)
+    }
+
+    /// Frees the new place. This comes before the note is rewritten, which tells which of two states is the newer one.
+    fn clear_the_way(&self) -> Result<(), DiskError> {
+        if !is_there(&self.to) {
+            return Ok(());
+        }
+        if are_equal(&self.from, &self.to)
+            .map_err(|error| failed("compare the data with", &self.to, error))?
+        {
+            return self.discard_copy().map_err(|error| failed("remove", &self.to, error));
+        }
+        if !has_earlier_note(&self.data_dir) {
+            return Err(DiskError::TwoStates(self.data_dir.clone()));
+        }
+        let aside = set_aside(&self.to).and_then(|aside| sync_directory(&self.member).map(|()| aside));
+        let aside = aside.map_err(|error| failed("move", &self.to, error))?;
+        tracing::warn!(
+            data = %self.from.display(),
+            outdated = %aside.display(),
+            what_to_do = "remove the outdated folder when this member is healthy",
+            "an earlier release has gone on with other data than that below member, and this start goes on from there"
+        );
+        Ok(())
+    }
+
+    fn discard_copy(&self) -> io::Result<()> {
+        if !self.member.is_dir() {
+            return Ok(());
+        }
+        let unfinished = self.member.join(UNFINISHED);
+        remove_if_there(&unfinished)?;
+        if is_there(&self.to) {
+            // A folder that is half removed would look like another state.
+            fs::rename(&self.to, &unfinished)?;
+            sync_directory(&self.member)?;
+        }
+        remove_if_there(&unfinished)
+    }
+
+    /// Does everything that leaves the data where it is.
+    fn prepare(&self, on_step: OnStep<'_>) -> io::Result<()> {
+        let own_device = device(&self.data_dir)?;
+        // An operator who put the data on a separate disk may have left `member` on a small or temporary one.
+        for folder in [self.from.clone(), self.from.join("log"), self.from.join("data")] {
+            if folder.is_symlink() || device(&folder).is_ok_and(|device| device != own_device) {
+                return Err(io::Error::other(format!("{} is a link or a mount point", folder.display())));
+            }
+        }
+        write_notes(&self.data_dir)?;
+        on_step("the note is rewritten");
+        let (imported, kept) = (self.from.join(IMPORTED), self.data_dir.join(IMPORTED));
+        // Earlier releases leave an empty folder if the data of etcd stays in `member`.
+        if is_there(&imported) && fs::remove_dir(&imported).is_err() {
+            if is_there(&kept) {
+                set_aside(&kept)?;
+            }
+            fs::rename(&imported, &kept)?;
+            sync_directory(&self.data_dir)?;
+            sync_directory(&self.from)?;
+            on_step("the data of etcd is outside");
+        }
+        remove_leftovers(&self.data_dir)?;
+        make_link(&self.data_dir.join(NEW_LINK))?;
+        on_step("the link is made");
+        Ok(())
+    }
+
+    /// Takes the data from its former place with one rename. After an error it is still there.
+    fn leave(&self, on_step: OnStep<'_>) -> io::Result<()> {
+        match fs::rename(&self.from, &self.to) {
+            Err(error) if error.kind() == ErrorKind::CrossesDevices => {}
+            renamed => return renamed,
+        }
+        self.discard_copy()?;
+        let needed = bytes_below(&self.from) + ROOM_AGAIN_BYTES;
+        let free = system::available_bytes(File::open(&self.member)?.as_fd())?;
+        if free < needed {
+            return Err(io::Error::other(format!(
+                "{} is on another file system, which has {} MiB free, and a copy needs {}",
+                self.member.display(),
+                free >> 20,
+                needed.div_ceil(1 << 20)
+            )));
+        }
+        let unfinished = self.member.join(UNFINISHED);
+        copy(&self.from, &unfinished, on_step)?;
+        if !are_equal(&self.from, &unfinished)? {
+            return Err(io::Error::other(format!("the copy in {} differs", unfinished.display())));
+        }
+        on_step("the copy is compared");
+        fs::rename(&unfinished, &self.to)?;
+        sync_directory(&self.member)?;
+        on_step("the copy has its name");
+        fs::rename(&self.from, self.data_dir.join(COPIED))
+    }
+}
+
+/// Returns true if a directory has different data in both places, and nothing says which of them counts. Somebody has put one of them
+/// there. If an earlier release has written the note, it was the last to run here, and it serves only the former place.
+pub fn two_states(data_dir: &Path) -> bool {
+    let (from, to) = (data_dir.join(OWN), data_dir.join(MEMBER).join(OWN));
+    has_former_layout(data_dir)
+        && to.exists()
+        && !has_earlier_note(data_dir)
+        && !are_equal(&from, &to).unwrap_or(false)
+}
+
+/// Returns true if `member` was deleted from a directory with the former layout, which does not delete its data.
+pub fn outlives_member(data_dir: &Path) -> bool {
+    has_former_layout(data_dir) && !has_note(data_dir) && !is_there(&data_dir.join(MEMBER))
+}
+
+/// Removes what a move or an earlier release has left beside `member`. The caller has the lock, and no received state waits there.
+pub(super) fn remove_leftovers(data_dir: &Path) -> io::Result<()> {
+    [NEW_LINK, COPIED, RECEIVED, DISCARDED].iter().try_for_each(|name| remove_if_there(&data_dir.join(name)))
+}
+
+/// Returns the bytes of all files in a folder and below it. Files that can't be read count as empty.
+pub fn bytes_below(folder: &Path) -> u64 {
+    let entries = fs::read_dir(folder).into_iter().flatten().flatten();
+    let bytes = entries.map(|entry| match entry.metadata() {
+        Ok(metadata) if metadata.is_dir() => bytes_below(&entry.path()),
+        Ok(metadata) => metadata.len(),
+        Err(_) => 0,
+    });
+    bytes.sum()
+}
+
+fn device(path: &Path) -> io::Result<u64> {
+    Ok(fs::metadata(path)?.dev())
+}
+
+fn failed(action: &'static str, path: &Path, error: io::Error) -> DiskError {
+    DiskError::Failed { action, path: path.to_owned(), error }
+}
+
+/// Returns the names in a folder, sorted. The lock is left out, because it only names the last process that has held it.
+fn names(folder: &Path) -> io::Result<Vec<PathBuf>> {
+    let names = fs::read_dir(folder)?.map(|entry| Ok(PathBuf::from(entry?.file_name())));
+    let mut names = names.collect::<io::Result<Vec<_>>>()?;
+    names.retain(|name| name != Path::new(LOCK));
+    names.sort_unstable();
+    Ok(names)
+}
+
+/// Replaces the content of `part` by the next bytes of a file. Returns false at its end.
+fn read_part(file: &File, part: &mut Vec<u8>) -> io::Result<bool> {
+    part.clear();
+    Ok(file.take(SYNC_BYTES as u64).read_to_end(part)? > 0)
+}
+
+/// Copies a file or a folder durably, and drops the copy from the page cache, so that a comparison reads the disk. Every byte is
+/// written, because a log segment that shared its blocks with the original would need room for later writes.
+fn copy(from: &Path, to: &Path, on_step: OnStep<'_>) -> io::Result<()> {
+    let kind = fs::symlink_metadata(from)?.file_type();
+    if kind.is_dir() {
+        DirBuilder::new().mode(0o700).create(to)?;
+        names(from)?.iter().try_for_each(|name| copy(&from.join(name), &to.join(name), on_step))?;
+        return sync_directory(to);
+    }
+    if !kind.is_file() {
+        return Err(io::Error::other(format!("{} is no plain file", from.display())));
+    }
+    let (source, mut part) = (File::open(from)?, Vec::new());
+    let mut target = OpenOptions::new().write(true).create_new(true).mode(0o600).open(to)?;
+    if from.extension().is_some_and(|extension| extension == "log") {
+        super::directory::keep_room_for_writes(&target)?;
+    }
+    while read_part(&source, &mut part)? {
+        target.write_all(&part)?;
+        target.sync_data()?;
+        on_step("a part of a file is copied");
+    }
+    target.sync_all()?;
+    system::forget_cached(target.as_fd())
+}
+
+/// Returns true if two files, or two folders with everything below them, have the same bytes.
+fn are_equal(one: &Path, other: &Path) -> io::Result<bool> {
+    let (of_one, of_other) = (fs::metadata(one)?, fs::metadata(other)?);
+    if of_one.is_dir() && of_other.is_dir() {
+        let names_of_one = names(one)?;
+        if names_of_one != names(other)? {
+            return Ok(false);
+        }
+        let is_equal = |name: &PathBuf| are_equal(&one.join(name), &other.join(name));
+        return names_of_one.iter().try_fold(true, |so_far, name| Ok(so_far && is_equal(name)?));
+    }
+    if !of_one.is_file() || !of_other.is_file() || of_one.len() != of_other.len() {
+        return Ok(false);
+    }
+    let (one, other) = (File::open(one)?, File::open(other)?);
+    let (mut part, mut other_part) = (Vec::new(), Vec::new());
+    while read_part(&one, &mut part)? {
+        read_part(&other, &mut other_part)?;
+        if part != other_part {
+            return Ok(false);
+        }
+    }
+    Ok(true)
+}
+
+#[cfg(test)]
+mod tests;

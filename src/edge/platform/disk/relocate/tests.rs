@@ -1,0 +1,181 @@
+//! Tests of the move below `member`, with a kill at each of its steps.
+
+use std::os::unix::fs::symlink;
+use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
+
+use super::*;
+use crate::disk::layout::{RECEIVED_MARK, is_own_link, own_folder};
+use crate::disk::{DataDirectory, DiskOptions, Scratch, Syncs, keep_etcd_out};
+
+const EARLIER_NOTE: &str = "The data here belongs to etchd and lies in the folder etchd, beside member.";
+const SEGMENT: &str = "log/0000000000000001.log";
+const RECORDS: &str = "data/0000000000000001.records";
+
+fn write(path: &Path, content: &str) {
+    fs::create_dir_all(path.parent().expect("it is in a folder")).expect("makes a folder");
+    fs::write(path, content).expect("writes a file");
+}
+
+/// Makes the directory that an earlier release has taken over from an etcd.
+fn unmoved(data_dir: &Path) {
+    for (name, content) in [(SEGMENT, "log"), (RECORDS, "records"), ("imported/member/snap/db", "bolt")] {
+        write(&data_dir.join(OWN).join(name), content);
+    }
+    write(&data_dir.join("member/snap/db"), EARLIER_NOTE);
+}
+
+/// What a release serves that looks into this folder.
+fn served_from(own: &Path) -> Option<[String; 2]> {
+    let read = |name| fs::read_to_string(own.join(name)).ok();
+    Some([read(SEGMENT)?, read(RECORDS)?])
+}
+
+fn whole() -> Option<[String; 2]> {
+    Some(["log", "records"].map(str::to_owned))
+}
+
+/// Does what a start does with the directory.
+fn start(data_dir: &Path) -> Result<Option<Relocated>, DiskError> {
+    let relocated = Relocation::begin(data_dir)?.map(Relocation::carry_out).transpose()?;
+    DataDirectory::open(&DiskOptions { data_dir: data_dir.to_owned(), wal_dir: None, syncs: Syncs::On })?;
+    keep_etcd_out(data_dir);
+    Ok(relocated)
+}
+
+fn listed(folder: &Path) -> Vec<String> {
+    names(folder).expect("is a folder").iter().map(|name| name.display().to_string()).collect()
+}
+
+fn assert_moved(data_dir: &Path) {
+    assert_eq!(served_from(&data_dir.join("member/etchd")), whole());
+    assert!(is_own_link(&data_dir.join(OWN)) && has_note(data_dir) && !has_earlier_note(data_dir));
+    assert_eq!(listed(data_dir), [OWN, IMPORTED, MEMBER]);
+    assert_eq!(listed(&data_dir.join(MEMBER)), [OWN, "etchd-mirror", "snap", "wal"]);
+    assert_eq!(listed(&data_dir.join(OWN)), ["data", "log"]);
+    assert_eq!(fs::read_to_string(data_dir.join("imported/member/snap/db")).expect("is kept"), "bolt");
+}
+
+/// Kills the move after each of its steps in turn, and returns these steps. `volume` is where `member` leads to.
+fn kill_at_each_step(volume: Option<&Path>) -> Vec<&'static str> {
+    let mut steps = Vec::new();
+    loop {
+        let scratch = Scratch::new("move");
+        let data_dir = &scratch.0;
+        if let Some(volume) = volume {
+            let member = volume.join(steps.len().to_string());
+            fs::create_dir(&member).and_then(|()| symlink(&member, data_dir.join(MEMBER))).expect("links");
+        }
+        unmoved(data_dir);
+        let relocation = Relocation::begin(data_dir).expect("is free").expect("has the former layout");
+        let mut left = steps.len();
+        let mut on_step = |step| {
+            left = left.checked_sub(1).unwrap_or_else(|| resume_unwind(Box::new(step)));
+        };
+        let Err(killed) = catch_unwind(AssertUnwindSafe(|| relocation.carry_out_in_steps(&mut on_step)))
+        else {
+            return steps;
+        };
+        let step = *killed.downcast::<&str>().expect("it was killed");
+        steps.push(step);
+        assert_eq!(served_from(&own_folder(data_dir)), whole(), "{step}");
+        assert!(!two_states(data_dir) && !has_earlier_note(data_dir), "{step}");
+        // Without the folder, the note makes an earlier release refuse the start.
+        let expected = if step == "the data has left its former place" { None } else { whole() };
+        assert_eq!(served_from(&data_dir.join(OWN)), expected, "{step}");
+        assert!(has_note(data_dir));
+        start(data_dir).expect("goes on");
+        assert_moved(data_dir);
+    }
+}
+
+#[test]
+fn a_rename_survives_a_kill_at_each_step() {
+    assert_eq!(kill_at_each_step(None).len(), 5);
+}
+
+#[test]
+fn a_copy_survives_a_kill_at_each_step() {
+    let (memory, temporary) = (Path::new("/dev/shm"), std::env::temp_dir());
+    let free = File::open(memory).and_then(|folder| system::available_bytes(folder.as_fd())).unwrap_or(0);
+    if free < 2 * ROOM_AGAIN_BYTES || device(memory).ok() == device(&temporary).ok() {
+        return println!("skipped: {memory:?} is no second file system with room");
+    }
+    let volume = Scratch::below(memory, "volume");
+    let steps = kill_at_each_step(Some(&volume.0));
+    assert!(steps.len() == 9 && steps.contains(&"the copy has its name"), "{steps:?}");
+}
+
+#[test]
+fn both_places_have_the_same_lock() {
+    let scratch = Scratch::new("move");
+    unmoved(&scratch.0);
+    let earlier = || take_lock(&scratch.0.join("etchd/LOCK"), Duration::ZERO);
+    let relocation = Relocation::begin(&scratch.0).expect("is free").expect("has the former layout");
+    assert!(matches!(earlier(), Err(DiskError::Locked { .. })));
+    assert_eq!(relocation.carry_out().expect("moves"), Relocated::Moved);
+    let options = DiskOptions { data_dir: scratch.0.clone(), wal_dir: None, syncs: Syncs::On };
+    let _running = DataDirectory::open(&options).expect("opens");
+    assert!(matches!(earlier(), Err(DiskError::Locked { .. })));
+}
+
+#[test]
+fn data_on_a_disk_of_its_own_stays_there() {
+    for linked in [OWN, "etchd/log"] {
+        let scratch = Scratch::new("move");
+        let (data_dir, disk) = (scratch.0.join("data"), scratch.0.join("disk"));
+        unmoved(&data_dir);
+        fs::rename(data_dir.join(linked), &disk)
+            .and_then(|()| symlink(&disk, data_dir.join(linked)))
+            .expect("links");
+        let Ok(Some(Relocated::Stays(why))) = start(&data_dir) else { panic!("{linked} was moved") };
+        assert!(why.ends_with("is a link or a mount point"), "{why}");
+        assert_eq!(served_from(&own_folder(&data_dir)), whole());
+        assert!(!is_there(&data_dir.join("member/etchd")));
+    }
+}
+
+#[test]
+fn data_in_both_places_is_told_apart() {
+    let scratch = Scratch::new("move");
+    let data_dir = &scratch.0;
+    let (former, moved) = (data_dir.join(OWN), data_dir.join("member/etchd"));
+    let replace_link = || {
+        fs::remove_file(&former).expect("is a link");
+        copy(&moved, &former, &mut |_| ()).expect("copies");
+    };
+    unmoved(data_dir);
+    start(data_dir).expect("moves");
+
+    // `scp -r` follows links.
+    replace_link();
+    assert!(!two_states(data_dir));
+    start(data_dir).expect("takes either");
+    assert_moved(data_dir);
+
+    // Somebody has put a backup into one of the places.
+    replace_link();
+    write(&former.join(SEGMENT), "gol");
+    assert!(two_states(data_dir));
+    assert!(matches!(start(data_dir), Err(DiskError::TwoStates(_))));
+    assert_eq!(served_from(&moved), whole(), "nothing was changed");
+
+    // An earlier release has put the state of its leader in the place of the link.
+    write(&data_dir.join("member/snap/db"), EARLIER_NOTE);
+    assert!(!two_states(data_dir));
+    start(data_dir).expect("goes on with that");
+    assert_eq!(fs::read_to_string(moved.join(SEGMENT)).expect("is there"), "gol");
+    assert_eq!(served_from(&data_dir.join("member/etchd.1")), whole());
+}
+
+#[test]
+fn a_state_that_an_earlier_release_has_received_goes_with_the_member() {
+    let scratch = Scratch::new("move");
+    let data_dir = &scratch.0;
+    unmoved(data_dir);
+    start(data_dir).expect("moves");
+    write(&data_dir.join(RECEIVED).join(RECEIVED_MARK), "1 2 3 4");
+    assert!(has_former_layout(data_dir), "it is installed where it is");
+    fs::remove_dir_all(data_dir.join(MEMBER)).expect("deletes the member");
+    assert_eq!(start(data_dir).expect("begins anew"), None);
+    assert!(!has_former_layout(data_dir) && !is_there(&data_dir.join(RECEIVED)));
+}

@@ -1,0 +1,674 @@
+//! The log's writes: their order, their state and their files, independent of how they are carried out.
+//!
+//! Owns: the data directory with its lock, the open segments, the writes whose completion was not returned
+//! yet, and the threads for work on files.
+//! Takes: aligned buffers with the places to write them to, and results.
+//! Gives: [`Submission`]s and completions.
+//! Always true: completions are returned in the order of the writes. After a failure every write fails. While
+//! a write is in progress that is not direct, or of which it is not known yet that it is durable by itself,
+//! no other write is.
+//! Not here: system calls, and what is written.
+//!
+//! The reason for the last rule: suppose that two writes are in the page cache, and the pages of the first
+//! can't be written. The error may then be reported by the sync of the second write, while the sync of the
+//! first one reports success. After a failed sync the pages count as clean, so another sync proves nothing. A
+//! failure is therefore final, and only what recovery reads from the disk is true.
+
+use std::collections::VecDeque;
+use std::fs::File;
+use std::io;
+use std::sync::Arc;
+use std::time::Duration;
+
+use super::flush::Flush;
+use super::inline_writes::InlineWrites;
+use super::{DataDirectory, Durability, FileThreads, SegmentFile, Syncs};
+use crate::io::{Completion, SetupError, Waker};
+use crate::os::buffer::{AlignedBuffer, Pool};
+use crate::os::clock::Clock;
+use crate::os::system;
+use etchd_stdx::limits::log::{
+    BLOCK_BYTES, DSYNC_BUSY_TURNS, INTERRUPTIONS_MAX, REGISTERED_BUFFER_BYTES, REGISTERED_BUFFERS,
+};
+use etchd_stdx::time::Monotonic;
+use etchd_store::files::{FileJob, JobToken};
+
+/// A write that has to be carried out now.
+pub(crate) struct Submission<'a> {
+    /// Identifies the write in [`LogWrites::completed`].
+    pub(crate) number: u64,
+    pub(crate) file: &'a Arc<File>,
+    pub(crate) offset: u64,
+    /// The buffer does not move before the completion.
+    pub(crate) buffer: &'a mut AlignedBuffer,
+    pub(crate) durability: Durability,
+}
+
+/// The writes of one log.
+pub(crate) struct LogWrites {
+    data: DataDirectory,
+    files: FileThreads,
+    /// Open segments, oldest first.
+    segments: VecDeque<(u64, SegmentFile)>,
+    /// Writes whose completion was not returned yet, in order.
+    writes: VecDeque<LogWrite>,
+    /// Number of the first of `writes`.
+    first: u64,
+    /// How many writes may be in progress at the same time.
+    depth: usize,
+    pool: Pool,
+    flush: Flush,
+    inline_writes: InlineWrites,
+    /// How long the loop spent in a write of its own in this turn.
+    blocked: Duration,
+    /// True if writes waited or were in progress when the turn began.
+    was_writing: bool,
+    /// Number of turns since the loop last slept. Always 0 if the log has a thread of its own.
+    busy_turns: u32,
+    failed: bool,
+}
+
+/// What has to be done with a write that was left for the loop.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Left {
+    /// There is no such write.
+    Nothing,
+    /// The loop makes the write itself, with [`LogWrites::write_alone`].
+    ToLoop,
+    /// The loop has other work, so the write is submitted like all others.
+    ToOthers,
+}
+
+struct LogWrite {
+    token: u64,
+    segment: u64,
+    offset: u64,
+    buffer: AlignedBuffer,
+    state: WriteState,
+    /// How often the write was interrupted and submitted again.
+    interruptions: u32,
+}
+
+enum WriteState {
+    Waiting,
+    /// How the write is made durable, and when it began if no other write was in progress then.
+    UnderWay(Durability, Option<Monotonic>),
+    Done(Result<(), io::Error>),
+}
+
+impl LogWrites {
+    /// `nudger` wakes the loop when a thread for work on files has a result. At most `depth` writes are in
+    /// progress at the same time.
+    pub fn new(data: DataDirectory, nudger: Waker, depth: usize) -> Result<LogWrites, SetupError> {
+        let files = FileThreads::start(&data, &nudger)
+            .map_err(|error| SetupError::of_step("start the threads for file work", error))?;
+        Ok(LogWrites {
+            data,
+            files,
+            segments: VecDeque::new(),
+            writes: VecDeque::new(),
+            first: 0,
+            depth,
+            pool: Pool::new(REGISTERED_BUFFERS, REGISTERED_BUFFER_BYTES),
+            flush: Flush::new(),
+            inline_writes: InlineWrites::default(),
+            blocked: Duration::ZERO,
+            was_writing: false,
+            busy_turns: 0,
+            failed: false,
+        })
+    }
+
+    /// Returns true if writes to the newest segment bypass the page cache.
+    pub(crate) fn is_direct(&self) -> bool {
+        self.data.log().opens_direct() == Some(true)
+    }
+
+    /// Returns the buffers that are reused.
+    pub(crate) fn pool(&mut self) -> &mut Pool {
+        &mut self.pool
+    }
+
+    /// Returns an empty buffer of at least `capacity` bytes.
+    pub fn buffer(&mut self, capacity: usize) -> AlignedBuffer {
+        let pooled = if capacity <= REGISTERED_BUFFER_BYTES { self.pool.take() } else { None };
+        pooled.unwrap_or_else(|| AlignedBuffer::new(capacity))
+    }
+
+    /// Notes the beginning of a turn of the loop. `may_sleep` is false if the loop continues at once.
+    pub(crate) fn note_turn(&mut self, may_sleep: bool) {
+        self.busy_turns = if may_sleep { 0 } else { self.busy_turns.saturating_add(1) };
+    }
+
+    /// Begins a turn of the loop, and returns what has to be done with a write that was left for the loop.
+    pub(crate) fn begin_turn(&mut self, may_sleep: bool) -> Left {
+        self.was_writing = !self.writes.is_empty();
+        self.blocked = Duration::ZERO;
+        if !self.is_alone() {
+            if !may_sleep && self.was_writing {
+                self.inline_writes.has_company();
+            }
+            return Left::Nothing;
+        }
+        if may_sleep {
+            return Left::ToLoop;
+        }
+        self.inline_writes.has_company();
+        Left::ToOthers
+    }
+
+    /// Queues a write.
+    pub fn push(&mut self, token: u64, segment: u64, offset: u64, buffer: AlignedBuffer) {
+        assert!(offset.is_multiple_of(BLOCK_BYTES as u64) && buffer.len().is_multiple_of(BLOCK_BYTES));
+        assert!(!buffer.is_empty(), "a write has bytes");
+        let state = match self.data.mirror(&buffer).and_then(|()| self.open(segment)) {
+            Ok(()) => WriteState::Waiting,
+            Err(error) => WriteState::Done(Err(error)),
+        };
+        self.writes.push_back(LogWrite { token, segment, offset, buffer, state, interruptions: 0 });
+    }
+
+    /// Returns the next write that may start. It counts as in progress from here on.
+    pub fn submit(&mut self) -> Option<Submission<'_>> {
+        let durability = match self.data.log().syncs() {
+            Syncs::Off => Durability::None,
+            Syncs::On => self.flush.way(self.busy_turns >= DSYNC_BUSY_TURNS),
+        };
+        // Such a write is durable by itself, whatever else is in progress.
+        let overlaps = |durability| match durability {
+            Durability::None => true,
+            Durability::Write => !self.flush.is_untried(),
+            Durability::Sync => false,
+        };
+        let mut under_way = 0;
+        for index in 0..self.writes.len() {
+            let write = &self.writes[index];
+            let file = || file(&self.segments, write.segment);
+            match write.state {
+                WriteState::Done(_) => {}
+                WriteState::Waiting if self.failed => return None,
+                // A write that is submitted again has to be the only one, and later ones may be in progress.
+                WriteState::Waiting if write.interruptions > 0 && self.is_busy() => return None,
+                WriteState::Waiting => {
+                    if under_way > 0 {
+                        self.inline_writes.has_company();
+                    }
+                    return Some(self.start(index, durability, under_way == 0));
+                }
+                WriteState::UnderWay(..) if write.interruptions > 0 => return None,
+                WriteState::UnderWay(other, _) => {
+                    under_way += 1;
+                    if under_way >= self.depth || !overlaps(durability) || !overlaps(other) || !file().direct
+                    {
+                        return None;
+                    }
+                }
+            }
+        }
+        None
+    }
+
+    fn is_busy(&self) -> bool {
+        self.writes.iter().any(|write| matches!(write.state, WriteState::UnderWay(..)))
+    }
+
+    /// Returns true if the loop should make the only write itself, with [`LogWrites::write_alone`] (see
+    /// `inline_writes`).
+    pub fn is_alone(&self) -> bool {
+        let is_only = self.writes.len() == 1 && matches!(self.writes[0].state, WriteState::Waiting);
+        is_only && !self.failed && self.inline_durability().is_some() && self.inline_writes.is_likely()
+    }
+
+    fn inline_durability(&self) -> Option<Durability> {
+        match self.data.log().syncs() {
+            Syncs::Off => None,
+            Syncs::On => self.flush.inline_durability(),
+        }
+    }
+
+    /// Makes the only write, and returns when it has ended. Tests can change the result with `pass`.
+    pub(crate) fn write_alone(&mut self, pass: impl FnOnce(io::Result<usize>) -> io::Result<usize>) {
+        assert!(self.is_alone(), "the loop makes no write itself but the only one");
+        let durability = self.inline_durability().expect("just looked at");
+        let begun = Clock.now();
+        let write = self.start(0, durability, false);
+        let number = write.number;
+        let result = pass(durability.write(write.file, write.buffer, write.offset));
+        self.blocked = Clock.now().since(begun);
+        self.inline_writes.took(self.blocked);
+        self.completed(number, result);
+    }
+
+    /// Behaves from here on as after many quick writes during which nothing else arrived.
+    #[cfg(test)]
+    pub(crate) fn assume_alone(&mut self) {
+        self.inline_writes = InlineWrites::assumed();
+    }
+
+    /// Returns how long the loop was in a write of its own in this turn, and so could not serve anybody.
+    pub fn blocked(&self) -> Duration {
+        self.blocked
+    }
+
+    /// Checks at the beginning of a turn, after all completions were collected, whether anybody waits for
+    /// more than a write.
+    pub(crate) fn look_for_company<S>(&mut self, came: &[Completion<S>]) {
+        let waits = |completion: &Completion<S>| match completion {
+            Completion::Incoming { .. }
+            | Completion::Received { .. }
+            | Completion::Closed { .. }
+            | Completion::Sent { .. }
+            | Completion::CredentialDone { .. }
+            | Completion::Dialled { .. }
+            | Completion::Woken => true,
+            Completion::LogWritten { .. } | Completion::LogFailed { .. } | Completion::FileDone { .. } => {
+                false
+            }
+        };
+        if self.was_writing && came.iter().any(waits) {
+            self.inline_writes.has_company();
+        }
+    }
+
+    fn start(&mut self, index: usize, durability: Durability, is_alone: bool) -> Submission<'_> {
+        let write = &mut self.writes[index];
+        write.state = WriteState::UnderWay(durability, is_alone.then(|| Clock.now()));
+        Submission {
+            number: self.first + index as u64,
+            file: &file(&self.segments, write.segment).file,
+            offset: write.offset,
+            buffer: &mut write.buffer,
+            durability,
+        }
+    }
+
+    /// Returns the file and the buffer of a write in progress, and how it is made durable.
+    pub(crate) fn under_way(&mut self, number: u64) -> (&Arc<File>, &mut AlignedBuffer, Durability) {
+        let index = usize::try_from(number - self.first).expect("still in the list");
+        let write = &mut self.writes[index];
+        let WriteState::UnderWay(durability, _) = write.state else {
+            panic!("write {number} is not under way")
+        };
+        (&file(&self.segments, write.segment).file, &mut write.buffer, durability)
+    }
+
+    /// Handles the end of a write: the number of bytes, which are durable in the way that its submission
+    /// named, or an error.
+    pub fn completed(&mut self, number: u64, result: io::Result<usize>) {
+        let index = usize::try_from(number - self.first).expect("still in the list");
+        let write = &mut self.writes[index];
+        let WriteState::UnderWay(durability, since) = write.state else {
+            panic!("write {number} is not under way")
+        };
+        if result.as_ref().is_err_and(system::is_passing) && write.interruptions < INTERRUPTIONS_MAX {
+            // The whole write is submitted again, whatever part of it has reached the file.
+            write.interruptions += 1;
+            write.state = WriteState::Waiting;
+            return;
+        }
+        let result = match result {
+            Ok(count) if count == write.buffer.len() => Ok(()),
+            Ok(count) => {
+                let text = format!("short write: {count} of {} bytes", write.buffer.len());
+                Err(io::Error::new(io::ErrorKind::WriteZero, text))
+            }
+            Err(error) => Err(error),
+        };
+        if durability == Durability::Write && self.flush.is_untried() {
+            // This concerns only the very first write, which is alone in progress. The kernel checks the flag
+            // before it writes any byte.
+            let refused = |error: &io::Error| error.raw_os_error() == Some(libc::EOPNOTSUPP);
+            if result.as_ref().is_err_and(refused) {
+                tracing::warn!(
+                    "the file system of the log refuses RWF_DSYNC: each write is followed by an fdatasync, which \
+                     is slower; put --wal-dir on ext4 or xfs"
+                );
+                self.flush.tried(false);
+                write.state = WriteState::Waiting;
+                return;
+            }
+            self.flush.tried(true);
+        }
+        if let (Ok(()), Some(since)) = (&result, since) {
+            let time = Clock.now().since(since);
+            self.flush.took(durability, time);
+            self.inline_writes.took(time);
+        }
+        write.state = WriteState::Done(result);
+    }
+
+    /// Yields the processor if a write is in progress. A loop that continues without sleeping calls this,
+    /// because the thread that finishes the write may need this processor. The kernel's worker may even be
+    /// bound to it (see `flush`), and would wait up to the next tick. Returns true if it yielded.
+    pub(crate) fn give_way(&self) -> bool {
+        let is_writing = !self.writes.is_empty();
+        if is_writing {
+            std::thread::yield_now();
+        }
+        is_writing
+    }
+
+    /// Passes a job to the threads for work on files.
+    pub fn file_job(&mut self, token: JobToken, job: FileJob) {
+        self.files.ask(token, job);
+    }
+
+    /// Collects the results of those threads.
+    pub(crate) fn take_files_done<S>(&mut self, out: &mut Vec<Completion<S>>) {
+        while let Some((token, result, writes)) = self.files.next() {
+            out.push(Completion::FileDone { token, result, writes });
+        }
+    }
+
+    /// Collects the completed writes from the front. After a failure, it collects everything that is not in
+    /// progress.
+    pub(crate) fn give_out<S>(&mut self, out: &mut Vec<Completion<S>>) {
+        while let Some(write) = self.writes.front() {
+            let is_over = match &write.state {
+                WriteState::Done(_) => true,
+                WriteState::Waiting => self.failed,
+                WriteState::UnderWay(..) => false,
+            };
+            if !is_over {
+                return;
+            }
+            let write = self.writes.pop_front().expect("looked at");
+            self.first += 1;
+            let result = match write.state {
+                WriteState::Done(result) if !self.failed => result,
+                WriteState::Done(Err(error)) => Err(error),
+                WriteState::Done(Ok(())) | WriteState::Waiting | WriteState::UnderWay(..) => {
+                    Err(io::Error::other("an earlier log write has failed"))
+                }
+            };
+            let token = write.token;
+            out.push(match result {
+                Ok(()) => Completion::LogWritten { token, buffer: write.buffer },
+                Err(error) => {
+                    self.failed = true;
+                    Completion::LogFailed { token, error }
+                }
+            });
+        }
+        self.close_former_segments();
+    }
+
+    fn open(&mut self, segment: u64) -> Result<(), io::Error> {
+        if self.segments.iter().all(|(number, _)| *number != segment) {
+            let file = self.data.log().open_segment(segment)?;
+            if !file.keeps_flag && self.flush.is_untried() {
+                self.flush.tried(false);
+            }
+            self.segments.push_back((segment, file));
+        }
+        Ok(())
+    }
+
+    /// Closes all segments but the newest one once their last write is done, because they are not written to
+    /// again.
+    fn close_former_segments(&mut self) {
+        if self.writes.is_empty() && self.segments.len() > 1 {
+            self.segments.drain(..self.segments.len() - 1);
+        }
+    }
+}
+
+fn file(segments: &VecDeque<(u64, SegmentFile)>, segment: u64) -> &SegmentFile {
+    &segments.iter().find(|(number, _)| *number == segment).expect("opened at the write").1
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+    use std::time::Duration;
+
+    use super::*;
+    use crate::disk::Scratch;
+    use crate::io::Wake;
+
+    struct Nobody;
+
+    impl Wake for Nobody {
+        fn wake(&self) {}
+    }
+
+    fn writes(scratch: &Scratch, depth: usize, direct: bool) -> LogWrites {
+        let mut data = DataDirectory::open(&scratch.options()).expect("opens");
+        if !direct {
+            data.write_through_cache();
+        }
+        data.log().create_segment(1, 1 << 20).expect("creates");
+        LogWrites::new(data, Waker::new(Arc::new(Nobody)), depth).expect("has a thread")
+    }
+
+    fn push(writes: &mut LogWrites, tokens: std::ops::RangeInclusive<u64>) {
+        for token in tokens {
+            let mut buffer = writes.buffer(BLOCK_BYTES);
+            buffer.resize_zeroed(BLOCK_BYTES);
+            writes.push(token, 1, token * BLOCK_BYTES as u64, buffer);
+        }
+    }
+
+    fn submitted(writes: &mut LogWrites) -> Vec<(u64, Durability)> {
+        std::iter::from_fn(|| writes.submit().map(|next| (next.number, next.durability))).collect()
+    }
+
+    /// Returns the tokens of the completed writes, as negative numbers for failed ones.
+    fn given_out(writes: &mut LogWrites) -> Vec<i64> {
+        let mut out: Vec<Completion<()>> = Vec::new();
+        writes.give_out(&mut out);
+        let token = |completion| match completion {
+            Completion::LogWritten { token, .. } => token.cast_signed(),
+            Completion::LogFailed { token, .. } => -token.cast_signed(),
+            other => panic!("unexpected {other:?}"),
+        };
+        out.into_iter().map(token).collect()
+    }
+
+    fn has_direct(scratch: &Scratch) -> bool {
+        let data = DataDirectory::open(&scratch.options()).expect("opens");
+        data.log().create_segment(9, BLOCK_BYTES as u64).expect("creates");
+        data.log().open_segment(9).expect("opens").direct
+    }
+
+    #[test]
+    fn direct_writes_overlap_up_to_the_depth_once_the_flag_is_known_to_work() {
+        let scratch = Scratch::new("overlap");
+        if !has_direct(&scratch) {
+            return println!("skipped: no O_DIRECT here");
+        }
+        let mut writes = writes(&scratch, 2, true);
+        push(&mut writes, 1..=4);
+        assert_eq!(submitted(&mut writes), [(0, Durability::Write)]);
+        writes.completed(0, Ok(BLOCK_BYTES));
+        assert_eq!(submitted(&mut writes), [(1, Durability::Write), (2, Durability::Write)]);
+        writes.completed(2, Ok(BLOCK_BYTES));
+        assert_eq!(given_out(&mut writes), [1], "in order");
+        assert_eq!(submitted(&mut writes), [(3, Durability::Write)]);
+        writes.completed(1, Ok(BLOCK_BYTES));
+        assert_eq!(given_out(&mut writes), [2, 3]);
+    }
+
+    #[test]
+    fn buffered_writes_go_one_by_one() {
+        let scratch = Scratch::new("buffered");
+        let mut writes = writes(&scratch, usize::MAX, false);
+        assert!(!writes.give_way());
+        push(&mut writes, 1..=3);
+        for number in 0..3 {
+            assert!(writes.give_way(), "while a write is under way");
+            // The clock decides in which of the two ways the write is made durable.
+            let numbers: Vec<u64> = submitted(&mut writes).into_iter().map(|(number, _)| number).collect();
+            assert_eq!(numbers, [number]);
+            writes.completed(number, Ok(BLOCK_BYTES));
+        }
+        assert_eq!(given_out(&mut writes), [1, 2, 3]);
+    }
+
+    #[test]
+    fn where_the_flag_is_refused_the_same_write_is_done_with_a_sync() {
+        let refused = || Err(io::Error::from_raw_os_error(libc::EOPNOTSUPP));
+        let scratch = Scratch::new("flag");
+        let mut writes = writes(&scratch, usize::MAX, true);
+        push(&mut writes, 1..=2);
+        assert_eq!(submitted(&mut writes), [(0, Durability::Write)]);
+        writes.completed(0, refused());
+        assert!(given_out(&mut writes).is_empty());
+        assert_eq!(submitted(&mut writes), [(0, Durability::Sync)], "alone");
+        writes.completed(0, Ok(BLOCK_BYTES));
+        assert_eq!(submitted(&mut writes), [(1, Durability::Sync)]);
+        // After the first write, this error is a failure like any other.
+        writes.completed(1, refused());
+        assert_eq!(given_out(&mut writes), [1, -2]);
+    }
+
+    /// FUSE and some other file systems accept the flag for a direct write and ignore it.
+    #[test]
+    fn where_the_flag_is_forgotten_each_write_is_followed_by_a_sync() {
+        const EXT4: i64 = 0xEF53;
+        const FUSE: i64 = 0x6573_5546;
+        const VIRTUAL_9P: i64 = 0x0102_1997;
+        for (kind, way) in
+            [(EXT4, Durability::Write), (FUSE, Durability::Sync), (VIRTUAL_9P, Durability::Sync)]
+        {
+            let scratch = Scratch::new("kind");
+            let mut data = DataDirectory::open(&scratch.options()).expect("opens");
+            data.assume_file_system(kind);
+            data.log().create_segment(1, 1 << 20).expect("creates");
+            let mut writes = LogWrites::new(data, Waker::new(Arc::new(Nobody)), 1).expect("has a thread");
+            push(&mut writes, 1..=2);
+            assert_eq!(submitted(&mut writes), [(0, way)]);
+            writes.completed(0, Ok(BLOCK_BYTES));
+            assert_eq!(submitted(&mut writes), [(1, way)]);
+            assert_eq!(writes.inline_durability(), Some(way), "when the loop writes itself, too");
+        }
+    }
+
+    #[test]
+    fn an_interrupted_write_is_made_again_alone() {
+        let scratch = Scratch::new("interrupted");
+        if !has_direct(&scratch) {
+            return println!("skipped: no O_DIRECT here");
+        }
+        let interrupted = |number| Err(io::Error::from_raw_os_error(number));
+        let mut writes = writes(&scratch, 2, true);
+        push(&mut writes, 1..=4);
+        submitted(&mut writes);
+        writes.completed(0, interrupted(libc::EINTR));
+        assert_eq!(submitted(&mut writes), [(0, Durability::Write)]);
+        writes.completed(0, Ok(BLOCK_BYTES));
+        assert_eq!(submitted(&mut writes), [(1, Durability::Write), (2, Durability::Write)]);
+        writes.completed(1, interrupted(libc::ECANCELED));
+        assert!(submitted(&mut writes).is_empty(), "2 is under way");
+        writes.completed(2, Ok(BLOCK_BYTES));
+        assert_eq!(given_out(&mut writes), [1], "in order");
+        assert_eq!(submitted(&mut writes)[0].0, 1);
+        for _ in 1..INTERRUPTIONS_MAX {
+            writes.completed(1, interrupted(libc::EINTR));
+            submitted(&mut writes);
+        }
+        writes.completed(1, interrupted(libc::EINTR));
+        assert_eq!(given_out(&mut writes)[0], -2, "not for ever");
+    }
+
+    #[test]
+    fn a_write_with_a_sync_is_alone_whatever_comes_after_it() {
+        let scratch = Scratch::new("pause");
+        if !has_direct(&scratch) {
+            return println!("skipped: no O_DIRECT here");
+        }
+        let mut writes = writes(&scratch, usize::MAX, true);
+        push(&mut writes, 1..=6);
+        assert_eq!(submitted(&mut writes), [(0, Durability::Write)]);
+        writes.completed(0, Ok(BLOCK_BYTES));
+        while writes.flush.way(false) == Durability::Write {
+            writes.flush.took(Durability::Write, Duration::from_mins(1));
+        }
+        assert_eq!(submitted(&mut writes), [(1, Durability::Sync)]);
+        while writes.flush.way(false) == Durability::Sync {
+            writes.flush.took(Durability::Sync, Duration::from_mins(1));
+        }
+        assert!(submitted(&mut writes).is_empty(), "the sync of 1 says nothing of a later write");
+        writes.completed(1, Ok(BLOCK_BYTES));
+        assert!(submitted(&mut writes).len() > 1);
+        assert_eq!(given_out(&mut writes), [1, 2]);
+    }
+
+    #[test]
+    fn a_loop_that_does_not_sleep_for_long_writes_without_the_flag() {
+        let scratch = Scratch::new("busy");
+        let mut writes = writes(&scratch, 1, true);
+        push(&mut writes, 1..=4);
+        let mut way_after = |number: u64, busy_turns: u32| {
+            (0..busy_turns).for_each(|_| writes.note_turn(false));
+            let [(submitted, way)] = submitted(&mut writes)[..] else { panic!("one at a time") };
+            assert_eq!(submitted, number);
+            writes.completed(number, Ok(BLOCK_BYTES));
+            way
+        };
+        assert_eq!(way_after(0, 0), Durability::Write);
+        assert_eq!(way_after(1, DSYNC_BUSY_TURNS - 1), Durability::Write);
+        assert_eq!(way_after(2, 1), Durability::Sync);
+        writes.note_turn(true);
+        let last = submitted(&mut writes);
+        assert_eq!(last, [(3, Durability::Write)]);
+    }
+
+    /// Makes one write after the other until the loop would make the next one itself.
+    fn until_alone(writes: &mut LogWrites) {
+        while !writes.is_alone() {
+            while let [(number, _), ..] = submitted(writes)[..] {
+                writes.completed(number, Ok(BLOCK_BYTES));
+            }
+            given_out(writes);
+            push(writes, 1..=1);
+        }
+    }
+
+    #[test]
+    fn only_a_write_without_company_is_made_by_the_loop() {
+        let scratch = Scratch::new("alone");
+        let mut writes = writes(&scratch, usize::MAX, true);
+        until_alone(&mut writes);
+        push(&mut writes, 2..=2);
+        assert!(!writes.is_alone(), "not the only one");
+        writes.writes.pop_back();
+        writes.write_alone(|result| result);
+        assert_eq!(given_out(&mut writes), [1]);
+
+        until_alone(&mut writes);
+        assert_eq!(writes.begin_turn(true), Left::ToLoop);
+        writes.look_for_company::<()>(&[Completion::FileDone {
+            token: JobToken::LogRemoval,
+            result: Ok(()),
+            writes: Vec::new(),
+        }]);
+        assert!(writes.is_alone(), "nobody waits for that");
+        writes.look_for_company::<()>(&[Completion::Woken]);
+        assert!(!writes.is_alone());
+
+        until_alone(&mut writes);
+        assert_eq!(writes.begin_turn(false), Left::ToOthers);
+        assert!(!writes.is_alone(), "the loop has other work");
+        assert_eq!(writes.begin_turn(true), Left::Nothing);
+
+        until_alone(&mut writes);
+        writes.write_alone(|result| result.map(|count| count - 1));
+        assert_eq!(given_out(&mut writes), [-1], "short");
+        push(&mut writes, 1..=1);
+        assert!(!writes.is_alone() && submitted(&mut writes).is_empty());
+    }
+
+    #[test]
+    fn a_refusal_after_a_success_is_a_failure() {
+        let scratch = Scratch::new("late");
+        let mut writes = writes(&scratch, 1, true);
+        push(&mut writes, 1..=3);
+        assert_eq!(submitted(&mut writes).len(), 1);
+        writes.completed(0, Ok(BLOCK_BYTES));
+        assert_eq!(submitted(&mut writes).len(), 1);
+        writes.completed(1, Err(io::Error::from_raw_os_error(libc::EOPNOTSUPP)));
+        assert_eq!(given_out(&mut writes), [1, -2, -3]);
+        assert!(submitted(&mut writes).is_empty());
+    }
+}

@@ -1,0 +1,144 @@
+//! Calls to other gRPC servers by programs that have nothing else to do meanwhile, such as `etchd set`.
+//!
+//! Owns: one connection, on which the user has logged in.
+//! Always true: every call has a time limit.
+//! Not here: the client's side of HTTP/2 (`protocol::wire::client`), and the meaning of messages.
+
+use std::fmt;
+use std::io::{Read, Write};
+use std::net::TcpStream;
+use std::time::Duration;
+
+use crate::net::{Deadline, DeadlineStream, dial, finish_call};
+use crate::tls;
+use etchd_consensus::cluster::urls;
+use etchd_consensus::peers::DialFailed;
+use etchd_protocol::wire::client::{Answer, Client};
+use etchd_state::api::login;
+use etchd_state::api::status::{AUTH_FAILED, AUTH_NOT_ENABLED};
+
+const AUTHENTICATE: &str = "/etcdserverpb.Auth/Authenticate";
+
+/// How a server is reached, whatever its address.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Access {
+    /// The time for a connection.
+    pub dial_timeout: Duration,
+    /// The time for an answer.
+    pub request_timeout: Duration,
+    /// The user that logs in, if the server needs one.
+    pub login: Option<Login>,
+    /// The settings for TLS.
+    pub security: tls::ClientSettings,
+    /// True if TLS is used for addresses without a scheme.
+    pub is_secure: bool,
+}
+
+/// A user and the password.
+#[derive(Clone, PartialEq, Eq)]
+pub struct Login {
+    /// The name of the user.
+    pub user: String,
+    /// The password.
+    pub password: String,
+}
+
+impl fmt::Debug for Login {
+    /// Leaves out the password.
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        formatter.debug_struct("Login").field("user", &self.user).finish_non_exhaustive()
+    }
+}
+
+/// Why there is no connection.
+pub enum OpenError {
+    /// The server refuses the user or the password, with this text.
+    LoginRefused(String),
+    /// A later attempt may succeed.
+    Failed(String),
+}
+
+enum Stream {
+    Plain(DeadlineStream),
+    Tls(Box<tls::ClientStream<DeadlineStream>>),
+}
+
+/// A connection on which the user has logged in.
+pub struct Connection {
+    client: Client,
+    stream: Stream,
+    token: Option<String>,
+    timeout: Duration,
+}
+
+impl Connection {
+    /// Connects to an endpoint, such as `127.0.0.1:2379` or `https://example.com:2379`, and logs in. `tls` was made from the
+    /// settings of `access`.
+    ///
+    /// # Errors
+    /// Returns the reason why there is no connection.
+    pub fn open(access: &Access, tls: &tls::Client, endpoint: &str) -> Result<Connection, OpenError> {
+        let failed = |why: &dyn ToString| OpenError::Failed(why.to_string());
+        let has_scheme = endpoint.contains("://") || endpoint.starts_with("unix:");
+        let url = if has_scheme { endpoint.to_owned() } else { format!("http://{endpoint}") };
+        let url = urls::parse(url.trim_end_matches('/')).map_err(|error| failed(&error))?;
+        let is_secure = url.scheme.is_secure() || access.is_secure && !has_scheme;
+        let dialled = dial(url.as_str(), access.dial_timeout).map_err(|reason| match reason {
+            DialFailed::Refused => failed(&"connection refused"),
+            DialFailed::Other => failed(&"no connection"),
+        })?;
+        let stream =
+            DeadlineStream { stream: TcpStream::from(dialled), end: Deadline::after(access.dial_timeout) };
+        let host = url.host_port().map_or("localhost", |(host, _)| host);
+        let stream = if is_secure {
+            Stream::Tls(Box::new(tls.open(host, stream).map_err(|why| failed(&why))?))
+        } else {
+            Stream::Plain(stream)
+        };
+        let client = Client::new(url.authority.clone(), is_secure);
+        let mut connection = Connection { client, stream, token: None, timeout: access.request_timeout };
+        if let Some(login) = &access.login {
+            connection.log_in(login)?;
+        }
+        Ok(connection)
+    }
+
+    fn log_in(&mut self, user: &Login) -> Result<(), OpenError> {
+        let request = login::ask_token(&user.user, &user.password);
+        match self.call(AUTHENTICATE, &request).map_err(OpenError::Failed)? {
+            Ok(answer) => self.token = login::read_token(&answer).ok(),
+            // Authentication is off, so the server accepts everybody.
+            Err(refusal) if refusal.text == AUTH_NOT_ENABLED.message => {}
+            Err(refusal) if refusal.text == AUTH_FAILED.message => {
+                return Err(OpenError::LoginRefused(refusal.text));
+            }
+            Err(refusal) => return Err(OpenError::Failed(refusal.text)),
+        }
+        Ok(())
+    }
+
+    /// Makes one call.
+    ///
+    /// # Errors
+    /// Returns the reason why the connection can't be used any more.
+    pub fn call(&mut self, path: &str, request: &[u8]) -> Result<Answer, String> {
+        let end = Deadline::after(self.timeout);
+        let token = self.token.as_deref().map(|token| ("token", token));
+        self.client.call(path, token.as_slice(), request)?;
+        let stream: &mut dyn ReadWrite = match &mut self.stream {
+            Stream::Plain(stream) => {
+                stream.end = end;
+                stream
+            }
+            Stream::Tls(stream) => {
+                stream.sock.end = end;
+                stream
+            }
+        };
+        finish_call(&mut self.client, stream)
+    }
+}
+
+trait ReadWrite: Read + Write {}
+
+impl<S: Read + Write> ReadWrite for S {}

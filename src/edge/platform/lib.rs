@@ -1,0 +1,60 @@
+//! Sockets, files, TLS, the server's log, and the other services of the operating system.
+//!
+//! Owns: file descriptors, buffers that are lent to the kernel, helper threads, and the clock.
+//! Always true: nothing that is replicated is decided here. An error of the log's disk is final.
+//! Not here: the loops that use all this (`member`).
+//!
+//! | room | what it does | what is elsewhere |
+//! |---|---|---|
+//! | `io.rs` | the trait `Io` between a loop and the outside, which the kernel and the simulator implement | how it is done |
+//! | `tls/` | certificates, handshakes on separate threads, and encrypted connections | what is said in them |
+//! | `net/` | listeners and their addresses, and connections to other members | HTTP |
+//! | `disk/` | the data directory and its lock, the files of log and checkpoints, and how writes become durable | what the files mean |
+//! | `log/` | the form of the server's log, the places where it is written, each with a queue and a thread, and the display of progress | what is logged |
+//! | `profile/` | CPU profiles of the process: `sampler` looks at its threads, `format` writes what they did | HTTP |
+//! | `grpc_client.rs` | blocking calls to another gRPC server, for programs and starts that wait for the answer | what is asked |
+//! | `reactor/host.rs` | what both implementations of `Io` for a real machine share | how they work |
+//! | `reactor/pick.rs` | chooses between io_uring and epoll | how the kernel is tried |
+//! | `reactor/ring/` | `Io` with io_uring | protocols |
+//! | `reactor/epoll/` | `Io` with epoll and a thread that writes the log | protocols |
+//! | `reactor/credentials.rs` | threads that hash and compare passwords | users |
+//! | `reactor/wake.rs` | how a loop sleeps and is woken | what there is to do |
+//! | `os/buffer.rs` | aligned memory that is lent to the kernel | |
+//! | `os/heap.rs` | the program's allocator, which keeps freed blocks for the next requests | the memory of the store |
+//! | `os/memory.rs` | how much memory the process has, and how much it may have | what follows from that |
+//! | `os/pages.rs` | the memory of records, entries and the index, in huge pages once the store is large, except for segments of updates | what lies in it |
+//! | `os/system.rs` | system calls that the standard library lacks | what they are for |
+//! | `os/clock/` | the only code that reads time and random numbers | |
+//! | `os/signals.rs` | signals of the process, and messages to systemd | what a stop does |
+//!
+//! # Where is it?
+//!
+//! | question | place |
+//! |---|---|
+//! | Is io_uring used, or epoll? | `reactor/pick.rs` |
+//! | How does etchd listen, also at socket files, and what happens when there are too many connections? | `net/mod.rs`, `net/accept.rs` |
+//! | Which certificates of clients are accepted, and where are revoked ones refused? | `tls/server.rs`; `tls/verifier.rs` checks chains and names |
+//! | Which certificates of other members are accepted, and from which addresses? | `tls/members.rs`, `tls/address.rs` |
+//! | Which certificate does the server show, and when does it read a renewed one? | `tls/identity.rs`; `tls/files.rs` notices that a file has changed, and reads it again |
+//! | When does the log warn that a certificate ends? | `tls/ends.rs` |
+//! | How does a log write become durable? | `disk/flush.rs` |
+//! | How do writes of other files leave the disk to the log, and which of them bypass the page cache? | `disk/aside.rs`; `pure/store/mvcc/segments.rs`, `is_short_lived`, chooses the segments |
+//! | When does the store lie in huge pages? | `os/pages.rs` |
+//! | What happens when a write or a sync of the log fails? | `disk/writes.rs` decides that it has failed, and `edge/member/server/program.rs` ends the process |
+//! | What is in the data directory, and who may use it? | `disk/layout.rs`, `disk/directory.rs`; `disk/relocate.rs` moves the data of earlier releases below `member` |
+//! | Which form do log lines have? | `log/mod.rs` |
+//! | Which file does a name in `--log-outputs` stand for? | `log/sink.rs` |
+//! | Where do log lines go, and what happens if a write fails, as on a full disk? | `log/outputs.rs` |
+//! | When is a log file rotated? | `log/rotation.rs` |
+//! | What happens to log lines if an output is slow or stands still? | `log/queue.rs` |
+//! | What do signals do, and what does systemd hear? | `os/signals.rs` |
+
+pub mod disk;
+pub mod grpc_client;
+pub mod io;
+pub mod log;
+pub mod net;
+pub mod os;
+pub mod profile;
+pub mod reactor;
+pub mod tls;

@@ -1,0 +1,337 @@
+//! The server's log. Its lines have the form that etcd gives them with the library zap.
+//!
+//! Owns: the form of a line, the outputs of the log with their queues and threads, and the display of
+//! progress.
+//! Always true: a line that can't be written is lost, and the server continues. Only the threads of this room
+//! wait for an output.
+//! Not here: what is logged, and when.
+//!
+//! A field `data_dir` is written as `data-dir`, like etcd's own fields. A list that is given as `?list`
+//! becomes a JSON array. An event with the target [`FATAL`] gets that level.
+
+mod outputs;
+pub mod progress;
+mod queue;
+pub mod repeats;
+mod rotation;
+mod sink;
+
+use std::fmt::{self, Write as _};
+use std::sync::OnceLock;
+
+use serde_json::Value;
+use tracing::field::{Field, Visit};
+use tracing::level_filters::LevelFilter;
+use tracing::{Event, Level, Metadata, Subscriber};
+use tracing_subscriber::filter::FilterFn;
+use tracing_subscriber::fmt::format::Writer;
+use tracing_subscriber::fmt::{FmtContext, FormatEvent, FormatFields, MakeWriter};
+use tracing_subscriber::layer::SubscriberExt as _;
+use tracing_subscriber::registry::LookupSpan;
+use tracing_subscriber::util::SubscriberInitExt as _;
+use tracing_subscriber::{Registry, reload};
+
+pub use self::outputs::LogOutput;
+use self::outputs::Outputs;
+pub use self::rotation::Rotation;
+use crate::os::clock::Clock;
+pub use etchd_sequencer::node::LogLevel;
+use etchd_stdx::time::civil_date;
+
+/// The target of events that end the process.
+pub const FATAL: &str = "fatal";
+
+/// The settings of the log.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct LogConfig {
+    /// The least important level that is written.
+    pub level: LogLevel,
+    /// The form of the lines.
+    pub format: LogFormat,
+    /// The outputs. Without any, the log goes to standard error.
+    pub outputs: Vec<LogOutput>,
+    /// The rotation of the file among the outputs (`--enable-log-rotation`).
+    pub rotation: Option<Rotation>,
+}
+
+/// Form of a log line.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum LogFormat {
+    /// One JSON object.
+    Json,
+    /// Columns with tabs.
+    Console,
+}
+
+impl LogConfig {
+    /// The settings until the options are known.
+    pub const EARLY: LogConfig =
+        LogConfig { level: LogLevel::Info, format: LogFormat::Json, outputs: Vec::new(), rotation: None };
+}
+
+/// Begins to log to the configured outputs. Only the first call in a process has an effect, because tests
+/// start several servers.
+///
+/// # Errors
+/// Returns an error if an output can't be opened. There is no log yet then.
+pub fn set_up(config: &LogConfig) -> Result<(), String> {
+    let outputs = Outputs::open(&config.outputs, config.rotation)?;
+    if tracing::dispatcher::has_been_set() {
+        tracing::debug!("the log was set up before");
+        return Ok(());
+    }
+    begin(config, outputs.queued()?);
+    let print = std::panic::take_hook();
+    std::panic::set_hook(Box::new(move |panic| {
+        // If an output takes nothing, standard error may not either, and printing would keep the process from
+        // ending.
+        if flush() {
+            print(panic);
+        }
+    }));
+    Ok(())
+}
+
+/// Logs to standard error until the options are known, or for as long as a program runs that is no server.
+/// Each line is written at once, without a queue.
+pub fn set_up_early() {
+    if !tracing::dispatcher::has_been_set() {
+        begin(&LogConfig::EARLY, std::io::stderr);
+    }
+}
+
+/// Waits until all lines are written, which has to be done before the process ends. Returns false if an
+/// output takes nothing.
+pub fn flush() -> bool {
+    outputs::flush_queues()
+}
+
+fn begin(config: &LogConfig, writer: impl for<'a> MakeWriter<'a> + Send + Sync + 'static) {
+    let (filter, handle) = reload::Layer::new(filter(config.level));
+    let lines = tracing_subscriber::fmt::layer()
+        .with_writer(writer)
+        // The library would complain to standard error, and panic where that can't be written.
+        .log_internal_errors(false)
+        .event_format(Lines { format: config.format });
+    // Among tests, another thread may have begun the log since the caller has looked.
+    if tracing_subscriber::registry().with(filter).with(lines).try_init().is_ok() {
+        FILTER.get_or_init(|| handle);
+    }
+}
+
+/// Changes the filter of the log while it is written.
+static FILTER: OnceLock<reload::Handle<Filter, Registry>> = OnceLock::new();
+
+/// Changes the least important level that is written.
+pub fn set_level(level: LogLevel) {
+    if let Some(handle) = FILTER.get()
+        && handle.reload(filter(level)).is_err()
+    {
+        tracing::warn!("the level of the log can't be changed");
+    }
+}
+
+/// Passes on the events that are written.
+type Filter = FilterFn<fn(&Metadata<'_>) -> bool>;
+
+fn filter(level: LogLevel) -> Filter {
+    let (most, passes): (_, fn(&Metadata<'_>) -> bool) = match level {
+        LogLevel::Debug => (LevelFilter::DEBUG, |metadata| *metadata.level() <= Level::DEBUG),
+        LogLevel::Info => (LevelFilter::INFO, |metadata| *metadata.level() <= Level::INFO),
+        LogLevel::Warn => (LevelFilter::WARN, |metadata| *metadata.level() <= Level::WARN),
+        LogLevel::Error => (LevelFilter::ERROR, |metadata| *metadata.level() <= Level::ERROR),
+        LogLevel::Fatal => (LevelFilter::ERROR, |metadata| metadata.target() == FATAL),
+    };
+    FilterFn::new(passes).with_max_level_hint(most)
+}
+
+struct Lines {
+    format: LogFormat,
+}
+
+impl<S, N> FormatEvent<S, N> for Lines
+where
+    S: Subscriber + for<'a> LookupSpan<'a>,
+    N: for<'a> FormatFields<'a> + 'static,
+{
+    fn format_event(
+        &self,
+        _: &FmtContext<'_, S, N>,
+        mut writer: Writer<'_>,
+        event: &Event<'_>,
+    ) -> fmt::Result {
+        let metadata = event.metadata();
+        let mut fields = Fields::default();
+        event.record(&mut fields);
+        let now = Clock.unix_time();
+        let time = timestamp(now.as_secs(), now.subsec_micros());
+        let line = line(self.format, &time, level_name(metadata), &caller(metadata), &fields);
+        writer.write_str(&line)
+    }
+}
+
+fn level_name(metadata: &Metadata<'_>) -> &'static str {
+    if metadata.target() == FATAL {
+        return "fatal";
+    }
+    match *metadata.level() {
+        Level::ERROR => "error",
+        Level::WARN => "warn",
+        Level::INFO => "info",
+        Level::DEBUG | Level::TRACE => "debug",
+    }
+}
+
+/// The folder, file and line of an event, such as `server/mod.rs:42`.
+fn caller(metadata: &Metadata<'_>) -> String {
+    let file = metadata.file().unwrap_or_default();
+    let start = file.rmatch_indices('/').nth(1).map_or(0, |(position, _)| position + 1);
+    format!("{}:{}", &file[start..], metadata.line().unwrap_or_default())
+}
+
+/// The message and the fields of an event, in their order.
+#[derive(Default)]
+struct Fields {
+    message: String,
+    others: Vec<(String, Value)>,
+}
+
+impl Fields {
+    fn add(&mut self, field: &Field, value: Value) {
+        if field.name() == "message" {
+            self.message = value.as_str().map(str::to_owned).unwrap_or_else(|| value.to_string());
+        } else {
+            self.others.push((field.name().replace('_', "-"), value));
+        }
+    }
+}
+
+impl Visit for Fields {
+    fn record_str(&mut self, field: &Field, value: &str) {
+        self.add(field, Value::from(value));
+    }
+
+    fn record_bool(&mut self, field: &Field, value: bool) {
+        self.add(field, Value::from(value));
+    }
+
+    fn record_i64(&mut self, field: &Field, value: i64) {
+        self.add(field, Value::from(value));
+    }
+
+    fn record_u64(&mut self, field: &Field, value: u64) {
+        self.add(field, Value::from(value));
+    }
+
+    fn record_f64(&mut self, field: &Field, value: f64) {
+        self.add(field, Value::from(value));
+    }
+
+    fn record_debug(&mut self, field: &Field, value: &dyn fmt::Debug) {
+        let text = format!("{value:?}");
+        // A list of texts is printed as JSON prints it. If it has unusual characters, it stays a text.
+        let value = match serde_json::from_str::<Vec<String>>(&text) {
+            Ok(list) if field.name() != "message" => Value::from(list),
+            _ => Value::from(text),
+        };
+        self.add(field, value);
+    }
+}
+
+fn line(format: LogFormat, time: &str, level: &str, caller: &str, fields: &Fields) -> String {
+    let mut line = String::with_capacity(160);
+    match format {
+        LogFormat::Json => {
+            line.push_str("{\"level\":\"");
+            line.push_str(level);
+            line.push_str("\",\"ts\":\"");
+            line.push_str(time);
+            line.push_str("\",\"caller\":");
+            line.push_str(&Value::from(caller).to_string());
+            line.push_str(",\"msg\":");
+            line.push_str(&Value::from(fields.message.as_str()).to_string());
+            for (name, value) in &fields.others {
+                line.push(',');
+                line.push_str(&Value::from(name.as_str()).to_string());
+                line.push(':');
+                line.push_str(&value.to_string());
+            }
+            line.push('}');
+        }
+        LogFormat::Console => {
+            for column in [time, level, caller] {
+                line.push_str(column);
+                line.push('\t');
+            }
+            line.push_str(&fields.message);
+            for (position, (name, value)) in fields.others.iter().enumerate() {
+                line.push_str(if position == 0 { "\t{" } else { ", " });
+                line.push_str(&Value::from(name.as_str()).to_string());
+                line.push_str(": ");
+                line.push_str(&value.to_string());
+            }
+            if !fields.others.is_empty() {
+                line.push('}');
+            }
+        }
+    }
+    line.push('\n');
+    line
+}
+
+/// A time as etcd logs it, such as `2006-01-02T15:04:05.000000Z`.
+pub(crate) fn timestamp(unix_seconds: u64, microseconds: u32) -> String {
+    let (year, month, day) = civil_date(unix_seconds / 86_400);
+    let second = unix_seconds % 86_400;
+    let mut text = String::with_capacity(27);
+    let written = write!(
+        text,
+        "{year:04}-{month:02}-{day:02}T{:02}:{:02}:{:02}.{microseconds:06}Z",
+        second / 3600,
+        second / 60 % 60,
+        second % 60
+    );
+    debug_assert!(written.is_ok(), "writing to a String cannot fail");
+    text
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn fields() -> Fields {
+        Fields {
+            message: "a \"b\"".to_owned(),
+            others: vec![
+                ("data-dir".to_owned(), Value::from("x")),
+                ("urls".to_owned(), Value::from(vec!["u", "v"])),
+            ],
+        }
+    }
+
+    #[test]
+    fn json_line() {
+        let line = line(LogFormat::Json, "T", "info", "ops/mod.rs:1", &fields());
+        assert_eq!(
+            line,
+            "{\"level\":\"info\",\"ts\":\"T\",\"caller\":\"ops/mod.rs:1\",\"msg\":\"a \\\"b\\\"\",\
+             \"data-dir\":\"x\",\"urls\":[\"u\",\"v\"]}\n"
+        );
+        assert!(serde_json::from_str::<Value>(&line).is_ok());
+    }
+
+    #[test]
+    fn console_line() {
+        let line = line(LogFormat::Console, "T", "warn", "ops/mod.rs:1", &fields());
+        assert_eq!(line, "T\twarn\tops/mod.rs:1\ta \"b\"\t{\"data-dir\": \"x\", \"urls\": [\"u\",\"v\"]}\n");
+    }
+
+    #[test]
+    fn timestamps() {
+        assert_eq!(timestamp(0, 0), "1970-01-01T00:00:00.000000Z");
+        assert_eq!(timestamp(951_782_400, 1), "2000-02-29T00:00:00.000001Z");
+        assert_eq!(timestamp(1_795_263_013, 699_000), "2026-11-21T12:10:13.699000Z");
+        assert_eq!(timestamp(4_107_542_399, 0), "2100-02-28T23:59:59.000000Z");
+        assert_eq!(timestamp(4_107_542_400, 0), "2100-03-01T00:00:00.000000Z");
+    }
+}

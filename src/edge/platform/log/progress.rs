@@ -1,0 +1,200 @@
+//! Shows the progress of a long start or import. The operator gets a bar on a terminal, or else lines in the
+//! log. systemd is told, too, because it ends a start that takes too long without a word.
+//!
+//! Work of less than two seconds is not mentioned.
+
+use std::io::{IsTerminal, Write, stderr};
+use std::sync::mpsc::{RecvTimeoutError, Sender, channel};
+use std::thread::{self, JoinHandle};
+use std::time::Duration;
+
+use crate::os::clock::Clock;
+use crate::os::signals;
+use etchd_stdx::time::Monotonic;
+
+const SILENT: Duration = Duration::from_secs(2);
+const LINE_EVERY: Duration = Duration::from_secs(5);
+const BAR_EVERY: Duration = Duration::from_millis(100);
+const BAR_WIDTH: usize = 30;
+
+/// The unit in which progress is counted.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Unit {
+    /// Bytes, shown as MiB.
+    Bytes,
+    /// Entries of the log.
+    Entries,
+}
+
+impl Unit {
+    fn show(self, count: u64) -> String {
+        match self {
+            Unit::Bytes => format!("{} MiB", count >> 20),
+            Unit::Entries => format!("{count} entries"),
+        }
+    }
+}
+
+/// The display of the work in progress.
+pub struct Progress {
+    unit: Unit,
+    what: &'static str,
+    began: Monotonic,
+    /// The count at the beginning. It is not zero if an import continues an earlier one.
+    from: u64,
+    shown: Option<Monotonic>,
+    on_terminal: bool,
+    /// The time of the last message to systemd, and how much was done then.
+    told: (Monotonic, u64),
+}
+
+impl Progress {
+    /// A display for work that has not begun yet.
+    pub fn of(unit: Unit) -> Progress {
+        let now = Clock.now();
+        Progress {
+            unit,
+            what: "",
+            began: now,
+            from: 0,
+            shown: None,
+            on_terminal: stderr().is_terminal(),
+            told: (now, 0),
+        }
+    }
+
+    /// Shows that `done` of `total` units of the work `what` are done.
+    pub fn note(&mut self, what: &'static str, done: u64, total: u64) {
+        let now = Clock.now();
+        let every = if self.on_terminal { BAR_EVERY } else { LINE_EVERY };
+        let is_due = self.is_due(what, done, now, every);
+        if done != self.told.1 {
+            self.tell_systemd(what, done, now);
+        }
+        if !is_due || total == 0 {
+            return;
+        }
+        self.shown = Some(now);
+        let Estimate { percent, per_second, seconds_left } =
+            estimate(now.since(self.began), self.from, done, total);
+        let per_second = self.unit.show(per_second);
+        if !self.on_terminal {
+            let (done, total) = (self.unit.show(done), self.unit.show(total));
+            tracing::info!(percent, %per_second, seconds_left, %done, %total, "{what}");
+            return;
+        }
+        let filled = BAR_WIDTH * percent as usize / 100;
+        let bar = "#".repeat(filled);
+        let bar = format!(
+            "\r{what} [{bar:<BAR_WIDTH$}] {percent:>3} %, {per_second} a second, {seconds_left} s left "
+        );
+        // A terminal that is gone is no reason not to start.
+        drop(stderr().write_all(bar.as_bytes()));
+    }
+
+    /// Shows that the work waits for other members, so that there is nothing to count.
+    pub fn wait(&mut self, what: &'static str) {
+        let now = Clock.now();
+        if self.is_due(what, 0, now, LINE_EVERY) {
+            tracing::info!("{what}");
+            self.shown = Some(now);
+        }
+        self.tell_systemd(what, 0, now);
+    }
+
+    /// Tells systemd that the start continues. A start that hangs sends no such message, so that systemd
+    /// restarts the server.
+    fn tell_systemd(&mut self, what: &str, done: u64, now: Monotonic) {
+        if now.since(self.told.0) >= SILENT {
+            self.told = (now, done);
+            tell_systemd(what);
+        }
+    }
+
+    fn is_due(&mut self, what: &'static str, done: u64, now: Monotonic, every: Duration) -> bool {
+        if what != self.what {
+            self.end();
+            (self.what, self.began, self.from) = (what, now, done);
+        }
+        self.shown.map_or(now.since(self.began) >= SILENT, |shown| now.since(shown) >= every)
+    }
+
+    /// Ends the display of the current work.
+    pub fn end(&mut self) {
+        if self.shown.take().is_some() && self.on_terminal {
+            drop(stderr().write_all(b"\n"));
+        }
+    }
+}
+
+fn tell_systemd(what: &str) {
+    if let Err(error) = signals::notify_starting(what) {
+        tracing::debug!(%error, "systemd can't be told that the start goes on");
+    }
+}
+
+/// Tells systemd that the start continues, until this value is dropped. This is for blocking requests to
+/// other machines, each of which has a timeout.
+pub struct Waiting {
+    working: Option<Sender<()>>,
+    thread: Option<JoinHandle<()>>,
+}
+
+impl Waiting {
+    /// Begins to tell systemd that the start waits for `what`.
+    pub fn begin(what: &'static str) -> Waiting {
+        let (working, over) = channel::<()>();
+        let tell = move || {
+            while over.recv_timeout(SILENT) == Err(RecvTimeoutError::Timeout) {
+                tell_systemd(what);
+            }
+        };
+        // If the thread can't be started, systemd's usual time limit applies.
+        let spawn = || thread::Builder::new().name("waiting".to_owned()).spawn(tell).ok();
+        let thread = signals::is_notified().then(spawn).flatten();
+        Waiting { working: Some(working), thread }
+    }
+}
+
+impl Drop for Waiting {
+    fn drop(&mut self) {
+        self.working = None;
+        let ended = self.thread.take().map(JoinHandle::join);
+        debug_assert!(ended.is_none_or(|ended| ended.is_ok()));
+    }
+}
+
+#[derive(Debug, PartialEq)]
+struct Estimate {
+    percent: u64,
+    per_second: u64,
+    seconds_left: u64,
+}
+
+/// The estimate assumes that the rest goes as fast as the work since `from`.
+fn estimate(taken: Duration, from: u64, done: u64, total: u64) -> Estimate {
+    let total = total.max(1);
+    let done = done.min(total);
+    let per_second = done.saturating_sub(from).max(1) as f64 / taken.as_secs_f64().max(0.001);
+    let seconds_left = ((total - done) as f64 / per_second).ceil() as u64;
+    Estimate { percent: done * 100 / total, per_second: per_second as u64, seconds_left }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_rest_takes_as_long_as_what_was_done() {
+        let after_ten_seconds = |from, done, total| {
+            let Estimate { percent, per_second, seconds_left } =
+                estimate(Duration::from_secs(10), from, done, total);
+            (percent, per_second, seconds_left)
+        };
+        assert_eq!(after_ten_seconds(0, 50, 100), (50, 5, 10));
+        assert_eq!(after_ten_seconds(0, 10, 100), (10, 1, 90));
+        assert_eq!(after_ten_seconds(0, 100, 100), (100, 10, 0));
+        assert_eq!(after_ten_seconds(0, 0, 1_000), (0, 0, 10_000));
+        assert_eq!(after_ten_seconds(800, 900, 1_000), (90, 10, 10), "what another has done says nothing");
+    }
+}

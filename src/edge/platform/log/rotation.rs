@@ -1,0 +1,238 @@
+//! A log file that is replaced by a new one when it is full (`--enable-log-rotation`). The names, settings
+//! and defaults are those of the library that etcd uses: `etcd.log` becomes
+//! `etcd-2026-12-17T14-05-04.123.log`. Times are in UTC.
+
+use std::fs::{self, File};
+use std::io::{self, Write};
+use std::os::unix::fs::OpenOptionsExt as _;
+use std::path::{Path, PathBuf};
+use std::thread;
+
+use flate2::Compression;
+use flate2::write::GzEncoder;
+use serde_json::Value;
+
+use etchd_stdx::time::civil_date;
+
+/// When to rotate the file, and which old files to keep (`--log-rotation-config-json`).
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Rotation {
+    /// The most bytes of a file.
+    pub bytes_max: u64,
+    /// The number of old files to keep. 0 keeps all of them.
+    pub old_max: usize,
+    /// The days for which old files are kept. 0 keeps them for ever.
+    pub days_max: u64,
+    /// Whether old files are compressed.
+    pub compress: bool,
+}
+
+const MEBIBYTES_DEFAULT: u64 = 100;
+const DAY_MILLISECONDS: u64 = 86_400_000;
+
+impl Rotation {
+    /// Reads the setting.
+    ///
+    /// # Errors
+    /// Returns an error if the text is not JSON, or if a field has the wrong type.
+    pub fn parse(json: &str) -> Result<Rotation, String> {
+        let value: Value = serde_json::from_str(json)
+            .map_err(|error| format!("improperly formatted log rotation config: {error}"))?;
+        let field = |name: &str| value.get(name).filter(|value| !value.is_null());
+        let wrong = |name: &str| format!("invalid log rotation config: {name} is of another type");
+        let number = |name: &str| match field(name) {
+            None => Ok(0),
+            Some(number) => number.as_u64().ok_or_else(|| wrong(name)),
+        };
+        let flag = |name: &str| match field(name) {
+            None => Ok(false),
+            Some(flag) => flag.as_bool().ok_or_else(|| wrong(name)),
+        };
+        // Local time is not supported.
+        flag("localtime")?;
+        let mebibytes = match number("maxsize")? {
+            0 => MEBIBYTES_DEFAULT,
+            number => number,
+        };
+        Ok(Rotation {
+            bytes_max: mebibytes.saturating_mul(1 << 20),
+            old_max: usize::try_from(number("maxbackups")?).unwrap_or(usize::MAX),
+            days_max: number("maxage")?,
+            compress: flag("compress")?,
+        })
+    }
+}
+
+/// The file that is written now, and its rotation.
+pub struct RotatedFile {
+    path: PathBuf,
+    file: File,
+    bytes: u64,
+    rotation: Rotation,
+}
+
+impl RotatedFile {
+    /// Continues the file with this name, or creates it.
+    ///
+    /// # Errors
+    /// Returns the error of the kernel.
+    pub fn open(path: &Path, rotation: Rotation) -> io::Result<RotatedFile> {
+        let file = open(path)?;
+        let bytes = file.metadata()?.len();
+        Ok(RotatedFile { path: path.to_path_buf(), file, bytes, rotation })
+    }
+
+    /// Writes a line. If the file has no room for it, the line goes to a new file. If no new file can be
+    /// created, the old one grows. `now` is in milliseconds since 1970.
+    ///
+    /// # Errors
+    /// Returns the error of the kernel.
+    pub fn write(&mut self, line: &[u8], now: u64) -> io::Result<()> {
+        let length = line.len() as u64;
+        if self.bytes > 0 && self.bytes + length > self.rotation.bytes_max {
+            drop(self.rotate(now));
+        }
+        self.bytes += length;
+        self.file.write_all(line)
+    }
+
+    fn rotate(&mut self, now: u64) -> io::Result<()> {
+        fs::rename(&self.path, old_path(&self.path, now))?;
+        self.file = open(&self.path)?;
+        self.bytes = 0;
+        let (path, rotation) = (self.path.clone(), self.rotation);
+        // Compressing takes a while, so a thread does it. If it fails, it is tried again with the next file.
+        let tidy = move || drop(tidy(&path, rotation, now));
+        thread::Builder::new().name("log-rotation".to_owned()).spawn(tidy).map(drop)
+    }
+}
+
+/// Opens a file that only its owner can read, as in etcd.
+fn open(path: &Path) -> io::Result<File> {
+    File::options().append(true).create(true).mode(0o600).open(path)
+}
+
+/// The parts of an old file's name before and after its time.
+fn around_time(path: &Path) -> (String, String) {
+    let text = |part: Option<&std::ffi::OsStr>| part.unwrap_or_default().to_string_lossy().into_owned();
+    let extension = path.extension().map_or(String::new(), |_| format!(".{}", text(path.extension())));
+    (format!("{}-", text(path.file_stem())), extension)
+}
+
+fn old_path(path: &Path, unix_milliseconds: u64) -> PathBuf {
+    let (before, behind) = around_time(path);
+    path.with_file_name(format!("{before}{}{behind}", stamp(unix_milliseconds)))
+}
+
+/// A time such as `2026-12-17T14-05-04.123`. The order of these texts is the order of the times.
+fn stamp(unix_milliseconds: u64) -> String {
+    let (year, month, day) = civil_date(unix_milliseconds / DAY_MILLISECONDS);
+    let second = unix_milliseconds / 1_000;
+    let (hour, minute, second) = (second / 3_600 % 24, second / 60 % 60, second % 60);
+    let milliseconds = unix_milliseconds % 1_000;
+    format!("{year:04}-{month:02}-{day:02}T{hour:02}-{minute:02}-{second:02}.{milliseconds:03}")
+}
+
+/// Removes old files that are too many or too old, and compresses the others if `compress` is set.
+fn tidy(path: &Path, rotation: Rotation, now: u64) -> io::Result<()> {
+    const COMPRESSED: &str = ".gz";
+    let (before, behind) = around_time(path);
+    let folder = path.parent().filter(|folder| !folder.as_os_str().is_empty()).unwrap_or(Path::new("."));
+    let mut old = Vec::new();
+    for entry in fs::read_dir(folder)? {
+        let name = entry?.file_name().to_string_lossy().into_owned();
+        let plain = name.strip_suffix(COMPRESSED).unwrap_or(&name);
+        let time = plain.strip_prefix(&before).and_then(|rest| rest.strip_suffix(&behind));
+        if let Some(time) = time.filter(|time| time.len() == stamp(0).len()) {
+            old.push((time.to_owned(), folder.join(&name)));
+        }
+    }
+    // The newest file comes first.
+    old.sort_unstable_by(|a, b| b.cmp(a));
+    let oldest = stamp(now.saturating_sub(rotation.days_max.saturating_mul(DAY_MILLISECONDS)));
+    for (position, (time, path)) in old.iter().enumerate() {
+        let is_surplus = rotation.old_max > 0 && position >= rotation.old_max;
+        let is_old = rotation.days_max > 0 && *time < oldest;
+        let is_compressed = path.extension().is_some_and(|extension| extension == "gz");
+        if is_surplus || is_old {
+            fs::remove_file(path)?;
+        } else if rotation.compress && !is_compressed {
+            let target = File::create(format!("{}{COMPRESSED}", path.display()))?;
+            let mut encoder = GzEncoder::new(target, Compression::default());
+            io::copy(&mut File::open(path)?, &mut encoder)?;
+            encoder.finish()?;
+            fs::remove_file(path)?;
+        }
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::disk::Scratch;
+
+    const KEPT: Rotation = Rotation { bytes_max: 10, old_max: 0, days_max: 0, compress: false };
+
+    fn names(folder: &Path) -> Vec<String> {
+        let entries = fs::read_dir(folder).expect("lists");
+        let mut names: Vec<String> =
+            entries.map(|entry| entry.expect("lists").file_name().into_string().expect("UTF-8")).collect();
+        names.sort();
+        names
+    }
+
+    #[test]
+    fn settings() {
+        let default =
+            r#"{"maxsize": 100, "maxage": 0, "maxbackups": 0, "localtime": false, "compress": false}"#;
+        let rotation = Rotation { bytes_max: 100 << 20, ..KEPT };
+        assert_eq!(Rotation::parse(default), Ok(rotation));
+        assert_eq!(Rotation::parse("{}"), Ok(rotation));
+        let some = r#"{"maxsize": 1, "maxage": 3, "maxbackups": 2, "compress": true}"#;
+        let rotation = Rotation { bytes_max: 1 << 20, old_max: 2, days_max: 3, compress: true };
+        assert_eq!(Rotation::parse(some), Ok(rotation));
+        assert!(Rotation::parse("{").is_err_and(|error| error.starts_with("improperly formatted")));
+        assert!(Rotation::parse(r#"{"maxsize": "1"}"#).is_err_and(|error| error.starts_with("invalid")));
+    }
+
+    #[test]
+    fn a_full_file_makes_room_and_nothing_is_lost() {
+        let scratch = Scratch::new("rotation");
+        let path = scratch.0.join("etcd.log");
+        fs::write(&path, "before\n").expect("writes");
+        let mut file = RotatedFile::open(&path, KEPT).expect("opens");
+        for (now, line) in [(1, "one\n"), (2, "a line that is longer than a file\n")] {
+            file.write(line.as_bytes(), now).expect("writes");
+        }
+        let names = names(&scratch.0);
+        assert_eq!(names.len(), 3, "{names:?}");
+        let content = |name: &str| fs::read_to_string(scratch.0.join(name)).expect("reads");
+        assert_eq!((content(&names[0]), content(&names[1])), ("before\n".to_owned(), "one\n".to_owned()));
+        assert_eq!((names[2].as_str(), content(&names[2]).len()), ("etcd.log", 34));
+    }
+
+    #[test]
+    fn old_files_go_or_are_compressed() {
+        let scratch = Scratch::new("old");
+        let path = scratch.0.join("etcd.log");
+        let now = 1_795_263_013_699;
+        for days in 0..5 {
+            fs::write(old_path(&path, now - days * DAY_MILLISECONDS), "old").expect("writes");
+        }
+        for other in ["etcd.log", "etcd-notes.log", "other-2026-11-21T12-10-13.699.log"] {
+            fs::write(scratch.0.join(other), "other").expect("writes");
+        }
+        tidy(&path, Rotation { days_max: 3, ..KEPT }, now).expect("removes");
+        assert_eq!(names(&scratch.0).len(), 3 + 4);
+        tidy(&path, Rotation { old_max: 2, compress: true, ..KEPT }, now).expect("compresses");
+        let expected = [
+            "etcd-2026-11-20T12-10-13.699.log.gz",
+            "etcd-2026-11-21T12-10-13.699.log.gz",
+            "etcd-notes.log",
+            "etcd.log",
+            "other-2026-11-21T12-10-13.699.log",
+        ];
+        assert_eq!(names(&scratch.0), expected);
+    }
+}

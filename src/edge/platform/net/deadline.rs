@@ -1,0 +1,83 @@
+//! Connections whose reads and writes share one time limit, and calls of other servers on them.
+
+use std::io::{self, Read, Write};
+use std::net::TcpStream;
+use std::time::Duration;
+
+use super::reason;
+use crate::os::clock::Clock;
+use etchd_protocol::wire::client::{Answer, Client};
+use etchd_stdx::time::Monotonic;
+
+/// The time at which the limit ends.
+#[derive(Clone, Copy)]
+pub struct Deadline(Monotonic);
+
+impl Deadline {
+    /// The limit that ends this long from now.
+    pub fn after(time: Duration) -> Deadline {
+        Deadline(Clock.now() + time)
+    }
+
+    /// The time that is left, which is never zero.
+    ///
+    /// # Errors
+    /// TimedOut if no time is left.
+    pub fn rest(self) -> io::Result<Duration> {
+        let rest = self.0.since(Clock.now());
+        if rest.is_zero() { Err(io::ErrorKind::TimedOut.into()) } else { Ok(rest) }
+    }
+}
+
+/// A connection that can be read and written until the deadline.
+pub struct DeadlineStream {
+    /// The connection itself.
+    pub stream: TcpStream,
+    /// When reads and writes begin to fail.
+    pub end: Deadline,
+}
+
+impl Read for DeadlineStream {
+    fn read(&mut self, bytes: &mut [u8]) -> io::Result<usize> {
+        self.stream.set_read_timeout(Some(self.end.rest()?))?;
+        self.stream.read(bytes)
+    }
+}
+
+impl Write for DeadlineStream {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        self.stream.set_write_timeout(Some(self.end.rest()?))?;
+        self.stream.write(bytes)
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}
+
+/// True for the errors by which a read or write reports that its time is over.
+pub fn is_over(error: &io::Error) -> bool {
+    matches!(error.kind(), io::ErrorKind::TimedOut | io::ErrorKind::WouldBlock)
+}
+
+/// Sends a call that `client` has begun, and waits for its answer. An error means that the connection cannot be used any
+/// more.
+pub fn finish_call(client: &mut Client, stream: &mut (impl Read + Write + ?Sized)) -> Result<Answer, String> {
+    let failed =
+        |error: io::Error| if is_over(&error) { "no answer in time".to_owned() } else { reason(&error) };
+    loop {
+        stream.write_all(&client.take_output()).and_then(|()| stream.flush()).map_err(failed)?;
+        let mut part = [0; 16 << 10];
+        let length = match stream.read(&mut part) {
+            // A signal has come, such as those of the profiler.
+            Err(error) if error.kind() == io::ErrorKind::Interrupted => continue,
+            read => read.map_err(failed)?,
+        };
+        if length == 0 {
+            return Err("the server closed the connection".to_owned());
+        }
+        if let Some(answer) = client.receive(&part[..length])? {
+            return Ok(answer);
+        }
+    }
+}

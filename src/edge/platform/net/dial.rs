@@ -1,0 +1,357 @@
+//! Opens connections to other members.
+//!
+//! No attempt waits for another one. One thread connects without blocking, and each host name is looked up by a
+//! thread of its own. They have no timeouts: `consensus::peers` decides how many attempts there are and when they end.
+
+use std::collections::{HashMap, VecDeque};
+use std::io;
+use std::net::{SocketAddr, TcpStream, ToSocketAddrs};
+use std::os::fd::OwnedFd;
+use std::os::unix::net::UnixStream;
+use std::sync::Arc;
+use std::sync::mpsc::{Receiver, Sender, channel};
+use std::thread::Builder;
+use std::time::Duration;
+
+use mio::{Events, Interest, Poll, Token};
+
+use crate::io::{Completion, Waker};
+use crate::os::clock::Clock;
+use etchd_consensus::cluster::urls;
+use etchd_consensus::peers::DialFailed;
+use etchd_stdx::limits::peers::NEXT_ADDRESS_MILLISECONDS;
+use etchd_stdx::time::Monotonic;
+
+type Dialled = (u64, Result<OwnedFd, DialFailed>);
+
+/// Finds the addresses of a host name with a port. It may block for a long time.
+type LookUp = fn(&str) -> Vec<SocketAddr>;
+
+/// What the connecting thread is told.
+enum Order {
+    Dial(u64, String),
+    Cancel(u64),
+    /// The lookup of this host name and port has ended.
+    Found(String, Vec<SocketAddr>),
+    Stop,
+}
+
+/// The way to the connecting thread.
+#[derive(Clone)]
+struct Orders {
+    queue: Sender<Order>,
+    waker: Arc<mio::Waker>,
+}
+
+impl Orders {
+    fn send(&self, order: Order) {
+        // The thread is gone only after `Order::Stop`.
+        if self.queue.send(order).is_ok() {
+            self.waker.wake().expect("an eventfd can be written to");
+        }
+    }
+}
+
+/// A loop's handle of its connecting thread, which starts with the first connection.
+pub(crate) struct Dialler {
+    orders: Option<Orders>,
+    tell: Sender<Dialled>,
+    done: Receiver<Dialled>,
+    nudger: Waker,
+    look_up: LookUp,
+}
+
+impl Dialler {
+    /// Makes the handle without starting a thread.
+    pub fn new(nudger: Waker) -> Dialler {
+        let (tell, done) = channel();
+        let look_up = |name: &str| name.to_socket_addrs().map(Vec::from_iter).unwrap_or_default();
+        Dialler { orders: None, tell, done, nudger, look_up }
+    }
+
+    /// Implements [`crate::io::SocketIo::dial`].
+    pub fn dial(&mut self, token: u64, url: &str) {
+        match self.orders.take().map_or_else(|| self.start(), Ok) {
+            Ok(orders) => self.orders.insert(orders).send(Order::Dial(token, url.to_owned())),
+            Err(error) => {
+                tracing::error!(%error, "no thread can be started to connect to other members: raise the limits of processes and of open files");
+                self.tell.send((token, Err(DialFailed::Other))).expect("this has the receiver");
+                self.nudger.wake();
+            }
+        }
+    }
+
+    /// Implements [`crate::io::SocketIo::cancel_dial`].
+    pub(crate) fn cancel(&self, token: u64) {
+        self.orders.iter().for_each(|orders| orders.send(Order::Cancel(token)));
+    }
+
+    fn start(&self) -> io::Result<Orders> {
+        let (poll, (queue, received)) = (Poll::new()?, channel());
+        let orders = Orders { queue, waker: Arc::new(mio::Waker::new(poll.registry(), ORDERS)?) };
+        let connector = Connector {
+            poll,
+            orders: orders.clone(),
+            attempts: HashMap::new(),
+            lookups: HashMap::new(),
+            look_up: self.look_up,
+            tell: self.tell.clone(),
+            nudger: self.nudger.clone(),
+        };
+        Builder::new().name("etchd-dial".into()).spawn(move || connector.run(&received))?;
+        Ok(orders)
+    }
+
+    /// Collects the results.
+    pub(crate) fn take_done(&self, out: &mut Vec<Completion<OwnedFd>>) {
+        out.extend(self.done.try_iter().map(|(token, result)| Completion::Dialled { token, result }));
+    }
+}
+
+impl Drop for Dialler {
+    fn drop(&mut self) {
+        self.orders.iter().for_each(|orders| orders.send(Order::Stop));
+    }
+}
+
+/// The token of the thread's waker. Sockets have the tokens of their attempts.
+const ORDERS: Token = Token(usize::MAX);
+
+/// The state of the connecting thread.
+struct Connector {
+    poll: Poll,
+    orders: Orders,
+    attempts: HashMap<u64, Attempt>,
+    /// The names that are being looked up, each with the attempts that wait for it.
+    lookups: HashMap<String, Vec<u64>>,
+    look_up: LookUp,
+    tell: Sender<Dialled>,
+    nudger: Waker,
+}
+
+/// An attempt to reach a host at any of its addresses.
+struct Attempt {
+    untried: VecDeque<SocketAddr>,
+    /// The time at which the next address is tried, although the earlier ones have not failed.
+    next_at: Monotonic,
+    connecting: Vec<mio::net::TcpStream>,
+    /// The result if no address takes the connection.
+    failure: DialFailed,
+}
+
+impl Connector {
+    fn run(mut self, orders: &Receiver<Order>) {
+        let mut events = Events::with_capacity(64);
+        loop {
+            let untried = self.attempts.values().filter(|attempt| !attempt.untried.is_empty());
+            let timeout = untried.map(|attempt| attempt.next_at.since(Clock.now())).min();
+            if let Err(error) = self.poll.poll(&mut events, timeout) {
+                assert_eq!(error.kind(), io::ErrorKind::Interrupted, "only a signal ends a wait for sockets");
+            }
+            for order in orders.try_iter() {
+                match order {
+                    Order::Dial(token, url) => self.begin(token, &url),
+                    Order::Cancel(token) => {
+                        self.attempts.remove(&token);
+                        self.lookups.values_mut().for_each(|waiting| waiting.retain(|of| *of != token));
+                    }
+                    Order::Found(name, addresses) => {
+                        for token in self.lookups.remove(&name).unwrap_or_default() {
+                            self.attempts.insert(token, Attempt::new(&addresses));
+                        }
+                    }
+                    Order::Stop => return,
+                }
+            }
+            // There are few attempts, so all of them are looked at.
+            for (token, mut attempt) in std::mem::take(&mut self.attempts) {
+                match attempt.advance(&self.poll, token) {
+                    Some(result) => self.finish(token, result),
+                    None => drop(self.attempts.insert(token, attempt)),
+                }
+            }
+        }
+    }
+
+    fn begin(&mut self, token: u64, url: &str) {
+        let Ok(url) = urls::parse(url) else { return self.finish(token, Err(DialFailed::Other)) };
+        if url.scheme.is_unix() {
+            // Such a connection is made at once or not at all.
+            let made = mio::net::UnixStream::connect(url.socket_path()).and_then(|stream| {
+                let stream = UnixStream::from(stream);
+                stream.set_nonblocking(false).map(|()| stream.into())
+            });
+            return self.finish(token, made.map_err(|error| reason(&error)));
+        }
+        if let Ok(address) = url.authority.parse() {
+            self.attempts.insert(token, Attempt::new(&[address]));
+        } else if let Some(waiting) = self.lookups.get_mut(&url.authority) {
+            waiting.push(token);
+        } else {
+            let (name, orders, look_up) = (url.authority.clone(), self.orders.clone(), self.look_up);
+            let work = move || orders.send(Order::Found(name.clone(), look_up(&name)));
+            match Builder::new().name("etchd-lookup".into()).spawn(work) {
+                Ok(_) => drop(self.lookups.insert(url.authority, vec![token])),
+                // A slow lookup is better than none.
+                Err(_) => drop(self.attempts.insert(token, Attempt::new(&look_up(&url.authority)))),
+            }
+        }
+    }
+
+    fn finish(&self, token: u64, result: Result<OwnedFd, DialFailed>) {
+        if self.tell.send((token, result)).is_ok() {
+            self.nudger.wake();
+        }
+    }
+}
+
+impl Attempt {
+    fn new(addresses: &[SocketAddr]) -> Attempt {
+        let failure = if addresses.is_empty() { DialFailed::Other } else { DialFailed::Refused };
+        let untried = addresses.iter().copied().collect();
+        Attempt { untried, next_at: Monotonic::default(), connecting: Vec::new(), failure }
+    }
+
+    /// Looks at the sockets, and tries further addresses that are due. Returns the result once there is one.
+    fn advance(&mut self, poll: &Poll, token: u64) -> Option<Result<OwnedFd, DialFailed>> {
+        for mut stream in std::mem::take(&mut self.connecting) {
+            match stream.take_error().unwrap_or_else(Some) {
+                Some(error) => self.fail(&error),
+                None if stream.peer_addr().is_err() => self.connecting.push(stream),
+                None => {
+                    let made = poll.registry().deregister(&mut stream).and_then(|()| {
+                        let stream = TcpStream::from(stream);
+                        stream.set_nonblocking(false)?;
+                        stream.set_nodelay(true).map(|()| stream.into())
+                    });
+                    return Some(made.map_err(|_| DialFailed::Other));
+                }
+            }
+        }
+        while self.next_at <= Clock.now()
+            && let Some(address) = self.untried.pop_front()
+        {
+            self.next_at = Clock.now() + Duration::from_millis(NEXT_ADDRESS_MILLISECONDS);
+            let begun = mio::net::TcpStream::connect(address).and_then(|mut stream| {
+                poll.registry().register(&mut stream, Token(token as usize), Interest::WRITABLE)?;
+                Ok(stream)
+            });
+            match begun {
+                Ok(stream) => self.connecting.push(stream),
+                Err(error) => self.fail(&error),
+            }
+        }
+        self.connecting.is_empty().then_some(Err(self.failure))
+    }
+
+    /// Notes the failure of one address. The host counts as refusing only if all of its addresses do.
+    fn fail(&mut self, error: &io::Error) {
+        self.next_at = Monotonic::default();
+        if reason(error) == DialFailed::Other {
+            self.failure = DialFailed::Other;
+        }
+    }
+}
+
+/// Connects to the address in the URL of a member, which may also name a unix socket, and waits for the result.
+///
+/// # Errors
+/// Nobody listens there, or nobody answered in time.
+pub fn dial(url: &str, timeout: Duration) -> Result<OwnedFd, DialFailed> {
+    let url = urls::parse(url).map_err(|_| DialFailed::Other)?;
+    if url.scheme.is_unix() {
+        return UnixStream::connect(url.socket_path()).map(OwnedFd::from).map_err(|error| reason(&error));
+    }
+    let mut failed = DialFailed::Other;
+    for address in url.authority.to_socket_addrs().map_err(|_| DialFailed::Other)? {
+        match TcpStream::connect_timeout(&address, timeout) {
+            Ok(stream) => {
+                stream.set_nodelay(true).map_err(|_| DialFailed::Other)?;
+                return Ok(stream.into());
+            }
+            Err(error) => failed = reason(&error),
+        }
+    }
+    Err(failed)
+}
+
+fn reason(error: &io::Error) -> DialFailed {
+    match error.kind() {
+        // The file of the unix socket is missing, or its process is gone.
+        io::ErrorKind::ConnectionRefused | io::ErrorKind::NotFound => DialFailed::Refused,
+        _ => DialFailed::Other,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::net::TcpListener;
+    use std::os::fd::AsFd;
+
+    use super::*;
+    use crate::io::Wake;
+    use crate::os::system;
+
+    const LONG: Duration = Duration::from_secs(30);
+
+    struct Nobody;
+
+    impl Wake for Nobody {
+        fn wake(&self) {}
+    }
+
+    fn listener() -> (TcpListener, SocketAddr) {
+        let listener = TcpListener::bind("127.0.0.1:0").expect("there is a port");
+        let address = listener.local_addr().expect("it is bound");
+        (listener, address)
+    }
+
+    /// A listener whose queue is full, so that the kernel drops further requests like a silent machine.
+    fn silent() -> (impl Sized, SocketAddr) {
+        let (listener, address) = listener();
+        system::listen(listener.as_fd(), 0).expect("the queue can be shortened");
+        let connect = |_| TcpStream::connect_timeout(&address, Duration::from_millis(200)).ok();
+        ((listener, (0..8).map_while(connect).collect::<Vec<_>>()), address)
+    }
+
+    /// Never finds `slow:1`. Other names are lists of ports at 127.0.0.1, as in `p2380-2381:1`.
+    fn look_up(name: &str) -> Vec<SocketAddr> {
+        if name == "slow:1" {
+            std::thread::sleep(2 * LONG);
+        }
+        let ports = name.trim_start_matches('p').trim_end_matches(":1").split('-');
+        ports.filter_map(|port| Some(([127, 0, 0, 1], port.parse().ok()?).into())).collect()
+    }
+
+    #[test]
+    fn silent_addresses_and_names_delay_no_other_attempt() {
+        let ((_kept, silent), (_open, open), (_, closed)) = (silent(), listener(), listener());
+        let mut dialler = Dialler::new(Waker::new(Arc::new(Nobody)));
+        dialler.look_up = look_up;
+        for token in 10..50 {
+            dialler.dial(token, &format!("http://{silent}"));
+            dialler.dial(token + 100, "http://slow:1");
+        }
+        for (url, expected) in [
+            (format!("http://{open}"), Ok(())),
+            (format!("http://p{}-{}-{}:1", silent.port(), closed.port(), open.port()), Ok(())),
+            (format!("http://{closed}"), Err(DialFailed::Refused)),
+            ("http://unknown:1".to_owned(), Err(DialFailed::Other)),
+            ("unix:///no/such/socket".to_owned(), Err(DialFailed::Refused)),
+        ] {
+            dialler.dial(1, &url);
+            let (token, result) = dialler.done.recv_timeout(LONG).expect("it waits for nobody");
+            assert_eq!((token, result.map(drop)), (1, expected), "{url}");
+        }
+    }
+
+    #[test]
+    fn who_does_not_listen_is_told_from_who_is_silent() {
+        let (listener, address) = listener();
+        let url = format!("http://{address}");
+        assert!(dial(&url, LONG).is_ok());
+        drop(listener);
+        assert_eq!(dial(&url, LONG).expect_err("nobody listens"), DialFailed::Refused);
+        assert_eq!(dial("http://no port", LONG).expect_err("it is no address"), DialFailed::Other);
+    }
+}

@@ -1,0 +1,13 @@
+//! The memory, the clock and the signals of the process, and system calls that the standard library lacks.
+//!
+//! Owns: the allocator, mapped memory, and the actions for signals.
+//! Always true: only `clock` reads time and entropy.
+//! Not here: sockets (`net`) and files (`disk`).
+
+pub mod buffer;
+pub mod clock;
+pub mod heap;
+pub mod memory;
+pub mod pages;
+pub mod signals;
+pub mod system;

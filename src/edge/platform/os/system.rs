@@ -1,0 +1,709 @@
+//! System calls that the standard library lacks, each behind a safe function.
+//!
+//! Owns: nothing.
+//! Takes: descriptors and plain values.
+//! Gives: the results of the calls as [`io::Result`].
+//! Always true: no pointer is used after its call, except for those of a [`MappedFile`], which keeps the
+//! memory.
+//! Not here: io_uring.
+
+use std::ffi::CString;
+use std::io::{self, IoSlice, Read};
+use std::net::SocketAddr;
+use std::os::fd::{AsFd, AsRawFd, BorrowedFd, FromRawFd, OwnedFd, RawFd};
+use std::os::unix::ffi::OsStrExt;
+use std::path::Path;
+use std::ptr::NonNull;
+use std::sync::OnceLock;
+use std::time::Duration;
+
+use etchd_state::usage::ProcessorWaits;
+use etchd_stdx::append::PageSource;
+
+/// The source of memory for segments of records. Each segment has a mapping of its own, so freed memory
+/// returns to the system at once, and memory that was never written to takes no space.
+// SAFETY: `map_pages` gives new private memory of zeros, which is unmapped by `unmap_pages` alone.
+pub const PAGES: PageSource = unsafe { PageSource::new(map_pages, unmap_pages) };
+
+/// Bytes of a huge page on the processors that we know.
+const HUGE_PAGE_BYTES: usize = 2 << 20;
+
+/// Returns the bytes of a page of this machine's memory: 4 KiB, or 16 or 64 KiB on some arm64 kernels.
+pub(crate) fn page_bytes() -> usize {
+    // SAFETY: the call takes no pointers.
+    let bytes = unsafe { libc::sysconf(libc::_SC_PAGESIZE) };
+    usize::try_from(bytes).expect("the kernel has pages")
+}
+
+/// Maps whole pages of zeros, which take no memory until they are written to. Returns `None` if there are
+/// none. A mapping with space for huge pages begins where a huge page can begin, because the kernel could
+/// otherwise use none for its two ends.
+pub(crate) fn map_pages(bytes: usize) -> Option<NonNull<u8>> {
+    let (access, kind) = (libc::PROT_READ | libc::PROT_WRITE, libc::MAP_PRIVATE | libc::MAP_ANONYMOUS);
+    let mapping = Mapping::of(bytes, page_bytes());
+    // SAFETY: the call asks for new memory at an address that the kernel chooses.
+    let start =
+        unsafe { libc::mmap(std::ptr::null_mut(), mapping.bytes + mapping.spare, access, kind, -1, 0) };
+    if start == libc::MAP_FAILED {
+        return None;
+    }
+    let start = NonNull::new(start.cast::<u8>())?;
+    let before = mapping.before(start.addr().get());
+    // SAFETY: both addresses are inside the mapping.
+    let (first, end) = unsafe { (start.add(before), start.add(before + mapping.bytes)) };
+    for (unused, bytes) in [(start, before), (end, mapping.spare - before)] {
+        if bytes > 0 {
+            unmap_pages(unused, bytes);
+        }
+    }
+    Some(first)
+}
+
+/// The sizes of a mapping. All of them are multiples of the page size, because the kernel unmaps only whole
+/// pages.
+#[derive(Clone, Copy, Debug)]
+struct Mapping {
+    /// The bytes that are kept.
+    bytes: usize,
+    /// Additional bytes that are mapped at first, so that the kept part can begin with a huge page.
+    spare: usize,
+}
+
+impl Mapping {
+    fn of(bytes: usize, page_bytes: usize) -> Mapping {
+        let bytes = bytes.max(1).next_multiple_of(page_bytes);
+        let spare = if bytes < HUGE_PAGE_BYTES { 0 } else { HUGE_PAGE_BYTES - page_bytes };
+        Mapping { bytes, spare }
+    }
+
+    /// Returns how many bytes to unmap in front of the kept part if the mapping begins at `start`.
+    fn before(&self, start: usize) -> usize {
+        if self.spare == 0 {
+            return 0;
+        }
+        let before = start.next_multiple_of(HUGE_PAGE_BYTES) - start;
+        assert!(before <= self.spare, "mappings begin with a page");
+        before
+    }
+}
+
+/// Unmaps memory that [`map_pages`] returned for the same size.
+pub(crate) fn unmap_pages(start: NonNull<u8>, bytes: usize) {
+    // SAFETY: the memory came from `map_pages`, and nobody uses it any more.
+    let result = unsafe { libc::munmap(start.as_ptr().cast(), bytes.max(1)) };
+    assert_eq!(result, 0, "memory that was mapped can be unmapped: {}", io::Error::last_os_error());
+}
+
+/// Asks for huge pages for memory that is about to be written to completely. This makes writing and all later
+/// accesses faster. If there are none, nothing is lost.
+pub(crate) fn prefer_huge_pages<T>(memory: &mut [T]) {
+    let (start, bytes) = (memory.as_mut_ptr().cast::<u8>(), size_of_val(memory));
+    let skipped = start.align_offset(page_bytes()).min(bytes);
+    let whole = start.wrapping_add(skipped).cast();
+    // SAFETY: the call changes no content. It only changes how the kernel maps pages of the caller's own
+    // memory, and of the memory that shares the last page.
+    unsafe { libc::madvise(whole, bytes - skipped, libc::MADV_HUGEPAGE) };
+}
+
+/// Lets the kernel give memory to mapped pages in one call, which is cheaper than a fault for each of them. Kernels before
+/// 5.14 refuse that, and the faults happen as always.
+pub(crate) fn populate(start: NonNull<u8>, bytes: usize) {
+    // SAFETY: the call changes no content.
+    unsafe { libc::madvise(start.as_ptr().cast(), bytes, libc::MADV_POPULATE_WRITE) };
+}
+
+/// Returns the CPU time that the calling thread has used.
+pub(crate) fn thread_cpu_time() -> std::time::Duration {
+    let mut time = libc::timespec { tv_sec: 0, tv_nsec: 0 };
+    // SAFETY: the kernel writes one timespec into `time`, and leaves it at zero if it fails.
+    unsafe { libc::clock_gettime(libc::CLOCK_THREAD_CPUTIME_ID, &raw mut time) };
+    std::time::Duration::new(time.tv_sec.unsigned_abs(), time.tv_nsec as u32)
+}
+
+/// Returns how long the calling thread has waited for a processor. The numbers are zero if the kernel does not tell them.
+pub fn processor_waits() -> ProcessorWaits {
+    let mut text = [0; 64];
+    let length = std::fs::File::open("/proc/thread-self/schedstat").and_then(|mut file| file.read(&mut text));
+    // The first of the three numbers is the CPU time.
+    let words = str::from_utf8(&text[..length.unwrap_or(0)]).unwrap_or("").split_ascii_whitespace();
+    let mut numbers = words.skip(1).map(|word| word.parse().unwrap_or(0));
+    ProcessorWaits { nanoseconds: numbers.next().unwrap_or(0), count: numbers.next().unwrap_or(0) }
+}
+
+/// Fixes the size from which on the allocator maps a block by itself. Otherwise glibc raises it with each large block that is
+/// freed, and then keeps up to 64 MiB for each thread that [`return_freed_memory`] does not reach.
+pub fn map_blocks_from(bytes: i32) {
+    #[cfg(target_env = "gnu")]
+    for (setting, value) in [(libc::M_MMAP_THRESHOLD, bytes), (libc::M_TRIM_THRESHOLD, 2 * bytes)] {
+        // SAFETY: the call takes no pointers, and takes the allocator's own lock.
+        unsafe { libc::mallopt(setting, value) };
+    }
+}
+
+/// Returns freed memory to the system that the allocator would otherwise keep.
+pub fn return_freed_memory() {
+    #[cfg(target_env = "gnu")]
+    // SAFETY: any thread may call this at any time.
+    unsafe {
+        libc::malloc_trim(0);
+    }
+}
+
+/// Makes a statically linked program look up host names in `/etc/hosts` and at name servers, whatever
+/// `nsswitch.conf` says. Otherwise glibc would load the modules that are named there, and modules of another
+/// release of glibc crash the program. This has to be called before the first look-up.
+pub fn look_names_up_without_modules() {
+    // Only the last step of a build decides how it is linked. A static program was started without a dynamic loader.
+    #[cfg(target_env = "gnu")]
+    // SAFETY: the call takes no pointers.
+    if unsafe { libc::getauxval(libc::AT_BASE) } == 0 {
+        unsafe extern "C" {
+            fn __nss_configure_lookup(
+                database: *const libc::c_char,
+                services: *const libc::c_char,
+            ) -> libc::c_int;
+        }
+        // SAFETY: the call reads two strings that end with a zero, and takes glibc's own lock.
+        let result = unsafe { __nss_configure_lookup(c"hosts".as_ptr(), c"files dns".as_ptr()) };
+        assert_eq!(result, 0, "glibc has both services built in: {}", io::Error::last_os_error());
+    }
+}
+
+/// Fills `bytes` with random bytes from the kernel. Early after boot it waits until there are some.
+pub(crate) fn random(bytes: &mut [u8]) {
+    let mut filled = 0;
+    while filled < bytes.len() {
+        let rest = &mut bytes[filled..];
+        // SAFETY: the kernel writes at most `rest.len()` bytes into `rest`.
+        let result = unsafe { libc::getrandom(rest.as_mut_ptr().cast(), rest.len(), 0) };
+        match check_size(result) {
+            Ok(count) => filled += count,
+            Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
+            Err(error) => panic!("no entropy from getrandom: {error}"),
+        }
+    }
+}
+
+/// The content of a file without a copy of it. While it is mapped, nobody may write to the file or shorten
+/// it.
+#[derive(Debug)]
+pub struct MappedFile {
+    start: NonNull<u8>,
+    bytes: usize,
+}
+
+// SAFETY: the memory is only read, and it is unmapped once.
+unsafe impl Send for MappedFile {}
+// SAFETY: the reasons are the same as for `Send`.
+unsafe impl Sync for MappedFile {}
+
+impl MappedFile {
+    /// Maps a whole file.
+    pub fn new(file: BorrowedFd<'_>) -> io::Result<MappedFile> {
+        let bytes = std::fs::File::from(file.try_clone_to_owned()?).metadata()?.len();
+        let bytes = usize::try_from(bytes).map_err(|_| io::Error::from(io::ErrorKind::FileTooLarge))?;
+        if bytes == 0 {
+            return Ok(MappedFile { start: NonNull::dangling(), bytes });
+        }
+        let (access, kind) = (libc::PROT_READ, libc::MAP_PRIVATE);
+        // SAFETY: the call asks for new memory at an address that the kernel chooses.
+        let start = unsafe { libc::mmap(std::ptr::null_mut(), bytes, access, kind, file.as_raw_fd(), 0) };
+        match NonNull::new(start.cast()).filter(|_| start != libc::MAP_FAILED) {
+            Some(start) => Ok(MappedFile { start, bytes }),
+            None => Err(io::Error::last_os_error()),
+        }
+    }
+}
+
+impl std::ops::Deref for MappedFile {
+    type Target = [u8];
+
+    fn deref(&self) -> &[u8] {
+        // SAFETY: this many bytes are mapped until `drop`, and nobody writes to them.
+        unsafe { std::slice::from_raw_parts(self.start.as_ptr(), self.bytes) }
+    }
+}
+
+impl AsRef<[u8]> for MappedFile {
+    fn as_ref(&self) -> &[u8] {
+        self
+    }
+}
+
+impl Drop for MappedFile {
+    fn drop(&mut self) {
+        if self.bytes > 0 {
+            unmap_pages(self.start, self.bytes);
+        }
+    }
+}
+
+/// Tries to take the exclusive `flock` of a file without waiting. Returns false if somebody else holds it.
+pub fn try_lock(file: BorrowedFd<'_>) -> io::Result<bool> {
+    try_flock(file, libc::LOCK_EX)
+}
+
+/// Tries to take the shared `flock` of a file without waiting. On any file system, this works with a file
+/// that was opened for reading.
+pub fn try_lock_shared(file: BorrowedFd<'_>) -> io::Result<bool> {
+    try_flock(file, libc::LOCK_SH)
+}
+
+fn try_flock(file: BorrowedFd<'_>, kind: i32) -> io::Result<bool> {
+    // SAFETY: the call takes no pointers.
+    match uninterrupted(|| unsafe { libc::flock(file.as_raw_fd(), kind | libc::LOCK_NB) }) {
+        Ok(_) => Ok(true),
+        Err(error) if error.raw_os_error() == Some(libc::EWOULDBLOCK) => Ok(false),
+        Err(error) => Err(error),
+    }
+}
+
+/// Reserves space for the first `bytes` bytes of a file, and extends the file to this size.
+pub(crate) fn preallocate(file: BorrowedFd<'_>, bytes: u64) -> io::Result<()> {
+    let bytes = i64::try_from(bytes).map_err(|_| io::Error::from(io::ErrorKind::FileTooLarge))?;
+    // SAFETY: the call takes no pointers.
+    uninterrupted(|| unsafe { libc::fallocate(file.as_raw_fd(), 0, 0, bytes) }).map(drop)
+}
+
+/// Removes a file from the kernel's cache, so that the next read comes from the disk.
+pub(crate) fn forget_cached(file: BorrowedFd<'_>) -> io::Result<()> {
+    // SAFETY: the call takes no pointers.
+    match unsafe { libc::posix_fadvise(file.as_raw_fd(), 0, 0, libc::POSIX_FADV_DONTNEED) } {
+        0 => Ok(()),
+        error => Err(io::Error::from_raw_os_error(error)),
+    }
+}
+
+/// Returns the bytes that an ordinary user may still allocate on the file system of a file.
+pub fn available_bytes(file: BorrowedFd<'_>) -> io::Result<u64> {
+    let mut status = std::mem::MaybeUninit::<libc::statvfs>::zeroed();
+    // SAFETY: the kernel writes its answer into `status`, which is large enough for it.
+    uninterrupted(|| unsafe { libc::fstatvfs(file.as_raw_fd(), status.as_mut_ptr()) })?;
+    // SAFETY: a statvfs of zeros is valid, so it does not matter whether the kernel has filled it.
+    let status = unsafe { status.assume_init() };
+    if status.f_blocks == 0 {
+        // The file system counts no blocks (ramfs, and some in user space). Only a write can show whether
+        // there is space.
+        return Ok(u64::MAX);
+    }
+    Ok(status.f_bavail.saturating_mul(status.f_frsize))
+}
+
+/// Returns the kind of a file's file system, which is one of the kernel's `*_MAGIC` numbers.
+pub(crate) fn file_system_kind(file: BorrowedFd<'_>) -> io::Result<i64> {
+    let mut status = std::mem::MaybeUninit::<libc::statfs>::zeroed();
+    // SAFETY: the kernel writes its answer into `status`, which is large enough for it.
+    uninterrupted(|| unsafe { libc::fstatfs(file.as_raw_fd(), status.as_mut_ptr()) })?;
+    // SAFETY: a statfs of zeros is valid, so it does not matter whether the kernel has filled it.
+    let status = unsafe { status.assume_init() };
+    // These numbers have 32 bits, even if the field has more.
+    Ok(i64::from(status.f_type as u32))
+}
+
+/// Makes a file system that copies on write (btrfs) write to this file in place, so that reserved space stays
+/// reserved. The file has to be empty.
+pub(crate) fn write_in_place(file: BorrowedFd<'_>) -> io::Result<()> {
+    /// `FS_NOCOW_FL` of the kernel's `linux/fs.h`, which `chattr +C` sets.
+    const NO_COPY_ON_WRITE: libc::c_int = 0x0080_0000;
+    let mut flags: libc::c_int = 0;
+    // SAFETY: the kernel writes one number into `flags`.
+    uninterrupted(|| unsafe { libc::ioctl(file.as_raw_fd(), libc::FS_IOC_GETFLAGS, &raw mut flags) })?;
+    flags |= NO_COPY_ON_WRITE;
+    // SAFETY: the kernel reads one number.
+    uninterrupted(|| unsafe { libc::ioctl(file.as_raw_fd(), libc::FS_IOC_SETFLAGS, &raw const flags) })
+        .map(drop)
+}
+
+/// Returns the processors on which the calling thread may run.
+pub fn allowed_cpus() -> Vec<usize> {
+    let mut set = std::mem::MaybeUninit::<libc::cpu_set_t>::zeroed();
+    // SAFETY: the kernel writes at most the given size into `set`.
+    let result = unsafe { libc::sched_getaffinity(0, size_of::<libc::cpu_set_t>(), set.as_mut_ptr()) };
+    if result != 0 {
+        return Vec::new();
+    }
+    // SAFETY: a set of zeros is valid, so it does not matter whether the kernel has filled it.
+    let set = unsafe { set.assume_init() };
+    // SAFETY: the call reads a bit of `set`, and the number is within the set's size.
+    (0..libc::CPU_SETSIZE as usize).filter(|cpu| unsafe { libc::CPU_ISSET(*cpu, &set) }).collect()
+}
+
+/// Returns true if the process may change the scheduling of its threads. With `SystemCallFilter=~@resources`
+/// in a systemd unit, the kernel kills a process that tries, and nothing is logged. So if there is any filter
+/// of system calls, a child process tries first.
+fn may_schedule() -> bool {
+    static MAY: OnceLock<bool> = OnceLock::new();
+    *MAY.get_or_init(|| {
+        let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
+        field(&status, "Seccomp:") == Some(0) || survives_scheduling()
+    })
+}
+
+/// Makes the scheduling calls in a child process, with arguments that have no effect. Returns whether the
+/// child survives.
+fn survives_scheduling() -> bool {
+    // SAFETY: the child only makes system calls until it ends. It takes no locks, because it may have a copy
+    // of one that nobody will release.
+    let child = unsafe { libc::fork() };
+    if child == 0 {
+        let (none, no_flags) = (std::ptr::null::<u8>(), 0);
+        // SAFETY: the child writes no core file, and the kernel refuses the null pointers.
+        unsafe {
+            libc::prctl(libc::PR_SET_DUMPABLE, 0, 0, 0, 0);
+            libc::syscall(libc::SYS_sched_getattr, 0, none, 0, no_flags);
+            libc::syscall(libc::SYS_sched_setattr, 0, none, no_flags);
+            libc::syscall(libc::SYS_sched_setaffinity, 0, 0, none);
+            libc::_exit(0);
+        }
+    }
+    let mut status = -1;
+    // SAFETY: the kernel writes one number into `status`.
+    let waited = uninterrupted(|| unsafe { libc::waitpid(child, &raw mut status, 0) });
+    child > 0 && waited.is_ok() && status == 0
+}
+
+/// Returns the error that replaces a scheduling call which would kill the process.
+fn scheduling_is_deadly() -> io::Error {
+    io::Error::new(io::ErrorKind::PermissionDenied, "a filter of system calls kills processes that do this")
+}
+
+/// Restricts the calling thread to these processors.
+pub fn run_thread_on(cpus: &[usize]) -> io::Result<()> {
+    if !may_schedule() {
+        return Err(scheduling_is_deadly());
+    }
+    let mut set = std::mem::MaybeUninit::<libc::cpu_set_t>::zeroed();
+    // SAFETY: a set of zeros is valid and empty.
+    let set = unsafe { set.assume_init_mut() };
+    for cpu in cpus {
+        assert!(*cpu < libc::CPU_SETSIZE as usize, "a processor that the kernel has named");
+        // SAFETY: the call writes a bit inside `set`.
+        unsafe { libc::CPU_SET(*cpu, set) };
+    }
+    // SAFETY: the kernel reads the given size of `set`.
+    let result = unsafe { libc::sched_setaffinity(0, size_of::<libc::cpu_set_t>(), set) };
+    check(result).map(drop)
+}
+
+/// Asks the scheduler to give the calling thread, and the threads that it will start, short time slices soon
+/// instead of longer ones later. Custom time slices need Linux 6.12; older kernels ignore the request. A
+/// scheduling policy that an operator has chosen is not changed.
+pub fn ask_for_short_turns(nanoseconds: u64) -> io::Result<()> {
+    change_scheduling(|attributes| attributes.sched_runtime = nanoseconds)
+}
+
+/// Raises the nice value of the calling thread, and of the threads that it will start, by `by`. Their time
+/// slices have the usual length.
+pub(crate) fn make_thread_nicer(by: i32) -> io::Result<()> {
+    change_scheduling(|attributes| {
+        attributes.sched_nice = (attributes.sched_nice + by).min(19);
+        attributes.sched_runtime = 0;
+    })
+}
+
+/// Changes how the calling thread is scheduled, if it has the default scheduling policy.
+fn change_scheduling(change: impl FnOnce(&mut libc::sched_attr)) -> io::Result<()> {
+    if !may_schedule() {
+        return Err(scheduling_is_deadly());
+    }
+    let mut attributes = std::mem::MaybeUninit::<libc::sched_attr>::zeroed();
+    let (bytes, this_thread, no_flags) = (size_of::<libc::sched_attr>(), 0, 0);
+    // SAFETY: the kernel writes at most `bytes` bytes into `attributes`.
+    let result = unsafe {
+        libc::syscall(libc::SYS_sched_getattr, this_thread, attributes.as_mut_ptr(), bytes, no_flags)
+    };
+    check_size(result as isize)?;
+    // SAFETY: a value of zeros is valid, so it does not matter whether the kernel has filled it.
+    let mut attributes = unsafe { attributes.assume_init() };
+    if attributes.sched_policy != libc::SCHED_OTHER as u32 {
+        return Ok(());
+    }
+    change(&mut attributes);
+    // SAFETY: the kernel reads `attributes`, which contains its own size.
+    let result =
+        unsafe { libc::syscall(libc::SYS_sched_setattr, this_thread, &raw const attributes, no_flags) };
+    check_size(result as isize).map(drop)
+}
+
+/// Returns a socket that is bound to a TCP address of this machine. `[::]` stands for all IPv6 and IPv4 addresses,
+/// because `net.ipv6.bindv6only` is only the default for sockets that do not set this option themselves. With
+/// `shares_port`, other sockets can be bound there, too, if they also ask for it.
+pub(crate) fn bind_tcp(address: SocketAddr, shares_port: bool) -> io::Result<OwnedFd> {
+    let family = if address.is_ipv4() { libc::AF_INET } else { libc::AF_INET6 };
+    // SAFETY: the call takes no pointers.
+    let socket = unsafe { libc::socket(family, libc::SOCK_STREAM | libc::SOCK_CLOEXEC, 0) };
+    let socket = adopt(check(socket)?);
+    set_socket_option(socket.as_fd(), libc::SOL_SOCKET, libc::SO_REUSEADDR, 1)?;
+    if shares_port {
+        set_socket_option(socket.as_fd(), libc::SOL_SOCKET, libc::SO_REUSEPORT, 1)?;
+    }
+    // SAFETY: addresses of zeros are valid.
+    let (mut v4, mut v6): (libc::sockaddr_in, libc::sockaddr_in6) = unsafe { std::mem::zeroed() };
+    let (raw, length): (*const libc::sockaddr, _) = match address {
+        SocketAddr::V4(address) => {
+            v4.sin_family = libc::AF_INET as libc::sa_family_t;
+            v4.sin_port = address.port().to_be();
+            v4.sin_addr.s_addr = u32::from_ne_bytes(address.ip().octets());
+            ((&raw const v4).cast(), size_of_val(&v4))
+        }
+        SocketAddr::V6(address) => {
+            if address.ip().is_unspecified() {
+                set_socket_option(socket.as_fd(), libc::IPPROTO_IPV6, libc::IPV6_V6ONLY, 0)?;
+            }
+            v6.sin6_family = libc::AF_INET6 as libc::sa_family_t;
+            v6.sin6_port = address.port().to_be();
+            v6.sin6_addr.s6_addr = address.ip().octets();
+            v6.sin6_scope_id = address.scope_id();
+            ((&raw const v6).cast(), size_of_val(&v6))
+        }
+    };
+    // SAFETY: the kernel reads `length` bytes of the address, which is valid until the call returns.
+    check(unsafe { libc::bind(socket.as_raw_fd(), raw, length as libc::socklen_t) })?;
+    Ok(socket)
+}
+
+/// Returns an error if this process may not write to a file, or may not make files in a folder.
+pub fn may_write(path: &Path) -> io::Result<()> {
+    let name = CString::new(path.as_os_str().as_bytes())?;
+    // SAFETY: the kernel reads `name`, which ends with a zero byte.
+    let result = unsafe { libc::faccessat(libc::AT_FDCWD, name.as_ptr(), libc::W_OK, libc::AT_EACCESS) };
+    check(result).map(drop)
+}
+
+/// Keeps all memory that this process touches from now on in the machine's memory, so that it is never swapped out.
+///
+/// # Errors
+/// Returns an error if the process may lock only a part of its memory. The rest could not be allocated any more then.
+pub fn lock_memory() -> io::Result<()> {
+    let mut limit = libc::rlimit { rlim_cur: 0, rlim_max: 0 };
+    // SAFETY: the kernel writes one rlimit into `limit`.
+    check(unsafe { libc::getrlimit(libc::RLIMIT_MEMLOCK, &raw mut limit) })?;
+    if limit.rlim_cur != libc::RLIM_INFINITY && !has_capability(CAP_IPC_LOCK) {
+        return Err(io::Error::other(format!("only {} bytes may be locked", limit.rlim_cur)));
+    }
+    // SAFETY: the call takes no pointers.
+    check(unsafe { libc::mlockall(libc::MCL_CURRENT | libc::MCL_FUTURE | libc::MCL_ONFAULT) }).map(drop)
+}
+
+/// The capability that frees a process from the limit of locked memory (`linux/capability.h`).
+const CAP_IPC_LOCK: u32 = 14;
+
+/// Whether this process has a capability, as the kernel lists them in `/proc`.
+fn has_capability(number: u32) -> bool {
+    let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
+    let held = status.lines().find_map(|line| line.strip_prefix("CapEff:"));
+    held.and_then(|held| u64::from_str_radix(held.trim(), 16).ok())
+        .is_some_and(|held| held >> number & 1 == 1)
+}
+
+/// Makes a socket listen, with this many connections in its queue at most.
+pub fn listen(socket: BorrowedFd<'_>, backlog: i32) -> io::Result<()> {
+    // SAFETY: the call takes no pointers.
+    let result = unsafe { libc::listen(socket.as_raw_fd(), backlog) };
+    check(result).map(drop)
+}
+
+/// Stops reading, writing and listening on a socket, even if other descriptors of it are open.
+pub(crate) fn shut_down(socket: BorrowedFd<'_>) -> io::Result<()> {
+    // SAFETY: the call takes no pointers.
+    let result = unsafe { libc::shutdown(socket.as_raw_fd(), libc::SHUT_RDWR) };
+    check(result).map(drop)
+}
+
+/// Sets a socket option whose value is a number.
+pub(crate) fn set_socket_option(socket: BorrowedFd<'_>, level: i32, name: i32, value: i32) -> io::Result<()> {
+    let length = size_of::<i32>() as libc::socklen_t;
+    // SAFETY: the kernel reads `length` bytes of `value`, which is valid until the call returns.
+    let result = unsafe {
+        libc::setsockopt(socket.as_raw_fd(), level, name, std::ptr::from_ref(&value).cast(), length)
+    };
+    check(result).map(drop)
+}
+
+/// Reads a socket option whose value is a number.
+#[cfg(test)]
+pub(crate) fn socket_option(socket: BorrowedFd<'_>, level: i32, name: i32) -> io::Result<i32> {
+    let (mut value, mut length) = (0_i32, size_of::<i32>() as libc::socklen_t);
+    let target = (&raw mut value).cast();
+    // SAFETY: the kernel writes at most `length` bytes into `value`.
+    check(unsafe { libc::getsockopt(socket.as_raw_fd(), level, name, target, &raw mut length) })?;
+    Ok(value)
+}
+
+/// Returns the number that follows a name at the beginning of a line.
+pub fn field(text: &str, name: &str) -> Option<u64> {
+    let line = text.lines().find_map(|line| line.strip_prefix(name))?;
+    line.split_whitespace().next()?.parse().ok()
+}
+
+/// Returns the limit of open file descriptors, after raising it as far as allowed.
+pub fn raised_descriptor_limit() -> io::Result<u64> {
+    let mut limit = libc::rlimit { rlim_cur: 0, rlim_max: 0 };
+    // SAFETY: the kernel writes one rlimit into `limit`.
+    check(unsafe { libc::getrlimit(libc::RLIMIT_NOFILE, &raw mut limit) })?;
+    if limit.rlim_cur < limit.rlim_max {
+        let raised = libc::rlimit { rlim_cur: limit.rlim_max, ..limit };
+        // SAFETY: the kernel reads one rlimit from `raised`.
+        if check(unsafe { libc::setrlimit(libc::RLIMIT_NOFILE, &raw const raised) }).is_ok() {
+            limit = raised;
+        }
+    }
+    Ok(limit.rlim_cur)
+}
+
+/// Makes an eventfd with a count of zero.
+pub fn event() -> io::Result<OwnedFd> {
+    // The eventfd is not non-blocking, because a ring's read would then fail with EAGAIN instead of waiting.
+    // SAFETY: the call takes no pointers.
+    let fd = check(unsafe { libc::eventfd(0, libc::EFD_CLOEXEC) })?;
+    Ok(adopt(fd))
+}
+
+/// Makes an eventfd that is a semaphore with a count of zero. A write adds to the count, and a read waits
+/// until it can subtract one.
+pub(crate) fn semaphore() -> io::Result<OwnedFd> {
+    // SAFETY: the call takes no pointers.
+    let fd = check(unsafe { libc::eventfd(0, libc::EFD_CLOEXEC | libc::EFD_SEMAPHORE) })?;
+    Ok(adopt(fd))
+}
+
+/// An entry that [`epoll_wait`] fills: a set of `EPOLL*` bits, and the token of the descriptor.
+pub(crate) type Readiness = libc::epoll_event;
+
+/// Makes an epoll instance.
+pub fn epoll() -> io::Result<OwnedFd> {
+    // SAFETY: the call takes no pointers.
+    let fd = check(unsafe { libc::epoll_create1(libc::EPOLL_CLOEXEC) })?;
+    Ok(adopt(fd))
+}
+
+/// Adds a descriptor (`EPOLL_CTL_ADD`), or changes the events that are reported for it (`EPOLL_CTL_MOD`).
+pub(crate) fn epoll_control(
+    epoll: BorrowedFd<'_>,
+    control: i32,
+    target: BorrowedFd<'_>,
+    events: i32,
+    token: u64,
+) -> io::Result<()> {
+    let mut event = libc::epoll_event { events: events.cast_unsigned(), u64: token };
+    // SAFETY: the kernel reads the event, which is valid until the call returns.
+    let result = unsafe { libc::epoll_ctl(epoll.as_raw_fd(), control, target.as_raw_fd(), &raw mut event) };
+    check(result).map(drop)
+}
+
+/// Waits for readiness and returns the number of filled entries. The timeout is rounded up to whole
+/// milliseconds; without one, the wait may last forever.
+pub(crate) fn epoll_wait(
+    epoll: BorrowedFd<'_>,
+    ready: &mut [Readiness],
+    timeout: Option<Duration>,
+) -> io::Result<usize> {
+    let count = i32::try_from(ready.len()).unwrap_or(i32::MAX);
+    let milliseconds = timeout
+        .map_or(-1, |timeout| i32::try_from(timeout.as_nanos().div_ceil(1_000_000)).unwrap_or(i32::MAX));
+    // SAFETY: the kernel writes at most `count` entries into `ready`.
+    let result = unsafe { libc::epoll_wait(epoll.as_raw_fd(), ready.as_mut_ptr(), count, milliseconds) };
+    check(result).map(|count| usize::try_from(count).expect("checked"))
+}
+
+/// Accepts a connection from a non-blocking listener. The new socket is non-blocking, too.
+pub fn accept(listener: BorrowedFd<'_>) -> io::Result<OwnedFd> {
+    let flags = libc::SOCK_CLOEXEC | libc::SOCK_NONBLOCK;
+    let (address, length) = (std::ptr::null_mut(), std::ptr::null_mut());
+    // SAFETY: the pointers are null, so the kernel writes no address.
+    let fd = check(unsafe { libc::accept4(listener.as_raw_fd(), address, length, flags) })?;
+    Ok(adopt(fd))
+}
+
+/// Receives from a non-blocking socket. Zero means that the peer sends nothing more.
+pub fn receive(socket: BorrowedFd<'_>, target: &mut [u8]) -> io::Result<usize> {
+    // SAFETY: the kernel writes at most `target.len()` bytes into `target`.
+    check_size(unsafe { libc::recv(socket.as_raw_fd(), target.as_mut_ptr().cast(), target.len(), 0) })
+}
+
+/// Sends as many bytes of the pieces as a non-blocking socket takes. It never raises SIGPIPE.
+pub fn send(socket: BorrowedFd<'_>, pieces: &[IoSlice<'_>]) -> io::Result<usize> {
+    // SAFETY: a msghdr of zeros is valid: it has null pointers and zero lengths.
+    let mut header: libc::msghdr = unsafe { std::mem::zeroed() };
+    // According to its documentation, an `IoSlice` has the layout of an iovec.
+    header.msg_iov = pieces.as_ptr().cast_mut().cast();
+    header.msg_iovlen = pieces.len() as _;
+    let flags = libc::MSG_NOSIGNAL | libc::MSG_DONTWAIT;
+    // SAFETY: the kernel reads the header, the vectors and what they point to, all of which outlive the call.
+    check_size(unsafe { libc::sendmsg(socket.as_raw_fd(), &raw const header, flags) })
+}
+
+/// Writes once at an offset, with `RWF_*` flags. The write may be short.
+pub(crate) fn write_at(file: BorrowedFd<'_>, bytes: &[u8], offset: u64, flags: i32) -> io::Result<usize> {
+    let offset = libc::off_t::try_from(offset).map_err(|_| io::Error::from(io::ErrorKind::FileTooLarge))?;
+    let vector = libc::iovec { iov_base: bytes.as_ptr().cast_mut().cast(), iov_len: bytes.len() };
+    // SAFETY: the kernel reads one vector and the bytes that it points to; both outlive the call.
+    check_size(unsafe { libc::pwritev2(file.as_raw_fd(), &raw const vector, 1, offset, flags) })
+}
+
+/// Takes ownership of a descriptor that the kernel has just made for us.
+pub fn adopt(fd: RawFd) -> OwnedFd {
+    assert!(fd >= 0);
+    // SAFETY: callers pass a descriptor that the kernel has just returned (accept, eventfd), and nobody else
+    // owns it.
+    unsafe { OwnedFd::from_raw_fd(fd) }
+}
+
+/// Returns true for errors of an operation that was interrupted or cancelled before its end. They say nothing
+/// about the file or the socket, so the operation is tried again.
+pub(crate) fn is_passing(error: &io::Error) -> bool {
+    matches!(error.raw_os_error(), Some(libc::EINTR | libc::EAGAIN | libc::ECANCELED))
+}
+
+/// Repeats a call as long as signals interrupt it.
+fn uninterrupted(mut call: impl FnMut() -> i32) -> io::Result<i32> {
+    loop {
+        match check(call()) {
+            Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
+            result => return result,
+        }
+    }
+}
+
+fn check(result: i32) -> io::Result<i32> {
+    if result < 0 { Err(io::Error::last_os_error()) } else { Ok(result) }
+}
+
+fn check_size(result: isize) -> io::Result<usize> {
+    usize::try_from(result).map_err(|_| io::Error::last_os_error())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn all_that_is_unmapped_is_whole_pages_of_any_size() {
+        for page in [4 << 10, 16 << 10, 64 << 10] {
+            for bytes in [0, 1, 4_096, HUGE_PAGE_BYTES, HUGE_PAGE_BYTES + 4_096, 5 * HUGE_PAGE_BYTES - 1] {
+                let mapping = Mapping::of(bytes, page);
+                assert!(
+                    bytes <= mapping.bytes && mapping.bytes < bytes + page + 1,
+                    "{mapping:?} for {bytes}"
+                );
+                for start in (HUGE_PAGE_BYTES..3 * HUGE_PAGE_BYTES).step_by(page) {
+                    let before = mapping.before(start);
+                    let edges = [before, start + before + mapping.bytes, mapping.spare - before];
+                    assert!(edges.iter().all(|edge| edge.is_multiple_of(page)), "{mapping:?} at {start:#x}");
+                    let is_aligned = (start + before).is_multiple_of(HUGE_PAGE_BYTES);
+                    assert!(is_aligned || bytes < HUGE_PAGE_BYTES);
+                }
+            }
+        }
+    }
+
+    #[test]
+    fn memory_of_any_size_is_mapped_and_given_back() {
+        for bytes in [1, HUGE_PAGE_BYTES - 1, HUGE_PAGE_BYTES, 3 * HUGE_PAGE_BYTES + 4_096] {
+            let start = map_pages(bytes).expect("there is memory");
+            // SAFETY: this many bytes were mapped.
+            unsafe { start.add(bytes - 1).write(1) };
+            unmap_pages(start, bytes);
+        }
+    }
+}

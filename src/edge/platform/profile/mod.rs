@@ -1,0 +1,136 @@
+//! CPU profiles of this process, in the format of `go tool pprof`.
+//!
+//! Owns: the signal SIGPROF with its handler, the timers that send it, and the thread that records a profile.
+//! Takes: how long a profile lasts.
+//! Gives: a compressed profile with the names of functions and threads.
+//! Always true: the handler only copies registers and a part of the stack, so it can interrupt any code. A profile has the
+//! names and addresses of code, and nothing from the memory of the process.
+//! Not here: HTTP (`status::debug`).
+
+mod elf;
+mod format;
+mod sampler;
+mod stacks;
+
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::mpsc::{Receiver, TryRecvError, channel};
+use std::sync::{Arc, Weak};
+use std::thread::{Builder, sleep};
+use std::time::Duration;
+
+use self::sampler::{Sampler, TakenSample};
+use self::stacks::Stacks;
+use crate::os::clock::Clock;
+
+/// How often a thread that is running is looked at, as in Go.
+const PERIOD: Duration = Duration::from_millis(10);
+/// How often the samples are collected. The sampler has room for many more.
+const COLLECT_INTERVAL: Duration = Duration::from_millis(50);
+
+static IS_ENABLED: AtomicBool = AtomicBool::new(false);
+
+/// Allows profiles for the rest of the process's life (`--enable-pprof`).
+pub fn enable() {
+    IS_ENABLED.store(true, Ordering::Relaxed);
+}
+
+/// True if profiles are allowed.
+pub fn is_enabled() -> bool {
+    IS_ENABLED.load(Ordering::Relaxed)
+}
+
+/// A profile that is being recorded. If this is dropped, the recording ends.
+pub struct Recording {
+    result: Receiver<Result<Vec<u8>, String>>,
+    _wanted: Arc<()>,
+}
+
+impl Recording {
+    /// Begins to record for `time`, and calls `tell` at the end.
+    ///
+    /// # Errors
+    /// A thread cannot be started.
+    pub fn begin(time: Duration, tell: impl FnOnce() + Send + 'static) -> std::io::Result<Recording> {
+        let (give, result) = channel();
+        let wanted = Arc::new(());
+        let is_wanted = Arc::downgrade(&wanted);
+        Builder::new().name("etchd-profile".into()).spawn(move || {
+            // This fails if nobody wants the profile any more.
+            drop(give.send(record(time, &is_wanted)));
+            tell();
+        })?;
+        Ok(Recording { result, _wanted: wanted })
+    }
+
+    /// The profile, or why there is none; `None` while it is being recorded.
+    pub fn poll(&self) -> Option<Result<Vec<u8>, String>> {
+        match self.result.try_recv() {
+            Ok(result) => Some(result),
+            Err(TryRecvError::Empty) => None,
+            Err(TryRecvError::Disconnected) => Some(Err("the profiler has failed".to_owned())),
+        }
+    }
+}
+
+fn record(time: Duration, is_wanted: &Weak<()>) -> Result<Vec<u8>, String> {
+    let mut stacks = Stacks::new();
+    let (begun, begun_unix) = (Clock.now(), Clock.unix_time());
+    let mut sampler = Sampler::start(PERIOD)?;
+    let mut sample = TakenSample::default();
+    while Clock.now().since(begun) < time && is_wanted.strong_count() > 0 {
+        sleep(COLLECT_INTERVAL.min(time));
+        sampler.follow_threads();
+        while sampler.take(&mut sample) {
+            stacks.add(&sample);
+        }
+    }
+    let took = Clock.now().since(begun);
+    let missed = sampler.stop();
+    if missed > 0 {
+        tracing::warn!(
+            samples = missed,
+            "the profile lacks some samples, because there were too many at a time"
+        );
+    }
+    Ok(format::encode(&stacks, PERIOD, begun_unix, took))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::io::Read as _;
+    use std::sync::mpsc::channel;
+
+    use super::*;
+
+    #[inline(never)]
+    fn busy_function_of_this_test(until: &AtomicBool) -> u64 {
+        let mut sum = 1_u64;
+        while !until.load(Ordering::Relaxed) {
+            for step in 0..1_000 {
+                sum = std::hint::black_box(sum.rotate_left(5) ^ step);
+            }
+        }
+        sum
+    }
+
+    #[test]
+    fn a_profile_names_the_function_that_is_busy() {
+        let ends = Arc::new(AtomicBool::new(false));
+        let until = Arc::clone(&ends);
+        let busy =
+            Builder::new().name("busy-thread".into()).spawn(move || busy_function_of_this_test(&until));
+        let (tell, told) = channel();
+        let wake = move || tell.send(()).expect("the test waits");
+        let recording = Recording::begin(Duration::from_secs(1), wake).expect("begins");
+        told.recv_timeout(Duration::from_secs(60)).expect("it ends");
+        ends.store(true, Ordering::Relaxed);
+        busy.expect("was started").join().expect("ends");
+        let compressed = recording.poll().expect("is over").expect("is a profile");
+        let mut profile = Vec::new();
+        flate2::read::GzDecoder::new(&compressed[..]).read_to_end(&mut profile).expect("is compressed");
+        let has = |text: &str| profile.windows(text.len()).any(|part| part == text.as_bytes());
+        assert!(has("busy_function_of_this_test"), "a sample is named");
+        assert!(has("busy-thread"), "the thread is named");
+        assert!(has("a_profile_names_the_function_that_is_busy::{"), "its caller is named, too");
+    }
+}

@@ -1,0 +1,165 @@
+//! Threads for passwords and tokens, which all loops of the process share.
+//!
+//! Owns: the threads, the queue to them, and a queue back to each loop.
+//! Takes: jobs. A loop has only a few in progress.
+//! Gives: their results; the loop that asked is woken for each one.
+//! Always true: each job has one result. A loop never waits for a thread. The process ends without waiting
+//! for the threads.
+//! Not here: what the jobs are, how many may wait, and in which order (`state::credentials`).
+
+use std::fs::File;
+use std::io::{self, Read, Write};
+use std::sync::mpsc::{Receiver, Sender, channel};
+use std::sync::{Arc, Mutex, OnceLock, PoisonError};
+use std::thread::{self, Builder};
+
+use crate::io::{Completion, Waker};
+use crate::os::clock::Clock;
+use crate::os::system;
+use etchd_state::credentials::{CredentialJob, CredentialResult, TOO_MANY_JOBS};
+use etchd_stdx::limits::credentials::NICENESS;
+
+type Answer = (u64, CredentialResult);
+
+/// One loop's access to the threads.
+pub(crate) struct CredentialJobs {
+    /// The processors on which the loop's thread could run before it was bound to one of them.
+    processors: Vec<usize>,
+    answer: Sender<Answer>,
+    answers: Receiver<Answer>,
+    nudger: Waker,
+}
+
+struct Asked {
+    job: CredentialJob,
+    asker: Asker,
+}
+
+/// The loop that gets the result.
+struct Asker {
+    token: u64,
+    answer: Sender<Answer>,
+    nudger: Waker,
+}
+
+/// The queue that all loops write to and all threads read from.
+///
+/// The semaphore counts the jobs in the queue. It frees the loops from taking a lock that a thread may hold
+/// while it waits for a processor, which happens often.
+struct Queue {
+    sender: Sender<Asked>,
+    receiver: Mutex<Receiver<Asked>>,
+    semaphore: File,
+}
+
+/// Empty until the first job.
+static QUEUE: OnceLock<Arc<Queue>> = OnceLock::new();
+/// This lock is held while the threads are started.
+static STARTING: Mutex<()> = Mutex::new(());
+
+impl CredentialJobs {
+    /// Makes the access for the calling thread, before the thread is bound to a processor. Does not start any
+    /// threads.
+    pub fn new(nudger: Waker) -> CredentialJobs {
+        let (answer, answers) = channel();
+        CredentialJobs { processors: system::allowed_cpus(), answer, answers, nudger }
+    }
+
+    /// Queues a job.
+    pub fn ask(&self, token: u64, job: CredentialJob) {
+        let asker = Asker { token, answer: self.answer.clone(), nudger: self.nudger.clone() };
+        let asked = Asked { job, asker };
+        match queue(&self.processors) {
+            Ok(queue) => queue.push(asked),
+            Err(error) => {
+                tracing::error!(
+                    %error,
+                    "a password can't be checked, because no thread can be started for it: raise the limits of processes \
+                     and of open files"
+                );
+                asked.asker.tell(CredentialResult::Refused(TOO_MANY_JOBS));
+            }
+        }
+    }
+
+    /// Collects the results.
+    pub(crate) fn take_done<S>(&self, out: &mut Vec<Completion<S>>) {
+        let done = self.answers.try_iter();
+        out.extend(done.map(|(token, result)| Completion::CredentialDone { token, result }));
+    }
+}
+
+impl Asker {
+    fn tell(self, result: CredentialResult) {
+        // A loop that has ended needs no result.
+        if self.answer.send((self.token, result)).is_ok() {
+            self.nudger.wake();
+        }
+    }
+}
+
+impl Queue {
+    fn new() -> io::Result<Queue> {
+        let (sender, receiver) = channel();
+        let semaphore = File::from(system::semaphore()?);
+        Ok(Queue { sender, receiver: Mutex::new(receiver), semaphore })
+    }
+
+    fn push(&self, asked: Asked) {
+        self.sender.send(asked).expect("the queue has its receiver");
+        (&self.semaphore).write_all(&1_u64.to_ne_bytes()).expect("a semaphore counts to 2^64");
+    }
+
+    fn pop(&self) -> Asked {
+        (&self.semaphore).read_exact(&mut [0; size_of::<u64>()]).expect("a semaphore can be waited for");
+        let receiver = self.receiver.lock().unwrap_or_else(PoisonError::into_inner);
+        receiver.recv().expect("the queue has its sender")
+    }
+
+    fn work(&self) {
+        loop {
+            let Asked { job, asker } = self.pop();
+            let mut random = [0; 16];
+            Clock.entropy(&mut random);
+            asker.tell(job.carry_out(random));
+        }
+    }
+}
+
+/// Returns the queue. The first call starts the threads.
+fn queue(processors: &[usize]) -> io::Result<&'static Queue> {
+    if let Some(queue) = QUEUE.get() {
+        return Ok(queue);
+    }
+    let _alone = STARTING.lock().unwrap_or_else(PoisonError::into_inner);
+    if let Some(queue) = QUEUE.get() {
+        return Ok(queue);
+    }
+    let queue = Arc::new(Queue::new()?);
+    let (first, processors) = (Arc::clone(&queue), processors.to_vec());
+    start_thread(move || {
+        leave_the_loops_alone(&processors);
+        // These threads inherit the processors and the nice value of the first one.
+        for _ in 1..thread::available_parallelism().map_or(1, usize::from) {
+            let next = Arc::clone(&first);
+            if let Err(error) = start_thread(move || next.work()) {
+                tracing::warn!(%error, "passwords are checked by fewer threads than there are processors");
+                break;
+            }
+        }
+        first.work();
+    })?;
+    Ok(QUEUE.get_or_init(|| queue))
+}
+
+fn start_thread(work: impl FnOnce() + Send + 'static) -> io::Result<()> {
+    Builder::new().name("etchd-password".into()).spawn(work).map(drop)
+}
+
+/// Reverses what the thread inherited from the loop that started it: the processor and the priority.
+fn leave_the_loops_alone(processors: &[usize]) {
+    let (placed, nicer) = (system::run_thread_on(processors), system::make_thread_nicer(NICENESS));
+    if let Err(error) = placed.and(nicer) {
+        tracing::warn!(%error, "passwords are checked at the cost of other requests: allow sched_setaffinity and sched_setattr");
+    }
+}

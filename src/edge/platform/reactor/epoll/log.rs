@@ -1,0 +1,182 @@
+//! The thread that writes the log.
+//!
+//! Owns: the thread, and the mailboxes to it and back.
+//! Takes: aligned buffers with the places to write them to.
+//! Gives: a completion once the data is durable or has finally failed.
+//! Always true: the thread has one write at a time (`platform::disk::writes` says why), so no write begins after
+//! a failed one. The thread ends together with its [`LogThread`], after its current write.
+//! Not here: the order of the writes (`platform::disk`), and what is written.
+
+use std::fs::File;
+use std::io;
+use std::os::fd::OwnedFd;
+use std::sync::Arc;
+use std::thread::{self, Builder, JoinHandle};
+use std::time::Duration;
+
+use crate::disk::{DataDirectory, Durability, Left, LogWrites};
+use crate::io::{Completion, SetupError, Waker};
+use crate::os::buffer::{AlignedBuffer, Block};
+use crate::reactor::host::{Fault, Operation};
+use etchd_stdx::mesh::{Receiver, Sender, mailbox};
+
+/// How many writes the thread may have at a time.
+const DEPTH: usize = 1;
+
+/// The writer of one log.
+pub(super) struct LogThread {
+    writes: LogWrites,
+    requests: Sender<Request>,
+    results: Receiver<Written>,
+    thread: Option<JoinHandle<()>>,
+}
+
+enum Request {
+    Write(Job),
+    End,
+}
+
+struct Job {
+    number: u64,
+    file: Arc<File>,
+    offset: u64,
+    block: Block,
+    length: usize,
+    durability: Durability,
+}
+
+struct Written {
+    number: u64,
+    block: Block,
+    result: io::Result<usize>,
+}
+
+impl LogThread {
+    pub(super) fn start(data: DataDirectory, nudger: Waker) -> Result<LogThread, SetupError> {
+        let writes = LogWrites::new(data, nudger.clone(), DEPTH)?;
+        let (requests, mut asked) = mailbox(DEPTH + 1);
+        let (mut answer, results) = mailbox(DEPTH);
+        let work = move || {
+            loop {
+                match asked.receive() {
+                    Some(Request::Write(job)) => {
+                        let full = answer.send(job.carry_out()).is_err();
+                        assert!(!full, "the loop takes a result before it asks again");
+                        nudger.wake();
+                    }
+                    Some(Request::End) => return,
+                    // If the thread was unparked before, this returns at once.
+                    None => thread::park(),
+                }
+            }
+        };
+        let thread = Builder::new()
+            .name("etchd-log".into())
+            .spawn(work)
+            .map_err(|error| SetupError::of_step("start the log's thread", error))?;
+        Ok(LogThread { writes, requests, results, thread: Some(thread) })
+    }
+
+    pub(super) fn writes(&mut self) -> &mut LogWrites {
+        &mut self.writes
+    }
+
+    pub(super) fn blocked(&self) -> Duration {
+        self.writes.blocked()
+    }
+
+    pub(super) fn is_direct(&self) -> bool {
+        self.writes.is_direct()
+    }
+
+    pub(super) fn buffer(&mut self, capacity: usize) -> AlignedBuffer {
+        self.writes.buffer(capacity)
+    }
+
+    pub(super) fn write(
+        &mut self,
+        token: u64,
+        segment: u64,
+        offset: u64,
+        buffer: AlignedBuffer,
+        out: &mut Vec<Completion<OwnedFd>>,
+    ) {
+        self.writes.push(token, segment, offset, buffer);
+        if !self.writes.is_alone() {
+            self.submit();
+        }
+        self.writes.give_out(out);
+    }
+
+    /// Begins a turn of the loop. `may_sleep` is false if the loop continues at once.
+    pub(super) fn begin_turn(
+        &mut self,
+        may_sleep: bool,
+        fault: &mut Fault,
+        out: &mut Vec<Completion<OwnedFd>>,
+    ) {
+        match self.writes.begin_turn(may_sleep) {
+            Left::Nothing => {}
+            Left::ToOthers => self.submit(),
+            Left::ToLoop => {
+                self.writes.write_alone(|result| fault.pass(Operation::LogWrite, result));
+                self.writes.give_out(out);
+                // A write that was interrupted has to be submitted again.
+                self.submit();
+            }
+        }
+    }
+
+    /// Handles the results of this thread and of the threads for work on files.
+    pub(super) fn take_results(&mut self, fault: &mut Fault, out: &mut Vec<Completion<OwnedFd>>) {
+        while let Some(Written { number, block, result }) = self.results.receive() {
+            self.writes.under_way(number).1.give_back(block);
+            self.writes.completed(number, fault.pass(Operation::LogWrite, result));
+            self.writes.give_out(out);
+            self.submit();
+            // Writes that `submit` did not start because of a failure are returned as failed.
+            self.writes.give_out(out);
+        }
+        self.writes.take_files_done(out);
+    }
+
+    fn submit(&mut self) {
+        while let Some(next) = self.writes.submit() {
+            let length = next.buffer.len();
+            let job = Job {
+                number: next.number,
+                file: Arc::clone(next.file),
+                offset: next.offset,
+                block: next.buffer.lend(),
+                length,
+                durability: next.durability,
+            };
+            self.ask(Request::Write(job));
+        }
+    }
+
+    fn ask(&mut self, request: Request) {
+        let full = self.requests.send(request).is_err();
+        assert!(!full, "the thread has at most DEPTH writes");
+        self.thread.as_ref().expect("ends in drop only").thread().unpark();
+    }
+}
+
+impl Drop for LogThread {
+    fn drop(&mut self) {
+        self.ask(Request::End);
+        if let Some(thread) = self.thread.take() {
+            let ended = thread.join();
+            if !thread::panicking() {
+                ended.expect("the log's thread does not panic");
+            }
+        }
+    }
+}
+
+impl Job {
+    fn carry_out(self) -> Written {
+        let result = self.durability.write(&self.file, &self.block[..self.length], self.offset);
+        Written { number: self.number, block: self.block, result }
+    }
+}

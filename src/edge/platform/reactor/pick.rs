@@ -1,0 +1,137 @@
+//! Decides which reactor serves clients: io_uring where it can be used, and epoll otherwise.
+//!
+//! Owns: this rule.
+//! Takes: the operator's preference, and the features that the kernel was seen to have.
+//! Gives: the choice, with a warning if it is not the best one, or the reason why the preference can't be
+//! met.
+//! Always true: if the operator names a reactor, it is used or the start fails. No other one is used instead.
+//! Not here: testing the kernel (`platform::reactor::ring`), and logging.
+
+use crate::io::SetupError;
+use crate::reactor::ring::Features;
+
+/// The operator's preference (`--io`).
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Preference {
+    /// Use the best available reactor.
+    Auto,
+    /// Use `platform::reactor::ring`, or fail.
+    Uring,
+    /// Use `platform::reactor::epoll` without testing the kernel.
+    Epoll,
+}
+
+/// The kinds of reactors.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Kind {
+    /// io_uring, in `platform::reactor::ring`.
+    Uring,
+    /// epoll, in `platform::reactor::epoll`.
+    Epoll,
+}
+
+/// The result of a choice.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Choice {
+    /// The reactor to use.
+    pub kind: Kind,
+    /// A warning for the log if a better reactor was wanted. It gives the reason and what to do about it.
+    pub warning: Option<String>,
+}
+
+impl Kind {
+    /// Returns the name that appears in the log.
+    pub fn name(self) -> &'static str {
+        match self {
+            Kind::Uring => "io_uring",
+            Kind::Epoll => "epoll",
+        }
+    }
+}
+
+/// Chooses a reactor. `probe`, usually [`Features::probe`], is called only if the preference leaves a choice.
+///
+/// # Errors
+/// The reason why io_uring can't be used although the operator asked for it.
+pub fn choose(
+    preference: Preference,
+    probe: impl FnOnce() -> Result<Features, SetupError>,
+) -> Result<Choice, SetupError> {
+    if preference == Preference::Epoll {
+        return Ok(Choice { kind: Kind::Epoll, warning: None });
+    }
+    match probe().and_then(|features| features.suffice()) {
+        Ok(()) => Ok(Choice { kind: Kind::Uring, warning: None }),
+        Err(error) if preference == Preference::Uring => Err(error),
+        Err(error) => Ok(Choice { kind: Kind::Epoll, warning: Some(falls_back(&error)) }),
+    }
+}
+
+/// Returns the warning of a server that uses epoll because of `error`.
+pub fn falls_back(error: &SetupError) -> String {
+    format!("serving by epoll, which is slower: {error}")
+}
+
+#[cfg(test)]
+mod tests {
+    use std::io;
+
+    use super::*;
+
+    fn reasons() -> [(SetupError, &'static str); 6] {
+        let error = io::Error::from_raw_os_error;
+        [
+            (SetupError::Forbidden("receive by io_uring", error(libc::EPERM)), "kernel.io_uring_disabled"),
+            (SetupError::Absent, "Linux 6.1 or later"),
+            (SetupError::Memory(error(libc::ENOMEM)), "ulimit -l"),
+            (SetupError::Descriptors(error(libc::EMFILE)), "ulimit -n"),
+            (SetupError::Lacks("the single issuer mode"), "Linux 6.1 or later"),
+            (SetupError::Failed("receive by io_uring", error(libc::EIO)), "receive by io_uring"),
+        ]
+    }
+
+    #[test]
+    fn the_ring_is_taken_where_it_can_be() {
+        for preference in [Preference::Auto, Preference::Uring] {
+            for features in [Features::ALL, Features::LEAST] {
+                let choice = choose(preference, || Ok(features)).expect("can be granted");
+                assert_eq!(choice, Choice { kind: Kind::Uring, warning: None });
+            }
+        }
+    }
+
+    #[test]
+    fn epoll_is_taken_by_name_without_a_look_at_the_ring() {
+        let choice = choose(Preference::Epoll, || panic!("nothing is tried")).expect("can be granted");
+        assert_eq!(choice, Choice { kind: Kind::Epoll, warning: None });
+    }
+
+    #[test]
+    fn any_reason_against_the_ring_leads_to_epoll_and_is_told_once() {
+        for (error, advice) in reasons() {
+            let choice = choose(Preference::Auto, || Err(error)).expect("falls back");
+            let warning = choice.warning.expect("says why");
+            assert_eq!(choice.kind, Kind::Epoll);
+            assert!(warning.contains("epoll") && warning.contains(advice), "{warning}");
+            assert!(!warning.contains('\n'), "one line");
+        }
+        for features in [
+            Features { multishot_receive: false, ..Features::ALL },
+            Features { buffer_rings: false, ..Features::ALL },
+        ] {
+            let choice = choose(Preference::Auto, || Ok(features)).expect("falls back");
+            assert_eq!(choice.kind, Kind::Epoll);
+            assert!(choice.warning.expect("says why").contains("lacks"));
+        }
+    }
+
+    #[test]
+    fn a_ring_by_name_is_never_replaced() {
+        for (error, advice) in reasons() {
+            let text = choose(Preference::Uring, || Err(error)).expect_err("is refused").to_string();
+            assert!(text.contains(advice), "{text}");
+        }
+        let features = Features { multishot_receive: false, ..Features::ALL };
+        choose(Preference::Uring, || Ok(features)).expect_err("is refused");
+    }
+}

@@ -1,0 +1,413 @@
+//! The io_uring reactor: one thread with one ring, whose completions become plain values.
+//!
+//! Owns: the ring, connections and listeners, the memory that operations use, and the log's open segments.
+//! Takes: the commands of [`Io`].
+//! Gives: [`Completion`]s.
+//! Always true: memory that an operation of the kernel uses is owned here until the operation's completion,
+//! even after `close` and `drop`. A connection's descriptor is closed after the last completion of its
+//! operations, so a token never refers to another connection. At most one receive and one send of a
+//! connection are in progress.
+//! Not here: protocol, decisions, and the order of log writes. `unsafe` is limited to `queue`, `receive`,
+//! `send`, and the places in `log`, `sockets` and this file that submit operations or register memory.
+
+mod features;
+mod log;
+mod queue;
+mod receive;
+mod send;
+mod sockets;
+mod token;
+
+#[cfg(test)]
+mod tests;
+
+use std::io;
+use std::mem;
+use std::net::SocketAddr;
+use std::os::fd::{AsRawFd, OwnedFd};
+use std::sync::Arc;
+use std::time::Duration;
+
+use io_uring::{opcode, types};
+
+pub use features::Features;
+
+use self::log::LogWriter;
+use self::queue::{Plain, Queue, Reaped, Wait};
+use self::receive::ReceivePool;
+use self::sockets::Sockets;
+use self::token::Token;
+use crate::disk::DataDirectory;
+use crate::io::{
+    Completion, ConnId, CredentialIo, FileIo, Io, LogIo, SendPieces, SetupError, SocketIo, Waker,
+};
+use crate::net::{Acceptors, Dialler, Listener};
+use crate::os::buffer::{AlignedBuffer, Block};
+use crate::os::clock::Clock;
+use crate::os::system;
+use crate::reactor::credentials::CredentialJobs;
+use crate::reactor::host::{FaultHook, HostIo, HostOptions, Operation};
+use crate::reactor::wake::LoopWake;
+use etchd_state::credentials::CredentialJob;
+use etchd_state::usage::ProcessorWaits;
+use etchd_stdx::limits;
+use etchd_stdx::slab::Slab;
+use etchd_stdx::time::Monotonic;
+use etchd_store::files::{FileJob, JobToken};
+
+/// The standard implementation of [`Io`]. It belongs to the thread that made it.
+pub struct Ring {
+    queue: Queue,
+    pool: ReceivePool,
+    sockets: Sockets,
+    log: Option<LogWriter>,
+    credentials: CredentialJobs,
+    dialler: Dialler,
+    wake: Arc<LoopWake>,
+    /// The kernel writes the eventfd's count here. Nothing reads it.
+    wake_count: Block,
+    /// Targets of messages to other rings that may not have arrived yet.
+    messages: Slab<Waker>,
+    /// The optional features that are in use.
+    features: Features,
+    now: Monotonic,
+    /// Completions that did not come from a wait.
+    ready: Vec<Completion<OwnedFd>>,
+}
+
+impl Ring {
+    /// Sets up the ring and starts accepting. Call it on the thread that will use the ring.
+    pub fn new(options: HostOptions) -> Result<Ring, SetupError> {
+        Ring::with_features(options, Features::ALL)
+    }
+
+    /// Does the work of [`Ring::new`], but uses at most the `wanted` features.
+    pub fn with_features(options: HostOptions, wanted: Features) -> Result<Ring, SetupError> {
+        wanted.suffice()?;
+        let mut queue = Queue::new(wanted.deferred_task_work)?;
+        let (count, bytes) = (options.receive_buffers, options.receive_buffer_bytes);
+        let pool = ReceivePool::register(&queue, count, bytes)
+            .map_err(|error| SetupError::of_uring("register receive buffers with io_uring", error))?;
+        let messages = wanted.messages && queue.has_messages();
+        let wake = LoopWake::new(messages.then(|| queue.descriptor()))
+            .map_err(|error| SetupError::of_step("make an eventfd", error))?;
+        let log = match options.data {
+            None => None,
+            Some(data) => Some(LogWriter::new(data, &queue, wake.nudger(), wanted.registered_buffers)?),
+        };
+        let features = Features {
+            deferred_task_work: queue.defers_task_work(),
+            messages,
+            registered_buffers: log.as_ref().is_some_and(LogWriter::is_registered),
+            ..wanted
+        };
+        let sockets = Sockets::new(options.listeners, &mut queue);
+        let mut ring = Ring {
+            queue,
+            pool,
+            sockets,
+            log,
+            credentials: CredentialJobs::new(wake.nudger()),
+            dialler: Dialler::new(wake.nudger()),
+            wake,
+            wake_count: Block::new(1),
+            messages: Slab::default(),
+            features,
+            now: Clock.now(),
+            ready: Vec::new(),
+        };
+        ring.read_wakes();
+        Ok(ring)
+    }
+
+    /// Starts the read of the eventfd.
+    fn read_wakes(&mut self) {
+        let (event, target) = (types::Fd(self.wake.event().as_raw_fd()), self.wake_count.address());
+        let entry = opcode::Read::new(event, target, size_of::<u64>() as u32).build();
+        // SAFETY: the block stays in this ring, and nobody reads it, as long as the ring exists. `drop` waits
+        // for the end of the read. The next read is started only at the completion of this one.
+        unsafe { self.queue.push(entry, Token::of(Operation::WakeRead, 0)) }
+    }
+
+    fn handle(&mut self, reaped: Reaped, out: &mut Vec<Completion<OwnedFd>>) {
+        match reaped.token.operation {
+            Operation::Accept => self.sockets.accepted(reaped, &mut self.queue, self.now, out),
+            Operation::Receive => self.sockets.received(reaped, &mut self.queue, &mut self.pool, out),
+            Operation::Send => self.sockets.sent(reaped, &mut self.queue, out),
+            Operation::LogWrite | Operation::LogSync => {
+                let log = self.log.as_mut().expect("a log write comes of a log");
+                log.written(reaped, &mut self.queue, out);
+            }
+            Operation::WakeRead => {
+                let is_normal = reaped.result > 0 || system::is_passing(&error_of(reaped.result));
+                assert!(is_normal, "reading the eventfd failed: {}", error_of(reaped.result));
+                self.read_wakes();
+            }
+            Operation::MessageSent => {
+                let target = self.messages.remove(reaped.token.key());
+                let target = target.expect("one completion for each message");
+                if reaped.result < 0 {
+                    target.wake_now();
+                }
+            }
+            // The state of the wake already contains what a message says, and a cancelled operation has a
+            // completion of its own.
+            Operation::WakeMessage | Operation::Cancel => {}
+        }
+    }
+}
+
+impl HostIo for Ring {
+    fn set_up(data: Option<DataDirectory>) -> Result<Ring, SetupError> {
+        Ring::new(HostOptions::new(Vec::new(), data))
+    }
+
+    fn listen(&mut self, listeners: Vec<Listener>) {
+        self.sockets.listen(listeners, &mut self.queue);
+    }
+
+    fn take_listeners(&mut self) -> Vec<Listener> {
+        self.sockets.take_listeners()
+    }
+
+    fn fast_paths(&self) -> Vec<(&'static str, bool)> {
+        let mut paths = vec![
+            ("multishot receive", true),
+            ("buffer rings", true),
+            ("MSG_RING", self.features.messages),
+            ("deferred task work", self.features.deferred_task_work),
+        ];
+        if let Some(log) = &self.log {
+            paths.push(("registered buffers", self.features.registered_buffers));
+            paths.push(("O_DIRECT + RWF_DSYNC", log.is_direct()));
+        }
+        paths
+    }
+}
+
+#[cfg(any(test, feature = "internals"))]
+impl crate::reactor::host::Faults for Ring {
+    fn set_fault_hook(&mut self, hook: Option<FaultHook>) {
+        self.queue.set_fault(hook);
+    }
+}
+
+impl Io for Ring {
+    fn now(&self) -> Monotonic {
+        self.now
+    }
+
+    fn cpu_time(&self) -> Duration {
+        system::thread_cpu_time()
+    }
+
+    fn processor_waits(&self) -> ProcessorWaits {
+        system::processor_waits()
+    }
+
+    fn unix_time(&self) -> Duration {
+        Clock.unix_time()
+    }
+
+    fn submit(&mut self) {
+        if self.queue.has_submissions() {
+            self.queue.enter(Wait::Submit);
+        }
+    }
+
+    fn wait(&mut self, timeout: Option<Duration>, out: &mut Vec<Completion<OwnedFd>>) {
+        let may_sleep = timeout != Some(Duration::ZERO);
+        if let Some(log) = &mut self.log {
+            log.begin_turn(may_sleep, &mut self.queue, &mut self.ready);
+        }
+        self.pool.recycle();
+        self.sockets.arm_starved(&mut self.queue, self.pool.free());
+        let resume = self.sockets.resume_accepting(&mut self.queue, self.now);
+        out.append(&mut self.ready);
+
+        let timeout = match (timeout, resume) {
+            (Some(timeout), Some(resume)) => Some(timeout.min(resume)),
+            (timeout, resume) => timeout.or(resume),
+        };
+        let may_sleep = may_sleep && out.is_empty() && !self.queue.has_completions();
+        // This is the last step before sleeping. A wake from here on finds the loop asleep.
+        if may_sleep && self.wake.try_sleep() {
+            self.queue.enter(timeout.map_or(Wait::Forever, Wait::AtMost));
+        } else {
+            self.queue.enter(Wait::Look);
+            if self.log.as_mut().is_some_and(|log| log.writes().give_way()) {
+                // Collects the operations that have ended meanwhile.
+                self.queue.enter(Wait::Look);
+            }
+        }
+        let woken = self.wake.awake();
+        self.now = Clock.now();
+
+        for _ in 0..limits::shard::COMPLETIONS_PER_TURN {
+            let Some(reaped) = self.queue.next() else { break };
+            self.handle(reaped, out);
+        }
+        if let (true, Some(log)) = (woken.nudged, &mut self.log) {
+            log.writes().take_files_done(out);
+        }
+        if woken.nudged {
+            self.credentials.take_done(out);
+            self.dialler.take_done(out);
+        }
+        if woken.called {
+            out.push(Completion::Woken);
+        }
+        if let Some(log) = &mut self.log {
+            log.writes().look_for_company(out);
+        }
+    }
+
+    fn waker(&self) -> Waker {
+        self.wake.waker()
+    }
+
+    fn wake(&mut self, target: &Waker) {
+        if !self.features.messages {
+            target.wake();
+        } else if let Some(ring) = target.wake_by_message() {
+            let key = self.messages.insert(target.clone());
+            let sent = Token::of_key(Operation::MessageSent, key);
+            let arrives = Token::of(Operation::WakeMessage, 0);
+            self.queue.push_plain(Plain::Message(ring, arrives), sent);
+        }
+    }
+}
+
+impl SocketIo for Ring {
+    type Socket = OwnedFd;
+
+    fn dial(&mut self, token: u64, url: &str) {
+        self.dialler.dial(token, url);
+    }
+
+    fn cancel_dial(&mut self, token: u64) {
+        self.dialler.cancel(token);
+    }
+
+    fn adopt(&mut self, socket: OwnedFd) -> ConnId {
+        self.sockets.adopt(socket, &mut self.queue)
+    }
+
+    fn send(&mut self, conn: ConnId, pieces: &mut SendPieces) {
+        self.sockets.send(conn, pieces, &mut self.queue);
+    }
+
+    fn pause_receive(&mut self, conn: ConnId) {
+        self.sockets.pause_receive(conn, &mut self.queue);
+    }
+
+    fn resume_receive(&mut self, conn: ConnId) {
+        self.sockets.resume_receive(conn, &mut self.queue);
+    }
+
+    fn close(&mut self, conn: ConnId) {
+        self.sockets.close(conn, &mut self.queue);
+    }
+
+    fn peer_address(&self, conn: ConnId) -> Option<SocketAddr> {
+        self.sockets.peer_address(conn)
+    }
+
+    fn is_local(&self, conn: ConnId) -> bool {
+        self.sockets.is_local(conn)
+    }
+
+    fn local_address(&self, conn: ConnId) -> Option<SocketAddr> {
+        self.sockets.local_address(conn)
+    }
+
+    fn connections(&self) -> usize {
+        self.sockets.connections()
+    }
+
+    fn stop_accepting(&mut self) {
+        self.sockets.stop_accepting(&mut self.queue, Acceptors::stop);
+    }
+
+    fn keep_listeners(&mut self) {
+        self.sockets.stop_accepting(&mut self.queue, Acceptors::keep);
+    }
+}
+
+impl LogIo for Ring {
+    fn blocked(&self) -> Duration {
+        self.log.as_ref().map_or(Duration::ZERO, LogWriter::blocked)
+    }
+
+    fn log_buffer(&mut self, capacity: usize) -> AlignedBuffer {
+        match &mut self.log {
+            Some(log) => log.writes().buffer(capacity),
+            None => AlignedBuffer::new(capacity),
+        }
+    }
+
+    fn log_write(&mut self, token: u64, segment: u64, offset: u64, buffer: AlignedBuffer) {
+        let log = self.log.as_mut().expect("log writes go to the shard with the log");
+        log.write(token, segment, offset, buffer, &mut self.queue, &mut self.ready);
+    }
+}
+
+impl FileIo for Ring {
+    fn file_job(&mut self, token: JobToken, job: FileJob) {
+        let log = self.log.as_mut().expect("files belong to the core with the log");
+        log.writes().file_job(token, job);
+    }
+}
+
+impl CredentialIo for Ring {
+    fn credential_job(&mut self, token: u64, job: CredentialJob) {
+        self.credentials.ask(token, job);
+    }
+}
+
+impl Drop for Ring {
+    /// Ends all operations in progress, so that no memory is freed while the kernel uses it. Writes of the
+    /// log are completed.
+    fn drop(&mut self) {
+        const PATIENCE: u32 = 1_000;
+        self.wake.ring_closed();
+        self.queue.set_fault(None);
+        self.queue.push_plain(Plain::CancelAll, Token::of(Operation::Cancel, 0));
+        for _ in 0..PATIENCE {
+            while let Some(reaped) = self.queue.next() {
+                if reaped.token.operation == Operation::Accept && reaped.result >= 0 {
+                    drop(system::adopt(reaped.result));
+                }
+            }
+            if self.queue.in_flight() == 0 {
+                break;
+            }
+            self.queue.enter(Wait::AtMost(Duration::from_millis(10)));
+        }
+        if self.queue.in_flight() == 0 && self.queue.unregister_buffer_ring(receive::GROUP).is_ok() {
+            return;
+        }
+        // The kernel still uses some of the memory. It is better to lose the memory than to have the kernel
+        // write to it after it was freed.
+        self.pool.leak();
+        self.sockets.leak();
+        mem::forget(self.log.take());
+        mem::forget(mem::replace(&mut self.wake_count, Block::new(1)));
+    }
+}
+
+/// Returns the error that a negative result stands for.
+fn error_of(result: i32) -> io::Error {
+    io::Error::from_raw_os_error(-result)
+}
+
+#[cfg(test)]
+impl crate::reactor::tests::Inside for Ring {
+    fn socket(&self, conn: ConnId) -> OwnedFd {
+        self.sockets.socket(conn)
+    }
+
+    fn log_writes(&mut self) -> &mut crate::disk::LogWrites {
+        self.log.as_mut().expect("has a log").writes()
+    }
+}

@@ -1,0 +1,339 @@
+//! The submission and completion queues of one io_uring.
+//!
+//! Owns: the ring, completions that were taken out early, and the number of operations in progress.
+//! Takes: submissions.
+//! Gives: [`Reaped`] completions in the kernel's order.
+//! Always true: no completion is lost (the feature NODROP is required, and completions that overflow are
+//! fetched). `in_flight` counts the operations whose last completion was not returned yet.
+//! Not here: the meaning of a token, and the ownership of the memory that operations use.
+
+use std::collections::VecDeque;
+use std::io;
+use std::os::fd::{AsRawFd, RawFd};
+use std::time::Duration;
+
+use io_uring::{EnterFlags, IoUring, cqueue, squeue, types};
+
+use super::token::Token;
+use crate::io::SetupError;
+use crate::os::system;
+use crate::reactor::host::{Fault, FaultHook, Operation};
+use etchd_stdx::limits::shard::{COMPLETION_ENTRIES, SUBMISSION_ENTRIES};
+
+/// The longest wait that is requested from the kernel.
+const TIMEOUT_MAX: Duration = Duration::from_secs(24 * 60 * 60);
+
+/// How long to wait in [`Queue::enter`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Wait {
+    /// Only submit; do not wait.
+    Submit,
+    /// Do not wait, but run the work that the kernel has deferred.
+    Look,
+    /// Wait for one completion, but no longer than this.
+    AtMost(Duration),
+    /// Wait for one completion.
+    Forever,
+}
+
+/// A completion.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Reaped {
+    pub(super) token: Token,
+    /// A count or a descriptor, or a negated error number.
+    pub(super) result: i32,
+    /// True if the operation continues and will complete again.
+    pub(super) more: bool,
+    /// Number of the provided buffer that the kernel has filled.
+    pub(super) buffer: Option<u16>,
+}
+
+/// The ring.
+pub(super) struct Queue {
+    ring: IoUring,
+    /// True if the ring uses deferred task work.
+    deferred: bool,
+    backlog: VecDeque<Reaped>,
+    in_flight: usize,
+    fault: Fault,
+}
+
+impl Queue {
+    /// Makes a ring for the calling thread. It uses deferred task work if that is `wanted` and available.
+    pub(super) fn new(wanted: bool) -> Result<Queue, SetupError> {
+        let (ring, deferred) = match build(wanted) {
+            // Deferred task work came with Linux 6.1, and some sandboxes support less than their kernel.
+            Err(error) if wanted && error.raw_os_error() == Some(libc::EINVAL) => (build(false), false),
+            other => (other, wanted),
+        };
+        let ring = ring.map_err(setup_error)?;
+        if !ring.params().is_feature_nodrop() {
+            return Err(SetupError::Lacks("the promise to drop no completions"));
+        }
+        if !ring.params().is_feature_ext_arg() {
+            return Err(SetupError::Lacks("waits with a timeout"));
+        }
+        Ok(Queue { ring, deferred, backlog: VecDeque::new(), in_flight: 0, fault: Fault::default() })
+    }
+
+    pub(super) fn set_fault(&mut self, hook: Option<FaultHook>) {
+        self.fault = Fault::new(hook);
+    }
+
+    /// Returns the hook that changes results, for operations that do not go through the ring.
+    pub(super) fn fault(&mut self) -> &mut Fault {
+        &mut self.fault
+    }
+
+    /// Returns the ring's descriptor, to which other rings send messages.
+    pub(super) fn descriptor(&self) -> RawFd {
+        self.ring.as_raw_fd()
+    }
+
+    /// Returns whether the kernel handles completions only when the loop asks for them.
+    pub(super) fn defers_task_work(&self) -> bool {
+        self.deferred
+    }
+
+    /// Returns whether the kernel supports messages between rings.
+    pub(super) fn has_messages(&self) -> bool {
+        let mut probe = io_uring::Probe::new();
+        let asked = self.ring.submitter().register_probe(&mut probe);
+        asked.is_ok() && probe.is_supported(io_uring::opcode::MsgRingData::CODE)
+    }
+
+    /// Returns the number of operations that will complete again.
+    pub(super) fn in_flight(&self) -> usize {
+        self.in_flight
+    }
+
+    /// Returns true if operations wait to be submitted.
+    pub(super) fn has_submissions(&mut self) -> bool {
+        !self.ring.submission().is_empty()
+    }
+
+    /// Returns true if completions are waiting, as far as that can be seen without a system call.
+    pub(super) fn has_completions(&mut self) -> bool {
+        !self.backlog.is_empty() || !self.ring.completion().is_empty()
+    }
+
+    /// Makes the kernel keep files open as long as the ring exists, even after the process has died.
+    pub(super) fn register_files(&self, files: &[RawFd]) -> io::Result<()> {
+        self.ring.submitter().register_files(files)
+    }
+
+    /// Registers buffers for writes.
+    ///
+    /// # Safety
+    /// The memory stays allocated until the ring is gone.
+    pub(super) unsafe fn register_buffers(&self, buffers: &[libc::iovec]) -> io::Result<()> {
+        // SAFETY: the caller guarantees this.
+        unsafe { self.ring.submitter().register_buffers(buffers) }
+    }
+
+    /// Registers a ring of provided buffers.
+    ///
+    /// # Safety
+    /// `address` holds `count` entries and is aligned to a page until [`Queue::unregister_buffer_ring`].
+    pub(super) unsafe fn register_buffer_ring(&self, address: u64, count: u16, group: u16) -> io::Result<()> {
+        // SAFETY: the caller guarantees this.
+        unsafe { self.ring.submitter().register_buf_ring_with_flags(address, count, group, 0) }
+    }
+
+    pub(super) fn unregister_buffer_ring(&self, group: u16) -> io::Result<()> {
+        self.ring.submitter().unregister_buf_ring(group)
+    }
+
+    /// Queues an operation. If there is no space, it submits the others first.
+    ///
+    /// # Safety
+    /// All memory that the entry points to stays allocated, and nothing else uses it, until [`Queue::next`]
+    /// has returned the operation's last completion.
+    pub(super) unsafe fn push(&mut self, entry: squeue::Entry, token: Token) {
+        let entry = entry.user_data(token.to_u64());
+        // SAFETY: the caller guarantees this.
+        while unsafe { self.ring.submission().push(&entry) }.is_err() {
+            self.enter(Wait::Look);
+        }
+        self.in_flight += 1;
+    }
+
+    /// Queues an operation that refers to no memory.
+    pub(super) fn push_plain(&mut self, entry: Plain, token: Token) {
+        // SAFETY: a `Plain` operation has no pointers.
+        unsafe { self.push(entry.build(), token) }
+    }
+
+    /// Submits all queued operations and waits.
+    pub(super) fn enter(&mut self, wait: Wait) {
+        if let Err(error) = self.try_enter(wait) {
+            panic!("io_uring_enter failed, which only a bug or a lost completion explains: {error}");
+        }
+    }
+
+    /// Does the work of [`Queue::enter`] when it is not known yet whether the system call is allowed.
+    ///
+    /// # Errors
+    /// The kernel or a filter of system calls refuses the call. Nothing was submitted.
+    pub(super) fn try_enter(&mut self, wait: Wait) -> io::Result<()> {
+        let result = match wait {
+            Wait::Submit | Wait::Look => {
+                let queued = self.ring.submission().len();
+                let queued = u32::try_from(queued).expect("bounded by the queue");
+                let flags = if wait == Wait::Look { EnterFlags::GETEVENTS.bits() } else { 0 };
+                // SAFETY: all arguments are plain numbers, and no pointer is passed.
+                unsafe { self.ring.submitter().enter::<libc::sigset_t>(queued, 0, flags, None) }
+            }
+            Wait::AtMost(timeout) => {
+                // The kernel refuses times outside its range. A wait may end early.
+                let timeout = types::Timespec::from(timeout.min(TIMEOUT_MAX));
+                let arguments = types::SubmitArgs::new().timespec(&timeout);
+                self.ring.submitter().submit_with_args(1, &arguments)
+            }
+            Wait::Forever => self.ring.submitter().submit_and_wait(1),
+        };
+        match result {
+            Ok(_) => Ok(()),
+            Err(error) => match error.raw_os_error() {
+                // The time is over, or a signal arrived. The caller has to find out which.
+                Some(libc::ETIME | libc::EINTR) => Ok(()),
+                // Completions have overflowed, or the kernel lacks memory. Make space; the rest is submitted
+                // next time.
+                Some(libc::EBUSY | libc::EAGAIN) => {
+                    self.make_room();
+                    Ok(())
+                }
+                _ => Err(error),
+            },
+        }
+    }
+
+    /// Returns the next completion, if there is one already.
+    pub(super) fn next(&mut self) -> Option<Reaped> {
+        let mut reaped = match self.backlog.pop_front() {
+            Some(reaped) => reaped,
+            None => Reaped::of(&self.ring.completion().next()?),
+        };
+        if !reaped.more && reaped.token.operation != Operation::WakeMessage {
+            self.in_flight -= 1;
+        }
+        let result = self.fault.rewrite(reaped.token.operation, reaped.result);
+        if reaped.token.operation == Operation::Accept && reaped.result >= 0 && result != reaped.result {
+            drop(system::adopt(reaped.result));
+        }
+        reaped.result = result;
+        Some(reaped)
+    }
+
+    fn make_room(&mut self) {
+        self.backlog.extend(self.ring.completion().map(|entry| Reaped::of(&entry)));
+    }
+}
+
+impl Reaped {
+    fn of(entry: &cqueue::Entry) -> Reaped {
+        let flags = entry.flags();
+        Reaped {
+            token: Token::from_u64(entry.user_data()),
+            result: entry.result(),
+            more: cqueue::more(flags),
+            buffer: cqueue::buffer_select(flags),
+        }
+    }
+}
+
+/// Operations that contain no pointers.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Plain {
+    /// Accepts one connection after the other.
+    Accept(RawFd),
+    /// Receives again and again, into buffers of this group.
+    Receive(RawFd, u16),
+    /// Cancels the operation with this token.
+    Cancel(Token),
+    /// Cancels all operations.
+    CancelAll,
+    /// Adds a completion with this token to another ring.
+    Message(RawFd, Token),
+}
+
+impl Plain {
+    fn build(self) -> squeue::Entry {
+        use io_uring::opcode::{AcceptMulti, AsyncCancel2, MsgRingData, RecvMulti};
+        use types::{CancelBuilder, Fd};
+        match self {
+            Plain::Accept(socket) => AcceptMulti::new(Fd(socket)).flags(libc::SOCK_CLOEXEC).build(),
+            Plain::Receive(socket, group) => RecvMulti::new(Fd(socket), group).build(),
+            Plain::Cancel(token) => AsyncCancel2::new(CancelBuilder::user_data(token.to_u64())).build(),
+            Plain::CancelAll => AsyncCancel2::new(CancelBuilder::any()).build(),
+            Plain::Message(ring, token) => MsgRingData::new(Fd(ring), 0, token.to_u64(), None).build(),
+        }
+    }
+}
+
+/// Explains a failure of io_uring_setup.
+fn setup_error(error: io::Error) -> SetupError {
+    match error.raw_os_error() {
+        Some(libc::EINVAL) => SetupError::Lacks("the single issuer mode"),
+        _ => SetupError::of_uring("set up the queues of io_uring", error),
+    }
+}
+
+fn build(deferred: bool) -> io::Result<IoUring> {
+    let mut builder = IoUring::builder();
+    builder.setup_cqsize(COMPLETION_ENTRIES).setup_submit_all().setup_single_issuer().setup_coop_taskrun();
+    if deferred {
+        builder.setup_defer_taskrun();
+    }
+    builder.dontfork().build(SUBMISSION_ENTRIES)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_error_says_what_to_do() {
+        for (number, advice) in [
+            (libc::EPERM, "kernel.io_uring_disabled"),
+            (libc::EPERM, "seccomp"),
+            (libc::ENOSYS, "Linux 6.1"),
+            (libc::ENOMEM, "ulimit -l"),
+            (libc::EMFILE, "ulimit -n"),
+            (libc::EINVAL, "Linux 6.1"),
+            (libc::EIO, "set up the queues"),
+        ] {
+            let text = setup_error(io::Error::from_raw_os_error(number)).to_string();
+            assert!(text.contains(advice), "{text}");
+        }
+    }
+
+    #[test]
+    fn the_reduced_mode_works_too() {
+        let queue = Queue::new(false).expect("coop task run without deferral");
+        assert!(queue.ring.params().is_setup_single_issuer() && !queue.defers_task_work());
+    }
+
+    #[test]
+    fn more_operations_than_both_queues_hold_lose_no_completion() {
+        let mut queue = Queue::new(true).expect("io_uring works here");
+        let count = 3 * COMPLETION_ENTRIES;
+        for number in 0..count {
+            let token = Token::of(Operation::Cancel, u64::from(number));
+            // A cancel that finds nothing completes at once, so completions pile up that nobody has taken.
+            queue.push_plain(Plain::Cancel(Token::of(Operation::Receive, 1)), token);
+        }
+        let mut seen = vec![false; count as usize];
+        let mut turns = 0;
+        while queue.in_flight() > 0 {
+            turns += 1;
+            assert!(turns < 10_000, "{} completions are lost", queue.in_flight());
+            queue.enter(Wait::Look);
+            while let Some(reaped) = queue.next() {
+                let number = reaped.token.number as usize;
+                assert!(!std::mem::replace(&mut seen[number], true));
+            }
+        }
+        assert!(seen.into_iter().all(|seen| seen));
+    }
+}

@@ -1,0 +1,364 @@
+//! The listeners and connections of a ring.
+//!
+//! Owns: their sockets, the operations in progress on each, and the list of connections that wait for a
+//! receive buffer.
+//! Takes: commands and completions.
+//! Gives: submissions and [`Completion`]s.
+//! Always true: a connection is removed, and its socket closed, only when no operation on it is in progress.
+//! A connection in `starved` has no receive in progress.
+//! Not here: the buffers.
+
+use std::collections::VecDeque;
+use std::mem;
+use std::net::SocketAddr;
+use std::os::fd::{AsFd, AsRawFd, OwnedFd};
+use std::time::Duration;
+
+use super::error_of;
+use super::queue::{Plain, Queue, Reaped};
+use super::receive::{GROUP, ReceivePool};
+use super::send::SendOperation;
+use super::token::Token;
+use crate::io::{CloseCause, Completion, ConnId, SendPieces};
+use crate::net::{Acceptors, Listener, is_local, local_address, peer_address};
+use crate::os::system;
+use crate::reactor::host::Operation;
+use etchd_stdx::slab::Slab;
+use etchd_stdx::time::Monotonic;
+
+/// All sockets of a shard.
+pub(super) struct Sockets {
+    listeners: Acceptors,
+    connections: Slab<Connection>,
+    /// Connections whose receive ended because there was no buffer, in the order in which they get one.
+    starved: VecDeque<ConnId>,
+}
+
+struct Connection {
+    socket: OwnedFd,
+    receive: Receive,
+    /// The loop wants to receive bytes.
+    wanted: bool,
+    /// The receive is being cancelled.
+    cancelling: bool,
+    /// The stream has ended or failed. Nothing more will arrive.
+    ended: bool,
+    send: Box<SendOperation>,
+    sending: bool,
+    /// The loop has closed the connection.
+    closing: bool,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Receive {
+    /// No receive is in progress.
+    Idle,
+    /// A multishot receive is in progress.
+    Armed,
+    /// The connection waits in `starved`.
+    Starved,
+}
+
+impl Sockets {
+    pub(super) fn new(listeners: Vec<Listener>, queue: &mut Queue) -> Sockets {
+        let mut sockets = Sockets {
+            listeners: Acceptors::default(),
+            connections: Slab::default(),
+            starved: VecDeque::new(),
+        };
+        sockets.listen(listeners, queue);
+        sockets
+    }
+
+    pub(super) fn listen(&mut self, listeners: Vec<Listener>, queue: &mut Queue) {
+        for listener in listeners {
+            let index = self.listeners.add(listener);
+            self.arm_accept(index, queue);
+        }
+    }
+
+    pub(super) fn take_listeners(&mut self) -> Vec<Listener> {
+        self.listeners.take_kept()
+    }
+
+    pub(super) fn connections(&self) -> usize {
+        self.connections.len()
+    }
+
+    pub(super) fn peer_address(&self, conn: ConnId) -> Option<SocketAddr> {
+        peer_address(self.connections.get(conn.0)?.socket.as_fd())
+    }
+
+    /// True if the other end of a connection is on the same machine.
+    pub(super) fn is_local(&self, conn: ConnId) -> bool {
+        self.connections.get(conn.0).is_some_and(|connection| is_local(connection.socket.as_fd()))
+    }
+
+    pub(super) fn local_address(&self, conn: ConnId) -> Option<SocketAddr> {
+        local_address(self.connections.get(conn.0)?.socket.as_fd())
+    }
+
+    // Accepting.
+
+    pub(super) fn accepted(
+        &mut self,
+        reaped: Reaped,
+        queue: &mut Queue,
+        now: Monotonic,
+        out: &mut Vec<Completion<OwnedFd>>,
+    ) {
+        let index = usize::try_from(reaped.token.number).expect("a position in the table");
+        if reaped.result >= 0 {
+            let socket = system::adopt(reaped.result);
+            if !self.listeners.is_stopped(index) {
+                out.push(Completion::Incoming { socket, listener: index });
+            }
+        }
+        if reaped.more {
+            return;
+        }
+        self.listeners.set_busy(index, false);
+        if self.listeners.is_stopped(index) {
+            self.listeners.close(index);
+        } else if reaped.result >= 0 || self.listeners.failed(index, &error_of(reaped.result), now) {
+            self.arm_accept(index, queue);
+        }
+    }
+
+    /// Starts to accept again on paused listeners whose pause is over. Returns the time until the next pause
+    /// ends.
+    pub(super) fn resume_accepting(&mut self, queue: &mut Queue, now: Monotonic) -> Option<Duration> {
+        let mut resumed = Vec::new();
+        let next = self.listeners.resume(now, |index| resumed.push(index));
+        resumed.into_iter().for_each(|index| self.arm_accept(index, queue));
+        next
+    }
+
+    /// Stops accepting. `stop` decides what happens to a listener, and returns false if it was stopped
+    /// before.
+    pub(super) fn stop_accepting(&mut self, queue: &mut Queue, stop: fn(&mut Acceptors, usize) -> bool) {
+        for index in 0..self.listeners.len() {
+            if !stop(&mut self.listeners, index) {
+                continue;
+            }
+            if self.listeners.is_busy(index) {
+                let target = Token::of(Operation::Accept, index as u64);
+                queue.push_plain(Plain::Cancel(target), Token::of(Operation::Cancel, 0));
+            } else {
+                self.listeners.close(index);
+            }
+        }
+    }
+
+    fn arm_accept(&mut self, index: usize, queue: &mut Queue) {
+        let Some(socket) = self.listeners.socket(index) else { return };
+        assert!(!self.listeners.is_busy(index), "one accept for each listener");
+        let token = Token::of(Operation::Accept, index as u64);
+        queue.push_plain(Plain::Accept(socket.as_raw_fd()), token);
+        self.listeners.set_busy(index, true);
+    }
+
+    pub(super) fn adopt(&mut self, socket: OwnedFd, queue: &mut Queue) -> ConnId {
+        let conn = ConnId(self.connections.insert(Connection {
+            socket,
+            receive: Receive::Idle,
+            wanted: true,
+            cancelling: false,
+            ended: false,
+            send: Box::new(SendOperation::new()),
+            sending: false,
+            closing: false,
+        }));
+        self.arm_receive(conn, queue);
+        conn
+    }
+
+    // Receiving.
+
+    pub(super) fn received(
+        &mut self,
+        reaped: Reaped,
+        queue: &mut Queue,
+        pool: &mut ReceivePool,
+        out: &mut Vec<Completion<OwnedFd>>,
+    ) {
+        let conn = reaped.token.connection();
+        let length = usize::try_from(reaped.result).unwrap_or(0);
+        // The buffer is taken out in any case. It returns to the pool when it is dropped.
+        let bytes = reaped.buffer.map(|number| pool.take(number, length));
+        let connection = self.connections.get_mut(conn.0).expect("lives until its receive has ended");
+        if !reaped.more {
+            connection.receive = Receive::Idle;
+            connection.cancelling = false;
+        }
+        if let Some(bytes) =
+            bytes.filter(|bytes| !bytes.is_empty() && !connection.closing && !connection.ended)
+        {
+            out.push(Completion::Received { conn, bytes });
+        }
+        match -reaped.result {
+            libc::ENOBUFS if !connection.closing && !reaped.more => {
+                // Data is waiting, but there is no buffer. The connection has to wait for its turn.
+                connection.receive = Receive::Starved;
+                self.starved.push_back(conn);
+                return;
+            }
+            ..0 | libc::ECANCELED | libc::EINTR | libc::EAGAIN | libc::ENOBUFS => {}
+            0 => self.receive_ended(conn, CloseCause::EndOfStream, out),
+            _ => self.receive_ended(conn, CloseCause::ReceiveFailed(error_of(reaped.result)), out),
+        }
+        self.after_completion(conn, queue);
+    }
+
+    pub(super) fn pause_receive(&mut self, conn: ConnId, queue: &mut Queue) {
+        let Some(connection) = self.connections.get_mut(conn.0).filter(|c| !c.closing) else { return };
+        connection.wanted = false;
+        connection.cancel_receive(conn, queue);
+    }
+
+    pub(super) fn resume_receive(&mut self, conn: ConnId, queue: &mut Queue) {
+        let Some(connection) = self.connections.get_mut(conn.0).filter(|c| !c.closing) else { return };
+        connection.wanted = true;
+        if connection.receive == Receive::Idle && !connection.ended {
+            self.arm_receive(conn, queue);
+        }
+    }
+
+    /// Restarts receives that ended because there was no buffer, in their order. It starts only as many as
+    /// there are buffers, because more of them would fail again.
+    pub(super) fn arm_starved(&mut self, queue: &mut Queue, buffers: usize) {
+        let mut left = buffers;
+        while left > 0 {
+            let Some(conn) = self.starved.pop_front() else { return };
+            let Some(connection) = self.connections.get_mut(conn.0) else { continue };
+            if connection.receive != Receive::Starved {
+                continue;
+            }
+            connection.receive = Receive::Idle;
+            if connection.wanted {
+                self.arm_receive(conn, queue);
+                left -= 1;
+            }
+        }
+    }
+
+    fn arm_receive(&mut self, conn: ConnId, queue: &mut Queue) {
+        let connection = self.connections.get_mut(conn.0).expect("armed while it lives");
+        assert_eq!(connection.receive, Receive::Idle, "one receive at a time");
+        connection.receive = Receive::Armed;
+        let token = Token::of_connection(Operation::Receive, conn);
+        queue.push_plain(Plain::Receive(connection.socket.as_raw_fd(), GROUP), token);
+    }
+
+    fn receive_ended(&mut self, conn: ConnId, cause: CloseCause, out: &mut Vec<Completion<OwnedFd>>) {
+        let connection = self.connections.get_mut(conn.0).expect("checked by the caller");
+        let is_news = !mem::replace(&mut connection.ended, true);
+        if is_news && !connection.closing {
+            out.push(Completion::Closed { conn, cause });
+        }
+    }
+
+    // Sending.
+
+    pub(super) fn send(&mut self, conn: ConnId, pieces: &mut SendPieces, queue: &mut Queue) {
+        assert!(!pieces.is_empty(), "a send has bytes");
+        let Some(connection) = self.connections.get_mut(conn.0).filter(|c| !c.closing) else {
+            pieces.clear();
+            return;
+        };
+        assert!(!mem::replace(&mut connection.sending, true), "one send at a time");
+        connection.send.progress.start(pieces);
+        connection.submit_send(conn, queue);
+    }
+
+    pub(super) fn sent(&mut self, reaped: Reaped, queue: &mut Queue, out: &mut Vec<Completion<OwnedFd>>) {
+        let conn = reaped.token.connection();
+        let connection = self.connections.get_mut(conn.0).expect("lives until its send has ended");
+        match usize::try_from(reaped.result) {
+            Ok(count) if count > 0 => {
+                if connection.send.progress.advance(count) {
+                    connection.sending = false;
+                    if !connection.closing {
+                        out.push(Completion::Sent { conn });
+                    }
+                } else if !connection.closing {
+                    connection.submit_send(conn, queue);
+                    return;
+                }
+            }
+            _ if !connection.closing && system::is_passing(&error_of(reaped.result)) => {
+                connection.submit_send(conn, queue);
+                return;
+            }
+            _ => {
+                if !connection.closing {
+                    // A send of zero bytes would repeat forever, so it counts as a failure.
+                    let number = if reaped.result == 0 { -libc::EPIPE } else { reaped.result };
+                    let cause = CloseCause::SendFailed(error_of(number));
+                    out.push(Completion::Closed { conn, cause });
+                }
+            }
+        }
+        if mem::replace(&mut connection.sending, false) {
+            connection.send.progress.abandon();
+        }
+        self.after_completion(conn, queue);
+    }
+
+    // Closing.
+
+    pub(super) fn close(&mut self, conn: ConnId, queue: &mut Queue) {
+        let Some(connection) = self.connections.get_mut(conn.0).filter(|c| !c.closing) else { return };
+        connection.closing = true;
+        connection.wanted = false;
+        connection.cancel_receive(conn, queue);
+        if connection.sending {
+            let target = Token::of_connection(Operation::Send, conn);
+            queue.push_plain(Plain::Cancel(target), Token::of(Operation::Cancel, 0));
+        }
+        self.after_completion(conn, queue);
+    }
+
+    /// Closes the socket if that is due, or restarts the receive if it ended meanwhile.
+    fn after_completion(&mut self, conn: ConnId, queue: &mut Queue) {
+        let Some(connection) = self.connections.get(conn.0) else { return };
+        let is_busy = connection.sending || connection.receive == Receive::Armed;
+        if connection.closing {
+            if !is_busy {
+                drop(self.connections.remove(conn.0));
+            }
+        } else if connection.receive == Receive::Idle && connection.wanted && !connection.ended {
+            self.arm_receive(conn, queue);
+        }
+    }
+
+    /// Leaks everything that the kernel may still use.
+    pub(super) fn leak(&mut self) {
+        mem::forget(mem::take(&mut self.connections));
+    }
+}
+
+impl Connection {
+    fn submit_send(&mut self, conn: ConnId, queue: &mut Queue) {
+        let entry = self.send.entry(self.socket.as_raw_fd());
+        // SAFETY: the pieces, the vectors and the header are in the boxed operation, which does not change
+        // until the completion. The connection is removed only after that.
+        unsafe { queue.push(entry, Token::of_connection(Operation::Send, conn)) }
+    }
+
+    fn cancel_receive(&mut self, conn: ConnId, queue: &mut Queue) {
+        if self.receive == Receive::Armed && !mem::replace(&mut self.cancelling, true) {
+            let target = Token::of_connection(Operation::Receive, conn);
+            queue.push_plain(Plain::Cancel(target), Token::of(Operation::Cancel, 0));
+        }
+    }
+}
+
+#[cfg(test)]
+impl Sockets {
+    /// Returns a second descriptor of a connection's socket.
+    pub(super) fn socket(&self, conn: ConnId) -> OwnedFd {
+        let connection = self.connections.get(conn.0).expect("is open");
+        connection.socket.try_clone().expect("has descriptors")
+    }
+}

@@ -1,0 +1,161 @@
+//! Wakes a loop that sleeps in its ring or in epoll from another thread.
+//!
+//! Owns: the sleep state of one loop, and its eventfd.
+//! Takes: wakes from any thread.
+//! Gives: whether the loop may sleep, and whether and why it was woken.
+//! Always true: a wake is never lost (see [`Sleep`]).
+//! Not here: the work that the loop was woken for.
+
+use std::fs::File;
+use std::io::{self, Write};
+use std::os::fd::{AsFd, BorrowedFd, RawFd};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicI32, Ordering};
+
+use crate::io::{Wake, Waker};
+use crate::os::system;
+use etchd_stdx::mesh::Sleep;
+use etchd_stdx::mesh::notice::{CALLED, NUDGED};
+
+/// The value of `LoopWake::ring` if the loop has no ring that takes messages.
+const NO_RING: RawFd = -1;
+
+/// The state that a loop shares with the threads that wake it.
+pub(crate) struct LoopWake {
+    sleep: Sleep,
+    event: File,
+    /// Descriptor of the loop's ring, if it takes messages.
+    ring: AtomicI32,
+}
+
+/// Why the loop was woken.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Woken {
+    /// True if a [`Waker`] that the loop has given away was used.
+    pub(crate) called: bool,
+    /// True if a thread of the reactor itself has results.
+    pub(crate) nudged: bool,
+}
+
+/// The waker for the reactor's own threads.
+struct Nudge(Arc<LoopWake>);
+
+impl LoopWake {
+    /// `ring` is the descriptor of the loop's ring, if it takes messages from other rings.
+    pub fn new(ring: Option<RawFd>) -> io::Result<Arc<LoopWake>> {
+        let event = File::from(system::event()?);
+        let ring = AtomicI32::new(ring.unwrap_or(NO_RING));
+        Ok(Arc::new(LoopWake { sleep: Sleep::new(), event, ring }))
+    }
+
+    /// Returns the waker for threads outside of the reactor.
+    pub fn waker(self: &Arc<Self>) -> Waker {
+        Waker::new(self.clone())
+    }
+
+    /// Returns the waker for the reactor's own threads. It causes no [`crate::io::Completion::Woken`].
+    pub(crate) fn nudger(self: &Arc<Self>) -> Waker {
+        Waker::new(Arc::new(Nudge(self.clone())))
+    }
+
+    /// Returns the eventfd. Its count need not be read if readiness is reported for each edge.
+    pub fn event(&self) -> BorrowedFd<'_> {
+        self.event.as_fd()
+    }
+
+    /// Notes that the loop is about to sleep. Returns false if it was woken meanwhile and must not sleep.
+    pub(crate) fn try_sleep(&self) -> bool {
+        self.sleep.try_sleep()
+    }
+
+    /// Notes that the loop is awake, and returns why it was woken since the last call.
+    pub(crate) fn awake(&self) -> Woken {
+        let notices = self.sleep.awake();
+        Woken { called: notices & CALLED != 0, nudged: notices & NUDGED != 0 }
+    }
+
+    /// Notes that the ring is gone, so that it is sent no more messages.
+    pub(crate) fn ring_closed(&self) {
+        self.ring.store(NO_RING, Ordering::Release);
+    }
+
+    fn end_sleep(&self) {
+        // This fails only if the count is close to 2^64, which no number of unread wakes reaches.
+        (&self.event).write_all(&1_u64.to_ne_bytes()).expect("an eventfd takes a wake");
+    }
+}
+
+impl Wake for LoopWake {
+    fn wake(&self) {
+        if self.sleep.notify(CALLED) {
+            self.end_sleep();
+        }
+    }
+
+    fn wake_now(&self) {
+        self.end_sleep();
+    }
+
+    fn wake_by_message(&self) -> Option<RawFd> {
+        if !self.sleep.notify(CALLED) {
+            return None;
+        }
+        let ring = Some(self.ring.load(Ordering::Acquire)).filter(|ring| *ring != NO_RING);
+        if ring.is_none() {
+            self.end_sleep();
+        }
+        ring
+    }
+}
+
+impl Wake for Nudge {
+    fn wake(&self) {
+        if self.0.sleep.notify(NUDGED) {
+            self.0.end_sleep();
+        }
+    }
+
+    fn wake_now(&self) {
+        self.0.end_sleep();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::io::Read;
+
+    use super::*;
+
+    fn count(wake: &LoopWake) -> u64 {
+        let mut count = [0; 8];
+        (&wake.event).read_exact(&mut count).expect("somebody has written");
+        u64::from_ne_bytes(count)
+    }
+
+    #[test]
+    fn the_first_of_several_calls_ends_the_sleep() {
+        let wake = LoopWake::new(None).expect("makes an eventfd");
+        let (caller, nudger) = (wake.waker(), wake.nudger());
+        nudger.wake();
+        assert!(!wake.try_sleep(), "somebody was before");
+        assert_eq!(wake.awake(), Woken { called: false, nudged: true });
+        assert!(wake.try_sleep());
+        caller.wake();
+        nudger.wake();
+        caller.wake();
+        assert_eq!(wake.awake(), Woken { called: true, nudged: true });
+        assert_eq!(wake.awake(), Woken { called: false, nudged: false });
+        assert_eq!(count(&wake), 1, "one write for one sleep");
+    }
+
+    #[test]
+    fn a_loop_without_a_ring_is_woken_by_its_eventfd() {
+        let wake = LoopWake::new(None).expect("makes an eventfd");
+        assert!(wake.try_sleep());
+        assert_eq!(wake.waker().wake_by_message(), None);
+        assert_eq!(count(&wake), 1);
+        let wake = LoopWake::new(Some(7)).expect("makes an eventfd");
+        assert!(wake.try_sleep());
+        assert_eq!((wake.waker().wake_by_message(), wake.waker().wake_by_message()), (Some(7), None));
+    }
+}

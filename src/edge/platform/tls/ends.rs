@@ -1,0 +1,267 @@
+//! The times at which the server's certificates end. The log warns before, and a metric shows them.
+//!
+//! A thread looks at the files, because reading them may take long. It ends with [`CertificateEnds`].
+
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::thread;
+use std::time::Duration;
+
+use rustls::pki_types::CertificateDer;
+use rustls::pki_types::pem::PemObject;
+
+use super::certificate::{self, Validity};
+use super::files::Files;
+use super::settings::Settings;
+use crate::log;
+use crate::os::clock::Clock;
+
+/// How often the files are looked at. Only those that have changed are read again.
+const INTERVAL: Duration = Duration::from_secs(10);
+/// The log warns from this time before the end, as the usual alerts on certificates do. It is enough for an
+/// operator who renews them by hand.
+const WARNING_SECONDS: u64 = 30 * DAY_SECONDS;
+/// Tools that renew certificates begin when a third of their lifetime is left. A certificate has to have less
+/// than this part of it left before the log warns, so that short certificates cause no warning all the time.
+const LIFETIME_DIVISOR: u64 = 4;
+/// The log repeats a warning after this time.
+const REPEAT_SECONDS: u64 = DAY_SECONDS;
+const DAY_SECONDS: u64 = 24 * 60 * 60;
+
+/// What has to be done before a certificate ends.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Kind {
+    /// The server's own certificate, which it reads again after a change.
+    Own,
+    /// The server's own certificate, which it has made itself.
+    Generated,
+    /// Authorities, which are read only at a start.
+    Authorities,
+}
+
+impl Kind {
+    fn advice(self) -> &'static str {
+        match self {
+            Kind::Own => {
+                "put a new certificate and its key in the place of the files; the server notices it by itself"
+            }
+            Kind::Generated => "remove the file and its key, and restart the server, which makes new ones",
+            Kind::Authorities => {
+                "add the next authority to the file, restart every member, and then renew the certificates that the old one has signed"
+            }
+        }
+    }
+}
+
+/// Certificates in use: the beginning of their flags' names, which is empty or `peer-`, the files, and true if the server has
+/// made the certificate itself.
+pub type Used<'a> = (&'static str, &'a Settings, bool);
+
+/// What the log would say at a start with these certificates, one text for each that has ended or ends soon.
+pub fn warnings<'a>(used: impl Iterator<Item = Used<'a>>) -> Vec<String> {
+    let now = Clock.unix_time().as_secs();
+    let warning = |mut file: Watched| {
+        let (news, Validity { end, .. }) = (file.look(now)?, file.validity?);
+        let Watched { flag, path, kind, .. } = &file;
+        let ends = log::timestamp(end, 0);
+        let (path, text, advice) = (path.display(), news.text(), kind.advice());
+        Some(format!("--{flag} {path}, valid until {ends}: {text}; {advice}"))
+    };
+    used.flat_map(watched).filter_map(warning).collect()
+}
+
+/// The ends of the certificates in use.
+#[derive(Debug, Default)]
+pub struct CertificateEnds(Vec<(String, AtomicU64)>);
+
+impl CertificateEnds {
+    /// The flag that names each file, and the Unix time in seconds at which its certificate ends. Files that
+    /// can't be read are left out.
+    pub fn get(&self) -> impl Iterator<Item = (&str, u64)> {
+        let ends = self.0.iter().map(|(flag, end)| (flag.as_str(), end.load(Ordering::Relaxed)));
+        ends.filter(|(_, end)| *end > 0)
+    }
+
+    /// Looks at these files from now on.
+    pub fn watch<'a>(used: impl Iterator<Item = Used<'a>>) -> Arc<CertificateEnds> {
+        let mut files: Vec<Watched> = used.flat_map(watched).collect();
+        let ends = files.iter().map(|file| (file.flag.clone(), AtomicU64::new(0))).collect();
+        let ends = Arc::new(CertificateEnds(ends));
+        if files.is_empty() {
+            return ends;
+        }
+        ends.look(&mut files);
+        let known = Arc::downgrade(&ends);
+        let look = move || {
+            while let Some(ends) = known.upgrade() {
+                ends.look(&mut files);
+                drop(ends);
+                thread::sleep(INTERVAL);
+            }
+        };
+        if let Err(error) = thread::Builder::new().name("etchd-certs".into()).spawn(look) {
+            tracing::warn!(%error, "no thread can be started that looks when certificates end");
+        }
+        ends
+    }
+
+    fn look(&self, files: &mut [Watched]) {
+        let now = Clock.unix_time().as_secs();
+        for (file, (_, end)) in files.iter_mut().zip(&self.0) {
+            if let Some(news) = file.look(now) {
+                file.log(news, now);
+            }
+            end.store(file.validity.map_or(0, |validity| validity.end), Ordering::Relaxed);
+        }
+    }
+}
+
+/// A file, and what the log says about it.
+struct Watched {
+    flag: String,
+    path: PathBuf,
+    kind: Kind,
+    files: Files<Validity>,
+    /// The validity of the certificate that is in use.
+    validity: Option<Validity>,
+    /// The time of the last warning about it.
+    warned: Option<u64>,
+}
+
+/// Something that the log has to say about a certificate.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum News {
+    EndsSoon,
+    HasEnded,
+    Renewed,
+}
+
+impl News {
+    fn text(self) -> &'static str {
+        match self {
+            News::Renewed => "a renewed certificate is in use",
+            News::EndsSoon => "a certificate ends soon",
+            News::HasEnded => "a certificate has ended: connections that need it fail",
+        }
+    }
+}
+
+fn watched((prefix, settings, is_generated): Used<'_>) -> Vec<Watched> {
+    let own = if is_generated { Kind::Generated } else { Kind::Own };
+    let [outgoing, _] = &settings.outgoing;
+    let files = [
+        ("cert-file", Some(&settings.certificate), own),
+        ("client-cert-file", Some(outgoing), own),
+        ("trusted-ca-file", settings.authorities.as_ref(), Kind::Authorities),
+    ];
+    let given = files
+        .into_iter()
+        .filter_map(|(flag, path, kind)| Some((flag, path?, kind)))
+        .filter(|file| !file.1.as_os_str().is_empty());
+    given.map(|(flag, path, kind)| Watched::new(format!("{prefix}{flag}"), path.clone(), kind)).collect()
+}
+
+impl Watched {
+    fn new(flag: String, path: PathBuf, kind: Kind) -> Watched {
+        let files = Files::new(vec![path.clone()], move |contents| validity(&contents[0], kind));
+        let validity = files.get().0.ok().map(|validity| *validity);
+        Watched { flag, path, kind, files, validity, warned: None }
+    }
+
+    /// Reads the file again if it has changed, and returns what is new.
+    fn look(&mut self, now: u64) -> Option<News> {
+        // A file that can't be read at the moment is not in use either.
+        if self.kind != Kind::Authorities
+            && let Ok(found) = self.files.get().0
+            && self.validity.replace(*found) != Some(*found)
+        {
+            self.warned = None;
+            if !is_due(&found, now) {
+                return Some(News::Renewed);
+            }
+        }
+        let validity = self.validity?;
+        let is_repeated = self.warned.is_some_and(|warned| {
+            let has_ended_since = warned < validity.end && validity.end <= now;
+            now.saturating_sub(warned) < REPEAT_SECONDS && !has_ended_since
+        });
+        if !is_due(&validity, now) || is_repeated {
+            return None;
+        }
+        self.warned = Some(now);
+        Some(if validity.end <= now { News::HasEnded } else { News::EndsSoon })
+    }
+
+    fn log(&self, news: News, now: u64) {
+        let Some(Validity { end, .. }) = self.validity else { return };
+        let (flag, file, what_to_do) = (&self.flag, self.path.display(), self.kind.advice());
+        let ends = log::timestamp(end, 0);
+        match news {
+            News::Renewed => tracing::info!(flag, %file, ends, "{}", news.text()),
+            News::EndsSoon => {
+                let days_left = (end - now) / DAY_SECONDS;
+                tracing::warn!(flag, %file, ends, days_left, what_to_do, "{}", news.text());
+            }
+            News::HasEnded => tracing::error!(flag, %file, ends, what_to_do, "{}", news.text()),
+        }
+    }
+}
+
+fn is_due(validity: &Validity, now: u64) -> bool {
+    let lifetime = validity.end.saturating_sub(validity.begin);
+    validity.end.saturating_sub(now) < WARNING_SECONDS.min(lifetime / LIFETIME_DIVISOR).max(1)
+}
+
+/// The validity of the certificates in a file (PEM): of the one that ends first. Of several authorities, those
+/// that have ended do not count, because they may be left from the last renewal.
+fn validity(contents: &[u8], kind: Kind) -> Result<Validity, String> {
+    let certificates = CertificateDer::pem_slice_iter(contents).filter_map(Result::ok);
+    let all: Vec<Validity> =
+        certificates.filter_map(|certificate| certificate::validity(&certificate).ok()).collect();
+    let now = Clock.unix_time().as_secs();
+    let lasting = all.iter().filter(|validity| kind != Kind::Authorities || validity.end > now);
+    let first = lasting.min_by_key(|validity| validity.end);
+    first
+        .or_else(|| all.iter().max_by_key(|validity| validity.end))
+        .copied()
+        .ok_or_else(|| certificate::MALFORMED.to_owned())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const NOW: u64 = 1_800_000_000;
+
+    fn watched(days: u64, left: u64) -> Watched {
+        let path = std::env::temp_dir().join("etchd-test-no-certificate");
+        let end = NOW + left;
+        let begin = end - days * DAY_SECONDS;
+        Watched {
+            validity: Some(Validity { begin, end }),
+            ..Watched::new("cert-file".into(), path, Kind::Own)
+        }
+    }
+
+    #[test]
+    fn the_log_warns_once_a_day_and_at_the_end() {
+        let mut file = watched(365, 31 * DAY_SECONDS);
+        assert_eq!(file.look(NOW), None);
+        assert_eq!(file.look(NOW + 2 * DAY_SECONDS), Some(News::EndsSoon));
+        assert_eq!(file.look(NOW + 3 * DAY_SECONDS - 1), None);
+        assert_eq!(file.look(NOW + 3 * DAY_SECONDS), Some(News::EndsSoon));
+        assert_eq!(file.look(NOW + 31 * DAY_SECONDS - 1), Some(News::EndsSoon));
+        assert_eq!(file.look(NOW + 31 * DAY_SECONDS), Some(News::HasEnded), "this is not a repetition");
+        assert_eq!(file.look(NOW + 31 * DAY_SECONDS + 1), None);
+    }
+
+    #[test]
+    fn certificates_that_are_renewed_by_tools_cause_no_warning() {
+        // They are renewed when a third of their time is left.
+        for (days, left) in [(90, 30 * DAY_SECONDS), (1, 8 * 60 * 60)] {
+            assert_eq!(watched(days, left).look(NOW), None, "{days} days");
+            assert_eq!(watched(days, left * 2 / 3).look(NOW), Some(News::EndsSoon), "{days} days");
+        }
+    }
+}

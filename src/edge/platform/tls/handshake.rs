@@ -1,0 +1,97 @@
+//! A handshake. It moves between the shard that has the connection and the threads that do the work.
+
+use std::net::SocketAddr;
+use std::sync::Arc;
+
+use rustls::Error;
+use rustls::server::UnbufferedServerConnection;
+
+use super::error_text;
+use super::records::{self, Run};
+use super::server::Server;
+use etchd_stdx::slab::Key;
+
+/// A handshake under way.
+pub(super) struct Handshake {
+    /// The key of the connection.
+    pub(super) key: Key,
+    /// The address of the client, for the log.
+    pub(super) client: Option<SocketAddr>,
+    /// Bytes of the client that were not processed yet.
+    pub(super) input: Vec<u8>,
+    /// The connection of rustls; `None` until the client has sent something.
+    pub(super) connection: Option<Box<UnbufferedServerConnection>>,
+}
+
+/// The result of processing the available bytes.
+pub(super) struct Step {
+    /// Bytes that have to be sent in any case.
+    pub(super) output: Vec<u8>,
+    pub(super) state: State,
+}
+
+/// The progress of a handshake.
+pub(super) enum State {
+    /// The handshake waits for the client.
+    Waiting,
+    /// The handshake is complete.
+    Done {
+        /// Decrypted data that the client has already sent.
+        plain: Vec<u8>,
+        /// True if the client sends nothing more.
+        is_over: bool,
+        /// The common name of the client's certificate, if it identifies the user.
+        common_name: Option<Arc<str>>,
+    },
+    /// The handshake has failed for this reason.
+    Failed(String),
+}
+
+impl Handshake {
+    /// Does the expensive work for the bytes that the client has sent. [`Handshake::admit`] has to follow.
+    pub(super) fn advance(&mut self, server: &Server) -> Step {
+        let mut output = Vec::new();
+        let state = match self.try_advance(server, &mut output) {
+            Ok(state) => state,
+            Err(error) => State::Failed(error_text::of(&error)),
+        };
+        Step { output, state }
+    }
+
+    fn try_advance(&mut self, server: &Server, output: &mut Vec<u8>) -> Result<State, Error> {
+        let connection = match &mut self.connection {
+            Some(connection) => connection,
+            none => none.insert(Box::new(server.begin()?)),
+        };
+        let mut plain = Vec::new();
+        let Run { used, is_over, error } = records::run(connection, &mut self.input, &mut plain, output);
+        self.input.drain(..used);
+        if let Some(error) = error {
+            return Err(error);
+        }
+        if connection.is_handshaking() {
+            return Ok(State::Waiting);
+        }
+        Ok(State::Done { plain, is_over, common_name: None })
+    }
+
+    /// True if [`Handshake::admit`] may wait for a name server.
+    pub(super) fn needs_lookup(&self, server: &Server, step: &Step) -> bool {
+        let done = self.connection.as_ref().filter(|_| matches!(step.state, State::Done { .. }));
+        done.is_some_and(|connection| server.needs_lookup(connection, self.client.map(|client| client.ip())))
+    }
+
+    /// Decides whether the client is let in, if `step` has completed its handshake.
+    pub(super) fn admit(&mut self, server: &Server, mut step: Step) -> Step {
+        if let (State::Done { common_name, .. }, Some(connection)) = (&mut step.state, &mut self.connection) {
+            match server.admit(connection, self.client.map(|client| client.ip())) {
+                Ok(name) => *common_name = name,
+                Err(refusal) => {
+                    records::close(connection, &mut step.output);
+                    step.state = State::Failed(refusal.into_text());
+                }
+            }
+        }
+        step
+    }
+}

@@ -1,0 +1,145 @@
+//! The server's certificate and key, as they are in their files at the moment.
+
+use std::fmt;
+use std::path::PathBuf;
+use std::sync::{Arc, Mutex, PoisonError};
+
+use rustls::SignatureScheme;
+use rustls::client::ResolvesClientCert;
+use rustls::crypto::CryptoProvider;
+use rustls::pki_types::pem::PemObject;
+use rustls::pki_types::{CertificateDer, PrivateKeyDer};
+use rustls::server::{ClientHello, ResolvesServerCert};
+use rustls::sign::CertifiedKey;
+
+use super::certificate;
+use super::files::Files;
+use etchd_state::credentials::pem::{self, Mistake, Wanted};
+
+/// The keys that rustls signs with. etcd also takes RSA of 1024 bits.
+const KEYS: &str = "RSA of 2048 to 8192 bits, ECDSA with P-256, P-384 or P-521, or Ed25519";
+
+/// Gives each handshake the newest certificate and key. A pair that can't be used is logged, and the last
+/// good pair stays in use. This happens for a moment whenever an operator replaces the two files.
+pub(super) struct Identity {
+    files: Files<CertifiedKey>,
+    paths: [PathBuf; 2],
+    good: Mutex<Arc<CertifiedKey>>,
+}
+
+impl Identity {
+    /// Reads both files.
+    ///
+    /// # Errors
+    /// The reason why they can't be used, with Go's text.
+    pub(super) fn new(
+        certificate: PathBuf,
+        key: PathBuf,
+        provider: Arc<CryptoProvider>,
+    ) -> Result<Identity, String> {
+        let paths = [certificate, key];
+        let files = Files::new(paths.to_vec(), move |contents| pair(&contents[0], &contents[1], &provider));
+        let good = Mutex::new(files.get().0?);
+        Ok(Identity { files, paths, good })
+    }
+
+    fn newest(&self) -> Arc<CertifiedKey> {
+        let (pair, is_news) = self.files.get();
+        let mut good = self.good.lock().unwrap_or_else(PoisonError::into_inner);
+        match pair {
+            Ok(pair) => *good = pair,
+            Err(error) if is_news => tracing::warn!(
+                cert_file = %self.paths[0].display(),
+                key_file = %self.paths[1].display(),
+                %error,
+                "failed to create peer certificate; the last one that was good goes on"
+            ),
+            Err(_) => {}
+        }
+        Arc::clone(&good)
+    }
+}
+
+impl ResolvesServerCert for Identity {
+    fn resolve(&self, _: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
+        Some(self.newest())
+    }
+}
+
+impl ResolvesClientCert for Identity {
+    fn resolve(&self, _: &[&[u8]], _: &[SignatureScheme]) -> Option<Arc<CertifiedKey>> {
+        Some(self.newest())
+    }
+
+    fn has_certs(&self) -> bool {
+        true
+    }
+}
+
+impl fmt::Debug for Identity {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        formatter.debug_struct("Identity").field("paths", &self.paths).finish_non_exhaustive()
+    }
+}
+
+/// Makes a certificate with its key from two PEM files.
+///
+/// # Errors
+/// As Go's `tls.X509KeyPair`, and with the cause where Go's text leaves it open.
+pub(super) fn pair(
+    chain_pem: &[u8],
+    key_pem: &[u8],
+    provider: &CryptoProvider,
+) -> Result<CertifiedKey, String> {
+    let chain: Vec<CertificateDer<'static>> =
+        CertificateDer::pem_slice_iter(chain_pem).collect::<Result<_, _>>().unwrap_or_default();
+    let Some(leaf) = chain.first() else { return Err(no_certificate(chain_pem)) };
+    let Ok(key) = PrivateKeyDer::from_pem_slice(key_pem) else { return Err(no_key(key_pem)) };
+    let key = provider
+        .key_provider
+        .load_private_key(key)
+        .map_err(|error| format!("tls: failed to parse private key ({error}): it has to be {KEYS}"))?;
+    let public = certificate::public_key(leaf)?;
+    if key.public_key().is_some_and(|known| *known != *public) {
+        return Err("tls: private key does not match public key".to_owned());
+    }
+    Ok(CertifiedKey::new(chain, key))
+}
+
+/// Go's words for a file without a certificate, and the cause.
+fn no_certificate(contents: &[u8]) -> String {
+    let labels = pem::labels(contents);
+    let what = match &labels[..] {
+        [] => "failed to find any PEM data in certificate input".to_owned(),
+        [label] if label.ends_with("PRIVATE KEY") => {
+            return "tls: failed to find certificate PEM data in certificate input, but did find a private key; PEM inputs may \
+                    have been switched"
+                .to_owned();
+        }
+        _ => "failed to find \"CERTIFICATE\" PEM block in certificate input".to_owned() + &skipped(&labels),
+    };
+    format!("tls: {what}: {}", Mistake::find(contents, Wanted::Certificate).unwrap_or(Mistake::Damaged))
+}
+
+/// Go's words for a file without a private key, and the cause.
+fn no_key(contents: &[u8]) -> String {
+    let labels = pem::labels(contents);
+    let what = match &labels[..] {
+        [] => "failed to find any PEM data in key input".to_owned(),
+        [label] if label == "CERTIFICATE" => {
+            return "tls: found a certificate rather than a key in the PEM for the private key".to_owned();
+        }
+        _ if labels.iter().any(|label| label.ends_with("PRIVATE KEY")) => {
+            "failed to parse private key".to_owned()
+        }
+        _ => {
+            "failed to find PEM block with type ending in \"PRIVATE KEY\" in key input".to_owned()
+                + &skipped(&labels)
+        }
+    };
+    format!("tls: {what}: {}", Mistake::find(contents, Wanted::PrivateKey).unwrap_or(Mistake::Damaged))
+}
+
+fn skipped(labels: &[String]) -> String {
+    format!(" after skipping PEM blocks of the following types: [{}]", labels.join(" "))
+}

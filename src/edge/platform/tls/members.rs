@@ -1,0 +1,239 @@
+//! Encrypted connections to other members. Connections from them are accepted like those of clients.
+//!
+//! There are few of these connections and they last long, so the core that owns them also does their
+//! handshakes.
+
+use std::io::{Read, Write};
+use std::sync::Arc;
+
+use rustls::client::WantsClientCert;
+use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
+use rustls::crypto::{CryptoProvider, verify_tls12_signature, verify_tls13_signature};
+use rustls::pki_types::pem::PemObject;
+use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
+use rustls::{
+    CertificateError, ClientConfig, ClientConnection, ConfigBuilder, DigitallySignedStruct, Error,
+    SignatureScheme, WantsVerifier,
+};
+
+use super::identity::Identity;
+use super::outbox::Outbox;
+use super::server::{Server, versions};
+use super::settings::Settings;
+use super::verifier::{Allowed, Chains, authorities};
+use super::x509::{Purpose, Trusted};
+use super::{certificate, error_text, suites};
+use etchd_consensus::cluster::urls;
+
+/// The certificate that a member shows to the others, and the rules for accepting theirs.
+pub struct Members {
+    server: Arc<Server>,
+    client: Arc<ClientConfig>,
+    /// The name that the certificates of all members have to contain; `None` if each has to contain its own
+    /// host.
+    name: Option<ServerName<'static>>,
+}
+
+impl Members {
+    /// Reads the files. With `is_generated`, the members use certificates that they have generated themselves
+    /// and that prove nothing (`--peer-auto-tls`).
+    ///
+    /// # Errors
+    /// The reason why a file can't be used, with the text of etcd or of Go.
+    pub fn new(settings: &Settings, is_generated: bool) -> Result<Members, String> {
+        let server = Server::for_members(settings)?;
+        let provider = suites::provider(&settings.suites)?;
+        let [certificate, key] = if settings.outgoing[0].as_os_str().is_empty() {
+            [settings.certificate.clone(), settings.key.clone()]
+        } else {
+            settings.outgoing.clone()
+        };
+        let identity = Identity::new(certificate, key, Arc::clone(&provider))?;
+        let builder = ClientConfig::builder_with_provider(Arc::clone(&provider))
+            .with_protocol_versions(&versions(settings))
+            .map_err(|error| format!("tls: {error}"))?;
+        let trusted = if is_generated { None } else { Some(authorities(settings.authorities.as_deref())?) };
+        let builder = verify_with(builder, provider, trusted.as_deref(), Some(Allowed::new(settings)));
+        let client = builder.with_client_cert_resolver(Arc::new(identity));
+        Ok(Members { server: Arc::new(server), client: Arc::new(client), name: None })
+    }
+
+    /// The configuration for connections from other members.
+    pub fn server(&self) -> &Arc<Server> {
+        &self.server
+    }
+
+    /// From now on the certificates of other members have to be for this domain, and not for their hosts.
+    pub fn expect_name(&mut self, domain: &str) {
+        self.name = ServerName::try_from(domain.trim_end_matches('.').to_owned()).ok();
+    }
+
+    /// Begins an encrypted connection to the host of a URL.
+    ///
+    /// # Errors
+    /// The URL has no host that could be in a certificate.
+    pub fn connect(&self, url: &str) -> Result<Tunnel, String> {
+        let name = match &self.name {
+            Some(name) => name.clone(),
+            None => {
+                let authority = urls::authority(url);
+                let host = authority.rsplit_once(':').map_or(authority, |(host, _)| host);
+                ServerName::try_from(host.trim_matches(['[', ']']).to_owned())
+                    .map_err(|error| error.to_string())?
+            }
+        };
+        let mut session =
+            ClientConnection::new(Arc::clone(&self.client), name).map_err(|error| error_text::of(&error))?;
+        // The callers limit what they write.
+        session.set_buffer_limit(None);
+        Ok(Tunnel { session, outbox: Outbox::default(), is_open: false })
+    }
+}
+
+/// One connection. It turns data into records, and records into data.
+pub struct Tunnel {
+    session: ClientConnection,
+    outbox: Outbox,
+    is_open: bool,
+}
+
+/// The result of received bytes.
+#[derive(Debug, Default)]
+pub struct Received {
+    /// The decrypted data.
+    pub plain: Vec<u8>,
+    /// True if the handshake has just ended.
+    pub has_opened: bool,
+    /// Records that have to be sent now.
+    pub records: Option<Vec<u8>>,
+}
+
+impl Tunnel {
+    /// True when the handshake has ended.
+    #[cfg(any(test, feature = "internals"))]
+    pub fn is_open(&self) -> bool {
+        self.is_open
+    }
+
+    /// Returns the records that have to be sent, unless a send is under way. With `is_awaited`,
+    /// [`Tunnel::sent`] reports when they have been sent.
+    pub fn records(&mut self, is_awaited: bool) -> Option<Vec<u8>> {
+        let mut records = Vec::new();
+        while self.session.wants_write() {
+            self.session.write_tls(&mut records).expect("memory takes all");
+        }
+        self.outbox.push(records, is_awaited)
+    }
+
+    /// Processes received bytes.
+    ///
+    /// # Errors
+    /// The reason why the connection can't be used any more, with Go's text.
+    pub fn receive(&mut self, mut bytes: &[u8]) -> Result<Received, String> {
+        let mut received = Received::default();
+        while !bytes.is_empty() {
+            self.session.read_tls(&mut bytes).map_err(|error| error.to_string())?;
+            self.session.process_new_packets().map_err(|error| error_text::of(&error))?;
+            // This returns an error when no more data is available yet, which is expected.
+            drop(self.session.reader().read_to_end(&mut received.plain));
+        }
+        if !self.is_open && !self.session.is_handshaking() {
+            (self.is_open, received.has_opened) = (true, true);
+        }
+        received.records = self.records(false);
+        Ok(received)
+    }
+
+    /// Encrypts data, and returns the records that have to be sent now.
+    pub fn write(&mut self, plain: &[u8]) -> Option<Vec<u8>> {
+        self.session.writer().write_all(plain).expect("there is no limit");
+        self.records(true)
+    }
+
+    /// Handles the end of a send. Returns the next records, and whether everything that was written has been
+    /// sent.
+    pub fn sent(&mut self) -> (Option<Vec<u8>>, bool) {
+        self.outbox.sent()
+    }
+}
+
+/// Makes a client trust servers that these authorities (PEM) have signed and that have one of the allowed
+/// names. `None` makes it trust all servers.
+pub(super) fn verify_with(
+    builder: ConfigBuilder<ClientConfig, WantsVerifier>,
+    provider: Arc<CryptoProvider>,
+    authorities: Option<&[u8]>,
+    allowed: Option<Allowed>,
+) -> ConfigBuilder<ClientConfig, WantsClientCert> {
+    let demands = authorities.map(|pem| {
+        // The authorities of a system may have some that can't be read.
+        let readable = CertificateDer::pem_slice_iter(pem).filter_map(|authority| {
+            let authority = authority.ok()?;
+            let subject = certificate::subject(&authority).ok()?;
+            Trusted::new(std::iter::once(&authority[..])).ok()?;
+            Some((authority, subject))
+        });
+        let (authorities, subjects): (Vec<_>, Vec<_>) = readable.unzip();
+        (Chains::new(&authorities, &subjects).expect("each could be read"), allowed)
+    });
+    builder.dangerous().with_custom_certificate_verifier(Arc::new(MemberVerifier { provider, demands }))
+}
+
+/// Verifies the certificates of servers by the same rules as those of clients. The signature of the handshake is
+/// always checked, so that only the owner of the key can show a certificate.
+#[derive(Debug)]
+struct MemberVerifier {
+    provider: Arc<CryptoProvider>,
+    /// The authorities that are trusted, and the names of which one has to be in the certificate besides the host.
+    /// `None` accepts every certificate, as etcd's members do with generated ones.
+    demands: Option<(Chains, Option<Allowed>)>,
+}
+
+impl ServerCertVerifier for MemberVerifier {
+    fn verify_server_cert(
+        &self,
+        end_entity: &CertificateDer<'_>,
+        intermediates: &[CertificateDer<'_>],
+        name: &ServerName<'_>,
+        _ocsp_response: &[u8],
+        now: UnixTime,
+    ) -> Result<ServerCertVerified, Error> {
+        if let Some((chains, allowed)) = &self.demands {
+            chains.verify(end_entity, intermediates, now, Purpose::Server)?;
+            if !certificate::names_host(end_entity, &name.to_str()) {
+                let (addresses, names) = certificate::hosts(end_entity);
+                let presented = addresses.iter().map(ToString::to_string).chain(names).collect();
+                let expected = name.to_owned();
+                return Err(CertificateError::NotValidForNameContext { expected, presented }.into());
+            }
+            if let Some(allowed) = allowed {
+                allowed.check(end_entity)?;
+            }
+        }
+        Ok(ServerCertVerified::assertion())
+    }
+
+    fn verify_tls12_signature(
+        &self,
+        message: &[u8],
+        certificate: &CertificateDer<'_>,
+        signature: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, Error> {
+        let algorithms = &self.provider.signature_verification_algorithms;
+        verify_tls12_signature(message, certificate, signature, algorithms)
+    }
+
+    fn verify_tls13_signature(
+        &self,
+        message: &[u8],
+        certificate: &CertificateDer<'_>,
+        signature: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, Error> {
+        let algorithms = &self.provider.signature_verification_algorithms;
+        verify_tls13_signature(message, certificate, signature, algorithms)
+    }
+
+    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
+        self.provider.signature_verification_algorithms.supported_schemes()
+    }
+}

@@ -1,0 +1,570 @@
+//! The connections of one shard that use TLS, or may use it.
+//!
+//! Owns: each of these connections from its accept to its close. Takes: data of the socket and of the
+//! session, and the time.
+//! Gives: [`Event`]s, which have to be carried out in their order.
+//! Always true: a client that sends nothing costs only a small entry, and takes no place from other clients.
+//! Every handshake has a time limit. The session learns of a client only when the client was let in.
+
+use std::collections::VecDeque;
+use std::mem;
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use rustls::server::UnbufferedServerConnection;
+
+use super::error_text;
+use super::handshake::{Handshake, State, Step};
+use super::outbox::Outbox;
+use super::records;
+use super::threads::HandshakeQueue;
+use crate::log::repeats::Repeats;
+use crate::os::clock::Clock;
+use etchd_protocol::wire::h2::frame::looks_like_tls;
+use etchd_stdx::limits::tls::{
+    CLOSE_MILLISECONDS, GRACE_MILLISECONDS, HANDSHAKE_BYTES_MAX, HANDSHAKE_SECONDS, KEPT_BYTES,
+    SILENT_BYTES_MAX, SILENT_MAX,
+};
+use etchd_stdx::slab::Key;
+use etchd_stdx::time::Monotonic;
+
+/// The protocol that a listener accepts.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Security {
+    /// Connections without TLS.
+    #[default]
+    Plain,
+    /// Connections with TLS.
+    Tls,
+    /// Both. The first byte shows which one a client uses.
+    Both,
+}
+
+/// Something that the event loop has to do.
+#[derive(Debug)]
+pub enum Event {
+    /// The session has to be told that a client was let in.
+    Accepted {
+        /// The connection of the client.
+        key: Key,
+        /// The number of the listener.
+        listener: usize,
+        /// The common name of the client's certificate, if it identifies the user.
+        common_name: Option<Arc<str>>,
+    },
+    /// The session gets this decrypted data. [`Clients::recycle`] takes the memory back.
+    Received(Key, Vec<u8>),
+    /// The session has to be told that the client sends nothing more, or, if the value is true, that the
+    /// connection is broken.
+    Ended(Key, bool),
+    /// The session has to be told that its data has been sent.
+    Sent(Key),
+    /// These bytes have to be sent.
+    Send(Key, Vec<u8>),
+    /// No more bytes may be received on the connection until [`Event::Resume`].
+    Pause(Key),
+    /// Receiving may continue after [`Event::Pause`].
+    Resume(Key),
+    /// The connection has to be closed. It is already forgotten here.
+    Close(Key),
+}
+
+/// The TLS connections of one shard.
+#[derive(Default)]
+pub struct Clients {
+    /// The kind of the endpoint for the log, `client` or `peer`.
+    endpoint: &'static str,
+    /// The security of each listener. Listeners beyond the end have no TLS.
+    listeners: Arc<[Security]>,
+    queue: Option<HandshakeQueue>,
+    /// The clients, by the slots of their keys.
+    clients: Vec<Option<Box<Client>>>,
+    /// Clients in their handshake, in the order in which they connected. Some of them may have finished.
+    handshakes: VecDeque<(Monotonic, Key)>,
+    /// Clients that have not sent a whole record yet, in the order in which they connected. Some may have
+    /// sent one since.
+    silent: VecDeque<(Monotonic, Key)>,
+    silent_live: usize,
+    silent_bytes: usize,
+    /// Clients that were told of the end of their connection.
+    closing: VecDeque<(Monotonic, Key)>,
+    /// Clients whose handshake waits for a thread, in order. Some may be gone.
+    ready: VecDeque<Key>,
+    events: VecDeque<Event>,
+    /// Memory for the next decrypted data.
+    plain: Vec<u8>,
+    /// The time of the last turn.
+    now: Monotonic,
+}
+
+struct Client {
+    key: Key,
+    listener: usize,
+    stage: Stage,
+    outbox: Outbox,
+    /// True if the client has sent so much that it has to wait for the threads.
+    is_paused: bool,
+    /// True if the client sends nothing more, while not everything that it sent is processed yet.
+    is_over: bool,
+}
+
+enum Stage {
+    /// The client has sent nothing, or less than a record.
+    Silent(Vec<u8>, Option<SocketAddr>),
+    /// The handshake waits for the client.
+    Shaking(Box<Handshake>),
+    /// The handshake can continue, but the threads have no room.
+    Ready(Box<Handshake>),
+    /// A thread has the handshake. The bytes have arrived meanwhile.
+    Away(Vec<u8>),
+    /// The handshake is complete.
+    Open(Open),
+    /// The client was told of the end of the connection, and has a moment to read it.
+    Closing,
+}
+
+struct Open {
+    connection: Box<UnbufferedServerConnection>,
+    /// The beginning of an incomplete record.
+    partial: Vec<u8>,
+}
+
+impl Clients {
+    /// The TLS connections of a shard, which the threads wake through `queue`.
+    pub(super) fn new(endpoint: &'static str, listeners: Arc<[Security]>, queue: HandshakeQueue) -> Clients {
+        Clients { endpoint, listeners, queue: Some(queue), ..Clients::default() }
+    }
+
+    /// True if clients of this listener have to use TLS, or may.
+    pub fn is_secure(&self, listener: usize) -> bool {
+        self.listeners.get(listener).copied().unwrap_or_default() != Security::Plain
+    }
+
+    /// True if this connection is handled here.
+    pub fn has(&self, key: Key) -> bool {
+        self.clients
+            .get(key.slot())
+            .is_some_and(|client| client.as_ref().is_some_and(|client| client.key == key))
+    }
+
+    /// Handles a new client of a listener that accepts TLS.
+    pub fn accept(&mut self, key: Key, listener: usize, client: Option<SocketAddr>, now: Monotonic) {
+        if self.clients.len() <= key.slot() {
+            self.clients.resize_with(key.slot() + 1, || None);
+        }
+        let stage = Stage::Silent(Vec::new(), client);
+        let client =
+            Client { key, listener, stage, outbox: Outbox::default(), is_paused: false, is_over: false };
+        self.clients[key.slot()] = Some(Box::new(client));
+        self.handshakes.push_back((now, key));
+        self.silent.push_back((now, key));
+        self.silent_live += 1;
+        self.make_room(now);
+    }
+
+    /// Closes the oldest clients that have sent nothing, if there are too many of them, except those that
+    /// have just connected.
+    fn make_room(&mut self, now: Monotonic) {
+        while self.silent_live > SILENT_MAX || self.silent_bytes > SILENT_BYTES_MAX {
+            let Some((since, key)) = self.silent.front().copied() else { return };
+            let is_silent = self.is_silent(key);
+            let is_young = now.since(since) < Duration::from_millis(GRACE_MILLISECONDS);
+            if is_silent && is_young && self.silent_bytes <= SILENT_BYTES_MAX {
+                return;
+            }
+            self.silent.pop_front();
+            if is_silent {
+                self.close(key);
+            }
+        }
+    }
+
+    /// Handles received bytes of one of these connections.
+    pub fn receive(&mut self, key: Key, bytes: &mut [u8]) {
+        let Some(client) = self.clients.get_mut(key.slot()).and_then(Option::as_deref_mut) else { return };
+        match &mut client.stage {
+            Stage::Open(open) => {
+                let mut plain = mem::take(&mut self.plain);
+                let mut own = Vec::new();
+                let (is_over, error) = open.receive(bytes, &mut plain, &mut own);
+                if plain.is_empty() {
+                    self.plain = plain;
+                } else {
+                    self.events.push_back(Event::Received(key, plain));
+                }
+                if let Some(own) = client.outbox.push(own, false) {
+                    self.events.push_back(Event::Send(key, own));
+                }
+                if is_over {
+                    self.events.push_back(Event::Ended(key, false));
+                }
+                if let Some(error) = error {
+                    tracing::debug!(error = %error_text::of(&error), "a client's connection is broken");
+                    self.events.push_back(Event::Ended(key, true));
+                }
+            }
+            Stage::Silent(input, _) => {
+                input.extend_from_slice(bytes);
+                self.silent_bytes += bytes.len();
+                self.hear(key);
+                self.make_room(self.now);
+            }
+            Stage::Away(input) => {
+                if keep_early(input, bytes, &mut client.is_paused) {
+                    self.events.push_back(Event::Pause(key));
+                }
+            }
+            Stage::Shaking(handshake) => {
+                handshake.input.extend_from_slice(bytes);
+                if has_record(&handshake.input) {
+                    self.send_away(key);
+                }
+            }
+            Stage::Ready(handshake) => {
+                if keep_early(&mut handshake.input, bytes, &mut client.is_paused) {
+                    self.events.push_back(Event::Pause(key));
+                }
+            }
+            Stage::Closing => {}
+        }
+    }
+
+    /// Examines the first bytes of a client, which show whether it uses TLS at all.
+    fn hear(&mut self, key: Key) {
+        let Some(client) = self.clients[key.slot()].as_deref_mut() else { return };
+        let Stage::Silent(input, address) = &mut client.stage else { return };
+        let is_plain = !looks_like_tls(input);
+        if !is_plain && !has_record(input) {
+            return;
+        }
+        let (input, address) = (mem::take(input), *address);
+        self.silent_live -= 1;
+        self.silent_bytes -= input.len();
+        if !is_plain {
+            client.stage =
+                Stage::Shaking(Box::new(Handshake { key, client: address, input, connection: None }));
+            return self.send_away(key);
+        }
+        if self.listeners[client.listener] == Security::Both {
+            let listener = client.listener;
+            self.clients[key.slot()] = None;
+            self.events.push_back(Event::Accepted { key, listener, common_name: None });
+            self.events.push_back(Event::Received(key, input));
+            return;
+        }
+        reject(self.endpoint, address, "tls: first record does not look like a TLS handshake");
+        let answer = if looks_like_http(&input) { HTTP_TO_HTTPS } else { b"" };
+        if let Some(answer) = client.outbox.push(answer.to_vec(), false) {
+            self.events.push_back(Event::Send(key, answer));
+        }
+        self.end(key);
+    }
+
+    /// Gives a handshake to the threads, or lets it wait for them.
+    fn send_away(&mut self, key: Key) {
+        let queue = self.queue.as_mut().expect("a listener with TLS has threads for it");
+        let Some(client) = self.clients[key.slot()].as_deref_mut().filter(|client| client.key == key) else {
+            return;
+        };
+        let stage = mem::replace(&mut client.stage, Stage::Away(Vec::new()));
+        let (Stage::Shaking(handshake) | Stage::Ready(handshake)) = stage else {
+            unreachable!("only a handshake that is here can be sent away")
+        };
+        if let Err(handshake) = queue.send(handshake) {
+            client.stage = Stage::Ready(handshake);
+            self.ready.push_back(key);
+        }
+    }
+
+    /// Takes the results of the threads, and closes connections whose time is over. Call this once in each
+    /// turn.
+    pub fn turn(&mut self, now: Monotonic) {
+        self.now = now;
+        while let Some((handshake, step)) = self.queue.as_mut().and_then(HandshakeQueue::receive) {
+            self.came_back(handshake, step);
+        }
+        while self.queue.as_ref().is_some_and(HandshakeQueue::has_room) {
+            let Some(key) = self.ready.pop_front() else { break };
+            self.send_away(key);
+        }
+        // Entries of clients that have sent something meanwhile must not pile up.
+        while self.silent.front().is_some_and(|(_, key)| !self.is_silent(*key)) {
+            self.silent.pop_front();
+        }
+        let patience = Duration::from_secs(HANDSHAKE_SECONDS);
+        while let Some((since, key)) = self.handshakes.front().copied() {
+            let is_shaking = self.get(key).is_some_and(Client::is_shaking);
+            if is_shaking && now.since(since) < patience {
+                break;
+            }
+            self.handshakes.pop_front();
+            if is_shaking {
+                self.close(key);
+            }
+        }
+        while let Some((since, key)) = self.closing.front().copied() {
+            let is_closing = matches!(self.get(key), Some(Client { stage: Stage::Closing, .. }));
+            if is_closing && now.since(since) < Duration::from_millis(CLOSE_MILLISECONDS) {
+                break;
+            }
+            self.closing.pop_front();
+            if is_closing {
+                self.close(key);
+            }
+        }
+    }
+
+    /// When [`Clients::turn`] has to be called, unless something else happens before.
+    pub fn next_timeout(&self) -> Option<Monotonic> {
+        let handshake =
+            self.handshakes.front().map(|(since, _)| *since + Duration::from_secs(HANDSHAKE_SECONDS));
+        let closing =
+            self.closing.front().map(|(since, _)| *since + Duration::from_millis(CLOSE_MILLISECONDS));
+        handshake.into_iter().chain(closing).min()
+    }
+
+    fn came_back(&mut self, mut handshake: Box<Handshake>, step: Step) {
+        let key = handshake.key;
+        let Some(client) = self.clients[key.slot()].as_deref_mut().filter(|client| client.key == key) else {
+            return;
+        };
+        let Stage::Away(meanwhile) = &mut client.stage else { return };
+        let meanwhile = mem::take(meanwhile);
+        if mem::take(&mut client.is_paused) {
+            self.events.push_back(Event::Resume(key));
+        }
+        if let Some(output) = client.outbox.push(step.output, false) {
+            self.events.push_back(Event::Send(key, output));
+        }
+        match step.state {
+            State::Waiting => {
+                handshake.input.extend_from_slice(&meanwhile);
+                let can_go_on = !meanwhile.is_empty() && has_record(&handshake.input);
+                client.stage = Stage::Shaking(handshake);
+                if can_go_on {
+                    self.send_away(key);
+                } else if client.is_over {
+                    self.close(key);
+                }
+            }
+            State::Done { plain, is_over, common_name } => {
+                let connection = handshake.connection.take().expect("it is done");
+                client.stage = Stage::Open(Open { connection, partial: handshake.input });
+                let (listener, is_over) = (client.listener, is_over || client.is_over);
+                self.events.push_back(Event::Accepted { key, listener, common_name });
+                if !plain.is_empty() {
+                    self.events.push_back(Event::Received(key, plain));
+                }
+                if !meanwhile.is_empty() {
+                    let mut meanwhile = meanwhile;
+                    self.receive(key, &mut meanwhile);
+                }
+                if is_over {
+                    self.events.push_back(Event::Ended(key, false));
+                }
+            }
+            State::Failed(error) => {
+                reject(self.endpoint, handshake.client, &error);
+                self.end(key);
+            }
+        }
+    }
+
+    /// Encrypts data of the session. Returns the bytes that have to be sent now; otherwise they follow the
+    /// send under way. [`Event::Sent`] reports when they have been sent.
+    pub fn seal<'a>(&mut self, key: Key, mut pieces: impl Iterator<Item = &'a [u8]>) -> Option<Vec<u8>> {
+        let client = self.clients[key.slot()].as_deref_mut()?;
+        let Stage::Open(open) = &mut client.stage else { return None };
+        let mut sealed = Vec::new();
+        let (first, second) = (pieces.next().unwrap_or_default(), pieces.next());
+        let result = if let Some(second) = second {
+            let plain = &mut self.plain;
+            plain.clear();
+            [first, second].into_iter().chain(pieces).for_each(|piece| plain.extend_from_slice(piece));
+            let result = records::seal(&mut open.connection, plain, &mut sealed);
+            plain.clear();
+            result
+        } else {
+            records::seal(&mut open.connection, first, &mut sealed)
+        };
+        if result.is_err() {
+            // This happens after 2^24 records with TLS 1.2. The client has to connect again.
+            self.events.push_back(Event::Ended(key, true));
+            return None;
+        }
+        client.outbox.push(sealed, true)
+    }
+
+    /// Handles the end of the send under way.
+    pub fn sent(&mut self, key: Key) {
+        let Some(client) = self.clients[key.slot()].as_deref_mut() else { return };
+        let (next, is_for_session) = client.outbox.sent();
+        if let Some(next) = next {
+            self.events.push_back(Event::Send(key, next));
+        } else if matches!(client.stage, Stage::Closing) {
+            return self.close(key);
+        }
+        if is_for_session {
+            self.events.push_back(Event::Sent(key));
+        }
+    }
+
+    /// Handles the end of a connection's input, or, with `is_broken`, of the whole connection. True if the
+    /// session has to be told.
+    pub fn ended(&mut self, key: Key, is_broken: bool) -> bool {
+        let Some(client) = self.clients[key.slot()].as_deref_mut() else { return false };
+        match &client.stage {
+            Stage::Open(_) => return true,
+            // A request may have arrived together with the end of the handshake.
+            Stage::Ready(_) | Stage::Away(_) if !is_broken => {
+                client.is_over = true;
+                return false;
+            }
+            Stage::Silent(..) | Stage::Shaking(_) | Stage::Ready(_) | Stage::Away(_) => {
+                let error = if is_broken { "connection reset by peer" } else { "EOF" };
+                tracing::debug!(error, "rejected connection on {} endpoint", self.endpoint);
+            }
+            Stage::Closing => {}
+        }
+        self.close(key);
+        false
+    }
+
+    /// Closes a connection for the session, and tells the client.
+    pub fn end(&mut self, key: Key) {
+        let Some(client) = self.clients[key.slot()].as_deref_mut() else { return };
+        let mut last = Vec::new();
+        if let Stage::Open(open) = &mut client.stage {
+            records::close(&mut open.connection, &mut last);
+        }
+        client.stage = Stage::Closing;
+        self.closing.push_back((self.now, key));
+        if let Some(last) = client.outbox.push(last, false) {
+            self.events.push_back(Event::Send(key, last));
+        }
+        if client.outbox.is_empty() {
+            self.close(key);
+        }
+    }
+
+    fn close(&mut self, key: Key) {
+        if self.forget(key) {
+            self.events.push_back(Event::Close(key));
+        }
+    }
+
+    /// Forgets a closed connection. True if it was one of these.
+    pub fn forget(&mut self, key: Key) -> bool {
+        if !self.has(key) {
+            return false;
+        }
+        if let Some(Stage::Silent(input, _)) = self.clients[key.slot()].take().map(|client| client.stage) {
+            self.silent_live -= 1;
+            self.silent_bytes -= input.len();
+        }
+        true
+    }
+
+    /// True if there are events to carry out.
+    pub fn has_events(&self) -> bool {
+        !self.events.is_empty()
+    }
+
+    /// True while some clients still have to read that their connection ends.
+    pub fn is_telling(&self) -> bool {
+        let is_closing = |client: &&Client| matches!(client.stage, Stage::Closing);
+        self.has_events()
+            || self.clients.iter().flatten().map(|client| &**client).any(|client| is_closing(&client))
+    }
+
+    /// The next event.
+    pub fn poll(&mut self) -> Option<Event> {
+        self.events.pop_front()
+    }
+
+    /// Takes back memory that [`Event::Received`] has lent.
+    pub fn recycle(&mut self, mut plain: Vec<u8>) {
+        plain.clear();
+        if plain.capacity() <= KEPT_BYTES {
+            self.plain = plain;
+        }
+    }
+
+    fn is_silent(&self, key: Key) -> bool {
+        matches!(self.get(key), Some(Client { stage: Stage::Silent(..), .. }))
+    }
+
+    fn get(&self, key: Key) -> Option<&Client> {
+        self.clients.get(key.slot())?.as_deref().filter(|client| client.key == key)
+    }
+}
+
+impl Client {
+    fn is_shaking(&self) -> bool {
+        matches!(self.stage, Stage::Silent(..) | Stage::Shaking(_) | Stage::Ready(_) | Stage::Away(_))
+    }
+}
+
+impl Open {
+    /// Decrypts records where they lie. The beginning of an incomplete record is kept until its end arrives.
+    fn receive(
+        &mut self,
+        bytes: &mut [u8],
+        plain: &mut Vec<u8>,
+        own: &mut Vec<u8>,
+    ) -> (bool, Option<rustls::Error>) {
+        if self.partial.is_empty() {
+            let run = records::run(&mut self.connection, bytes, plain, own);
+            self.partial.extend_from_slice(&bytes[run.used..]);
+            return (run.is_over, run.error);
+        }
+        self.partial.extend_from_slice(bytes);
+        let run = records::run(&mut self.connection, &mut self.partial, plain, own);
+        self.partial.drain(..run.used);
+        if self.partial.is_empty() {
+            self.partial = Vec::new();
+        }
+        (run.is_over, run.error)
+    }
+}
+
+/// Keeps the bytes that a client sends while its handshake waits for a thread. True if receiving has to pause
+/// from now on.
+fn keep_early(input: &mut Vec<u8>, bytes: &[u8], is_paused: &mut bool) -> bool {
+    input.extend_from_slice(bytes);
+    input.len() > HANDSHAKE_BYTES_MAX && !mem::replace(is_paused, true)
+}
+
+fn reject(endpoint: &str, client: Option<SocketAddr>, error: &str) {
+    // A member that is refused tries again several times a second.
+    static REPEATS: Repeats = Repeats::new();
+    let reason = format!("{endpoint} {:?} {error}", client.map(|client| client.ip()));
+    let repeated = if endpoint == "peer" { REPEATS.count(reason, Clock.now()) } else { Some(0) };
+    let Some(repeated) = repeated else { return };
+    let remote_addr = client.map(|client| client.to_string()).unwrap_or_default();
+    let repeated = (repeated > 0).then_some(repeated);
+    tracing::warn!(%remote_addr, server_name = "", %error, repeated, "rejected connection on {endpoint} endpoint");
+}
+
+/// The length of the type, the version and the length of a record.
+const RECORD_HEAD_BYTES: usize = 5;
+
+/// The largest record that the protocol allows, in bytes.
+const RECORD_BYTES_MAX: usize = 16_384 + 2_048;
+
+/// True if there is a whole record, so that a thread has something to do, or if the record is too long to be
+/// valid.
+fn has_record(input: &[u8]) -> bool {
+    let Some(&[_, _, _, high, low]) = input.first_chunk::<RECORD_HEAD_BYTES>() else { return false };
+    let length = usize::from(u16::from_be_bytes([high, low]));
+    length > RECORD_BYTES_MAX || input.len() >= RECORD_HEAD_BYTES + length
+}
+
+/// The answer of Go's server to HTTP at an address with TLS.
+const HTTP_TO_HTTPS: &[u8] =
+    b"HTTP/1.0 400 Bad Request\r\n\r\nClient sent an HTTP request to an HTTPS server.\n";
+
+fn looks_like_http(input: &[u8]) -> bool {
+    [&b"GET /"[..], b"HEAD ", b"POST ", b"PUT /", b"OPTIO"].iter().any(|start| input.starts_with(start))
+}

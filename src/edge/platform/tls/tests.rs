@@ -1,0 +1,618 @@
+//! Handshakes in memory. Clients of rustls connect to the TLS connections of a shard, with certificates that
+//! the tests make.
+
+mod made;
+
+use std::fs;
+use std::io::{Read, Write};
+use std::path::PathBuf;
+use std::sync::mpsc::{Receiver, Sender, channel};
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use rustls::crypto::{CryptoProvider, aws_lc_rs};
+use rustls::pki_types::pem::PemObject;
+use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
+use rustls::sign::{CertifiedKey, SingleCertAndKey};
+use rustls::{CertificateError, ClientConfig, ClientConnection, Error, HandshakeKind, RootCertStore};
+
+use self::made::{Authority, Form, Made};
+use super::members::verify_with;
+use super::verifier::Allowed;
+use super::{Clients, Event, HandshakeThreads, Members, Secure, Security, Server, Settings};
+use crate::disk::Scratch;
+use crate::io::{Wake, Waker};
+use crate::os::clock::Clock;
+use etchd_stdx::limits::tls::{GRACE_MILLISECONDS, HANDSHAKE_SECONDS, HANDSHAKES_AT_ONCE, SILENT_MAX};
+use etchd_stdx::slab::{Key, Slab};
+use etchd_stdx::time::Monotonic;
+
+/// A test has failed if the threads give no result for this time.
+const PATIENCE: Duration = Duration::from_secs(60);
+
+struct Bell(Mutex<Sender<()>>);
+
+impl Wake for Bell {
+    fn wake(&self) {
+        self.0.lock().expect("nobody panics").send(()).unwrap_or_default();
+    }
+}
+
+/// The TLS connections of a shard, without sockets and sessions.
+struct Shard {
+    clients: Clients,
+    bell: Receiver<()>,
+    keys: Slab<()>,
+    now: Monotonic,
+}
+
+/// Everything that the shard has reported about a client.
+#[derive(Debug, Default)]
+struct Heard {
+    accepted: Option<Option<String>>,
+    received: Vec<u8>,
+    is_over: bool,
+    is_closed: bool,
+    /// True if the client must send nothing more for now.
+    is_paused: bool,
+    sent: usize,
+    raw: Vec<u8>,
+}
+
+impl Shard {
+    fn new(settings: &Settings, spoken: Security) -> Shard {
+        let server = Server::new(settings).map(Arc::new).unwrap_or_else(|error| panic!("{error}"));
+        Shard::of(&server, spoken)
+    }
+
+    fn of(server: &Arc<Server>, spoken: Security) -> Shard {
+        let threads = HandshakeThreads::start(server, 1, 1).expect("a thread starts");
+        let (say, bell) = channel();
+        let waker = Waker::new(Arc::new(Bell(Mutex::new(say))));
+        let clients = Secure { endpoint: "client", listeners: Arc::new([spoken]), threads }.clients(waker);
+        Shard { clients, bell, keys: Slab::default(), now: Monotonic(0) }
+    }
+
+    fn accept(&mut self) -> Key {
+        let key = self.keys.insert(());
+        assert!(self.clients.is_secure(0));
+        self.clients.accept(key, 0, None, self.now);
+        key
+    }
+
+    /// Carries out all events of the shard, and returns the bytes that it sends.
+    fn carry_out(&mut self, key: Key, heard: &mut Heard) -> Vec<u8> {
+        let mut out = Vec::new();
+        while let Some(event) = self.clients.poll() {
+            match event {
+                Event::Accepted { key: of, listener: 0, common_name } if of == key => {
+                    heard.accepted = Some(common_name.map(|name| name.to_string()));
+                }
+                Event::Received(of, plain) if of == key => {
+                    heard.received.extend_from_slice(&plain);
+                    self.clients.recycle(plain);
+                }
+                Event::Ended(of, _) if of == key => {
+                    heard.is_over = true;
+                    self.clients.end(key);
+                }
+                Event::Sent(of) if of == key => heard.sent += 1,
+                Event::Send(of, records) if of == key => {
+                    out.extend_from_slice(&records);
+                    self.clients.sent(key);
+                }
+                Event::Pause(of) if of == key => heard.is_paused = true,
+                Event::Resume(of) if of == key => heard.is_paused = false,
+                Event::Close(of) if of == key => heard.is_closed = true,
+                other => panic!("{other:?}"),
+            }
+        }
+        heard.raw.extend_from_slice(&out);
+        out
+    }
+
+    /// Passes bytes between both sides until neither has any, or the connection is closed.
+    fn talk(
+        &mut self,
+        key: Key,
+        client: &mut ClientConnection,
+        heard: &mut Heard,
+    ) -> Result<(), rustls::Error> {
+        loop {
+            let mut bytes = Vec::new();
+            while client.wants_write() {
+                client.write_tls(&mut bytes).expect("memory");
+            }
+            let said = !bytes.is_empty();
+            // The bytes arrive in pieces, as from a network.
+            for piece in bytes.chunks_mut(1_000) {
+                self.clients.receive(key, piece);
+            }
+            self.clients.turn(self.now);
+            let mut answer = self.carry_out(key, heard);
+            if answer.is_empty() && heard.accepted.is_none() && !heard.is_closed {
+                // A thread works on the handshake.
+                self.bell.recv_timeout(PATIENCE).expect("the threads answer");
+                self.clients.turn(self.now);
+                answer = self.carry_out(key, heard);
+            }
+            let mut rest = &answer[..];
+            while !rest.is_empty() {
+                client.read_tls(&mut rest).expect("memory");
+                client.process_new_packets()?;
+            }
+            let is_done = heard.accepted.is_some() && !said && answer.is_empty();
+            if heard.is_closed || is_done {
+                return Ok(());
+            }
+        }
+    }
+}
+
+/// The files of a server, in a folder of their own.
+struct Files {
+    scratch: Scratch,
+    authority: Authority,
+}
+
+impl Files {
+    fn new(name: &str) -> Files {
+        let files = Files { scratch: Scratch::new(name), authority: Authority::new("ca") };
+        files.write("ca.pem", &files.authority.made.certificate);
+        files.write_server("server");
+        files
+    }
+
+    fn write_server(&self, name: &str) {
+        let made = self.authority.issue(name, Form::Server);
+        self.write("server.pem", &made.certificate);
+        self.write("server.key", &made.key);
+    }
+
+    fn write(&self, name: &str, content: &[u8]) {
+        fs::write(self.path(name), content).expect("the folder is there");
+    }
+
+    fn path(&self, name: &str) -> PathBuf {
+        self.scratch.0.join(name)
+    }
+
+    fn settings(&self) -> Settings {
+        Settings::new(self.path("server.pem"), self.path("server.key"))
+    }
+
+    fn settings_with_clients(&self) -> Settings {
+        Settings { authorities: Some(self.path("ca.pem")), names_clients: true, ..self.settings() }
+    }
+
+    fn client(&self, shown: Option<&Made>) -> Arc<ClientConfig> {
+        client(&self.authority, shown)
+    }
+}
+
+fn client(authority: &Authority, shown: Option<&Made>) -> Arc<ClientConfig> {
+    let mut roots = RootCertStore::empty();
+    roots.add(authority.made.der()).expect("is an authority");
+    let builder = ClientConfig::builder_with_provider(Arc::new(aws_lc_rs::default_provider()))
+        .with_safe_default_protocol_versions()
+        .expect("versions")
+        .with_root_certificates(roots);
+    let mut config = match shown {
+        None => builder.with_no_client_auth(),
+        Some(made) => builder.with_client_cert_resolver(Arc::new(SingleCertAndKey::from(made.pair()))),
+    };
+    config.alpn_protocols = vec![b"h2".to_vec()];
+    Arc::new(config)
+}
+
+impl Made {
+    fn der(&self) -> CertificateDer<'static> {
+        CertificateDer::from_pem_slice(&self.certificate).expect("is one")
+    }
+
+    /// The pair is not checked, because some tests need certificates of unusual kinds.
+    fn pair(&self) -> CertifiedKey {
+        let provider: CryptoProvider = aws_lc_rs::default_provider();
+        let key = PrivateKeyDer::from_pem_slice(&self.key).expect("is one");
+        CertifiedKey::new(vec![self.der()], provider.key_provider.load_private_key(key).expect("is good"))
+    }
+}
+
+fn connect(config: &Arc<ClientConfig>) -> ClientConnection {
+    ClientConnection::new(Arc::clone(config), ServerName::try_from("localhost").expect("a name"))
+        .expect("the configuration is whole")
+}
+
+/// Connects a client and waits for the first answer. Returns what the shard has reported, and the result of
+/// the client.
+fn visit(
+    shard: &mut Shard,
+    config: &Arc<ClientConfig>,
+) -> (Heard, Result<(), rustls::Error>, Option<HandshakeKind>) {
+    let (key, mut client, mut heard) = (shard.accept(), connect(config), Heard::default());
+    client.writer().write_all(b"hello").expect("memory");
+    let result = shard.talk(key, &mut client, &mut heard);
+    (heard, result, client.handshake_kind())
+}
+
+#[test]
+fn bytes_go_through_in_both_directions() {
+    let files = Files::new("tls-through");
+    let mut shard = Shard::new(&files.settings(), Security::Tls);
+    let (key, mut client, mut heard) = (shard.accept(), connect(&files.client(None)), Heard::default());
+    let question: Vec<u8> = (0..100_000_u32).map(|number| (number % 251) as u8).collect();
+    client.set_buffer_limit(None);
+    client.writer().write_all(&question).expect("memory");
+    shard.talk(key, &mut client, &mut heard).expect("is good");
+    assert_eq!(heard.accepted, Some(None));
+    assert_eq!(client.alpn_protocol(), Some(&b"h2"[..]));
+    assert!(heard.received == question, "{} bytes", heard.received.len());
+    for pieces in [&[&question[..]][..], &[b"a", b"", &question[..50_000], &question[50_000..]]] {
+        let records = shard.clients.seal(key, pieces.iter().copied()).expect("nothing is under way");
+        assert!(read(&mut client, &records) == pieces.concat());
+        // Data that is sealed before the send has ended has to wait for it.
+        assert!(shard.clients.seal(key, [&b"z"[..]].into_iter()).is_none());
+        shard.clients.sent(key);
+        let rest = shard.carry_out(key, &mut heard);
+        assert_eq!(read(&mut client, &rest), b"z");
+    }
+    assert_eq!(heard.sent, 4);
+    shard.clients.end(key);
+    let last = shard.carry_out(key, &mut heard);
+    assert!(!last.is_empty() && heard.is_closed, "the client is told, then it is over");
+}
+
+/// Data that arrives together with the end of the handshake is not lost, even if the stream ends right after
+/// it.
+#[test]
+fn last_words_that_come_with_the_handshake() {
+    let files = Files::new("tls-last");
+    let mut shard = Shard::new(&files.settings(), Security::Tls);
+    let (key, mut client, mut heard) = (shard.accept(), connect(&files.client(None)), Heard::default());
+    client.writer().write_all(b"hello").expect("memory");
+    while !heard.is_over {
+        let mut bytes = Vec::new();
+        while client.wants_write() {
+            client.write_tls(&mut bytes).expect("memory");
+        }
+        shard.clients.receive(key, &mut bytes);
+        if !client.is_handshaking() {
+            assert!(!shard.clients.ended(key, false), "nobody knows the client yet");
+        }
+        shard.bell.recv_timeout(PATIENCE).expect("the threads answer");
+        shard.clients.turn(shard.now);
+        let answer = shard.carry_out(key, &mut heard);
+        client.read_tls(&mut &answer[..]).expect("memory");
+        client.process_new_packets().expect("is good");
+    }
+    assert_eq!((heard.accepted, &heard.received[..]), (Some(None), &b"hello"[..]));
+}
+
+/// Decrypts the records as the client.
+fn read(client: &mut ClientConnection, mut records: &[u8]) -> Vec<u8> {
+    let mut plain = Vec::new();
+    while !records.is_empty() {
+        client.read_tls(&mut records).expect("memory");
+        let state = client.process_new_packets().expect("are records");
+        let start = plain.len();
+        plain.resize(start + state.plaintext_bytes_to_read(), 0);
+        client.reader().read_exact(&mut plain[start..]).expect("is there");
+    }
+    plain
+}
+
+/// Client certificates get the same verdicts as in etcd. `tests/compat` shows the same kinds of certificates
+/// to both servers.
+#[test]
+fn certificates_of_clients() {
+    let files = Files::new("tls-forms");
+    let other = Authority::new("other");
+    let alone = Authority::new("alone");
+    let (old_authority, old) = made::old();
+    let trusted = [&files.authority.made.certificate, &alone.made.certificate, &old_authority];
+    files.write("ca.pem", &trusted.map(Vec::as_slice).concat());
+    let table = [
+        (Some(files.authority.issue("me", Form::Client)), Ok("me")),
+        (Some(old.clone()), Ok("old")),
+        (Some(files.authority.issue("big", Form::Authority)), Ok("big")),
+        (Some(alone.made), Ok("alone")),
+        (Some(files.authority.issue("late", Form::Expired)), Err("it has expired")),
+        (Some(files.authority.issue("server", Form::ForServers)), Err("incompatible key usage")),
+        (Some(other.issue("me", Form::Client)), Err("signed by unknown authority")),
+        (None, Err("tls: client didn't provide a certificate")),
+    ];
+    let mut shard = Shard::new(&files.settings_with_clients(), Security::Tls);
+    for (number, (shown, expected)) in table.into_iter().enumerate() {
+        let (heard, result, _) = visit(&mut shard, &files.client(shown.as_ref()));
+        match expected {
+            Ok(name) => assert_eq!(heard.accepted, Some(Some(name.to_owned())), "{number}: {result:?}"),
+            Err(_) => {
+                assert_eq!((heard.accepted, heard.is_closed), (None, true), "{number}");
+                assert!(result.is_err(), "{number}: the client is told");
+            }
+        }
+    }
+    files.write("ca.pem", &files.authority.made.certificate);
+    let mut shard = Shard::new(&files.settings_with_clients(), Security::Tls);
+    assert_eq!(visit(&mut shard, &files.client(Some(&old))).0.accepted, None, "its authority is not trusted");
+}
+
+/// While an authority is being replaced, one file has the old and the new one, often with the same name.
+#[test]
+fn authorities_may_share_a_name() {
+    let files = Files::new("tls-names");
+    let (first, second) = (Authority::new("same"), Authority::new("same"));
+    let stranger = Authority::new("same");
+    files.write("ca.pem", &[&first.made.certificate[..], &second.made.certificate].concat());
+    let mut shard = Shard::new(&files.settings_with_clients(), Security::Tls);
+    for (authority, is_in) in [(&first, true), (&second, true), (&stranger, false)] {
+        let (heard, _, _) = visit(&mut shard, &files.client(Some(&authority.issue("me", Form::Client))));
+        assert_eq!(heard.accepted.is_some(), is_in);
+    }
+}
+
+/// A resumed session must not let in a client that would be rejected today.
+#[test]
+fn resumed_sessions_are_judged_again() {
+    let files = Files::new("tls-resumed");
+    let made = files.authority.issue_as("me", Form::Client, 0x0b0c);
+    let config = files.client(Some(&made));
+    files.write("crl", &files.authority.revoke(&[5]));
+    let settings = Settings { revoked: Some(files.path("crl")), ..files.settings_with_clients() };
+    let mut shard = Shard::new(&settings, Security::Tls);
+    for kind in [HandshakeKind::Full, HandshakeKind::Resumed] {
+        let (heard, result, was) = visit(&mut shard, &config);
+        assert_eq!((result, was), (Ok(()), Some(kind)));
+        assert_eq!(heard.accepted, Some(Some("me".to_owned())));
+    }
+    files.write("crl", &files.authority.revoke(&[5, 0x0b0c]));
+    let (heard, _, was) = visit(&mut shard, &config);
+    assert_eq!((heard.accepted, heard.is_closed, was), (None, true, Some(HandshakeKind::Resumed)));
+    // If the revocation list can't be read, no client is let in.
+    files.write("crl", b"nonsense");
+    let stranger = files.client(Some(&files.authority.issue("else", Form::Client)));
+    assert_eq!(visit(&mut shard, &stranger).0.accepted, None);
+    files.write("crl", &files.authority.revoke(&[]));
+    assert!(visit(&mut shard, &config).0.accepted.is_some());
+}
+
+#[test]
+fn allowed_hosts_and_names() {
+    let files = Files::new("tls-allowed");
+    let config = files.client(Some(&files.authority.issue("me", Form::Client)));
+    let texts = |texts: &[&str]| texts.iter().map(|text| (*text).to_owned()).collect::<Vec<_>>();
+    for (hosts, names, is_allowed) in [
+        (&["client.example"][..], &[][..], true),
+        (&["x.example", "client.example"], &[], true),
+        (&["x.example"], &[], false),
+        (&["a.clients.example"], &[], true),
+        (&["*.Clients.example"], &[], true),
+        (&["*.client.example"], &[], false),
+        // Host names are not compared with the common name.
+        (&["me"], &[], false),
+        (&[], &["you", "me"], true),
+        (&[], &["you"], false),
+    ] {
+        let (allowed_hosts, allowed_names) = (texts(hosts), texts(names));
+        let settings = Settings { allowed_hosts, allowed_names, ..files.settings_with_clients() };
+        let (heard, _, _) = visit(&mut Shard::new(&settings, Security::Tls), &config);
+        assert_eq!(heard.accepted.is_some(), is_allowed, "{hosts:?} {names:?}");
+    }
+}
+
+/// A member that dials others.
+fn dialling(trusted: &[u8], settings: &Settings) -> Arc<ClientConfig> {
+    let provider = Arc::new(aws_lc_rs::default_provider());
+    let builder = ClientConfig::builder_with_provider(Arc::clone(&provider))
+        .with_safe_default_protocol_versions()
+        .expect("versions");
+    let allowed = Some(Allowed::new(settings));
+    let mut config = verify_with(builder, provider, Some(trusted), allowed).with_no_client_auth();
+    config.alpn_protocols = vec![b"h2".to_vec()];
+    Arc::new(config)
+}
+
+#[test]
+fn members_that_are_dialled_may_show_the_certificate_of_an_authority() {
+    let files = Files::new("tls-own-authority");
+    let own = Authority::of("server", Form::ServerAndAuthority).made;
+    files.write("server.pem", &own.certificate);
+    files.write("server.key", &own.key);
+    let mut shard = Shard::new(&files.settings(), Security::Tls);
+    let mut dial = |trusted: &Made| visit(&mut shard, &dialling(&trusted.certificate, &files.settings())).1;
+    assert_eq!(dial(&own), Ok(()));
+    let stranger = dial(&files.authority.made);
+    assert_eq!(stranger, Err(Error::InvalidCertificate(CertificateError::UnknownIssuer)));
+}
+
+#[test]
+fn members_that_are_dialled_are_for_servers_and_for_their_host() {
+    let files = Files::new("tls-other-purpose");
+    for (form, error) in [(Form::Client, "InvalidPurpose"), (Form::ForServers, "NotValidForName")] {
+        let made = files.authority.issue("server", form);
+        files.write("server.pem", &made.certificate);
+        files.write("server.key", &made.key);
+        let mut shard = Shard::new(&files.settings(), Security::Tls);
+        let config = dialling(&files.authority.made.certificate, &files.settings());
+        let result = visit(&mut shard, &config).1;
+        assert!(format!("{result:?}").contains(error), "{form:?}: {result:?}");
+    }
+}
+
+#[test]
+fn members_that_are_dialled_have_an_allowed_name_too() {
+    let files = Files::new("tls-allowed-members");
+    let mut shard = Shard::new(&files.settings(), Security::Tls);
+    let texts = |texts: &[&str]| texts.iter().map(|text| (*text).to_owned()).collect::<Vec<_>>();
+    for (hosts, names, is_allowed) in [
+        (&[][..], &[][..], true),
+        (&["localhost"], &[], true),
+        (&["x.example"], &[], false),
+        (&[], &["server"], true),
+        (&[], &["client"], false),
+    ] {
+        let (allowed_hosts, allowed_names) = (texts(hosts), texts(names));
+        let settings = Settings { allowed_hosts, allowed_names, ..files.settings() };
+        let config = dialling(&files.authority.made.certificate, &settings);
+        let (_, result, _) = visit(&mut shard, &config);
+        assert_eq!(result.is_ok(), is_allowed, "{hosts:?} {names:?}: {result:?}");
+    }
+}
+
+#[test]
+fn a_new_certificate_is_shown_and_a_bad_one_is_not() {
+    let files = Files::new("tls-reload");
+    let mut shard = Shard::new(&files.settings(), Security::Tls);
+    let mut shown = || {
+        // This client has no session to resume, because a resumed session shows no certificate.
+        let (key, mut client, mut heard) = (shard.accept(), connect(&files.client(None)), Heard::default());
+        shard.talk(key, &mut client, &mut heard).expect("is good");
+        client.peer_certificates().expect("is shown")[0].clone()
+    };
+    let first = shown();
+    files.write("server.key", b"half of a k");
+    assert_eq!(shown(), first);
+    files.write_server("server");
+    assert_ne!(shown(), first);
+}
+
+/// Whoever gives a file of another kind learns which.
+#[test]
+fn a_file_that_can_not_be_used_is_named_for_what_it_is() {
+    let files = Files::new("tls-mistakes");
+    let made = files.authority.issue("server", Form::Server);
+    let key = PrivateKeyDer::from_pem_slice(&made.key).expect("is one").secret_der().to_vec();
+    let encrypted = b"-----BEGIN ENCRYPTED PRIVATE KEY-----\nAAAA\n-----END ENCRYPTED PRIVATE KEY-----\n";
+    let old = b"-----BEGIN RSA PRIVATE KEY-----\nProc-Type: 4,ENCRYPTED\nDEK-Info: DES-EDE3-CBC,00\n\nAAAA\n\
+        -----END RSA PRIVATE KEY-----\n";
+    let unusable = b"-----BEGIN RSA PRIVATE KEY-----\nAAAA\n-----END RSA PRIVATE KEY-----\n";
+    let half = &made.key[..made.key.len() / 2];
+    for (file, content, says) in [
+        (
+            "server.key",
+            &encrypted[..],
+            "tls: failed to parse private key: the private key is encrypted with a passphrase",
+        ),
+        ("server.key", old, "encrypted with a passphrase"),
+        ("server.key", &key, "tls: failed to find any PEM data in key input: the file is a key in DER"),
+        ("server.key", &made.certificate, "tls: found a certificate rather than a key"),
+        ("server.key", half, "damaged or cut short"),
+        ("server.key", unusable, "it has to be RSA of 2048 to 8192 bits"),
+        ("server.key", b"", "the file is empty"),
+        ("server.pem", made.der().as_ref(), "in certificate input: the file is a certificate in DER"),
+        ("server.pem", &made.key, "did find a private key; PEM inputs may have been switched"),
+    ] {
+        files.write_server("server");
+        files.write(file, content);
+        let error = Server::new(&files.settings()).err().expect("it can't be used");
+        assert!(error.contains(says), "{error}");
+    }
+}
+
+#[test]
+fn who_does_not_speak_tls() {
+    let files = Files::new("tls-plain");
+    for (spoken, words, answer) in [
+        (Security::Tls, &b"GET / HTTP/1.1\r\n\r\n"[..], "HTTP/1.0 400 Bad Request\r\n"),
+        (Security::Tls, b"PRI * HTTP/2.0\r\n", ""),
+        (Security::Tls, b"\x16no record", ""),
+        (Security::Both, b"GET / HTTP/1.1\r\n\r\n", ""),
+    ] {
+        let mut shard = Shard::new(&files.settings(), spoken);
+        let (key, mut heard) = (shard.accept(), Heard::default());
+        shard.clients.receive(key, &mut words.to_vec());
+        shard.carry_out(key, &mut heard);
+        assert!(String::from_utf8_lossy(&heard.raw).starts_with(answer));
+        let is_plain = spoken == Security::Both;
+        assert_eq!((heard.accepted.is_some(), heard.is_closed), (is_plain, !is_plain));
+        assert_eq!(heard.received, if is_plain { words } else { b"" });
+        assert!(!shard.clients.has(key));
+    }
+}
+
+#[test]
+fn silence_has_its_time_and_gives_way() {
+    let files = Files::new("tls-silent");
+    let mut shard = Shard::new(&files.settings(), Security::Tls);
+    let silent: Vec<Key> = (0..=SILENT_MAX).map(|_| shard.accept()).collect();
+    assert!(!shard.clients.has_events(), "all are young");
+    shard.now = shard.now + Duration::from_millis(GRACE_MILLISECONDS);
+    let (key, mut heard) = (shard.accept(), Heard::default());
+    for gone in &silent[..2] {
+        assert!(matches!(shard.clients.poll(), Some(Event::Close(key)) if key == *gone));
+    }
+    assert!(!shard.clients.has_events());
+    // Meanwhile another client can finish its handshake.
+    let mut client = connect(&files.client(None));
+    shard.talk(key, &mut client, &mut heard).expect("is good");
+    assert_eq!(shard.clients.next_timeout(), Some(Monotonic(0) + Duration::from_secs(HANDSHAKE_SECONDS)));
+    shard.now = Monotonic(0) + Duration::from_secs(HANDSHAKE_SECONDS);
+    shard.clients.turn(shard.now);
+    assert!(silent.iter().all(|key| !shard.clients.has(*key)) && shard.clients.has(key));
+}
+
+/// The threads can't work on all handshakes at once. Clients that wait may send more data, or disconnect.
+#[test]
+fn a_crowd_is_served() {
+    let files = Files::new("tls-crowd");
+    let mut shard = Shard::new(&files.settings(), Security::Tls);
+    let config = files.client(None);
+    let mut waiting: Vec<Key> = (0..HANDSHAKES_AT_ONCE + 20).map(|_| shard.accept()).collect();
+    for key in &waiting {
+        let mut hello = Vec::new();
+        connect(&config).write_tls(&mut hello).expect("memory");
+        shard.clients.receive(*key, &mut hello);
+        // This is the beginning of the client's next record.
+        shard.clients.receive(*key, &mut [20]);
+    }
+    let gone = waiting.split_off(HANDSHAKES_AT_ONCE + 10);
+    gone.iter().for_each(|key| assert!(!shard.clients.ended(*key, true)));
+    while !waiting.is_empty() {
+        shard.bell.recv_timeout(PATIENCE).expect("the threads answer");
+        shard.clients.turn(shard.now);
+        while let Some(event) = shard.clients.poll() {
+            match event {
+                Event::Send(of, _) => waiting.retain(|key| *key != of),
+                Event::Close(of) => assert!(gone.contains(&of)),
+                other => panic!("{other:?}"),
+            }
+        }
+    }
+}
+
+fn now() -> Duration {
+    Clock.unix_time()
+}
+
+#[test]
+fn members_with_certificates_of_their_own_understand_each_other() {
+    let files = Files::new("members");
+    let members = Members::new(&files.settings(), true).expect("they are good");
+    let mut shard = Shard::of(members.server(), Security::Tls);
+    let (key, mut heard) = (shard.accept(), Heard::default());
+    let mut tunnel = members.connect("https://127.0.0.1:2380").expect("a host");
+    let long = vec![b'x'; 300_000];
+    let (mut on_the_way, mut answers) = (tunnel.records(false).expect("it begins"), Vec::new());
+    while heard.received.len() < long.len() {
+        // As on a real network, the server stops reading while its threads work and too much data has
+        // arrived.
+        while !on_the_way.is_empty() && !heard.is_paused {
+            let rest = on_the_way.split_off(on_the_way.len().min(10_000));
+            shard.clients.receive(key, &mut on_the_way);
+            on_the_way = rest;
+            answers.extend(shard.carry_out(key, &mut heard));
+        }
+        if heard.accepted.is_none() {
+            shard.bell.recv_timeout(PATIENCE).expect("the threads answer");
+            shard.clients.turn(shard.now);
+            answers.extend(shard.carry_out(key, &mut heard));
+        }
+        on_the_way.extend(tunnel.sent().0.unwrap_or_default());
+        let received = tunnel.receive(&std::mem::take(&mut answers)).expect("the server is right");
+        on_the_way.extend(received.records.unwrap_or_default());
+        if received.has_opened {
+            on_the_way.extend(tunnel.write(&long).unwrap_or_default());
+        }
+    }
+    assert!(heard.received == long && tunnel.is_open());
+}

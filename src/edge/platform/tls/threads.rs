@@ -1,0 +1,137 @@
+//! The threads that make and check signatures, so that no core that serves clients has to.
+//!
+//! Always true: each job comes back once, as long as its shard exists. No thread waits for room in a queue, and
+//! no handshake waits for the name lookups of another one.
+
+use std::io;
+use std::sync::mpsc::{Receiver, Sender, SyncSender, channel, sync_channel};
+use std::sync::{Arc, Mutex, PoisonError};
+use std::thread::Builder;
+
+use super::handshake::{Handshake, Step};
+use super::server::Server;
+use super::shard::{Clients, Security};
+use crate::io::Waker;
+use etchd_stdx::limits::tls::HANDSHAKES_AT_ONCE;
+
+/// A handshake that can continue, and the shard to which it returns.
+type Job = (Box<Handshake>, Reply);
+
+/// A handle of the threads. They end when the last handle is dropped.
+#[derive(Clone)]
+pub struct HandshakeThreads {
+    jobs: SyncSender<Job>,
+}
+
+/// The part of the configuration that a shard needs for encrypted clients.
+#[derive(Clone)]
+pub struct Secure {
+    /// The kind of the endpoint for the log, `client` or `peer`.
+    pub endpoint: &'static str,
+    /// The security of each listener.
+    pub listeners: Arc<[Security]>,
+    /// The threads that do the handshakes.
+    pub threads: HandshakeThreads,
+}
+
+impl Secure {
+    /// The encrypted clients of a shard, which `waker` wakes.
+    pub fn clients(self, waker: Waker) -> Clients {
+        Clients::new(self.endpoint, self.listeners, self.threads.queue(waker))
+    }
+}
+
+/// The way back to a shard.
+#[derive(Clone)]
+struct Reply {
+    results: Sender<(Box<Handshake>, Step)>,
+    waker: Waker,
+}
+
+/// The handshakes that a shard has given to the threads.
+pub(super) struct HandshakeQueue {
+    threads: HandshakeThreads,
+    reply: Reply,
+    results: Receiver<(Box<Handshake>, Step)>,
+    /// The number of handshakes that the threads have.
+    away: usize,
+}
+
+impl HandshakeThreads {
+    /// Starts this many threads, for this many shards.
+    ///
+    /// # Errors
+    /// The system allows no more threads.
+    pub fn start(server: &Arc<Server>, threads: usize, shards: usize) -> io::Result<HandshakeThreads> {
+        let (jobs, asked) = sync_channel::<Job>(HANDSHAKES_AT_ONCE * shards);
+        let asked = Arc::new(Mutex::new(asked));
+        for _ in 0..threads {
+            let (asked, server) = (Arc::clone(&asked), Arc::clone(server));
+            let work = move || {
+                // The thread with the lock waits for the next job, and the others wait for the lock.
+                let next = || asked.lock().unwrap_or_else(PoisonError::into_inner).recv();
+                while let Ok((mut handshake, reply)) = next() {
+                    let step = handshake.advance(&server);
+                    let (needs_lookup, server) =
+                        (handshake.needs_lookup(&server, &step), Arc::clone(&server));
+                    let finish = move || {
+                        let step = handshake.admit(&server, step);
+                        // A shard that has ended does not take results any more.
+                        if reply.results.send((handshake, step)).is_ok() {
+                            reply.waker.wake();
+                        }
+                    };
+                    if needs_lookup { run_aside(finish) } else { finish() }
+                }
+            };
+            Builder::new().name("etchd-tls".into()).spawn(work)?;
+        }
+        Ok(HandshakeThreads { jobs })
+    }
+
+    /// Returns a connection for the shard that `waker` wakes.
+    fn queue(&self, waker: Waker) -> HandshakeQueue {
+        // The channel is bounded by the number of handshakes that the threads may have.
+        let (results, back) = channel();
+        HandshakeQueue { threads: self.clone(), reply: Reply { results, waker }, results: back, away: 0 }
+    }
+}
+
+/// Does work on a thread of its own, or on this one if the system allows no more threads. `HANDSHAKES_AT_ONCE` bounds
+/// their number, and only clients with a valid certificate get this far.
+fn run_aside<F: FnOnce() + Send + 'static>(work: F) {
+    let (give, take) = channel::<F>();
+    // A thread that was not started has dropped its receiver.
+    drop(Builder::new().name("etchd-lookup".into()).spawn(move || take.recv().map(|work| work())));
+    if let Err(refused) = give.send(work) {
+        refused.0();
+    }
+}
+
+impl HandshakeQueue {
+    /// True if the threads may get one more handshake.
+    pub(super) fn has_room(&self) -> bool {
+        self.away < HANDSHAKES_AT_ONCE
+    }
+
+    /// Gives a handshake to the threads, or returns it if they already have too many.
+    pub(super) fn send(&mut self, handshake: Box<Handshake>) -> Result<(), Box<Handshake>> {
+        if !self.has_room() {
+            return Err(handshake);
+        }
+        let sent = self.threads.jobs.try_send((handshake, self.reply.clone()));
+        assert!(sent.is_ok(), "there is room for what all shards may have away, and the threads live");
+        self.away += 1;
+        Ok(())
+    }
+
+    /// Returns a handshake that has come back from the threads.
+    pub(super) fn receive(&mut self) -> Option<(Box<Handshake>, Step)> {
+        if self.away == 0 {
+            return None;
+        }
+        let back = self.results.try_recv().ok()?;
+        self.away -= 1;
+        Some(back)
+    }
+}

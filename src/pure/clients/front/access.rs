@@ -1,0 +1,294 @@
+//! Decides whether an HTTP request is served, before it matters what it asks for. etcd has the same rules: its
+//! access controller checks hosts and origins, and Go's `ServeMux` sends clients to clean paths.
+
+use std::collections::BTreeSet;
+
+use crate::gateway::socket::Page;
+use etchd_protocol::session::HttpRequest;
+
+/// What a listener serves.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Serves {
+    /// gRPC and all other requests.
+    #[default]
+    Clients,
+    /// gRPC alone (`--listen-client-urls` beside `--listen-client-http-urls`).
+    Grpc,
+    /// Everything but gRPC (`--listen-client-http-urls`).
+    Http,
+    /// Metrics and health alone (`--listen-metrics-urls`).
+    Metrics,
+}
+
+/// The rules that the operator has set for HTTP requests.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Access {
+    /// The web pages from which browsers may send requests (`--cors`).
+    pub origins: Allowed,
+    /// The hosts that requests without TLS may name (`--host-whitelist`). A page that lets its own name lead to
+    /// this server names another one.
+    pub hosts: Allowed,
+}
+
+/// Texts of which one has to be given.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub enum Allowed {
+    /// Every text is allowed.
+    #[default]
+    All,
+    /// Only these are.
+    These(BTreeSet<String>),
+}
+
+impl Allowed {
+    fn has(&self, text: &str) -> bool {
+        match self {
+            Allowed::All => true,
+            Allowed::These(texts) => texts.contains(text),
+        }
+    }
+}
+
+/// The reason why a request is answered without a look at what it asks for.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum NotServed {
+    /// It names this host, which is not allowed.
+    Host(String),
+    /// A browser only asks whether the page may send the real request.
+    Preflight,
+    /// Its path has another form, at which the client has to ask again.
+    Moved(String),
+}
+
+/// The origin that may read an answer, for the field `Access-Control-Allow-Origin`. With `None`, browsers do not
+/// show the answer to the page.
+pub type AllowedOrigin = Option<String>;
+
+impl Access {
+    /// Applies the rules to a request at a listener of this kind. With `has_gateway`, there are paths below `/v3/`.
+    pub fn check(
+        &self,
+        request: &HttpRequest,
+        serves: Serves,
+        is_encrypted: bool,
+        has_gateway: bool,
+    ) -> (AllowedOrigin, Result<(), NotServed>) {
+        let moved = moved(request, has_gateway && serves != Serves::Metrics).map_err(NotServed::Moved);
+        if serves == Serves::Metrics {
+            return (None, moved);
+        }
+        let text = |name| String::from_utf8_lossy(request.field(name).unwrap_or_default()).into_owned();
+        let host = text("host");
+        let host = host_name(&host);
+        if !is_encrypted && !self.hosts.has(host) {
+            return (None, Err(NotServed::Host(host.to_owned())));
+        }
+        let origin = match &self.origins {
+            Allowed::All => Some("*".to_owned()),
+            Allowed::These(_) => Some(text("origin")).filter(|origin| self.names(origin)),
+        };
+        (origin, if request.method == "OPTIONS" { Err(NotServed::Preflight) } else { moved })
+    }
+
+    /// Judges the web page from which a request comes.
+    pub fn page(&self, request: &HttpRequest) -> Page {
+        let Some(origin) = request.field("origin").map(String::from_utf8_lossy) else { return Page::Trusted };
+        // A proxy may serve a page and this server at one address.
+        let host = request.field("host").unwrap_or_default();
+        let is_own =
+            origin.split_once("://").is_some_and(|(_, rest)| rest.as_bytes().eq_ignore_ascii_case(host));
+        match self.origins {
+            _ if is_own || self.names(&origin) => Page::Trusted,
+            Allowed::All => Page::Anonymous,
+            Allowed::These(_) => Page::Foreign,
+        }
+    }
+
+    /// True if `--cors` lists this origin. The list needs a port for each, but browsers leave out the usual one, and write
+    /// the host in lower case.
+    fn names(&self, origin: &str) -> bool {
+        let Allowed::These(listed) = &self.origins else { return false };
+        listed
+            .iter()
+            .any(|listed| without_usual_port(listed).eq_ignore_ascii_case(without_usual_port(origin)))
+    }
+}
+
+fn without_usual_port(origin: &str) -> &str {
+    let port = if origin.starts_with("https://") { ":443" } else { ":80" };
+    origin.strip_suffix(port).unwrap_or(origin)
+}
+
+/// The host without its port.
+fn host_name(host: &str) -> &str {
+    let Some((name, _)) = host.rsplit_once(':') else { return host };
+    match name.strip_prefix('[').and_then(|name| name.strip_suffix(']')) {
+        Some(address) if !address.contains(['[', ']']) => address,
+        None if !name.contains([':', '[', ']']) => name,
+        // Go can't separate such a text, and leaves it as it is.
+        Some(_) | None => host,
+    }
+}
+
+/// Finds the path at which the client has to ask again, as the error.
+fn moved(request: &HttpRequest, has_gateway: bool) -> Result<(), String> {
+    let path = request.origin_path();
+    if request.method == "CONNECT" || !path.starts_with('/') {
+        return Ok(());
+    }
+    let mut clean = clean_path(path);
+    if has_gateway && clean == "/v3" {
+        clean.push('/');
+    }
+    if clean == path {
+        return Ok(());
+    }
+    let mut location = String::with_capacity(clean.len());
+    for byte in clean.bytes() {
+        if byte.is_ascii_graphic() {
+            location.push(char::from(byte));
+        } else {
+            location.push_str(&format!("%{byte:02X}"));
+        }
+    }
+    if !request.query.is_empty() {
+        location.push('?');
+        location.extend(request.query.chars().filter(char::is_ascii_graphic));
+    }
+    Err(location)
+}
+
+/// Removes empty elements, `.` and `..` from a path that begins with a slash. A slash at its end remains.
+fn clean_path(path: &str) -> String {
+    let mut elements: Vec<&str> = Vec::new();
+    for element in path.split('/') {
+        match element {
+            "" | "." => {}
+            ".." => drop(elements.pop()),
+            element => elements.push(element),
+        }
+    }
+    let mut clean = format!("/{}", elements.join("/"));
+    if path.ends_with('/') && clean != "/" {
+        clean.push('/');
+    }
+    clean
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use etchd_protocol::session::HttpVersion;
+
+    fn request(method: &str, target: &str, fields: &[(&str, &str)]) -> HttpRequest {
+        let (path, query) = target.split_once('?').unwrap_or((target, ""));
+        let fields = fields.iter().map(|(name, value)| ((*name).to_owned(), value.to_string().into()));
+        HttpRequest {
+            method: method.to_owned(),
+            path: path.to_owned(),
+            query: query.to_owned(),
+            fields: fields.collect(),
+            body: Default::default(),
+            version: HttpVersion::Http11,
+        }
+    }
+
+    fn ask(access: &Access, method: &str, target: &str, fields: &[(&str, &str)]) -> (AllowedOrigin, String) {
+        ask_by(access, false, method, target, fields)
+    }
+
+    fn ask_by(
+        access: &Access,
+        is_encrypted: bool,
+        method: &str,
+        target: &str,
+        fields: &[(&str, &str)],
+    ) -> (AllowedOrigin, String) {
+        let (origin, result) =
+            access.check(&request(method, target, fields), Serves::Clients, is_encrypted, true);
+        (origin, result.map_or_else(|not| format!("{not:?}"), |()| "served".to_owned()))
+    }
+
+    /// A real etcd 3.7.4 sends clients to the same places.
+    #[test]
+    fn unclean_paths_lead_to_clean_ones() {
+        for (target, location) in [
+            ("//v3/kv/range?x=1", "/v3/kv/range?x=1"),
+            ("/a/../b", "/b"),
+            ("/../..//", "/"),
+            ("/v3/./kv//", "/v3/kv/"),
+            ("/v3", "/v3/"),
+            ("//evil.example/..", "/"),
+            ("http://127.0.0.1:2379//health", "/health"),
+            ("/\u{e9}//x", "/%C3%A9/x"),
+        ] {
+            let said = ask(&Access::default(), "GET", target, &[]).1;
+            assert_eq!(said, format!("Moved({location:?})"), "{target}");
+        }
+        for target in ["/", "/v3/kv/range", "/v3/", "/health?a=//", "/a..b/...", "*", "/%2e%2e/x"] {
+            assert_eq!(ask(&Access::default(), "GET", target, &[]).1, "served", "{target}");
+        }
+    }
+
+    #[test]
+    fn origins_match_as_browsers_send_them() {
+        let listed = ["https://A.example:443", "http://b.example:80", "https://c.example:80"];
+        let access =
+            Access { origins: Allowed::These(listed.map(str::to_owned).into()), ..Access::default() };
+        let page = |access: &Access, origin| {
+            access.page(&request("GET", "/", &[("host", "h:1"), ("origin", origin)]))
+        };
+        for origin in
+            ["https://a.example", "https://a.example:443", "http://b.example", "https://c.example:80"]
+        {
+            assert_eq!(ask(&access, "GET", "/", &[("origin", origin)]).0.as_deref(), Some(origin));
+            assert_eq!(
+                (page(&access, origin), page(&Access::default(), origin)),
+                (Page::Trusted, Page::Anonymous)
+            );
+        }
+        for origin in
+            ["http://a.example", "https://a.example:8443", "https://c.example", "http://h:2", "null", ""]
+        {
+            assert_eq!(ask(&access, "GET", "/", &[("origin", origin)]).0, None);
+            assert_eq!(page(&access, origin), Page::Foreign, "{origin}");
+        }
+        assert_eq!(
+            (page(&access, "https://h:1"), access.page(&request("GET", "/", &[]))),
+            (Page::Trusted, Page::Trusted)
+        );
+    }
+
+    #[test]
+    fn hosts_and_origins_as_etcd_checks_them() {
+        let these = |texts: &[&str]| Allowed::These(texts.iter().map(|text| (*text).to_owned()).collect());
+        let access = Access {
+            origins: these(&["http://a.example:80"]),
+            hosts: these(&["ok.example", "::1", "127.0.0.1"]),
+        };
+        for host in ["ok.example", "ok.example:99", "[::1]:2379", "127.0.0.1:1"] {
+            assert_eq!(ask(&access, "GET", "/", &[("host", host)]), (None, "served".to_owned()), "{host}");
+        }
+        for (host, name) in [
+            ("evil:1", "evil"),
+            ("", ""),
+            ("[::1]", "[::1]"),
+            ("a:b:c", "a:b:c"),
+            ("OK.example", "OK.example"),
+        ] {
+            let fields = [("host", host), ("origin", "http://a.example:80")];
+            assert_eq!(ask(&access, "OPTIONS", "//", &fields), (None, format!("Host({name:?})")), "{host}");
+            assert_eq!(ask_by(&access, true, "GET", "/", &fields).1, "served", "by TLS");
+        }
+        let origin = |origin| ask(&access, "OPTIONS", "//", &[("host", "ok.example"), ("origin", origin)]);
+        assert_eq!(
+            origin("http://a.example:80"),
+            (Some("http://a.example:80".to_owned()), "Preflight".to_owned())
+        );
+        assert_eq!(origin("https://a.example"), (None, "Preflight".to_owned()));
+        assert_eq!(ask(&Access::default(), "GET", "/", &[]).0.as_deref(), Some("*"));
+        // An empty --host-whitelist lets nobody in.
+        let nobody = Access { hosts: these(&[""]), ..Access::default() };
+        assert_eq!(ask(&nobody, "GET", "/", &[("host", "a")]).1, "Host(\"a\")");
+    }
+}

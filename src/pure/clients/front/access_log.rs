@@ -1,0 +1,186 @@
+//! The access log: what single requests did, and where their time went (`--access-log-sample`).
+//!
+//! Always true: a line has no value, password or token. It is complete when its answer was sent, or its connection is gone.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use super::calls::Origin;
+use super::connections::connection::Connection;
+use etchd_protocol::session::StreamId;
+use etchd_sequencer::node::{AccessLogSettings, Stages};
+use etchd_state::api::rpcs::Rpc;
+use etchd_state::api::status::Code;
+use etchd_state::usage::prefixes;
+use etchd_stdx::limits::usage::{LEVELS_MAX, LOGGED_KEY_BYTES_MAX};
+use etchd_stdx::prng::Prng;
+use etchd_stdx::slab::Key;
+use etchd_stdx::time::Monotonic;
+use etchd_stdx::types::Revision;
+
+/// One request. Its times add up to its whole duration.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct AccessLine {
+    /// The name of the client.
+    pub client: Arc<[u8]>,
+    /// The user that the request has named, if it has.
+    pub user: Option<Arc<str>>,
+    /// The method that was called.
+    pub rpc: Rpc,
+    /// The first key of the request, or only its prefix.
+    pub key: Option<Vec<u8>>,
+    /// The revision that the request has made, or else the newest one when it ran.
+    pub revision: Revision,
+    /// The status with which it ended.
+    pub code: Code,
+    /// The bytes of its messages.
+    pub request_bytes: u64,
+    /// The bytes of the messages of its answer.
+    pub response_bytes: u64,
+    /// The time behind other requests, also for the log write that was under way.
+    pub waiting: Duration,
+    /// The time of the log write.
+    pub disk: Duration,
+    /// The time for which other members were waited for beyond that, or for ReadIndex.
+    pub quorum: Duration,
+    /// The time for applying or reading.
+    pub applying: Duration,
+    /// The time until the kernel had taken the whole answer.
+    pub sending: Duration,
+}
+
+/// A request whose line is not complete.
+pub struct Open {
+    line: AccessLine,
+    has_whole_key: bool,
+    /// The time up to which the line's times account for the request.
+    until: Monotonic,
+    has_ended: bool,
+}
+
+/// Returns the time that is not accounted for from `until` to `time`, and moves `until` there.
+fn advance(until: &mut Monotonic, time: Monotonic) -> Duration {
+    time.since(std::mem::replace(until, time.max(*until)))
+}
+
+impl Open {
+    /// Notes that the request runs, or a message of its stream.
+    pub fn runs(&mut self, key: Option<&[u8]>, revision: Revision, now: Monotonic) {
+        if let Some(key) = key.filter(|_| self.line.key.is_none()) {
+            let whole = &key[..key.len().min(LOGGED_KEY_BYTES_MAX)];
+            self.line.key =
+                Some(if self.has_whole_key { whole } else { prefixes::longest(key, LEVELS_MAX) }.to_vec());
+        }
+        if self.line.revision == 0 {
+            self.line.waiting += advance(&mut self.until, now);
+            self.line.revision = revision;
+        }
+    }
+
+    /// Notes the end of ReadIndex.
+    pub fn confirmed(&mut self, now: Monotonic) {
+        self.line.quorum += advance(&mut self.until, now);
+    }
+
+    /// Notes that an entry of the request was applied, and the revision if it has made one.
+    pub fn applied(&mut self, stages: &Stages, revision: Option<Revision>) {
+        self.line.waiting += advance(&mut self.until, stages.write_began);
+        self.line.disk += advance(&mut self.until, stages.durable);
+        self.line.quorum += advance(&mut self.until, stages.committed);
+        self.line.revision = revision.unwrap_or(self.line.revision);
+    }
+
+    /// Counts a message from the client.
+    pub fn received(&mut self, bytes: usize) {
+        self.line.request_bytes += bytes as u64;
+    }
+
+    /// Counts a message to the client, or a part of one.
+    pub fn answered(&mut self, bytes: usize) {
+        self.line.response_bytes += bytes as u64;
+    }
+
+    /// Notes that the whole answer was given to the session.
+    pub fn ended(&mut self, code: Code, now: Monotonic) {
+        if !std::mem::replace(&mut self.has_ended, true) {
+            (self.line.code, self.line.applying) = (code, advance(&mut self.until, now));
+        }
+    }
+}
+
+/// The requests of a shard that are logged.
+pub struct AccessLog {
+    open: BTreeMap<(Key, StreamId), Open>,
+    prng: Prng,
+    /// The lines that the loop has not taken yet.
+    pub lines: Vec<AccessLine>,
+}
+
+impl AccessLog {
+    pub fn new(seed: u64) -> AccessLog {
+        AccessLog { open: BTreeMap::new(), prng: Prng::new(seed), lines: Vec::new() }
+    }
+
+    /// Begins the line of a request with a message of so many bytes, if it is among the sample.
+    pub fn begin(
+        &mut self,
+        settings: AccessLogSettings,
+        origin: &Origin,
+        from: &Connection,
+        user: Option<&Arc<str>>,
+        bytes: usize,
+    ) {
+        if !self.prng.chance(1, settings.one_in) {
+            return;
+        }
+        let line = AccessLine {
+            client: Arc::clone(from.memory.client().name()),
+            user: user.cloned(),
+            rpc: origin.rpc,
+            key: None,
+            revision: 0,
+            code: Code::Canceled,
+            request_bytes: bytes as u64,
+            response_bytes: 0,
+            waiting: origin.begun.since(from.received_at),
+            disk: Duration::ZERO,
+            quorum: Duration::ZERO,
+            applying: Duration::ZERO,
+            sending: Duration::ZERO,
+        };
+        let open =
+            Open { line, has_whole_key: settings.has_whole_keys, until: origin.begun, has_ended: false };
+        let earlier = self.open.insert((origin.connection, origin.stream), open);
+        self.lines.extend(earlier.map(|open| open.line));
+    }
+
+    /// The line of a request, if it is logged.
+    #[inline]
+    pub fn of(&mut self, origin: &Origin) -> Option<&mut Open> {
+        if self.open.is_empty() { None } else { self.open.get_mut(&(origin.connection, origin.stream)) }
+    }
+
+    /// Completes the lines whose answers have left the connection, or all of its lines if it `is_gone`.
+    #[inline]
+    pub fn complete(&mut self, connection: &mut Connection, is_gone: bool, now: Monotonic) {
+        if self.open.is_empty() {
+            return;
+        }
+        let all = (connection.key, StreamId(0))..=(connection.key, StreamId(u32::MAX));
+        let mut is_complete =
+            |stream, open: &Open| is_gone || open.has_ended && connection.session.has_sent(stream);
+        let complete: Vec<_> = self
+            .open
+            .range(all)
+            .filter(|(key, open)| is_complete(key.1, open))
+            .map(|(key, _)| *key)
+            .collect();
+        for key in complete {
+            let mut open = self.open.remove(&key).expect("it was just found");
+            open.ended(Code::Canceled, now);
+            open.line.sending = advance(&mut open.until, now);
+            self.lines.push(open.line);
+        }
+    }
+}

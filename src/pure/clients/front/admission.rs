@@ -1,0 +1,154 @@
+//! Decides whether a request may run. Every handler asks here.
+//!
+//! Owns: nothing. It takes an RPC's row of the table, the sender, and what the request wants, and returns a
+//! proof or a refusal.
+//! Always true: only [`admit`] makes an [`Admission`], and it takes the identity of the request at the same
+//! time.
+//! Not here: the rules themselves (`pure/state/auth/rules`), and the check when an entry is applied, which decides
+//! about everything in the log.
+
+use bytes::Bytes;
+
+use super::identity::Identity;
+use etchd_sequencer::node::View;
+use etchd_state::api::requests::{RangeRequest, TxnRequest};
+use etchd_state::api::rpcs::{Permission, Rpc};
+use etchd_state::api::status::{self, Status};
+use etchd_state::auth::{AccessKind, Auth, AuthError, Caller, rules};
+use etchd_stdx::types::LeaseId;
+
+/// What a request wants to access, besides what its RPC always does.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Wanted<'a> {
+    /// Nothing more than the RPC itself.
+    Nothing,
+    /// An entry of the log. Apply checks which keys it touches.
+    Entry,
+    /// To read keys. The fields are the key and the range end.
+    Keys(&'a [u8], &'a [u8]),
+    /// To watch keys, as the client names them.
+    Watch(&'a [u8], &'a [u8]),
+    /// To read what a transaction without writes looks at.
+    Reads(&'a TxnRequest),
+    /// To renew a lease, for which its keys have to be writable.
+    Renewal(LeaseId),
+    /// To see the keys of a lease.
+    LeaseKeys(LeaseId),
+    /// To see all leases, for which all their keys have to be readable.
+    AllLeases,
+}
+
+impl<'a> Wanted<'a> {
+    /// What a range request wants.
+    pub(super) fn range(request: &'a RangeRequest) -> Wanted<'a> {
+        Wanted::Keys(&request.key, &request.range_end)
+    }
+}
+
+/// Proof that a request was admitted, with the identity that it was admitted as.
+#[derive(Debug)]
+#[must_use]
+pub(super) struct Admission {
+    identity: Identity,
+}
+
+impl Admission {
+    /// The user for the header of a log entry.
+    pub(super) fn caller(&self) -> Caller<'_> {
+        self.identity.caller()
+    }
+
+    /// Checks whether the user may read keys that were not known when the request was admitted.
+    ///
+    /// # Errors
+    /// The status that the request ends with.
+    pub(super) fn check_keys(&self, keys: &[Bytes], view: &View) -> Result<(), Status> {
+        let may_read = |key: &Bytes| rules::check_range(&view.auth, self.caller(), key, b"");
+        if view.auth.is_enabled() {
+            keys.iter().try_for_each(may_read).map_err(AuthError::status)
+        } else {
+            Ok(())
+        }
+    }
+}
+
+/// Decides whether a request may run, by its RPC's row of the table.
+///
+/// # Errors
+/// The status that the request ends with.
+pub(super) fn admit(
+    rpc: Rpc,
+    identity: Identity,
+    wanted: Wanted<'_>,
+    view: &View,
+) -> Result<Admission, Status> {
+    let permission = rpc.row().permission;
+    if permission == Permission::Open {
+        return Ok(Admission { identity: Identity::default() });
+    }
+    if view.auth.is_enabled() {
+        if identity.has_bad_token() {
+            return Err(status::INVALID_AUTH_TOKEN);
+        }
+        check(permission, identity.caller(), wanted, view).map_err(AuthError::status)?;
+    } else if permission == Permission::Operator && !identity.is_local() {
+        return Err(status::NOT_LOCAL);
+    }
+    Ok(Admission { identity })
+}
+
+/// True if the sender may see the names of clients and keys, as the service Usage shows them.
+pub(super) fn may_see_usage(identity: Identity, view: &View) -> bool {
+    admit(Rpc::UsageTop, identity, Wanted::Nothing, view).is_ok()
+}
+
+fn check(
+    permission: Permission,
+    caller: Caller<'_>,
+    wanted: Wanted<'_>,
+    view: &View,
+) -> Result<(), AuthError> {
+    let auth = &view.auth;
+    match permission {
+        Permission::Open | Permission::AtApply => Ok(()),
+        Permission::User => rules::check_user(auth, caller),
+        Permission::Admin | Permission::Operator => rules::check_admin(auth, caller),
+        Permission::Keys => check_keys(auth, caller, wanted, view),
+        Permission::AdminToChange => match wanted {
+            Wanted::Entry => rules::check_admin(auth, caller),
+            _ => rules::check_user(auth, caller),
+        },
+    }
+}
+
+fn check_keys(auth: &Auth, caller: Caller<'_>, wanted: Wanted<'_>, view: &View) -> Result<(), AuthError> {
+    let leases = &view.leases;
+    match wanted {
+        Wanted::Entry => Ok(()),
+        Wanted::Keys(key, range_end) => {
+            rules::check_range(auth, caller, key, range_end)?;
+            rules::check_current(auth, caller)
+        }
+        Wanted::Watch(key, range_end) => rules::check_watch(auth, caller, key, range_end),
+        Wanted::Reads(txn) => {
+            rules::check_txn(auth, leases, caller, txn)?;
+            rules::check_current(auth, caller)
+        }
+        Wanted::Nothing => rules::check_user(auth, caller),
+        Wanted::Renewal(lease) => {
+            rules::check_user(auth, caller)?;
+            rules::check_lease_keys(auth, leases, caller, lease, AccessKind::Write)
+        }
+        Wanted::LeaseKeys(lease) => {
+            rules::check_user(auth, caller)?;
+            rules::check_lease_keys(auth, leases, caller, lease, AccessKind::Read)
+        }
+        Wanted::AllLeases => {
+            rules::check_user(auth, caller)?;
+            let mut leases_of_all = leases.iter();
+            leases_of_all.try_for_each(|lease| {
+                rules::check_lease_keys(auth, leases, caller, lease.id, AccessKind::Read)
+            })
+        }
+    }
+}

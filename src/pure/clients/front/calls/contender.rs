@@ -1,0 +1,156 @@
+//! Requests that compete for a lock or for the lead in an election.
+//!
+//! All keys of a lock or an election begin with its name. The oldest one holds the lock, or leads. A client that wants to be
+//! next adds a key, and then waits for the deletion of the newest key that is older than its own. So a deletion wakes a single
+//! client. Programs that lock with etcd's client library do the same by themselves.
+
+use bytes::Bytes;
+
+use super::waiting_lines::{TooLong, WaitingLines, prefix, prefix_end};
+use crate::front::admission::Admission;
+use crate::watch::StreamKey;
+use etchd_protocol::session::Meta;
+use etchd_state::api::requests::{Compare, CompareOperand, RequestOp, TxnRequest};
+use etchd_stdx::types::{LeaseId, Revision};
+use etchd_stdx::work::{Step, Work};
+use etchd_store::mvcc::{KeyRange, KvView, RangeQuery, RangeWalk, SortOrder, SortTarget};
+
+/// The numbers on the wire for what a compare looks at.
+pub mod target {
+    pub const VERSION: i32 = 0;
+    pub const CREATE: i32 = 1;
+    pub const MOD: i32 = 2;
+    pub const VALUE: i32 = 3;
+}
+
+/// The number on the wire for a compare that holds if its sides differ.
+const NOT_EQUAL: i32 = 3;
+
+/// A client that competes with a key.
+pub struct Contender {
+    /// The metadata of the request, with which each step is authorized anew.
+    pub meta: Meta,
+    /// What the last step was admitted as.
+    pub admission: Option<Admission>,
+    /// The name of the lock or election.
+    pub name: Bytes,
+    /// The lease of the key; 0 until one is granted for a client that has none.
+    pub lease: LeaseId,
+    /// The value of the key, which is empty for locks.
+    pub value: Bytes,
+    /// The revision at which the key was created; 0 before.
+    pub created: Revision,
+    /// The revision of the transaction that has added or found the key.
+    pub entered: Revision,
+    pub stage: Stage,
+    /// True if this call has created the key. Otherwise it shares the key of another call with the same lease.
+    pub is_creator: bool,
+    /// True if the lock had other keys at the revision `entered`. The contender is then in its waiting line.
+    pub has_rivals: bool,
+    /// True if the client has gone while the sequencer still has to answer.
+    pub is_abandoned: bool,
+}
+
+/// The current step of a contender.
+pub enum Stage {
+    /// The sequencer grants a lease or adds the key.
+    Entering,
+    /// Looks for older keys. It has a walk of its own only if the waiting line is too long.
+    Searching(Option<Box<RangeWalk>>),
+    /// The search is over. It has found this key at this revision, or none.
+    Found(Option<Bytes>, Revision),
+    /// Waits for the deletion of an older key, or of its own.
+    Waiting(StreamKey),
+    /// No older key is left. ReadIndex is to show whether the own one still exists.
+    Confirming,
+}
+
+impl Contender {
+    pub fn new(meta: Meta, name: Bytes, lease: LeaseId, value: Bytes) -> Contender {
+        Contender {
+            meta,
+            admission: None,
+            name,
+            lease,
+            value,
+            created: 0,
+            entered: 0,
+            stage: Stage::Entering,
+            is_creator: false,
+            has_rivals: false,
+            is_abandoned: false,
+        }
+    }
+
+    /// The contender's key: the name, `/`, and the lease in hexadecimal digits.
+    pub fn key(&self) -> Bytes {
+        let sign = if self.lease < 0 { "-" } else { "" };
+        let lease = format!("{sign}{:x}", self.lease.unsigned_abs());
+        [&prefix(&self.name), lease.as_bytes()].concat().into()
+    }
+
+    /// True while the sequencer has to answer.
+    pub fn is_asked(&self) -> bool {
+        matches!(self.stage, Stage::Entering | Stage::Confirming)
+    }
+
+    /// The bytes that the contender keeps.
+    pub fn kept_bytes(&self) -> usize {
+        let walk = if let Stage::Searching(Some(walk)) = &self.stage { walk.kept_bytes() } else { 0 };
+        size_of::<Contender>() + self.name.len() + self.value.len() + walk
+    }
+
+    /// True if the contender's key still exists in this view.
+    pub fn has_key(&self, view: &KvView) -> bool {
+        view.get(&self.key(), view.revision()).is_some_and(|version| version.create == self.created)
+    }
+
+    /// Looks for the newest key that is older than the contender's. Returns true at the end of the search.
+    pub fn search(&mut self, lines: &mut WaitingLines, view: &KvView, work: &mut Work) -> bool {
+        let Stage::Searching(walk) = &mut self.stage else { unreachable!("only a search has slices") };
+        match lines.key_ahead(&self.name, self.created, view, work) {
+            Ok(Step::More | Step::Pending) => return false,
+            Ok(Step::Done(older)) => {
+                self.stage = Stage::Found(older, view.revision());
+                return true;
+            }
+            Err(TooLong) => {}
+        }
+        let walk = walk.get_or_insert_with(|| {
+            Box::new(RangeWalk::new(RangeQuery {
+                limit: 1,
+                sort_order: SortOrder::Descend,
+                sort_target: SortTarget::Create,
+                max_create_revision: self.created - 1,
+                ..RangeQuery::plain(keys_of(&self.name), view.revision())
+            }))
+        });
+        let revision = walk.revision();
+        let Step::Done(found) = walk.step(view, work) else { return false };
+        let older = found.records.first().map(|record| Bytes::copy_from_slice(record.key()));
+        self.stage = Stage::Found(older, revision);
+        true
+    }
+}
+
+/// A compare that holds if a key's `target` has this value.
+pub fn equals(key: &Bytes, target: i32, operand: CompareOperand) -> Compare {
+    Compare { target, key: key.clone(), operand, ..Compare::default() }
+}
+
+/// A compare that holds if a key's `target` has another value.
+pub fn differs(key: &Bytes, target: i32, operand: CompareOperand) -> Compare {
+    Compare { result: NOT_EQUAL, ..equals(key, target, operand) }
+}
+
+/// A transaction with one operation, which is done if the key was created at this revision and still exists. With revision 0
+/// it is done if the key does not exist.
+pub fn if_created(key: &Bytes, created: Revision, operation: RequestOp) -> TxnRequest {
+    let compare = equals(key, target::CREATE, CompareOperand::CreateRevision(created));
+    TxnRequest { compare: vec![compare], success: vec![operation], failure: Vec::new() }
+}
+
+/// All keys of a lock or an election.
+pub fn keys_of(name: &[u8]) -> KeyRange {
+    KeyRange::Between(prefix(name).into(), prefix_end(name).into())
+}

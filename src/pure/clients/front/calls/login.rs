@@ -1,0 +1,44 @@
+//! Logins and new passwords that wait for credential jobs.
+
+use crate::front::admission::Admission;
+use etchd_state::api::requests::{AuthOperation, AuthenticateRequest};
+use etchd_stdx::types::Revision;
+
+/// A login that has not ended.
+pub struct Login {
+    pub admission: Admission,
+    pub request: AuthenticateRequest,
+    /// The revision of users and roles at which the password was looked up. The password may have changed since.
+    pub revision: u64,
+    pub phase: Phase,
+}
+
+/// The current step of a login.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Phase {
+    /// A thread compares the password.
+    Checking,
+    /// The token is being replicated to all members.
+    Asked,
+    /// A thread signs the token. The revision of the key space is for the header of the answer.
+    Signing(Revision),
+}
+
+/// A user's new password, which is being hashed.
+pub struct NewPassword {
+    pub admission: Admission,
+    /// The operation that sets the password, still without the hash.
+    pub operation: AuthOperation,
+}
+
+impl Login {
+    /// True if the sequencer will still answer.
+    pub fn is_asked(&self) -> bool {
+        self.phase == Phase::Asked
+    }
+
+    /// Bytes of the name and the password.
+    pub fn kept_bytes(&self) -> usize {
+        self.request.name.len() + self.request.password.0.len()
+    }
+}

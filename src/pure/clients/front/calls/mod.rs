@@ -1,0 +1,399 @@
+//! Calls: requests that were not answered at once.
+//!
+//! Owns: all calls of the shard, and the order in which long reads get their slices.
+//! Takes: calls that begin, go on and end. Gives: the next read, and the lowest revision that all reads still
+//! need.
+//! Always true: a call that the sequencer has to answer stays here until then, whatever its client does.
+//! Not here: what a call does (`services`), and when it goes on (`run`, `reads`).
+
+pub mod contender;
+pub mod early_reads;
+pub mod login;
+pub mod long_answer;
+pub mod observer;
+pub mod range_stream;
+pub mod snapshot;
+pub mod waiting_lines;
+pub mod withdrawal;
+
+use std::collections::VecDeque;
+
+use bytes::Bytes;
+
+use contender::Contender;
+use login::{Login, NewPassword};
+use long_answer::LongAnswer;
+use observer::Observer;
+use range_stream::StreamRead;
+use snapshot::{Floors, SnapshotRead};
+use withdrawal::Withdrawal;
+
+use crate::front::admission::Admission;
+use crate::front::connections::watch_holding::WatchHolding;
+use crate::front::shares::{ClientKey, Shares};
+use crate::watch::StreamKey;
+use etchd_protocol::session::{MemoryPurpose, Meta, StreamId};
+use etchd_state::api::responses::ResponseHeader;
+use etchd_state::api::responses::Values;
+use etchd_state::api::rpcs::Rpc;
+use etchd_state::apply::TxnRun;
+use etchd_state::usage::SizeWalk;
+use etchd_stdx::limits::account::LONG_ANSWERS_MAX;
+use etchd_stdx::slab::{Key, Slab};
+use etchd_stdx::time::Monotonic;
+use etchd_stdx::turns::Turns;
+use etchd_stdx::types::{LeaseId, Revision};
+use etchd_store::mvcc::{HashWalk, RangeWalk};
+
+/// The bytes of a call's entries in tables and of its state, without what the state refers to.
+const CALL_BYTES: usize = 512;
+
+/// The calls of all clients of the shard.
+#[derive(Default)]
+pub struct Calls {
+    all: Slab<Call>,
+    /// Long reads that wait for a slice. Clients take turns. Each has one turn for its lists ([`is_list`]), and one for the
+    /// rest.
+    reading: Turns<(ClientKey, bool), VecDeque<Key>>,
+    /// The floors of snapshots, whether these are read or wait for their clients.
+    pub snapshot_floors: Floors,
+}
+
+impl Calls {
+    #[inline]
+    pub fn insert(&mut self, call: Call) -> Key {
+        self.all.insert(call)
+    }
+
+    pub fn get(&self, key: Key) -> Option<&Call> {
+        self.all.get(key)
+    }
+
+    pub fn get_mut(&mut self, key: Key) -> Option<&mut Call> {
+        self.all.get_mut(key)
+    }
+
+    pub fn remove(&mut self, key: Key) -> Option<Call> {
+        self.all.remove(key)
+    }
+
+    pub fn iter(&self) -> impl Iterator<Item = (Key, &Call)> {
+        self.all.iter()
+    }
+
+    #[cfg(test)]
+    pub fn len(&self) -> usize {
+        self.all.len()
+    }
+
+    /// Puts a read at the end of the queue for slices.
+    pub fn read_in_turn(&mut self, key: Key) {
+        if let Some(Call { origin, .. }) = self.all.get(key) {
+            self.reading.of((origin.client, is_list(origin.rpc))).push_back(key);
+        }
+    }
+
+    /// The read that gets the next slice, without the lists of clients that pause. Its call may have ended.
+    pub fn next_to_read(&mut self, shares: &Shares) -> Option<Key> {
+        self.reading.pop_of(|reader| may_read(reader, shares))
+    }
+
+    /// True if [`Calls::next_to_read`] has a read.
+    pub fn is_reading(&self, shares: &Shares) -> bool {
+        self.reading.owners().any(|reader| may_read(reader, shares))
+    }
+
+    /// The clients whose lists wait for a slice.
+    pub fn listing_clients(&self) -> impl Iterator<Item = ClientKey> {
+        self.reading.owners().filter_map(|(client, is_list)| is_list.then_some(client))
+    }
+
+    /// The lowest revision that reads need.
+    pub fn floor(&self) -> Option<Revision> {
+        let reads = self.reading.values().filter_map(|key| self.get(*key)).filter_map(Call::floor);
+        reads.chain(self.snapshot_floors.least()).min()
+    }
+}
+
+/// True if a long read of this RPC reads keys for a client. The others are snapshots, hashes and sizes. Operators ask for these,
+/// and they never pause, so that a backup takes no longer beside modest clients.
+pub fn is_list(rpc: Rpc) -> bool {
+    matches!(rpc, Rpc::Range | Rpc::RangeStream | Rpc::Txn)
+}
+
+/// True if a long answer of this RPC is made in one piece, so that no other long answer of its connection may be beside it.
+pub fn is_made_in_one_piece(rpc: Rpc) -> bool {
+    matches!(rpc, Rpc::Txn | Rpc::LeaseTimeToLive | Rpc::LeaseLeases)
+}
+
+fn may_read((client, is_list): (ClientKey, bool), shares: &Shares) -> bool {
+    !is_list || shares.pause_end(client).is_none()
+}
+
+/// The request that a call answers.
+#[derive(Clone, Copy, Debug)]
+pub struct Origin {
+    pub connection: Key,
+    pub client: ClientKey,
+    pub stream: StreamId,
+    pub rpc: Rpc,
+    /// The time at which the request came.
+    pub begun: Monotonic,
+}
+
+/// A request that was not answered yet, with the destination of its answer and its current state.
+pub struct Call {
+    pub origin: Origin,
+    pub state: State,
+    /// For a stream of requests, the number of messages that wait (see [`State::Message`]). Later messages
+    /// wait behind them.
+    pub messages_waiting: usize,
+    /// The payload bytes of the request to the sequencer for whose reply the call waits.
+    pub outstanding_bytes: usize,
+    /// The bytes of the client's message.
+    pub request_bytes: usize,
+    /// True if other long answers of the connection come first. This answer is then sent now if it is short,
+    /// and waits otherwise.
+    pub has_no_turn: bool,
+    /// The bytes for which the connection's account was charged.
+    pub charged_bytes: usize,
+    /// The weight of the call among the long answers that the connection is being sent.
+    pub weight: u32,
+    /// The prefix under which a long read is counted, or a write that may take long to apply.
+    pub prefix: Option<Box<[u8]>>,
+}
+
+/// The state of a call.
+///
+/// ```text
+/// unary:   (NoLeader | Waiting | ReadIndex | Early -->) Asked | Range | Txn | Hash | Size (--> Answering) --> answered
+/// streams: (NoLeader | Waiting | ReadIndex | Early -->) RangeStream | Snapshot --> ended
+///          Watch, KeepAlive, Health: until cancelled or ended
+/// ```
+///
+/// Contenders and observers have stages of their own.
+pub enum State {
+    /// The request waits for its turn among the long answers of its connection, and begins anew then.
+    Waiting { message: Bytes, meta: Meta },
+    /// The request is a linearizable read that waits for ReadIndex. It begins when the view shows everything
+    /// that any client was told before the request.
+    ReadIndex { message: Bytes, meta: Meta },
+    /// The request is a serializable read of a revision that this member may only lack for a moment (see [`early_reads`]).
+    Early { message: Bytes, meta: Meta },
+    /// The call waits for the ReadIndex that such reads share. It has no client of its own.
+    CatchUp,
+    /// A message of a stream of requests waits for ReadIndex, because the member does not know its sender
+    /// yet. `of` is the call of the stream.
+    Message { message: Bytes, of: Key },
+    /// The request requires a leader, and begins when one is known.
+    NoLeader { message: Bytes, meta: Meta },
+    /// The client waits for a change of this member of the cluster.
+    Members { changed: u64 },
+    /// The client waits for a change of this member's settings.
+    Settings,
+    /// The call waits for the sequencer, whose reply has the whole answer.
+    Asked,
+    /// The call waits until a password was compared, and then for the sequencer to assign a token.
+    Login(Box<Login>),
+    /// The call waits until a new password was hashed.
+    Password(Box<NewPassword>),
+    /// The call waits for the leader's knowledge of a lease.
+    TimeToLive { lease: LeaseId, admission: Admission },
+    /// The call waits for one renewal of a keepalive stream. `of` is the call of the stream. The answer has
+    /// the header from before the renewal.
+    Renewal { lease: LeaseId, of: Key, header: ResponseHeader },
+    /// Walks a range.
+    Range { walk: Box<RangeWalk>, values: Values, revision: Revision },
+    /// The call sends the long answer of a range or a transaction, which needs no floor.
+    Answering(Box<LongAnswer>),
+    /// Runs a read-only transaction at one revision.
+    Txn { run: Box<TxnRun>, revision: Revision, compact_revision: Revision },
+    /// Computes a hash.
+    Hash { walk: Box<HashWalk>, revision: Revision },
+    /// Adds up the records under each prefix.
+    Size(Box<SizeWalk>),
+    /// Sends a range in chunks.
+    RangeStream(Box<StreamRead>),
+    /// Sends the database in chunks. It keeps its own floor.
+    Snapshot(Box<SnapshotRead>),
+    /// A watch stream, with its part of its client's watches.
+    Watch { hub_stream: StreamKey, meta: Meta, watches: Box<WatchHolding> },
+    /// A keepalive stream, with the number of renewals that are not answered yet. `half_closed` is true if
+    /// the client sends no more.
+    KeepAlive { unanswered: usize, half_closed: bool, meta: Meta },
+    /// A health watch: it has sent the state once and stays open.
+    Health,
+    /// The call waits for the transaction that a request to Lock or Election consists of. The answer is only a header.
+    InnerTxn,
+    /// The client competes for a lock or in an election.
+    Contender(Box<Contender>),
+    /// A key is deleted that such a client has left behind. Nobody waits for the reply.
+    Withdrawal(Box<Withdrawal>),
+    /// The client wants to know who leads an election.
+    Observer(Box<Observer>),
+}
+
+/// The result of a read's slice.
+pub enum Slice {
+    /// The read goes on with another slice.
+    More,
+    /// The client has to read what it was sent before the read can go on.
+    NoRoom,
+    /// The call is answered.
+    Done,
+}
+
+impl State {
+    /// True for reads that have passed nothing of their answer to the session yet, so that they may begin
+    /// anew.
+    pub fn is_unsent(&self) -> bool {
+        match self {
+            State::Range { .. } | State::Txn { .. } | State::Hash { .. } | State::Size(_) => true,
+            State::Answering(answer) => !answer.announced,
+            _ => false,
+        }
+    }
+
+    /// The bytes that the call keeps for its client. `request` is the number of bytes of its message, which
+    /// some states use until their end.
+    pub fn kept_bytes(&self, request: usize) -> usize {
+        CALL_BYTES
+            + match self {
+                State::Range { walk, .. } => request + walk.kept_bytes(),
+                State::Txn { run, .. } => request + run.kept_bytes(),
+                State::RangeStream(read) => request + read.kept_bytes(),
+                State::Snapshot(_) => SnapshotRead::KEPT_BYTES,
+                State::Size(_) => request + SizeWalk::KEPT_BYTES,
+                State::Answering(answer) => answer.kept_bytes(),
+                State::Waiting { message, .. }
+                | State::ReadIndex { message, .. }
+                | State::Early { message, .. }
+                | State::Message { message, .. }
+                | State::NoLeader { message, .. } => message.len(),
+                State::Login(login) => login.kept_bytes(),
+                State::Contender(contender) => contender.kept_bytes(),
+                State::Observer(observer) => observer.kept_bytes(),
+                State::Asked
+                | State::Settings
+                | State::TimeToLive { .. }
+                | State::Password(_)
+                | State::Renewal { .. }
+                | State::Members { .. }
+                | State::Hash { .. }
+                | State::Watch { .. }
+                | State::KeepAlive { .. }
+                | State::InnerTxn
+                | State::Withdrawal(_)
+                | State::CatchUp
+                | State::Health => 0,
+            }
+    }
+
+    /// The purpose for which the connection's account is charged with those bytes.
+    pub fn held_for(&self) -> MemoryPurpose {
+        match self {
+            State::Waiting { .. }
+            | State::ReadIndex { .. }
+            | State::Early { .. }
+            | State::Message { .. }
+            | State::NoLeader { .. } => MemoryPurpose::LongRequests,
+            // These may wait for hours, and must not hold up the other requests of the connection. The numbers of streams and
+            // of watches bound them.
+            State::Contender(_) | State::Observer(_) => MemoryPurpose::Watches,
+            _ => MemoryPurpose::LongAnswers,
+        }
+    }
+
+    /// The weight of the call among the long answers that a connection may be sent at the same time.
+    pub fn weight(&self) -> u32 {
+        match self {
+            State::Range { .. } | State::Hash { .. } | State::Size(_) => 1,
+            State::Txn { .. } => LONG_ANSWERS_MAX,
+            // Further streams begin only when it is known how much memory these hold while they wait.
+            State::RangeStream(read) => u32::from(!read.is_waiting),
+            State::Snapshot(read) => u32::from(!read.is_waiting),
+            _ => 0,
+        }
+    }
+}
+
+impl Call {
+    pub fn new(origin: Origin, state: State) -> Call {
+        Call {
+            origin,
+            state,
+            messages_waiting: 0,
+            outstanding_bytes: 0,
+            request_bytes: 0,
+            has_no_turn: false,
+            charged_bytes: 0,
+            weight: 0,
+            prefix: None,
+        }
+    }
+
+    /// True while the sequencer will still send a reply for this call.
+    pub fn waits_for_sequencer(&self) -> bool {
+        match &self.state {
+            State::Asked
+            | State::Settings
+            | State::TimeToLive { .. }
+            | State::Renewal { .. }
+            | State::ReadIndex { .. }
+            | State::Message { .. }
+            | State::InnerTxn
+            | State::Withdrawal(_)
+            | State::CatchUp
+            | State::Members { .. } => true,
+            State::Login(login) => login.is_asked(),
+            State::Contender(contender) => contender.is_asked(),
+            _ => false,
+        }
+    }
+
+    /// True for calls that end only if their client or another one does something.
+    pub fn is_endless(&self) -> bool {
+        match &self.state {
+            State::Watch { .. } | State::KeepAlive { .. } | State::Health => true,
+            State::Contender(_) | State::Observer(_) => self.hub_stream().is_some(),
+            _ => false,
+        }
+    }
+
+    /// The stream of the watch hub that the call gets events from.
+    pub fn hub_stream(&self) -> Option<StreamKey> {
+        match &self.state {
+            State::Watch { hub_stream, .. } => Some(*hub_stream),
+            State::Contender(contender) => match contender.stage {
+                contender::Stage::Waiting(hub_stream) => Some(hub_stream),
+                _ => None,
+            },
+            State::Observer(observer) => match observer.stage {
+                observer::Stage::Watching { hub_stream, .. } => Some(hub_stream),
+                _ => None,
+            },
+            _ => None,
+        }
+    }
+
+    /// The lowest revision whose history the cleaner has to keep for this call.
+    pub fn floor(&self) -> Option<Revision> {
+        match &self.state {
+            State::Range { walk, .. } => Some(walk.revision()),
+            State::Txn { revision, .. } => Some(*revision),
+            // A hash reads all history from its compact revision on.
+            State::Hash { walk, .. } => Some(walk.compact_revision()),
+            // A stream needs its revision only inside a chunk.
+            State::RangeStream(read) => read.floor(),
+            State::Contender(contender) => match &contender.stage {
+                contender::Stage::Searching(Some(walk)) => Some(walk.revision()),
+                _ => None,
+            },
+            State::Observer(observer) => match &observer.stage {
+                observer::Stage::Searching(Some(walk)) => Some(walk.revision()),
+                _ => None,
+            },
+            _ => None,
+        }
+    }
+}

@@ -1,0 +1,59 @@
+//! Requests for the leader of an election among clients.
+
+use bytes::Bytes;
+
+use super::contender::keys_of;
+use crate::watch::StreamKey;
+use etchd_stdx::types::Revision;
+use etchd_stdx::work::{Step, Work};
+use etchd_store::mvcc::{KvView, RangeQuery, RangeWalk, RecordRef, SortOrder, SortTarget};
+
+/// A client that wants to know who leads, now or from now on.
+pub struct Observer {
+    /// The name of the election.
+    pub name: Bytes,
+    /// True if the stream has to end when no leader of the cluster is known.
+    pub requires_leader: bool,
+    pub stage: Stage,
+}
+
+/// The current step of an observer.
+pub enum Stage {
+    /// Looks for the oldest key. The walk begins with the view of its first slice.
+    Searching(Option<Box<RangeWalk>>),
+    /// The client was told of this leader's key at this revision, or there was none. What follows has to be watched.
+    Found(Option<Bytes>, Revision),
+    /// Gets the changes of the leader's key. If `has_leader` is false, it gets all new keys instead.
+    Watching { hub_stream: StreamKey, has_leader: bool },
+}
+
+impl Observer {
+    pub fn new(name: Bytes, requires_leader: bool) -> Observer {
+        Observer { name, requires_leader, stage: Stage::Searching(None) }
+    }
+
+    /// Looks for the oldest key, which leads. The result has the revision of the search.
+    pub fn search(&mut self, view: &KvView, work: &mut Work) -> Step<(Option<RecordRef>, Revision)> {
+        let Stage::Searching(walk) = &mut self.stage else { unreachable!("only a search has slices") };
+        let walk = walk.get_or_insert_with(|| {
+            Box::new(RangeWalk::new(RangeQuery {
+                limit: 1,
+                sort_order: SortOrder::Ascend,
+                sort_target: SortTarget::Create,
+                ..RangeQuery::plain(keys_of(&self.name), view.revision())
+            }))
+        });
+        let revision = walk.revision();
+        match walk.step(view, work) {
+            Step::More => Step::More,
+            Step::Pending => Step::Pending,
+            Step::Done(found) => Step::Done((found.records.into_iter().next(), revision)),
+        }
+    }
+
+    /// The bytes that the observer keeps.
+    pub fn kept_bytes(&self) -> usize {
+        let walk = if let Stage::Searching(Some(walk)) = &self.stage { walk.kept_bytes() } else { 0 };
+        size_of::<Observer>() + self.name.len() + walk
+    }
+}

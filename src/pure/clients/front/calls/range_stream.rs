@@ -1,0 +1,221 @@
+//! A RangeStream that has begun: a range that is sent in chunks, all of one revision.
+
+use etchd_state::api::requests::RangeRequest;
+use etchd_state::api::responses::{RangeResponse, ResponseHeader, Values};
+use etchd_state::apply::range_query;
+use etchd_stdx::types::Revision;
+use etchd_stdx::work::{Step, Work};
+use etchd_store::mvcc::{KvView, RangeResult, RangeWalk, SortTarget};
+
+/// Records of the first message of a RangeStream, as in etcd 3.7.
+const FIRST_CHUNK_RECORDS: i64 = 10;
+
+/// A RangeStream that has begun.
+pub struct StreamRead {
+    /// The client's request. Its key advances with each chunk.
+    request: RangeRequest,
+    revision: Revision,
+    /// The key space's revision when the stream began, for the header.
+    header_revision: Revision,
+    /// The chunk that is being read.
+    walk: Option<Box<RangeWalk>>,
+    /// True if the chunks are in the order of keys, whatever `sort_target` the request has.
+    is_in_key_order: bool,
+    /// The most records of the chunk that is being read.
+    chunk_max: i64,
+    /// The number of records that were sent.
+    sent: i64,
+    request_bytes_max: usize,
+    /// True while the stream waits for its client.
+    pub is_waiting: bool,
+}
+
+/// One message of a RangeStream.
+pub struct Chunk {
+    pub response: RangeResponse,
+    pub is_last: bool,
+}
+
+impl StreamRead {
+    /// `revision` is the revision to read, and `header_revision` is that of the key space. The size of
+    /// messages approaches `request_bytes_max`.
+    pub fn new(
+        request: RangeRequest,
+        revision: Revision,
+        header_revision: Revision,
+        request_bytes_max: usize,
+    ) -> StreamRead {
+        StreamRead {
+            request,
+            revision,
+            header_revision,
+            walk: None,
+            is_in_key_order: false,
+            chunk_max: FIRST_CHUNK_RECORDS,
+            sent: 0,
+            request_bytes_max,
+            is_waiting: false,
+        }
+    }
+
+    /// The revision that the current chunk needs, or `None` between chunks.
+    pub fn floor(&self) -> Option<Revision> {
+        self.walk.as_ref().map(|walk| walk.revision())
+    }
+
+    pub fn revision(&self) -> Revision {
+        self.revision
+    }
+
+    /// The revision for the headers of responses.
+    pub fn header_revision(&self) -> Revision {
+        self.header_revision
+    }
+
+    /// The bytes of the records in the current chunk.
+    pub fn kept_bytes(&self) -> usize {
+        self.walk.as_ref().map_or(0, |walk| walk.kept_bytes())
+    }
+
+    #[cfg(test)]
+    pub fn sent(&self) -> i64 {
+        self.sent
+    }
+
+    /// The most records that the client still wants, or `None` without a limit.
+    fn left(&self) -> Option<i64> {
+        (self.request.limit > 0).then(|| self.request.limit - self.sent)
+    }
+
+    /// Continues until a chunk is complete. After the chunk was encoded, [`StreamRead::adapt`] has to be
+    /// called with its size.
+    pub fn step(&mut self, view: &KvView, header: ResponseHeader, work: &mut Work) -> Step<Chunk> {
+        let found = match self.walk().step(view, work) {
+            Step::More => return Step::More,
+            Step::Pending => return Step::Pending,
+            Step::Done(found) => found,
+        };
+        if self.begin_in_key_order(&found) {
+            return Step::More;
+        }
+        Step::Done(self.advance(found, header))
+    }
+
+    fn walk(&mut self) -> &mut RangeWalk {
+        // etcd sends everything at once when the limit is negative.
+        let limit = match self.left() {
+            Some(left) => left.min(self.chunk_max),
+            None if self.request.limit < 0 => 0,
+            None => self.chunk_max,
+        };
+        let (request, revision, is_in_key_order) = (&self.request, self.revision, self.is_in_key_order);
+        self.walk.get_or_insert_with(|| {
+            let mut query = range_query(request, revision);
+            query.limit = limit;
+            if is_in_key_order {
+                query.sort_target = SortTarget::Key;
+            }
+            Box::new(RangeWalk::new(query))
+        })
+    }
+
+    /// Begins again in the order of keys if these records are the first of several chunks and are sorted by something
+    /// else, which a request without an order may ask for. etcd sorts each chunk and goes on from its last key, so that
+    /// some keys are missing and others come twice.
+    fn begin_in_key_order(&mut self, found: &RangeResult) -> bool {
+        let is_sorted = self.request.sort_target != 0 && !self.is_in_key_order;
+        let begins_again = is_sorted && found.more && self.left() != Some(found.records.len() as i64);
+        if begins_again {
+            (self.walk, self.is_in_key_order) = (None, true);
+        }
+        begins_again
+    }
+
+    /// Makes a chunk of these records, and goes on to the next one.
+    fn advance(&mut self, found: RangeResult, header: ResponseHeader) -> Chunk {
+        self.walk = None;
+        let before = self.sent;
+        self.sent += i64::try_from(found.records.len()).expect("fewer than 2^63 records");
+        let is_last = !found.more || self.left() == Some(0);
+        if let Some(last) = found.records.last() {
+            // The next chunk begins with the least key after the last one.
+            let mut next = last.key().to_vec();
+            next.push(0);
+            self.request.key = next.into();
+            if self.request.range_end.is_empty() {
+                self.request.range_end = self.request.key.clone();
+            }
+        }
+        let response = RangeResponse {
+            header: is_last.then_some(header),
+            records: found.records,
+            values: Values::of(self.request.keys_only),
+            more: is_last && found.more,
+            count: if is_last { before + found.count } else { 0 },
+        };
+        Chunk { response, is_last }
+    }
+
+    /// Doubles or halves the number of records of the next chunk, so that messages approach the request limit.
+    pub fn adapt(&mut self, message_bytes: usize) {
+        if message_bytes < self.request_bytes_max / 2 {
+            self.chunk_max = self.chunk_max.saturating_mul(2);
+        } else if message_bytes > self.request_bytes_max * 2 {
+            self.chunk_max = (self.chunk_max / 2).max(1);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use bytes::Bytes;
+
+    use super::*;
+    use etchd_stdx::limits;
+    use etchd_store::mvcc::{RecordRef, Store};
+
+    /// The keys and the count of each chunk of a stream over `keys` keys from `k00` on. Of these, `k02` has
+    /// the highest version.
+    fn chunks(keys: usize, sort_target: i32) -> Vec<(Vec<String>, i64)> {
+        let mut store = Store::new(1);
+        store.put(b"k02", b"", 0);
+        store.end_txn();
+        for key in 0..keys {
+            store.put(format!("k{key:02}").as_bytes(), b"", 0);
+        }
+        let revision = store.end_txn();
+        let (key, range_end) = (Bytes::from_static(b"k"), Bytes::from_static(b"l"));
+        let request = RangeRequest { key, range_end, sort_target, ..RangeRequest::default() };
+        let max = limits::request::REQUEST_BYTES_MAX_DEFAULT;
+        let mut read = StreamRead::new(request, revision, revision, max);
+        let mut chunks = Vec::new();
+        loop {
+            let step = read.step(&store.view(), ResponseHeader::default(), &mut Work::new(1_000));
+            let Chunk { response, is_last } = match step {
+                // The stream begins again in the order of keys.
+                Step::More if chunks.is_empty() => continue,
+                Step::More | Step::Pending => panic!("a slice is enough"),
+                Step::Done(chunk) => chunk,
+            };
+            read.adapt(0);
+            let name = |record: &RecordRef| String::from_utf8(record.key().to_vec()).expect("a name");
+            chunks.push((response.records.iter().map(name).collect(), response.count));
+            if is_last {
+                return chunks;
+            }
+        }
+    }
+
+    #[test]
+    fn a_stream_sorts_what_one_message_holds_and_leaves_nothing_out() {
+        const VERSION: i32 = 1;
+        assert_eq!(
+            chunks(5, VERSION),
+            [(["k00", "k01", "k03", "k04", "k02"].map(str::to_owned).to_vec(), 5)]
+        );
+        let many = chunks(60, VERSION);
+        assert_eq!(many.iter().map(|(names, _)| names.len()).collect::<Vec<_>>(), [10, 20, 30]);
+        assert_eq!(many, chunks(60, 0));
+        assert_eq!(many[2].1, 60);
+    }
+}

@@ -1,0 +1,91 @@
+//! A snapshot for a client: the whole database, sent as fast as the client reads it.
+//!
+//! etcd keeps a transaction of its database open meanwhile. Here the compact revision of the snapshot's
+//! instant is a floor from the first byte to the last, also while the snapshot waits for its client. The
+//! cleaner keeps everything above it.
+
+use std::sync::{Arc, Weak};
+
+use aws_lc_rs::digest::{Context, SHA256};
+
+use etchd_sequencer::etcd::snapshot::{Parts, Snapshot};
+use etchd_sequencer::node::View;
+use etchd_stdx::limits::response::{BYTES_HASHED_PER_UNIT, SNAPSHOT_BLOB_BYTES};
+use etchd_stdx::types::Revision;
+use etchd_stdx::work::Work;
+use etchd_store::mvcc::KvView;
+
+/// A snapshot that is being sent to a client.
+pub struct SnapshotRead {
+    parts: Parts,
+    /// The release whose tools and members take the snapshot.
+    pub version: String,
+    /// The floor stays as long as this reference.
+    _floor: Arc<Revision>,
+    /// The checksum of everything that was made so far.
+    hash: Context,
+    /// True while the snapshot waits for its client.
+    pub is_waiting: bool,
+}
+
+/// The result of a snapshot's step.
+pub enum Part {
+    /// The slice ended before a message was complete.
+    More,
+    /// The blob of a message, and the number of bytes in the file that follow it.
+    Blob { blob: Vec<u8>, remaining_bytes: u64 },
+    /// The blob of the last message: the checksum of the file.
+    Checksum(Vec<u8>),
+}
+
+impl SnapshotRead {
+    /// The approximate number of bytes that a snapshot keeps: a part of a message, and the pages that are not
+    /// complete.
+    pub const KEPT_BYTES: usize = 2 * SNAPSHOT_BLOB_BYTES;
+
+    /// Begins a snapshot of this view; `version` is the release whose tools and members take it.
+    pub fn new(view: &View, version: String, floors: &mut Floors) -> SnapshotRead {
+        let snapshot = Snapshot::new(view, &version);
+        SnapshotRead {
+            _floor: floors.add(snapshot.floor()),
+            parts: Parts::new(snapshot),
+            version,
+            hash: Context::new(&SHA256),
+            is_waiting: false,
+        }
+    }
+
+    /// Continues until a message is complete.
+    pub fn step(&mut self, view: &KvView, work: &mut Work) -> Part {
+        let hash = &mut self.hash;
+        let note = |new: &[u8], work: &mut Work| {
+            hash.update(new);
+            work.charge((new.len() / BYTES_HASHED_PER_UNIT) as u32);
+        };
+        match self.parts.step(view, work, note) {
+            None => Part::More,
+            Some((blob, _)) if blob.is_empty() => {
+                Part::Checksum(self.hash.clone().finish().as_ref().to_vec())
+            }
+            Some((blob, remaining_bytes)) => Part::Blob { blob, remaining_bytes },
+        }
+    }
+}
+
+/// The floors of a shard's snapshots. Each one stays as long as its snapshot, however that ends.
+#[derive(Default)]
+pub struct Floors(Vec<Weak<Revision>>);
+
+impl Floors {
+    fn add(&mut self, floor: Revision) -> Arc<Revision> {
+        self.0.retain(|floor| floor.strong_count() > 0);
+        let floor = Arc::new(floor);
+        self.0.push(Arc::downgrade(&floor));
+        floor
+    }
+
+    /// The lowest floor.
+    pub fn least(&self) -> Option<Revision> {
+        self.0.iter().filter_map(|floor| floor.upgrade()).map(|floor| *floor).min()
+    }
+}

@@ -1,0 +1,232 @@
+//! The keys of contended locks and elections, in the order of their creation.
+//!
+//! The index of the key space is sorted by key, so it finds the key ahead of a waiter only by a walk over all keys of the lock.
+//! The waiters of a shard therefore share one sorted list for each lock. It learns of new keys from the records of the key
+//! space, and of deleted ones when it comes across them. A waiter then costs O(log n).
+//!
+//! Always true: a line has every key that was created up to its revision `known` and still exists. It needs no floor, because
+//! each slice reads only the newest view.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use bytes::Bytes;
+
+use etchd_stdx::limits::locks::{LINE_BYTES_MAX, LISTED_KEYS_MAX};
+use etchd_stdx::types::Revision;
+use etchd_stdx::work::{Step, Work};
+use etchd_store::mvcc::{Access, KeyRange, KvView, LogCursor, RangeQuery, RangeWalk, RecordRef};
+
+/// The bytes that a key takes in a line besides its own.
+const ENTRY_BYTES: usize = 96;
+
+/// What all keys of a lock or an election begin with.
+pub fn prefix(name: &[u8]) -> Vec<u8> {
+    [name, b"/"].concat()
+}
+
+/// The first key after those of a lock or an election.
+pub fn prefix_end(name: &[u8]) -> Vec<u8> {
+    // The character that follows the slash.
+    [name, b"0"].concat()
+}
+
+/// The lines of all locks and elections that have waiters on this shard.
+pub struct WaitingLines {
+    by_name: BTreeMap<Bytes, Line>,
+    /// The bytes that all lines together may still take.
+    room: usize,
+}
+
+/// The keys of a lock do not fit into the memory for lines. Its waiters have to walk them.
+#[derive(Debug, PartialEq, Eq)]
+pub struct TooLong;
+
+#[derive(Default)]
+struct Line {
+    waiters: usize,
+    keys: Keys,
+    known: Revision,
+    /// The place in the records up to which `keys` has the new ones. It is `None` before the first listing has ended.
+    cursor: Option<LogCursor>,
+    /// The number of keys that the last listing has found.
+    listed: usize,
+    listing: Option<Listing>,
+    is_too_long: bool,
+}
+
+/// A walk over all keys of a lock, whose result replaces the keys of the line.
+struct Listing {
+    /// The revision at which the walk began.
+    began: Revision,
+    from: Bytes,
+    keys: Keys,
+}
+
+/// Keys with their create revisions.
+#[derive(Default)]
+struct Keys {
+    sorted: BTreeSet<(Revision, Bytes)>,
+    bytes: usize,
+}
+
+impl Default for WaitingLines {
+    fn default() -> WaitingLines {
+        WaitingLines::with_room(LINE_BYTES_MAX)
+    }
+}
+
+impl WaitingLines {
+    /// Lines that may take so many bytes together.
+    pub fn with_room(room: usize) -> WaitingLines {
+        WaitingLines { by_name: BTreeMap::new(), room }
+    }
+
+    /// Adds a waiter, which has to [leave](WaitingLines::leave) again.
+    pub fn join(&mut self, name: &[u8]) {
+        self.by_name.entry(Bytes::copy_from_slice(name)).or_default().waiters += 1;
+    }
+
+    /// Removes a waiter. The line goes with its last one.
+    pub fn leave(&mut self, name: &[u8]) {
+        let line = self.by_name.get_mut(name).expect("a waiter has joined its line");
+        line.waiters -= 1;
+        if line.waiters == 0 {
+            line.clear(&mut self.room);
+            self.by_name.remove(name);
+        }
+    }
+
+    /// Looks for the newest key in the view that is older than `created`, for a slice.
+    pub fn key_ahead(
+        &mut self,
+        name: &[u8],
+        created: Revision,
+        view: &KvView,
+        work: &mut Work,
+    ) -> Result<Step<Option<Bytes>>, TooLong> {
+        let line = self.by_name.get_mut(name).expect("a waiter has joined its line");
+        let found = line.key_ahead(name, created, view, work, &mut self.room);
+        if found.is_err() {
+            line.clear(&mut self.room);
+            line.is_too_long = true;
+        }
+        found
+    }
+
+    /// The bytes that lines may still take, and the number of lines.
+    #[cfg(test)]
+    pub fn room_and_count(&self) -> (usize, usize) {
+        (self.room, self.by_name.len())
+    }
+}
+
+impl Line {
+    fn clear(&mut self, room: &mut usize) {
+        *room += std::mem::take(&mut self.keys).bytes + self.listing.take().map_or(0, |list| list.keys.bytes);
+    }
+
+    fn key_ahead(
+        &mut self,
+        name: &[u8],
+        created: Revision,
+        view: &KvView,
+        work: &mut Work,
+        room: &mut usize,
+    ) -> Result<Step<Option<Bytes>>, TooLong> {
+        if self.is_too_long {
+            return Err(TooLong);
+        }
+        while !work.is_spent() {
+            work.charge(1);
+            if self.known < created - 1 {
+                if self.should_list(created, view) {
+                    self.list_some(name, view, work, room)?;
+                } else {
+                    self.read_record(name, view, room)?;
+                }
+                continue;
+            }
+            let ahead = self.keys.sorted.range(..(created, Bytes::new())).next_back().cloned();
+            let Some((create, key)) = ahead else { return Ok(Step::Done(None)) };
+            if view.get(&key, view.revision()).is_some_and(|version| version.create == create) {
+                return Ok(Step::Done(Some(key)));
+            }
+            self.keys.remove(create, key, room);
+        }
+        Ok(Step::More)
+    }
+
+    /// True if a walk over the keys is the better way to learn of those before `created`: records may have been compacted,
+    /// there are more of them than keys, or deleted keys may have piled up in the line.
+    fn should_list(&self, created: Revision, view: &KvView) -> bool {
+        let keys = self.keys.sorted.len();
+        self.cursor.is_none()
+            || self.listing.is_some()
+            || self.known < view.compact_revision()
+            || (created - self.known).unsigned_abs() > (keys + LISTED_KEYS_MAX) as u64
+            || keys > 2 * self.listed + LISTED_KEYS_MAX
+    }
+
+    /// Lists the next keys. A key that is older than the listing and outlives it is in each view that the listing reads.
+    fn list_some(
+        &mut self,
+        name: &[u8],
+        view: &KvView,
+        work: &mut Work,
+        room: &mut usize,
+    ) -> Result<(), TooLong> {
+        let listing = self.listing.get_or_insert_with(|| Listing {
+            began: view.revision(),
+            from: prefix(name).into(),
+            keys: Keys::default(),
+        });
+        let rest = KeyRange::Between(listing.from.clone(), prefix_end(name).into());
+        let query = RangeQuery { limit: LISTED_KEYS_MAX as i64, ..RangeQuery::plain(rest, view.revision()) };
+        let mut page = Work::new(u32::MAX);
+        let Step::Done(found) = RangeWalk::new(query).step(view, &mut page) else { return Ok(()) };
+        work.charge(page.used());
+        found.records.iter().try_for_each(|record| listing.keys.add(record, room))?;
+        if let Some(last) = found.records.last().filter(|_| found.more) {
+            listing.from = [last.key(), b"\0"].concat().into();
+        } else if let Some(Listing { began, keys, .. }) = self.listing.take() {
+            self.clear(room);
+            (self.known, self.cursor) = (began, Some(LogCursor::at(began + 1)));
+            (self.listed, self.keys) = (keys.sorted.len(), keys);
+        }
+        Ok(())
+    }
+
+    /// Reads the next record of the key space, which may create a key of the lock.
+    fn read_record(&mut self, name: &[u8], view: &KvView, room: &mut usize) -> Result<(), TooLong> {
+        match view.next_record(self.cursor.as_mut().expect("the keys were listed")) {
+            Access::Pending => {}
+            Access::Ready(None) => self.known = view.revision(),
+            Access::Ready(Some(record)) => {
+                // Further records of the same revision may follow.
+                self.known = record.main() - 1;
+                let is_of_lock = record.key().strip_prefix(name).is_some_and(|rest| rest.starts_with(b"/"));
+                if is_of_lock && !record.is_tombstone() {
+                    self.keys.add(&record, room)?;
+                }
+            }
+        }
+        Ok(())
+    }
+}
+
+impl Keys {
+    fn add(&mut self, record: &RecordRef, room: &mut usize) -> Result<(), TooLong> {
+        let bytes = ENTRY_BYTES + record.key().len();
+        let left = room.checked_sub(bytes).ok_or(TooLong)?;
+        if self.sorted.insert((record.create(), Bytes::copy_from_slice(record.key()))) {
+            (self.bytes, *room) = (self.bytes + bytes, left);
+        }
+        Ok(())
+    }
+
+    fn remove(&mut self, created: Revision, key: Bytes, room: &mut usize) {
+        let bytes = ENTRY_BYTES + key.len();
+        self.sorted.remove(&(created, key));
+        (self.bytes, *room) = (self.bytes - bytes, *room + bytes);
+    }
+}

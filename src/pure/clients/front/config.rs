@@ -1,0 +1,171 @@
+//! The configuration of a shard's front, which it gets at its start.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use super::access::Access;
+pub use super::access::Serves;
+use crate::watch::HubConfig;
+use etchd_consensus::cluster::{ETCD_CLUSTER_VERSION, ETCD_VERSION};
+use etchd_protocol::session::{self, Protocols, RpcKind};
+use etchd_protocol::wire::grpc::head::Resolved;
+use etchd_state::api::log_payload::RequestIds;
+use etchd_state::api::rpcs::{Kind, Rpc};
+use etchd_state::credentials::jwt::Jwt;
+use etchd_state::credentials::password;
+use etchd_state::usage::Board;
+use etchd_stdx::limits;
+use etchd_stdx::prng::Prng;
+
+/// The configuration of a shard's front.
+#[derive(Clone, Debug)]
+pub struct Config {
+    /// The shard's number.
+    pub shard: u16,
+    /// Configuration of the sessions.
+    pub session: session::Config,
+    /// What each listener serves, by its number. A listener that is not listed serves all clients.
+    pub listeners: Vec<Serves>,
+    /// The cluster's id, for response headers.
+    pub cluster_id: u64,
+    /// This member's id, for response headers.
+    pub member_id: u64,
+    /// `--enable-grpc-gateway`: HTTP/1 has paths for RPCs.
+    pub has_gateway: bool,
+    /// `--cors` and `--host-whitelist`.
+    pub access: Arc<Access>,
+    /// True if clients with TLS have to show a certificate (`--client-cert-auth`, `--trusted-ca-file`).
+    pub asks_certificates: bool,
+    /// Operations that a transaction may have, `--max-txn-ops`.
+    pub txn_ops_max: usize,
+    /// Bytes that an entry of the log may have, `--max-request-bytes`.
+    pub request_bytes_max: usize,
+    /// The time for which a stream that requires a leader stays open on a member that knows of none.
+    pub leaderless_max: Duration,
+    /// `--metrics=extensive`: the durations of requests are measured.
+    pub is_timed: bool,
+    /// The feature gate `PriorityRequest`: requests have the priorities of their RPCs.
+    pub has_priorities: bool,
+    /// The figures about clients, which all shards of the member share.
+    pub board: Arc<Board>,
+    /// How many of a million requests are recorded whose clients are not traced themselves; `None` if requests are not
+    /// traced at all (`--enable-distributed-tracing`).
+    pub traced_per_million: Option<u32>,
+    /// The server's version in the answer to Status.
+    pub version: &'static str,
+    /// The storage's version in the answer to Status.
+    pub storage_version: &'static str,
+    /// Signs and verifies tokens (`--auth-token=jwt`). With `None` the members remember the tokens that they give.
+    pub jwt: Option<Arc<Jwt>>,
+    /// `--bcrypt-cost`, within the bounds of bcrypt.
+    pub bcrypt_cost: u32,
+    /// The configuration of the watch hub.
+    pub hub: HubConfig,
+    /// Seed of the jitter of periodic watch progress, and of the ids of spans.
+    pub seed: u64,
+    /// The ids that the shard gives to its requests in the log.
+    pub ids: RequestIds,
+    /// The number of connections for which the shard has descriptors. Near it, silent ones are closed.
+    pub connections_max: usize,
+    /// The bytes of memory that the process may have.
+    pub memory_limit: u64,
+}
+
+impl Config {
+    /// The configuration of a member's first shard with etcd's defaults.
+    ///
+    /// The server, the simulator, the tests and the benches start from it and set what they need, so that a new field is
+    /// written once. `ids` gives the ids of requests, and `seeds` is drawn from three times.
+    pub fn standard(cluster_id: u64, member_id: u64, ids: RequestIds, seeds: &mut Prng) -> Config {
+        let mut session = session::Config::new(resolve);
+        session.h2.seed = seeds.next_u64();
+        Config {
+            shard: 0,
+            session,
+            listeners: Vec::new(),
+            cluster_id,
+            member_id,
+            has_gateway: true,
+            access: Arc::default(),
+            asks_certificates: false,
+            txn_ops_max: limits::request::TXN_OPS_MAX_DEFAULT,
+            request_bytes_max: limits::request::REQUEST_BYTES_MAX_DEFAULT,
+            leaderless_max: limits::raft::LEADERLESS_ELECTIONS_MAX * Duration::from_secs(1),
+            is_timed: false,
+            has_priorities: false,
+            board: Arc::default(),
+            traced_per_million: None,
+            version: ETCD_VERSION,
+            storage_version: ETCD_CLUSTER_VERSION,
+            jwt: None,
+            bcrypt_cost: password::COST_DEFAULT,
+            hub: HubConfig::new(
+                seeds.next_u64(),
+                limits::request::REQUEST_BYTES_MAX_DEFAULT,
+                Duration::from_secs(600),
+            ),
+            seed: seeds.next_u64(),
+            ids,
+            connections_max: usize::MAX,
+            memory_limit: u64::MAX,
+        }
+    }
+
+    /// The bytes that the sessions of a shard may hold: `SHARD_HELD_BYTES_MAX`, or less in a small container, but always
+    /// enough for the longest request.
+    pub fn held_bytes_max(&self) -> usize {
+        let part = self.memory_limit / limits::shard::SHARD_HELD_MEMORY_DIVISOR;
+        let most = limits::shard::SHARD_HELD_BYTES_MAX.min(usize::try_from(part).unwrap_or(usize::MAX));
+        most.max(self.session.http_body_bytes_max)
+    }
+}
+
+impl Serves {
+    /// The configuration of this listener's sessions, made from the one of all sessions.
+    pub fn session(self, mut all: session::Config, peer: &Peer) -> session::Config {
+        let protocols = match self {
+            Serves::Clients => Protocols::Both,
+            Serves::Grpc => Protocols::Grpc,
+            Serves::Http | Serves::Metrics => Protocols::Http,
+        };
+        // With TLS, etcd leaves HTTP/2 to Go's HTTP server, which does not count PINGs, unless the listener serves
+        // only gRPC.
+        if peer.is_encrypted && self != Serves::Grpc {
+            all.h2.ping_policy = None;
+        }
+        session::Config { protocols, ..all }
+    }
+}
+
+/// The other end of a connection.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Peer {
+    /// Common name of the verified certificate that the client has shown. `None` if it has shown none, or if none was
+    /// asked for (`--client-cert-auth`).
+    pub common_name: Option<Arc<str>>,
+    /// The client's address without its port. `None` if it has none, as on a socket file.
+    pub address: Option<Arc<str>>,
+    /// True if the client is on the same machine.
+    pub is_local: bool,
+    /// True if the client uses TLS.
+    pub is_encrypted: bool,
+    /// The server's address and port on this connection, for traces. `None` if it has none, or if nothing is traced.
+    pub server: Option<(Arc<str>, u16)>,
+}
+
+/// Looks up a request's `:path` in the table of RPCs, for sessions.
+pub fn resolve(path: &[u8]) -> Resolved {
+    let Some(rpc) = Rpc::by_path(path) else {
+        let service = path.strip_prefix(b"/").unwrap_or(path);
+        let service =
+            service.iter().rposition(|byte| *byte == b'/').map_or(service, |slash| &service[..slash]);
+        let known = Rpc::ALL.iter().any(|rpc| rpc.row().service.as_bytes() == service);
+        return if known { Resolved::UnknownMethod } else { Resolved::UnknownService };
+    };
+    let kind = match rpc.row().kind {
+        Kind::Unary => RpcKind::Unary,
+        Kind::ServerStream => RpcKind::ServerStream,
+        Kind::ClientStream | Kind::Bidi => RpcKind::ClientStream,
+    };
+    Resolved::Rpc { route: rpc as u16, kind }
+}

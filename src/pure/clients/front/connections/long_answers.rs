@@ -1,0 +1,80 @@
+//! Limits how many long answers of one connection are made at once. Other requests wait for their turn.
+//!
+//! An answer with many records keeps a reference to each record until the client has read it, and a client
+//! that reads nothing may request any number of such answers. etcd makes all of them. Here the answers of a
+//! connection are made one after the other once they keep much memory, and requests that come meanwhile wait
+//! without being decoded.
+//!
+//! Short answers are made at once, even if others wait.
+
+use std::collections::VecDeque;
+
+use etchd_protocol::session::{Account, MemoryPurpose};
+use etchd_stdx::limits::account::{LONG_ANSWERS_MAX, READER_BONUS_BYTES_MAX, READER_BONUS_DIVISOR};
+use etchd_stdx::slab::Key;
+use etchd_stdx::time::Monotonic;
+
+/// The number of bytes that a client may be sent without reading them, because the buffers of its socket hold
+/// so much.
+const SOCKET_BYTES: u64 = 8 << 20;
+
+/// The long answers of one connection.
+#[derive(Default)]
+pub struct LongAnswers {
+    /// The sum of the weights of the answers that are being made.
+    pub weight: u32,
+    /// The last call whose answer the sequencer makes in one piece. The other requests wait for it until this time.
+    pub alone: Option<(Key, Monotonic)>,
+    /// Calls that wait for their turn, in the order in which they came. Some may have ended.
+    pub waiting: VecDeque<Key>,
+}
+
+impl LongAnswers {
+    /// True while answers are being made. If nothing is sent then, this is not the client's fault.
+    pub fn is_making(&self) -> bool {
+        self.weight > 0
+    }
+
+    /// The time at which the other requests have waited long enough for such an answer.
+    pub fn next_timeout(&self) -> Option<Monotonic> {
+        self.alone.filter(|_| !self.waiting.is_empty()).map(|(_, until)| until)
+    }
+
+    /// True if another answer of this weight may be made for a client that was recently sent this many bytes.
+    /// A client that reads may have more answers at once.
+    pub fn has_room(&self, weight: u32, account: &Account, sent: u64) -> bool {
+        self.weight + weight <= LONG_ANSWERS_MAX && has_room(account, sent)
+    }
+}
+
+fn has_room(account: &Account, sent: u64) -> bool {
+    let earned = sent.saturating_sub(SOCKET_BYTES) / READER_BONUS_DIVISOR;
+    let bytes_max = account
+        .bytes_max(MemoryPurpose::LongAnswers)
+        .saturating_add(earned.min(READER_BONUS_BYTES_MAX) as usize);
+    account.held(MemoryPurpose::LongAnswers) <= bytes_max
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn clients_that_read_may_have_more_answers_made() {
+        let own = Account::default().bytes_max(MemoryPurpose::LongAnswers);
+        let most = own + READER_BONUS_BYTES_MAX as usize;
+        for (kept, sent, expected) in [
+            (own, 0, true),
+            (own + 1, 0, false),
+            (own + 1, SOCKET_BYTES, false),
+            (own + 1, SOCKET_BYTES + READER_BONUS_DIVISOR, true),
+            (own + 2, SOCKET_BYTES + READER_BONUS_DIVISOR, false),
+            (most, u64::MAX, true),
+            (most + 1, u64::MAX, false),
+        ] {
+            let mut account = Account::default();
+            account.charge(MemoryPurpose::LongAnswers, kept);
+            assert_eq!(has_room(&account, sent), expected, "{kept} {sent}");
+        }
+    }
+}

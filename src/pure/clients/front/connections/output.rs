@@ -1,0 +1,144 @@
+//! What the loop has to do for connections: mainly to send their bytes.
+//!
+//! Connections with little to send come before those with much, and in both queues their clients take turns. A connection is in at
+//! most one of the queues, and in none of them while its bytes are being sent.
+
+use std::collections::VecDeque;
+
+use super::connection::Connection;
+use super::input::Input;
+use super::registry::Connections;
+use crate::front::shares::ClientKey;
+use etchd_protocol::session::Transmit;
+use etchd_stdx::limits;
+use etchd_stdx::slab::Key;
+use etchd_stdx::turns::{Queue, Turns};
+
+/// What the loop has to do for a connection.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[must_use]
+pub enum Outgoing {
+    /// Send the contents of the transmit, and then call `Front::handle_sent`.
+    Send(Key),
+    /// Close the connection. Nothing more follows for it.
+    Close(Key),
+    /// Stop reading from it.
+    PauseReceive(Key),
+    /// Read from it again.
+    ResumeReceive(Key),
+}
+
+/// The output of all connections.
+#[derive(Default)]
+pub struct Output {
+    /// Connections that may have something to send.
+    small: Turns<ClientKey, VecDeque<Key>>,
+    /// Connections that were found to have much to send.
+    large: Turns<ClientKey, VecDeque<Key>>,
+    /// What the loop has to do before it sends.
+    commands: VecDeque<Outgoing>,
+}
+
+impl Output {
+    /// Notes that the connection may have something to send.
+    pub fn add(&mut self, connection: &mut Connection) {
+        if !connection.is_in_output && !connection.is_sending {
+            connection.is_in_output = true;
+            self.small.of(connection.client).push_back(connection.key);
+        }
+    }
+
+    /// Tells the loop to close a connection that was given up.
+    pub fn close(&mut self, key: Key) {
+        self.commands.push_back(Outgoing::Close(key));
+    }
+
+    /// Notes whether the connection has something to send, and whether the loop should read from it.
+    pub fn note(&mut self, connection: &mut Connection) {
+        if connection.session.wants_transmit() || connection.session.wants_close() {
+            self.add(connection);
+        }
+        // Bytes that were received have to be handled before more are read. Otherwise they would pile up.
+        let session = &connection.session;
+        let pause = !session.wants_read()
+            || session.has_unread()
+            || connection.is_in_input && !connection.is_read_ahead;
+        if pause != connection.receive_paused && !connection.ended {
+            connection.receive_paused = pause;
+            let key = connection.key;
+            self.commands.push_back(if pause {
+                Outgoing::PauseReceive(key)
+            } else {
+                Outgoing::ResumeReceive(key)
+            });
+        }
+    }
+
+    /// True if connections have much to send.
+    pub fn has_bulk(&self) -> bool {
+        !self.large.is_empty()
+    }
+
+    /// The next thing to do for a connection (see `Front::poll_outgoing`).
+    pub fn poll(
+        &mut self,
+        connections: &mut Connections,
+        input: &mut Input,
+        transmit: &mut Transmit,
+        budget: &mut usize,
+    ) -> Option<Outgoing> {
+        if let Some(command) = self.commands.pop_front() {
+            return Some(command);
+        }
+        while let Some(key) = self.small.pop() {
+            let Some(connection) = connections.get_mut(key) else { continue };
+            if connection.session.unsent_bytes() > limits::shard::SEND_SMALL_BYTES_MAX {
+                self.large.of(connection.client).push_back(key);
+                continue;
+            }
+            transmit.set_bytes_max(limits::shard::SEND_BYTES_MAX);
+            let outgoing = fill(connection, input, transmit);
+            if outgoing.is_some() {
+                return outgoing;
+            }
+        }
+        while *budget > 0 {
+            let key = self.large.pop()?;
+            let is_alone = self.large.is_empty();
+            transmit.set_bytes_max(if is_alone {
+                limits::shard::SEND_BYTES_MAX
+            } else {
+                limits::shard::SEND_QUANTUM_BYTES
+            });
+            let outgoing = connections.get_mut(key).and_then(|connection| fill(connection, input, transmit));
+            *budget = budget.saturating_sub(transmit.len());
+            if outgoing.is_some() {
+                return outgoing;
+            }
+        }
+        None
+    }
+}
+
+/// Fills the transmit with the bytes that a connection has to send.
+fn fill(connection: &mut Connection, input: &mut Input, transmit: &mut Transmit) -> Option<Outgoing> {
+    connection.is_in_output = false;
+    if connection.is_sending {
+        return None;
+    }
+    connection.session.poll_transmit(transmit);
+    if !transmit.is_empty() {
+        connection.is_sending = true;
+        connection.sent_bytes += transmit.len() as u64;
+        return Some(Outgoing::Send(connection.key));
+    }
+    if connection.session.wants_close() {
+        return Some(Outgoing::Close(connection.key));
+    }
+    if connection.receive_paused && connection.session.wants_read() {
+        // Everything was sent, so no completion of a send will continue the connection's input. The next turn
+        // does it.
+        input.wait(connection);
+    }
+    None
+}

@@ -1,0 +1,274 @@
+//! The list of connections, the memory that they hold together, and the times at which they have to be woken.
+//!
+//! Sums and timers use what was last noted about each connection. While a connection is being served, it is
+//! taken out of its slot.
+
+use std::collections::{BTreeSet, VecDeque};
+use std::time::Duration;
+
+use super::connection::Connection;
+use crate::front::shares::Shares;
+use etchd_stdx::limits::shard::{
+    HANDSHAKE_GRACE_MILLISECONDS, HANDSHAKES_MAX, SHARD_HELD_BYTES_MAX, SPARE_DESCRIPTORS_DIVISOR,
+    STALLED_LOOK_SECONDS,
+};
+use etchd_stdx::slab::Key;
+use etchd_stdx::time::Monotonic;
+
+/// The number of connections that one turn checks for being stalled.
+const STALLED_LOOKS_PER_TURN: usize = 1_024;
+/// The time for which a connection is safe from being closed to make room for others.
+const GRACE: Duration = Duration::from_millis(HANDSHAKE_GRACE_MILLISECONDS);
+
+/// The connections of the shard.
+pub struct Connections {
+    slots: Vec<Option<Box<Connection>>>,
+    live: usize,
+    /// The shard's part of the descriptors for clients, and the number of connections above which they run low.
+    live_max: usize,
+    live_plenty: usize,
+    /// The silent connections, by the time since which they are.
+    silent: BTreeSet<(Monotonic, Key)>,
+    timers: BTreeSet<(Monotonic, Key)>,
+    /// Connections with the times at which they began their handshake, oldest first. Some have finished it since.
+    handshakes: VecDeque<(Monotonic, Key)>,
+    handshakes_live: usize,
+    held_bytes: usize,
+    held_bytes_max: usize,
+    /// The time of the next check for stalled connections, and the slot where it continues.
+    stalled_look_at: Monotonic,
+    stalled_looked: usize,
+}
+
+impl Default for Connections {
+    fn default() -> Connections {
+        Connections {
+            slots: Vec::new(),
+            live: 0,
+            live_max: usize::MAX,
+            live_plenty: usize::MAX,
+            silent: BTreeSet::new(),
+            timers: BTreeSet::new(),
+            handshakes: VecDeque::new(),
+            handshakes_live: 0,
+            held_bytes: 0,
+            held_bytes_max: SHARD_HELD_BYTES_MAX,
+            stalled_look_at: Monotonic(0),
+            stalled_looked: 0,
+        }
+    }
+}
+
+impl Connections {
+    /// Adds the connection of a new client.
+    pub fn insert(&mut self, mut connection: Box<Connection>) {
+        self.note(&mut connection);
+        let key = connection.key;
+        if self.slots.len() <= key.slot() {
+            self.slots.resize_with(key.slot() + 1, || None);
+        }
+        let earlier = self.slots[key.slot()].replace(connection);
+        assert!(earlier.is_none(), "a slot is reused only after its connection was given up");
+        self.live += 1;
+    }
+
+    /// Sets the number of connections for which the shard has descriptors.
+    pub fn set_live_max(&mut self, most: usize) {
+        (self.live_max, self.live_plenty) = (most, most - most.div_ceil(SPARE_DESCRIPTORS_DIVISOR));
+    }
+
+    pub fn get_mut(&mut self, key: Key) -> Option<&mut Connection> {
+        let slot = self.slots.get_mut(key.slot())?.as_deref_mut();
+        slot.filter(|connection| connection.key == key)
+    }
+
+    /// Takes a connection out of its slot, to be put back or removed.
+    pub fn take(&mut self, key: Key) -> Option<Box<Connection>> {
+        self.slots.get_mut(key.slot())?.take_if(|connection| connection.key == key)
+    }
+
+    /// Puts a connection back that [`Connections::take`] gave.
+    pub fn put_back(&mut self, connection: Box<Connection>) {
+        let slot = connection.key.slot();
+        self.slots[slot] = Some(connection);
+    }
+
+    /// Removes a connection.
+    pub fn remove(&mut self, key: Key) -> Option<Box<Connection>> {
+        let connection = self.take(key)?;
+        self.live -= 1;
+        self.handshakes_live -= usize::from(connection.is_in_handshake);
+        self.held_bytes -= connection.held_bytes;
+        if let Some(at) = connection.timer {
+            self.timers.remove(&(at, key));
+        }
+        if let Some(since) = connection.silent_since {
+            self.silent.remove(&(since, key));
+        }
+        Some(connection)
+    }
+
+    /// Notes what has changed about a connection.
+    pub fn note(&mut self, connection: &mut Connection) {
+        let is_silent = connection.session.is_silent() && !connection.is_sending;
+        let is_in_handshake = connection.session.is_in_handshake();
+        if is_silent || connection.silent_since.is_some() || is_in_handshake != connection.is_in_handshake {
+            self.note_stage(connection, is_silent, is_in_handshake);
+        }
+        let held = connection.session.held_bytes();
+        self.held_bytes = self.held_bytes - connection.held_bytes + held;
+        connection.held_bytes = held;
+        self.arm(connection);
+    }
+
+    #[cold]
+    fn note_stage(&mut self, connection: &mut Connection, is_silent: bool, is_in_handshake: bool) {
+        let entry = (connection.received_at, connection.key);
+        if let Some(since) = std::mem::replace(&mut connection.silent_since, is_silent.then_some(entry.0)) {
+            self.silent.remove(&(since, connection.key));
+        }
+        if is_silent {
+            self.silent.insert(entry);
+        }
+        match (std::mem::replace(&mut connection.is_in_handshake, is_in_handshake), is_in_handshake) {
+            (false, true) => {
+                self.handshakes_live += 1;
+                self.handshakes.push_back(entry);
+            }
+            (true, false) => self.handshakes_live -= 1,
+            (false, false) | (true, true) => {}
+        }
+    }
+
+    /// Number of connections.
+    pub fn len(&self) -> usize {
+        self.live
+    }
+
+    pub fn iter(&self) -> impl Iterator<Item = &Connection> {
+        self.slots.iter().filter_map(|slot| slot.as_deref())
+    }
+
+    pub fn iter_mut(&mut self) -> impl Iterator<Item = &mut Connection> {
+        self.slots.iter_mut().filter_map(|slot| slot.as_deref_mut())
+    }
+
+    /// Bytes that all connections hold for their clients.
+    pub fn held_bytes(&self) -> usize {
+        self.held_bytes
+    }
+
+    /// Sets the bytes that all connections may hold before memory counts as short.
+    pub fn set_held_bytes_max(&mut self, bytes: usize) {
+        self.held_bytes_max = bytes;
+    }
+
+    /// The bytes that all connections may hold together when memory is short, and `None` otherwise. Clients get equal parts of
+    /// them. Connections that hold less than their parts are still served, and together they hold at most that much again.
+    pub fn shared_bytes(&self) -> Option<usize> {
+        (self.held_bytes > self.held_bytes_max).then_some(self.held_bytes_max / 2)
+    }
+
+    /// When the next connection has to be woken or looked at.
+    pub fn next_timeout(&self) -> Option<Monotonic> {
+        let timer = self.timers.first().map(|(at, _)| *at);
+        let timer = timer.into_iter().chain((self.live > 0).then_some(self.stalled_look_at)).min();
+        match self.next_to_make_room() {
+            None => timer,
+            Some((since, _)) => timer.min(Some(since + GRACE)),
+        }
+    }
+
+    /// The connection that has been silent for longest, if descriptors run low.
+    fn next_to_make_room(&self) -> Option<(Monotonic, Key)> {
+        if self.live > self.live_plenty { self.silent.first().copied() } else { None }
+    }
+
+    /// Returns a silent connection that has to be closed because descriptors run low. After a restart all clients
+    /// connect at once, so a young one goes only if the next client would be turned away, and the only one never.
+    #[inline]
+    pub fn poll_silent(&self, now: Monotonic) -> Option<Key> {
+        let (since, key) = self.next_to_make_room()?;
+        (since + GRACE <= now || self.live >= self.live_max && self.silent.len() > 1).then_some(key)
+    }
+
+    /// Registers the connection's next timeout if it is earlier than the registered one. A later one is found when the
+    /// earlier one fires.
+    fn arm(&mut self, connection: &mut Connection) {
+        let timeouts = [
+            connection.session.next_timeout(),
+            connection.linger_until,
+            connection.long_answers.next_timeout(),
+        ];
+        let Some(next) = timeouts.into_iter().flatten().min() else { return };
+        if connection.timer.is_some_and(|at| at <= next) {
+            return;
+        }
+        if let Some(at) = connection.timer.replace(next) {
+            self.timers.remove(&(at, connection.key));
+        }
+        self.timers.insert((next, connection.key));
+    }
+
+    /// The connections whose time has come, each of them once. A session that wants to be woken in the past
+    /// must not block all others.
+    pub fn take_due(&mut self, now: Monotonic) -> Vec<Key> {
+        let mut due = Vec::new();
+        while let Some((_, key)) = self.timers.first().copied().filter(|(at, _)| *at <= now) {
+            self.timers.pop_first();
+            self.get_mut(key).expect("a connection with a timer is there").timer = None;
+            due.push(key);
+        }
+        due
+    }
+
+    /// If too many connections have not finished their handshake, returns the oldest of them, but only after
+    /// it had its time.
+    pub fn poll_late_handshake(&mut self, now: Monotonic) -> Option<Key> {
+        // Most connections in the queue finished their handshake long ago.
+        if self.handshakes.len() > 2 * self.handshakes_live + HANDSHAKES_MAX {
+            let mut handshakes = std::mem::take(&mut self.handshakes);
+            handshakes.retain(|(_, key)| self.is_in_handshake(*key));
+            self.handshakes = handshakes;
+        }
+        while self.handshakes_live > HANDSHAKES_MAX {
+            let (since, key) = *self.handshakes.front()?;
+            let is_unfinished = self.is_in_handshake(key);
+            if is_unfinished && since + GRACE > now {
+                return None;
+            }
+            self.handshakes.pop_front();
+            if is_unfinished {
+                return Some(key);
+            }
+        }
+        None
+    }
+
+    fn is_in_handshake(&mut self, key: Key) -> bool {
+        self.get_mut(key).is_some_and(|connection| connection.is_in_handshake)
+    }
+
+    /// Checks at intervals for stalled connections, a part of them in each turn.
+    pub fn take_stalled(&mut self, shares: &Shares, now: Monotonic) -> Vec<Key> {
+        let mut stalled = Vec::new();
+        if self.stalled_look_at > now {
+            return stalled;
+        }
+        let shared = self.shared_bytes();
+        let end = self.slots.len().min(self.stalled_looked + STALLED_LOOKS_PER_TURN);
+        for connection in self.slots[self.stalled_looked..end].iter_mut().flatten() {
+            if connection
+                .is_stalled(shared.map(|bytes| bytes / shares.parts_of_memory(connection.client)), now)
+            {
+                stalled.push(connection.key);
+            }
+        }
+        self.stalled_looked = end;
+        if end == self.slots.len() {
+            self.stalled_looked = 0;
+            self.stalled_look_at = now + Duration::from_secs(STALLED_LOOK_SECONDS);
+        }
+        stalled
+    }
+}

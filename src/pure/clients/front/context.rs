@@ -1,0 +1,406 @@
+//! The parts of a shard that the requests of all its clients use: the configuration, the calls, the link to
+//! the sequencer, and the watch hub.
+//!
+//! Each part guarantees its own rules. The methods here need several parts.
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+use std::time::Duration;
+
+use super::access_log::AccessLog;
+use super::calls::contender::Contender;
+use super::calls::early_reads::EarlyReads;
+use super::calls::waiting_lines::WaitingLines;
+use super::calls::withdrawal::{ToldKeys, Withdrawal};
+use super::calls::{Call, Calls, Origin, State, is_made_in_one_piece};
+use super::config::{Config, Serves};
+use super::connections::connection::Connection;
+use super::connections::input::Input;
+use super::counters::Counters;
+use super::identity::Authenticator;
+use super::leaderless::Leaderless;
+use super::meter::{self, Meter};
+use super::sequencer::SequencerLink;
+use super::shares::Shares;
+use super::traces::Tracer;
+use super::watches::Watches;
+use etchd_protocol::session::{HttpRequest, Pressure, StreamId};
+use etchd_sequencer::node::{Ask, Proposal, Refusal, Reply, View};
+use etchd_state::api::log_payload::{self, Header};
+use etchd_state::api::rpcs::{Priority, Rpc};
+use etchd_state::api::status::{self, Status};
+use etchd_state::apply::Outcome;
+use etchd_state::credentials::JobQueue;
+use etchd_state::usage::{Held, Holding};
+use etchd_stdx::limits::account::LONG_ANSWERS_MAX;
+use etchd_stdx::limits::locks::WITHDRAWAL_SECONDS;
+use etchd_stdx::slab::Key;
+use etchd_stdx::time::Monotonic;
+use etchd_store::mvcc::Version;
+
+/// Where an HTTP request comes from.
+#[derive(Clone, Copy, Debug)]
+pub struct HttpOrigin {
+    /// The client's connection.
+    pub connection: Key,
+    /// The stream for the answer.
+    pub stream: StreamId,
+    /// What the connection's listener serves.
+    pub serves: Serves,
+    /// True if the client uses TLS.
+    pub is_encrypted: bool,
+    /// True if the request is for the metrics, and its sender may see the names of clients and keys.
+    pub may_see_usage: bool,
+}
+
+/// The parts that all requests of a shard share.
+pub(super) struct Context {
+    pub(super) config: Config,
+    pub(super) calls: Calls,
+    pub(super) sequencer: SequencerLink,
+    pub(super) watches: Watches,
+    pub(super) early_reads: EarlyReads,
+    pub(super) waiting_lines: WaitingLines,
+    pub(super) told_keys: ToldKeys,
+    pub(super) input: Input,
+    pub(super) shares: Shares,
+    pub(super) counters: Counters,
+    pub(super) meter: Meter,
+    pub(super) access_log: AccessLog,
+    /// True while the memory of each client has a limit.
+    pub(super) limits_memory: bool,
+    /// `None` if requests are not traced.
+    pub(super) tracer: Option<Tracer>,
+    pub(super) authenticator: Authenticator,
+    /// Jobs with passwords and tokens, for which there are separate threads. The name of a job is the call
+    /// that waits for it.
+    pub(super) credential_jobs: JobQueue,
+    pub(super) http: VecDeque<(HttpOrigin, HttpRequest)>,
+    /// Calls that go on in the next turn in which the sequencer takes requests. Some may have ended.
+    pub(super) steps: VecDeque<Key>,
+    /// The versions that the next gets will find. They belong to one connection and one view, so the list is empty except
+    /// while bytes that have just arrived are handled.
+    pub(super) found_ahead: VecDeque<(StreamId, Version)>,
+    pub(super) leaderless: Leaderless,
+    /// True if requests of some connections wait for a leader.
+    pub(super) wants_leader: bool,
+    /// True if a client has cancelled a call or has gone since `abandoned` has last looked for its proposals.
+    pub(super) has_abandoned: bool,
+    /// The time that the loop has passed last.
+    pub(super) now: Monotonic,
+    /// True while the server is stopping, so that no new stream begins.
+    pub(super) is_draining: bool,
+    /// The injected bug M24: one in this many writes is answered with an error after it was proposed. 0 means
+    /// never.
+    #[cfg(any(test, feature = "testing"))]
+    pub(super) deny_every: u64,
+    #[cfg(any(test, feature = "testing"))]
+    pub(super) lock_bug: Option<LockBug>,
+}
+
+/// A bug in the services Lock and Election that a test injects.
+#[cfg(any(test, feature = "testing"))]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum LockBug {
+    /// M29: the clean-up of a call deletes its key although another call has used it.
+    DeletesUsedKey,
+    /// M30: a client that had to wait is told the revision of its entry.
+    TellsOldRevision,
+}
+
+impl Context {
+    pub(super) fn new(config: Config) -> Context {
+        Context {
+            calls: Calls::default(),
+            sequencer: SequencerLink::new(config.shard),
+            watches: Watches::new(config.hub.clone(), config.seed),
+            early_reads: EarlyReads::default(),
+            waiting_lines: WaitingLines::default(),
+            told_keys: ToldKeys::default(),
+            input: Input::default(),
+            shares: Shares::new(&config.board),
+            counters: Counters::new(config.is_timed),
+            meter: Meter::new(config.seed),
+            access_log: AccessLog::new(config.seed),
+            limits_memory: false,
+            tracer: config.traced_per_million.map(|rate| Tracer::new(rate, config.seed)),
+            authenticator: Authenticator::new(config.jwt.clone()),
+            credential_jobs: JobQueue::default(),
+            http: VecDeque::new(),
+            steps: VecDeque::new(),
+            found_ahead: VecDeque::new(),
+            leaderless: Leaderless::No,
+            wants_leader: false,
+            has_abandoned: false,
+            now: Monotonic(0),
+            is_draining: false,
+            #[cfg(any(test, feature = "testing"))]
+            deny_every: 0,
+            #[cfg(any(test, feature = "testing"))]
+            lock_bug: None,
+            config,
+        }
+    }
+
+    /// Asks the sequencer on behalf of a call.
+    pub(super) fn ask(&mut self, key: Key, ask: Ask) {
+        let call = self.calls.get_mut(key).expect("only a call that is there can wait for a reply");
+        if let (Rpc::Txn | Rpc::DeleteRange, Ask::Propose(Proposal { payload, .. })) = (call.origin.rpc, &ask)
+        {
+            let message = log_payload::peek_txn_or_delete(payload);
+            call.prefix = message.and_then(|message| meter::prefix_of(call.origin.rpc, message));
+        }
+        call.outstanding_bytes = self.sequencer.ask(key, ask);
+        self.shares.asked(call.origin.client, call.outstanding_bytes);
+    }
+
+    /// Begins the ReadIndex that early reads wait for, if none is under way. It counts for the client of `origin`.
+    pub(super) fn catch_up(&mut self, origin: Origin) {
+        if self.early_reads.poll_read_index() {
+            let call = self.calls.insert(Call::new(origin, State::CatchUp));
+            self.ask(call, Ask::ReadIndex);
+        }
+    }
+
+    /// True while the turn has work for requests of the current connection, and its client has credits.
+    #[inline]
+    pub(super) fn may_work(&self, connection: &Connection) -> bool {
+        !self.input.work.is_spent() && self.shares.has_room(connection.client, &self.sequencer)
+    }
+
+    /// The earliest time at which the pause of a client ends whose work waits.
+    pub(super) fn next_pause_end(&self) -> Option<Monotonic> {
+        if !self.shares.pace.is_on() {
+            return None;
+        }
+        let waiting = self.input.waiting_clients().chain(self.calls.listing_clients());
+        waiting.filter_map(|client| self.shares.pause_end(client)).min()
+    }
+
+    /// Lets a connection belong to the user of its latest request, or with `None` to its address again.
+    #[cold]
+    pub(super) fn change_client(&mut self, connection: &mut Connection, user: Option<&Arc<str>>) {
+        self.meter.collect(connection);
+        let (client, totals) =
+            self.shares.join(user.map(|user| &**user), &connection.peer, &self.config.board, self.now);
+        self.shares.leave(std::mem::replace(&mut connection.client, client));
+        (connection.user, connection.memory) = (user.cloned(), Holding::new(totals, Held::Bytes));
+    }
+
+    /// True if the first of the connection's requests that wait for their turn may begin.
+    pub(super) fn has_turn(&self, connection: &mut Connection) -> bool {
+        let first = connection.long_answers.waiting.front();
+        let Some(call) = first.and_then(|key| self.calls.get(*key)) else { return false };
+        let weight = if is_made_in_one_piece(call.origin.rpc) { LONG_ANSWERS_MAX } else { 1 };
+        connection.may_make(weight)
+    }
+
+    /// Tells a connection's session whether the shard or its client is short of memory. `shared` is
+    /// `Connections::shared_bytes`.
+    #[inline]
+    pub(super) fn set_pressure(&self, connection: &mut Connection, shared: Option<usize>, view: &View) {
+        let share = shared.map(|bytes| bytes / self.shares.parts_of_memory(connection.client));
+        let excess = |most| connection.memory.client().held(Held::Bytes).saturating_sub(most) as usize;
+        connection.session.set_pressure(Pressure {
+            is_shard_full: share.is_some_and(|share| connection.held_bytes > share),
+            client_excess: view.settings.client_limits.bytes.map_or(0, excess),
+        });
+    }
+
+    /// Notes what a connection has used, the bounds that it has reached, and whether its events have to wait for the next turn.
+    pub(super) fn note(&mut self, connection: &mut Connection) {
+        self.meter.note(connection);
+        connection.memory.set(if self.limits_memory { connection.session.held_bytes() as u64 } else { 0 });
+        connection.session.drain_bounds(&mut self.counters.bounds_reached);
+        if connection.session.has_calls() || self.has_turn(connection) {
+            self.input.wait(connection);
+        }
+        if connection.renews_leases && connection.is_in_input != connection.held_keepalives.is_some() {
+            let held = &self.config.board.held_keepalives;
+            connection.held_keepalives = connection.is_in_input.then(|| Arc::clone(held));
+        }
+    }
+
+    /// Counts the end of a request, and ends its span and its line in the access log.
+    pub(super) fn note_end(&mut self, origin: &Origin, status: &Status) {
+        self.counters.ended(origin.rpc, status.code, self.now.since(origin.begun));
+        self.meter.ended(origin.rpc, self.now.0.saturating_sub(origin.begun.0));
+        self.end_records(origin, status);
+    }
+
+    /// Ends the span of a request and its line in the access log, if it has them.
+    fn end_records(&mut self, origin: &Origin, status: &Status) {
+        if let Some(line) = self.access_log.of(origin) {
+            line.ended(status.code, self.now);
+        }
+        if let Some(tracer) = &mut self.tracer {
+            tracer.end(origin, status, self.now);
+        }
+    }
+
+    /// Ends a stream with a status.
+    pub(super) fn end_stream(&mut self, connection: &mut Connection, key: Key, status: &Status) {
+        let Some(call) = self.calls.get(key) else { return };
+        let origin = call.origin;
+        connection.calls.remove(&origin.stream);
+        self.note_end(&origin, status);
+        connection.session.send_status(origin.stream, status.code, &status.message);
+        self.cancel(connection, key);
+    }
+
+    /// Ends a call whose client has cancelled it, or whose deadline has passed. If the sequencer still has to
+    /// answer, the call is not counted as ended.
+    pub(super) fn give_up(&mut self, connection: &mut Connection, key: Key, status: &Status) {
+        if let Some(call) = self.calls.get(key) {
+            let origin = call.origin;
+            // Nobody waits for the reply to a contender that has gone.
+            if matches!(call.state, State::Contender(_)) || !call.waits_for_sequencer() {
+                self.note_end(&origin, status);
+            } else {
+                self.end_records(&origin, status);
+            }
+        }
+        self.cancel(connection, key);
+    }
+
+    /// Ends the login, the new password or the wait for a lock of a client that has closed its side of an
+    /// HTTP/1 connection. Most such clients have given up, but passwords need much computing time, and others
+    /// wait for the lock. etcd ends all requests of such clients.
+    pub(super) fn end_costly(&mut self, connection: &mut Connection) {
+        let is_costly = |key: &&Key| match self.calls.get(**key).map(|call| &call.state) {
+            Some(State::Login(login)) => !login.is_asked(),
+            Some(State::Password(_) | State::Contender(_)) => true,
+            _ => false,
+        };
+        if let Some(key) = connection.calls.values().find(is_costly).copied() {
+            self.end_stream(connection, key, &status::CONTEXT_CANCELED);
+        }
+    }
+
+    /// Removes a call that was cancelled. If the sequencer still has to answer it, the call is kept until
+    /// then.
+    fn cancel(&mut self, connection: &mut Connection, key: Key) {
+        let Some(call) = self.calls.get_mut(key) else { return };
+        if let Some(hub_stream) = call.hub_stream() {
+            self.watches.close(hub_stream);
+        }
+        if matches!(call.state, State::Members { .. }) {
+            self.sequencer.give_up(key);
+        }
+        if call.waits_for_sequencer() {
+            if let State::Contender(contender) = &mut call.state {
+                contender.is_abandoned = true;
+            }
+            return;
+        }
+        connection.release(call);
+        if let Some(Call { origin, state: State::Contender(mut contender), .. }) = self.calls.remove(key) {
+            self.withdraw(origin, &mut contender);
+        }
+    }
+
+    /// Takes a contender whose call ends out of its waiting line.
+    pub(super) fn leave_line(&mut self, contender: &mut Contender) {
+        if std::mem::take(&mut contender.has_rivals) {
+            self.waiting_lines.leave(&contender.name);
+        }
+    }
+
+    /// Cleans up after a contender whose request has failed or whose client has gone. A key that it has created is deleted.
+    pub(super) fn withdraw(&mut self, origin: Origin, contender: &mut Contender) {
+        let has_waited = contender.has_rivals;
+        self.leave_line(contender);
+        let Some(admission) = contender.admission.take_if(|_| contender.is_creator) else { return };
+        let withdrawal = Withdrawal {
+            is_as_in_etcd: has_waited && admission.caller().name.is_empty(),
+            admission,
+            key: contender.key(),
+            created: contender.created,
+            until: self.now + Duration::from_secs(WITHDRAWAL_SECONDS),
+        };
+        let call = self.calls.insert(Call::new(origin, State::Withdrawal(Box::new(withdrawal))));
+        self.steps.push_back(call);
+    }
+
+    /// Proposes the withdrawal of a call that was just given up, so that it comes before the client's next request. If that
+    /// repeats the call, it then gets a key of its own, which it can withdraw in its turn.
+    pub(super) fn hurry_withdrawal(&mut self, view: &View) {
+        let is_withdrawal =
+            |key: &Key| matches!(self.calls.get(*key), Some(Call { state: State::Withdrawal(_), .. }));
+        if self.steps.back().is_some_and(is_withdrawal)
+            && self.sequencer.has_credit()
+            && let Some(key) = self.steps.pop_back()
+        {
+            self.propose_withdrawal(key, view);
+        }
+    }
+
+    /// Proposes to delete a key that a client has left behind.
+    pub(super) fn propose_withdrawal(&mut self, key: Key, view: &View) {
+        let Some(Call { state: State::Withdrawal(withdrawal), .. }) = self.calls.get(key) else { return };
+        if !view.others_mark_locks && !withdrawal.is_as_in_etcd {
+            self.calls.remove(key);
+            return;
+        }
+        let txn = withdrawal.txn();
+        #[cfg(any(test, feature = "testing"))]
+        let txn = match self.lock_bug {
+            Some(LockBug::DeletesUsedKey) => super::calls::contender::if_created(
+                &withdrawal.key,
+                withdrawal.created,
+                txn.success[0].clone(),
+            ),
+            _ => txn,
+        };
+        let id = self.config.ids.next();
+        let username = withdrawal.admission.caller().name;
+        // The user may have been changed since the client's request. Apply checks what the user may do now.
+        let auth_revision = if username.is_empty() { 0 } else { view.auth.revision() };
+        let payload = log_payload::encode_typed(&Header { id, username, auth_revision }, &txn);
+        // It reduces the load, because others wait for it.
+        let proposal = Proposal {
+            id,
+            payload: payload.into(),
+            priority: Priority::High,
+            cost: 0,
+            until_clean: false,
+            is_hurried: false,
+        };
+        self.ask(key, Ask::Propose(proposal));
+    }
+
+    /// Handles a reply that no client waits for, because it is about a key that a client has left behind, or is
+    /// shared by early reads. Returns false for other replies.
+    pub(super) fn handle_late_reply(&mut self, call: &mut Call, reply: &Reply) -> bool {
+        match &mut call.state {
+            State::Contender(contender) if contender.is_abandoned => {
+                if let Reply::Applied(Outcome::Txn(txn)) = reply
+                    && txn.succeeded
+                {
+                    (contender.created, contender.is_creator) = (txn.header.revision, true);
+                }
+                self.withdraw(call.origin, contender);
+            }
+            State::Withdrawal(withdrawal) => {
+                // The lease of the key may live for long, and others would wait for its end.
+                let is_lost = matches!(
+                    reply,
+                    Reply::Refused(Refusal::TimedOut | Refusal::NotProposed | Refusal::LeaderFailed)
+                );
+                if is_lost && self.now < withdrawal.until {
+                    withdrawal.is_as_in_etcd = false;
+                    let state = std::mem::replace(&mut call.state, State::Asked);
+                    let again = self.calls.insert(Call::new(call.origin, state));
+                    self.steps.push_back(again);
+                }
+            }
+            State::CatchUp => {
+                self.early_reads.handle_read_index(&mut self.steps);
+                // The reply has just freed the credit for the next one.
+                self.catch_up(call.origin);
+            }
+            _ => return false,
+        }
+        true
+    }
+}

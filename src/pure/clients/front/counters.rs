@@ -1,0 +1,261 @@
+//! Counters and durations of requests, for the metrics and for the log's lines about slow requests.
+
+use std::time::Duration;
+
+use etchd_protocol::session::Bound;
+use etchd_state::api::rpcs::{Kind, Rpc};
+use etchd_state::api::status::Code;
+use etchd_stdx::histogram::Histogram;
+use etchd_stdx::limits::request::CLIENT_VERSIONS_MAX;
+use etchd_stdx::time::Monotonic;
+
+/// The shortest time between two reports of slow requests. Under overload all requests are slow, and a line
+/// for each would add to the load.
+const SLOW_REPORT_INTERVAL: Duration = Duration::from_secs(1);
+
+/// The slow requests since the last report.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct SlowRequests {
+    /// The RPC of the slowest request.
+    pub rpc: Rpc,
+    /// How long the slowest request took.
+    pub took: Duration,
+    /// Number of the other slow requests.
+    pub others: u64,
+}
+
+/// Counters of one RPC.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct RpcCounts {
+    /// Requests that have begun.
+    pub started: u64,
+    /// Requests that have ended, by gRPC's status code.
+    pub handled: [u64; 17],
+    /// Messages received.
+    pub received: u64,
+    /// Messages sent.
+    pub sent: u64,
+}
+
+impl RpcCounts {
+    /// Adds the counters of another shard.
+    pub fn add(&mut self, other: &RpcCounts) {
+        self.started += other.started;
+        for (count, more) in self.handled.iter_mut().zip(&other.handled) {
+            *count += more;
+        }
+        self.received += other.received;
+        self.sent += other.sent;
+    }
+}
+
+/// Number of requests from clients of one version.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ClientCount {
+    /// True for requests of unary RPCs, false for those with streams.
+    pub is_unary: bool,
+    /// The metadata `client-api-version`, such as `3.7`; empty if the client has sent none.
+    pub version: String,
+    /// Number of requests.
+    pub requests: u64,
+}
+
+/// Durations of an RPC's requests in seconds, in etcd's buckets.
+#[derive(Clone, Debug)]
+pub struct Durations {
+    /// Requests that succeeded.
+    pub succeeded: Histogram,
+    /// Requests that failed.
+    pub failed: Histogram,
+}
+
+impl Durations {
+    /// Empty histograms with the buckets that etcd has for this RPC.
+    pub fn of(rpc: Rpc) -> Durations {
+        // etcd has a family of its own for each of these four, and one family for all the others.
+        let (first, buckets) = if rpc == Rpc::Defragment {
+            (0.1, 13)
+        } else if rpc == Rpc::Snapshot {
+            (0.01, 17)
+        } else if rpc == Rpc::Hash || rpc == Rpc::HashKV {
+            (0.01, 15)
+        } else {
+            (0.001, 14)
+        };
+        let empty = Histogram::doubling(first, buckets);
+        Durations { succeeded: empty.clone(), failed: empty }
+    }
+
+    /// Adds the durations of another shard.
+    pub fn add(&mut self, other: &Durations) {
+        self.succeeded.merge(&other.succeeded);
+        self.failed.merge(&other.failed);
+    }
+}
+
+/// An empty histogram of requests' durations, with the default buckets of Prometheus' client libraries.
+pub fn seconds() -> Histogram {
+    Histogram::with_bounds(&[0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0])
+}
+
+/// What a shard has counted since its start.
+pub struct Counters {
+    /// Proposals that were lost, or whose clients did not wait for the answer.
+    pub(super) proposals_failed: u64,
+    /// Requests and watches that a limit for clients has refused.
+    pub over_limits: u64,
+    /// The counters of each RPC, in the order of `Rpc::ALL`.
+    rpcs: Vec<RpcCounts>,
+    /// The durations of each RPC's requests, in the order of `Rpc::ALL`.
+    durations: Vec<Durations>,
+    /// The durations in the buckets of [`seconds`], in the order of `Rpc::ALL`. The list is empty unless they
+    /// are measured (`--metrics=extensive`).
+    seconds: Vec<Histogram>,
+    /// The numbers of requests by the version of the clients. The most frequent versions usually come first.
+    clients: Vec<ClientCount>,
+    /// How often clients have reached each bound, in the order of `Bound::ALL`.
+    pub(super) bounds_reached: [u64; Bound::ALL.len()],
+    pub(super) received_bytes: u64,
+    pub(super) sent_bytes: u64,
+    /// Requests that take longer are reported.
+    pub(super) slow_after: Duration,
+    slow: Option<SlowRequests>,
+    slow_reported_at: Option<Monotonic>,
+}
+
+impl Counters {
+    /// `is_timed` is true if the durations for [`Counters::seconds`] have to be measured.
+    pub(super) fn new(is_timed: bool) -> Counters {
+        let timed = if is_timed { Rpc::ALL.len() } else { 0 };
+        Counters {
+            proposals_failed: 0,
+            over_limits: 0,
+            rpcs: vec![RpcCounts::default(); Rpc::ALL.len()],
+            durations: Rpc::ALL.iter().map(|rpc| Durations::of(*rpc)).collect(),
+            seconds: vec![seconds(); timed],
+            clients: Vec::new(),
+            bounds_reached: [0; Bound::ALL.len()],
+            received_bytes: 0,
+            sent_bytes: 0,
+            slow_after: Duration::MAX,
+            slow: None,
+            slow_reported_at: None,
+        }
+    }
+
+    /// Proposals that were lost, or whose clients did not wait for the answer.
+    pub fn proposals_failed(&self) -> u64 {
+        self.proposals_failed
+    }
+
+    /// Counters of each RPC, in the order of `Rpc::ALL`.
+    pub fn rpcs(&self) -> &[RpcCounts] {
+        &self.rpcs
+    }
+
+    /// Durations of each RPC's requests, in the order of `Rpc::ALL`.
+    pub fn durations(&self) -> &[Durations] {
+        &self.durations
+    }
+
+    /// Durations of each RPC's requests in the buckets of [`seconds`], in the order of `Rpc::ALL`; empty if they are not
+    /// measured.
+    pub fn seconds(&self) -> &[Histogram] {
+        &self.seconds
+    }
+
+    /// Requests by the version that the clients claim to have.
+    pub fn clients(&self) -> &[ClientCount] {
+        &self.clients
+    }
+
+    /// Bytes received and sent on all connections.
+    pub fn traffic(&self) -> (u64, u64) {
+        (self.received_bytes, self.sent_bytes)
+    }
+
+    /// How often clients have reached each bound, in the order of [`Bound::ALL`].
+    pub fn bounds_reached(&self) -> &[u64; Bound::ALL.len()] {
+        &self.bounds_reached
+    }
+
+    /// The counters of one RPC.
+    pub(super) fn of(&mut self, rpc: Rpc) -> &mut RpcCounts {
+        &mut self.rpcs[rpc as usize]
+    }
+
+    /// Counts a request of a client of this version. Clients may claim any version, so new ones beyond a bound are counted
+    /// as if the client had sent none.
+    pub(super) fn count_client(&mut self, rpc: Rpc, version: &str) {
+        let is_unary = rpc.row().kind == Kind::Unary;
+        // An empty text has no valid address, for which glibc's `memcmp` takes as long as for a cache miss.
+        let is_version = |other: &str| if version.is_empty() { other.is_empty() } else { other == version };
+        let is_same = |count: &&mut ClientCount| count.is_unary == is_unary && is_version(&count.version);
+        if let Some(count) = self.clients.iter_mut().find(is_same) {
+            count.requests += 1;
+        } else if version.is_empty() || self.clients.len() < CLIENT_VERSIONS_MAX {
+            self.clients.push(ClientCount { is_unary, version: version.to_owned(), requests: 1 });
+        } else {
+            self.count_client(rpc, "");
+        }
+    }
+
+    /// Counts the end of a request, with its duration.
+    pub(super) fn ended(&mut self, rpc: Rpc, code: Code, took: Duration) {
+        self.of(rpc).handled[code as usize] += 1;
+        let durations = &mut self.durations[rpc as usize];
+        let durations = if code == Code::Ok { &mut durations.succeeded } else { &mut durations.failed };
+        durations.observe_duration(took);
+        if let Some(seconds) = self.seconds.get_mut(rpc as usize) {
+            seconds.observe_duration(took);
+        }
+        // Clients may wait for each other for as long as they like.
+        let waits = matches!(rpc, Rpc::Lock | Rpc::Campaign) || rpc.row().kind != Kind::Unary;
+        if took <= self.slow_after || waits {
+            return;
+        }
+        self.slow = Some(match self.slow {
+            None => SlowRequests { rpc, took, others: 0 },
+            Some(slow) if slow.took >= took => SlowRequests { others: slow.others + 1, ..slow },
+            Some(slow) => SlowRequests { rpc, took, others: slow.others + 1 },
+        });
+    }
+
+    /// Slow requests that have to be reported now, if there are any.
+    pub(super) fn poll_slow(&mut self, now: Monotonic) -> Option<SlowRequests> {
+        if self.slow_reported_at.is_some_and(|at| now.since(at) < SLOW_REPORT_INTERVAL) {
+            return None;
+        }
+        let slow = self.slow.take()?;
+        self.slow_reported_at = Some(now);
+        Some(slow)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_slowest_is_reported_with_the_number_of_the_others() {
+        let mut counters = Counters::new(true);
+        counters.slow_after = Duration::from_millis(300);
+        for (rpc, took) in [
+            (Rpc::Put, 300),
+            (Rpc::Put, 301),
+            (Rpc::Txn, 900),
+            (Rpc::Range, 500),
+            (Rpc::Watch, 9_999),
+            (Rpc::Lock, 9_999),
+        ] {
+            counters.ended(rpc, Code::Ok, Duration::from_millis(took));
+        }
+        assert_eq!(
+            (counters.seconds[Rpc::Put as usize].count(), counters.seconds[Rpc::Watch as usize].count()),
+            (2, 1)
+        );
+        let slowest = SlowRequests { rpc: Rpc::Txn, took: Duration::from_millis(900), others: 2 };
+        assert_eq!(counters.poll_slow(Monotonic(1)), Some(slowest));
+        assert!(Counters::new(false).seconds.is_empty());
+    }
+}

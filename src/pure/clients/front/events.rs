@@ -1,0 +1,281 @@
+//! Passes the events of a connection's session to their handlers.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+
+use super::admission;
+use super::calls::Origin;
+use super::config::Serves;
+use super::connections::connection::Connection;
+use super::context::HttpOrigin;
+use super::leaderless::Leaderless;
+use super::overtaking;
+use super::request::{Client, Request, Responder};
+use super::run;
+use super::services::{self, Handler, lease};
+use etchd_protocol::session::{HttpRequest, Meta, SessionEvent, StreamId, Texts, Upcoming};
+use etchd_sequencer::node::View;
+use etchd_state::api::rpcs::{Kind, Permission, Rpc};
+use etchd_state::api::status::{self, Status};
+use etchd_state::usage::Measure;
+use etchd_stdx::limits;
+use etchd_stdx::time::Monotonic;
+
+/// Handles all events that the share of the connection's client allows, and beyond that a few urgent ones.
+pub(super) fn take(client: &mut Client<'_>, now: Monotonic) {
+    let owner = client.connection.client;
+    client.context.input.begin_part(client.context.shares.units_left(owner));
+    let mut urgent_left = limits::shares::URGENT_EVENTS_MAX;
+    loop {
+        run::begin_with_leader(client);
+        run::run_waiting(client);
+        if !client.context.may_work(client.connection) {
+            if urgent_left == 0 || !may_go_first(client) {
+                client.context.input.wait(client.connection);
+                break;
+            }
+            urgent_left -= 1;
+        }
+        match client.connection.session.poll_event() {
+            Some(event) => {
+                client.context.input.work.charge(cost_of(&event));
+                handle(client, event);
+            }
+            None if client.connection.session.handle_unread(now) => {}
+            None => break,
+        }
+    }
+    if client.view.leader == 0 {
+        take_overtaking(client, now);
+    }
+    let units = client.context.input.end_part();
+    client.context.shares.worked(owner, units);
+    // A request may have given the connection to another client.
+    client.context.shares.charge(client.connection.client, units);
+    client.connection.usage[Measure::Time as usize] += u64::from(units);
+    let connection = &mut *client.connection;
+    if connection.session.is_closed() && connection.linger_until.is_none() {
+        connection.linger_until = Some(now + Duration::from_secs(limits::http2::LINGER_SECONDS));
+    }
+}
+
+/// Handles a few events that overtake waiting calls. The next ones follow when the answers have been sent. Calls that have
+/// ended do not count, because nothing is sent for them.
+#[cold]
+fn take_overtaking(client: &mut Client<'_>, now: Monotonic) {
+    let mut left = limits::shares::URGENT_EVENTS_MAX;
+    while left > 0
+        && let Some(event) = overtaking::poll(client, now)
+    {
+        left -= u32::from(!matches!(
+            event,
+            SessionEvent::Cancelled { .. } | SessionEvent::DeadlineExceeded { .. }
+        ));
+        client.context.input.work.charge(cost_of(&event));
+        handle(client, event);
+    }
+}
+
+/// True if the connection's next event does not have to wait for its client's share. That is also true if it has none, because
+/// a connection that waits is not read, and its next keepalive would wait, too.
+fn may_go_first(Client { context, connection, view }: &Client<'_>) -> bool {
+    let is_urgent = match connection.session.upcoming() {
+        Upcoming::NoRpc => !connection.session.has_unread() && connection.waiting_for_leader.is_empty(),
+        Upcoming::Rpc { route, bytes: ..=limits::shares::URGENT_BYTES_MAX } => {
+            match Rpc::ALL[usize::from(route)] {
+                Rpc::DeleteRange | Rpc::Compact | Rpc::Alarm => {
+                    view.is_full() || view.alarms.refuse_more().is_some()
+                }
+                rpc => is_sign_of_life(rpc),
+            }
+        }
+        Upcoming::Rpc { .. } | Upcoming::Unknown => false,
+    };
+    is_urgent && context.shares.has_room_for_urgent(connection.client, &context.sequencer)
+}
+
+/// True for keepalives and health checks, on which it depends whether a client or this member counts as alive.
+fn is_sign_of_life(rpc: Rpc) -> bool {
+    matches!(rpc, Rpc::LeaseKeepAlive | Rpc::HealthCheck | Rpc::HealthWatch | Rpc::HealthList)
+}
+
+/// The units of work that an event costs besides what its handler charges. Its message is examined, and may
+/// have been inflated.
+fn cost_of(event: &SessionEvent) -> u32 {
+    let bytes = match event {
+        SessionEvent::Call { message, .. } | SessionEvent::Message { message, .. } => message.len(),
+        SessionEvent::Undone { bytes } => *bytes,
+        SessionEvent::Http { request, .. } => request.head_memory(),
+        _ => 0,
+    };
+    limits::slice::EVENT_UNITS + (bytes / limits::response::BYTES_PER_UNIT) as u32
+}
+
+#[inline(always)]
+fn handle(client: &mut Client<'_>, event: SessionEvent) {
+    match event {
+        SessionEvent::Call { stream, route, meta, message } => {
+            let rpc = Rpc::ALL[usize::from(route)];
+            begin(client, stream, rpc, meta, &message, |request| {
+                request.without_admission().context.counters.of(rpc).received += 1;
+                run::begin(request);
+            });
+        }
+        SessionEvent::Request { stream, route, meta } => {
+            begin(client, stream, Rpc::ALL[usize::from(route)], meta, &Bytes::new(), open_stream);
+        }
+        SessionEvent::Message { stream, message } => {
+            if let Some(call) = client.connection.calls.get(&stream).copied() {
+                run::take_message(client, call, message);
+            }
+        }
+        SessionEvent::HalfClosed { stream } => {
+            // A watch stream continues until the client cancels it.
+            if let Some(call) = client.connection.calls.get(&stream).copied() {
+                lease::half_closed(client, call);
+            }
+        }
+        SessionEvent::Cancelled { stream } => give_up(client, stream, &status::CONTEXT_CANCELED),
+        SessionEvent::DeadlineExceeded { stream } => {
+            // A stream that has no end of its own was meant to last until its deadline, so it has not failed.
+            let call = client.connection.calls.get(&stream).and_then(|call| client.context.calls.get(*call));
+            let is_planned =
+                call.is_some_and(|call| call.is_endless() && call.origin.rpc.row().kind != Kind::Unary);
+            give_up(
+                client,
+                stream,
+                &if is_planned { status::CONTEXT_CANCELED } else { status::CONTEXT_DEADLINE },
+            );
+        }
+        SessionEvent::Room { stream } => {
+            if let Some(call) = client.connection.calls.get(&stream).copied() {
+                run::handle_room(client, call);
+            }
+        }
+        SessionEvent::Undone { .. } => {}
+        SessionEvent::Http { stream, request } => {
+            let may_see_usage = request.path == "/metrics" && may_see_usage(client, &request);
+            let connection = &client.connection;
+            let origin = HttpOrigin {
+                connection: connection.key,
+                stream,
+                serves: connection.serves,
+                is_encrypted: connection.peer.is_encrypted,
+                may_see_usage,
+            };
+            client.context.http.push_back((origin, request));
+        }
+    }
+}
+
+/// True if the sender of an HTTP request may see the names of clients and keys. It names its user by a token or a certificate.
+fn may_see_usage(Client { context, connection, view }: &mut Client<'_>, request: &HttpRequest) -> bool {
+    // Where the keys need a certificate, the address for monitoring must not show their names without one.
+    if connection.serves == Serves::Metrics
+        && context.config.asks_certificates
+        && !connection.peer.is_encrypted
+    {
+        return false;
+    }
+    let texts = Texts { authorization: request.field("authorization").map(Arc::from), ..Texts::default() };
+    let meta = Meta { texts: Some(Arc::new(texts)), is_forwarded: request.is_forwarded(), ..Meta::default() };
+    let identity = context.authenticator.identify(&mut None, &connection.peer, &meta, view, context.now);
+    admission::may_see_usage(identity, view)
+}
+
+fn give_up(client: &mut Client<'_>, stream: StreamId, status: &Status) {
+    client.context.has_abandoned = true;
+    match client.connection.calls.remove(&stream) {
+        Some(call) => {
+            client.context.give_up(client.connection, call, status);
+            client.context.hurry_withdrawal(client.view);
+        }
+        // The sequencer still has to answer. Its answer decides whether a proposal has failed.
+        None => client.connection.given_up.push(stream),
+    }
+}
+
+/// Counts a new request. Begins it if this member can serve it now, and refuses it otherwise.
+#[inline]
+fn begin(
+    client: &mut Client<'_>,
+    stream: StreamId,
+    rpc: Rpc,
+    mut meta: Meta,
+    message: &Bytes,
+    begin: impl FnOnce(&mut Request<'_>),
+) {
+    client.context.counters.of(rpc).started += 1;
+    if let Ok(version) = std::str::from_utf8(meta.client_version().unwrap_or_default()) {
+        client.context.counters.count_client(rpc, version);
+    }
+    let checked = check(rpc, &meta, client.view, client.context.leaderless);
+    let Connection { key, client: owner, .. } = *client.connection;
+    let origin = Origin { connection: key, client: owner, stream, rpc, begun: client.context.now };
+    if let Some(tracer) = &mut client.context.tracer {
+        tracer.begin(&origin, &client.connection.peer, meta.trace.take());
+    }
+    let mut request = Request::new(client.responder(origin), meta, message);
+    if request.without_admission().view.settings.access_log.is_on() {
+        request.begin_line();
+    }
+    match checked.and_then(|()| count_request(request.without_admission())) {
+        Ok(()) => begin(&mut request),
+        Err(status) => request.without_admission().end(&status),
+    }
+}
+
+/// Counts a request for its client, and checks it against the limits. Operators have none, so that they can always lift them.
+/// That takes a login, too. Logins have their own queue, in which clients take turns.
+#[inline]
+fn count_request(to: &mut Responder<'_>) -> Result<(), Status> {
+    to.connection.usage[Measure::Requests as usize] += 1;
+    let (limits, rpc) = (&to.view.settings.client_limits, to.origin.rpc);
+    let is_limited = limits.requests_per_second.is_some() || limits.bytes.is_some();
+    let is_for_operators = || rpc == Rpc::Authenticate || rpc.row().permission == Permission::Operator;
+    if !is_limited || is_sign_of_life(rpc) || is_for_operators() {
+        return Ok(());
+    }
+    if limits.bytes.is_some() {
+        // The earlier requests that came together with this one may have long answers.
+        to.connection.memory.set(to.connection.session.held_bytes() as u64);
+    }
+    let admitted = to.connection.memory.client().admit_request(limits, to.context.now);
+    to.context.counters.over_limits += u64::from(admitted.is_err());
+    admitted
+}
+
+/// Checks whether this member can serve an RPC now.
+fn check(rpc: Rpc, meta: &Meta, view: &View, leaderless: Leaderless) -> Result<(), Status> {
+    if meta.client_version().is_some_and(|version| std::str::from_utf8(version).is_err()) {
+        return Err(status::INVALID_CLIENT_API_VERSION);
+    }
+    // A learner serves ranges only if they are serializable, which is checked later.
+    if view.is_learner
+        && !matches!(rpc, Rpc::Range | Rpc::Status | Rpc::Snapshot | Rpc::UsageTop | Rpc::UsageSize)
+    {
+        return Err(status::NOT_SUPPORTED_FOR_LEARNER);
+    }
+    if meta.require_leader && view.leader == 0 && leaderless.refuses() {
+        return Err(status::NO_LEADER);
+    }
+    if rpc == Rpc::Watch && view.is_left_behind {
+        return Err(status::NOT_HERE);
+    }
+    Ok(())
+}
+
+/// Begins a stream of requests.
+fn open_stream(request: &mut Request<'_>) {
+    let meta = std::mem::take(&mut request.meta);
+    let to = request.without_admission();
+    let Handler::Stream(open, _) = services::handler(to.origin.rpc) else {
+        unreachable!("only streams of requests begin without a message")
+    };
+    let call = open(to, meta);
+    if to.context.is_draining {
+        to.context.end_stream(to.connection, call, &status::STOPPED);
+    }
+}

@@ -1,0 +1,90 @@
+//! RPCs that come as JSON over HTTP.
+
+use bytes::Bytes;
+
+use super::config::resolve;
+use super::request::Client;
+use crate::gateway;
+use crate::gateway::socket::{self, Opened, SocketText, is_upgrade};
+use etchd_protocol::session::{Code, HttpRequest, JsonCall, JsonWriter, RpcKind, Session, StreamId, Upgrade};
+use etchd_protocol::wire::grpc::head::Resolved;
+use etchd_protocol::wire::http1::reason;
+use etchd_state::api::rpcs::Rpc;
+use etchd_stdx::time::Monotonic;
+
+const WRITER: JsonWriter = JsonWriter {
+    message: gateway::message,
+    status: |code, text| (gateway::http_status(code), gateway::status(code, text)),
+    last_line: gateway::last_line,
+};
+
+/// etcd's text for clients with a certificate: it names a user, and etcd's gateway can't pass it on.
+const NAME_IGNORED: &str =
+    "CommonName of client sending a request against gateway will be ignored and not used as expected\n";
+
+/// The kind of answers in plain text.
+const TEXT: (&str, &str) = ("Content-Type", "text/plain; charset=utf-8");
+
+/// Begins a request for the gateway, or refuses it. `fields` are header lines for any answer.
+pub(super) fn begin(
+    client: &mut Client<'_>,
+    stream: StreamId,
+    request: &HttpRequest,
+    fields: Vec<(&'static str, String)>,
+    now: Monotonic,
+) {
+    let session = &mut client.connection.session;
+    let mut refuse = |status, more: &[(&str, &str)], body: Bytes| {
+        let fields = fields.iter().map(|(name, value)| (*name, &value[..]));
+        session.respond(now, stream, status, &fields.chain(more.iter().copied()).collect::<Vec<_>>(), body);
+    };
+    let has_name = client.connection.peer.common_name.as_ref().is_some_and(|name| !name.is_empty());
+    if has_name && client.view.auth.is_enabled() {
+        return refuse(400, &[TEXT], Bytes::from_static(NAME_IGNORED.as_bytes()));
+    }
+    let config = &client.context.config;
+    if is_upgrade(request) {
+        let has_certificate = client.connection.peer.is_encrypted && config.asks_certificates;
+        return match socket::open(request, config.access.page(request), has_certificate) {
+            Ok(opened) => begin_socket(session, stream, opened, config.session.message_bytes_max),
+            Err(status) => {
+                let text = format!("{}\n", reason(status));
+                let more = [TEXT, ("Sec-Websocket-Version", "13"), ("X-Content-Type-Options", "nosniff")];
+                refuse(status, &more, Bytes::from(text));
+            }
+        };
+    }
+    match gateway::begin(request, config.session.message_bytes_max) {
+        Err((http, status)) => {
+            let text = gateway::status(status.code, &status.text);
+            refuse(http, &[("Content-Type", "application/json")], Bytes::from(text));
+        }
+        Ok(gateway::Begun { rpc, meta, timeout, messages }) => {
+            let Resolved::Rpc { route, kind } = resolve(rpc.row().path.as_bytes()) else {
+                unreachable!("it is in the table")
+            };
+            let deadline = timeout.map(|timeout| now + timeout);
+            session.begin_json(
+                stream,
+                JsonCall { route, kind, meta, messages, deadline, fields, writer: WRITER },
+            );
+        }
+    }
+}
+
+/// Lets the client go on over WebSocket.
+fn begin_socket(session: &mut Session, stream: StreamId, opened: Opened, message_bytes_max: usize) {
+    let found = opened.rpc.map(|rpc| resolve(rpc.row().path.as_bytes()));
+    let (route, kind) = match found {
+        Some(Resolved::Rpc { route, kind }) => (route, kind),
+        // The client learns it over the WebSocket, because a web page can't read another answer.
+        _ => (0, RpcKind::Unary),
+    };
+    let (messages, fields, deadline) = (Vec::new(), Vec::new(), None);
+    let call = JsonCall { route, kind, meta: opened.meta, messages, deadline, fields, writer: WRITER };
+    let reader = Box::new(SocketText::new(Rpc::ALL[usize::from(route)], message_bytes_max));
+    session.begin_socket(stream, call, Upgrade { fields: opened.fields, reader });
+    if found.is_none() {
+        session.send_status(stream, Code::NotFound, "Not Found");
+    }
+}

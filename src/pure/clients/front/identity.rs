@@ -1,0 +1,199 @@
+//! The sender of a request: the user whom its token or its connection's certificate names.
+//!
+//! Owns: the time for signed tokens, and the tokens whose use the sequencer has to be told.
+//! Always true: only [`Authenticator::identify`] makes an [`Identity`] that names a user.
+//! Not here: what a user may do (`admission`), and how a user logs in (`services/auth`).
+
+use std::sync::Arc;
+
+use super::config::Peer;
+use etchd_protocol::session::Meta;
+use etchd_sequencer::node::View;
+use etchd_state::auth::Caller;
+use etchd_state::credentials::USE_TOLD_AFTER;
+use etchd_state::credentials::jwt::Jwt;
+use etchd_stdx::time::Monotonic;
+use etchd_stdx::types::LogIndex;
+
+/// The sender of one request. While authentication is off, it names no user.
+#[derive(Debug, Default)]
+pub(super) struct Identity {
+    name: Option<Arc<str>>,
+    revision: u64,
+    token: TokenState,
+    /// True if the request comes from the same machine, and no proxy says that it has passed it on.
+    is_local: bool,
+}
+
+/// The validity of a request's token.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+enum TokenState {
+    /// The token is valid, or the request has none.
+    #[default]
+    Fine,
+    /// The token is not valid.
+    Bad,
+    /// The token is not known here, and it comes from a login whose entry this member has not applied yet.
+    Ahead,
+}
+
+impl Identity {
+    /// True if the request has a token that is not valid.
+    pub(super) fn has_bad_token(&self) -> bool {
+        self.token != TokenState::Fine
+    }
+
+    /// True if the request's token may become valid when this member has applied more of the log.
+    pub(super) fn is_ahead(&self) -> bool {
+        self.token == TokenState::Ahead
+    }
+
+    /// True if the request comes from the same machine. This is only known while authentication is off.
+    pub(super) fn is_local(&self) -> bool {
+        self.is_local
+    }
+
+    /// The name of the user, if there is one.
+    pub(super) fn user(&self) -> Option<&Arc<str>> {
+        self.name.as_ref()
+    }
+
+    /// The user, for the rules and for the header of a log entry. The name is empty if nobody is named.
+    pub(super) fn caller(&self) -> Caller<'_> {
+        Caller { name: self.name.as_deref().unwrap_or_default(), revision: self.revision }
+    }
+}
+
+/// The token of a connection's last request, and the user whom it names.
+#[derive(Debug)]
+pub(super) struct KnownToken {
+    /// The value of the metadata as it came. A session keeps equal values of one client in the same memory.
+    text: Arc<[u8]>,
+    user: Arc<str>,
+    kind: TokenKind,
+}
+
+#[derive(Debug)]
+enum TokenKind {
+    /// The members remember the token.
+    Simple {
+        token: Arc<str>,
+        /// The number of tokens that had ended when this one was looked up.
+        ended: u64,
+        /// The time at which the sequencer was last told that the token is used.
+        told_at: Monotonic,
+    },
+    /// The token contains all information, and its signature was verified.
+    Signed {
+        /// The revision of users and roles at the time of the login.
+        revision: u64,
+        /// The time at which the token expires, in seconds since 1970.
+        expires: u64,
+    },
+}
+
+/// Finds the sender of a request.
+pub(super) struct Authenticator {
+    jwt: Option<Arc<Jwt>>,
+    /// The wall clock's seconds since 1970, for signed tokens; zero without them.
+    unix_seconds: u64,
+    /// Tokens that were used recently. The sequencer has to be told, so that they last longer.
+    pub(super) tokens_used: Vec<Arc<str>>,
+}
+
+impl Authenticator {
+    pub(super) fn new(jwt: Option<Arc<Jwt>>) -> Authenticator {
+        Authenticator { jwt, unix_seconds: 0, tokens_used: Vec::new() }
+    }
+
+    pub(super) fn set_unix_seconds(&mut self, seconds: u64) {
+        self.unix_seconds = seconds;
+    }
+
+    pub(super) fn unix_seconds(&self) -> u64 {
+        self.unix_seconds
+    }
+
+    /// Finds the sender of a request with this metadata: the user of its token, or without a token the user
+    /// of the connection's certificate. `known_token` belongs to the connection and is updated.
+    #[inline]
+    pub(super) fn identify(
+        &mut self,
+        known_token: &mut Option<KnownToken>,
+        peer: &Peer,
+        meta: &Meta,
+        view: &View,
+        now: Monotonic,
+    ) -> Identity {
+        if !view.auth.is_enabled() {
+            return Identity { is_local: peer.is_local && !meta.is_forwarded, ..Identity::default() };
+        }
+        match meta.token() {
+            Some(text) => self.identify_by_token(known_token, text, view, now),
+            None => {
+                // The certificate of a gateway does not say who asked the gateway.
+                let name = peer.common_name.clone().filter(|_| !meta.via_gateway);
+                let revision = if name.is_some() { view.auth.revision() } else { 0 };
+                Identity { name, revision, ..Identity::default() }
+            }
+        }
+    }
+
+    fn identify_by_token(
+        &mut self,
+        known_token: &mut Option<KnownToken>,
+        text: &Arc<[u8]>,
+        view: &View,
+        now: Monotonic,
+    ) -> Identity {
+        let known = known_token.as_ref().filter(|known| Arc::ptr_eq(&known.text, text));
+        let is_known = known.is_some_and(|known| self.is_valid(known, view));
+        if !is_known {
+            *known_token = self.look_up(text, view, now);
+        }
+        let Some(known) = known_token else {
+            let is_ahead = self.jwt.is_none() && is_ahead(text, view.applied);
+            let token = if is_ahead { TokenState::Ahead } else { TokenState::Bad };
+            return Identity { token, ..Identity::default() };
+        };
+        let revision = match &mut known.kind {
+            TokenKind::Signed { revision, .. } => *revision,
+            TokenKind::Simple { token, told_at, .. } => {
+                if !is_known || now.since(*told_at) >= USE_TOLD_AFTER {
+                    *told_at = now;
+                    self.tokens_used.push(Arc::clone(token));
+                }
+                view.auth.revision()
+            }
+        };
+        Identity { name: Some(Arc::clone(&known.user)), revision, ..Identity::default() }
+    }
+
+    fn is_valid(&self, known: &KnownToken, view: &View) -> bool {
+        match &known.kind {
+            TokenKind::Simple { ended, .. } => *ended == view.tokens.ended(),
+            TokenKind::Signed { expires, .. } => self.unix_seconds < *expires,
+        }
+    }
+
+    fn look_up(&self, text: &Arc<[u8]>, view: &View, now: Monotonic) -> Option<KnownToken> {
+        let token = std::str::from_utf8(text).ok()?;
+        let token = token.strip_prefix("Bearer ").unwrap_or(token);
+        let (user, kind) = if let Some(jwt) = &self.jwt {
+            let claims = jwt.verify(token, self.unix_seconds)?;
+            (claims.name.into(), TokenKind::Signed { revision: claims.revision, expires: claims.expires })
+        } else {
+            let (token, user) = view.tokens.find(token)?;
+            let ended = view.tokens.ended();
+            (Arc::clone(user), TokenKind::Simple { token: Arc::clone(token), ended, told_at: now })
+        };
+        Some(KnownToken { text: Arc::clone(text), user, kind })
+    }
+}
+
+/// True if a simple token comes from a login whose entry is not applied yet. The last part of the token is
+/// the index that was applied before that entry.
+fn is_ahead(text: &[u8], applied: LogIndex) -> bool {
+    let index = std::str::from_utf8(text).ok().and_then(|token| token.rsplit_once('.')?.1.parse().ok());
+    index.is_some_and(|before: u64| before >= applied.0)
+}

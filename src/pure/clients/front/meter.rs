@@ -1,0 +1,237 @@
+//! Counts what clients do, and for which keys, until the shard adds it to the member's board.
+//!
+//! Each connection counts all that its client does. Prefixes cost a look into a table for each level, so they are counted
+//! for a sample that has about the same size under any load.
+
+use std::time::Duration;
+
+use super::connections::connection::Connection;
+use etchd_protocol::wire::protobuf::{find_bytes, first_bytes};
+use etchd_state::api::rpcs::Rpc;
+use etchd_state::usage::{Measure, Period, Usage, add, prefixes};
+use etchd_stdx::limits::slice::PROPOSAL_UNITS;
+use etchd_stdx::limits::usage::{LEVELS_MAX, REPORT_MILLISECONDS, SAMPLES_PER_REPORT};
+use etchd_stdx::prng::Prng;
+use etchd_stdx::slab::Key;
+use etchd_stdx::time::Monotonic;
+
+/// The time between two reports of a core to the board.
+pub const REPORT_INTERVAL: Duration = Duration::from_millis(REPORT_MILLISECONDS);
+
+/// Units of work for an event that is sent to a watcher.
+pub const EVENT_UNITS: u64 = 3;
+
+/// Units of work for writing and applying a proposal of so many bytes.
+#[inline]
+pub fn write_units(bytes: usize) -> u64 {
+    u64::from(PROPOSAL_UNITS) + bytes as u64 / 32
+}
+
+/// What is sampled. Each kind has its own rate, so that a flood of one does not hide the others.
+#[derive(Clone, Copy)]
+pub enum Occasion {
+    /// A request runs.
+    Request,
+    /// A long read gets a slice.
+    Slice,
+    /// A write has taken long to apply.
+    LongApply,
+    /// A watch is created.
+    Watch,
+    /// Events are sent to a watcher.
+    Events,
+}
+
+#[derive(Clone, Copy)]
+struct Sampler {
+    /// One occasion in this many is a sample, on average.
+    weight: u64,
+    /// The occasions up to the next sample.
+    left: u64,
+    /// The samples since the last report, and the occasions that they stand for.
+    samples: u64,
+    occasions: u64,
+}
+
+impl Sampler {
+    /// The distance is random, so that no pattern of requests can hide.
+    fn draw(&mut self, prng: &mut Prng) {
+        self.left = 1 + prng.below(2 * self.weight - 1);
+    }
+}
+
+/// What a shard has counted since its last report.
+pub struct Meter {
+    period: Box<Period>,
+    /// The connections that may have counted something. Some may be gone.
+    counting: Vec<Key>,
+    samplers: [Sampler; 5],
+    prng: Prng,
+    reported_at: Monotonic,
+}
+
+impl Meter {
+    pub fn new(seed: u64) -> Meter {
+        let samplers = [Sampler { weight: 1, left: 1, samples: 0, occasions: 0 }; 5];
+        Meter {
+            period: Box::default(),
+            counting: Vec::new(),
+            samplers,
+            prng: Prng::new(seed),
+            reported_at: Monotonic(0),
+        }
+    }
+
+    /// Notes that a connection may have counted something.
+    #[inline]
+    pub fn note(&mut self, connection: &mut Connection) {
+        if !connection.is_counting {
+            connection.is_counting = true;
+            self.counting.push(connection.key);
+        }
+    }
+
+    /// Takes the connections that were noted. Each has to be passed to [`Meter::collect`].
+    pub fn take_counting(&mut self) -> Vec<Key> {
+        std::mem::take(&mut self.counting)
+    }
+
+    /// Takes what a connection has counted for its present client.
+    pub fn collect(&mut self, connection: &mut Connection) {
+        let mut usage = std::mem::take(&mut connection.usage);
+        let bytes = connection.received_bytes + connection.sent_bytes;
+        usage[Measure::Bytes as usize] = bytes - std::mem::replace(&mut connection.collected_bytes, bytes);
+        if usage != Usage::default() {
+            self.period.clients.add(connection.memory.client().name(), &usage);
+            add(&mut self.period.total, &usage);
+        }
+    }
+
+    /// Counts the duration of a request.
+    #[inline]
+    pub fn ended(&mut self, rpc: Rpc, nanoseconds: u64) {
+        match rpc {
+            Rpc::Range => self.period.reads.observe(nanoseconds),
+            Rpc::Put | Rpc::DeleteRange | Rpc::Txn => self.period.writes.observe(nanoseconds),
+            _ => {}
+        }
+    }
+
+    /// True if this occasion is a sample. [`Meter::count_sample`] has to follow then.
+    #[inline]
+    pub fn is_sample(&mut self, occasion: Occasion) -> bool {
+        let left = &mut self.samplers[occasion as usize].left;
+        *left = left.saturating_sub(1);
+        *left == 0
+    }
+
+    /// Counts a sample for the prefixes of its key, if it has one.
+    #[cold]
+    pub fn count_sample(&mut self, occasion: Occasion, key: Option<&[u8]>, usage: Usage) {
+        let sampler = &mut self.samplers[occasion as usize];
+        let usage = usage.map(|count| count * sampler.weight);
+        for prefix in key.into_iter().flat_map(|key| prefixes::of_key(key, 0, LEVELS_MAX)) {
+            self.period.prefixes.add(prefix, &usage);
+        }
+        sampler.samples += 1;
+        sampler.occasions += sampler.weight;
+        // The load has risen since the last report.
+        if sampler.samples > SAMPLES_PER_REPORT && sampler.samples.is_multiple_of(SAMPLES_PER_REPORT / 4) {
+            sampler.weight *= 2;
+        }
+        sampler.draw(&mut self.prng);
+    }
+
+    /// The time of the next report, if there is something to report or a rate of samples to adapt.
+    pub fn next_timeout(&self) -> Option<Monotonic> {
+        let is_idle = self.counting.is_empty() && self.samplers.iter().all(|sampler| sampler.weight == 1);
+        (!is_idle).then(|| self.reported_at + REPORT_INTERVAL)
+    }
+
+    /// Takes all that was collected, for a report.
+    pub fn take_period(&mut self, now: Monotonic) -> Period {
+        self.reported_at = now;
+        for sampler in &mut self.samplers {
+            *sampler = Sampler {
+                weight: (sampler.occasions / SAMPLES_PER_REPORT).max(1),
+                left: 0,
+                samples: 0,
+                occasions: 0,
+            };
+            sampler.draw(&mut self.prng);
+        }
+        std::mem::take(&mut self.period)
+    }
+}
+
+/// The key that a request is counted under, without decoding it. For a transaction that is the key of its first compare, or else
+/// of its first operation.
+pub fn key_of(rpc: Rpc, message: &[u8]) -> Option<&[u8]> {
+    match rpc {
+        Rpc::Range | Rpc::RangeStream | Rpc::Put | Rpc::DeleteRange => first_bytes(message, 1),
+        Rpc::Lock | Rpc::Unlock | Rpc::Campaign | Rpc::ElectionLeader | Rpc::Observe => {
+            first_bytes(message, 1)
+        }
+        Rpc::Txn => {
+            if let Some(compare) = first_bytes(message, 1) {
+                return find_bytes(compare, 3);
+            }
+            let operation = first_bytes(message, 2).or_else(|| first_bytes(message, 3))?;
+            first_bytes((1..=3).find_map(|kind| first_bytes(operation, kind))?, 1)
+        }
+        _ => None,
+    }
+}
+
+/// The longest prefix that a request is counted under, for work that follows when its message is gone.
+pub fn prefix_of(rpc: Rpc, message: &[u8]) -> Option<Box<[u8]>> {
+    key_of(rpc, message).map(|key| prefixes::longest(key, LEVELS_MAX).into())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use etchd_protocol::wire::protobuf::{put_bytes_field, put_uint_field};
+
+    fn field(number: u32, bytes: &[u8]) -> Vec<u8> {
+        let mut message = Vec::new();
+        put_bytes_field(&mut message, number, bytes);
+        message
+    }
+
+    #[test]
+    fn requests_are_counted_under_their_first_keys_and_never_under_a_secret() {
+        let mut compare = Vec::new();
+        put_uint_field(&mut compare, 2, 2);
+        compare.extend(field(3, b"compared"));
+        let put = field(2, &field(2, &field(1, b"put")));
+        assert_eq!(key_of(Rpc::Txn, &[field(1, &compare), put.clone()].concat()), Some(&b"compared"[..]));
+        assert_eq!(key_of(Rpc::Txn, &put), Some(&b"put"[..]));
+        assert_eq!(key_of(Rpc::Put, &field(2, b"a value without a key")), None);
+        assert_eq!(key_of(Rpc::Authenticate, &field(1, b"root")), None);
+        assert_eq!(key_of(Rpc::Txn, &put[..put.len() - 1]), None);
+    }
+
+    #[test]
+    fn a_flood_costs_few_samples_and_is_estimated_well() {
+        const REQUESTS: u64 = 100_000;
+        let (mut meter, mut samples, mut counted) = (Meter::new(1), 0, 0);
+        for _ in 0..10 {
+            for request in 0..REQUESTS {
+                if meter.is_sample(Occasion::Request) {
+                    samples += 1;
+                    let key = if request % 2 == 0 { b"a/1" } else { b"b/1" };
+                    meter.count_sample(Occasion::Request, Some(key), [1, 0, 0, 0, 0]);
+                }
+            }
+            let period = meter.take_period(Monotonic(0));
+            counted +=
+                period.prefixes.iter().find(|(name, _)| name == b"a/").map_or(0, |(_, usage)| usage[0]);
+        }
+        assert!(samples < 15 * SAMPLES_PER_REPORT, "{samples}");
+        assert!(counted.abs_diff(5 * REQUESTS) < REQUESTS, "{counted}");
+        assert!(meter.next_timeout().is_some());
+        meter.take_period(Monotonic(0));
+        assert!(meter.next_timeout().is_none() && meter.is_sample(Occasion::Request));
+    }
+}

@@ -1,0 +1,695 @@
+//! A shard's clients: everything that is decided for them.
+//!
+//! Owns: its parts, each of which keeps its own promises:
+//!
+//! - `connections`: which there are, when each is woken, whose events are next, who sends next;
+//! - `context`: what requests use, such as `calls`, `sequencer`, `watches` and `counters`;
+//! - `shares` and `pace`: who the clients are, how much each may do while others wait, and when greedy ones pause;
+//! - `meter`, `access_log` and `traces`: what is recorded about requests;
+//! - `request`: a request as a value, which is admitted (`identity`, `admission`) before it does anything;
+//! - `services`: the handlers of the RPCs, one file for each service.
+//!
+//! Takes: bytes of connections, replies of the sequencer, views, times. Gives: bytes to send, requests to the sequencer,
+//! HTTP requests, the least revision that reads still need.
+//! Always true: an event of a client goes from its session by `events` and `run` to the handler of its RPC, which answers,
+//! asks the sequencer, or leaves a call that reads (`reads`); a long read holds no view between turns, only its revision as a
+//! floor.
+//! Not here: sockets, the log, what other shards do.
+
+mod abandoned;
+mod access;
+mod access_log;
+mod admission;
+mod calls;
+mod config;
+mod connections;
+mod context;
+mod counters;
+mod events;
+mod gateway;
+mod identity;
+mod leaderless;
+mod meter;
+mod overtaking;
+mod pace;
+mod reads;
+mod request;
+mod run;
+mod sequencer;
+mod services;
+mod shares;
+#[cfg(test)]
+mod tests;
+mod traces;
+mod watches;
+
+use std::time::Duration;
+
+use bytes::Bytes;
+
+use calls::{Call, State};
+use connections::connection::Connection;
+use connections::output::Output;
+use connections::registry::Connections;
+use context::Context;
+use request::Client;
+use sequencer::SequencerLink;
+
+use crate::watch;
+use etchd_protocol::session::{Bound, HttpRequest, Transmit};
+use etchd_protocol::wire::otlp::Span;
+use etchd_sequencer::node::{FromSequencer, Refusal, ToSequencer, View};
+use etchd_state::api::status::{self, Status};
+use etchd_state::credentials::{CredentialJob, CredentialResult};
+use etchd_state::usage::{LogLoad, ProcessorWaits};
+use etchd_stdx::limits;
+use etchd_stdx::slab::Key;
+use etchd_stdx::time::Monotonic;
+use etchd_stdx::types::Revision;
+use etchd_stdx::work::Work;
+
+pub use access::{Access, Allowed, AllowedOrigin, NotServed};
+pub use access_log::AccessLine;
+pub use config::{Config, Peer, Serves, resolve};
+pub use connections::output::Outgoing;
+pub use context::HttpOrigin;
+#[cfg(any(test, feature = "testing"))]
+pub use context::LockBug;
+pub use counters::{ClientCount, Counters, Durations, RpcCounts, SlowRequests, seconds};
+pub use meter::REPORT_INTERVAL;
+
+/// The clients of one shard.
+///
+/// The loop reports events with `handle_*`, and then asks with `poll_*` what has to be done. It calls
+/// [`Front::turn`] once in each of its turns, and [`Front::read`] after the short answers were sent.
+pub struct Front {
+    context: Context,
+    connections: Connections,
+    output: Output,
+    /// The number of turns in a row in which long reads have given way.
+    turns_without_reads: u32,
+    /// The common names that the clients of some listeners have without certificates, for tests.
+    #[cfg(any(test, feature = "testing"))]
+    client_names: std::collections::BTreeMap<usize, std::sync::Arc<str>>,
+}
+
+/// The current numbers of a shard.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Gauges {
+    /// Bytes that the sessions hold for their clients.
+    pub held_bytes: usize,
+    /// Requests that the sequencer has not answered yet.
+    pub outstanding: usize,
+    /// The numbers of watches and of their events.
+    pub watch: watch::Counts,
+    /// The sum of the pauses that greedy clients have made.
+    pub paused: Duration,
+}
+
+/// What has to be logged or exported about requests that have ended.
+pub struct Records {
+    /// The spans of those that are traced.
+    pub spans: Vec<Span>,
+    /// The lines of the access log.
+    pub lines: Vec<AccessLine>,
+    /// The slow ones, if they have to be reported now.
+    pub slow: Option<SlowRequests>,
+}
+
+/// The lengths of a shard's queues. Of each kind, this is the longest one.
+#[cfg(any(test, feature = "testing"))]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Queues {
+    /// Requests that the sequencer has not answered yet.
+    pub requests: usize,
+    /// Bytes of their payloads.
+    pub request_bytes: usize,
+    /// Queues of a connection.
+    pub session: etchd_protocol::session::Queues,
+    /// Bytes of the events of a watch stream.
+    pub watch_bytes: usize,
+}
+
+impl Front {
+    /// A shard without clients.
+    pub fn new(config: Config) -> Front {
+        let mut connections = Connections::default();
+        connections.set_live_max(config.connections_max);
+        connections.set_held_bytes_max(config.held_bytes_max());
+        Front {
+            context: Context::new(config),
+            connections,
+            output: Output::default(),
+            turns_without_reads: 0,
+            #[cfg(any(test, feature = "testing"))]
+            client_names: Default::default(),
+        }
+    }
+
+    /// Sets the time for the replies that are handled next.
+    pub fn set_time(&mut self, now: Monotonic) {
+        self.context.now = now;
+        self.context.shares.pace.set_time(now);
+    }
+
+    /// Lets the shard read the wall clock's seconds since 1970, the CPU time of its thread, and the thread's waits for a
+    /// processor. It reads the first only if signed tokens are accepted, and the others only now and then.
+    pub fn read_clocks(
+        &mut self,
+        unix_seconds: impl FnOnce() -> u64,
+        cpu_time: impl FnOnce() -> Duration,
+        waits: impl FnOnce() -> ProcessorWaits,
+        now: Monotonic,
+    ) {
+        if self.context.config.jwt.is_some() {
+            self.context.authenticator.set_unix_seconds(unix_seconds());
+        }
+        self.context.shares.pace.measure(cpu_time, waits, now);
+    }
+
+    /// Does one turn: timers, the delivery of watch events, and input that waits. Returns true if more of it
+    /// is left.
+    pub fn turn(&mut self, view: &View, now: Monotonic) -> bool {
+        self.set_time(now);
+        self.context.counters.slow_after = view.settings.slow_request;
+        self.context.limits_memory = view.settings.client_limits.bytes.is_some();
+        self.context.input.begin_turn();
+        self.context.shares.begin_turn(view);
+        for key in self.connections.take_due(now) {
+            let connection = self.connections.get_mut(key);
+            if connection.is_some_and(|connection| connection.linger_until.is_some_and(|until| until <= now))
+            {
+                self.close(key, None);
+                continue;
+            }
+            self.visit(key, |context, connection| {
+                connection.session.handle_timeout(now);
+                let client = &mut Client { context, connection, view };
+                run::end_late_turn(client, now);
+                events::take(client, now);
+            });
+        }
+        while let Some(key) = self.connections.poll_silent(now) {
+            self.close(key, Some(Bound::Descriptors));
+        }
+        for key in self.connections.take_stalled(&self.context.shares, now) {
+            self.close(key, Some(Bound::Stalled));
+        }
+        let Context { calls, config, leaderless, wants_leader, input, .. } = &mut self.context;
+        if view.leader != 0 && std::mem::take(wants_leader) {
+            let waiting = self.connections.iter_mut().filter(|found| !found.waiting_for_leader.is_empty());
+            waiting.for_each(|connection| input.wait(connection));
+        }
+        if let Some((ending, status)) = leaderless.turn(calls, view, config.leaderless_max, now) {
+            self.end_streams(ending, &status);
+        }
+        self.context.early_reads.handle_timeout(now, &mut self.context.steps);
+        self.take_steps(view);
+        self.context.watches.turn(&view.kv, now);
+        while let Some(call) = self.context.watches.poll_ready() {
+            let Some(connection) = self.context.calls.get(call).map(|call| call.origin.connection) else {
+                continue;
+            };
+            self.visit(connection, |context, connection| {
+                services::deliver(&mut Client { context, connection, view }, call);
+            });
+        }
+        for _ in 0..self.context.input.waiting() {
+            let Context { input, shares, sequencer, .. } = &mut self.context;
+            let may_go = |client| shares.has_room(client, sequencer) && shares.units_left(client) > 0;
+            let Some(key) = input.poll(may_go) else { break };
+            let shared = self.connections.shared_bytes();
+            self.visit(key, |context, connection| {
+                (connection.is_in_input, connection.is_read_ahead) = (false, false);
+                context.set_pressure(connection, shared, view);
+                events::take(&mut Client { context, connection, view }, now);
+            });
+        }
+        if view.leader == 0 && std::mem::take(&mut self.context.has_abandoned) {
+            abandoned::give_up_proposals(&mut self.context, &mut self.connections);
+        }
+        self.context.watches.hub.has_work(&view.kv)
+    }
+
+    /// Continues calls that have waited for the sequencer to take requests.
+    fn take_steps(&mut self, view: &View) {
+        while self.context.sequencer.has_credit()
+            && let Some(key) = self.context.steps.pop_front()
+        {
+            let is_withdrawal = |call: &Call| matches!(call.state, State::Withdrawal(_));
+            if self.context.calls.get(key).is_some_and(is_withdrawal) {
+                self.context.propose_withdrawal(key, view);
+            } else if let Some(call) = self.context.calls.remove(key) {
+                self.visit(call.origin.connection, |context, connection| {
+                    run::go_on(&mut Client { context, connection, view }, call);
+                });
+            }
+        }
+    }
+
+    /// True if [`Front::read`] has something to do.
+    pub fn is_reading(&self) -> bool {
+        self.context.calls.is_reading(&self.context.shares)
+    }
+
+    /// Decides whether the rest of this turn belongs to long sends and to requests that wait, or to the long reads. It does
+    /// not do both, so that new requests do not wait for both. The reads have their turn at least now and then.
+    pub fn gives_way_to_bulk(&mut self) -> bool {
+        if !self.is_reading() {
+            self.context.input.take_units_used();
+            return self.has_bulk();
+        }
+        let gives_way = self.has_bulk() && self.turns_without_reads < limits::shares::TURNS_WITHOUT_READS_MAX;
+        self.turns_without_reads = if gives_way { self.turns_without_reads + 1 } else { 0 };
+        gives_way
+    }
+
+    /// Does one turn of the long reads. Each gets a slice, one after the other, until the turn's work is used
+    /// up. That work grows with the work for requests since the last such turn, so that reads keep their least share.
+    pub fn read(&mut self, view: &View) {
+        let requests = self.context.input.take_units_used().min(limits::slice::EVENTS_UNITS_PER_TURN);
+        let mut left =
+            limits::slice::RANGE_UNITS.max(requests / limits::shares::REQUEST_UNITS_FOR_EACH_READ_UNIT);
+        left = left.min(self.context.shares.pace.slice_units().unwrap_or(left));
+        while left > 0 {
+            let Some(key) = self.context.calls.next_to_read(&self.context.shares) else { return };
+            let mut work = Work::new(left.min(limits::slice::RANGE_QUANTUM_UNITS));
+            // The call is gone if it was cancelled.
+            if let Some(call) = self.context.calls.remove(key) {
+                self.visit(call.origin.connection, |context, connection| {
+                    reads::go_on(&mut Client { context, connection, view }, call, &mut work);
+                });
+            }
+            left = left.saturating_sub(work.used().max(1));
+        }
+    }
+
+    /// The time at which [`Front::turn`] and [`Front::report_usage`] have to be called if nothing else happens.
+    pub fn next_timeout(&self) -> Option<Monotonic> {
+        let due = [
+            self.connections.next_timeout(),
+            self.context.watches.hub.next_timeout(),
+            self.context.leaderless.next_timeout(),
+            self.context.early_reads.next_timeout(),
+            self.context.meter.next_timeout(),
+            self.context.next_pause_end(),
+        ];
+        due.into_iter().flatten().min()
+    }
+
+    /// The lowest revision that running reads and watches need.
+    pub fn floor(&self) -> Option<Revision> {
+        self.context.calls.floor().into_iter().chain(self.context.watches.hub.floor()).min()
+    }
+
+    /// True if the connection is still there.
+    pub fn has_connection(&mut self, key: Key) -> bool {
+        self.connections.get_mut(key).is_some()
+    }
+
+    /// Begins a graceful stop: open requests are finished, and no new ones begin.
+    pub fn drain(&mut self, now: Monotonic) {
+        self.context.is_draining = true;
+        let keys: Vec<Key> = self.connections.iter().map(|connection| connection.key).collect();
+        for key in keys {
+            self.visit(key, |_, connection| connection.session.go_away_graceful(now));
+        }
+        // Streams that do not end by themselves are ended now.
+        let calls = self.context.calls.iter();
+        let streams = calls.filter(|(_, call)| call.is_endless()).map(|(key, _)| key).collect();
+        self.end_streams(streams, &status::STOPPED);
+    }
+
+    /// True when no connection is left, and nothing that has to be done for those that were there.
+    pub fn is_empty(&self) -> bool {
+        self.connections.len() == 0 && self.context.steps.is_empty()
+    }
+
+    /// Handles a new client, whose TLS handshake is done if there was one. If this returns false, the
+    /// connection has to be closed.
+    pub fn handle_accepted(&mut self, key: Key, listener: usize, peer: Peer, now: Monotonic) -> bool {
+        if self.context.is_draining {
+            return false;
+        }
+        #[cfg(any(test, feature = "testing"))]
+        let peer = match self.client_names.get(&listener) {
+            Some(name) => Peer { common_name: Some(std::sync::Arc::clone(name)), ..peer },
+            None => peer,
+        };
+        let config = &self.context.config;
+        let serves = config.listeners.get(listener).copied().unwrap_or_default();
+        let client = self.context.shares.join(None, &peer, &config.board, now);
+        let connection = Connection::new(key, serves, peer, client, config.session, config.seed, now);
+        self.connections.insert(Box::new(connection));
+        while let Some(late) = self.connections.poll_late_handshake(now) {
+            self.close(late, Some(Bound::Handshakes));
+        }
+        true
+    }
+
+    /// Handles bytes of a client.
+    pub fn handle_bytes(&mut self, key: Key, bytes: &[u8], view: &View, now: Monotonic) {
+        self.set_time(now);
+        self.context.counters.received_bytes += bytes.len() as u64;
+        let shared = self.connections.shared_bytes();
+        self.visit(key, |context, connection| {
+            connection.received_bytes += bytes.len() as u64;
+            connection.received_at = now;
+            context.set_pressure(connection, shared, view);
+            connection.session.handle_bytes(now, bytes);
+            services::kv::get_ahead(&connection.session, &view.kv, &mut context.found_ahead);
+            events::take(&mut Client { context, connection, view }, now);
+            context.found_ahead.clear();
+        });
+    }
+
+    /// Handles the end of a client's data, or with `at_once` a broken connection. If this returns true, the
+    /// connection has to be closed now. Otherwise [`Outgoing::Close`] follows.
+    pub fn handle_closed(&mut self, key: Key, at_once: bool, view: &View, now: Monotonic) -> bool {
+        self.set_time(now);
+        let mut close = false;
+        self.visit(key, |context, connection| {
+            (connection.ended, context.has_abandoned) = (true, true);
+            connection.session.handle_disconnect();
+            if !connection.session.is_closed() {
+                context.end_costly(connection);
+            }
+            events::take(&mut Client { context, connection, view }, now);
+            close = at_once || connection.session.wants_close() && !connection.is_sending;
+        });
+        if close {
+            self.forget(key);
+        }
+        close
+    }
+
+    /// Handles the end of a send.
+    pub fn handle_sent(&mut self, key: Key, view: &View, now: Monotonic) {
+        self.set_time(now);
+        let shared = self.connections.shared_bytes();
+        self.visit(key, |context, connection| {
+            connection.is_sending = false;
+            // Below this bound the pressure holds no call back.
+            if connection.held_bytes > limits::account::ANSWERS_BYTES_MAX {
+                context.set_pressure(connection, shared, view);
+            }
+            context.access_log.complete(connection, false, now);
+            // There may be room for more answers, and for events that were held back.
+            events::take(&mut Client { context, connection, view }, now);
+        });
+        if let Some(connection) = self.connections.get_mut(key) {
+            self.output.add(connection);
+        }
+    }
+
+    /// Handles replies of the sequencer, each with a view that shows its effect. Successive replies for one connection are
+    /// one visit of it.
+    pub fn handle_replies<'v>(&mut self, replies: impl Iterator<Item = (FromSequencer, &'v View)>) {
+        let mut visited = None;
+        for (message, view) in replies {
+            let Some(key) = SequencerLink::call_of(message.ticket) else {
+                self.context.sequencer.handle_reply(&message.reply);
+                continue;
+            };
+            let Some(mut call) = self.context.calls.remove(key) else {
+                unreachable!("a call waits until its request is answered")
+            };
+            if let Some(other) =
+                visited.replace(call.origin.connection).filter(|key| *key != call.origin.connection)
+            {
+                self.visit(other, |_, _| {});
+            }
+            let connection = self.connections.get_mut(call.origin.connection);
+            run::take_reply(&mut self.context, connection, view, &mut call, message);
+        }
+        if let Some(last) = visited {
+            self.visit(last, |_, _| {});
+        }
+    }
+
+    /// Handles a single reply.
+    #[cfg(any(test, feature = "internals"))]
+    pub fn handle_reply(&mut self, message: FromSequencer, view: &View) {
+        self.handle_replies([(message, view)].into_iter());
+    }
+
+    /// Handles the result of a job from [`Front::poll_credential_job`].
+    pub fn handle_credential_done(
+        &mut self,
+        job: u64,
+        result: CredentialResult,
+        view: &View,
+        now: Monotonic,
+    ) {
+        self.set_time(now);
+        self.context.credential_jobs.done(job, &result);
+        // The client may have gone meanwhile.
+        let Some(call) = self.context.calls.remove(Key::from_u64(job)) else { return };
+        self.visit(call.origin.connection, |context, connection| {
+            run::handle_job_done(&mut Client { context, connection, view }, call, result);
+        });
+    }
+
+    /// The next request for the sequencer. There are never more than the credits allow, and one notice.
+    pub fn poll_request(&mut self) -> Option<ToSequencer> {
+        let Context { sequencer, authenticator, .. } = &mut self.context;
+        sequencer.poll(&mut authenticator.tokens_used)
+    }
+
+    /// The next job for [`Front::handle_credential_done`], with its name.
+    pub fn poll_credential_job(&mut self) -> Option<(u64, CredentialJob)> {
+        let Context { calls, credential_jobs, .. } = &mut self.context;
+        credential_jobs.pop(|token| calls.get(Key::from_u64(token)).is_some())
+    }
+
+    /// The next thing to do for a connection. The bytes to send are put into `transmit`, which has to be
+    /// empty.
+    ///
+    /// Connections with little to send come first. Those with much share `budget`, the number of bytes that
+    /// the turn has for them (see [`Front::has_bulk`]).
+    pub fn poll_outgoing(&mut self, transmit: &mut Transmit, budget: &mut usize) -> Option<Outgoing> {
+        let Front { connections, context, output, .. } = self;
+        let outgoing = output.poll(connections, &mut context.input, transmit, budget);
+        match outgoing {
+            Some(Outgoing::Send(_)) => context.counters.sent_bytes += transmit.len() as u64,
+            Some(Outgoing::Close(key)) => self.forget(key),
+            Some(Outgoing::PauseReceive(_) | Outgoing::ResumeReceive(_)) | None => {}
+        }
+        outgoing
+    }
+
+    /// True if the next turn has something to do for connections: they have much to send, or input or calls that wait.
+    pub fn has_bulk(&self) -> bool {
+        let Context { input, shares, sequencer, steps, .. } = &self.context;
+        let may_go = |client| shares.has_room(client, sequencer) && shares.pause_end(client).is_none();
+        self.output.has_bulk()
+            || !steps.is_empty() && sequencer.has_credit()
+            || input.waiting_clients().any(may_go)
+    }
+
+    /// The next HTTP request. The answer goes to [`Front::answer_http`].
+    pub fn poll_http(&mut self) -> Option<(HttpOrigin, HttpRequest)> {
+        self.context.http.pop_front()
+    }
+
+    /// Answers an HTTP request.
+    pub fn answer_http(
+        &mut self,
+        origin: HttpOrigin,
+        now: Monotonic,
+        code: u16,
+        fields: &[(&str, &str)],
+        body: Bytes,
+    ) {
+        self.visit(origin.connection, |_, connection| {
+            connection.session.respond(now, origin.stream, code, fields, body);
+        });
+    }
+
+    /// Applies the rules about hosts, origins and paths to an HTTP request.
+    pub fn check_http(
+        &self,
+        request: &HttpRequest,
+        from: &HttpOrigin,
+    ) -> (AllowedOrigin, Result<(), NotServed>) {
+        let Config { access, has_gateway, .. } = &self.context.config;
+        access.check(request, from.serves, from.is_encrypted, *has_gateway)
+    }
+
+    /// True if an HTTP request is for the gateway, and there is one (`--enable-grpc-gateway`).
+    pub fn is_for_gateway(&self, request: &HttpRequest) -> bool {
+        self.context.config.has_gateway && crate::gateway::is_path(&request.path)
+    }
+
+    /// Begins a request for the gateway that came from [`Front::poll_http`], or refuses it. `fields` are
+    /// header lines for every answer.
+    pub fn begin_json(
+        &mut self,
+        origin: HttpOrigin,
+        request: &HttpRequest,
+        fields: Vec<(&'static str, String)>,
+        view: &View,
+        now: Monotonic,
+    ) {
+        self.visit(origin.connection, |context, connection| {
+            let client = &mut Client { context, connection, view };
+            gateway::begin(client, origin.stream, request, fields, now);
+            events::take(client, now);
+        });
+    }
+
+    /// Begins to wait for the time when the view shows everything that any client was told before this call.
+    /// [`Front::poll_read_index`] returns the result.
+    pub fn begin_read_index(&mut self) {
+        self.context.sequencer.begin_read_index();
+    }
+
+    /// The next result of [`Front::begin_read_index`]. Results come in the order of the calls.
+    pub fn poll_read_index(&mut self) -> Option<Result<(), Refusal>> {
+        self.context.sequencer.poll_read_index()
+    }
+
+    /// True if a new view may matter to a watcher.
+    pub fn has_watchers(&self) -> bool {
+        self.context.watches.hub.has_watchers()
+    }
+
+    /// Sets the number of watches on the member's other shards. They count for the bound of the member.
+    pub fn set_watches_elsewhere(&mut self, watches: usize) {
+        self.context.watches.hub.set_watches_elsewhere(watches);
+    }
+
+    /// What the shard has counted since its start.
+    pub fn counters(&self) -> &Counters {
+        &self.context.counters
+    }
+
+    /// The current numbers of the shard.
+    pub fn gauges(&self) -> Gauges {
+        Gauges {
+            held_bytes: self.connections.held_bytes(),
+            outstanding: self.context.sequencer.outstanding(),
+            watch: self.context.watches.hub.counts(),
+            paused: self.context.shares.pace.paused(),
+        }
+    }
+
+    /// What has to be logged or exported about the requests that have ended since the last call.
+    pub fn take_records(&mut self, now: Monotonic) -> Records {
+        let Context { tracer, access_log, counters, .. } = &mut self.context;
+        Records {
+            spans: tracer.as_mut().map(|tracer| std::mem::take(&mut tracer.ended)).unwrap_or_default(),
+            lines: std::mem::take(&mut access_log.lines),
+            slow: counters.poll_slow(now),
+        }
+    }
+
+    /// Adds what the shard has counted to the member's board, and adapts the shares to what the other shards and members see.
+    /// `cpu` and `log` are what the core and the log have done since the last call, which should be [`REPORT_INTERVAL`] ago.
+    pub fn report_usage(&mut self, core: usize, cpu: Duration, log: LogLoad, view: &View, now: Monotonic) {
+        let Context { meter, shares, config, .. } = &mut self.context;
+        for key in meter.take_counting() {
+            if let Some(connection) = self.connections.get_mut(key) {
+                connection.is_counting = false;
+                meter.collect(connection);
+            }
+        }
+        let mut period = meter.take_period(now);
+        period.log = log;
+        let competition = config.board.add(core, cpu, period, &shares.take_writers(), now);
+        let is_recent = |at| now.since(at).as_secs() < limits::usage::COMPETITION_SECONDS;
+        let others_write = view.others_wrote_at.is_some_and(is_recent);
+        shares.adapt(competition.for_cores > now, competition.for_log > now || others_write);
+    }
+
+    /// Serves a connection, and then notes whether it has more input, has something to send, should be read,
+    /// and when it has to be woken.
+    fn visit(&mut self, key: Key, serve: impl FnOnce(&mut Context, &mut Connection)) {
+        let Some(mut connection) = self.connections.take(key) else { return };
+        serve(&mut self.context, &mut connection);
+        self.context.note(&mut connection);
+        self.output.note(&mut connection);
+        self.connections.note(&mut connection);
+        self.connections.put_back(connection);
+    }
+
+    fn end_streams(&mut self, streams: Vec<Key>, status: &Status) {
+        for key in streams {
+            if let Some(call) = self.context.calls.get(key) {
+                self.visit(call.origin.connection, |context, connection| {
+                    context.end_stream(connection, key, status);
+                });
+            }
+        }
+    }
+
+    /// Closes a connection, perhaps because its client has reached a bound.
+    fn close(&mut self, key: Key, reached: Option<Bound>) {
+        if let Some(bound) = reached {
+            self.context.counters.bounds_reached[bound as usize] += 1;
+        }
+        self.forget(key);
+        self.output.close(key);
+    }
+
+    /// Removes a connection. Only its calls that the sequencer still has to answer remain.
+    fn forget(&mut self, key: Key) {
+        let Some(mut connection) = self.connections.remove(key) else { return };
+        self.context.has_abandoned = true;
+        for call in std::mem::take(&mut connection.calls).into_values() {
+            self.context.give_up(&mut connection, call, &status::CONTEXT_CANCELED);
+        }
+        if let Some(tracer) = &mut self.context.tracer {
+            tracer.end_all(key, &status::CONTEXT_CANCELED, self.context.now);
+        }
+        self.context.access_log.complete(&mut connection, true, self.context.now);
+        self.context.meter.collect(&mut connection);
+        self.context.shares.leave(connection.client);
+    }
+
+    /// Gives the shard fewer credits than the server has, so that tests can use them up.
+    ///
+    /// # Panics
+    /// Panics if there are more credits than the mailboxes have room for.
+    #[cfg(any(test, feature = "testing"))]
+    pub fn set_credits(&mut self, credits: usize) {
+        self.context.sequencer.set_credits(credits);
+    }
+
+    /// Lets the clients of a listener be known by this common name, without encryption.
+    #[cfg(any(test, feature = "testing"))]
+    pub fn name_clients(&mut self, listener: usize, name: &str) {
+        self.client_names.insert(listener, name.into());
+    }
+
+    /// Turns on the injected bug M24 (see `Context::deny_every`).
+    #[cfg(any(test, feature = "testing"))]
+    pub fn deny_every(&mut self, writes: u64) {
+        self.context.deny_every = writes;
+    }
+
+    /// Turns on the injected bug M29 or M30.
+    #[cfg(any(test, feature = "testing"))]
+    pub fn inject_lock_bug(&mut self, bug: Option<LockBug>) {
+        self.context.lock_bug = bug;
+    }
+
+    /// How full the queues are now, for the checker of bounded memory.
+    #[cfg(any(test, feature = "testing"))]
+    pub fn queues(&self) -> Queues {
+        let mut fullest = etchd_protocol::session::Queues::default();
+        for session in self.connections.iter().map(|connection| connection.session.queues()) {
+            fullest.unsent_bytes = fullest.unsent_bytes.max(session.unsent_bytes);
+            fullest.output_bytes = fullest.output_bytes.max(session.output_bytes);
+            fullest.control_replies = fullest.control_replies.max(session.control_replies);
+            fullest.events = fullest.events.max(session.events);
+            fullest.unfinished_bytes = fullest.unfinished_bytes.max(session.unfinished_bytes);
+        }
+        Queues {
+            requests: self.context.sequencer.outstanding(),
+            request_bytes: self.context.sequencer.outstanding_bytes(),
+            session: fullest,
+            watch_bytes: self.context.watches.hub.queued_event_bytes_max(),
+        }
+    }
+}

@@ -1,0 +1,169 @@
+//! Makes greedy clients pause between short slices of their work, while modest clients would wait for a processor.
+//!
+//! The pace is off unless `--greedy-client-percent` turns it on.
+//! Each client has a leaky bucket of work on each shard. It drains at the rate that corresponds to that part of
+//! the core, and the client is greedy while it overflows.
+//! Always true: a client is paced only while it is greedy, another one is modest, and a thread of the member waits for a
+//! processor. Even then it gets its part of the core.
+//! Not here: the queues that leave out a client during its pause (`shares`). Decision 0019 has the reasons.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use etchd_state::usage::{ClientTotals, Crowding, LOOK_INTERVAL, ProcessorWaits, WaitJudge};
+use etchd_stdx::limits::pace::{
+    BURST_UNITS, CROWDED_MILLISECONDS, GREEDY_MILLISECONDS, MEASURED_UNITS_MIN, MODEST_MILLISECONDS,
+    SLICE_NANOSECONDS, UNIT_NANOSECONDS_MAX, UNIT_NANOSECONDS_MIN,
+};
+use etchd_stdx::time::Monotonic;
+
+/// The bucket of one client: the value of `Pace::drained` at which it is empty.
+#[derive(Default)]
+pub struct Bucket(u64);
+
+/// The pace of one shard.
+pub struct Pace {
+    crowding: Arc<Crowding>,
+    waits: WaitJudge,
+    /// The part of the core that a greedy client gets. `None` if nobody is to be paced.
+    percent: Option<u64>,
+    /// The CPU time that a unit of work has recently taken, together with all that it caused on this thread.
+    unit_nanoseconds: u64,
+    /// The time and the thread's CPU time when that was measured, and the units since then.
+    measured: (Monotonic, Duration),
+    units: u64,
+    /// The units that have drained from a bucket since the start, and the time until which they are counted.
+    drained: u64,
+    drained_at: Monotonic,
+    now: Monotonic,
+    /// True if greedy clients pause in this turn.
+    is_on: bool,
+    /// The sum of all pauses.
+    paused: Duration,
+}
+
+impl Pace {
+    pub fn new(crowding: Arc<Crowding>) -> Pace {
+        Pace {
+            crowding,
+            waits: WaitJudge::default(),
+            percent: None,
+            unit_nanoseconds: UNIT_NANOSECONDS_MIN,
+            measured: Default::default(),
+            units: 0,
+            drained: 0,
+            drained_at: Monotonic(0),
+            now: Monotonic(0),
+            is_on: false,
+            paused: Duration::ZERO,
+        }
+    }
+
+    /// Reads the CPU time and the waits of the shard's thread, each only if it is needed.
+    #[inline]
+    pub fn measure(
+        &mut self,
+        cpu_time: impl FnOnce() -> Duration,
+        waits: impl FnOnce() -> ProcessorWaits,
+        now: Monotonic,
+    ) {
+        if self.units >= MEASURED_UNITS_MIN && now >= self.measured.0 + LOOK_INTERVAL {
+            let (_, before) = std::mem::replace(&mut self.measured, (now, cpu_time()));
+            let used = self.measured.1.saturating_sub(before).as_nanos() as u64;
+            self.unit_nanoseconds =
+                (used / std::mem::take(&mut self.units)).clamp(UNIT_NANOSECONDS_MIN, UNIT_NANOSECONDS_MAX);
+        }
+        if self.crowding.has_both(now) && self.waits.is_due(now) && self.waits.waits_too_long(waits(), now) {
+            self.crowding.waiting.renew(CROWDED_MILLISECONDS, now);
+        }
+    }
+
+    /// Drains the buckets until this time.
+    #[inline]
+    pub fn set_time(&mut self, now: Monotonic) {
+        if std::mem::replace(&mut self.now, now) != now {
+            let drain = self.drain_nanoseconds();
+            let units = now.0.saturating_sub(self.drained_at.0) / drain;
+            self.drained += units;
+            self.drained_at.0 += units * drain;
+        }
+    }
+
+    /// Decides whether greedy clients pause in the turn that begins. `percent` is the part of the core that each gets then.
+    pub fn begin_turn(&mut self, percent: Option<u64>) {
+        self.percent = percent.filter(|percent| (1..100).contains(percent));
+        self.is_on = self.percent.is_some()
+            && self.crowding.has_both(self.now)
+            && self.crowding.waiting.holds(self.now);
+    }
+
+    /// True if greedy clients pause in this turn.
+    #[inline]
+    pub fn is_on(&self) -> bool {
+        self.is_on
+    }
+
+    /// The time in which one unit drains from a bucket.
+    fn drain_nanoseconds(&self) -> u64 {
+        self.unit_nanoseconds * 100 / self.percent.unwrap_or(100)
+    }
+
+    /// The units that a client may use at a time, if greedy clients pause in this turn.
+    #[inline]
+    pub fn slice_units(&self) -> Option<u32> {
+        self.is_on.then(|| (SLICE_NANOSECONDS / self.unit_nanoseconds) as u32)
+    }
+
+    /// True if greedy clients pause in this turn, and this client is greedy on no shard.
+    #[inline]
+    pub fn spares(&self, client: &ClientTotals) -> bool {
+        self.is_on && !client.greedy.holds(self.now)
+    }
+
+    /// Adds work to a client's bucket, and tells the other shards what kind of client it is.
+    #[inline]
+    pub fn charge(&mut self, bucket: &mut Bucket, client: &ClientTotals, units: u32) {
+        let now = self.now;
+        if self.percent.is_none() {
+            return;
+        }
+        self.units += u64::from(units);
+        bucket.0 = bucket.0.max(self.drained) + u64::from(units);
+        let overflow = self.overflow(bucket);
+        if overflow == 0 {
+            if !client.greedy.holds(now) {
+                self.crowding.modest.renew(MODEST_MILLISECONDS, now);
+            }
+            return;
+        }
+        if !client.greedy.holds(now) {
+            // This client has counted as modest until now. Others that are modest say so again with their next request.
+            self.crowding.modest.end();
+            self.is_on = false;
+        }
+        // A client does not pay later for work that it did while there was room, and one large write causes no long pause.
+        let owed = if self.is_on { overflow.min(BURST_UNITS) } else { 0 };
+        bucket.0 -= overflow - owed;
+        let owed_before = overflow.saturating_sub(units.into());
+        self.paused += Duration::from_nanos(owed.saturating_sub(owed_before) * self.drain_nanoseconds());
+        client.greedy.renew(GREEDY_MILLISECONDS, now);
+        self.crowding.greedy.renew(GREEDY_MILLISECONDS, now);
+    }
+
+    fn overflow(&self, bucket: &Bucket) -> u64 {
+        bucket.0.saturating_sub(self.drained + BURST_UNITS)
+    }
+
+    /// The end of a client's pause, if it has to make one.
+    #[inline]
+    pub fn pause_end(&self, bucket: &Bucket) -> Option<Monotonic> {
+        let overflow = self.overflow(bucket);
+        (self.is_on && overflow > 0)
+            .then(|| Monotonic(self.drained_at.0 + overflow * self.drain_nanoseconds()))
+    }
+
+    /// The sum of the pauses of all clients since the start.
+    pub fn paused(&self) -> Duration {
+        self.paused
+    }
+}

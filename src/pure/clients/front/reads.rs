@@ -1,0 +1,61 @@
+//! Long reads, which take turns and continue by one slice in each.
+
+use bytes::Bytes;
+
+use super::calls::{Call, Slice, State, is_list};
+use super::meter::{self, Occasion};
+use super::request::{Client, Responder};
+use super::services;
+use etchd_protocol::session::Meta;
+use etchd_state::usage::Measure;
+use etchd_stdx::limits;
+use etchd_stdx::work::Work;
+
+/// Begins a read. A short one is answered at once. A long one is answered when it has its turn among the
+/// connection's long answers.
+pub(super) fn begin(to: &mut Responder<'_>, state: State, meta: Meta, message: &Bytes) {
+    let may_begin = to.connection.may_make(state.weight());
+    if !may_begin && matches!(state, State::RangeStream(_)) {
+        // Clients request a stream if they expect many records, and its first records are sent before the
+        // number of records is known.
+        return to.wait_for_turn(meta, message.clone());
+    }
+    let mut call = Call::new(to.origin, state);
+    call.request_bytes = message.len();
+    call.has_no_turn = !may_begin;
+    let mut work = Work::new(limits::slice::READ_BEGIN_UNITS);
+    let slice = services::read(to, &mut call, &mut work);
+    to.context.input.work.charge(work.used());
+    match slice {
+        Slice::Done => {}
+        // Nothing of the answer has been sent.
+        Slice::More | Slice::NoRoom if call.has_no_turn && call.state.is_unsent() => {
+            to.wait_for_turn(meta, message.clone());
+        }
+        Slice::More | Slice::NoRoom => {
+            call.prefix = meter::prefix_of(to.origin.rpc, message);
+            to.client().keep_read(call, &slice);
+        }
+    }
+}
+
+/// Gives a read another slice.
+pub(super) fn go_on(client: &mut Client<'_>, mut call: Call, work: &mut Work) {
+    client.connection.calls.remove(&call.origin.stream);
+    let unsent =
+        client.context.meter.is_sample(Occasion::Slice).then(|| client.connection.session.unsent_bytes());
+    let slice = services::read(&mut client.responder(call.origin), &mut call, work);
+    client.connection.usage[Measure::Time as usize] += u64::from(work.used());
+    if is_list(call.origin.rpc) {
+        client.context.shares.charge(call.origin.client, work.used());
+    }
+    if let Some(before) = unsent {
+        let bytes = client.connection.session.unsent_bytes().saturating_sub(before);
+        let usage = [0, bytes as u64, u64::from(work.used()), 0, 0];
+        client.context.meter.count_sample(Occasion::Slice, call.prefix.as_deref(), usage);
+    }
+    match slice {
+        Slice::Done => client.connection.release(&mut call),
+        Slice::More | Slice::NoRoom => client.keep_read(call, &slice),
+    }
+}

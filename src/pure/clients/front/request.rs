@@ -1,0 +1,518 @@
+//! A request as a value, with its sender, its message, and the destination of its answer.
+//!
+//! A handler gets a [`Request`]. It decodes the message and has the request admitted with the identity that
+//! came with it. Only an [`Admitted`] request can be answered, proposed, or passed to the sequencer. A call
+//! that is answered later has a [`Responder`] for that.
+
+use std::ops::{Deref, DerefMut, Range};
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+
+use super::admission::{Admission, Wanted, admit};
+use super::calls::{Call, Origin, Slice, State, is_made_in_one_piece};
+use super::config::Config;
+use super::connections::connection::Connection;
+use super::context::Context;
+use super::identity::Identity;
+use crate::watch::{StreamKey, WatchCreate};
+use etchd_protocol::session::{Bound, Meta, Piece, SharedBytes};
+use etchd_sequencer::node::{Ask, Proposal, View};
+use etchd_state::api::codec::Encode;
+use etchd_state::api::log_payload::{self, Header};
+use etchd_state::api::requests::{InternalRequest, Operation};
+use etchd_state::api::responses::{self, Body, ResponseHeader};
+use etchd_state::api::rpcs::{Permission, Priority};
+use etchd_state::api::status::{self, Status};
+use etchd_state::apply::status_of;
+use etchd_state::auth::Caller;
+use etchd_state::credentials::CredentialJob;
+use etchd_stdx::limits;
+use etchd_stdx::limits::account::{HEAD_START_MILLISECONDS, LONG_ANSWERS_MAX};
+use etchd_stdx::slab::Key;
+use etchd_stdx::types::Revision;
+use etchd_store::mvcc::RecordRef;
+
+/// A connection that is being served, with the parts of the shard that its requests use.
+pub(super) struct Client<'a> {
+    pub(super) context: &'a mut Context,
+    pub(super) connection: &'a mut Connection,
+    pub(super) view: &'a View,
+}
+
+impl Client<'_> {
+    /// The responder for one of the client's requests.
+    pub(super) fn responder(&mut self, origin: Origin) -> Responder<'_> {
+        Responder { context: self.context, connection: self.connection, view: self.view, origin }
+    }
+
+    /// Keeps a read that its last slice has not finished.
+    pub(super) fn keep_read(&mut self, mut call: Call, slice: &Slice) {
+        self.connection.charge(&mut call);
+        let stream = call.origin.stream;
+        let key = self.context.calls.insert(call);
+        self.connection.calls.insert(stream, key);
+        if matches!(slice, Slice::More) {
+            self.context.calls.read_in_turn(key);
+        }
+    }
+}
+
+/// The destination of the answer to a request.
+pub(super) struct Responder<'a> {
+    pub(super) context: &'a mut Context,
+    pub(super) connection: &'a mut Connection,
+    pub(super) view: &'a View,
+    pub(super) origin: Origin,
+}
+
+/// A request with a message, before it was admitted.
+pub(super) struct Request<'a> {
+    responder: Responder<'a>,
+    pub(super) meta: Meta,
+    pub(super) message: &'a Bytes,
+    identity: Identity,
+}
+
+/// A request that was admitted. It can do all that its responder can.
+pub(super) struct Admitted<'r, 'a> {
+    responder: &'r mut Responder<'a>,
+    admission: Admission,
+}
+
+/// What is left to do for a request when its handler returns. Only an admitted request can have something
+/// left to do.
+pub(super) struct Handled(Next);
+
+/// The next step for a request (see [`Handled`]).
+pub(super) enum Next {
+    /// Nothing. The request was answered, or a call waits for the answer.
+    Nothing,
+    /// Run this read. A short one is answered at once.
+    Read(State),
+    /// Begin the request again when it has its turn among the connection's long answers.
+    WaitForTurn,
+}
+
+/// The result of a handler for requests with one message: what is left to do, or the status that ends the
+/// request.
+pub(super) type HandlerResult = Result<Handled, Status>;
+
+impl Handled {
+    pub(super) fn next(self) -> Next {
+        self.0
+    }
+}
+
+impl<'a> Request<'a> {
+    /// A request that has just come, or one that has waited and begins anew.
+    #[inline]
+    pub(super) fn new(mut responder: Responder<'a>, meta: Meta, message: &'a Bytes) -> Request<'a> {
+        let Context { authenticator, now, .. } = &mut *responder.context;
+        let Connection { known_token, peer, .. } = &mut *responder.connection;
+        let identity = authenticator.identify(known_token, peer, &meta, responder.view, *now);
+        // A request without a user, such as a login, does not take a connection away from its user.
+        let is_named = identity.user().is_some() || !responder.view.auth.is_enabled();
+        if is_named && identity.user() != responder.connection.user.as_ref() {
+            responder.context.change_client(responder.connection, identity.user());
+            responder.origin.client = responder.connection.client;
+        }
+        Request { responder, meta, message, identity }
+    }
+
+    /// Begins the request's line in the access log, if it is among the sample.
+    pub(super) fn begin_line(&mut self) {
+        let Responder { context, connection, view, origin } = &mut self.responder;
+        context.access_log.begin(
+            view.settings.access_log,
+            origin,
+            connection,
+            self.identity.user(),
+            self.message.len(),
+        );
+    }
+
+    /// True if the member has to apply more of the log before it can know the sender.
+    pub(super) fn is_ahead(&self) -> bool {
+        self.identity.is_ahead() && self.responder.origin.rpc.row().permission != Permission::Open
+    }
+
+    pub(super) fn config(&self) -> &Config {
+        &self.responder.context.config
+    }
+
+    /// A number that no other request of the cluster has.
+    pub(super) fn next_id(&mut self) -> u64 {
+        self.responder.context.config.ids.next()
+    }
+
+    /// Decides whether the request may run as the user whom it names. A request can be admitted only once,
+    /// because its identity moves to the result.
+    ///
+    /// # Errors
+    /// Returns the status that ends the request.
+    #[inline]
+    pub(super) fn admit(&mut self, wanted: Wanted<'_>) -> Result<Admitted<'_, 'a>, Status> {
+        let identity = std::mem::take(&mut self.identity);
+        let admission = admit(self.responder.origin.rpc, identity, wanted, self.responder.view)?;
+        Ok(Admitted { responder: &mut self.responder, admission })
+    }
+
+    /// The responder of a request that was not admitted. It is for refusals, and for RPCs that need no
+    /// permission.
+    pub(super) fn without_admission(&mut self) -> &mut Responder<'a> {
+        &mut self.responder
+    }
+}
+
+impl<'a> Deref for Admitted<'_, 'a> {
+    type Target = Responder<'a>;
+
+    fn deref(&self) -> &Responder<'a> {
+        self.responder
+    }
+}
+
+impl<'a> DerefMut for Admitted<'_, 'a> {
+    fn deref_mut(&mut self) -> &mut Responder<'a> {
+        self.responder
+    }
+}
+
+impl Admitted<'_, '_> {
+    /// Answers a unary RPC.
+    pub(super) fn answer(self, message: &impl Encode) -> Handled {
+        self.responder.answer(message);
+        Handled(Next::Nothing)
+    }
+
+    /// Begins a read.
+    pub(super) fn read(self, state: State) -> Handled {
+        Handled(Next::Read(state))
+    }
+
+    /// Lets the request wait for its turn among the connection's long answers.
+    pub(super) fn wait_for_turn(self) -> Handled {
+        Handled(Next::WaitForTurn)
+    }
+
+    /// Ends the handling of a request that was answered, or for which a call was made.
+    pub(super) fn leave(self) -> Handled {
+        Handled(Next::Nothing)
+    }
+
+    /// Passes a question to the sequencer. Its reply goes to a new call with this state.
+    pub(super) fn ask(self, ask: Ask, state: State) -> Handled {
+        let call = self.responder.call(state);
+        self.responder.context.ask(call, ask);
+        Handled(Next::Nothing)
+    }
+
+    /// Passes a question to the sequencer. Its reply goes to a new call, whose state gets the admission so
+    /// that the request can go on with it.
+    pub(super) fn ask_for(self, ask: Ask, state: impl FnOnce(Admission) -> State) -> Handled {
+        let call = self.responder.call(state(self.admission));
+        self.responder.context.ask(call, ask);
+        Handled(Next::Nothing)
+    }
+
+    /// Asks the sequencer for a change of the members. If the client cancels its call before a leader has the change, the
+    /// change is given up.
+    pub(super) fn ask_for_change(self, ask: Ask, member: u64) -> Handled {
+        let call = self.responder.open_call(State::Members { changed: member });
+        self.responder.context.ask(call, ask);
+        Handled(Next::Nothing)
+    }
+
+    /// Proposes an entry. Its outcome is the answer.
+    pub(super) fn propose(self, proposal: Proposal) -> Handled {
+        self.ask(Ask::Propose(proposal), State::Asked)
+    }
+
+    /// Proposes an entry for a call that the client can cancel, and whose state gets the admission.
+    pub(super) fn propose_for(self, proposal: Proposal, state: impl FnOnce(Admission) -> State) -> Handled {
+        let call = self.responder.open_charged_call(state(self.admission));
+        self.responder.context.ask(call, Ask::Propose(proposal));
+        Handled(Next::Nothing)
+    }
+
+    /// Like [`Admitted::ask_for`], for an answer that may be long and is made in one piece. The request waits until its connection
+    /// has no other long answer. The next ones wait for it, but only for a limited time, because a request that is lost with
+    /// its leader is answered late.
+    pub(super) fn ask_alone(self, ask: Ask, state: impl FnOnce(Admission) -> State) -> Handled {
+        let Responder { context, connection, origin, .. } = self.responder;
+        debug_assert!(is_made_in_one_piece(origin.rpc));
+        if !connection.may_make(LONG_ANSWERS_MAX) {
+            return Handled(Next::WaitForTurn);
+        }
+        let call = Call { weight: LONG_ANSWERS_MAX, ..Call::new(*origin, state(self.admission)) };
+        let key = context.calls.insert(call);
+        let until = context.now + Duration::from_millis(HEAD_START_MILLISECONDS);
+        connection.long_answers.weight += LONG_ANSWERS_MAX;
+        connection.long_answers.alone = Some((key, until));
+        context.ask(key, ask);
+        Handled(Next::Nothing)
+    }
+
+    /// Starts a credential job. Its result goes to a new call, whose state gets the admission so that the
+    /// request can go on with it.
+    pub(super) fn compute(self, job: CredentialJob, state: impl FnOnce(Admission) -> State) -> Handled {
+        let state = state(self.admission);
+        self.responder.compute(job, state);
+        Handled(Next::Nothing)
+    }
+
+    /// An entry for the log, with the checks that are possible here. The sequencer checks whether there is
+    /// room for it. `encode` gets the header of the entry, which names the user that the request was admitted
+    /// as. `cost` is the number of bytes that the entry may add to the data.
+    ///
+    /// # Errors
+    /// Returns the refusal by an alarm, before the entry costs the log anything, or the status of an entry
+    /// that is too large.
+    #[inline]
+    pub(super) fn proposal(
+        &mut self,
+        cost: u64,
+        encode: impl FnOnce(&Header<'_>) -> Vec<u8>,
+    ) -> Result<Proposal, Status> {
+        let proposal = self.entry(cost, encode);
+        let alarms = &self.responder.view.alarms;
+        let refusal = if cost > 0 { alarms.refuse_more() } else { alarms.refuse_change() };
+        if let Some(error) = refusal {
+            return Err(status_of(error));
+        }
+        self.check_size(&proposal)?;
+        Ok(proposal)
+    }
+
+    /// Checks an entry's size.
+    ///
+    /// # Errors
+    /// The status of an entry that is too large.
+    pub(super) fn check_size(&self, entry: &Proposal) -> Result<(), Status> {
+        log_payload::check_size(entry.payload.len(), self.responder.context.config.request_bytes_max)
+    }
+
+    /// An entry for the log that no alarm refuses (see [`Admitted::proposal`]).
+    #[inline]
+    pub(super) fn entry(&mut self, cost: u64, encode: impl FnOnce(&Header<'_>) -> Vec<u8>) -> Proposal {
+        let id = self.responder.context.config.ids.next();
+        let Caller { name: username, revision: auth_revision } = self.admission.caller();
+        let payload = encode(&Header { id, username, auth_revision });
+        let has_priorities = self.responder.context.config.has_priorities;
+        let priority =
+            if has_priorities { self.responder.origin.rpc.row().priority } else { Priority::Normal };
+        let is_hurried = self.responder.context.shares.is_spared(self.responder.origin.client);
+        Proposal { id, payload: payload.into(), priority, cost, until_clean: false, is_hurried }
+    }
+
+    /// An entry for an operation that is not itself the message of a client. It adds nothing to the data.
+    pub(super) fn entry_of(&mut self, operation: Operation) -> Proposal {
+        self.entry(0, |header| {
+            let Header { id, username, auth_revision } = *header;
+            log_payload::encode(&InternalRequest {
+                id,
+                username: username.to_owned(),
+                auth_revision,
+                operation,
+            })
+        })
+    }
+}
+
+impl<'a> Responder<'a> {
+    /// Continues a request that was admitted before its call waited.
+    pub(super) fn resume(&mut self, admission: Admission) -> Admitted<'_, 'a> {
+        Admitted { responder: self, admission }
+    }
+
+    /// The client of the request.
+    pub(super) fn client(&mut self) -> Client<'_> {
+        Client { context: self.context, connection: self.connection, view: self.view }
+    }
+
+    /// The header of a response at this revision.
+    pub(super) fn header(&self, revision: Revision) -> ResponseHeader {
+        let Config { cluster_id, member_id, .. } = self.context.config;
+        ResponseHeader { cluster_id, member_id, revision, raft_term: self.view.term.0 }
+    }
+
+    /// The header of a response at the newest revision of the key space.
+    pub(super) fn newest_header(&self) -> ResponseHeader {
+        self.header(self.view.kv.revision())
+    }
+
+    /// Ends the request with a status.
+    pub(super) fn end(&mut self, status: &Status) {
+        self.context.note_end(&self.origin, status);
+        self.connection.session.send_status(self.origin.stream, status.code, &status.message);
+    }
+
+    /// Counts a complete answer.
+    pub(super) fn count_answer(&mut self) {
+        self.context.note_end(&self.origin, &Status::OK);
+        self.count_sent();
+    }
+
+    /// Counts a message to the client.
+    pub(super) fn count_sent(&mut self) {
+        self.context.counters.of(self.origin.rpc).sent += 1;
+    }
+
+    /// Counts bytes of the answer for the access log.
+    #[inline]
+    pub(super) fn log_answered(&mut self, bytes: usize) {
+        if let Some(line) = self.context.access_log.of(&self.origin) {
+            line.answered(bytes);
+        }
+    }
+
+    /// Answers a unary RPC with a small message.
+    pub(super) fn answer(&mut self, message: &impl Encode) {
+        self.count_answer();
+        let bytes = encode_small(message);
+        self.log_answered(bytes.len());
+        self.connection.session.send_unary(self.origin.stream, &bytes);
+    }
+
+    /// Answers a unary RPC with a message that may have records.
+    pub(super) fn answer_body(&mut self, body: Body) {
+        self.count_answer();
+        self.log_answered(body.message_len());
+        let (stream, session) = (self.origin.stream, &mut self.connection.session);
+        // A longer message is not worth a copy.
+        match body.contiguous().filter(|bytes| bytes.len() <= limits::response::PART_BYTES) {
+            Some(bytes) => session.send_unary(stream, bytes),
+            None => {
+                session.send_unary_pieces(stream, body.finish().0.into_iter().map(session_piece).collect())
+            }
+        }
+    }
+
+    /// Sends a small message of a stream.
+    pub(super) fn send(&mut self, message: &impl Encode) {
+        self.count_sent();
+        let bytes = encode_small(message);
+        self.log_answered(bytes.len());
+        self.connection.session.send_message(self.origin.stream, &bytes);
+    }
+
+    /// Sends a message of a stream that may have records.
+    pub(super) fn send_body(&mut self, body: Body) {
+        self.count_sent();
+        let (pieces, bytes) = body.finish();
+        self.log_answered(bytes);
+        let pieces = pieces.into_iter().map(session_piece).collect();
+        self.connection.session.send_message_pieces(self.origin.stream, pieces);
+    }
+
+    /// Sends a part of a message whose length was announced.
+    pub(super) fn append_body(&mut self, body: Body) {
+        let (pieces, bytes) = body.finish();
+        self.log_answered(bytes);
+        let pieces = pieces.into_iter().map(session_piece).collect();
+        self.connection.session.append_pieces(self.origin.stream, pieces);
+    }
+
+    /// Creates a call for the request. The client can't cancel it.
+    pub(super) fn call(&mut self, state: State) -> Key {
+        self.context.calls.insert(Call::new(self.origin, state))
+    }
+
+    /// Creates a call for the request that the client can cancel, and that may get more events.
+    pub(super) fn open_call(&mut self, state: State) -> Key {
+        let key = self.call(state);
+        self.connection.calls.insert(self.origin.stream, key);
+        key
+    }
+
+    /// Creates a call that the client can cancel, and charges the connection's account for the memory that it
+    /// keeps.
+    pub(super) fn open_charged_call(&mut self, state: State) -> Key {
+        let mut call = Call::new(self.origin, state);
+        self.connection.charge(&mut call);
+        let key = self.context.calls.insert(call);
+        self.connection.calls.insert(self.origin.stream, key);
+        key
+    }
+
+    /// Continues the request with this state in the next turn in which the sequencer takes requests.
+    pub(super) fn go_on_later(&mut self, state: State) {
+        let call = self.open_charged_call(state);
+        self.context.steps.push_back(call);
+    }
+
+    /// Watches keys for the server's own purposes. The answer is the first message of the stream, which has to be assigned to a
+    /// call.
+    pub(super) fn watch(&mut self, watch: &WatchCreate) -> StreamKey {
+        let Context { watches, counters, now, .. } = &mut *self.context;
+        let stream = watches.open(*now);
+        watches.hub.create(stream, watch, Ok(()), &self.view.kv);
+        counters.bounds_reached[Bound::Watches as usize] += watches.hub.drain_refused();
+        stream
+    }
+
+    /// Starts a credential job. Its result goes to a new call with this state.
+    pub(super) fn compute(&mut self, job: CredentialJob, state: State) {
+        let call = self.open_charged_call(state);
+        let Context { calls, credential_jobs, .. } = &mut *self.context;
+        let is_wanted = |token| calls.get(Key::from_u64(token)).is_some();
+        let client = self.connection.key.to_u64();
+        if let Err(status) = credential_jobs.push(client, call.to_u64(), job, is_wanted) {
+            self.context.end_stream(self.connection, call, &status);
+        }
+    }
+
+    /// Lets a request wait until a leader is known.
+    pub(super) fn wait_for_leader(&mut self, meta: Meta, message: Bytes) {
+        let call = self.open_charged_call(State::NoLeader { message, meta });
+        self.connection.waiting_for_leader.push_back(call);
+    }
+
+    /// Waits until the client has room on the request's stream. If the client has cancelled the stream, the request ends
+    /// here, because no event will come for it.
+    pub(super) fn wait_for_room(&mut self) -> Slice {
+        if self.connection.session.want_room(self.origin.stream) {
+            return Slice::NoRoom;
+        }
+        self.end(&status::CONTEXT_CANCELED);
+        Slice::Done
+    }
+
+    /// Lets a request wait for its turn among the connection's long answers.
+    pub(super) fn wait_for_turn(&mut self, meta: Meta, message: Bytes) {
+        let call = self.open_charged_call(State::Waiting { message, meta });
+        self.connection.long_answers.waiting.push_back(call);
+    }
+}
+
+/// Encodes a message that is probably little more than a header, and is therefore not measured before.
+fn encode_small(message: &impl Encode) -> Vec<u8> {
+    let mut bytes = Vec::with_capacity(limits::response::SMALL_BYTES);
+    message.encode(&mut bytes);
+    bytes
+}
+
+/// A stored message as memory that a session may hold.
+struct RecordMemory(RecordRef);
+
+impl AsRef<[u8]> for RecordMemory {
+    fn as_ref(&self) -> &[u8] {
+        self.0.kv_bytes()
+    }
+}
+
+/// The stored message of a record, which is sent from its place in memory.
+pub(super) fn record_piece(record: RecordRef) -> Piece {
+    let range: Range<usize> = 0..record.kv_bytes().len();
+    let memory: SharedBytes = Arc::new(RecordMemory(record));
+    Piece::Shared(memory, range)
+}
+
+fn session_piece(piece: responses::Piece) -> Piece {
+    match piece {
+        responses::Piece::Bytes(bytes) => Piece::from(bytes),
+        responses::Piece::Record(record) => record_piece(record),
+    }
+}

@@ -1,0 +1,175 @@
+//! The shard's link to the sequencer.
+//!
+//! Owns: requests on their way to the sequencer, the credits that bound them, and ReadIndex requests of
+//! HTTP/1.
+//! Always true: a request is outstanding from when it is sent until it is answered. No client's request is
+//! decoded without a credit.
+//! Not here: the calls that wait for replies (`calls`), and how replies become answers (`services`).
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+
+use etchd_sequencer::node::{Ask, Refusal, Reply, Ticket, ToSequencer};
+use etchd_stdx::limits::request::{PROPOSAL_BYTES_OUTSTANDING_MAX, PROPOSALS_OUTSTANDING_MAX};
+use etchd_stdx::slab::Key;
+
+/// The request number in tickets that belong to no call. No call has this number.
+const OF_NO_CALL: u64 = u64::MAX;
+
+/// A number of requests to the sequencer, and the bytes of their payloads.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Outstanding {
+    pub(super) requests: usize,
+    pub(super) bytes: usize,
+}
+
+impl Outstanding {
+    pub(super) fn add(&mut self, bytes: usize) {
+        (self.requests, self.bytes) = (self.requests + 1, self.bytes + bytes);
+    }
+
+    pub(super) fn remove(&mut self, bytes: usize) {
+        (self.requests, self.bytes) = (self.requests - 1, self.bytes - bytes);
+    }
+}
+
+/// The shard's end of the link.
+pub(super) struct SequencerLink {
+    shard: u16,
+    requests: VecDeque<ToSequencer>,
+    /// The requests that were not answered yet.
+    outstanding: Outstanding,
+    /// The most requests that may be outstanding.
+    credits: usize,
+    /// True while a notice was not answered yet. The next one waits for that.
+    is_notifying: bool,
+    /// The requests whose clients have gone, for the next notice.
+    given_up: Vec<Ticket>,
+    /// Results of [`SequencerLink::begin_read_index`], in the order in which they were asked for.
+    read_indexes: VecDeque<Result<(), Refusal>>,
+}
+
+impl SequencerLink {
+    /// The link of a shard.
+    pub(super) fn new(shard: u16) -> SequencerLink {
+        SequencerLink {
+            shard,
+            requests: VecDeque::new(),
+            outstanding: Outstanding::default(),
+            credits: PROPOSALS_OUTSTANDING_MAX,
+            is_notifying: false,
+            given_up: Vec::new(),
+            read_indexes: VecDeque::new(),
+        }
+    }
+
+    /// Sends a request for a call, whose key becomes the ticket. Returns the number of bytes that are
+    /// outstanding until the reply comes.
+    pub(super) fn ask(&mut self, call: Key, ask: Ask) -> usize {
+        let bytes = match &ask {
+            Ask::Propose(proposal) => proposal.payload.len(),
+            _ => 0,
+        };
+        self.outstanding.add(bytes);
+        self.requests.push_back(ToSequencer { ticket: self.ticket(call), ask });
+        bytes
+    }
+
+    fn ticket(&self, call: Key) -> Ticket {
+        Ticket { shard: self.shard, request: call.to_u64() }
+    }
+
+    /// Sends a request that belongs to no call.
+    fn ask_for_no_call(&mut self, ask: Ask) {
+        self.outstanding.add(0);
+        let ticket = Ticket { shard: self.shard, request: OF_NO_CALL };
+        self.requests.push_back(ToSequencer { ticket, ask });
+    }
+
+    /// Begins to wait for the time when the published view shows everything that any client was told before
+    /// this call.
+    pub(super) fn begin_read_index(&mut self) {
+        self.ask_for_no_call(Ask::ReadIndex);
+    }
+
+    /// The next result of [`SequencerLink::begin_read_index`].
+    pub(super) fn poll_read_index(&mut self) -> Option<Result<(), Refusal>> {
+        self.read_indexes.pop_front()
+    }
+
+    /// Notes that the client of this call's proposal or change of members has gone.
+    pub(super) fn give_up(&mut self, call: Key) {
+        self.given_up.push(self.ticket(call));
+    }
+
+    /// The next request for the sequencer. Notices are among them, one at a time. They report requests that were given up, and
+    /// tokens that were used recently, which are taken from `tokens_used`. The former need no credit, because those requests
+    /// may hold all of them.
+    pub(super) fn poll(&mut self, tokens_used: &mut Vec<Arc<str>>) -> Option<ToSequencer> {
+        if !self.is_notifying {
+            let notice = if !self.given_up.is_empty() {
+                Some(Ask::GiveUp(std::mem::take(&mut self.given_up)))
+            } else if !tokens_used.is_empty() && self.has_credit() {
+                Some(Ask::TokensUsed(std::mem::take(tokens_used)))
+            } else {
+                None
+            };
+            if let Some(notice) = notice {
+                self.is_notifying = true;
+                self.ask_for_no_call(notice);
+            }
+        }
+        self.requests.pop_front()
+    }
+
+    /// The call that waits for the reply with this ticket, or `None` if the ticket belongs to no call.
+    pub(super) fn call_of(ticket: Ticket) -> Option<Key> {
+        (ticket.request != OF_NO_CALL).then(|| Key::from_u64(ticket.request))
+    }
+
+    /// Handles a reply that belongs to no call.
+    pub(super) fn handle_reply(&mut self, reply: &Reply) {
+        self.answered(0);
+        match reply {
+            Reply::ReadIndex => self.read_indexes.push_back(Ok(())),
+            Reply::Refused(refusal) => self.read_indexes.push_back(Err(*refusal)),
+            _ => self.is_notifying = false,
+        }
+    }
+
+    /// Notes that a request with a payload of this many bytes was answered.
+    pub(super) fn answered(&mut self, bytes: usize) {
+        self.outstanding.remove(bytes);
+    }
+
+    /// True if the shard may send more requests.
+    pub(super) fn has_credit(&self) -> bool {
+        self.outstanding.requests < self.credits && self.outstanding.bytes < PROPOSAL_BYTES_OUTSTANDING_MAX
+    }
+
+    /// How much more the shard may send.
+    pub(super) fn free(&self) -> Outstanding {
+        Outstanding {
+            requests: self.credits.saturating_sub(self.outstanding.requests),
+            bytes: PROPOSAL_BYTES_OUTSTANDING_MAX.saturating_sub(self.outstanding.bytes),
+        }
+    }
+
+    /// Number of requests that are not answered yet.
+    pub(super) fn outstanding(&self) -> usize {
+        self.outstanding.requests
+    }
+
+    /// Bytes of the payloads of requests that are not answered yet.
+    #[cfg(any(test, feature = "testing"))]
+    pub(super) fn outstanding_bytes(&self) -> usize {
+        self.outstanding.bytes
+    }
+
+    /// Sets fewer credits than the server has, so that tests can use them up.
+    #[cfg(any(test, feature = "testing"))]
+    pub(super) fn set_credits(&mut self, credits: usize) {
+        assert!(credits <= PROPOSALS_OUTSTANDING_MAX, "the mailboxes have no room for more");
+        self.credits = credits;
+    }
+}

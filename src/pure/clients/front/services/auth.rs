@@ -1,0 +1,166 @@
+//! The service Auth: logins, new passwords, and operations on users and roles, which are entries of the log.
+//!
+//! Hashing or comparing a password takes about 50 ms, and signing a token up to 1 ms. Separate threads do
+//! this, and the call waits for the result.
+
+use std::sync::Arc;
+
+use crate::front::admission::Wanted;
+use crate::front::calls::State;
+use crate::front::calls::login::{Login, NewPassword, Phase};
+use crate::front::request::{Admitted, Handled, HandlerResult, Request, Responder};
+use etchd_sequencer::node::Ask;
+use etchd_state::api::codec::{Decode, decode_request};
+use etchd_state::api::requests::{
+    AuthOperation, AuthUserAddRequest, AuthUserChangePasswordRequest, AuthenticateRequest,
+    InternalAuthenticateRequest, Operation, Secret,
+};
+use etchd_state::api::responses::{AuthAnswer, AuthResponse};
+use etchd_state::api::status::{self, Status};
+use etchd_state::auth::{AuthError, encode_hash};
+use etchd_state::credentials::{CredentialJob, CredentialResult};
+use etchd_stdx::types::Revision;
+
+/// Handles an operation that only has to be applied.
+pub fn operate<T: Decode + Default>(
+    request: &mut Request<'_>,
+    operation: impl FnOnce(T) -> AuthOperation,
+) -> HandlerResult {
+    let operation = operation(decode_request(request.message)?);
+    propose(request.admit(Wanted::Entry)?, operation)
+}
+
+fn propose(mut admitted: Admitted<'_, '_>, operation: AuthOperation) -> HandlerResult {
+    let entry = admitted.entry_of(Operation::Auth(operation));
+    admitted.check_size(&entry)?;
+    Ok(admitted.propose(entry))
+}
+
+pub fn answer(to: &mut Responder<'_>, revision: Revision, answer: &AuthAnswer) {
+    to.answer(&AuthResponse { header: to.header(revision), answer });
+}
+
+pub fn user_add(request: &mut Request<'_>) -> HandlerResult {
+    let user: AuthUserAddRequest = decode_request(request.message)?;
+    let admitted = request.admit(Wanted::Entry)?;
+    if user.options.is_some_and(|options| options.no_password) {
+        return propose(admitted, AuthOperation::UserAdd(user));
+    }
+    let password = user.password.clone();
+    Ok(hash_password(admitted, password, AuthOperation::UserAdd(user)))
+}
+
+pub fn change_password(request: &mut Request<'_>) -> HandlerResult {
+    let change: AuthUserChangePasswordRequest = decode_request(request.message)?;
+    let admitted = request.admit(Wanted::Entry)?;
+    let password = change.password.clone();
+    Ok(hash_password(admitted, password, AuthOperation::UserChangePassword(change)))
+}
+
+fn hash_password(admitted: Admitted<'_, '_>, password: Secret, operation: AuthOperation) -> Handled {
+    let cost = admitted.context.config.bcrypt_cost;
+    let state = |admission| State::Password(Box::new(NewPassword { admission, operation }));
+    admitted.compute(CredentialJob::HashPassword { password, cost }, state)
+}
+
+pub fn authenticate(request: &mut Request<'_>) -> HandlerResult {
+    let login: AuthenticateRequest = decode_request(request.message)?;
+    check_password(request.admit(Wanted::Entry)?, login)
+}
+
+/// Looks up a user and starts the comparison of the password.
+fn check_password(admitted: Admitted<'_, '_>, request: AuthenticateRequest) -> HandlerResult {
+    let auth = &admitted.view.auth;
+    if !auth.is_enabled() {
+        return Err(status::AUTH_NOT_ENABLED);
+    }
+    let user = auth.user(&request.name).ok_or(status::AUTH_FAILED)?;
+    if user.no_password {
+        return Err(AuthError::NoPasswordUser.status());
+    }
+    let job =
+        CredentialJob::CheckPassword { password: request.password.clone(), hash: user.password.clone() };
+    let revision = auth.revision();
+    let state =
+        |admission| State::Login(Box::new(Login { admission, request, revision, phase: Phase::Checking }));
+    Ok(admitted.compute(job, state))
+}
+
+/// Continues a login or a new password whose credential job has ended.
+///
+/// # Errors
+/// Returns the status that ends the request.
+pub fn handle_job_done(to: &mut Responder<'_>, state: State, result: CredentialResult) -> Result<(), Status> {
+    match (state, result) {
+        (State::Password(password), CredentialResult::Hashed(hash)) => {
+            let NewPassword { admission, mut operation } = *password;
+            match &mut operation {
+                AuthOperation::UserAdd(AuthUserAddRequest { password, hashed_password, .. })
+                | AuthOperation::UserChangePassword(AuthUserChangePasswordRequest {
+                    password,
+                    hashed_password,
+                    ..
+                }) => {
+                    *hashed_password = encode_hash(&hash?);
+                    *password = Secret::default();
+                }
+                other => unreachable!("{other:?} has no password"),
+            }
+            propose(to.resume(admission), operation)?;
+        }
+        (State::Login(login), CredentialResult::Checked { fits, token }) => {
+            if !fits {
+                return Err(status::AUTH_FAILED);
+            }
+            tell_members(to, *login, token)?;
+        }
+        (State::Login(login), CredentialResult::Signed(token)) => {
+            let Phase::Signing(revision) = login.phase else { unreachable!("only this phase signs") };
+            let user = login.request.name.as_str().into();
+            answer(to, revision, &AuthAnswer::Authenticated { user, token: token? });
+        }
+        (_, CredentialResult::Refused(status)) => return Err(status),
+        _ => unreachable!("a job gives what its call has asked for"),
+    }
+    Ok(())
+}
+
+/// Proposes the token of a login with the right password, so that all members know it. A signed token is made
+/// later, and no member has to remember it.
+fn tell_members(to: &mut Responder<'_>, login: Login, token: Secret) -> Result<(), Status> {
+    let simple_token = if to.context.config.jwt.is_some() { Secret::default() } else { token };
+    let request = InternalAuthenticateRequest {
+        name: login.request.name.clone(),
+        password: Secret::default(),
+        simple_token,
+    };
+    let Login { admission, request: kept, revision, .. } = login;
+    let mut admitted = to.resume(admission);
+    let entry = admitted.entry_of(Operation::Auth(AuthOperation::Authenticate(request)));
+    admitted.check_size(&entry)?;
+    let state =
+        |admission| State::Login(Box::new(Login { admission, request: kept, revision, phase: Phase::Asked }));
+    admitted.ask_for(Ask::Propose(entry), state);
+    Ok(())
+}
+
+/// Answers a login that all members know of. If users or roles have changed since the password was looked up,
+/// the password is compared again, as in etcd.
+pub fn answer_login(to: &mut Responder<'_>, state: State, revision: Revision, answer: &AuthAnswer) {
+    let State::Login(login) = state else { unreachable!("only logins give tokens") };
+    if login.revision != to.view.auth.revision() {
+        let Login { admission, request, .. } = *login;
+        if let Err(status) = check_password(to.resume(admission), request) {
+            to.end(&status);
+        }
+        return;
+    }
+    let Some(jwt) = &to.context.config.jwt else { return self::answer(to, revision, answer) };
+    let job = CredentialJob::SignToken {
+        jwt: Arc::clone(jwt),
+        name: login.request.name.as_str().into(),
+        revision: login.revision,
+        unix_seconds: to.context.authenticator.unix_seconds(),
+    };
+    to.compute(job, State::Login(Box::new(Login { phase: Phase::Signing(revision), ..*login })));
+}

@@ -1,0 +1,85 @@
+//! The service Cluster: the members as clients list and change them.
+
+use bytes::Bytes;
+
+use super::freshness::Freshness;
+use crate::front::admission::Wanted;
+use crate::front::request::{HandlerResult, Request, Responder};
+use etchd_consensus::cluster::{Member, context, member_id, urls};
+use etchd_consensus::raft::{ConfChange, ConfChangeKind, MemberId};
+use etchd_sequencer::node::Ask;
+use etchd_state::api::codec::{decode, decode_request};
+use etchd_state::api::requests::{
+    MemberAddRequest, MemberListRequest, MemberPromoteRequest, MemberRemoveRequest, MemberUpdateRequest,
+};
+use etchd_state::api::responses::{MemberAddResponse, MemberListResponse};
+use etchd_state::api::rpcs::Rpc;
+use etchd_state::api::status;
+
+pub fn member_add(request: &mut Request<'_>) -> HandlerResult {
+    let MemberAddRequest { mut peer_urls, is_learner } = decode_request(request.message)?;
+    if peer_urls.is_empty() || peer_urls.iter().any(|url| urls::parse(url).is_err()) {
+        return Err(status::MEMBER_BAD_URLS);
+    }
+    peer_urls.sort_unstable();
+    // The id is a hash of the URLs and of a text that differs each time.
+    let id = member_id(&peer_urls, &request.next_id().to_string());
+    let member = Member { id, peer_urls, is_learner, ..Member::default() };
+    let kind = if is_learner { ConfChangeKind::AddLearnerNode } else { ConfChangeKind::AddNode };
+    change_members(request, kind, id, context::encode(&member))
+}
+
+pub fn member_remove(request: &mut Request<'_>) -> HandlerResult {
+    let MemberRemoveRequest { id } = decode_request(request.message)?;
+    change_members(request, ConfChangeKind::RemoveNode, id, Vec::new())
+}
+
+/// Like etcd, this takes any text as a URL.
+pub fn member_update(request: &mut Request<'_>) -> HandlerResult {
+    let MemberUpdateRequest { id, peer_urls } = decode_request(request.message)?;
+    let context = context::encode(&Member { id, peer_urls, ..Member::default() });
+    change_members(request, ConfChangeKind::UpdateNode, id, context)
+}
+
+pub fn member_promote(request: &mut Request<'_>) -> HandlerResult {
+    let MemberPromoteRequest { id } = decode_request(request.message)?;
+    // The leader decides about the promotion, and may need the client's token for that.
+    let token = request.meta.token().map(|token| String::from_utf8_lossy(token).into_owned());
+    let ask = Ask::Promote { learner: MemberId(id), token: token.unwrap_or_default() };
+    Ok(request.admit(Wanted::Entry)?.ask_for_change(ask, id))
+}
+
+fn change_members(
+    request: &mut Request<'_>,
+    kind: ConfChangeKind,
+    member: u64,
+    context: Vec<u8>,
+) -> HandlerResult {
+    let mut admitted = request.admit(Wanted::Entry)?;
+    let id = admitted.context.config.ids.next();
+    let change = ConfChange { id, kind, member: MemberId(member), context: context.into() };
+    Ok(admitted.ask_for_change(Ask::ChangeMembers(change), member))
+}
+
+/// Answers a change with the resulting list of members.
+pub fn answer_change(to: &mut Responder<'_>, changed: u64) {
+    let (header, members) = (to.header(0), &to.view.members[..]);
+    let added = members.iter().find(|member| member.id == changed && to.origin.rpc == Rpc::MemberAdd);
+    match added.cloned() {
+        Some(member) => to.answer(&MemberAddResponse { header, member, members }),
+        None => to.answer(&MemberListResponse { header, members }),
+    }
+}
+
+pub fn member_list(request: &mut Request<'_>) -> HandlerResult {
+    let MemberListRequest { .. } = decode_request(request.message)?;
+    let admitted = request.admit(Wanted::Nothing)?;
+    let response = MemberListResponse { header: admitted.header(0), members: &admitted.view.members };
+    Ok(admitted.answer(&response))
+}
+
+/// The view that a list of the members needs.
+pub fn freshness_of_list(message: &Bytes, _: usize) -> Freshness {
+    let is_linearizable = decode::<MemberListRequest>(message).is_ok_and(|request| request.linearizable);
+    if is_linearizable { Freshness::Linearizable } else { Freshness::ANY }
+}

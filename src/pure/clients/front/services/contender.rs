@@ -1,0 +1,179 @@
+//! The steps of a client that competes with a key, from its first entry until it has the lock or leads.
+//!
+//! In etcd the services Lock and Election are clients of the server that they belong to. So each step is authorized and
+//! admitted like a request of its own, with the metadata of the client's request.
+
+use bytes::Bytes;
+
+use super::contest::{enter, outcome_of, without_code};
+use super::{election, lock};
+use crate::front::calls::contender::{Contender, Stage};
+use crate::front::calls::{Call, Origin, Slice, State};
+use crate::front::request::{Client, Request, Responder};
+use crate::watch::WatchCreate;
+use etchd_sequencer::node::{Ask, Reply};
+use etchd_state::api::responses::{ResponseOp, TxnResponse};
+use etchd_state::api::rpcs::Rpc;
+use etchd_state::api::status::{self, Code, Status};
+use etchd_state::apply::Outcome;
+use etchd_stdx::slab::Key;
+use etchd_stdx::types::Revision;
+use etchd_stdx::work::Work;
+
+/// Notes the result of the transaction that adds the key.
+fn note_entry(contender: &mut Contender, txn: &TxnResponse) {
+    let revision = txn.header.revision;
+    let Some((ResponseOp::Range(all), before)) = txn.responses.split_last() else {
+        unreachable!("the transaction ends with a count")
+    };
+    (contender.is_creator, contender.has_rivals) = (txn.succeeded, all.count > 1);
+    (contender.created, contender.entered) = match before {
+        [ResponseOp::Put(_)] => (revision, revision),
+        [ResponseOp::Range(found), rest @ ..] => {
+            let has_proclaimed = matches!(rest, [ResponseOp::Txn(proclaim), _mark] if proclaim.succeeded);
+            // As in etcd, the header of the answer is older than the value.
+            let entered = if has_proclaimed { revision - 1 } else { revision };
+            (found.records.first().map_or(0, |record| record.create()), entered)
+        }
+        _ => unreachable!("the transaction has these operations"),
+    };
+}
+
+/// Continues a contender that has the sequencer's reply. Returns its call if it has to read now.
+pub fn handle_reply(
+    client: &mut Client<'_>,
+    origin: Origin,
+    mut contender: Box<Contender>,
+    reply: Reply,
+) -> Option<Call> {
+    client.connection.calls.remove(&origin.stream);
+    if matches!(reply, Reply::ReadIndex) {
+        own(&mut client.responder(origin), contender);
+        return None;
+    }
+    match outcome_of(reply) {
+        Ok(Outcome::LeaseGrant { id, .. }) => {
+            contender.lease = id;
+            let (meta, message) = (contender.meta.clone(), Bytes::new());
+            let mut request = Request::new(client.responder(origin), meta, &message);
+            if let Err(status) = enter(&mut request, contender) {
+                request.without_admission().end(&without_code(status));
+            }
+        }
+        Ok(Outcome::Txn(txn)) => {
+            note_entry(&mut contender, &txn);
+            if !contender.has_rivals {
+                own(&mut client.responder(origin), contender);
+                return None;
+            }
+            client.context.waiting_lines.join(&contender.name);
+            contender.stage = Stage::Searching(None);
+            return Some(Call::new(origin, State::Contender(contender)));
+        }
+        Ok(_) => unreachable!("a lease or a transaction was proposed"),
+        Err(status) => fail(&mut client.responder(origin), &mut contender, status),
+    }
+    None
+}
+
+/// Runs a slice of the search for older keys. What follows has to wait for the next turn if it needs the sequencer or a watch.
+pub fn search(to: &mut Responder<'_>, call: &mut Call, work: &mut Work) -> Slice {
+    let State::Contender(contender) = &mut call.state else { unreachable!("the caller has found it") };
+    if !contender.search(&mut to.context.waiting_lines, &to.view.kv, work) {
+        return Slice::More;
+    }
+    to.connection.release(call);
+    let State::Contender(mut contender) = std::mem::replace(&mut call.state, State::Asked) else {
+        unreachable!("it was there just now")
+    };
+    let is_first = matches!(contender.stage, Stage::Found(None, _));
+    if !contender.has_key(&to.view.kv) {
+        lose(to, &mut contender);
+    } else if is_first && to.view.local_read_ok {
+        own(to, contender);
+    } else {
+        to.go_on_later(State::Contender(contender));
+    }
+    Slice::Done
+}
+
+/// Continues a contender whose search is over.
+pub fn go_on(to: &mut Responder<'_>, mut contender: Box<Contender>) {
+    match std::mem::replace(&mut contender.stage, Stage::Confirming) {
+        Stage::Found(Some(key), revision) => wait(to, contender, key, revision),
+        Stage::Found(None, _) => {
+            let call = to.open_charged_call(State::Contender(contender));
+            to.context.ask(call, Ask::ReadIndex);
+        }
+        _ => unreachable!("its search is over"),
+    }
+}
+
+/// Lets a contender wait for the deletion of the key ahead of it, or of its own. Both existed at this revision.
+fn wait(to: &mut Responder<'_>, mut contender: Box<Contender>, key: Bytes, revision: Revision) {
+    if to.context.is_draining {
+        return fail(to, &mut contender, status::STOPPED);
+    }
+    let watch = WatchCreate { key, start_revision: revision + 1, no_put: true, ..WatchCreate::default() };
+    let hub_stream = to.watch(&watch);
+    let own = WatchCreate { key: contender.key(), ..watch };
+    to.context.watches.hub.create(hub_stream, &own, Ok(()), &to.view.kv);
+    contender.stage = Stage::Waiting(hub_stream);
+    let call = to.open_charged_call(State::Contender(contender));
+    to.context.watches.give(hub_stream, call);
+}
+
+/// Lets a contender look again if one of the keys that it watches was deleted.
+pub fn wake(client: &mut Client<'_>, key: Key) {
+    let Client { context, connection, .. } = client;
+    let Some(Call { state: State::Contender(contender), .. }) = context.calls.get_mut(key) else { return };
+    let Stage::Waiting(hub_stream) = contender.stage else { return };
+    let mut is_over = false;
+    while let Some(message) = context.watches.hub.poll_message(hub_stream, usize::MAX) {
+        if message.created && message.canceled {
+            let status = Status::with(Code::Unknown, message.cancel_reason.into_owned());
+            return context.end_stream(connection, key, &status);
+        }
+        // A compaction may have removed the deletion from the history.
+        is_over |= message.canceled || message.events.is_some();
+    }
+    if is_over {
+        context.watches.close(hub_stream);
+        contender.stage = Stage::Searching(None);
+        context.calls.read_in_turn(key);
+    }
+}
+
+/// Answers a contender that has no older rival, if its own key still exists.
+fn own(to: &mut Responder<'_>, mut contender: Box<Contender>) {
+    let key = contender.key();
+    // The user may have lost the permission during a long wait.
+    let admission = contender.admission.as_ref().expect("a contender with a key was admitted");
+    if let Err(status) = admission.check_keys(std::slice::from_ref(&key), to.view) {
+        return fail(to, &mut contender, status);
+    }
+    if !contender.has_key(&to.view.kv) {
+        return lose(to, &mut contender);
+    }
+    if contender.is_creator {
+        to.context.told_keys.add(contender.created);
+    }
+    if to.origin.rpc == Rpc::Lock {
+        lock::answer(to, &contender, &key);
+    } else {
+        election::answer(to, &contender, key);
+    }
+    to.context.leave_line(&mut contender);
+}
+
+/// Ends the request of a contender whose key is gone, most likely with its lease.
+fn lose(to: &mut Responder<'_>, contender: &mut Contender) {
+    to.end(&if to.origin.rpc == Rpc::Lock { status::SESSION_EXPIRED } else { status::ELECTION_NOT_LEADER });
+    to.context.leave_line(contender);
+}
+
+/// Ends the request of a contender, and cleans up after it.
+fn fail(to: &mut Responder<'_>, contender: &mut Contender, status: Status) {
+    to.end(&without_code(status));
+    to.context.withdraw(to.origin, contender);
+}

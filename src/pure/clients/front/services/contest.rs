@@ -1,0 +1,111 @@
+//! What the services Lock and Election share: the entries with which a client begins to compete, and transactions whose answer
+//! is only a header.
+
+use super::lease;
+use crate::front::admission::Wanted;
+use crate::front::calls::State;
+use crate::front::calls::contender::{Contender, differs, equals, if_created, target};
+use crate::front::calls::waiting_lines::{prefix, prefix_end};
+use crate::front::request::{HandlerResult, Request, Responder};
+use etchd_sequencer::node::{Ask, Reply};
+use etchd_state::api::requests::{
+    CompareOperand, LeaseGrantRequest, PutRequest, RangeRequest, RequestOp, TxnRequest,
+};
+use etchd_state::api::responses::HeaderOnly;
+use etchd_state::api::rpcs::Rpc;
+use etchd_state::api::status::{self, Code, Status};
+use etchd_state::api::{cost, log_payload};
+use etchd_state::apply::Outcome;
+use etchd_state::apply::status_of;
+use etchd_stdx::types::Revision;
+
+/// The TTL of the lease that a client gets if it names none, in seconds. Nothing renews the lease.
+const LEASE_SECONDS: i64 = 60;
+
+/// The status with which etcd passes on the error of a step: the text stays, and the code is lost.
+pub fn without_code(status: Status) -> Status {
+    if status.message.starts_with("etcdserver: ") { Status { code: Code::Unknown, ..status } } else { status }
+}
+
+/// Proposes a transaction whose answer is a header.
+pub fn change(request: &mut Request<'_>, txn: &TxnRequest) -> HandlerResult {
+    let mut admitted = request.admit(Wanted::Entry)?;
+    let proposal = admitted.proposal(cost::of_txn(txn), |header| log_payload::encode_typed(header, txn))?;
+    Ok(admitted.ask(Ask::Propose(proposal), State::InnerTxn))
+}
+
+/// Answers a request that consists of one transaction.
+pub fn answer_change(to: &mut Responder<'_>, reply: Reply) {
+    match outcome_of(reply) {
+        Ok(Outcome::Txn(txn)) if to.origin.rpc == Rpc::Proclaim && !txn.succeeded => {
+            to.end(&status::ELECTION_NOT_LEADER);
+        }
+        Ok(Outcome::Txn(txn)) => to.answer(&HeaderOnly { header: to.header(txn.header.revision) }),
+        Ok(_) => unreachable!("a transaction was proposed"),
+        Err(status) => to.end(&without_code(status)),
+    }
+}
+
+/// The outcome of an entry, or why there is none.
+pub fn outcome_of(reply: Reply) -> Result<Outcome, Status> {
+    match reply {
+        Reply::Refused(refusal) => Err(refusal.status()),
+        Reply::Applied(Outcome::Failed(error)) => Err(status_of(error)),
+        Reply::Applied(outcome) => Ok(outcome),
+        _ => unreachable!("an entry was proposed"),
+    }
+}
+
+/// Proposes the next entry for a client that competes: its lease if it has none, and then its key.
+pub fn enter(request: &mut Request<'_>, mut contender: Box<Contender>) -> HandlerResult {
+    let rpc = request.without_admission().origin.rpc;
+    let grant =
+        (contender.lease == 0).then(|| LeaseGrantRequest { ttl: LEASE_SECONDS, id: lease::new_id(request) });
+    let (first, end) = (prefix(&contender.name), prefix_end(&contender.name));
+    // The client has to see the keys of its rivals. Apply checks whether it may add its own.
+    let mut admitted = request.admit(Wanted::Keys(&first, &end))?;
+    let proposal = if let Some(grant) = grant {
+        admitted.proposal(cost::OF_LEASE, |header| log_payload::encode_typed(header, &grant))
+    } else {
+        let kv = &admitted.view.kv;
+        let created = kv.get(&contender.key(), kv.revision()).map(|version| version.create);
+        let told = created.filter(|created| admitted.context.told_keys.contains(*created));
+        let txn = entry(rpc, &contender, told);
+        admitted.proposal(cost::of_txn(&txn), |header| log_payload::encode_typed(header, &txn))
+    };
+    Ok(admitted.propose_for(proposal?, |admission| {
+        contender.admission = Some(admission);
+        State::Contender(contender)
+    }))
+}
+
+/// The transaction that counts the keys of the lock, after it has added the contender's. If the lease has a key already, the
+/// transaction finds out how old that is, and marks it against the clean-up of its creator (see `calls::withdrawal`). `told` is
+/// the create revision of a key that needs no mark.
+fn entry(rpc: Rpc, contender: &Contender, told: Option<Revision>) -> TxnRequest {
+    let (key, value) = (contender.key(), contender.value.clone());
+    let only_if = |compare, put| {
+        RequestOp::Txn(TxnRequest { compare, success: vec![RequestOp::Put(put)], failure: Vec::new() })
+    };
+    let put = PutRequest { key: key.clone(), value, lease: contender.lease, ..PutRequest::default() };
+    let mut txn = if_created(&key, 0, RequestOp::Put(put.clone()));
+    txn.failure.push(RequestOp::Range(RangeRequest { key: key.clone(), ..RangeRequest::default() }));
+
+    let mut needs_mark = vec![equals(&key, target::VERSION, CompareOperand::Version(1))];
+    needs_mark.extend(told.map(|told| differs(&key, target::CREATE, CompareOperand::CreateRevision(told))));
+    if rpc == Rpc::Campaign {
+        // A client that campaigns again may proclaim another value. That is as good as a mark.
+        let value = CompareOperand::Value(contender.value.clone());
+        needs_mark.push(equals(&key, target::VALUE, value.clone()));
+        txn.failure.push(only_if(vec![differs(&key, target::VALUE, value)], put));
+    }
+    let mark = PutRequest { key, ignore_value: true, ignore_lease: true, ..PutRequest::default() };
+    txn.failure.push(only_if(needs_mark, mark));
+
+    let (key, range_end) = (prefix(&contender.name).into(), prefix_end(&contender.name).into());
+    let count =
+        RequestOp::Range(RangeRequest { key, range_end, count_only: true, ..RangeRequest::default() });
+    txn.success.push(count.clone());
+    txn.failure.push(count);
+    txn
+}

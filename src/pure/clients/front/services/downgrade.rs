@@ -1,0 +1,114 @@
+//! The RPC Downgrade: checks whether the cluster may go down by a minor version, and begins or cancels this.
+
+use crate::front::admission::Wanted;
+use crate::front::request::{HandlerResult, Request, Responder};
+use etchd_consensus::cluster::{major_minor, version_text};
+use etchd_sequencer::node::View;
+use etchd_state::api::codec::decode_request;
+use etchd_state::api::requests::{DowngradeInfoSet, DowngradeRequest, Operation};
+use etchd_state::api::responses::DowngradeResponse;
+use etchd_state::api::status::{self, Status};
+
+/// The numbers of `etcdserverpb.DowngradeRequest.DowngradeAction`.
+mod action {
+    pub const VALIDATE: i32 = 0;
+    pub const ENABLE: i32 = 1;
+    pub const CANCEL: i32 = 2;
+}
+
+pub fn downgrade(request: &mut Request<'_>) -> HandlerResult {
+    let downgrade: DowngradeRequest = decode_request(request.message)?;
+    let wanted = if downgrade.action == action::VALIDATE { Wanted::Nothing } else { Wanted::Entry };
+    let mut admitted = request.admit(wanted)?;
+    let view = admitted.view;
+    let change = match downgrade.action {
+        action::VALIDATE => check_target(&downgrade.version, view).map(|_| None)?,
+        action::ENABLE => {
+            let ver = check_target(&downgrade.version, view)?;
+            Some(DowngradeInfoSet { enabled: true, ver })
+        }
+        // Like etcd, this accepts the end of a downgrade when there is none.
+        action::CANCEL => view.downgrade_target.as_ref().map(|_| DowngradeInfoSet::default()),
+        _ => return Err(status::UNKNOWN_METHOD),
+    };
+    let Some(change) = change else {
+        let response = response(&admitted);
+        return Ok(admitted.answer(&response));
+    };
+    let entry = admitted.entry_of(Operation::DowngradeInfoSet(change));
+    Ok(admitted.propose(entry))
+}
+
+/// Answers a downgrade that was applied.
+pub fn answer_downgrade(to: &mut Responder<'_>) {
+    let response = response(to);
+    to.answer(&response);
+}
+
+fn response(to: &Responder<'_>) -> DowngradeResponse {
+    let version = to.view.cluster_version.as_deref().and_then(major_minor);
+    DowngradeResponse {
+        header: to.newest_header(),
+        version: version.map(|(major, minor)| format!("{major}.{minor}")).unwrap_or_default(),
+    }
+}
+
+/// The release whose tools and members take a snapshot. The storage's version goes down with the cluster's, as far as
+/// releases have one.
+pub fn storage_version(to: &Responder<'_>) -> String {
+    let cluster = to.view.cluster_version.as_deref().filter(|version| major_minor(version) >= Some((3, 6)));
+    cluster.unwrap_or(to.context.config.storage_version).to_owned()
+}
+
+/// The storage's version in the answer to Status. Up to 3.5 the storage had none, and etcd then says 3.5.0.
+pub fn shown_storage_version(to: &Responder<'_>) -> String {
+    let is_old =
+        to.view.cluster_version.as_deref().and_then(major_minor).is_some_and(|version| version < (3, 6));
+    if is_old { "3.5.0".to_owned() } else { storage_version(to) }
+}
+
+/// Returns the version as `major.minor.0` if the cluster may go down to it. That is allowed only for the
+/// version before its own.
+fn check_target(version: &str, view: &View) -> Result<String, Status> {
+    let target = parse(version).ok_or(status::WRONG_DOWNGRADE_VERSION_FORMAT)?;
+    let cluster = view.cluster_version.as_deref().and_then(major_minor);
+    let (major, minor) = cluster.ok_or(status::CLUSTER_VERSION_UNAVAILABLE)?;
+    if target != (major, minor.wrapping_sub(1)) {
+        return Err(status::INVALID_DOWNGRADE_TARGET_VERSION);
+    }
+    if view.downgrade_target.is_some() {
+        return Err(status::DOWNGRADE_IN_PROCESS);
+    }
+    Ok(version_text(target))
+}
+
+/// Reads `3.6` or a semantic version, which has three numbers and perhaps more behind `-` or `+`.
+fn parse(version: &str) -> Option<(u64, u64)> {
+    let numbers = version.split(['-', '+']).next()?;
+    let count = numbers.split('.').count();
+    let is_whole = numbers.split('.').all(|number| number.parse::<u64>().is_ok());
+    let is_short = count == 2 && numbers == version;
+    if is_whole && (count == 3 || is_short) { major_minor(numbers) } else { None }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn versions_are_read_as_etcd_reads_them() {
+        for (version, expected) in [
+            ("3.6", Some((3, 6))),
+            ("3.6.0", Some((3, 6))),
+            ("3.6.12-rc.1+build", Some((3, 6))),
+            ("3", None),
+            ("", None),
+            ("v3.6.0", None),
+            ("3.6.0.1", None),
+            ("3.6-rc", None),
+            ("3.x.0", None),
+        ] {
+            assert_eq!(parse(version), expected, "{version}");
+        }
+    }
+}

@@ -1,0 +1,200 @@
+//! The service Election: Campaign, Proclaim, Leader, Observe and Resign, with their answers.
+
+use bytes::Bytes;
+
+use super::contest;
+use crate::front::admission::Wanted;
+use crate::front::calls::contender::{Contender, if_created};
+use crate::front::calls::observer::{Observer, Stage};
+use crate::front::calls::waiting_lines::{prefix, prefix_end};
+use crate::front::calls::{Call, Slice, State};
+use crate::front::request::{Client, HandlerResult, Request, Responder};
+use crate::watch::WatchCreate;
+use etchd_state::api::codec::{decode, decode_request};
+use etchd_state::api::requests::{
+    CampaignRequest, DeleteRangeRequest, LeaderKey, LeaderRequest, ProclaimRequest, PutRequest, RequestOp,
+    ResignRequest,
+};
+use etchd_state::api::responses::{CampaignResponse, EncodedKeyValue, LeaderResponse};
+use etchd_state::api::rpcs::Rpc;
+use etchd_state::api::status::{self, Code, Status};
+use etchd_state::api::validate;
+use etchd_stdx::slab::Key;
+use etchd_stdx::types::Revision;
+use etchd_stdx::work::{Step, Work};
+
+pub fn campaign(request: &mut Request<'_>) -> HandlerResult {
+    let CampaignRequest { name, lease, value } = decode_request(request.message)?;
+    let contender = Contender::new(request.meta.clone(), name, lease, value);
+    contest::enter(request, Box::new(contender))
+}
+
+/// Tells a client that it leads through this key.
+pub fn answer(to: &mut Responder<'_>, contender: &Contender, key: Bytes) {
+    let header = to.header(contender.entered);
+    let (name, rev, lease) = (contender.name.clone(), contender.created, contender.lease);
+    to.answer(&CampaignResponse { header, leader: Some(LeaderKey { name, key, rev, lease }) });
+}
+
+pub fn proclaim(request: &mut Request<'_>) -> HandlerResult {
+    let ProclaimRequest { leader, value } = decode_request(request.message)?;
+    let LeaderKey { key, rev, lease, .. } = leader.ok_or(status::NO_LEADER_KEY)?;
+    // Without a lease in the request, the key keeps its own.
+    let put =
+        PutRequest { key: key.clone(), value, lease, ignore_lease: lease == 0, ..PutRequest::default() };
+    change(request, &key, rev, RequestOp::Put(put))
+}
+
+pub fn resign(request: &mut Request<'_>) -> HandlerResult {
+    let ResignRequest { leader } = decode_request(request.message)?;
+    let LeaderKey { key, rev, .. } = leader.ok_or(status::NO_LEADER_KEY)?;
+    let delete = DeleteRangeRequest { key: key.clone(), ..DeleteRangeRequest::default() };
+    change(request, &key, rev, RequestOp::DeleteRange(delete))
+}
+
+/// Changes the key of a leader, if the client still leads through it.
+fn change(request: &mut Request<'_>, key: &Bytes, created: Revision, operation: RequestOp) -> HandlerResult {
+    let txn = if_created(key, created, operation);
+    validate::validate_txn(&txn, 1)?;
+    contest::change(request, &txn)
+}
+
+pub fn leader(request: &mut Request<'_>) -> HandlerResult {
+    let leader = decode_request(request.message)?;
+    search(request, leader)
+}
+
+pub fn observe(request: &mut Request<'_>) -> HandlerResult {
+    let leader = decode(request.message).map_err(Status::undecodable_message)?;
+    search(request, leader)
+}
+
+fn search(request: &mut Request<'_>, LeaderRequest { name }: LeaderRequest) -> HandlerResult {
+    let (first, end) = (prefix(&name), prefix_end(&name));
+    let observer = Observer::new(name, request.meta.require_leader);
+    let admitted = request.admit(Wanted::Keys(&first, &end))?;
+    Ok(admitted.read(State::Observer(Box::new(observer))))
+}
+
+/// Runs a slice of the search for the leader. A client that observes the election is told of the leader here, and the watch for
+/// what follows begins in the next turn.
+pub fn read(to: &mut Responder<'_>, call: &mut Call, work: &mut Work) -> Slice {
+    let State::Observer(observer) = &mut call.state else { unreachable!("the caller has found it") };
+    let is_begun = !matches!(observer.stage, Stage::Searching(None));
+    if !is_begun && to.connection.session.stream_room(to.origin.stream) == 0 {
+        return to.wait_for_room();
+    }
+    let (leader, revision) = match observer.search(&to.view.kv, work) {
+        Step::More | Step::Pending => return Slice::More,
+        Step::Done(found) => found,
+    };
+    let header = to.header(revision);
+    let found =
+        leader.as_ref().map(|record| LeaderResponse { header, kv: EncodedKeyValue(record.kv_bytes()) });
+    if to.origin.rpc == Rpc::ElectionLeader {
+        match found {
+            Some(response) => to.answer(&response),
+            None => to.end(&status::NO_ELECTION_LEADER),
+        }
+        return Slice::Done;
+    }
+    if let Some(response) = found {
+        to.send(&response);
+    }
+    observer.stage = Stage::Found(leader.map(|record| Bytes::copy_from_slice(record.key())), revision);
+    to.connection.release(call);
+    let state = std::mem::replace(&mut call.state, State::Asked);
+    to.go_on_later(state);
+    Slice::Done
+}
+
+/// Begins to watch what follows after the revision of a search.
+pub fn watch(to: &mut Responder<'_>, mut observer: Box<Observer>) {
+    let Stage::Found(leader, revision) = std::mem::replace(&mut observer.stage, Stage::Searching(None))
+    else {
+        unreachable!("its search is over")
+    };
+    if to.context.is_draining {
+        return to.end(&status::STOPPED);
+    }
+    let has_leader = leader.is_some();
+    let start_revision = revision + 1;
+    let watch = match leader {
+        Some(key) => WatchCreate { key, start_revision, ..WatchCreate::default() },
+        None => WatchCreate {
+            key: prefix(&observer.name).into(),
+            range_end: prefix_end(&observer.name).into(),
+            start_revision,
+            no_delete: true,
+            ..WatchCreate::default()
+        },
+    };
+    let hub_stream = to.watch(&watch);
+    observer.stage = Stage::Watching { hub_stream, has_leader };
+    let call = to.open_charged_call(State::Observer(observer));
+    to.context.watches.give(hub_stream, call);
+}
+
+/// Continues an observer whose client has room again.
+pub fn handle_room(client: &mut Client<'_>, key: Key) {
+    let Some(Call { state: State::Observer(observer), .. }) = client.context.calls.get(key) else { return };
+    match observer.stage {
+        Stage::Searching(_) => client.context.calls.read_in_turn(key),
+        Stage::Found(..) => {}
+        Stage::Watching { .. } => deliver(client, key),
+    }
+}
+
+/// Tells an observer what its watch has seen, for as long as the client has room.
+pub fn deliver(client: &mut Client<'_>, key: Key) {
+    loop {
+        let Some(Call { origin, state: State::Observer(observer), .. }) = client.context.calls.get_mut(key)
+        else {
+            return;
+        };
+        let (origin, Stage::Watching { hub_stream, has_leader }) = (*origin, &observer.stage) else { return };
+        let (hub_stream, has_leader) = (*hub_stream, *has_leader);
+        let room = client.connection.session.stream_room(origin.stream);
+        let Some(message) = client.context.watches.hub.poll_message(hub_stream, room) else {
+            if room == 0 {
+                client.connection.session.want_room(origin.stream);
+            }
+            return;
+        };
+        if message.created && message.canceled {
+            let status = Status::with(Code::Unknown, message.cancel_reason.into_owned());
+            return client.context.end_stream(client.connection, key, &status);
+        }
+        // A compaction may have removed what has happened to the leader from the history.
+        let mut next = message.canceled.then_some(Stage::Searching(None));
+        for change in message.changes() {
+            if change.is_delete {
+                next = Some(Stage::Searching(None));
+                break;
+            }
+            if has_leader && client.view.marks.contains(change.revision) {
+                continue;
+            }
+            let revision = if has_leader { message.revision } else { change.revision };
+            let mut to = client.responder(origin);
+            let header = to.header(revision);
+            to.send(&LeaderResponse { header, kv: EncodedKeyValue(&change.kv) });
+            if !has_leader {
+                next = Some(Stage::Found(Some(change.key), revision));
+                break;
+            }
+        }
+        let Some(next) = next else { continue };
+        client.context.watches.close(hub_stream);
+        let is_found = matches!(next, Stage::Found(..));
+        if let Some(Call { state: State::Observer(observer), .. }) = client.context.calls.get_mut(key) {
+            observer.stage = next;
+        }
+        if is_found {
+            client.context.steps.push_back(key);
+        } else {
+            client.context.calls.read_in_turn(key);
+        }
+        return;
+    }
+}

@@ -1,0 +1,35 @@
+//! The service Health of gRPC: Check, List, and Watch.
+
+use crate::front::admission::Wanted;
+use crate::front::calls::State;
+use crate::front::request::{HandlerResult, Request};
+use etchd_state::api::codec::{decode, decode_request};
+use etchd_state::api::requests::{EmptyRequest, HealthCheckRequest};
+use etchd_state::api::responses::{HealthCheckResponse, HealthListResponse, ServingStatus};
+use etchd_state::api::status::{self, Status};
+
+pub fn check(request: &mut Request<'_>) -> HandlerResult {
+    let check: HealthCheckRequest = decode_request(request.message)?;
+    let admitted = request.admit(Wanted::Nothing)?;
+    if !check.service.is_empty() {
+        return Err(status::HEALTH_UNKNOWN_SERVICE);
+    }
+    Ok(admitted.answer(&HealthCheckResponse { status: ServingStatus::Serving }))
+}
+
+pub fn list(request: &mut Request<'_>) -> HandlerResult {
+    let EmptyRequest = decode_request(request.message)?;
+    Ok(request.admit(Wanted::Nothing)?.answer(&HealthListResponse { server: ServingStatus::Serving }))
+}
+
+/// Sends the state once and leaves the stream open: the state never changes while the server serves.
+pub fn watch(request: &mut Request<'_>) -> HandlerResult {
+    let message = request.message;
+    let mut admitted = request.admit(Wanted::Nothing)?;
+    let watch: HealthCheckRequest = decode(message).map_err(Status::undecodable_message)?;
+    let is_known = watch.service.is_empty();
+    let status = if is_known { ServingStatus::Serving } else { ServingStatus::ServiceUnknown };
+    admitted.send(&HealthCheckResponse { status });
+    admitted.open_call(State::Health);
+    Ok(admitted.leave())
+}

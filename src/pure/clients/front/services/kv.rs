@@ -1,0 +1,388 @@
+//! The service KV: Range, RangeStream, Put, DeleteRange, Txn and Compact, with their answers.
+//!
+//! Requests are decoded and validated in etcd's order, then admitted, then read or proposed.
+
+use std::collections::VecDeque;
+
+use bytes::Bytes;
+
+use super::freshness::Freshness;
+use crate::front::admission::Wanted;
+use crate::front::calls::long_answer::LongAnswer;
+use crate::front::calls::range_stream::{Chunk, StreamRead};
+use crate::front::calls::{Call, Slice, State};
+use crate::front::request::{Admitted, HandlerResult, Request, Responder};
+use etchd_protocol::session::{Session, StreamId};
+use etchd_sequencer::node::Ask;
+use etchd_state::api::codec::{decode, decode_request, decode_txn};
+use etchd_state::api::requests::{
+    CompactionRequest, DeleteRangeRequest, GetView, PutView, RangeRequest, RequestOp, TxnRequest,
+};
+use etchd_state::api::responses::{
+    Body, DeleteRangeResponse, HeaderOnly, PutResponse, RangeResponse, ResponseOp, TxnResponse, Values,
+    range_stream_chunk,
+};
+use etchd_state::api::rpcs::Rpc;
+use etchd_state::api::status::{self, Status};
+use etchd_state::api::{cost, log_payload, validate};
+use etchd_state::apply::status_of;
+use etchd_state::apply::{ReadState, TxnRun, range_query};
+use etchd_stdx::limits;
+use etchd_stdx::limits::response::{SMALL_BYTES, WHOLE_RECORDS_MAX};
+use etchd_stdx::types::Revision;
+use etchd_stdx::work::{Step, Work};
+use etchd_store::mvcc::{Access, KvView, OutOfReach, RangeWalk, RecordRef, Version};
+
+pub fn range(request: &mut Request<'_>) -> HandlerResult {
+    if let Some(get) = GetView::decode(request.message) {
+        return get_key(request, get.key);
+    }
+    let range: RangeRequest = decode_request(request.message)?;
+    validate::validate_range(&range)?;
+    walk_range(request.admit(Wanted::range(&range))?, &range)
+}
+
+/// Reads the newest version of one key. Most reads are of this kind, and need neither a walk nor a call.
+fn get_key(request: &mut Request<'_>, key: &[u8]) -> HandlerResult {
+    let mut admitted = request.admit(Wanted::Keys(key, b""))?;
+    let (kv, own) = (&admitted.view.kv, admitted.origin.stream);
+    let version = match admitted.context.found_ahead.front() {
+        Some(&(stream, version)) if stream == own => {
+            admitted.context.found_ahead.pop_front();
+            Some(version)
+        }
+        Some(_) | None => kv.get(key, kv.revision()),
+    };
+    let record = match version.map(|version| kv.record(version.addr)) {
+        None => None,
+        Some(Access::Ready(record)) => Some(record),
+        Some(Access::Pending) => {
+            let range = RangeRequest { key: Bytes::copy_from_slice(key), ..RangeRequest::default() };
+            return walk_range(admitted, &range);
+        }
+    };
+    let (header, count) = (Some(admitted.newest_header()), i64::from(record.is_some()));
+    admitted.context.input.work.charge(1);
+    // The record stays outside of the response, whose list would need an allocation.
+    let response =
+        RangeResponse { header, records: Vec::new(), values: Values::Included, more: false, count };
+    let mut body = Body::with_capacity(0, capacity_for(record.as_slice()));
+    response.encode_with(record.as_slice(), &mut body);
+    admitted.answer_body(body);
+    Ok(admitted.leave())
+}
+
+fn walk_range(admitted: Admitted<'_, '_>, range: &RangeRequest) -> HandlerResult {
+    let kv = &admitted.view.kv;
+    let revision = resolve_revision(range.revision, kv)?;
+    let state = State::Range {
+        walk: Box::new(RangeWalk::new(range_query(range, revision))),
+        values: Values::of(range.keys_only),
+        revision: kv.revision(),
+    };
+    Ok(admitted.read(state))
+}
+
+/// Looks up the keys of the gets that a client has sent together, so that each does not wait for memory by itself.
+pub fn get_ahead(session: &Session, kv: &KvView, found: &mut VecDeque<(StreamId, Version)>) {
+    let calls = session.waiting_calls(Rpc::Range as u16);
+    let keys = calls.filter_map(|(stream, message)| Some((stream, GetView::decode(message)?.key)));
+    kv.get_ahead(keys, |stream, version| found.push_back((stream, version)));
+}
+
+/// The view that a range needs. Undecodable requests are refused by their handlers.
+pub fn freshness_of_range(message: &Bytes, _: usize) -> Freshness {
+    let of = |serializable, revision| {
+        if serializable { Freshness::Revision(revision) } else { Freshness::Linearizable }
+    };
+    match GetView::decode(message) {
+        Some(get) => of(get.serializable, 0),
+        None => decode::<RangeRequest>(message)
+            .map_or(Freshness::ANY, |range| of(range.serializable, range.revision)),
+    }
+}
+
+/// The revision that a range reads, checked as in etcd.
+fn resolve_revision(asked: Revision, kv: &KvView) -> Result<Revision, Status> {
+    kv.resolve(asked).map_err(status_out_of_reach)
+}
+
+/// The status for a revision that can't be read.
+pub fn status_out_of_reach(why: OutOfReach) -> Status {
+    match why {
+        OutOfReach::Compacted => status::COMPACTED,
+        OutOfReach::Future => status::FUTURE_REV,
+    }
+}
+
+/// Runs a slice of a range. When the range was walked, it is answered at once or part by part.
+pub fn read_range(to: &mut Responder<'_>, call: &mut Call, work: &mut Work) -> Slice {
+    if let State::Range { walk, values, revision } = &mut call.state {
+        let found = match walk.step(&to.view.kv, work) {
+            Step::More | Step::Pending => return Slice::More,
+            Step::Done(found) => found,
+        };
+        let response = RangeResponse {
+            header: Some(to.header(*revision)),
+            records: found.records,
+            values: *values,
+            more: found.more,
+            count: found.count,
+        };
+        if response.records.len() <= WHOLE_RECORDS_MAX {
+            answer_range(to, &response);
+            return Slice::Done;
+        }
+        call.state = State::Answering(Box::new(LongAnswer::of_range(response)));
+    }
+    read_answer(to, call, work)
+}
+
+/// Runs a slice of a long answer. The answer begins only when the call has its turn among the connection's
+/// long answers.
+pub fn read_answer(to: &mut Responder<'_>, call: &mut Call, work: &mut Work) -> Slice {
+    let State::Answering(answer) = &mut call.state else { unreachable!("the call has its answer") };
+    if call.has_no_turn && !answer.announced { Slice::More } else { send_answer(to, answer, work) }
+}
+
+fn answer_range(to: &mut Responder<'_>, response: &RangeResponse) {
+    let mut body = Body::with_capacity(0, capacity_for(&response.records));
+    response.encode(&mut body);
+    to.answer_body(body);
+}
+
+/// Sends parts of a long answer for as long as the client has room.
+fn send_answer(to: &mut Responder<'_>, answer: &mut LongAnswer, work: &mut Work) -> Slice {
+    let Some(length) = answer.measure(work) else { return Slice::More };
+    let stream = to.origin.stream;
+    if !answer.announced {
+        if !to.connection.session.begin_message(stream, length) {
+            to.answer_body(answer.whole());
+            return Slice::Done;
+        }
+        answer.announced = true;
+    }
+    loop {
+        let room = to.connection.session.stream_room(stream);
+        if room == 0 {
+            return to.wait_for_room();
+        }
+        let part = room.min(limits::response::PART_BYTES);
+        let mut body = Body::with_capacity(0, part);
+        let is_last = answer.fill(&mut body, part, work);
+        to.append_body(body);
+        if is_last {
+            to.count_answer();
+            to.connection.session.send_status(stream, Status::OK.code, "");
+            return Slice::Done;
+        }
+        if work.is_spent() {
+            return Slice::More;
+        }
+    }
+}
+
+/// The capacity for a response with these records. Large records are not copied.
+fn capacity_for(records: &[RecordRef]) -> usize {
+    let copied = |bytes: usize| if bytes <= limits::response::RECORD_COPIED_BYTES_MAX { bytes } else { 0 };
+    SMALL_BYTES + records.iter().map(|record| 8 + copied(record.kv_bytes().len())).sum::<usize>()
+}
+
+pub fn range_stream(request: &mut Request<'_>) -> HandlerResult {
+    let range: RangeRequest = decode(request.message).map_err(Status::undecodable_message)?;
+    validate::validate_range(&range)?;
+    validate::validate_range_stream(&range)?;
+    let admitted = request.admit(Wanted::range(&range))?;
+    let kv = &admitted.view.kv;
+    let revision = resolve_revision(range.revision, kv)?;
+    let read = StreamRead::new(range, revision, kv.revision(), admitted.context.config.request_bytes_max);
+    Ok(admitted.read(State::RangeStream(Box::new(read))))
+}
+
+/// Runs a slice of a RangeStream.
+pub fn read_range_stream(to: &mut Responder<'_>, read: &mut StreamRead, work: &mut Work) -> Slice {
+    // A chunk that has begun continues even if the client has no room. If it waited for room, it would have
+    // no floor.
+    if read.floor().is_none() {
+        read.is_waiting = to.connection.session.stream_room(to.origin.stream) == 0;
+        if read.is_waiting {
+            return to.wait_for_room();
+        }
+        // Between chunks the stream has no floor, so a compaction may end it, as in etcd.
+        if read.revision() < to.view.kv.compact_revision() {
+            to.end(&status::COMPACTED);
+            return Slice::Done;
+        }
+    }
+    let header = to.header(read.header_revision());
+    let Chunk { response, is_last } = match read.step(&to.view.kv, header, work) {
+        Step::More | Step::Pending => return Slice::More,
+        Step::Done(chunk) => chunk,
+    };
+    let mut body = Body::with_capacity(0, capacity_for(&response.records));
+    range_stream_chunk(&response, &mut body);
+    read.adapt(body.message_len());
+    to.send_body(body);
+    if !is_last {
+        return Slice::More;
+    }
+    to.end(&Status::OK);
+    Slice::Done
+}
+
+pub fn put(request: &mut Request<'_>) -> HandlerResult {
+    let put = PutView::decode(request.message).map_err(Status::undecodable_request)?;
+    validate::validate_put(&put)?;
+    let mut admitted = request.admit(Wanted::Entry)?;
+    let proposal = admitted.proposal(cost::of_put(&put), |header| log_payload::encode_put(header, &put))?;
+    Ok(admitted.propose(proposal))
+}
+
+pub fn answer_put(to: &mut Responder<'_>, revision: Revision, previous: Option<RecordRef>) {
+    let header = to.header(revision);
+    if previous.is_none() {
+        to.answer(&HeaderOnly { header });
+        return;
+    }
+    let mut body = Body::new(0);
+    PutResponse { header, prev_kv: previous }.encode(&mut body);
+    to.answer_body(body);
+}
+
+pub fn delete_range(request: &mut Request<'_>) -> HandlerResult {
+    let (message, delete): (_, DeleteRangeRequest) = (request.message, decode_request(request.message)?);
+    validate::validate_delete_range(&delete)?;
+    let mut admitted = request.admit(Wanted::Entry)?;
+    let proposal = admitted.proposal(0, |header| log_payload::encode_raw(header, message, &delete))?;
+    Ok(admitted.propose(proposal))
+}
+
+pub fn answer_delete_range(
+    to: &mut Responder<'_>,
+    revision: Revision,
+    deleted: i64,
+    previous: Vec<RecordRef>,
+) {
+    let mut body = Body::new(0);
+    DeleteRangeResponse { header: to.header(revision), deleted, prev_kvs: previous }.encode(&mut body);
+    to.answer_body(body);
+}
+
+pub fn txn(request: &mut Request<'_>) -> HandlerResult {
+    let (message, ops_max) = (request.message, request.config().txn_ops_max);
+    let txn = decode_txn(message, ops_max)?;
+    validate::validate_txn(&txn, ops_max)?;
+    if validate::is_read_only(&txn) {
+        let admitted = request.admit(Wanted::Reads(&txn))?;
+        let kv = &admitted.view.kv;
+        let (revision, compact_revision) = (kv.revision(), kv.compact_revision());
+        let run = Box::new(TxnRun::new(txn));
+        return Ok(admitted.read(State::Txn { run, revision, compact_revision }));
+    }
+    let mut admitted = request.admit(Wanted::Entry)?;
+    let proposal =
+        admitted.proposal(cost::of_txn(&txn), |header| log_payload::encode_raw(header, message, &txn))?;
+    Ok(if lists_keys(&txn) {
+        admitted.ask_alone(Ask::Propose(proposal), |_| State::Asked)
+    } else {
+        admitted.propose(proposal)
+    })
+}
+
+/// The view that a transaction needs. One that writes runs when it is applied.
+pub fn freshness_of_txn(message: &Bytes, ops_max: usize) -> Freshness {
+    let Some(txn) = decode_txn(message, ops_max).ok().filter(validate::is_read_only) else {
+        return Freshness::ANY;
+    };
+    if !validate::is_serializable(&txn) {
+        return Freshness::Linearizable;
+    }
+    let revisions = txn.success.iter().chain(&txn.failure).map(|op| match op {
+        RequestOp::Range(range) => range.revision,
+        RequestOp::Put(_) | RequestOp::DeleteRange(_) | RequestOp::Txn(_) | RequestOp::None => 0,
+    });
+    Freshness::Revision(revisions.max().unwrap_or(0))
+}
+
+/// True for a transaction that only reads, and may do so in any view.
+pub fn is_serializable_read(message: &Bytes, ops_max: usize) -> bool {
+    decode_txn(message, ops_max)
+        .is_ok_and(|txn| validate::is_read_only(&txn) && validate::is_serializable(&txn))
+}
+
+/// True if a transaction's answer may have many records.
+fn lists_keys(txn: &TxnRequest) -> bool {
+    let is_short =
+        |limit: i64| usize::try_from(limit).is_ok_and(|limit| (1..=WHOLE_RECORDS_MAX).contains(&limit));
+    txn.success.iter().chain(&txn.failure).any(|op| match op {
+        RequestOp::Range(range) => !range.range_end.is_empty() && !range.count_only && !is_short(range.limit),
+        RequestOp::DeleteRange(delete) => !delete.range_end.is_empty() && delete.prev_kv,
+        RequestOp::Txn(nested) => lists_keys(nested),
+        RequestOp::Put(_) | RequestOp::None => false,
+    })
+}
+
+/// Runs a slice of a transaction that only reads.
+pub fn read_txn(to: &mut Responder<'_>, call: &mut Call, work: &mut Work) -> Slice {
+    let State::Txn { run, revision, compact_revision } = &mut call.state else {
+        unreachable!("a transaction runs, or has its answer")
+    };
+    let mut state = ReadState { view: &to.view.kv, revision: *revision, compact_revision: *compact_revision };
+    match run.step(&mut state, work) {
+        Step::More | Step::Pending => return Slice::More,
+        Step::Done(Ok(mut response)) => {
+            response.header = to.header(*revision);
+            if is_long(&response) {
+                call.state = State::Answering(Box::new(LongAnswer::of_txn(response)));
+                return read_answer(to, call, work);
+            }
+            answer_short_txn(to, &response);
+        }
+        Step::Done(Err(error)) => to.end(&status_of(error)),
+    }
+    Slice::Done
+}
+
+/// Answers a transaction that was applied. A long answer is made in the turns of the long reads, so that
+/// other requests do not have to wait for it.
+pub fn answer_txn(to: &mut Responder<'_>, mut response: TxnResponse) {
+    response.header = to.header(response.header.revision);
+    if is_long(&response) {
+        let state = State::Answering(Box::new(LongAnswer::of_txn(response)));
+        let call = Call::new(to.origin, state);
+        to.client().keep_read(call, &Slice::More);
+    } else {
+        answer_short_txn(to, &response);
+    }
+}
+
+fn is_long(response: &TxnResponse) -> bool {
+    fn records(response: &TxnResponse) -> usize {
+        let lists = response.responses.iter().map(|response| match response {
+            ResponseOp::Range(range) => range.records.len(),
+            ResponseOp::Txn(nested) => records(nested),
+            ResponseOp::Put(_) | ResponseOp::DeleteRange(_) => 0,
+        });
+        lists.sum()
+    }
+    records(response) > WHOLE_RECORDS_MAX
+}
+
+fn answer_short_txn(to: &mut Responder<'_>, response: &TxnResponse) {
+    let lists = response.responses.iter().map(|response| match response {
+        ResponseOp::Range(range) => capacity_for(&range.records),
+        ResponseOp::Put(_) | ResponseOp::DeleteRange(_) | ResponseOp::Txn(_) => SMALL_BYTES,
+    });
+    let mut body = Body::with_capacity(0, SMALL_BYTES + lists.sum::<usize>());
+    response.encode(&mut body);
+    to.answer_body(body);
+}
+
+pub fn compact(request: &mut Request<'_>) -> HandlerResult {
+    let (message, compaction): (_, CompactionRequest) = (request.message, decode_request(request.message)?);
+    let mut admitted = request.admit(Wanted::Entry)?;
+    let mut proposal =
+        admitted.proposal(0, |header| log_payload::encode_raw(header, message, &compaction))?;
+    proposal.until_clean = compaction.physical;
+    Ok(admitted.propose(proposal))
+}

@@ -1,0 +1,159 @@
+//! The service Lease: LeaseGrant, LeaseRevoke, LeaseKeepAlive, LeaseTimeToLive and LeaseLeases, with their answers.
+
+use crate::front::admission::Wanted;
+use crate::front::calls::{Call, State};
+use crate::front::request::{Client, HandlerResult, Request, Responder};
+use etchd_consensus::peers::LeaseLeft;
+use etchd_protocol::session::Meta;
+use etchd_sequencer::node::{Ask, Reply};
+use etchd_state::api::codec::{decode, decode_request};
+use etchd_state::api::requests::{
+    EmptyRequest, LeaseGrantRequest, LeaseKeepAliveRequest, LeaseRevokeRequest, LeaseTimeToLiveRequest,
+};
+use etchd_state::api::responses::{
+    LeaseGrantResponse, LeaseIds, LeaseKeepAliveResponse, LeaseLeasesResponse, LeaseTimeToLiveResponse,
+    ResponseHeader,
+};
+use etchd_state::api::status::Status;
+use etchd_state::api::{cost, log_payload};
+use etchd_stdx::limits;
+use etchd_stdx::slab::Key;
+use etchd_stdx::types::{LeaseId, Revision};
+
+/// The approximate number of bytes that the answer to a keepalive takes while it is made.
+const KEEPALIVE_ANSWER_BYTES: usize = 64;
+
+pub fn grant(request: &mut Request<'_>) -> HandlerResult {
+    let mut grant: LeaseGrantRequest = decode_request(request.message)?;
+    if grant.id == 0 {
+        grant.id = new_id(request);
+    }
+    let mut admitted = request.admit(Wanted::Entry)?;
+    let proposal = admitted.proposal(cost::OF_LEASE, |header| log_payload::encode_typed(header, &grant))?;
+    Ok(admitted.propose(proposal))
+}
+
+/// An id for a new lease. It is positive, as in etcd.
+pub fn new_id(request: &mut Request<'_>) -> LeaseId {
+    i64::try_from(request.next_id() & (u64::MAX >> 1)).expect("without the sign bit").max(1)
+}
+
+pub fn answer_grant(to: &mut Responder<'_>, revision: Revision, id: LeaseId, ttl: i64) {
+    to.answer(&LeaseGrantResponse { header: to.header(revision), id, ttl });
+}
+
+pub fn revoke(request: &mut Request<'_>) -> HandlerResult {
+    let (message, revoke): (_, LeaseRevokeRequest) = (request.message, decode_request(request.message)?);
+    let mut admitted = request.admit(Wanted::Entry)?;
+    let proposal = admitted.proposal(0, |header| log_payload::encode_raw(header, message, &revoke))?;
+    Ok(admitted.propose(proposal))
+}
+
+pub fn time_to_live(request: &mut Request<'_>) -> HandlerResult {
+    let LeaseTimeToLiveRequest { id: lease, keys } = decode_request(request.message)?;
+    let wanted = if keys { Wanted::LeaseKeys(lease) } else { Wanted::Nothing };
+    let ask = Ask::TimeToLive { lease, with_keys: keys };
+    let (admitted, state) = (request.admit(wanted)?, |admission| State::TimeToLive { lease, admission });
+    Ok(if keys { admitted.ask_alone(ask, state) } else { admitted.ask_for(ask, state) })
+}
+
+pub fn answer_time_to_live(to: &mut Responder<'_>, state: &State, left: Option<LeaseLeft>) {
+    let State::TimeToLive { lease: id, admission } = state else {
+        unreachable!("only LeaseTimeToLive asks what is left of a lease")
+    };
+    let left = left.unwrap_or(LeaseLeft { ttl_seconds: -1, ..LeaseLeft::default() });
+    // The leader may know keys that were not yet attached on this member when the request was admitted.
+    if let Err(status) = admission.check_keys(&left.keys, to.view) {
+        return to.end(&status);
+    }
+    let LeaseLeft { ttl_seconds: ttl, granted_ttl_seconds: granted_ttl, keys } = &left;
+    let (ttl, granted_ttl) = (*ttl, *granted_ttl);
+    to.answer(&LeaseTimeToLiveResponse { header: to.newest_header(), id: *id, ttl, granted_ttl, keys });
+}
+
+pub fn leases(request: &mut Request<'_>) -> HandlerResult {
+    let EmptyRequest = decode_request(request.message)?;
+    Ok(request.admit(Wanted::AllLeases)?.ask_alone(Ask::Leases, |_| State::Asked))
+}
+
+pub fn answer_leases(to: &mut Responder<'_>, ids: &[LeaseId]) {
+    to.answer(&LeaseLeasesResponse { header: to.newest_header(), leases: LeaseIds(ids) });
+}
+
+/// Begins a stream of keepalives.
+pub fn open_keepalives(to: &mut Responder<'_>, meta: Meta) -> Key {
+    to.connection.renews_leases = true;
+    to.open_call(State::KeepAlive { unanswered: 0, half_closed: false, meta })
+}
+
+/// Asks for a renewal; `stream` is the call of the keepalive stream.
+pub fn keep_alive(request: &mut Request<'_>, stream: Key) -> Result<(), Status> {
+    let LeaseKeepAliveRequest { id: lease } = decode(request.message).map_err(Status::undecodable_message)?;
+    let mut admitted = request.admit(Wanted::Renewal(lease))?;
+    if let Some(Call { state: State::KeepAlive { unanswered, .. }, .. }) =
+        admitted.context.calls.get_mut(stream)
+    {
+        *unanswered += 1;
+    }
+    // As in etcd, the answer has the revision from before the renewal. Otherwise a client could be told that its lease lived
+    // at a revision at which it was already revoked.
+    let header = admitted.newest_header();
+    admitted.ask(Ask::KeepAlive(lease), State::Renewal { lease, of: stream, header });
+    pace(&mut request.without_admission().client(), stream);
+    Ok(())
+}
+
+/// Answers one keepalive of the stream with this call.
+pub fn answer_keepalive(
+    client: &mut Client<'_>,
+    stream: Key,
+    lease: LeaseId,
+    header: ResponseHeader,
+    reply: &Reply,
+) {
+    let Some(call) = client.context.calls.get_mut(stream) else { return };
+    let origin = call.origin;
+    let State::KeepAlive { unanswered, half_closed, .. } = &mut call.state else { return };
+    *unanswered -= 1;
+    let ends = *half_closed && *unanswered == 0;
+    let ttl = match reply {
+        Reply::Renewed(ttl) => *ttl,
+        Reply::Refused(refusal) => {
+            return client.context.end_stream(client.connection, stream, &refusal.status());
+        }
+        _ => unreachable!("a keepalive is renewed or refused"),
+    };
+    let mut to = client.responder(origin);
+    to.send(&LeaseKeepAliveResponse { header, id: lease, ttl });
+    if ends {
+        client.context.end_stream(client.connection, stream, &Status::OK);
+    } else if pace(client, stream) {
+        // The requests are taken in the next turn, even if nothing else comes from this client.
+        client.context.input.wait(client.connection);
+    }
+}
+
+/// Holds back a stream of keepalives while too many of its answers wait. Returns true if held requests have
+/// to be taken now.
+pub fn pace(client: &mut Client<'_>, stream: Key) -> bool {
+    let Some(call) = client.context.calls.get(stream) else { return false };
+    let (stream, State::KeepAlive { unanswered, .. }) = (call.origin.stream, &call.state) else {
+        return false;
+    };
+    let waiting = unanswered * KEEPALIVE_ANSWER_BYTES + client.connection.session.stream_unsent(stream);
+    if waiting > limits::request::UNREAD_ANSWERS_BYTES_MAX / 2 {
+        client.connection.session.want_room(stream);
+    }
+    client.connection.pace(stream, waiting)
+}
+
+/// Handles the end of a client's keepalives. The stream ends when all of them are answered.
+pub fn half_closed(client: &mut Client<'_>, stream: Key) {
+    let Some(call) = client.context.calls.get_mut(stream) else { return };
+    if let State::KeepAlive { unanswered, half_closed, .. } = &mut call.state {
+        *half_closed = true;
+        if *unanswered == 0 && call.messages_waiting == 0 {
+            client.context.end_stream(client.connection, stream, &Status::OK);
+        }
+    }
+}

@@ -1,0 +1,37 @@
+//! The service Lock: Lock and Unlock, with their answers.
+
+use super::contest;
+use crate::front::calls::contender::Contender;
+#[cfg(any(test, feature = "testing"))]
+use crate::front::context::LockBug;
+use crate::front::request::{HandlerResult, Request, Responder};
+use etchd_state::api::codec::decode_request;
+use etchd_state::api::requests::{DeleteRangeRequest, LockRequest, RequestOp, TxnRequest, UnlockRequest};
+use etchd_state::api::responses::LockResponse;
+use etchd_state::api::validate;
+
+pub fn lock(request: &mut Request<'_>) -> HandlerResult {
+    let LockRequest { name, lease } = decode_request(request.message)?;
+    let contender = Contender::new(request.meta.clone(), name, lease, Default::default());
+    contest::enter(request, Box::new(contender))
+}
+
+/// Tells a client that it holds the lock through this key. The revision of the answer is one at which the key was the oldest,
+/// so it is higher than all that earlier holders were told.
+pub fn answer(to: &mut Responder<'_>, contender: &Contender, key: &[u8]) {
+    let was_alone = !contender.has_rivals;
+    #[cfg(any(test, feature = "testing"))]
+    let was_alone = was_alone || to.context.lock_bug == Some(LockBug::TellsOldRevision);
+    let header = if was_alone { to.header(contender.entered) } else { to.newest_header() };
+    to.answer(&LockResponse { header, key });
+}
+
+pub fn unlock(request: &mut Request<'_>) -> HandlerResult {
+    let UnlockRequest { key } = decode_request(request.message)?;
+    let delete = DeleteRangeRequest { key, ..DeleteRangeRequest::default() };
+    validate::validate_delete_range(&delete)?;
+    contest::change(
+        request,
+        &TxnRequest { success: vec![RequestOp::DeleteRange(delete)], ..TxnRequest::default() },
+    )
+}

@@ -1,0 +1,206 @@
+//! The service Maintenance: Status, Alarm, Hash, HashKV, Snapshot, Defragment and MoveLeader. Downgrade has a file of its own.
+
+use super::downgrade::{shown_storage_version, storage_version};
+use super::kv::status_out_of_reach;
+use crate::front::admission::Wanted;
+use crate::front::calls::snapshot::{Part, SnapshotRead};
+use crate::front::calls::{Slice, State};
+use crate::front::request::{HandlerResult, Request, Responder};
+use etchd_consensus::raft::MemberId;
+use etchd_protocol::session::Piece;
+use etchd_sequencer::node::{Ask, Disk, View};
+use etchd_state::api::codec::{decode, decode_request};
+use etchd_state::api::log_payload;
+use etchd_state::api::requests::{AlarmRequest, EmptyRequest, HashKvRequest, MoveLeaderRequest};
+use etchd_state::api::responses::{
+    AlarmMember, AlarmResponse, DowngradeInfo, HashKvResponse, HashResponse, SnapshotResponse, StatusResponse,
+};
+use etchd_state::api::rpcs::Rpc;
+use etchd_state::api::status::{self, Status};
+use etchd_state::apply::alarms::{action, kind};
+use etchd_stdx::limits::files::ROOM_AGAIN_BYTES;
+use etchd_stdx::types::Revision;
+use etchd_stdx::work::{Step, Work};
+use etchd_store::mvcc::{HashKv, HashWalk, HistoryHash};
+
+/// The size of an empty database in the answer to Status, which is one page: etcdctl divides by it.
+const EMPTY_BYTES: u64 = 4_096;
+
+pub fn status(request: &mut Request<'_>) -> HandlerResult {
+    let EmptyRequest = decode_request(request.message)?;
+    let admitted = request.admit(Wanted::Nothing)?;
+    let (view, config) = (admitted.view, &admitted.context.config);
+    let no_leader = (view.leader == 0).then(|| status::NO_LEADER.message.into_owned());
+    let alarms = view.shown_alarms(config.member_id, kind::NONE);
+    let full_disk = view.full_disk.map(|disk| {
+        let disk = match disk {
+            Disk::Log => "the log",
+            Disk::Data => "the data",
+        };
+        format!("no space on the disk of {disk}: at least {} MiB have to be free", ROOM_AGAIN_BYTES >> 20)
+    });
+    let full_memory = view.full_memory.map(|memory| {
+        format!(
+            "no space in memory: the data has come close to the {} MiB that the process may have",
+            memory.limit >> 20
+        )
+    });
+    let response = StatusResponse {
+        header: admitted.newest_header(),
+        version: config.version.to_owned(),
+        db_size: signed(view.db_bytes.max(EMPTY_BYTES)),
+        leader: view.leader,
+        raft_index: view.committed.0,
+        raft_term: view.term.0,
+        raft_applied_index: view.applied.0,
+        errors: no_leader
+            .into_iter()
+            .chain(alarms.iter().map(ToString::to_string))
+            .chain(full_disk)
+            .chain(full_memory)
+            .collect(),
+        db_size_in_use: signed(view.db_bytes_in_use.max(EMPTY_BYTES)),
+        is_learner: view.is_learner,
+        storage_version: shown_storage_version(&admitted),
+        // etcd shows the value of its flag, which is negative without a quota.
+        db_size_quota: view.settings.quota_bytes.map_or(-1, signed),
+        downgrade_info: DowngradeInfo {
+            enabled: view.downgrade_target.is_some(),
+            target_version: view.downgrade_target.as_deref().unwrap_or_default().to_owned(),
+        },
+    };
+    Ok(admitted.answer(&response))
+}
+
+fn signed(bytes: u64) -> i64 {
+    i64::try_from(bytes).unwrap_or(i64::MAX)
+}
+
+/// A member that is alone lists its alarms at once. Everything else goes through the log, as in etcd.
+pub fn alarm(request: &mut Request<'_>) -> HandlerResult {
+    let (message, alarm): (_, AlarmRequest) = (request.message, decode_request(request.message)?);
+    let wanted = if alarm.action == action::GET { Wanted::Nothing } else { Wanted::Entry };
+    let mut admitted = request.admit(wanted)?;
+    match alarm.action {
+        // A member with a full disk may get nothing into its log, and shows an alarm that the others do not have.
+        action::GET if admitted.view.local_read_ok || admitted.view.is_full() => {
+            let alarms = admitted.view.shown_alarms(admitted.context.config.member_id, alarm.alarm);
+            let response = AlarmResponse { header: admitted.newest_header(), alarms: &alarms };
+            Ok(admitted.answer(&response))
+        }
+        action::GET | action::ACTIVATE | action::DEACTIVATE => {
+            // An alarm must not refuse the request that ends it.
+            let entry = admitted.entry(0, |header| log_payload::encode_raw(header, message, &alarm));
+            Ok(admitted.propose(entry))
+        }
+        // A real etcd crashes here.
+        _ => Err(status::UNKNOWN_METHOD),
+    }
+}
+
+pub fn answer_alarms(to: &mut Responder<'_>, alarms: &[AlarmMember]) {
+    to.answer(&AlarmResponse { header: to.newest_header(), alarms });
+}
+
+pub fn hash(request: &mut Request<'_>) -> HandlerResult {
+    let EmptyRequest = decode_request(request.message)?;
+    let admitted = request.admit(Wanted::Nothing)?;
+    let kv = &admitted.view.kv;
+    let revision = kv.revision();
+    Ok(admitted.read(State::Hash { walk: Box::new(HashWalk::new(kv, revision)), revision }))
+}
+
+pub fn hash_kv(request: &mut Request<'_>) -> HandlerResult {
+    let HashKvRequest { revision } = decode_request(request.message)?;
+    let admitted = request.admit(Wanted::Nothing)?;
+    let view = admitted.view;
+    let revision_now = view.kv.revision();
+    match HashKv::begin(&view.kv, &view.hashes, revision).map_err(status_out_of_reach)? {
+        HashKv::Walk(walk) => Ok(admitted.read(State::Hash { walk, revision: revision_now })),
+        HashKv::Known(HistoryHash { revision, compact_revision, hash }) => {
+            let header = admitted.header(revision_now);
+            let response = HashKvResponse { header, hash, compact_revision, hash_revision: revision };
+            Ok(admitted.answer(&response))
+        }
+    }
+}
+
+/// Runs a slice of Hash or HashKV.
+pub fn read_hash(to: &mut Responder<'_>, walk: &mut HashWalk, revision: Revision, work: &mut Work) -> Slice {
+    let hash = match walk.step(&to.view.kv, work) {
+        Step::More | Step::Pending => return Slice::More,
+        Step::Done(hash) => hash,
+    };
+    let header = to.header(revision);
+    if to.origin.rpc == Rpc::Hash {
+        to.answer(&HashResponse { header, hash: digest(hash, to.view) });
+    } else {
+        let (compact_revision, hash_revision) = (walk.compact_revision(), walk.revision());
+        to.answer(&HashKvResponse { header, hash, compact_revision, hash_revision });
+    }
+    Slice::Done
+}
+
+/// etchd's own digest of all replicated state: the key space's hash, then leases and members.
+fn digest(hash_kv: u32, view: &View) -> u32 {
+    let mut digest = crc32c::crc32c_append(hash_kv, b"lease");
+    for lease in view.leases.iter() {
+        digest = crc32c::crc32c_append(digest, &lease.id.to_be_bytes());
+        digest = crc32c::crc32c_append(digest, &lease.ttl.to_be_bytes());
+    }
+    for member in view.members.iter() {
+        digest = crc32c::crc32c_append(digest, &member.id.to_be_bytes());
+        digest = crc32c::crc32c_append(digest, member.name.as_bytes());
+    }
+    digest
+}
+
+/// Begins a snapshot, whose parts are made when the short answers are on their way.
+pub fn snapshot(request: &mut Request<'_>) -> HandlerResult {
+    let EmptyRequest = decode(request.message).map_err(Status::undecodable_message)?;
+    let mut admitted = request.admit(Wanted::Nothing)?;
+    if !admitted.connection.may_make(1) {
+        return Ok(admitted.wait_for_turn());
+    }
+    let version = storage_version(&admitted);
+    let read = SnapshotRead::new(admitted.view, version, &mut admitted.context.calls.snapshot_floors);
+    let call = admitted.open_charged_call(State::Snapshot(Box::new(read)));
+    admitted.context.calls.read_in_turn(call);
+    Ok(admitted.leave())
+}
+
+/// Runs a slice of a snapshot.
+pub fn read_snapshot(to: &mut Responder<'_>, read: &mut SnapshotRead, work: &mut Work) -> Slice {
+    read.is_waiting = to.connection.session.stream_room(to.origin.stream) == 0;
+    if read.is_waiting {
+        return to.wait_for_room();
+    }
+    match read.step(&to.view.kv, work) {
+        Part::More => {}
+        Part::Blob { blob, remaining_bytes } => send_blob(to, &read.version, blob, remaining_bytes),
+        Part::Checksum(checksum) => {
+            send_blob(to, &read.version, checksum, 0);
+            to.end(&Status::OK);
+            return Slice::Done;
+        }
+    }
+    Slice::More
+}
+
+fn send_blob(to: &mut Responder<'_>, version: &str, blob: Vec<u8>, remaining_bytes: u64) {
+    to.count_sent();
+    let (before, after) = SnapshotResponse { remaining_bytes, blob: &blob, version }.around_blob();
+    to.log_answered(before.len() + blob.len() + after.len());
+    let pieces = [before, blob, after].into_iter().map(Piece::from).collect();
+    to.connection.session.send_message_pieces(to.origin.stream, pieces);
+}
+
+pub fn defragment(request: &mut Request<'_>) -> HandlerResult {
+    let EmptyRequest = decode_request(request.message)?;
+    Ok(request.admit(Wanted::Nothing)?.ask(Ask::Defragment, State::Asked))
+}
+
+pub fn move_leader(request: &mut Request<'_>) -> HandlerResult {
+    let MoveLeaderRequest { target_id } = decode_request(request.message)?;
+    Ok(request.admit(Wanted::Entry)?.ask(Ask::MoveLeader(MemberId(target_id)), State::Asked))
+}

@@ -1,0 +1,40 @@
+//! The service Settings, which only etchd has: an operator changes settings of a running member.
+
+use crate::front::admission::Wanted;
+use crate::front::calls::State;
+use crate::front::request::{HandlerResult, Request, Responder};
+use etchd_sequencer::node::{Ask, Operator, SettingsChange};
+use etchd_state::api::codec::{Encode, decode_request};
+use etchd_state::api::requests::SettingsMessage;
+use etchd_state::api::responses::HeaderOnly;
+
+pub fn change(request: &mut Request<'_>) -> HandlerResult {
+    let message: SettingsMessage = decode_request(request.message)?;
+    let admitted = request.admit(Wanted::Nothing)?;
+    let connection = &admitted.connection;
+    let by = Operator {
+        client: connection.memory.client().name().clone(),
+        address: connection.peer.address.clone(),
+    };
+    Ok(admitted.ask(Ask::ChangeSettings(Box::new((SettingsChange::read(&message)?, by))), State::Settings))
+}
+
+/// Answers with all settings that apply now.
+pub fn answer(to: &mut Responder<'_>) {
+    let header = HeaderOnly { header: to.newest_header() };
+    to.answer(&Answer(header, SettingsMessage::from(&to.view.settings)));
+}
+
+/// The answer has the fields of two messages: the header, and the settings.
+struct Answer(HeaderOnly, SettingsMessage);
+
+impl Encode for Answer {
+    fn encoded_len(&self) -> usize {
+        self.0.encoded_len() + self.1.encoded_len()
+    }
+
+    fn encode(&self, out: &mut Vec<u8>) {
+        self.0.encode(out);
+        self.1.encode(out);
+    }
+}

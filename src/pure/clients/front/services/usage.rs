@@ -1,0 +1,62 @@
+//! The service Usage, which only etchd has: who uses this member, and how much lies under each prefix.
+
+use prost::Message;
+
+use crate::front::admission::Wanted;
+use crate::front::calls::{Slice, State};
+use crate::front::request::{HandlerResult, Request, Responder};
+use etchd_state::api::responses::Body;
+use etchd_state::api::status::{Code, Status};
+use etchd_state::usage::messages::{TopRequest, TopResponse};
+use etchd_state::usage::{SizeWalk, Window};
+use etchd_stdx::limits::usage::NAMES_KEPT;
+use etchd_stdx::work::{Step, Work};
+
+/// Units of work for adding up the periods of a report.
+const REPORT_UNITS: u32 = 2_000;
+
+pub fn top(request: &mut Request<'_>) -> HandlerResult {
+    let TopRequest { window } = decode(request.message)?;
+    let mut admitted = request.admit(Wanted::Nothing)?;
+    let (window, _) =
+        *Window::ALL.get(window as usize).ok_or_else(|| invalid("the window has to be 0, 1 or 2"))?;
+    admitted.context.input.work.charge(REPORT_UNITS);
+    let (config, view) = (&admitted.context.config, admitted.view);
+    let own = view.members.iter().find(|member| member.id == config.member_id);
+    let response = TopResponse {
+        member_id: config.member_id,
+        member_name: own.map(|member| member.name.clone()).unwrap_or_default(),
+        is_leader: view.leader == config.member_id,
+        ..config.board.report(window, NAMES_KEPT, admitted.context.now)
+    };
+    answer(&mut admitted, &response);
+    Ok(admitted.leave())
+}
+
+pub fn size(request: &mut Request<'_>) -> HandlerResult {
+    let size = decode(request.message)?;
+    let admitted = request.admit(Wanted::Nothing)?;
+    let walk = SizeWalk::new(size, admitted.view.kv.revision());
+    Ok(admitted.read(State::Size(Box::new(walk))))
+}
+
+/// Runs a slice of Size.
+pub fn read_size(to: &mut Responder<'_>, walk: &mut SizeWalk, work: &mut Work) -> Slice {
+    let Step::Done(response) = walk.step(&to.view.kv, work) else { return Slice::More };
+    answer(to, &response);
+    Slice::Done
+}
+
+fn decode<M: Message + Default>(message: &[u8]) -> Result<M, Status> {
+    M::decode(message).map_err(|error| invalid(&error.to_string()))
+}
+
+fn invalid(why: &str) -> Status {
+    Status::with(Code::InvalidArgument, format!("etchd: {why}"))
+}
+
+fn answer(to: &mut Responder<'_>, response: &impl Message) {
+    let mut body = Body::new(0);
+    body.out().extend(response.encode_to_vec());
+    to.answer_body(body);
+}

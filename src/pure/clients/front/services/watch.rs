@@ -1,0 +1,193 @@
+//! The service Watch: the requests of watch streams, and the hub's messages to clients.
+//!
+//! `pure/clients/watch` decides which watcher gets which event.
+
+use crate::front::admission::Wanted;
+use crate::front::calls::{Call, State};
+use crate::front::connections::connection::Connection;
+use crate::front::connections::watch_holding::WatchHolding;
+use crate::front::meter::{self, Occasion};
+use crate::front::request::{Client, Request, Responder, record_piece};
+use crate::watch::{self, Encoder, HeaderIds, StreamKey, WatchCreate, WatchMessage};
+use etchd_protocol::session::{Bound, Meta, Piece, StreamId};
+use etchd_state::api::codec::decode;
+use etchd_state::api::requests::{WatchCreateRequest, WatchRequest};
+use etchd_state::api::rpcs::Rpc;
+use etchd_state::api::status::Status;
+use etchd_state::usage::Measure;
+use etchd_stdx::limits;
+use etchd_stdx::slab::Key;
+
+/// Watch messages up to this size are copied into one buffer. Larger ones are sent in pieces.
+const COPIED_BYTES_MAX: usize = 64 * 1024;
+/// A watch stream gets more messages when its session holds less than this part of the stream's bound. A
+/// stalled stream then holds few copies, and a stream that is read still has some messages while others are
+/// sent.
+pub const REFILL_PARTS: usize = 8;
+
+/// Begins a stream of watches.
+pub fn open(to: &mut Responder<'_>, meta: Meta) -> Key {
+    let hub_stream = to.context.watches.open(to.context.now);
+    let watches = Box::new(WatchHolding::new(to.connection.memory.client()));
+    let call = to.open_call(State::Watch { hub_stream, meta, watches });
+    to.context.watches.give(hub_stream, call);
+    call
+}
+
+/// Handles a message of the watch stream with this call.
+pub fn handle_message(request: &mut Request<'_>, call: Key) -> Result<(), Status> {
+    let message: WatchRequest = decode(request.message).map_err(Status::undecodable_message)?;
+    let Some(hub_stream) = stream_of(&request.without_admission().client(), call) else { return Ok(()) };
+    // Clients may always cancel their own watches, and request their progress.
+    let Responder { context, view, .. } = request.without_admission();
+    let mut changed = None;
+    match message {
+        WatchRequest::None => {}
+        WatchRequest::Create(watch) => {
+            let bytes = watch.key.len() + watch.range_end.len();
+            changed = create(request, hub_stream, watch).map(|id| (id, bytes));
+        }
+        WatchRequest::Cancel(watch) => {
+            context.watches.hub.cancel(hub_stream, watch.watch_id, &view.kv);
+            changed = Some((watch.watch_id, 0));
+        }
+        WatchRequest::Progress => context.watches.hub.request_progress(hub_stream, &view.kv),
+    }
+    let to = request.without_admission();
+    if let Some(Call { state: State::Watch { watches, .. }, .. }) = to.context.calls.get_mut(call) {
+        if let Some((id, key_bytes)) = changed {
+            watches.note_keys(id, key_bytes);
+        }
+        watches.set(to.context.watches.hub.watches_of(hub_stream));
+    }
+    deliver_and_pace(&mut to.client(), call);
+    Ok(())
+}
+
+fn stream_of(client: &Client<'_>, call: Key) -> Option<StreamKey> {
+    match client.context.calls.get(call) {
+        Some(Call { state: State::Watch { hub_stream, .. }, .. }) => Some(*hub_stream),
+        _ => None,
+    }
+}
+
+/// Returns the id of the watch, if it was created.
+fn create(request: &mut Request<'_>, hub_stream: StreamKey, watch: WatchCreateRequest) -> Option<i64> {
+    let permitted = request.admit(Wanted::Watch(&watch.key, &watch.range_end));
+    let permitted = permitted.map(|_| ()).map_err(|status| status.to_string());
+    let permitted = permitted.and_then(|()| count_watch(request.without_admission(), &watch.key));
+    let create = WatchCreate {
+        key: watch.key,
+        range_end: watch.range_end,
+        start_revision: watch.start_revision,
+        watch_id: watch.watch_id,
+        no_put: watch.filters.no_put,
+        no_delete: watch.filters.no_delete,
+        prev_kv: watch.prev_kv,
+        progress_notify: watch.progress_notify,
+        fragment: watch.fragment,
+    };
+    let Responder { context, view, .. } = request.without_admission();
+    // The hub queues the answer on the stream, whether or not the watch was created.
+    let id = context.watches.hub.create(hub_stream, &create, permitted, &view.kv);
+    context.counters.bounds_reached[Bound::Watches as usize] += context.watches.hub.drain_refused();
+    id
+}
+
+/// Counts the request for a watch for its client and its key. Returns the reason if a limit refuses it.
+fn count_watch(
+    Responder { context, connection, view, origin }: &mut Responder<'_>,
+    key: &[u8],
+) -> Result<(), String> {
+    if let Some(line) = context.access_log.of(origin) {
+        line.runs(Some(key), view.kv.revision(), context.now);
+    }
+    if let Err(status) = connection.memory.client().admit_watch(&view.settings.client_limits, context.now) {
+        context.counters.over_limits += 1;
+        return Err(status.message.into_owned());
+    }
+    connection.usage[Measure::Watches as usize] += 1;
+    if context.meter.is_sample(Occasion::Watch) {
+        let units = u64::from(limits::slice::EVENT_UNITS);
+        context.meter.count_sample(Occasion::Watch, Some(key), [1, key.len() as u64, units, 1, 0]);
+    }
+    Ok(())
+}
+
+/// Sends the messages of a watch stream, and then holds back its requests while answers to them wait. Events
+/// have a bound of their own.
+pub fn deliver_and_pace(client: &mut Client<'_>, call: Key) {
+    let has_room = deliver(client, call);
+    let Some(hub_stream) = stream_of(client, call) else { return };
+    let Some(call) = client.context.calls.get(call) else { return };
+    // If the client has no room, the session will report when there is some.
+    let waiting = if has_room { 0 } else { client.context.watches.hub.queued_bytes(hub_stream) };
+    client.connection.pace(call.origin.stream, waiting);
+}
+
+/// Sends the messages of a watch stream for as long as its client has room. Returns false if there is no room
+/// left. The session then reports when there is some.
+pub fn deliver(client: &mut Client<'_>, call: Key) -> bool {
+    let Client { context, connection, view } = client;
+    let Some(Call { origin, state: State::Watch { hub_stream, .. }, .. }) = context.calls.get(call) else {
+        return true;
+    };
+    let (origin, stream, hub_stream) = (*origin, origin.stream, *hub_stream);
+    let mut encoder = Encoder::new(HeaderIds {
+        cluster_id: context.config.cluster_id,
+        member_id: context.config.member_id,
+        raft_term: view.term,
+    });
+    // Messages in the session are copies for this stream alone, while those in the hub are shared. The
+    // session therefore gets only a few.
+    let unsent_bytes_max = context.watches.hub.unsent_bytes_max(hub_stream);
+    let mut room = room_of(connection, stream, unsent_bytes_max);
+    loop {
+        let Some(message) = context.watches.hub.poll_message(hub_stream, room) else {
+            if room == 0 {
+                connection.session.want_room(stream);
+            }
+            return room > 0;
+        };
+        context.counters.of(Rpc::Watch).sent += 1;
+        let events = u64::from(message.event_count());
+        connection.usage[Measure::Events as usize] += events;
+        connection.usage[Measure::Time as usize] += meter::EVENT_UNITS * events;
+        if context.meter.is_sample(Occasion::Events) {
+            let usage = [0, message.pieces_bytes() as u64, meter::EVENT_UNITS * events, 0, events];
+            context.meter.count_sample(Occasion::Events, message.first_key(), usage);
+        }
+        if let Some(line) = context.access_log.of(&origin) {
+            line.answered(encoder.head(&message).len() + message.pieces_bytes());
+        }
+        room = room.saturating_sub(message.pieces_bytes() + limits::watch::MESSAGE_OVERHEAD_BYTES);
+        send(connection, stream, &message, &mut encoder);
+        if room == 0 {
+            // A message may have been compressed, or may be smaller than it was counted.
+            room = room_of(connection, stream, unsent_bytes_max);
+        }
+    }
+}
+
+/// The number of bytes for which a watch stream's client has room. It is 0 until the client has read most of
+/// what it was sent before, and then large. While it is 0, some bytes are queued, and their completion
+/// reports the room.
+fn room_of(connection: &mut Connection, stream: StreamId, unsent_bytes_max: usize) -> usize {
+    let unsent = connection.session.stream_unsent(stream);
+    if unsent > unsent_bytes_max / REFILL_PARTS {
+        return 0;
+    }
+    connection.session.stream_room(stream).min(unsent_bytes_max - unsent)
+}
+
+fn send(connection: &mut Connection, stream: StreamId, message: &WatchMessage, encoder: &mut Encoder) {
+    if message.pieces_bytes() <= COPIED_BYTES_MAX {
+        return connection.session.send_message(stream, encoder.whole(message));
+    }
+    let mut pieces = vec![Piece::from(encoder.head(message).to_vec())];
+    pieces.extend(message.pieces().iter().map(|piece| match piece {
+        watch::Piece::Bytes(bytes) => Piece::Bytes(bytes.clone()),
+        watch::Piece::Record(record) => record_piece(record.clone()),
+    }));
+    connection.session.send_message_pieces(stream, pieces);
+}

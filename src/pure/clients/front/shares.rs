@@ -1,0 +1,354 @@
+//! The clients of a shard, and the share that each of them has of the core and of the way into the log.
+//!
+//! A client is a user, or else a name in a certificate together with an address, or else an address. Its connections share
+//! what it gets.
+//! Always true: a client that is alone may use the whole core, and nearly all credits. No client can take the last credits.
+//! Not here: the queues in which clients take turns (`connections`, `calls`), and how long pauses are (`pace`).
+//! Decision 0019 has the reasons.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use super::config::Peer;
+use super::pace::{Bucket, Pace};
+use super::sequencer::{Outstanding, SequencerLink};
+use etchd_sequencer::node::View;
+use etchd_state::usage::{Board, ClientTotals};
+use etchd_stdx::limits::shares::{
+    APPLY_UNITS_MAX, BYTE_NANOSECONDS, CREDITS_FOR_EACH_FREE_ONE, PROPOSAL_NANOSECONDS,
+    SHARED_APPLY_UNITS_MAX, TURN_UNITS, URGENT_CREDITS_FOR_EACH_FREE_ONE, WINDOW_BYTES_MIN,
+    WINDOW_PROPOSALS_MIN,
+};
+use etchd_stdx::limits::slice::PROPOSAL_UNITS;
+use etchd_stdx::limits::usage::NAME_BYTES_MAX;
+use etchd_stdx::slab::{Key, Slab};
+use etchd_stdx::time::Monotonic;
+
+/// A client of this shard. It is valid while the client has a connection here, or waits for the sequencer.
+pub type ClientKey = Key;
+
+/// The name of the client that a connection belongs to.
+fn name_of(user: Option<&str>, peer: &Peer) -> Vec<u8> {
+    let cut = |name: &str| name.as_bytes()[..name.len().min(NAME_BYTES_MAX)].to_vec();
+    let address = peer.address.as_deref().unwrap_or("local").as_bytes();
+    match (user, peer.common_name.as_deref().filter(|name| !name.is_empty())) {
+        (Some(user), _) => [b"user:", &cut(user)[..]].concat(),
+        (None, Some(name)) => [b"cn:", &cut(name)[..], b"@", address].concat(),
+        (None, None) => address.to_vec(),
+    }
+}
+
+struct Share {
+    totals: Arc<ClientTotals>,
+    is_user: bool,
+    connections: usize,
+    /// All requests that the sequencer has not answered, and the number of proposals among them.
+    outstanding: Outstanding,
+    proposals: usize,
+    /// The last turn in which the client's requests were handled, and their units of work in it.
+    worked: (u64, u32),
+    bucket: Bucket,
+    /// The units of work that applying one of the client's recent proposals has taken, on average.
+    apply_units: usize,
+}
+
+impl Share {
+    /// Counts work for the client's pace. With authentication only users count, because a login or a new connection of a greedy
+    /// user would otherwise pass for a modest client.
+    #[inline]
+    fn charge(&mut self, pace: &mut Pace, has_users: bool, units: u32) {
+        if !has_users || self.is_user {
+            pace.charge(&mut self.bucket, &self.totals, units);
+        }
+    }
+}
+
+/// The shares of all clients.
+pub struct Shares {
+    pub pace: Pace,
+    clients: Slab<Share>,
+    by_name: BTreeMap<Arc<[u8]>, ClientKey>,
+    turn: u64,
+    /// True while authentication is on.
+    has_users: bool,
+    /// True while several clients send requests to the member.
+    is_core_shared: bool,
+    /// While several clients write: the proposals that each may have under way. Its shards get equal parts of them.
+    window: Option<Outstanding>,
+    /// The units of work for applying that the proposals of a client may be expected to take together.
+    apply_units_max: usize,
+    /// The shortest time that a proposal took since the shares were last adapted, in nanoseconds.
+    quickest: Option<u64>,
+    /// The first two clients that have proposed since then.
+    writers: Vec<Arc<[u8]>>,
+}
+
+impl Shares {
+    /// The shares of a shard without clients.
+    pub fn new(board: &Board) -> Shares {
+        Shares {
+            pace: Pace::new(Arc::clone(&board.crowding)),
+            clients: Slab::default(),
+            by_name: BTreeMap::new(),
+            turn: 0,
+            has_users: false,
+            is_core_shared: false,
+            window: None,
+            apply_units_max: usize::MAX,
+            quickest: None,
+            writers: Vec::new(),
+        }
+    }
+
+    /// Adds a connection to its client, which is `user` if there is one.
+    pub fn join(
+        &mut self,
+        user: Option<&str>,
+        peer: &Peer,
+        board: &Board,
+        now: Monotonic,
+    ) -> (ClientKey, Arc<ClientTotals>) {
+        let name = name_of(user, peer);
+        let key = self.by_name.get(&name[..]).copied().unwrap_or_else(|| {
+            let totals = board.client(&name, now);
+            let name = Arc::clone(totals.name());
+            let share = Share {
+                totals,
+                is_user: user.is_some(),
+                connections: 0,
+                outstanding: Outstanding::default(),
+                proposals: 0,
+                worked: (0, 0),
+                bucket: Bucket::default(),
+                apply_units: 0,
+            };
+            let key = self.clients.insert(share);
+            self.by_name.insert(name, key);
+            key
+        });
+        let share = self.clients.get_mut(key).expect("a name leads to its client");
+        share.connections += 1;
+        (key, Arc::clone(&share.totals))
+    }
+
+    /// Takes a connection away from its client.
+    pub fn leave(&mut self, client: ClientKey) {
+        self.clients.get_mut(client).expect("a client with a connection is there").connections -= 1;
+        self.forget_if_gone(client);
+    }
+
+    fn forget_if_gone(&mut self, client: ClientKey) {
+        let is_gone = |share: &Share| share.connections == 0 && share.outstanding.requests == 0;
+        if self.clients.get(client).is_some_and(is_gone) {
+            let share = self.clients.remove(client).expect("it was just seen");
+            self.by_name.remove(share.totals.name());
+        }
+    }
+
+    /// Notes a request to the sequencer. Only proposals have `bytes`.
+    #[inline]
+    pub fn asked(&mut self, client: ClientKey, bytes: usize) {
+        let Some(share) = self.clients.get_mut(client) else { return };
+        share.outstanding.add(bytes);
+        if bytes > 0 {
+            share.charge(&mut self.pace, self.has_users, PROPOSAL_UNITS);
+            share.proposals += 1;
+            if share.proposals == 1 {
+                share.totals.note_writing(true);
+            }
+            let name = share.totals.name();
+            if self.writers.len() < 2 && self.writers.first().is_none_or(|first| !Arc::ptr_eq(first, name)) {
+                self.writers.push(Arc::clone(name));
+            }
+        }
+    }
+
+    /// Notes the reply to such a request, which came after so many nanoseconds. The sequencer has done `units` of work for it.
+    #[inline]
+    pub fn answered(&mut self, client: ClientKey, bytes: usize, nanoseconds: u64, units: u32) {
+        let Some(share) = self.clients.get_mut(client) else { return };
+        share.outstanding.remove(bytes);
+        if units > PROPOSAL_UNITS {
+            share.charge(&mut self.pace, self.has_users, units - PROPOSAL_UNITS);
+        }
+        if bytes > 0 {
+            share.apply_units = (share.apply_units + units as usize) / 2;
+            share.proposals -= 1;
+            if share.proposals == 0 {
+                share.totals.note_writing(false);
+            }
+            self.quickest = Some(self.quickest.map_or(nanoseconds, |quickest| quickest.min(nanoseconds)));
+        }
+        if share.connections == 0 {
+            self.forget_if_gone(client);
+        }
+    }
+
+    /// True if the client may send another request to the sequencer.
+    #[inline]
+    pub fn has_room(&self, client: ClientKey, link: &SequencerLink) -> bool {
+        let Some(share) = self.clients.get(client) else { return link.has_credit() };
+        self.has_credit(share, link, CREDITS_FOR_EACH_FREE_ONE)
+            && share.proposals * share.apply_units < self.apply_units_max
+            && self.window.is_none_or(|window| {
+                let parts = share.totals.writing_shards();
+                share.proposals * parts < window.requests && share.outstanding.bytes * parts < window.bytes
+            })
+    }
+
+    /// True if the client may send an urgent request, for which it has more credits and no window.
+    pub fn has_room_for_urgent(&self, client: ClientKey, link: &SequencerLink) -> bool {
+        self.clients
+            .get(client)
+            .is_some_and(|share| self.has_credit(share, link, URGENT_CREDITS_FOR_EACH_FREE_ONE))
+    }
+
+    /// True if the client has fewer than so many credits for each one that is still free.
+    #[inline]
+    fn has_credit(&self, share: &Share, link: &SequencerLink, for_each_free_one: usize) -> bool {
+        let free = link.free();
+        share.outstanding.requests < for_each_free_one * free.requests
+            && share.outstanding.bytes < for_each_free_one * free.bytes
+    }
+
+    /// Begins a turn.
+    pub fn begin_turn(&mut self, view: &View) {
+        self.turn += 1;
+        self.has_users = view.auth.is_enabled();
+        self.pace.begin_turn(view.settings.greedy_percent);
+    }
+
+    /// The end of the client's pause, if it makes one. A pause begins with a turn, so that the client's requests can't keep
+    /// its long reads from their part of the turn before.
+    #[inline]
+    pub fn pause_end(&self, client: ClientKey) -> Option<Monotonic> {
+        let share = self.clients.get(client).filter(|share| share.worked.0 != self.turn)?;
+        self.pace.pause_end(&share.bucket)
+    }
+
+    /// True if greedy clients pause in this turn, and this client is not one of them.
+    #[inline]
+    pub fn is_spared(&self, client: ClientKey) -> bool {
+        self.clients.get(client).is_some_and(|share| self.pace.spares(&share.totals))
+    }
+
+    /// The units of work that the client's requests may still take in this turn.
+    #[inline]
+    pub fn units_left(&self, client: ClientKey) -> u32 {
+        let share = match self.pace.slice_units() {
+            Some(_) if self.pause_end(client).is_some() => return 0,
+            Some(slice) => slice.min(TURN_UNITS),
+            None if self.is_core_shared => TURN_UNITS,
+            None => return u32::MAX,
+        };
+        let worked =
+            self.clients.get(client).map(|share| share.worked).filter(|(turn, _)| *turn == self.turn);
+        share.saturating_sub(worked.map_or(0, |(_, units)| units))
+    }
+
+    /// Notes work for the client's requests in this turn.
+    #[inline]
+    pub fn worked(&mut self, client: ClientKey, units: u32) {
+        if let Some(Share { worked, .. }) = self.clients.get_mut(client).filter(|_| units > 0) {
+            *worked = (self.turn, units.saturating_add(if worked.0 == self.turn { worked.1 } else { 0 }));
+        }
+    }
+
+    /// Counts work for the client's pace.
+    #[inline]
+    pub fn charge(&mut self, client: ClientKey, units: u32) {
+        if let Some(share) = self.clients.get_mut(client).filter(|_| units > 0) {
+            share.charge(&mut self.pace, self.has_users, units);
+        }
+    }
+
+    /// Into how many parts memory is divided so that a connection of this client gets one of them.
+    pub fn parts_of_memory(&self, client: ClientKey) -> usize {
+        (self.clients.len() * self.clients.get(client).map_or(1, |share| share.connections)).max(1)
+    }
+
+    /// Takes some of the clients that have proposed since the last call, and two if there were several.
+    pub fn take_writers(&mut self) -> Vec<Arc<[u8]>> {
+        std::mem::take(&mut self.writers)
+    }
+
+    /// Decides what is shared until the next call. The window grows with the time that a write takes anyway, so that it
+    /// costs no throughput on a slow disk or network, and a writer adds only a part of that time to the writes of others.
+    pub fn adapt(&mut self, is_core_shared: bool, is_log_shared: bool) {
+        self.is_core_shared = is_core_shared;
+        let window = self.quickest.take().map(|quickest| Outstanding {
+            requests: WINDOW_PROPOSALS_MIN.max((quickest / PROPOSAL_NANOSECONDS) as usize),
+            bytes: WINDOW_BYTES_MIN.max((quickest / BYTE_NANOSECONDS) as usize),
+        });
+        // While no write ends, a window helps nobody and would hold back the client's reads.
+        self.apply_units_max = match window {
+            Some(_) if is_log_shared => SHARED_APPLY_UNITS_MAX,
+            Some(_) => APPLY_UNITS_MAX,
+            None => usize::MAX,
+        };
+        self.window = window.filter(|_| is_log_shared);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_client_is_its_user_or_its_certificate_and_address_or_its_address() {
+        let far = Peer { address: Some("10.0.0.1".into()), ..Peer::default() };
+        let certified = Peer { common_name: Some("api".into()), ..far.clone() };
+        assert_eq!(name_of(Some("anna"), &certified), b"user:anna");
+        assert_eq!(name_of(None, &certified), b"cn:api@10.0.0.1");
+        assert_eq!(name_of(None, &far), b"10.0.0.1");
+        assert_eq!(name_of(None, &Peer::default()), b"local");
+    }
+
+    #[test]
+    fn a_client_that_has_gone_keeps_its_share_until_its_requests_are_answered() {
+        let (board, now) = (Board::default(), Monotonic(0));
+        let mut shares = Shares::new(&board);
+        let (first, _) = shares.join(None, &Peer::default(), &board, now);
+        shares.asked(first, 10);
+        shares.leave(first);
+        assert_eq!(shares.join(None, &Peer::default(), &board, now).0, first);
+        shares.leave(first);
+        shares.answered(first, 10, 0, 0);
+        assert!(shares.clients.is_empty() && shares.by_name.is_empty());
+    }
+
+    #[test]
+    fn connections_on_more_shards_give_no_larger_window() {
+        let (board, link) = (Board::default(), SequencerLink::new(0));
+        let mut shards = [Shares::new(&board), Shares::new(&board)];
+        let clients = shards.each_mut().map(|shares| {
+            shares.quickest = Some(0);
+            shares.adapt(false, true);
+            let (client, _) = shares.join(None, &Peer::default(), &board, Monotonic(0));
+            (0..WINDOW_PROPOSALS_MIN / 2).for_each(|_| shares.asked(client, 1));
+            client
+        });
+        assert!(!shards[0].has_room(clients[0], &link));
+        (0..WINDOW_PROPOSALS_MIN / 2).for_each(|_| shards[1].answered(clients[1], 1, 0, 0));
+        assert!(shards[0].has_room(clients[0], &link));
+    }
+
+    #[test]
+    fn the_window_grows_with_the_time_of_the_quickest_write() {
+        let board = Board::default();
+        let mut shares = Shares::new(&board);
+        let (client, _) = shares.join(None, &Peer::default(), &board, Monotonic(0));
+        let mut window_after = |times: &[u64], is_shared| {
+            for nanoseconds in times {
+                shares.asked(client, 1);
+                shares.answered(client, 1, *nanoseconds, 0);
+            }
+            shares.adapt(false, is_shared);
+            shares.window.map(|window| window.requests)
+        };
+        assert_eq!(window_after(&[1_000], false), None);
+        assert_eq!(window_after(&[1_000], true), Some(WINDOW_PROPOSALS_MIN));
+        assert_eq!(window_after(&[9_000, 2_000, 5_000].map(|n| n * PROPOSAL_NANOSECONDS), true), Some(2_000));
+        assert_eq!(window_after(&[], true), None);
+    }
+}

@@ -1,0 +1,104 @@
+//! Tests of clients that send JSON over HTTP/1.
+
+use super::*;
+
+/// The size of a list: the number of its keys, and the bytes of each value.
+struct Listed {
+    keys: usize,
+    value_bytes: usize,
+}
+
+fn post(path: &str, body: &str) -> Vec<u8> {
+    format!("POST {path} HTTP/1.1\r\nHost: a\r\nContent-Length: {}\r\n\r\n{body}", body.len()).into_bytes()
+}
+
+/// Takes the next bytes to send. The socket reports their completion only if the client reads.
+fn send(front: &mut Front, view: &View, now: Monotonic, reads: bool) -> Vec<u8> {
+    let mut transmit = Transmit::new(limits::shard::SEND_BYTES_MAX, limits::shard::SEND_PIECES_MAX);
+    while let Some(outgoing) = front.poll_outgoing(&mut transmit, &mut usize::MAX.clone()) {
+        if let Outgoing::Send(key) = outgoing {
+            let sent = transmit.slices().collect::<Vec<_>>().concat();
+            if reads {
+                front.handle_sent(key, view, now);
+            }
+            return sent;
+        }
+    }
+    Vec::new()
+}
+
+/// The body of an answer, which may be chunked.
+fn body(answer: &[u8]) -> Vec<u8> {
+    let end_of_line = |bytes: &[u8]| bytes.windows(2).position(|two| two == b"\r\n").expect("a line ends");
+    let head = answer.windows(4).position(|four| four == b"\r\n\r\n").expect("a head") + 4;
+    if !String::from_utf8_lossy(&answer[..head]).contains("chunked") {
+        return answer[head..].to_vec();
+    }
+    let (mut rest, mut body) = (&answer[head..], Vec::new());
+    loop {
+        let line = end_of_line(rest);
+        let length = usize::from_str_radix(std::str::from_utf8(&rest[..line]).expect("a number"), 16);
+        let length = length.expect("a number");
+        if length == 0 {
+            return body;
+        }
+        body.extend_from_slice(&rest[line + 2..line + 2 + length]);
+        rest = &rest[line + 4 + length..];
+    }
+}
+
+/// A list in JSON stays in the key space until the client reads it, as with gRPC. Many clients that request
+/// lists and do not read them must not fill the memory.
+#[test]
+fn lists_in_json_are_made_as_they_are_taken() {
+    const CLIENTS: usize = 10;
+    let now = Monotonic(1_000_000_000);
+    for listed in [Listed { keys: 50, value_bytes: 100_000 }, Listed { keys: 50_000, value_bytes: 10 }] {
+        let mut store = Store::new(1);
+        for key in 0..listed.keys {
+            store.put(format!("k{key:06}").as_bytes(), &vec![b'v'; listed.value_bytes], 0);
+        }
+        store.end_txn();
+        let (view, mut front, mut keys) = (view(&mut store), front(), Slab::default());
+        for _ in 0..CLIENTS {
+            let connection = keys.insert(());
+            assert!(front.handle_accepted(connection, 0, Peer::default(), now));
+            front.handle_bytes(
+                connection,
+                &post("/v3/kv/range", r#"{"key":"aw==","range_end":"bA=="}"#),
+                &view,
+                now,
+            );
+            let (origin, request) = front.poll_http().expect("a request has come");
+            front.begin_json(origin, &request, Vec::new(), &view, now);
+            while turn(&mut front, &view, now) {}
+            assert!(!send(&mut front, &view, now, false).is_empty());
+        }
+        // The references to the records, and the bytes that wait in the session.
+        let references = 2 * listed.keys * size_of::<etchd_store::mvcc::RecordRef>();
+        let held = front.connections.held_bytes();
+        assert!(
+            held < CLIENTS * (references + 2 * limits::http2::STREAM_SEND_BYTES_MAX),
+            "{held} bytes are held"
+        );
+
+        // A client that reads gets the whole list.
+        let reader = keys.insert(());
+        assert!(front.handle_accepted(reader, 0, Peer::default(), now));
+        front.handle_bytes(reader, &post("/v3/kv/range", r#"{"key":"aw==","range_end":"bA=="}"#), &view, now);
+        let (origin, request) = front.poll_http().expect("a request has come");
+        front.begin_json(origin, &request, Vec::new(), &view, now);
+        let mut answer = Vec::new();
+        loop {
+            while turn(&mut front, &view, now) {}
+            let sent = send(&mut front, &view, now, true);
+            if sent.is_empty() {
+                break;
+            }
+            answer.extend(sent);
+        }
+        let json: serde_json::Value = serde_json::from_slice(&body(&answer)).expect("it is JSON");
+        assert_eq!(json["count"], listed.keys.to_string());
+        assert_eq!(json["kvs"].as_array().map(Vec::len), Some(listed.keys));
+    }
+}

@@ -1,0 +1,188 @@
+//! Tests of the pauses that greedy clients make on a crowded machine.
+
+use super::shares::{PUT, RANGE, calls, open_stream};
+use super::*;
+use etchd_state::usage::ProcessorWaits;
+use etchd_stdx::limits::pace::{
+    BURST_UNITS, CROWDED_MILLISECONDS, MODEST_MILLISECONDS, UNIT_NANOSECONDS_MAX,
+};
+
+const PERCENT: u64 = 10;
+const MILLISECOND: Duration = Duration::from_millis(1);
+/// The keys of the store. A list of them takes several bursts.
+const KEYS: u64 = 2 * BURST_UNITS;
+
+/// A shard with two clients, whose thread is busy all the time.
+struct Scene {
+    world: World,
+    greedy: Key,
+    modest: Key,
+    next_stream: u32,
+    waits: ProcessorWaits,
+}
+
+impl Scene {
+    fn new(percent: Option<u64>) -> Scene {
+        let mut store = Store::new(1);
+        (0..KEYS).for_each(|key| _ = store.put(format!("k/{key:05}").as_bytes(), b"", 0));
+        store.end_txn();
+        let mut world = World { view: view(&mut store), ..World::new(usize::MAX) };
+        world.view.settings.greedy_percent = percent;
+        let [greedy, modest] = ["greedy", "modest"].map(|address| world.connect_from(address));
+        Scene { world, greedy, modest, next_stream: 1, waits: ProcessorWaits::default() }
+    }
+
+    fn stream(&mut self, count: u32) -> u32 {
+        self.next_stream += 2 * count;
+        self.next_stream - 2 * count
+    }
+
+    fn call(&mut self, connection: Key, path: &str, count: u32) {
+        let first = self.stream(count);
+        self.world.send(connection, &calls(path, b"x", first, count));
+        (0..100).for_each(|_| self.world.settle());
+    }
+
+    /// Lets a millisecond pass, in which the thread may wait for a processor for half of the time.
+    fn tick(&mut self, is_crowded: bool) {
+        let (world, waits) = (&mut self.world, &mut self.waits);
+        world.now = world.now + MILLISECOND;
+        (waits.nanoseconds, waits.count) =
+            (waits.nanoseconds + u64::from(is_crowded) * 500_000, waits.count + 1);
+        world.front.read_clocks(|| 0, || Duration::from_nanos(world.now.0 * 1_000), || *waits, world.now);
+        world.settle();
+    }
+
+    /// Lets the greedy client send 200 gets in each millisecond, and `other` one, until the first pause or for 50 ms.
+    fn is_paced_beside(&mut self, other: Key, is_crowded: bool) -> bool {
+        (0..50).any(|_| {
+            self.tick(is_crowded);
+            self.call(other, RANGE, 1);
+            self.call(self.greedy, RANGE, 200);
+            !self.world.front.gauges().paused.is_zero()
+        })
+    }
+
+    fn paced() -> Scene {
+        let mut scene = Scene::new(Some(PERCENT));
+        assert!(scene.is_paced_beside(scene.modest, true));
+        scene
+    }
+
+    fn answered(&self) -> u64 {
+        self.world.handled(Rpc::Range, Code::Ok)
+    }
+
+    /// Wakes the shard only when it asks for that, as a loop does. The modest client sends a keepalive now and then.
+    fn run_for(&mut self, milliseconds: u32) {
+        for _ in 0..milliseconds {
+            let (end, stream) = (self.world.now + MILLISECOND, self.stream(1));
+            self.world.send(self.modest, &open_stream(stream, "/etcdserverpb.Lease/LeaseKeepAlive", &[]));
+            while let Some(at) = self.world.front.context.next_pause_end().filter(|at| *at <= end) {
+                self.world.report();
+                assert!(at > self.world.now && self.world.front.next_timeout() == Some(at));
+                self.world.now = at;
+                (0..9).for_each(|_| self.world.settle());
+            }
+            self.world.now = end;
+        }
+    }
+}
+
+#[test]
+fn a_greedy_client_pauses_only_beside_a_modest_one_on_a_crowded_machine() {
+    for (percent, is_alone, is_crowded, expected) in [
+        (Some(PERCENT), false, true, true),
+        (Some(PERCENT), true, true, false),
+        (Some(PERCENT), false, false, false),
+        (Some(100), false, true, false),
+        (None, false, true, false),
+    ] {
+        let mut scene = Scene::new(percent);
+        let other = if is_alone { scene.world.connect_from("greedy") } else { scene.modest };
+        assert_eq!(scene.is_paced_beside(other, is_crowded), expected, "{percent:?} {is_alone} {is_crowded}");
+    }
+}
+
+#[test]
+fn a_paced_client_gets_its_part_of_the_core_and_the_loop_sleeps_in_between() {
+    let mut scene = Scene::paced();
+    scene.call(scene.greedy, RANGE, 900);
+    assert!(!scene.world.front.has_bulk());
+    let before = scene.answered();
+    scene.run_for(40);
+    let units = (scene.answered() - before) * u64::from(limits::slice::EVENT_UNITS);
+    let percent = units * UNIT_NANOSECONDS_MAX * 100 / 40_000_000;
+    assert!((PERCENT - 2..=PERCENT + 2).contains(&percent), "{percent}");
+}
+
+#[test]
+fn modest_requests_and_the_greedy_clients_keepalives_pass_a_pause() {
+    let mut scene = Scene::paced();
+    let before = scene.answered();
+    scene.call(scene.modest, RANGE, 1);
+    assert_eq!(scene.answered(), before + 1);
+    let second = scene.world.connect_from("greedy");
+    scene.world.send(second, &open_stream(1, "/etcdserverpb.Lease/LeaseKeepAlive", &[b"\x08\x07"]));
+    assert!(matches!(scene.world.asked()[..], [ToSequencer { ask: Ask::KeepAlive(7), .. }]));
+    scene.call(second, RANGE, 1);
+    assert_eq!(scene.answered(), before + 1);
+}
+
+#[test]
+fn only_a_modest_clients_write_is_hurried_and_only_while_others_are_paced() {
+    let hurried = |scene: &mut Scene, connection| {
+        scene.call(connection, PUT, 1);
+        scene.run_for(40);
+        let is_hurried = |asked: &ToSequencer| matches!(&asked.ask, Ask::Propose(put) if put.is_hurried);
+        scene.world.asked().iter().map(is_hurried).collect::<Vec<_>>()
+    };
+    let (mut paced, mut quiet) = (Scene::paced(), Scene::new(Some(PERCENT)));
+    let (greedy, modest) = (paced.greedy, paced.modest);
+    assert_eq!([hurried(&mut paced, modest), hurried(&mut paced, greedy)], [[true], [false]]);
+    assert_eq!(hurried(&mut quiet, modest), [false]);
+}
+
+#[test]
+fn a_list_is_paced_until_the_modest_client_is_silent_or_the_machine_has_room() {
+    for (is_silent, milliseconds) in [(true, MODEST_MILLISECONDS), (false, CROWDED_MILLISECONDS)] {
+        let mut scene = Scene::paced();
+        scene.run_for(40);
+        // With a hundredth of the core, the list would take longer than any of these times.
+        scene.world.view.settings.greedy_percent = Some(1);
+        for stream in [scene.stream(1), scene.stream(1)] {
+            // No key is as new as the request's min_mod_revision, so the list looks at all of them and has a short answer.
+            let range = b"\x0a\x01k\x12\x01l\x50\x7f";
+            let head = headers(stream, false, &request::fields(RANGE, "localhost"));
+            scene.world.send(scene.greedy, &[head, data(stream, true, &framed(range))].concat());
+        }
+        let (before, began) = (scene.answered(), scene.world.now);
+        while scene.answered() < before + 2 {
+            if is_silent {
+                scene.tick(false);
+            } else {
+                scene.run_for(1);
+            }
+        }
+        let took = scene.world.now.since(began).as_millis() as u64;
+        assert!((milliseconds * 8 / 10..=milliseconds + 1).contains(&took), "{took} ms");
+    }
+}
+
+#[test]
+fn a_request_counts_from_its_arrival_also_if_it_wakes_the_shard() {
+    let mut scene = Scene::paced();
+    scene.world.now = scene.world.now + 2 * MODEST_MILLISECONDS as u32 * MILLISECOND;
+    scene.call(scene.modest, RANGE, 1);
+    assert!(scene.world.front.context.config.board.crowding.modest.holds(scene.world.now));
+}
+
+#[test]
+fn a_hash_of_a_paced_client_does_not_pause() {
+    let mut scene = Scene::paced();
+    scene.run_for(40);
+    let stream = scene.stream(1);
+    let head = headers(stream, false, &request::fields("/etcdserverpb.Maintenance/HashKV", "localhost"));
+    scene.world.send(scene.greedy, &[head, data(stream, true, &framed(b""))].concat());
+    assert_eq!(scene.world.handled(Rpc::HashKV, Code::Ok), 1);
+}

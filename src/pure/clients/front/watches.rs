@@ -1,0 +1,71 @@
+//! The watch hub, and the calls to which its streams belong.
+//!
+//! Each stream of the hub belongs to one call and is closed with it. `pure/clients/watch` decides which watcher gets
+//! which event.
+
+use hashbrown::HashMap;
+
+use crate::watch::{Hub, HubConfig, StreamKey};
+use etchd_stdx::limits;
+use etchd_stdx::prng::Prng;
+use etchd_stdx::slab::Key;
+use etchd_stdx::time::Monotonic;
+use etchd_stdx::work::{Step, Work};
+use etchd_store::mvcc::KvView;
+
+/// The watches of a shard.
+pub(super) struct Watches {
+    pub(super) hub: Hub,
+    /// Calls by the hub's names of their streams.
+    calls: HashMap<u64, Key, foldhash::fast::FixedState>,
+    /// Random numbers for the jitter of periodic progress notifications.
+    prng: Prng,
+}
+
+impl Watches {
+    pub(super) fn new(hub: HubConfig, seed: u64) -> Watches {
+        Watches {
+            hub: Hub::new(hub),
+            calls: HashMap::with_hasher(foldhash::fast::FixedState::with_seed(seed)),
+            prng: Prng::new(seed),
+        }
+    }
+
+    /// Opens a stream. [`Watches::give`] then has to assign it to a call.
+    pub(super) fn open(&mut self, now: Monotonic) -> StreamKey {
+        self.hub.open_stream(now, &mut self.prng)
+    }
+
+    /// Assigns a stream to its call.
+    pub(super) fn give(&mut self, stream: StreamKey, call: Key) {
+        self.calls.insert(stream.to_u64(), call);
+    }
+
+    /// Closes a stream whose call has ended.
+    pub(super) fn close(&mut self, stream: StreamKey) {
+        self.calls.remove(&stream.to_u64());
+        self.hub.close_stream(stream);
+    }
+
+    /// Reads a part of what is new in the key space, and does everything that is due.
+    pub(super) fn turn(&mut self, kv: &KvView, now: Monotonic) {
+        let mut work = Work::new(limits::slice::WATCH_UNITS);
+        match self.hub.pump(kv, &mut work) {
+            // The hub itself reports whether more is left.
+            Step::More | Step::Pending | Step::Done(()) => {}
+        }
+        if self.hub.next_timeout().is_some_and(|at| at <= now) {
+            self.hub.handle_timeout(now, &mut work);
+        }
+    }
+
+    /// The next call whose stream has messages.
+    pub(super) fn poll_ready(&mut self) -> Option<Key> {
+        while let Some(stream) = self.hub.poll_ready() {
+            if let Some(call) = self.calls.get(&stream.to_u64()) {
+                return Some(*call);
+            }
+        }
+        None
+    }
+}

@@ -1,0 +1,190 @@
+//! Serves etcd's RPCs as HTTP paths with JSON, like etcd's gateway (grpc-gateway and protojson).
+//!
+//! Owns: nothing.
+//! Always true: JSON is converted directly to protobuf and back, as the schema describes it. A request that
+//! cannot be parsed is refused like in etcd, and no part of it is executed.
+//! Not here: the paths (`api/rpcs`), connections (`session`), and the meaning of an RPC (`front`).
+
+mod head;
+mod read;
+mod scan;
+pub mod socket;
+mod socket_text;
+mod tokens;
+mod write;
+
+use std::io::Write;
+use std::sync::LazyLock;
+use std::time::Duration;
+
+use bytes::Bytes;
+
+use head::Fields;
+
+use etchd_protocol::session::{Code, HttpRequest, JsonMessage, Meta, Pressure, Status, refuse_in_text};
+use etchd_protocol::wire::http1::reason;
+use etchd_state::api::rpcs::{Kind, Rpc};
+use etchd_state::api::schema::{API_FILES, Schema, SchemaRpc};
+use etchd_stdx::limits::http2::JSON_REQUESTS_MAX;
+
+static SCHEMA: LazyLock<Schema> = LazyLock::new(|| Schema::read(&API_FILES));
+
+/// A request that was parsed.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Begun {
+    /// The requested RPC.
+    pub rpc: Rpc,
+    /// The metadata from the request's header fields.
+    pub meta: Meta,
+    /// How long the client waits for the answer, if it has a deadline.
+    pub timeout: Option<Duration>,
+    /// The messages in protobuf. There is one, or any number for an RPC with many requests.
+    pub messages: Vec<Bytes>,
+}
+
+/// Nothing can be done within a shorter time, so such a deadline counts as passed.
+const TIMEOUT_MIN: Duration = Duration::from_micros(1);
+
+/// An HTTP status, and the gRPC status that belongs to it.
+pub type Refused = (u16, Status);
+
+/// True for all paths below the gateway's prefixes, whether there is an RPC or not.
+pub fn is_path(path: &str) -> bool {
+    head::path_below(path).is_some()
+}
+
+/// Parses a request to a path of the gateway. Each of its messages may have `message_bytes_max` bytes.
+///
+/// # Errors
+/// Returns etcd's answer to a request that is not executed.
+pub fn begin(request: &HttpRequest, message_bytes_max: usize) -> Result<Begun, Refused> {
+    let Some(rpc) = rpc_at(&request.path) else {
+        return Err((404, Status::new(Code::NotFound, "Not Found")));
+    };
+    let fields = Fields(&request.fields);
+    if fields.method(&request.method) != "POST" {
+        return Err((501, Status::new(Code::Unimplemented, "Method Not Allowed")));
+    }
+    let timeout = fields.timeout()?;
+    fields.check_binary()?;
+    let messages = messages(rpc, &request.body).map_err(|text| refused(Code::InvalidArgument, text))?;
+    fields.check_metadata()?;
+    if timeout.is_some_and(|timeout| timeout < TIMEOUT_MIN) {
+        return Err(refused(Code::DeadlineExceeded, "context deadline exceeded".to_owned()));
+    }
+    check_lengths(&messages, message_bytes_max)?;
+    Ok(Begun { rpc, meta: fields.meta(), timeout, messages })
+}
+
+/// The RPC at a path of the gateway.
+fn rpc_at(path: &str) -> Option<Rpc> {
+    let path = head::path_below(path)?;
+    Rpc::ALL.iter().find(|rpc| rpc.row().gateway_paths.contains(&&path[..])).copied()
+}
+
+fn check_lengths(messages: &[Bytes], bytes_max: usize) -> Result<(), Refused> {
+    let Some(long) = messages.iter().find(|message| message.len() > bytes_max) else { return Ok(()) };
+    let text = format!("grpc: received message larger than max ({} vs. {bytes_max})", long.len());
+    Err(refused(Code::ResourceExhausted, text))
+}
+
+fn refused(code: Code, text: String) -> Refused {
+    (http_status(code), Status::new(code, text))
+}
+
+fn messages(rpc: Rpc, body: &[u8]) -> Result<Vec<Bytes>, String> {
+    let mut rest = body;
+    let mut next = || take_message(rpc, &mut rest);
+    if rpc.row().kind != Kind::Bidi {
+        // Everything after the first value is ignored.
+        return Ok(vec![next()?.unwrap_or_default()]);
+    }
+    // As in etcd, a value that cannot be parsed ends a stream of requests. The requests before it are valid.
+    let messages = std::iter::from_fn(|| next().ok().flatten()).take(JSON_REQUESTS_MAX + 1);
+    let messages: Vec<Bytes> = messages.collect();
+    if messages.len() > JSON_REQUESTS_MAX {
+        return Err(format!("more than {JSON_REQUESTS_MAX} requests in one body"));
+    }
+    Ok(messages)
+}
+
+/// Takes the first request of an RPC from the front of `text`. `None` if there is only white space.
+fn take_message(rpc: Rpc, text: &mut &[u8]) -> Result<Option<Bytes>, String> {
+    // The schema does not contain this RPC's service. The request is refused later.
+    let Some(SchemaRpc { request: (name, _), .. }) = of(rpc) else { return Ok(None) };
+    let Some(value) = scan::first_value(text)? else { return Ok(None) };
+    let json = &text[value.clone()];
+    *text = &text[value.end..];
+    read::message(&SCHEMA, name, json).map(|message| Some(Bytes::from(message)))
+}
+
+fn of(rpc: Rpc) -> Option<&'static SchemaRpc> {
+    SCHEMA.rpcs.iter().find(|known| known.path == rpc.row().path)
+}
+
+/// Begins a message of `length` bytes that answers the RPC with this number.
+pub fn message(route: u16, length: usize) -> Box<dyn JsonMessage> {
+    let rpc = of(Rpc::ALL[usize::from(route)]);
+    Box::new(write::Writer::new(&SCHEMA, rpc.map(|rpc| &rpc.response.0[..]), length))
+}
+
+/// Converts a status to JSON. Clients that were made for etcd 3.5 and before look for the text in `error`.
+pub fn status(code: Code, text: &str) -> Vec<u8> {
+    let mut out = b"{\"error\":".to_vec();
+    write::text(text, &mut out);
+    out.push(b',');
+    code_and_message(code, text, &mut out);
+    out
+}
+
+/// The line that ends a stream with an error.
+pub fn last_line(code: Code, text: &str) -> Vec<u8> {
+    let mut out = b"{\"error\":{".to_vec();
+    code_and_message(code, text, &mut out);
+    out.extend_from_slice(b"}\n");
+    out
+}
+
+/// Writes the two fields that etcd shows of a status, and the end of their object.
+fn code_and_message(code: Code, text: &str, out: &mut Vec<u8>) {
+    write!(out, "\"code\":{},\"message\":", code as u32).expect("memory takes all");
+    write::text(text, out);
+    out.push(b'}');
+}
+
+/// The answer to a request that is refused before its body was received. At paths of the gateway it is JSON,
+/// with the status that a gRPC client gets for the same reason.
+pub fn refusal(path: &str, status: u16) -> (u16, &'static str, String) {
+    if !is_path(path) {
+        return refuse_in_text(path, status);
+    }
+    let (code, text) = match status {
+        413 => (Code::ResourceExhausted, "grpc: received message larger than max"),
+        429 => (Code::ResourceExhausted, Pressure::CLIENT_TEXT),
+        503 => (Code::Unavailable, "etcdserver: too many requests are under way, try again later"),
+        _ => (Code::InvalidArgument, reason(status)),
+    };
+    let json = String::from_utf8(self::status(code, text)).expect("JSON is text");
+    (http_status(code), "application/json", json)
+}
+
+/// The HTTP status that belongs to a gRPC status.
+pub fn http_status(code: Code) -> u16 {
+    match code {
+        Code::Ok => 200,
+        Code::Canceled => 499,
+        Code::InvalidArgument | Code::FailedPrecondition | Code::OutOfRange => 400,
+        Code::DeadlineExceeded => 504,
+        Code::NotFound => 404,
+        Code::AlreadyExists | Code::Aborted => 409,
+        Code::PermissionDenied => 403,
+        Code::ResourceExhausted => 429,
+        Code::Unimplemented => 501,
+        Code::Unavailable => 503,
+        Code::Unauthenticated => 401,
+        Code::Unknown | Code::Internal | Code::DataLoss => 500,
+    }
+}
+
+#[cfg(test)]
+mod tests;

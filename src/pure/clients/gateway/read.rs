@@ -1,0 +1,319 @@
+//! Converts JSON to protobuf like protojson. Fields have their names from the schema or the same in camel
+//! case, integers are numbers or strings, and bytes are in either alphabet of base64. Unknown fields and
+//! unknown names of enum values are ignored.
+
+use std::borrow::Cow;
+
+use base64::Engine;
+use base64::alphabet::{STANDARD, URL_SAFE};
+use base64::engine::{DecodePaddingMode, GeneralPurpose, GeneralPurposeConfig};
+
+use super::tokens::{Kind, Token, Tokens, integer};
+use etchd_protocol::wire::protobuf::{
+    BYTES, put_key, put_message_head, put_varint, sign_extended, varint_len,
+};
+use etchd_state::api::schema::{Schema, SchemaField};
+
+/// Parses a value whose syntax was checked, and which has to be a message of the type `name`.
+///
+/// # Errors
+/// Returns protojson's text that says what is wrong, and where.
+pub(super) fn message(schema: &Schema, name: &str, json: &[u8]) -> Result<Vec<u8>, String> {
+    let mut reader = Reader { schema, tokens: Tokens::new(json), out: Output::default() };
+    let first = reader.tokens.next()?;
+    if !first.is(b'{') {
+        return Err(reader.tokens.unexpected(&first));
+    }
+    // The messages that are being read, the innermost last. There can be thousands, which is too much for the
+    // thread's stack.
+    let mut open = vec![Message::new(name)];
+    while let Some(message) = open.last_mut() {
+        let begun = match message.items {
+            Some((number, field)) => reader.item(message, number, field)?,
+            None => reader.field(message)?,
+        };
+        match begun {
+            Step::Inner(number, kind) => {
+                let mark = reader.out.begin_message(number);
+                open.push(Message { mark, ..Message::new(kind) });
+            }
+            Step::End => {
+                let message = open.pop().expect("it was the last");
+                if !open.is_empty() {
+                    reader.out.end_message(message.mark);
+                }
+            }
+            Step::Next => {}
+        }
+    }
+    Ok(reader.out.finish())
+}
+
+/// A message that is being read.
+struct Message<'s> {
+    /// The type.
+    name: &'s str,
+    /// The numbers of the fields that were read.
+    seen: Vec<u32>,
+    /// True if a member of the union was read.
+    has_union: bool,
+    /// The field whose list of messages is being read.
+    items: Option<(u32, &'s SchemaField)>,
+    /// What [`Output::begin_message`] has returned.
+    mark: usize,
+}
+
+impl<'s> Message<'s> {
+    fn new(name: &'s str) -> Message<'s> {
+        Message { name, seen: Vec::new(), has_union: false, items: None, mark: 0 }
+    }
+}
+
+/// What follows in a message.
+enum Step<'s> {
+    /// The message in the field with this number, which has this type, begins.
+    Inner(u32, &'s str),
+    /// A field or a list has ended.
+    Next,
+    /// The message has ended.
+    End,
+}
+
+struct Reader<'s, 'j> {
+    schema: &'s Schema,
+    tokens: Tokens<'j>,
+    out: Output,
+}
+
+impl<'s> Reader<'s, '_> {
+    /// Reads the next field of a message, or the beginning of a field that contains messages.
+    fn field(&mut self, message: &mut Message<'s>) -> Result<Step<'s>, String> {
+        let token = self.tokens.next()?;
+        let Kind::Text(name) = &token.kind else { return Ok(Step::End) };
+        let mut fields = self.schema.messages[message.name].iter();
+        let Some((&number, field)) =
+            fields.find(|(_, field)| *name == field.name || *name == camel(&field.name))
+        else {
+            self.tokens.skip_value()?;
+            return Ok(Step::Next);
+        };
+        if message.seen.contains(&number) {
+            return Err(self.tokens.error(token.at, &format!("duplicate field {}", token.shown())));
+        }
+        message.seen.push(number);
+        // Null has the same effect as a missing field.
+        if self.tokens.peek() == b'n' {
+            self.tokens.next()?;
+            return Ok(Step::Next);
+        }
+        let is_message = self.schema.messages.contains_key(&field.kind);
+        if field.repeated {
+            let first = self.tokens.next()?;
+            if !first.is(b'[') {
+                return Err(self.tokens.unexpected(&first));
+            }
+            if is_message {
+                message.items = Some((number, field));
+                return Ok(Step::Next);
+            }
+            while self.tokens.peek() != b']' {
+                self.scalar(number, field)?;
+            }
+            self.tokens.next()?;
+            return Ok(Step::Next);
+        }
+        if let Some(union) = &field.union
+            && std::mem::replace(&mut message.has_union, true)
+        {
+            let (field, message) = (token.shown(), message.name);
+            let text = format!("error parsing {field}, oneof {message}.{union} is already set");
+            return Err(self.tokens.error(token.at, &text));
+        }
+        if is_message {
+            return self.inner(number, field);
+        }
+        self.scalar(number, field)?;
+        Ok(Step::Next)
+    }
+
+    /// Reads the beginning of the next message in a list, or the end of the list.
+    fn item(
+        &mut self,
+        message: &mut Message<'s>,
+        number: u32,
+        field: &'s SchemaField,
+    ) -> Result<Step<'s>, String> {
+        if self.tokens.peek() != b']' {
+            return self.inner(number, field);
+        }
+        self.tokens.next()?;
+        message.items = None;
+        Ok(Step::Next)
+    }
+
+    fn inner(&mut self, number: u32, field: &'s SchemaField) -> Result<Step<'s>, String> {
+        let first = self.tokens.next()?;
+        if first.is(b'{') {
+            Ok(Step::Inner(number, &field.kind))
+        } else {
+            Err(self.tokens.unexpected(&first))
+        }
+    }
+
+    /// Reads a value that is no message, or an element of a list of such values.
+    fn scalar(&mut self, number: u32, field: &SchemaField) -> Result<(), String> {
+        let token = self.tokens.next()?;
+        // Zero is written only where it differs from a missing field.
+        let out =
+            Scalar { number, is_explicit: field.repeated || field.union.is_some(), out: &mut self.out.bytes };
+        let (kind, is_taken) = match (field.kind.as_str(), &token.kind) {
+            ("string", Kind::Text(text)) => {
+                out.put_bytes(text.as_bytes());
+                ("string", Some(()))
+            }
+            ("bytes", Kind::Text(text)) => ("bytes", decode(text).map(|bytes| out.put_bytes(&bytes))),
+            ("bool", Kind::Bool(value)) => {
+                out.put(u64::from(*value));
+                ("bool", Some(()))
+            }
+            ("int64", _) => ("int64", fitting(&token).map(|value| out.put(sign_extended(value)))),
+            ("uint64", _) => ("uint64", fitting(&token).map(|value| out.put(value))),
+            ("uint32", _) => ("uint32", fitting::<u32>(&token).map(|value| out.put(value.into()))),
+            (kind, found) => match (self.schema.enums.get(kind), found) {
+                (Some(values), Kind::Text(text)) => {
+                    if let Some((_, value)) = values.iter().find(|(name, _)| name == text) {
+                        out.put(sign_extended((*value).into()));
+                    }
+                    ("enum", Some(()))
+                }
+                (Some(_), Kind::Number) => {
+                    let value = integer(token.raw).and_then(|value| i32::try_from(value).ok());
+                    ("enum", value.map(|value| out.put(sign_extended(value.into()))))
+                }
+                (Some(_), _) => ("enum", None),
+                (None, _) => (kind, None),
+            },
+        };
+        is_taken.ok_or_else(|| {
+            let text = format!("invalid value for {kind} field {}: {}", camel(&field.name), token.shown());
+            self.tokens.error(token.at, &text)
+        })
+    }
+}
+
+/// Writes a value with the number of its field.
+struct Scalar<'a> {
+    number: u32,
+    /// True if the value is written even if it is zero or empty.
+    is_explicit: bool,
+    out: &'a mut Vec<u8>,
+}
+
+impl Scalar<'_> {
+    fn put(self, value: u64) {
+        if value != 0 || self.is_explicit {
+            put_key(self.out, self.number, 0);
+            put_varint(self.out, value);
+        }
+    }
+
+    fn put_bytes(self, bytes: &[u8]) {
+        if !bytes.is_empty() || self.is_explicit {
+            put_message_head(self.out, self.number, bytes.len());
+            self.out.extend_from_slice(bytes);
+        }
+    }
+}
+
+/// A protobuf message that is being written. The lengths of inner messages, which come before their contents
+/// but are known only after them, are put in at the end.
+#[derive(Default)]
+struct Output {
+    /// The message without these lengths.
+    bytes: Vec<u8>,
+    /// The place and the value of each length, in the order of their places.
+    lengths: Vec<(usize, usize)>,
+    /// The bytes that the known lengths will take.
+    lengths_len: usize,
+}
+
+impl Output {
+    /// Begins the message in the field with this number. Returns what [`Output::end_message`] needs.
+    fn begin_message(&mut self, number: u32) -> usize {
+        put_key(&mut self.bytes, number, BYTES);
+        // Until the end of the message, its place in the list has the length of what was written before.
+        self.lengths.push((self.bytes.len(), self.bytes.len() + self.lengths_len));
+        self.lengths.len() - 1
+    }
+
+    fn end_message(&mut self, mark: usize) {
+        let now = self.bytes.len() + self.lengths_len;
+        let length = &mut self.lengths[mark].1;
+        *length = now - *length;
+        self.lengths_len += varint_len(*length as u64);
+    }
+
+    fn finish(self) -> Vec<u8> {
+        if self.lengths.is_empty() {
+            return self.bytes;
+        }
+        let mut out = Vec::with_capacity(self.bytes.len() + self.lengths_len);
+        let mut copied = 0;
+        for (at, length) in self.lengths {
+            out.extend_from_slice(&self.bytes[copied..at]);
+            put_varint(&mut out, length as u64);
+            copied = at;
+        }
+        out.extend_from_slice(&self.bytes[copied..]);
+        out
+    }
+}
+
+/// The name in camel case: a letter after an underscore becomes a capital.
+fn camel(name: &str) -> Cow<'_, str> {
+    if !name.contains('_') {
+        return Cow::Borrowed(name);
+    }
+    let mut raises = false;
+    let letters = name.chars().filter_map(|letter| {
+        if letter == '_' {
+            raises = true;
+            return None;
+        }
+        Some(if std::mem::take(&mut raises) { letter.to_ascii_uppercase() } else { letter })
+    });
+    Cow::Owned(letters.collect())
+}
+
+/// The value of a number, or of a string that begins with one, if the field can have it.
+fn fitting<T: TryFrom<i128>>(token: &Token<'_>) -> Option<T> {
+    let value = match &token.kind {
+        Kind::Number => integer(token.raw),
+        Kind::Text(text) if text.trim().len() == text.len() => integer(text.as_bytes()),
+        Kind::Text(_) | Kind::Null | Kind::Bool(_) | Kind::Bracket(_) => None,
+    };
+    T::try_from(value?).ok()
+}
+
+/// Decodes base64 as Go does after protojson has chosen the alphabet and whether there is padding. Line breaks
+/// are ignored, but count for this choice.
+fn decode(text: &str) -> Option<Vec<u8>> {
+    const fn config(padding: DecodePaddingMode) -> GeneralPurposeConfig {
+        GeneralPurposeConfig::new().with_decode_padding_mode(padding).with_decode_allow_trailing_bits(true)
+    }
+    const PADDED: GeneralPurposeConfig = config(DecodePaddingMode::RequireCanonical);
+    const UNPADDED: GeneralPurposeConfig = config(DecodePaddingMode::RequireNone);
+    static ENGINES: [GeneralPurpose; 4] = [
+        GeneralPurpose::new(&STANDARD, PADDED),
+        GeneralPurpose::new(&STANDARD, UNPADDED),
+        GeneralPurpose::new(&URL_SAFE, PADDED),
+        GeneralPurpose::new(&URL_SAFE, UNPADDED),
+    ];
+    let is_unpadded = !text.len().is_multiple_of(4);
+    let has = |letter: u8| text.as_bytes().contains(&letter);
+    let engine = &ENGINES[2 * usize::from(has(b'-') || has(b'_')) + usize::from(is_unpadded)];
+    if has(b'\r') || has(b'\n') {
+        return engine.decode(text.replace(['\r', '\n'], "")).ok();
+    }
+    engine.decode(text).ok()
+}

@@ -1,0 +1,207 @@
+//! Finds the end of a JSON value, and refuses broken JSON with the texts of Go's `encoding/json`, which reads
+//! the bodies of etcd's gateway before protojson does. What strings contain is checked later (`tokens`).
+
+use std::ops::Range;
+
+use etchd_protocol::wire::grpc::status::quote;
+use etchd_stdx::limits::http2::JSON_LEVELS_MAX;
+
+/// Finds the first value. `None` if there is only white space. Everything after the value is ignored.
+///
+/// # Errors
+/// Returns a text that says what is wrong.
+pub(super) fn first_value(json: &[u8]) -> Result<Option<Range<usize>>, String> {
+    let mut scanner = Scanner { json, at: 0 };
+    let Some(_) = scanner.peek() else { return Ok(None) };
+    let begin = scanner.at;
+    scanner.value()?;
+    Ok(Some(begin..scanner.at))
+}
+
+struct Scanner<'a> {
+    json: &'a [u8],
+    at: usize,
+}
+
+/// The bracket with which an open list or object ends.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Open {
+    List = b']' as isize,
+    Object = b'}' as isize,
+}
+
+impl Scanner<'_> {
+    /// The next byte that is no white space.
+    fn peek(&mut self) -> Option<u8> {
+        while let Some(b' ' | b'\t' | b'\r' | b'\n') = self.json.get(self.at) {
+            self.at += 1;
+        }
+        self.json.get(self.at).copied()
+    }
+
+    fn seen(&mut self) -> Result<u8, String> {
+        self.peek().ok_or_else(end)
+    }
+
+    /// Takes the next byte, white space included.
+    fn next(&mut self) -> Result<u8, String> {
+        let byte = self.json.get(self.at).copied().ok_or_else(end)?;
+        self.at += 1;
+        Ok(byte)
+    }
+
+    fn value(&mut self) -> Result<(), String> {
+        let mut open: Vec<Open> = Vec::new();
+        loop {
+            let first = self.seen()?;
+            if let b'[' | b'{' = first {
+                self.at += 1;
+                if open.len() == JSON_LEVELS_MAX {
+                    return Err(unexpected(first, "exceeded max depth"));
+                }
+                let kind = if first == b'[' { Open::List } else { Open::Object };
+                open.push(kind);
+                if self.seen()? != kind as u8 {
+                    if kind == Open::Object {
+                        self.key()?;
+                    }
+                    continue;
+                }
+            } else {
+                self.scalar(first)?;
+            }
+            // A value has ended, or the next byte ends an empty list or object.
+            loop {
+                let Some(&kind) = open.last() else { return Ok(()) };
+                let next = self.seen()?;
+                if next == kind as u8 {
+                    self.at += 1;
+                    open.pop();
+                    continue;
+                }
+                if next != b',' {
+                    let after = if kind == Open::List { "array element" } else { "object key:value pair" };
+                    return Err(unexpected(next, &format!("after {after}")));
+                }
+                self.at += 1;
+                if kind == Open::Object {
+                    self.key()?;
+                }
+                break;
+            }
+        }
+    }
+
+    /// Takes the name of an object's field and the colon.
+    fn key(&mut self) -> Result<(), String> {
+        let first = self.seen()?;
+        if first != b'"' {
+            return Err(unexpected(first, "looking for beginning of object key string"));
+        }
+        self.string()?;
+        match self.seen()? {
+            b':' => self.at += 1,
+            other => return Err(unexpected(other, "after object key")),
+        }
+        Ok(())
+    }
+
+    fn scalar(&mut self, first: u8) -> Result<(), String> {
+        match first {
+            b'"' => self.string(),
+            b'-' | b'0'..=b'9' => self.number(),
+            b't' => self.word("true"),
+            b'f' => self.word("false"),
+            b'n' => self.word("null"),
+            other => Err(unexpected(other, "looking for beginning of value")),
+        }
+    }
+
+    fn word(&mut self, word: &str) -> Result<(), String> {
+        self.at += 1;
+        for expected in &word.as_bytes()[1..] {
+            let next = self.next()?;
+            if next != *expected {
+                let context = format!("in literal {word} (expecting '{}')", char::from(*expected));
+                return Err(unexpected(next, &context));
+            }
+        }
+        Ok(())
+    }
+
+    fn string(&mut self) -> Result<(), String> {
+        self.at += 1;
+        loop {
+            let plain =
+                self.json[self.at..].iter().take_while(|byte| !matches!(byte, 0..0x20 | b'"' | b'\\'));
+            self.at += plain.count();
+            match self.next()? {
+                b'"' => return Ok(()),
+                b'\\' => match self.next()? {
+                    b'b' | b'f' | b'n' | b'r' | b't' | b'\\' | b'/' | b'"' => {}
+                    b'u' => {
+                        for _ in 0..4 {
+                            let digit = self.next()?;
+                            if !digit.is_ascii_hexdigit() {
+                                return Err(unexpected(digit, "in \\u hexadecimal character escape"));
+                            }
+                        }
+                    }
+                    other => return Err(unexpected(other, "in string escape code")),
+                },
+                control => return Err(unexpected(control, "in string literal")),
+            }
+        }
+    }
+
+    /// Takes a number. What follows it is looked at afterwards.
+    fn number(&mut self) -> Result<(), String> {
+        if self.json[self.at] == b'-' {
+            self.at += 1;
+            self.digit("in numeric literal")?;
+            self.at -= 1;
+        }
+        if self.next()? != b'0' {
+            self.digits();
+        }
+        if self.json.get(self.at) == Some(&b'.') {
+            self.at += 1;
+            self.digit("after decimal point in numeric literal")?;
+            self.digits();
+        }
+        if let Some(b'e' | b'E') = self.json.get(self.at) {
+            self.at += 1;
+            if let Some(b'+' | b'-') = self.json.get(self.at) {
+                self.at += 1;
+            }
+            self.digit("in exponent of numeric literal")?;
+            self.digits();
+        }
+        Ok(())
+    }
+
+    fn digit(&mut self, context: &str) -> Result<(), String> {
+        let next = self.next()?;
+        if next.is_ascii_digit() { Ok(()) } else { Err(unexpected(next, context)) }
+    }
+
+    fn digits(&mut self) {
+        self.at += self.json[self.at..].iter().take_while(|byte| byte.is_ascii_digit()).count();
+    }
+}
+
+fn end() -> String {
+    "unexpected EOF".to_owned()
+}
+
+fn unexpected(byte: u8, context: &str) -> String {
+    let shown = match byte {
+        b'\'' => "\\'".to_owned(),
+        b'"' => "\"".to_owned(),
+        _ => {
+            let quoted = quote(char::from(byte).encode_utf8(&mut [0; 2]).as_bytes());
+            quoted[1..quoted.len() - 1].to_owned()
+        }
+    };
+    format!("invalid character '{shown}' {context}")
+}

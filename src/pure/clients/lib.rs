@@ -1,0 +1,60 @@
+//! What a shard does for its clients: their requests, their watches and the JSON gateway.
+//!
+//! Owns: the calls and the watchers of a shard, and the order in which clients are served.
+//! Always true: a shard reads only published views, and changes data only through the sequencer.
+//! Not here: frames (`protocol`), and the log (`sequencer`).
+//!
+//! | room | what it does | what is elsewhere |
+//! |---|---|---|
+//! | `watch/` | the watchers of a shard and the queues of their events | connections |
+//! | `gateway/` | the JSON gateway: paths, and JSON to protobuf and back | connections |
+//! | `front/` | the clients of one shard: `connections`, the `calls` that wait or read for long, and the `services` with all RPCs | the log, other shards |
+//!
+//! # Where is it?
+//!
+//! | question | place |
+//! |---|---|
+//! | Which RPCs does a learner refuse? | `front/events.rs`, `check` |
+//! | Which requests run, and which wait, while no leader is known? | `front/run.rs`, `begin` |
+//! | What does an RPC do, and how is it answered? | `front/services/`, one file for each service |
+//! | Which user makes a request, and what may that user do? | `front/identity.rs` (token or certificate), `pure/state/auth/rules.rs` (permissions), `pure/state/auth/grants.rs` (keys of all roles together) |
+//! | When is a login refused? | `front/services/auth.rs` |
+//! | Which checks does a request pass before it runs, when authentication is on? | `front/admission.rs`; a write is checked when it is applied, by `pure/state/apply/mod.rs`, `check_caller` |
+//! | What do Status, Alarm, Hash, Snapshot and MoveLeader answer? | `front/services/maintenance.rs` |
+//! | How large are the chunks of a RangeStream? | `front/calls/range_stream.rs` |
+//! | When does a read have to ask the leader? | `front/run.rs`; `front/services/freshness.rs` has what a read can demand |
+//! | When does a serializable read of a future revision wait? | `front/calls/early_reads.rs` |
+//! | When does a request wait behind other requests of its connection? | `front/connections/long_answers.rs` |
+//! | How is a slow request noticed? | `front/counters.rs`; `edge/member/shard/reports.rs` logs it |
+//! | Who counts as one client, and how much of a turn and of the log does it get? | `front/shares.rs` |
+//! | When does a greedy client pause, and for how long? | `front/pace.rs`; `pure/state/usage/crowding.rs` says when the machine is crowded |
+//! | Which requests go first when a client has no share left? | `front/events.rs`, `may_go_first` |
+//! | What becomes of a write that waits for a leader when its client gives up? | `front/abandoned.rs` |
+//! | Which requests overtake waiting calls while no leader is known? | `front/overtaking.rs` |
+//! | How are requests counted for clients and prefixes, and which of them are sampled? | `front/meter.rs`; `pure/state/usage/board.rs` keeps the last hour |
+//! | What is in a line of the access log? | `front/access_log.rs`; `pure/sequencer/node/stages.rs` has the times of the log |
+//! | What happens to a client that does not read its answers? | `front/connections/connection.rs`, `is_stalled` |
+//! | Which hosts and web pages (CORS) may send requests over HTTP, and which paths are redirected? | `front/access.rs` |
+//! | How does a web page talk to the gateway over WebSocket? | `gateway/socket.rs` begins it, `pure/protocol/session/socket.rs` has the messages, `gateway/socket_text.rs` finds the requests in them |
+//! | Which silent connections are closed when descriptors run low? | `front/connections/registry.rs`, `poll_silent` |
+//! | Which path of the gateway is which RPC, and what do its header fields mean? | `gateway/head.rs`; the paths are in `pure/state/api/rpcs.rs` |
+//! | Which status of HTTP does an error of the gateway get? | `gateway/mod.rs` |
+//! | How does JSON become a request, and an answer JSON? | `gateway/read.rs`, `gateway/write.rs` |
+//! | Which watchers have a key in their range? | `watch/index.rs` |
+//! | Which events does a watcher get, with filters and `prev_kv`, and how does a slow one catch up? | `watch/flow.rs` |
+//! | When is a new watch refused, and which id does it get? | `watch/hub.rs`, `create` |
+//! | When do watches, other streams and waiting requests end with `no leader`? | `front/leaderless.rs` |
+//! | When does a compaction end a watch? | `watch/flow.rs`; `watch/hub.rs` refuses new ones |
+//! | How are events encoded, and when are they cut into fragments? | `watch/event.rs`; `watch/flow.rs`, `queue`, decides on fragments |
+//! | When does a watcher get a progress notification? | `watch/hub.rs` |
+//! | Which id does a lease get if the client names none? | `front/services/lease.rs` |
+//! | How does a stream of keepalives keep its order, and slow a client down that does not read? | `front/services/lease.rs` |
+//! | What wakes a client that waits for a lock? | `front/services/contender.rs` |
+//! | Which client gets a lock next? | `front/calls/contender.rs`; `front/calls/waiting_lines.rs` finds the key ahead of a waiter |
+//! | How does an observer of an election hear of leaders? | `front/services/election.rs`; `pure/state/apply/marks.rs` has the revisions that it skips |
+//! | What becomes of the lock or the candidacy of a client that goes away? | `front/calls/withdrawal.rs` has the rule; `front/context.rs`, `withdraw`, follows it |
+#![deny(unsafe_code)]
+
+pub mod front;
+pub mod gateway;
+pub mod watch;

@@ -1,0 +1,541 @@
+//! The hub, which is the interface of this module for a shard.
+//!
+//! Owns: the registry, the flow at the newest revision (the head), two sweeps, the streams that are being
+//! closed, and the ticks.
+//! Takes: requests, views, work units and the time. Gives: messages, and the revisions that have to be kept.
+//! Always true: both sweeps are at or below the head. Everything runs on the one thread of the shard.
+//! Not here: how an event finds its watchers (`flow`, `index`).
+
+use std::collections::{BTreeSet, VecDeque};
+use std::time::Duration;
+
+use hashbrown::hash_table;
+
+use super::flow::Flow;
+use super::index::Interval;
+use super::message::WatchMessage;
+use super::registry::{Flags, NONE, Place, Registry, Watcher};
+use super::stream::{Queued, Stream};
+use super::{HubConfig, StreamKey, WatchCreate};
+use etchd_state::api::status::watch_reason;
+use etchd_stdx::limits::watch::{MESSAGE_OVERHEAD_BYTES, NEAR_REVISIONS, QUANTUM_UNITS};
+use etchd_stdx::prng::Prng;
+use etchd_stdx::time::Monotonic;
+use etchd_stdx::types::Revision;
+use etchd_stdx::work::{Step, Work};
+use etchd_store::mvcc::KvView;
+
+/// The watch streams of one shard.
+pub struct Hub {
+    registry: Registry,
+    head: Flow,
+    near: Flow,
+    far: Flow,
+    /// Watchers of closed streams that are still to be removed.
+    closing: VecDeque<hash_table::IntoIter<u32>>,
+    /// The time of each stream's next tick.
+    ticks: BTreeSet<(Monotonic, StreamKey)>,
+}
+
+/// The number of watchers of closed streams that each create request removes.
+const CLOSED_PER_CREATE: u32 = 2;
+
+/// Counts for the metrics.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Counts {
+    /// The number of open streams.
+    pub streams: usize,
+    /// All watchers, including those that are behind.
+    pub watchers: usize,
+    /// Watchers that are behind.
+    pub slow_watchers: usize,
+    /// Events that `poll_message` has returned so far.
+    pub events_sent: u64,
+    /// Events in the queues.
+    pub events_pending: u64,
+    /// How often a watcher found no room in its stream and fell behind.
+    pub became_unsynced: u64,
+    /// Queued bytes. Encoded events that several streams share count for each of them.
+    pub queued_bytes: usize,
+}
+
+impl Counts {
+    /// Adds the counts of another shard.
+    pub fn add(&mut self, other: &Counts) {
+        self.streams += other.streams;
+        self.watchers += other.watchers;
+        self.slow_watchers += other.slow_watchers;
+        self.events_sent += other.events_sent;
+        self.events_pending += other.events_pending;
+        self.became_unsynced += other.became_unsynced;
+        self.queued_bytes += other.queued_bytes;
+    }
+}
+
+impl Hub {
+    /// Creates a hub without streams.
+    pub fn new(config: HubConfig) -> Hub {
+        Hub {
+            registry: Registry::new(config),
+            head: Flow::head(0),
+            near: Flow::near(),
+            far: Flow::far(),
+            closing: VecDeque::new(),
+            ticks: BTreeSet::new(),
+        }
+    }
+
+    /// Opens a stream. The interval of its periodic progress notifications is longer by up to a tenth, which
+    /// is drawn once.
+    pub fn open_stream(&mut self, now: Monotonic, prng: &mut Prng) -> StreamKey {
+        let interval = self.registry.config.progress_interval;
+        let jitter_max = u64::try_from(interval.as_nanos() / 10).unwrap_or(u64::MAX);
+        let period = interval + Duration::from_nanos(prng.below(jitter_max.max(1)));
+        let stream = Stream::new(now + period, period);
+        let key = StreamKey(self.registry.streams.insert(stream));
+        self.ticks.insert((now + period, key));
+        key
+    }
+
+    /// The largest size of queued events that any stream has, in bytes.
+    #[cfg(any(test, feature = "testing"))]
+    pub fn queued_event_bytes_max(&self) -> usize {
+        self.registry.streams.iter().map(|(_, stream)| stream.event_bytes()).max().unwrap_or(0)
+    }
+
+    /// Closes a stream, which then gives no more messages. Later slices remove its watchers.
+    pub fn close_stream(&mut self, key: StreamKey) {
+        let Some(stream) = self.registry.streams.remove(key.0) else { return };
+        self.ticks.remove(&(stream.tick_time, key));
+        self.registry.events_pending -= stream.queued_events();
+        self.registry.queued_bytes -= stream.queued_bytes();
+        self.closing.push_back(stream.ids.into_iter());
+    }
+
+    /// Answers a create request, with etcd's checks in etcd's order. `permitted` has the text of the refusal
+    /// if the caller may not watch the range. Returns the id if the watch was created.
+    pub fn create(
+        &mut self,
+        key: StreamKey,
+        request: &WatchCreate,
+        permitted: Result<(), String>,
+        view: &KvView,
+    ) -> Option<i64> {
+        // Watchers of closed streams decrease even if many streams are created between two slices.
+        self.take_out(&mut Work::new(CLOSED_PER_CREATE));
+        let stream = self.registry.streams.get(key.0)?;
+        let start_key: &[u8] = if request.key.is_empty() { b"\0" } else { &request.key };
+        let interval = match &request.range_end[..] {
+            b"" => Interval::Point(start_key),
+            b"\0" => Interval::From(start_key),
+            end => Interval::Between(start_key, end),
+        };
+        let is_empty = matches!(interval, Interval::Between(start, end) if start >= end);
+        let is_taken = request.watch_id != 0
+            && (stream.lost.contains(&request.watch_id)
+                || self.registry.find(stream, request.watch_id).is_some());
+        let refusal = if request.start_revision < 0 {
+            Some(watch_reason::NEGATIVE_START.into())
+        } else if let Err(reason) = permitted {
+            Some(reason)
+        } else if is_empty {
+            Some(watch_reason::EMPTY_RANGE.into())
+        } else if is_taken {
+            Some(watch_reason::DUPLICATE_ID.into())
+        } else if stream.ids.len() + stream.lost.len() >= self.registry.config.watches_per_stream_max {
+            self.registry.refused += 1;
+            Some(watch_reason::TOO_MANY.into())
+        } else if self.registry.count() + self.registry.watches_elsewhere >= self.registry.config.watches_max
+        {
+            self.registry.refused += 1;
+            Some(watch_reason::TOO_MANY_OF_MEMBER.into())
+        } else {
+            None
+        };
+        let revision = view.revision();
+        if let Some(reason) = refusal {
+            self.registry.push(key, Queued::Refused { revision, reason: reason.into_boxed_str() });
+            return None;
+        }
+        let id = if request.watch_id == 0 { self.choose_id(key) } else { request.watch_id };
+        self.registry.push(key, Queued::Created { watch_id: id, revision });
+        let start = request.start_revision;
+        if start != 0 && start < view.compact_revision() {
+            let compact_revision = view.compact_revision();
+            self.registry.push(key, Queued::Compacted { watch_id: id, compact_revision });
+            if let Some(stream) = self.registry.streams.get_mut(key.0) {
+                stream.lost.insert(id);
+            }
+            return None;
+        }
+        if self.registry.synced_count == 0 && !self.head.is_inside() {
+            // No watcher needs the revisions in between, so the floor begins here.
+            self.head.seek(revision + 1);
+        }
+        let mut flags = Flags::default();
+        flags.set(Flags::NO_PUT, request.no_put);
+        flags.set(Flags::NO_DELETE, request.no_delete);
+        flags.set(Flags::PREV_KV, request.prev_kv);
+        flags.set(Flags::NOTIFY, request.progress_notify);
+        flags.set(Flags::FRAGMENT, request.fragment);
+        let next_revision = if start == 0 { revision + 1 } else { start };
+        let is_behind = next_revision < self.head.next_for_joiners();
+        flags.set(Flags::FUTURE, start != 0 && !is_behind);
+        let place = if is_behind { Place::Waiting } else { Place::Synced };
+        let watcher =
+            Watcher { stream: key, id, next_revision, entry: NONE, member: NONE, serial: 0, flags, place };
+        self.registry.add(watcher, interval);
+        Some(id)
+    }
+
+    /// Answers a cancel request. Events that are already queued come first. A request with an unknown id gets
+    /// no answer.
+    pub fn cancel(&mut self, key: StreamKey, id: i64, view: &KvView) {
+        let Some(stream) = self.registry.streams.get(key.0) else { return };
+        let Some(number) = self.registry.find(stream, id) else {
+            self.release_lost(key, id, view);
+            return;
+        };
+        self.registry.push(key, Queued::Canceled { watch_id: id, revision: view.revision() });
+        self.remove(number);
+    }
+
+    /// Handles the cancel request for a watch that a compaction has already cancelled. Its id is free from
+    /// then on.
+    fn release_lost(&mut self, key: StreamKey, id: i64, view: &KvView) {
+        let Some(stream) = self.registry.streams.get_mut(key.0) else { return };
+        if stream.lost.remove(&id) {
+            self.registry.push(key, Queued::Canceled { watch_id: id, revision: view.revision() });
+        }
+    }
+
+    /// Takes a progress request. It is answered when everything up to the revision of the view is queued for
+    /// all watches of the stream. It gets no answer if the stream has no watch, if one starts in the future,
+    /// or if a compaction has cancelled one that the client has not cancelled since. Requests that wait share
+    /// one answer.
+    pub fn request_progress(&mut self, key: StreamKey, view: &KvView) {
+        #[cfg(any(test, feature = "testing"))]
+        if self.registry.has_bug(super::WatchBug::Overtake)
+            && let Some(stream) = self.registry.streams.get_mut(key.0)
+            && !stream.ids.is_empty()
+        {
+            let message = Queued::Progress { watch_id: -1, revision: view.revision() };
+            self.registry.queued_bytes += message.cost();
+            if stream.push_first(message) {
+                self.registry.ready.push_back(key);
+            }
+            return;
+        }
+        let Some(stream) = self.registry.streams.get_mut(key.0) else { return };
+        let is_future = stream.future.last().is_some_and(|&(start, _)| start > view.revision());
+        // For etcd, a watch that a compaction has cancelled never counts as synced.
+        if stream.ids.is_empty() || is_future || !stream.lost.is_empty() {
+            return;
+        }
+        stream.progress = Some(view.revision());
+        if self.head.is_inside() {
+            self.registry.mark_answerable(key);
+        } else {
+            self.registry.try_progress(key, self.head.delivered());
+        }
+    }
+
+    /// Delivers events for one slice of work: removes watchers of closed streams, moves the head towards the
+    /// revision of the view, lets watchers that are behind catch up, and answers progress requests. Returns
+    /// `Pending` if it can't continue until a record has been read.
+    pub fn pump(&mut self, view: &KvView, work: &mut Work) -> Step<()> {
+        let result = loop {
+            let used_before = work.used();
+            let was_spent = work.is_spent();
+            let steps = [
+                self.quantum(work, |hub, work| hub.run_chores(work)),
+                self.quantum(work, |hub, work| hub.head.run_head(&mut hub.registry, view, work)),
+                self.quantum(work, |hub, work| hub.run_near(view, work)),
+                self.quantum(work, |hub, work| hub.run_far(view, work)),
+            ];
+            if steps.iter().all(|step| *step == Step::Done(())) && self.registry.released.is_empty() {
+                break Step::Done(());
+            }
+            if was_spent || work.is_spent() {
+                break Step::More;
+            }
+            if work.used() == used_before {
+                break if steps.contains(&Step::Pending) { Step::Pending } else { Step::More };
+            }
+        };
+        self.near.end_slice(&mut self.registry, view.revision());
+        self.far.end_slice(&mut self.registry, view.revision());
+        if !self.head.is_inside() {
+            for key in std::mem::take(&mut self.registry.answerable) {
+                if let Some(stream) = self.registry.streams.get_mut(key.0) {
+                    stream.is_answerable = false;
+                }
+                self.registry.try_progress(key, self.head.delivered());
+            }
+        }
+        result
+    }
+
+    /// True if `pump` would do something with this view.
+    pub fn has_work(&self, view: &KvView) -> bool {
+        (self.registry.synced_count > 0 && self.head.delivered() < view.revision())
+            || self.head.is_inside()
+            || !self.registry.waiting.is_empty()
+            || !self.near.is_empty()
+            || !self.far.is_empty()
+            || !self.registry.released.is_empty()
+            || !self.registry.answerable.is_empty()
+            || !self.closing.is_empty()
+    }
+
+    /// The next stream whose queue was empty and has messages now. The caller takes its messages until there
+    /// are none left. If it has no room for all of them, it has to come back by itself.
+    pub fn poll_ready(&mut self) -> Option<StreamKey> {
+        while let Some(key) = self.registry.ready.pop_front() {
+            let Some(stream) = self.registry.streams.get_mut(key.0) else { continue };
+            stream.is_ready = false;
+            if !stream.is_drained() {
+                return Some(key);
+            }
+        }
+        None
+    }
+
+    /// Takes the next message of a stream, if there is one and if the client's stream has `room` for more
+    /// bytes. A message that is larger than the room is returned whole. If there is no room, the stream
+    /// counts as stalled until the client has taken everything, and little is queued on it.
+    pub fn poll_message(&mut self, key: StreamKey, room: usize) -> Option<WatchMessage> {
+        let stream = self.registry.streams.get_mut(key.0)?;
+        if room == 0 {
+            stream.is_stalled = !stream.is_drained();
+            return None;
+        }
+        let message = stream.pop()?;
+        self.registry.queued_bytes -= message.cost();
+        self.registry.events_pending -= message.events();
+        self.registry.events_sent += message.events();
+        self.registry.relieve(key);
+        self.registry.mark_answerable(key);
+        Some(message.into_message())
+    }
+
+    /// The number of bytes that may wait for the stream's client in addition to what is queued here, if they
+    /// are copies.
+    pub fn unsent_bytes_max(&self, key: StreamKey) -> usize {
+        self.registry.streams.get(key.0).map_or(0, |stream| self.registry.room().copied(stream))
+    }
+
+    /// The number of a stream's watches, including those that a compaction has cancelled and its client has not.
+    pub fn watches_of(&self, key: StreamKey) -> usize {
+        self.registry.streams.get(key.0).map_or(0, |stream| stream.ids.len() + stream.lost.len())
+    }
+
+    /// The number of create requests that were refused because of a bound since the last call.
+    pub fn drain_refused(&mut self) -> u64 {
+        std::mem::take(&mut self.registry.refused)
+    }
+
+    /// The number of watches, including those that are behind.
+    #[cfg(test)]
+    pub fn watches(&self) -> usize {
+        self.registry.count()
+    }
+
+    /// Sets the number of watches of the member's other shards, which count against `watches_max` too.
+    pub fn set_watches_elsewhere(&mut self, watches: usize) {
+        self.registry.watches_elsewhere = watches;
+    }
+
+    /// When `handle_timeout` has to be called next.
+    pub fn next_timeout(&self) -> Option<Monotonic> {
+        self.ticks.first().map(|&(time, _)| time)
+    }
+
+    /// Queues the periodic progress notifications that are due. A watch gets one if it wants them, is synced,
+    /// does not start in the future, and got no event since the last tick. Call this after `pump`.
+    /// Notifications that the slice does not reach stay due.
+    pub fn handle_timeout(&mut self, now: Monotonic, work: &mut Work) {
+        while let Some(&(time, key)) = self.ticks.first() {
+            if time > now || work.is_spent() || self.head.is_inside() {
+                return;
+            }
+            if !self.tick(key, work) {
+                return;
+            }
+            self.ticks.pop_first();
+            let stream = self.registry.streams.get_mut(key.0).expect("a closed stream has no tick");
+            // Missed ticks are dropped, and later ones keep their rhythm.
+            let period_nanos = u64::try_from(stream.tick_period.as_nanos()).unwrap_or(u64::MAX).max(1);
+            let missed = (now.0 - time.0) / period_nanos;
+            stream.tick_time = Monotonic(time.0.saturating_add((missed + 1).saturating_mul(period_nanos)));
+            self.ticks.insert((stream.tick_time, key));
+        }
+    }
+
+    /// The lowest revision at which the cleaner has to keep the key space for synced watchers. It has the
+    /// previous versions for the next events.
+    pub fn floor(&self) -> Option<Revision> {
+        (self.registry.synced_count > 0).then(|| self.head.delivered())
+    }
+
+    /// True if a new revision may matter to a watcher. Watchers that are behind do not wait for one, because
+    /// they either have work already, or their clients have to read first.
+    pub fn has_watchers(&self) -> bool {
+        self.registry.synced_count > 0
+    }
+
+    /// Returns the counts for the metrics.
+    pub fn counts(&self) -> Counts {
+        Counts {
+            streams: self.registry.streams.len(),
+            watchers: self.registry.count(),
+            slow_watchers: self.registry.behind_count,
+            events_sent: self.registry.events_sent,
+            events_pending: self.registry.events_pending,
+            became_unsynced: self.registry.became_unsynced,
+            queued_bytes: self.registry.queued_bytes,
+        }
+    }
+
+    /// The number of bytes that a stream holds.
+    pub fn queued_bytes(&self, key: StreamKey) -> usize {
+        self.registry.streams.get(key.0).map_or(0, Stream::queued_bytes)
+    }
+
+    /// Checks that all parts agree. The time grows with the number of watchers and streams.
+    #[cfg(test)]
+    pub(super) fn verify(&self) {
+        self.registry.verify();
+        for (key, stream) in self.registry.streams.iter() {
+            assert!(self.ticks.contains(&(stream.tick_time, StreamKey(key))));
+        }
+    }
+
+    /// The ids of a stream's watches that are behind.
+    #[cfg(test)]
+    pub(super) fn behind(&self, key: StreamKey) -> Vec<i64> {
+        let is_behind = |watcher: &&Watcher| {
+            watcher.stream == key && !matches!(watcher.place, Place::Synced | Place::Free)
+        };
+        let watchers = &self.registry.watchers;
+        (0..watchers.len()).map(|at| &watchers[at]).filter(is_behind).map(|watcher| watcher.id).collect()
+    }
+
+    /// True if the id is in use on the stream.
+    #[cfg(test)]
+    pub(super) fn has_watch(&self, key: StreamKey, id: i64) -> bool {
+        let stream = self.registry.streams.get(key.0);
+        stream.is_some_and(|stream| stream.lost.contains(&id) || self.registry.find(stream, id).is_some())
+    }
+
+    /// Chooses the next free id, starting from the stream's counter.
+    fn choose_id(&mut self, key: StreamKey) -> i64 {
+        let stream = self.registry.streams.get(key.0).expect("the caller found the stream");
+        let mut id = stream.next_id;
+        while stream.lost.contains(&id) || self.registry.find(stream, id).is_some() {
+            id = id.wrapping_add(1);
+        }
+        let stream = self.registry.streams.get_mut(key.0).expect("the caller found the stream");
+        stream.next_id = id.wrapping_add(1);
+        id
+    }
+
+    fn remove(&mut self, number: u32) {
+        match self.registry.watchers[number].place {
+            Place::Synced => self.head.leave(&mut self.registry, number),
+            Place::Near => self.near.leave(&mut self.registry, number),
+            Place::Far => self.far.leave(&mut self.registry, number),
+            Place::Waiting | Place::Blocked => {}
+            Place::Free => unreachable!("a watcher is taken out once"),
+        }
+        self.registry.remove(number);
+    }
+
+    /// Runs one part for a limited amount of work, which counts against the slice.
+    fn quantum(&mut self, work: &mut Work, part: impl FnOnce(&mut Hub, &mut Work) -> Step<()>) -> Step<()> {
+        let mut own = Work::new(QUANTUM_UNITS);
+        let step = part(self, &mut own);
+        work.charge(own.used());
+        step
+    }
+
+    /// Removes watchers of closed streams, each for one unit of work.
+    fn take_out(&mut self, work: &mut Work) {
+        while let Some(numbers) = self.closing.front_mut() {
+            let Some(number) = numbers.next() else {
+                self.closing.pop_front();
+                continue;
+            };
+            self.remove(number);
+            work.charge(1);
+            if work.is_spent() {
+                return;
+            }
+        }
+    }
+
+    /// Removes watchers of closed streams, and lets blocked watchers continue if their streams have room.
+    fn run_chores(&mut self, work: &mut Work) -> Step<()> {
+        self.take_out(work);
+        if !self.closing.is_empty() {
+            return Step::More;
+        }
+        while let Some(&key) = self.registry.released.front() {
+            if work.is_spent() {
+                return Step::More;
+            }
+            work.charge(1);
+            if !self.registry.release_one(key) {
+                self.registry.released.pop_front();
+            }
+        }
+        Step::Done(())
+    }
+
+    fn run_near(&mut self, view: &KvView, work: &mut Work) -> Step<()> {
+        let zone = self.head.delivered() - NEAR_REVISIONS;
+        self.near.run_sweep(&mut self.registry, view, &self.head, zone, work)
+    }
+
+    fn run_far(&mut self, view: &KvView, work: &mut Work) -> Step<()> {
+        self.far.run_sweep(&mut self.registry, view, &self.head, Revision::MIN, work)
+    }
+
+    /// Handles one tick of a stream. False if the slice did not reach all of its watches.
+    fn tick(&mut self, key: StreamKey, work: &mut Work) -> bool {
+        let delivered = self.head.delivered();
+        let room = self.registry.room();
+        let mut stream = self.registry.streams.get_mut(key.0).expect("a closed stream has no tick");
+        while let Some(&(number, serial)) = stream.notified.get(stream.tick_at) {
+            if work.is_spent() {
+                break;
+            }
+            work.charge(1);
+            let watcher = &mut self.registry.watchers[number];
+            if watcher.serial != serial || watcher.place == Place::Free {
+                // The watcher is gone. The order of the others does not matter.
+                stream.notified.swap_remove(stream.tick_at);
+                continue;
+            }
+            stream.tick_at += 1;
+            let was_sent = watcher.flags.has(Flags::SENT);
+            watcher.flags.set(Flags::SENT, false);
+            let first_told = if watcher.flags.has(Flags::FUTURE) {
+                watcher.next_revision
+            } else {
+                watcher.next_revision - 1
+            };
+            let is_told = watcher.place == Place::Synced && delivered >= first_told && !was_sent;
+            if is_told && stream.admits(MESSAGE_OVERHEAD_BYTES, room.of(stream)) {
+                let message = Queued::Progress { watch_id: watcher.id, revision: delivered };
+                self.registry.push(key, message);
+                stream = self.registry.streams.get_mut(key.0).expect("it was just there");
+            }
+        }
+        if stream.tick_at < stream.notified.len() {
+            return false;
+        }
+        stream.tick_at = 0;
+        true
+    }
+}

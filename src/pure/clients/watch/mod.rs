@@ -1,0 +1,136 @@
+//! The watch streams of a shard and their events.
+//!
+//! Owns: the shard's watchers, their index, and the ordered queue of each of its watch streams.
+//! Takes: requests of clients, published views, and the time. Gives: messages, one stream at a time.
+//! Always true: a watcher gets every matching event from its start on exactly once, in ascending order. All
+//! events of a revision come in one response, or in fragments if the client allows them. `created` comes
+//! first, and nothing comes after `canceled`. No progress notification overtakes an event. A stream whose
+//! client does not read holds at most its bound and one revision. A compaction never cancels a synced
+//! watcher.
+//! Not here: connections and their flow control, permissions, and the log of revisions itself.
+//!
+//! The log of revisions is the queue between the sequencer and the shard. [`Hub::pump`] reads it up to the
+//! published view and gives each event to the streams. A watcher that gets events as they happen is *synced*,
+//! as in etcd. A watcher whose stream has no room, or that starts in the past, is *behind* (etcd:
+//! unsynced). Sweeps over older revisions serve it until it is synced again.
+
+mod event;
+mod flow;
+mod hub;
+pub mod index;
+mod message;
+mod pages;
+mod registry;
+mod stream;
+#[cfg(test)]
+mod tests;
+
+use std::time::Duration;
+
+use bytes::Bytes;
+
+pub use hub::{Counts, Hub};
+pub use message::{Batch, Encoder, HeaderIds, Piece, WatchMessage};
+
+use etchd_stdx::limits;
+use etchd_stdx::slab::Key;
+use etchd_stdx::types::Revision;
+
+/// A watch stream of a hub. The key of a closed stream finds nothing.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct StreamKey(pub(super) Key);
+
+impl StreamKey {
+    /// The key as one number, for tables of the caller.
+    pub fn to_u64(self) -> u64 {
+        self.0.to_u64()
+    }
+}
+
+/// The content of a `WatchCreateRequest`.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct WatchCreate {
+    /// The first key. Empty stands for the least key, `\0`.
+    pub key: Bytes,
+    /// The end of the interval. Empty means a single key, and `\0` means all keys from `key` on.
+    pub range_end: Bytes,
+    /// The first revision to report. 0 means the next one.
+    pub start_revision: Revision,
+    /// The id that the client has chosen. With 0 the hub chooses one.
+    pub watch_id: i64,
+    /// True to leave out puts (the filter NOPUT).
+    pub no_put: bool,
+    /// True to leave out deletes (the filter NODELETE).
+    pub no_delete: bool,
+    /// True if events include the previous version of the key.
+    pub prev_kv: bool,
+    /// True if the client wants periodic progress notifications.
+    pub progress_notify: bool,
+    /// True if large responses may come in fragments.
+    pub fragment: bool,
+}
+
+/// The configuration of a hub.
+#[derive(Clone, Debug)]
+pub struct HubConfig {
+    /// The seed for private hashes and for the shape of the index.
+    pub seed: u64,
+    /// The time between two periodic progress notifications, without the random part.
+    pub progress_interval: Duration,
+    /// The size in bytes from which a response is cut, if the client allows it.
+    pub fragment_bytes: usize,
+    /// The bytes of events that one turn may queue on a stream whose client has taken everything before.
+    /// Beyond this, watchers fall behind.
+    pub queue_bytes_max: usize,
+    /// The bytes of events that may be queued on a stream whose client does not read. Each of its watches
+    /// adds to this.
+    pub stalled_queue_bytes: usize,
+    /// The messages that such a stream may queue whatever their size, while the queues of all streams have much room.
+    pub stalled_messages: usize,
+    /// The bytes of events that may be queued on all streams together.
+    pub queues_bytes_max: usize,
+    /// The largest number of watches on one stream.
+    pub watches_per_stream_max: usize,
+    /// The largest number of watches of the member.
+    pub watches_max: usize,
+    /// The bug that a test injects.
+    #[cfg(any(test, feature = "testing"))]
+    pub injected_bug: Option<WatchBug>,
+}
+
+impl HubConfig {
+    /// The bounds of `limits::watch`, with the values of the flags `--max-request-bytes` and
+    /// `--watch-progress-notify-interval`. An interval below the minimum is raised to it.
+    pub fn new(seed: u64, max_request_bytes: usize, progress_interval: Duration) -> HubConfig {
+        let interval_min = Duration::from_millis(limits::watch::PROGRESS_INTERVAL_MILLIS_MIN);
+        HubConfig {
+            seed,
+            progress_interval: progress_interval.max(interval_min),
+            fragment_bytes: max_request_bytes + limits::request::ENVELOPE_BYTES,
+            queue_bytes_max: limits::watch::STREAM_QUEUE_BYTES_MAX,
+            stalled_queue_bytes: limits::watch::STALLED_QUEUE_BYTES,
+            stalled_messages: limits::watch::STALLED_QUEUE_MESSAGES,
+            queues_bytes_max: limits::watch::QUEUES_BYTES_MAX,
+            watches_per_stream_max: limits::watch::WATCHES_PER_STREAM_MAX,
+            watches_max: limits::watch::WATCHES_MAX,
+            #[cfg(any(test, feature = "testing"))]
+            injected_bug: None,
+        }
+    }
+}
+
+/// Bugs that tests inject to check that the checkers find them.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[allow(dead_code, reason = "only tests choose one")]
+pub enum WatchBug {
+    /// M8: a progress notification overtakes events.
+    Overtake,
+    /// M10: an event is delivered again after a watcher was behind.
+    Twice,
+    /// M11: the events of one revision come in several responses.
+    Split,
+    /// M9: the deletes of the compact revision are missing.
+    Drop,
+    /// M23: a watcher whose stream is full loses the event.
+    Swallow,
+}

@@ -1,0 +1,475 @@
+//! The watchers and streams of a shard, and the flow that serves each watcher.
+//!
+//! Owns: watchers, streams, the index, and the order in which waiting watchers are served.
+//! Takes: changes of a watcher's place. Gives: counts, and streams that have become ready.
+//! Always true: the place of a watcher, its class in the index, the counts, and the counts of its stream
+//! agree. A waiting watcher is in `waiting` with its next revision, and a blocked one is in the list of its
+//! stream.
+//! Not here: records and events.
+//!
+//! ```text
+//!             create                      create (past start)
+//!               v                            v
+//!   +-------> Synced --no room--> Blocked --> Waiting --its revision comes--> Near / Far --+
+//!   |                              ^   (room again)                             |        |
+//!   |                              +---------------no room----------------------+        |
+//!   +--------------------------------the sweep has reached the head----------------------+
+//! ```
+
+use std::collections::{BTreeSet, VecDeque};
+use std::hash::BuildHasher;
+
+use foldhash::quality::FixedState;
+
+use super::index::{Class, Index, Interval};
+use super::pages::Pages;
+use super::stream::{Queued, Room, Stream};
+use super::{HubConfig, StreamKey, WatchBug};
+use etchd_stdx::limits::watch::MESSAGE_OVERHEAD_BYTES;
+use etchd_stdx::slab::Slab;
+use etchd_stdx::types::Revision;
+
+/// Where a watcher is in its life.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Place {
+    /// The watcher is synced: it gets events as they happen.
+    Synced,
+    /// In the sweep that started near the newest revision.
+    Near,
+    /// In the sweep that started far behind.
+    Far,
+    /// Behind, with room in its stream. It waits until a sweep reaches its next revision.
+    Waiting,
+    /// Behind, without room in its stream.
+    Blocked,
+    /// A free slot without a watcher.
+    Free,
+}
+
+impl Place {
+    fn class(self) -> Class {
+        match self {
+            Place::Synced => Class::Synced,
+            Place::Near => Class::Near,
+            Place::Far => Class::Far,
+            Place::Waiting | Place::Blocked | Place::Free => Class::Resting,
+        }
+    }
+}
+
+/// A watcher. Its interval is in the index. It fits one cache line, because each event causes a cache miss
+/// for it.
+#[derive(Debug)]
+#[repr(align(64))]
+pub(super) struct Watcher {
+    pub stream: StreamKey,
+    pub id: i64,
+    /// Events below this revision are not delivered. While the watcher is synced, this keeps the value from
+    /// the moment when it was synced.
+    pub next_revision: Revision,
+    /// The index of its entry in the present slice of its flow, or [`NONE`].
+    pub entry: u32,
+    /// Its position in the list of its sweep, or among the blocked watchers of its stream.
+    pub member: u32,
+    /// Distinguishes this watcher from earlier ones in the same slot.
+    pub serial: u32,
+    pub flags: Flags,
+    pub place: Place,
+}
+
+/// The options of a watcher, one bit each.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) struct Flags(pub u8);
+
+impl Flags {
+    pub const NO_PUT: Flags = Flags(1);
+    pub const NO_DELETE: Flags = Flags(2);
+    pub const PREV_KV: Flags = Flags(4);
+    pub const NOTIFY: Flags = Flags(8);
+    pub const FRAGMENT: Flags = Flags(16);
+    /// The watcher is in `future` of its stream.
+    pub const FUTURE: Flags = Flags(32);
+    /// The watcher got events since the last tick.
+    pub const SENT: Flags = Flags(64);
+
+    pub fn has(self, flag: Flags) -> bool {
+        self.0 & flag.0 != 0
+    }
+
+    pub fn set(&mut self, flag: Flags, on: bool) {
+        self.0 = if on { self.0 | flag.0 } else { self.0 & !flag.0 };
+    }
+}
+
+/// Means that a watcher has no entry, or no position in a list.
+pub(super) const NONE: u32 = u32::MAX;
+
+/// The state that all flows share.
+pub(super) struct Registry {
+    pub config: HubConfig,
+    pub index: Index,
+    pub watchers: Pages<Watcher>,
+    free: Vec<u32>,
+    pub streams: Slab<Stream>,
+    /// Watchers that are behind and have room, by their next revision.
+    pub waiting: BTreeSet<(Revision, u32)>,
+    /// Streams that have blocked watchers and room again.
+    pub released: VecDeque<StreamKey>,
+    /// Streams that have had messages since they were last empty.
+    pub ready: VecDeque<StreamKey>,
+    /// Streams whose progress request may be answered.
+    pub answerable: Vec<StreamKey>,
+    pub synced_count: usize,
+    pub behind_count: usize,
+    pub events_sent: u64,
+    pub events_pending: u64,
+    /// How often a watcher found no room and fell behind.
+    pub became_unsynced: u64,
+    /// The size of everything that is queued on all streams, or that sweeps have gathered for them, in bytes.
+    pub queued_bytes: usize,
+    /// The number of create requests that were refused because of a bound, since the caller last counted
+    /// them.
+    pub refused: u64,
+    /// The number of watches of the other shards, as last reported.
+    pub watches_elsewhere: usize,
+    serial: u32,
+    hasher: FixedState,
+}
+
+impl Registry {
+    pub fn new(config: HubConfig) -> Registry {
+        Registry {
+            index: Index::new(config.seed),
+            watchers: Pages::default(),
+            free: Vec::new(),
+            streams: Slab::default(),
+            waiting: BTreeSet::new(),
+            released: VecDeque::new(),
+            ready: VecDeque::new(),
+            answerable: Vec::new(),
+            synced_count: 0,
+            behind_count: 0,
+            events_sent: 0,
+            events_pending: 0,
+            became_unsynced: 0,
+            queued_bytes: 0,
+            refused: 0,
+            watches_elsewhere: 0,
+            serial: 0,
+            hasher: FixedState::with_seed(config.seed),
+            config,
+        }
+    }
+
+    /// The number of watchers.
+    pub fn count(&self) -> usize {
+        self.synced_count + self.behind_count
+    }
+
+    /// True if a test has injected this bug.
+    #[cfg(any(test, feature = "testing"))]
+    pub fn has_bug(&self, injected_bug: WatchBug) -> bool {
+        self.config.injected_bug == Some(injected_bug)
+    }
+
+    /// Bugs are injected only in tests.
+    #[cfg(not(any(test, feature = "testing")))]
+    pub fn has_bug(&self, _injected_bug: WatchBug) -> bool {
+        false
+    }
+
+    /// How much the streams may queue at the moment.
+    pub fn room(&self) -> Room {
+        Room {
+            open_bytes: self.config.queue_bytes_max,
+            stalled_bytes: self.config.stalled_queue_bytes,
+            stalled_messages: self.config.stalled_messages,
+            left_bytes: self.config.queues_bytes_max.saturating_sub(self.queued_bytes),
+            all_bytes: self.config.queues_bytes_max,
+        }
+    }
+
+    /// Finds the watcher with this id on a stream.
+    pub fn find(&self, stream: &Stream, id: i64) -> Option<u32> {
+        let hash = self.hasher.hash_one(id);
+        stream.ids.find(hash, |&watcher| self.watchers[watcher].id == id).copied()
+    }
+
+    /// Adds a watcher that is synced or waiting. The stream has to exist, and the id has to be free on it.
+    pub fn add(&mut self, mut watcher: Watcher, interval: Interval<'_>) -> u32 {
+        let (key, id, place, next_revision) =
+            (watcher.stream, watcher.id, watcher.place, watcher.next_revision);
+        self.serial = self.serial.wrapping_add(1);
+        watcher.serial = self.serial;
+        let (serial, flags) = (watcher.serial, watcher.flags);
+        let number = match self.free.pop() {
+            Some(number) => {
+                self.watchers[number] = watcher;
+                number
+            }
+            None => self.watchers.push(watcher),
+        };
+        self.index.insert(number, interval);
+        self.index.set_class(number, place.class());
+        let stream = self.streams.get_mut(key.0).expect("the caller found the stream");
+        let (watchers, hasher) = (&self.watchers, &self.hasher);
+        stream.ids.insert_unique(hasher.hash_one(id), number, |&other| hasher.hash_one(watchers[other].id));
+        if flags.has(Flags::NOTIFY) {
+            if stream.tick_at == 0 && stream.notified.len() > 2 * stream.notified_count + 16 {
+                // Removes the watchers that have gone since the last tick.
+                let watchers = &self.watchers;
+                stream.notified.retain(|&(number, serial)| {
+                    let watcher = &watchers[number];
+                    watcher.serial == serial && watcher.place != Place::Free
+                });
+            }
+            stream.notified.push((number, serial));
+            stream.notified_count += 1;
+        }
+        if flags.has(Flags::FUTURE) {
+            stream.future.insert((next_revision, number));
+        }
+        match place {
+            Place::Synced => self.synced_count += 1,
+            Place::Waiting => {
+                self.behind_count += 1;
+                stream.behind += 1;
+                self.waiting.insert((next_revision, number));
+            }
+            Place::Near | Place::Far | Place::Blocked | Place::Free => {
+                unreachable!("a new watcher is synced or waits")
+            }
+        }
+        number
+    }
+
+    /// Removes a watcher that has already left its sweep. The stream may be closed.
+    pub fn remove(&mut self, number: u32) {
+        let Watcher { stream: key, id, next_revision, member, flags, place, .. } = self.watchers[number];
+        self.index.remove(number);
+        let mut moved = None;
+        if let Some(stream) = self.streams.get_mut(key.0) {
+            match stream.ids.find_entry(self.hasher.hash_one(id), |&other| other == number) {
+                Ok(entry) => drop(entry.remove()),
+                Err(_) => unreachable!("a watcher is among its stream's ids"),
+            }
+            if flags.has(Flags::NOTIFY) {
+                stream.notified_count -= 1;
+            }
+            if flags.has(Flags::FUTURE) {
+                stream.future.remove(&(next_revision, number));
+            }
+            if place == Place::Blocked {
+                stream.blocked.swap_remove(member as usize);
+                moved = stream.blocked.get(member as usize).copied();
+            }
+            if place != Place::Synced {
+                stream.behind -= 1;
+            }
+        }
+        if let Some(moved) = moved {
+            self.watchers[moved].member = member;
+        }
+        if place == Place::Synced {
+            self.synced_count -= 1;
+        } else {
+            self.behind_count -= 1;
+        }
+        if place == Place::Waiting {
+            self.waiting.remove(&(next_revision, number));
+        }
+        self.watchers[number].place = Place::Free;
+        self.free.push(number);
+        self.mark_answerable(key);
+    }
+
+    /// Stops a watcher that found no room for the events of `revision`, until its stream has room. The
+    /// watcher has already left its sweep.
+    pub fn block(&mut self, number: u32, revision: Revision) {
+        let watcher = &mut self.watchers[number];
+        let was_synced = watcher.place == Place::Synced;
+        let before = std::mem::replace(&mut watcher.next_revision, revision);
+        assert!(before <= revision, "the next revision only grows");
+        watcher.place = Place::Blocked;
+        let is_future = watcher.flags.has(Flags::FUTURE);
+        watcher.flags.set(Flags::FUTURE, false);
+        let stream = self.streams.get_mut(watcher.stream.0).expect("a refusing stream lives");
+        watcher.member = stream.blocked.len() as u32;
+        stream.blocked.push(number);
+        // If a revision takes several slices, the queue may have drained since the refusal. Then nothing else
+        // would let the watcher continue.
+        let is_free = !stream.is_congested() && stream.blocked.len() == 1;
+        let key = watcher.stream;
+        if is_future {
+            stream.future.remove(&(before, number));
+        }
+        if was_synced {
+            stream.behind += 1;
+            self.synced_count -= 1;
+            self.behind_count += 1;
+        }
+        self.became_unsynced += 1;
+        self.index.set_class(number, Class::Resting);
+        if is_free {
+            self.released.push_back(key);
+        }
+    }
+
+    /// Lets the last blocked watcher of a stream continue. True if there are more.
+    pub fn release_one(&mut self, key: StreamKey) -> bool {
+        let Some(stream) = self.streams.get_mut(key.0) else { return false };
+        let Some(number) = stream.blocked.pop() else { return false };
+        let more = !stream.blocked.is_empty();
+        let is_twice = self.has_bug(WatchBug::Twice);
+        let watcher = &mut self.watchers[number];
+        watcher.next_revision -= i64::from(is_twice);
+        watcher.place = Place::Waiting;
+        watcher.member = NONE;
+        self.waiting.insert((watcher.next_revision, number));
+        more
+    }
+
+    /// Moves a waiting watcher into a sweep.
+    pub fn enter(&mut self, number: u32, place: Place, member: u32) {
+        let watcher = &mut self.watchers[number];
+        let was_waiting = self.waiting.remove(&(watcher.next_revision, number));
+        assert!(was_waiting, "only a waiting watcher enters a sweep");
+        watcher.place = place;
+        watcher.member = member;
+        self.index.set_class(number, place.class());
+    }
+
+    /// Moves a watcher that has left its sweep to the flow at the newest revision.
+    pub fn join(&mut self, number: u32, next_revision: Revision) {
+        let watcher = &mut self.watchers[number];
+        assert!(watcher.next_revision <= next_revision, "the next revision only grows");
+        watcher.next_revision = next_revision;
+        watcher.place = Place::Synced;
+        watcher.member = NONE;
+        let key = watcher.stream;
+        self.index.set_class(number, Class::Synced);
+        self.synced_count += 1;
+        self.behind_count -= 1;
+        if let Some(stream) = self.streams.get_mut(key.0) {
+            stream.behind -= 1;
+        }
+        self.mark_answerable(key);
+    }
+
+    /// Queues a message on a stream, unless the stream is closed.
+    pub fn push(&mut self, key: StreamKey, message: Queued) {
+        let Some(stream) = self.streams.get_mut(key.0) else { return };
+        self.events_pending += message.events();
+        self.queued_bytes += message.cost();
+        if stream.push(message) {
+            self.ready.push_back(key);
+        }
+    }
+
+    /// Lets the stream's blocked watchers continue if its queue has drained enough.
+    pub fn relieve(&mut self, key: StreamKey) {
+        if let Some(stream) = self.streams.get_mut(key.0)
+            && stream.relieve()
+            && !stream.blocked.is_empty()
+        {
+            self.released.push_back(key);
+        }
+    }
+
+    /// Cancels a watcher whose next revision is compacted. The watcher has already left its sweep.
+    pub fn cancel_compacted(&mut self, number: u32, compact_revision: Revision) {
+        let Watcher { stream, id, .. } = self.watchers[number];
+        self.push(stream, Queued::Compacted { watch_id: id, compact_revision });
+        self.remove(number);
+        if let Some(stream) = self.streams.get_mut(stream.0) {
+            stream.lost.insert(id);
+        }
+    }
+
+    /// Marks the stream's progress request, if it has one, as possibly answerable.
+    pub fn mark_answerable(&mut self, key: StreamKey) {
+        if let Some(stream) = self.streams.get_mut(key.0)
+            && stream.progress.is_some()
+            && stream.behind == 0
+            && !stream.is_answerable
+        {
+            stream.is_answerable = true;
+            self.answerable.push(key);
+        }
+    }
+
+    /// Answers the stream's progress request if everything up to `delivered` has been queued.
+    pub fn try_progress(&mut self, key: StreamKey, delivered: Revision) {
+        let room = self.room();
+        let Some(stream) = self.streams.get_mut(key.0) else { return };
+        let Some(asked) = stream.progress else { return };
+        if stream.behind > 0 {
+            // This is called again when the last watcher that is behind has caught up.
+            return;
+        }
+        if delivered < asked {
+            self.mark_answerable(key);
+            return;
+        }
+        if stream.ids.is_empty() || stream.starts_in_future(delivered, &mut self.watchers) {
+            stream.progress = None;
+            return;
+        }
+        if !stream.admits(MESSAGE_OVERHEAD_BYTES, room.of(stream)) {
+            // This is called again when a message has been taken.
+            return;
+        }
+        stream.progress = None;
+        self.push(key, Queued::Progress { watch_id: -1, revision: delivered });
+    }
+
+    /// Checks that all counts agree. The time grows with the number of watchers and streams.
+    #[cfg(test)]
+    pub fn verify(&self) {
+        let live = (0..self.watchers.len()).map(|number| (number, &self.watchers[number]));
+        let live = live.filter(|(_, watcher)| watcher.place != Place::Free);
+        let (mut synced, mut behind, mut waiting) = (0, 0, 0);
+        for (number, watcher) in live {
+            assert_eq!(self.index.class(number), watcher.place.class());
+            match watcher.place {
+                Place::Synced => synced += 1,
+                _ => behind += 1,
+            }
+            if watcher.place == Place::Waiting {
+                waiting += 1;
+                assert!(self.waiting.contains(&(watcher.next_revision, number)));
+            }
+            let Some(stream) = self.streams.get(watcher.stream.0) else { continue };
+            if watcher.place == Place::Blocked {
+                assert_eq!(stream.blocked[watcher.member as usize], number);
+            }
+            let is_future = stream.future.contains(&(watcher.next_revision, number));
+            assert_eq!(watcher.flags.has(Flags::FUTURE), is_future);
+        }
+        assert_eq!((synced, behind, waiting), (self.synced_count, self.behind_count, self.waiting.len()));
+        let (mut pending, mut bytes) = (0, 0);
+        for (_, stream) in self.streams.iter() {
+            let watchers = stream.ids.iter().map(|&number| &self.watchers[number]);
+            assert_eq!(stream.behind, watchers.filter(|watcher| watcher.place != Place::Synced).count());
+            pending += stream.queued_events();
+            bytes += stream.queued_bytes();
+        }
+        assert_eq!((pending, bytes), (self.events_pending, self.queued_bytes));
+        self.index.verify();
+    }
+}
+
+impl Stream {
+    /// True if a watcher of the stream starts above `delivered`. Also forgets watchers for which this is no
+    /// longer the case.
+    pub fn starts_in_future(&mut self, delivered: Revision, watchers: &mut Pages<Watcher>) -> bool {
+        while let Some(&(start, number)) = self.future.first() {
+            if start > delivered {
+                return true;
+            }
+            self.future.pop_first();
+            watchers[number].flags.set(Flags::FUTURE, false);
+        }
+        false
+    }
+}

@@ -1,0 +1,288 @@
+//! One watch stream, with its watches by id and its ordered queue.
+//!
+//! Owns: the ids, the queue, and the watchers that wait for room in it.
+//! Takes: messages, in the order in which the client has to get them.
+//! Gives: the next message.
+//! Always true: the queue is never larger than the bound that held when the last event was added ([`Room`]),
+//! except for one oversized revision and for answers to the client's own requests. While the stream is
+//! congested, no event is queued.
+//! Not here: which events match, and when a watcher catches up.
+
+use std::collections::{BTreeSet, VecDeque};
+use std::sync::Arc;
+use std::time::Duration;
+
+use hashbrown::HashTable;
+
+use super::message::{Batch, WatchMessage};
+use etchd_stdx::limits::watch::{MESSAGE_OVERHEAD_BYTES, QUEUES_PARTS, STALLED_QUEUE_BYTES_PER_WATCH};
+use etchd_stdx::time::Monotonic;
+use etchd_stdx::types::Revision;
+
+/// A stream, as the hub stores it.
+pub(super) struct Stream {
+    /// The watchers by watch id. The registry hashes and compares the ids.
+    pub ids: HashTable<u32>,
+    /// The ids of watches that a compaction has cancelled. As in etcd, they stay in use until the client
+    /// cancels them.
+    pub lost: BTreeSet<i64>,
+    /// Where the search for a free id continues.
+    pub next_id: i64,
+    queue: VecDeque<Queued>,
+    /// True if the stream is in the hub's list of ready streams.
+    pub is_ready: bool,
+    /// True if the client had no room for the queued messages. This ends when it has taken all of them.
+    pub is_stalled: bool,
+    /// The size of everything that is queued, or that sweeps have gathered for this stream, in bytes.
+    queued_bytes: usize,
+    /// True after an event found no room, until the queue has drained to `resume_bytes`.
+    congested: bool,
+    resume_bytes: usize,
+    /// The watchers that fell behind because there was no room.
+    pub blocked: Vec<u32>,
+    /// The number of watchers that are behind, including blocked ones.
+    pub behind: usize,
+    /// Watchers that start at a revision that did not exist when they were created, by that revision.
+    pub future: BTreeSet<(Revision, u32)>,
+    /// A progress request that waits until everything up to this revision is delivered.
+    pub progress: Option<Revision>,
+    /// True if the stream is in the hub's list of streams whose progress request may be answered.
+    pub is_answerable: bool,
+    /// Watchers that want periodic progress notifications, with their serial numbers. Some may be gone.
+    pub notified: Vec<(u32, u32)>,
+    /// The number of watchers in `notified` that still exist.
+    pub notified_count: usize,
+    /// The position in `notified` that the present tick has reached.
+    pub tick_at: usize,
+    /// The time between two ticks, including the random part.
+    pub tick_period: Duration,
+    /// The time of the next tick.
+    pub tick_time: Monotonic,
+}
+
+/// A queued message in a compact form.
+#[derive(Clone)]
+pub(super) enum Queued {
+    Events { watch_id: i64, batch: Arc<Batch>, fragment: bool },
+    Progress { watch_id: i64, revision: Revision },
+    Created { watch_id: i64, revision: Revision },
+    Refused { revision: Revision, reason: Box<str> },
+    Canceled { watch_id: i64, revision: Revision },
+    Compacted { watch_id: i64, compact_revision: Revision },
+}
+
+/// How much the streams of a shard may queue at the moment.
+#[derive(Clone, Copy)]
+pub(super) struct Room {
+    /// The bytes for one turn on a stream whose client has taken everything before.
+    pub open_bytes: usize,
+    /// The bytes on a stream whose client has not. Each watch adds to this.
+    pub stalled_bytes: usize,
+    /// The messages that such a stream may hold beyond its bytes, while less than half of `all_bytes` is used.
+    pub stalled_messages: usize,
+    /// The bytes that are left for all streams together, and those that they have in all.
+    pub left_bytes: usize,
+    pub all_bytes: usize,
+}
+
+impl Room {
+    /// The bytes that a stream may hold if its client does not read. A watcher that is behind also gets this
+    /// much at a time.
+    pub fn share(&self, stream: &Stream) -> usize {
+        let more = stream.ids.len().saturating_mul(STALLED_QUEUE_BYTES_PER_WATCH);
+        self.stalled_bytes.saturating_add(more).min(self.open_bytes)
+    }
+
+    /// The bytes that may wait for a stream's client as copies; at least one.
+    pub fn copied(&self, stream: &Stream) -> usize {
+        (self.share(stream) / 2).max(1)
+    }
+
+    /// The bytes that the head may have queued on a stream.
+    pub fn of(&self, stream: &Stream) -> usize {
+        if !stream.is_stalled {
+            return self.open_bytes;
+        }
+        let has_few = stream.queue.len() < self.stalled_messages;
+        let spare = if has_few { self.left_bytes.saturating_sub(self.all_bytes / 2) / 2 } else { 0 };
+        self.share(stream).min(self.left_bytes / QUEUES_PARTS).max(spare)
+    }
+
+    /// The bytes that a sweep may have queued on a stream. This is no more than the client may leave unread,
+    /// because it was slow before.
+    pub fn of_sweep(&self, stream: &Stream) -> usize {
+        self.share(stream).min(self.of(stream))
+    }
+}
+
+impl Stream {
+    pub fn new(tick_time: Monotonic, tick_period: Duration) -> Stream {
+        Stream {
+            ids: HashTable::new(),
+            lost: BTreeSet::new(),
+            next_id: 0,
+            queue: VecDeque::new(),
+            is_ready: false,
+            is_stalled: false,
+            queued_bytes: 0,
+            congested: false,
+            resume_bytes: 0,
+            blocked: Vec::new(),
+            behind: 0,
+            future: BTreeSet::new(),
+            progress: None,
+            is_answerable: false,
+            notified: Vec::new(),
+            notified_count: 0,
+            tick_at: 0,
+            tick_period,
+            tick_time,
+        }
+    }
+
+    /// True if events of this size may be added, because the queue is empty or has room.
+    pub fn admits(&self, bytes: usize, bytes_max: usize) -> bool {
+        !self.congested && (self.queued_bytes == 0 || self.queued_bytes + bytes <= bytes_max)
+    }
+
+    /// Records that events of this size were refused. No more events are accepted until most of the queue has
+    /// drained and these events fit. Watchers that fell behind then catch up with many events at once.
+    pub fn congest(&mut self, bytes: usize, bytes_max: usize) {
+        let resume_bytes = (bytes_max / 8).min(bytes_max.saturating_sub(bytes));
+        self.resume_bytes = if self.congested { self.resume_bytes.min(resume_bytes) } else { resume_bytes };
+        self.congested = true;
+    }
+
+    /// True while events are refused until the queue has drained.
+    pub fn is_congested(&self) -> bool {
+        self.congested
+    }
+
+    /// Counts bytes that a sweep has gathered and will queue.
+    pub fn reserve(&mut self, bytes: usize) {
+        self.queued_bytes += bytes;
+    }
+
+    /// Takes back bytes that [`Stream::reserve`] has counted.
+    pub fn unreserve(&mut self, bytes: usize) {
+        self.queued_bytes -= bytes;
+    }
+
+    /// Appends a message. True if this makes the stream ready, because the queue was empty before.
+    pub fn push(&mut self, message: Queued) -> bool {
+        self.queued_bytes += message.cost();
+        self.queue.push_back(message);
+        self.queue.len() == 1 && !std::mem::replace(&mut self.is_ready, true)
+    }
+
+    /// Puts a message before all others, which only an injected bug does.
+    #[cfg(any(test, feature = "testing"))]
+    pub fn push_first(&mut self, message: Queued) -> bool {
+        self.queued_bytes += message.cost();
+        self.queue.push_front(message);
+        self.queue.len() == 1 && !std::mem::replace(&mut self.is_ready, true)
+    }
+
+    /// Takes the first message.
+    pub fn pop(&mut self) -> Option<Queued> {
+        let message = self.queue.pop_front()?;
+        self.queued_bytes -= message.cost();
+        if self.queue.is_empty() {
+            self.is_stalled = false;
+            self.queue.shrink_to(QUEUE_SLOTS_KEPT);
+        }
+        Some(message)
+    }
+
+    /// Ends the congestion if the queue has drained enough. True if it has ended just now.
+    pub fn relieve(&mut self) -> bool {
+        let ends = self.congested && self.queued_bytes <= self.resume_bytes;
+        self.congested &= !ends;
+        ends
+    }
+
+    /// The number of bytes that the stream holds.
+    pub fn queued_bytes(&self) -> usize {
+        self.queued_bytes
+    }
+
+    /// The number of bytes that the stream holds, without the answers to the client's own requests.
+    #[cfg(any(test, feature = "testing"))]
+    pub fn event_bytes(&self) -> usize {
+        let answers = self.queue.iter().filter(|queued| queued.events() == 0).map(Queued::cost);
+        self.queued_bytes - answers.sum::<usize>()
+    }
+
+    /// The number of events in the queue.
+    pub fn queued_events(&self) -> u64 {
+        self.queue.iter().map(Queued::events).sum()
+    }
+
+    /// True if the queue is empty.
+    pub fn is_drained(&self) -> bool {
+        self.queue.is_empty()
+    }
+}
+
+impl Queued {
+    /// The number of events in the message.
+    pub fn events(&self) -> u64 {
+        match self {
+            Queued::Events { batch, .. } => u64::from(batch.events),
+            Queued::Progress { .. }
+            | Queued::Created { .. }
+            | Queued::Refused { .. }
+            | Queued::Canceled { .. }
+            | Queued::Compacted { .. } => 0,
+        }
+    }
+
+    /// The size that the message counts for, in bytes.
+    pub fn cost(&self) -> usize {
+        MESSAGE_OVERHEAD_BYTES
+            + match self {
+                Queued::Events { batch, .. } => batch.bytes,
+                Queued::Refused { reason, .. } => reason.len(),
+                Queued::Progress { .. }
+                | Queued::Created { .. }
+                | Queued::Canceled { .. }
+                | Queued::Compacted { .. } => 0,
+            }
+    }
+
+    /// The complete message.
+    pub fn into_message(self) -> WatchMessage {
+        let empty = WatchMessage {
+            watch_id: -1,
+            revision: 0,
+            created: false,
+            canceled: false,
+            compact_revision: 0,
+            cancel_reason: "".into(),
+            fragment: false,
+            events: None,
+        };
+        match self {
+            Queued::Events { watch_id, batch, fragment } => {
+                WatchMessage { watch_id, revision: batch.revision, fragment, events: Some(batch), ..empty }
+            }
+            Queued::Progress { watch_id, revision } => WatchMessage { watch_id, revision, ..empty },
+            Queued::Created { watch_id, revision } => {
+                WatchMessage { watch_id, revision, created: true, ..empty }
+            }
+            Queued::Refused { revision, reason } => {
+                let cancel_reason = String::from(reason).into();
+                WatchMessage { revision, created: true, canceled: true, cancel_reason, ..empty }
+            }
+            Queued::Canceled { watch_id, revision } => {
+                WatchMessage { watch_id, revision, canceled: true, ..empty }
+            }
+            Queued::Compacted { watch_id, compact_revision } => {
+                WatchMessage { watch_id, canceled: true, compact_revision, ..empty }
+            }
+        }
+    }
+}
+
+/// The number of slots whose memory an empty queue keeps.
+const QUEUE_SLOTS_KEPT: usize = 16;

@@ -1,0 +1,153 @@
+//! Judges the members that are left after a cluster has lost its quorum for good.
+
+use super::Member;
+use etchd_stdx::types::{LogIndex, Revision, Term};
+
+/// A member whose data can be read.
+#[derive(Clone, Debug)]
+pub struct Survivor {
+    /// The member's id.
+    pub id: u64,
+    /// The id of its cluster.
+    pub cluster: u64,
+    /// Term and index of its last entry.
+    pub last: (Term, LogIndex),
+    /// Its revision after that entry.
+    pub revision: Revision,
+    /// The last entry that it knows to be committed, and its revision after that one.
+    pub committed: (LogIndex, Revision),
+    /// The members as it knows them.
+    pub members: Vec<Member>,
+}
+
+/// What the survivors can do.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Verdict {
+    /// The place of the one with the newest data.
+    pub newest: usize,
+    /// The members of the cluster that are not among the survivors.
+    pub missing: Vec<Member>,
+    /// True if the newest data has every write that a client was told of. Otherwise the missing members may have had more.
+    pub is_complete: bool,
+}
+
+/// Why the survivors can't be judged.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Unfit {
+    /// There is none.
+    Nobody,
+    /// These two belong to different clusters.
+    Apart(usize, usize),
+    /// These two are the same member. One may have been read with the log of the other.
+    Twice(usize, usize),
+    /// These two have different histories, although their ids are those of one cluster. A restore keeps the ids, and begins the terms and
+    /// the entries again.
+    Histories(usize, usize),
+}
+
+/// Finds the newest data. Raft elects by the same rule: the highest term of the last entry counts first, then its index.
+///
+/// # Errors
+/// The survivors are not different members of one cluster with one history.
+pub fn judge(survivors: &[Survivor]) -> Result<Verdict, Unfit> {
+    let first = survivors.first().ok_or(Unfit::Nobody)?;
+    if let Some(other) = survivors.iter().position(|survivor| survivor.cluster != first.cluster) {
+        return Err(Unfit::Apart(0, other));
+    }
+    for (at, survivor) in survivors.iter().enumerate() {
+        if let Some(earlier) = survivors[..at].iter().position(|earlier| earlier.id == survivor.id) {
+            return Err(Unfit::Twice(earlier, at));
+        }
+    }
+    let newest = (0..survivors.len()).rev().max_by_key(|at| survivors[*at].last).ok_or(Unfit::Nobody)?;
+    if let Some(other) = survivors.iter().position(|other| !may_precede(other, &survivors[newest])) {
+        return Err(Unfit::Histories(newest.min(other), newest.max(other)));
+    }
+    let members = &survivors[newest].members;
+    let is_here = |member: &&Member| survivors.iter().any(|survivor| survivor.id == member.id);
+    let voters = || members.iter().filter(|member| !member.is_learner);
+    let (all, here) = (voters().count(), voters().filter(is_here).count());
+    Ok(Verdict {
+        newest,
+        missing: members.iter().filter(|member| !is_here(member)).cloned().collect(),
+        // A write is acknowledged when a majority has it. So the others must be too few for one.
+        is_complete: all - here < all / 2 + 1,
+    })
+}
+
+/// True if the newest log may have all that the other member knows to be committed, as it must in one history. The entries after that
+/// prove nothing, because a later leader may have dropped them.
+fn may_precede(other: &Survivor, newest: &Survivor) -> bool {
+    // An entry raises the revision by one, or leaves it.
+    let leads_to = |from: (LogIndex, Revision), to: (LogIndex, Revision)| {
+        from.0 <= to.0 && from.1 <= to.1 && to.1.abs_diff(from.1) <= to.0.0 - from.0.0
+    };
+    let (earlier, later) = (other.committed.min(newest.committed), other.committed.max(newest.committed));
+    leads_to(earlier, later) && leads_to(other.committed, (newest.last.1, newest.revision))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn survivor(id: u64, last: (u64, u64), voters: u64) -> Survivor {
+        let member = |id| Member { id, is_learner: id > voters, ..Member::default() };
+        let members = (1..=voters + 1).map(member).collect();
+        Survivor {
+            id,
+            cluster: 9,
+            last: (Term(last.0), LogIndex(last.1)),
+            revision: 1,
+            committed: (LogIndex(0), 1),
+            members,
+        }
+    }
+
+    #[test]
+    fn data_from_before_and_after_a_restore_is_not_mixed() {
+        let at = |id, term, (index, revision), committed: (u64, Revision)| Survivor {
+            revision,
+            committed: (LogIndex(committed.0), committed.1),
+            ..survivor(id, (term, index), 3)
+        };
+        let newest = |one, other| judge(&[one, other]).map(|verdict| verdict.newest);
+        let before = || at(1, 6, (60, 31), (60, 31));
+        // The revision was raised by the restore, or only by a write, or the restored cluster has the later term.
+        assert_eq!(newest(at(2, 2, (8, 1_000_032), (7, 1_000_031)), before()), Err(Unfit::Histories(0, 1)));
+        assert_eq!(newest(at(2, 2, (8, 32), (8, 32)), before()), Err(Unfit::Histories(0, 1)));
+        assert_eq!(newest(before(), at(2, 7, (20, 32), (20, 32))), Err(Unfit::Histories(0, 1)));
+        assert_eq!(newest(before(), at(2, 7, (90, 1_000_040), (90, 1_000_040))), Err(Unfit::Histories(0, 1)));
+        // A former leader has writes that were never committed, and the newest member has not heard of the last commit.
+        assert_eq!(newest(at(2, 5, (70, 45), (50, 25)), before()), Ok(1));
+        assert_eq!(newest(at(2, 5, (58, 30), (58, 30)), at(1, 6, (60, 31), (50, 25))), Ok(1));
+    }
+
+    #[test]
+    fn the_newest_has_the_highest_term_and_then_the_most_entries() {
+        let newest = |lasts: &[(u64, u64)]| {
+            let survivors: Vec<Survivor> =
+                lasts.iter().zip(1..).map(|(last, id)| survivor(id, *last, 3)).collect();
+            judge(&survivors).map(|verdict| verdict.newest)
+        };
+        assert_eq!(newest(&[(2, 90), (3, 10), (3, 11)]), Ok(2));
+        assert_eq!(newest(&[(2, 90), (2, 90)]), Ok(0));
+        assert_eq!(newest(&[]), Err(Unfit::Nobody));
+        let other = Survivor { cluster: 8, ..survivor(2, (1, 1), 3) };
+        assert_eq!(judge(&[survivor(1, (1, 1), 3), other]), Err(Unfit::Apart(0, 1)));
+        assert_eq!(judge(&[1, 2, 1].map(|id| survivor(id, (1, 1), 3))), Err(Unfit::Twice(0, 2)));
+    }
+
+    /// With these numbers of survivors among so many voters, a majority can't have been among the others.
+    #[test]
+    fn what_is_missing_decides_what_may_be_lost() {
+        for (voters, enough) in [(1, 1), (2, 1), (3, 2), (4, 2), (5, 3), (7, 4)] {
+            for count in 1..=voters {
+                let survivors: Vec<Survivor> = (1..=count).map(|id| survivor(id, (1, id), voters)).collect();
+                let verdict = judge(&survivors).expect("they belong together");
+                assert_eq!(verdict.is_complete, count >= enough, "{count} of {voters}");
+                // The learner is missing, too, but has no say.
+                assert_eq!(verdict.missing.len() as u64, voters + 1 - count);
+            }
+        }
+    }
+}

@@ -1,0 +1,264 @@
+//! Encodes and decodes raftpb.Message and its parts.
+
+use bytes::Bytes;
+
+use super::Error;
+use crate::raft::{ConfState, Entry, EntryKind, HardState, MemberId, Message, MessageKind, SnapshotMeta};
+use etchd_protocol::wire::protobuf::{
+    Reader, Value, bytes_field_len, message_field_len, packed_varints, put_bytes_field, put_message_head,
+    put_uint_field, uint_field_len,
+};
+use etchd_stdx::limits::peers::ENTRIES_MAX;
+use etchd_stdx::types::{LogIndex, Term};
+
+/// A message together with the data of a snapshot that it contains.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Envelope {
+    /// The message.
+    pub message: Message,
+    /// For the kind [`MessageKind::Snapshot`]: the members in the JSON format of etcd's v2 store. It is empty
+    /// from 3.8 on.
+    pub snapshot_data: Bytes,
+}
+
+/// Bytes that [`encode_message`] appends.
+pub fn message_len(message: &Message, snapshot_data: &[u8]) -> usize {
+    let entries: usize = message.entries.iter().map(|entry| message_field_len(7, entry_len(entry))).sum();
+    let snapshot = message.snapshot.as_ref();
+    numbers(message).iter().map(|(number, value)| uint_field_len(*number, *value)).sum::<usize>()
+        + entries
+        + snapshot.map_or(0, |meta| message_field_len(9, snapshot_len(meta, snapshot_data)))
+        + bytes_field_len(12, message.context.len())
+}
+
+/// Appends a message. `snapshot_data` is that of an [`Envelope`], and has no effect if the message has
+/// no snapshot.
+pub fn encode_message(message: &Message, snapshot_data: &[u8], out: &mut Vec<u8>) {
+    for (number, value) in numbers(message) {
+        put_uint_field(out, number, value);
+    }
+    for entry in &message.entries {
+        put_message_head(out, 7, entry_len(entry));
+        encode_entry(entry, out);
+    }
+    if let Some(meta) = &message.snapshot {
+        put_message_head(out, 9, snapshot_len(meta, snapshot_data));
+        put_bytes_field(out, 1, snapshot_data);
+        put_message_head(out, 2, meta_len(meta));
+        put_message_head(out, 1, conf_state_len(&meta.conf_state));
+        encode_conf_state(&meta.conf_state, out);
+        put_uint_field(out, 2, meta.index.0);
+        put_uint_field(out, 3, meta.term.0);
+    }
+    put_bytes_field(out, 12, &message.context);
+}
+
+/// Decodes a message. Its payloads share `bytes`. `None` means that other members must not send this kind of
+/// message. It has to be ignored, as in etcd.
+///
+/// # Errors
+/// The message is malformed, or its entries could not follow each other in a log.
+pub fn decode_message(bytes: &Bytes) -> Result<Option<Envelope>, Error> {
+    let mut envelope = Envelope::default();
+    let message = &mut envelope.message;
+    let mut kind = 0;
+    let mut reader = Reader::new(bytes);
+    while let Some(field) = reader.next()? {
+        match (field.number, field.value) {
+            (1, Value::Varint(number)) => kind = number,
+            (2, Value::Varint(id)) => message.to = MemberId(id),
+            (3, Value::Varint(id)) => message.from = MemberId(id),
+            (4, Value::Varint(term)) => message.term = Term(term),
+            (5, Value::Varint(term)) => message.log_term = Term(term),
+            (6, Value::Varint(index)) => message.index = LogIndex(index),
+            (7, Value::Bytes(_)) if message.entries.len() == ENTRIES_MAX => return Err(Error::TooLarge),
+            (7, Value::Bytes(entry)) => message.entries.push(decode_entry(&bytes.slice_ref(entry))?),
+            (8, Value::Varint(index)) => message.commit = LogIndex(index),
+            (9, Value::Bytes(snapshot)) => {
+                (message.snapshot, envelope.snapshot_data) = decode_snapshot(&bytes.slice_ref(snapshot))?;
+            }
+            (10, Value::Varint(reject)) => message.reject = reject != 0,
+            (11, Value::Varint(index)) => message.reject_hint = LogIndex(index),
+            (12, Value::Bytes(context)) => message.context = bytes.slice_ref(context),
+            _ => {}
+        }
+    }
+    let Some(kind) = MessageKind::from_u64(kind) else { return Ok(None) };
+    message.kind = kind;
+    if kind == MessageKind::Append {
+        check_entries(message)?;
+    }
+    Ok(Some(envelope))
+}
+
+/// Checks that the entries of an append are consecutive and follow the entry before them.
+pub(super) fn check_entries(append: &Message) -> Result<(), Error> {
+    let (mut term, mut index) = (append.log_term, append.index);
+    for entry in &append.entries {
+        if entry.index.0.checked_sub(1) != Some(index.0) || entry.term < term || entry.term > append.term {
+            return Err(Error::Gap);
+        }
+        (term, index) = (entry.term, entry.index);
+    }
+    Ok(())
+}
+
+/// The fields of a message that are plain numbers.
+fn numbers(message: &Message) -> [(u32, u64); 9] {
+    [
+        (1, message.kind as u64),
+        (2, message.to.0),
+        (3, message.from.0),
+        (4, message.term.0),
+        (5, message.log_term.0),
+        (6, message.index.0),
+        (8, message.commit.0),
+        (10, u64::from(message.reject)),
+        (11, message.reject_hint.0),
+    ]
+}
+
+/// Bytes that [`encode_entry`] appends.
+pub fn entry_len(entry: &Entry) -> usize {
+    uint_field_len(1, entry.kind as u64)
+        + uint_field_len(2, entry.term.0)
+        + uint_field_len(3, entry.index.0)
+        + bytes_field_len(4, entry.payload.len())
+}
+
+/// Appends a raftpb.Entry.
+pub fn encode_entry(entry: &Entry, out: &mut Vec<u8>) {
+    put_uint_field(out, 1, entry.kind as u64);
+    put_uint_field(out, 2, entry.term.0);
+    put_uint_field(out, 3, entry.index.0);
+    put_bytes_field(out, 4, &entry.payload);
+}
+
+/// Decodes a raftpb.Entry. Its payload shares `bytes`.
+///
+/// # Errors
+/// The entry is malformed, or its kind is unknown.
+pub fn decode_entry(bytes: &Bytes) -> Result<Entry, Error> {
+    let mut entry = Entry::default();
+    let mut reader = Reader::new(bytes);
+    while let Some(field) = reader.next()? {
+        match (field.number, field.value) {
+            (1, Value::Varint(kind)) => entry.kind = EntryKind::from_u64(kind).ok_or(Error::Value)?,
+            (2, Value::Varint(term)) => entry.term = Term(term),
+            (3, Value::Varint(index)) => entry.index = LogIndex(index),
+            (4, Value::Bytes(payload)) => entry.payload = bytes.slice_ref(payload),
+            _ => {}
+        }
+    }
+    Ok(entry)
+}
+
+fn snapshot_len(meta: &SnapshotMeta, data: &[u8]) -> usize {
+    bytes_field_len(1, data.len()) + message_field_len(2, meta_len(meta))
+}
+
+fn meta_len(meta: &SnapshotMeta) -> usize {
+    message_field_len(1, conf_state_len(&meta.conf_state))
+        + uint_field_len(2, meta.index.0)
+        + uint_field_len(3, meta.term.0)
+}
+
+fn decode_snapshot(bytes: &Bytes) -> Result<(Option<SnapshotMeta>, Bytes), Error> {
+    let (mut meta, mut data) = (SnapshotMeta::default(), Bytes::new());
+    let mut reader = Reader::new(bytes);
+    while let Some(field) = reader.next()? {
+        match (field.number, field.value) {
+            (1, Value::Bytes(bytes_of_data)) => data = bytes.slice_ref(bytes_of_data),
+            (2, Value::Bytes(message)) => meta = decode_meta(message)?,
+            _ => {}
+        }
+    }
+    Ok(if meta.index == LogIndex(0) { (None, Bytes::new()) } else { (Some(meta), data) })
+}
+
+fn decode_meta(bytes: &[u8]) -> Result<SnapshotMeta, Error> {
+    let mut meta = SnapshotMeta::default();
+    let mut reader = Reader::new(bytes);
+    while let Some(field) = reader.next()? {
+        match (field.number, field.value) {
+            (1, Value::Bytes(state)) => meta.conf_state = decode_conf_state(state)?,
+            (2, Value::Varint(index)) => meta.index = LogIndex(index),
+            (3, Value::Varint(term)) => meta.term = Term(term),
+            _ => {}
+        }
+    }
+    Ok(meta)
+}
+
+/// Bytes that [`encode_conf_state`] appends.
+pub fn conf_state_len(state: &ConfState) -> usize {
+    members(state).map(|(number, id)| uint_field_len(number, id.0)).sum()
+}
+
+/// Appends a raftpb.ConfState.
+pub fn encode_conf_state(state: &ConfState, out: &mut Vec<u8>) {
+    for (number, id) in members(state) {
+        put_uint_field(out, number, id.0);
+    }
+}
+
+fn members(state: &ConfState) -> impl Iterator<Item = (u32, MemberId)> + '_ {
+    state.voters.iter().map(|id| (1, *id)).chain(state.learners.iter().map(|id| (2, *id)))
+}
+
+/// Decodes a raftpb.ConfState.
+///
+/// # Errors
+/// The bytes are malformed, the configuration is joint, which etcd never uses, or a member is named twice or
+/// has the id 0.
+pub fn decode_conf_state(bytes: &[u8]) -> Result<ConfState, Error> {
+    let mut state = ConfState::default();
+    let mut reader = Reader::new(bytes);
+    while let Some(field) = reader.next()? {
+        let list = match (field.number, field.value) {
+            (1, _) => &mut state.voters,
+            (2, _) => &mut state.learners,
+            (5, Value::Varint(0)) => continue,
+            _ => return Err(Error::Value),
+        };
+        match field.value {
+            Value::Varint(id) => list.push(MemberId(id)),
+            Value::Bytes(packed) => packed_varints(packed, |id| list.push(MemberId(id)))?,
+            _ => return Err(Error::Malformed),
+        }
+    }
+    state.voters.sort_unstable();
+    state.learners.sort_unstable();
+    let mut all: Vec<MemberId> = members(&state).map(|(_, id)| id).collect();
+    all.sort_unstable();
+    if all.first() == Some(&MemberId::NONE) || all.windows(2).any(|pair| pair[0] == pair[1]) {
+        return Err(Error::Value);
+    }
+    Ok(state)
+}
+
+/// Appends a raftpb.HardState.
+#[cfg(any(test, feature = "internals"))]
+pub fn encode_hard_state(state: &HardState, out: &mut Vec<u8>) {
+    put_uint_field(out, 1, state.term.0);
+    put_uint_field(out, 2, state.vote.0);
+    put_uint_field(out, 3, state.commit.0);
+}
+
+/// Decodes a raftpb.HardState.
+///
+/// # Errors
+/// The bytes are not valid protobuf.
+pub fn decode_hard_state(bytes: &[u8]) -> Result<HardState, Error> {
+    let mut state = HardState::default();
+    let mut reader = Reader::new(bytes);
+    while let Some(field) = reader.next()? {
+        match (field.number, field.value) {
+            (1, Value::Varint(term)) => state.term = Term(term),
+            (2, Value::Varint(vote)) => state.vote = MemberId(vote),
+            (3, Value::Varint(commit)) => state.commit = LogIndex(commit),
+            _ => {}
+        }
+    }
+    Ok(state)
+}

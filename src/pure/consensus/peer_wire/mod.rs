@@ -1,0 +1,65 @@
+//! The formats in which etcd's members communicate (package rafthttp): messages, the two kinds of streams,
+//! and the head of a snapshot.
+//!
+//! Owns: for each stream the incomplete frame, and the position on which its encoding depends.
+//! Always true: everything that an etcd from 3.4 on sends can be read. Hostile bytes give errors, and
+//! no memory is allocated for data that is only announced. Payloads of decoded messages share the
+//! received bytes.
+//! Not here: which connection is used for what, HTTP (`peers`), and the effect of a message (`raft`).
+//!
+//! Versions of etcd up to 3.6 write every field of a message, and later ones only those that are set. We
+//! write the latter form. A snapshot with index 0 means that there is none.
+
+mod message;
+mod stream;
+
+#[cfg(any(test, feature = "internals"))]
+pub use message::encode_hard_state;
+pub use message::{
+    Envelope, conf_state_len, decode_conf_state, decode_entry, decode_hard_state, decode_message,
+    encode_conf_state, encode_entry, encode_message, entry_len, message_len,
+};
+pub use stream::{Channel, Decoder, Encoder, SnapshotHead, encode_snapshot_head};
+
+use std::fmt;
+
+use etchd_protocol::wire::protobuf::DecodeError;
+
+/// Why the bytes of a peer are refused. The rest of their stream cannot be used.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Error {
+    /// The bytes are not valid protobuf.
+    Malformed,
+    /// A field has a value that no member sends, for example an unknown kind of entry or a
+    /// joint configuration.
+    Value,
+    /// The entries of an append are not consecutive.
+    Gap,
+    /// A frame has an unknown type.
+    Frame(u8),
+    /// A message exceeds `FRAME_BYTES_MAX` or has more than `ENTRIES_MAX` entries.
+    TooLarge,
+}
+
+impl fmt::Display for Error {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Error::Malformed => f.write_str("malformed message"),
+            Error::Value => f.write_str("a message with a value that has no meaning here"),
+            Error::Gap => f.write_str("appended entries do not follow each other"),
+            Error::Frame(kind) => write!(f, "unknown type of frame {kind}"),
+            Error::TooLarge => f.write_str("message is too large"),
+        }
+    }
+}
+
+impl std::error::Error for Error {}
+
+impl From<DecodeError> for Error {
+    fn from(_: DecodeError) -> Error {
+        Error::Malformed
+    }
+}
+
+#[cfg(test)]
+mod tests;

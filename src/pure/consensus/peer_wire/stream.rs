@@ -1,0 +1,265 @@
+//! Encodes and decodes sequences of messages: the two kinds of streams, and the head of a
+//! snapshot's transfer.
+
+use bytes::{Buf, Bytes, BytesMut};
+
+use super::Error;
+use super::message::{
+    Envelope, check_entries, decode_entry, decode_message, encode_entry, encode_message, entry_len,
+    message_len,
+};
+use crate::raft::{MemberId, Message, MessageKind};
+use etchd_stdx::limits::peers::{ENTRIES_MAX, FRAME_BYTES_MAX};
+use etchd_stdx::types::{LogIndex, Term};
+
+/// The two streams from one member to another.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Channel {
+    /// The appends of a leader, in the format msgappv2 of etcd. It leaves out what followers know from the
+    /// message before.
+    Append,
+    /// All other messages, and also appends while the other stream is missing.
+    Message,
+}
+
+/// The type of a heartbeat's frame on [`Channel::Append`]. The other types of frames on that stream follow.
+const HEARTBEAT: u8 = 0;
+const ENTRIES: u8 = 1;
+const MESSAGE: u8 = 2;
+
+/// The heartbeat of [`Channel::Message`]: a Raft heartbeat without a sender and a receiver. It says that the
+/// link is alive, and is not passed on to Raft.
+const LINK_HEARTBEAT: [u8; 10] = [0, 0, 0, 0, 0, 0, 0, 2, 8, 8];
+
+/// The last entry that the receiver of [`Channel::Append`] has, as both sides know it.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+struct Position {
+    term: Term,
+    index: LogIndex,
+}
+
+impl Position {
+    fn after(append: &Message) -> Position {
+        let index = append.entries.last().map_or(append.index, |last| last.index);
+        Position { term: append.term, index }
+    }
+}
+
+/// The sending end of a stream.
+#[derive(Clone, Debug)]
+pub struct Encoder {
+    channel: Channel,
+    position: Position,
+}
+
+impl Encoder {
+    /// An encoder for a new stream.
+    pub fn new(channel: Channel) -> Encoder {
+        Encoder { channel, position: Position::default() }
+    }
+
+    /// Appends a message to `out`. On [`Channel::Append`] only appends are allowed.
+    pub fn encode(&mut self, message: &Message, out: &mut Vec<u8>) {
+        if self.channel == Channel::Append {
+            assert_eq!(message.kind, MessageKind::Append, "this stream carries nothing else");
+            let expected = Position { term: message.log_term, index: message.index };
+            if self.position == expected && message.term == message.log_term {
+                return self.encode_entries(message, out);
+            }
+            out.push(MESSAGE);
+            self.position = Position::after(message);
+        }
+        put_framed(message, &[], out);
+    }
+
+    fn encode_entries(&mut self, append: &Message, out: &mut Vec<u8>) {
+        out.push(ENTRIES);
+        put_u64(out, append.entries.len() as u64);
+        for entry in &append.entries {
+            put_u64(out, entry_len(entry) as u64);
+            encode_entry(entry, out);
+        }
+        put_u64(out, append.commit.0);
+        self.position.index = Position::after(append).index;
+    }
+
+    /// Appends a heartbeat, which says that the link is alive.
+    pub fn encode_heartbeat(&self, out: &mut Vec<u8>) {
+        match self.channel {
+            Channel::Append => out.push(HEARTBEAT),
+            Channel::Message => out.extend_from_slice(&LINK_HEARTBEAT),
+        }
+    }
+}
+
+/// The receiving end of a stream.
+#[derive(Debug)]
+pub struct Decoder {
+    channel: Channel,
+    /// The member at the other end and this member, because a frame of entries does not name them.
+    from: MemberId,
+    to: MemberId,
+    position: Position,
+    input: BytesMut,
+    /// A frame of entries that is incomplete.
+    entries: Option<Entries>,
+}
+
+#[derive(Debug)]
+struct Entries {
+    append: Message,
+    left: usize,
+    bytes: usize,
+}
+
+impl Decoder {
+    /// A decoder for a new stream that comes from `from`.
+    pub fn new(channel: Channel, from: MemberId, to: MemberId) -> Decoder {
+        Decoder { channel, from, to, position: Position::default(), input: BytesMut::new(), entries: None }
+    }
+
+    /// Adds received bytes. [`Decoder::decode`] has to be called until it returns `None` before more bytes
+    /// are added.
+    pub fn push(&mut self, bytes: &[u8]) {
+        self.input.extend_from_slice(bytes);
+    }
+
+    /// Decodes the next message; `None` if more bytes are needed. Heartbeats of the link are skipped, and so
+    /// are messages that other members must not send.
+    ///
+    /// # Errors
+    /// The rest of the stream cannot be used.
+    pub fn decode(&mut self) -> Result<Option<Message>, Error> {
+        loop {
+            if self.entries.is_some() {
+                return self.decode_entries();
+            }
+            let Some(kind) = self.frame_kind()? else { return Ok(None) };
+            match kind {
+                HEARTBEAT => self.input.advance(1),
+                ENTRIES => {
+                    let Some(count) = u64_at(&self.input, 1) else { return Ok(None) };
+                    self.input.advance(1 + size_of::<u64>());
+                    self.entries = Some(self.begin_entries(count)?);
+                }
+                _ => {
+                    let tag_bytes = usize::from(self.channel == Channel::Append);
+                    let Some(frame) = take_framed(&mut self.input, tag_bytes)? else { return Ok(None) };
+                    if let Some(message) = self.whole_message(&frame)? {
+                        return Ok(Some(message));
+                    }
+                }
+            }
+        }
+    }
+
+    /// The type of the next frame. [`Channel::Message`] has only one type of frames, and does not name it.
+    fn frame_kind(&self) -> Result<Option<u8>, Error> {
+        match (self.channel, self.input.first()) {
+            (_, None) => Ok(None),
+            (Channel::Message, Some(_)) => Ok(Some(MESSAGE)),
+            (Channel::Append, Some(kind @ (&HEARTBEAT | &ENTRIES | &MESSAGE))) => Ok(Some(*kind)),
+            (Channel::Append, Some(kind)) => Err(Error::Frame(*kind)),
+        }
+    }
+
+    fn whole_message(&mut self, frame: &Bytes) -> Result<Option<Message>, Error> {
+        let Some(Envelope { message, .. }) = decode_message(frame)? else { return Ok(None) };
+        match self.channel {
+            Channel::Append if message.kind != MessageKind::Append => return Err(Error::Value),
+            Channel::Append => self.position = Position::after(&message),
+            Channel::Message => {}
+        }
+        let is_link =
+            message.kind == MessageKind::Heartbeat && (message.from, message.to) == Default::default();
+        Ok((!is_link).then_some(message))
+    }
+
+    fn begin_entries(&self, count: u64) -> Result<Entries, Error> {
+        let left =
+            usize::try_from(count).ok().filter(|count| *count <= ENTRIES_MAX).ok_or(Error::TooLarge)?;
+        let Position { term, index } = self.position;
+        let (from, to) = (self.from, self.to);
+        let append = Message {
+            kind: MessageKind::Append,
+            from,
+            to,
+            term,
+            log_term: term,
+            index,
+            ..Message::default()
+        };
+        Ok(Entries { append, left, bytes: 0 })
+    }
+
+    /// Continues with a frame of entries. Gives its message when the frame is complete.
+    fn decode_entries(&mut self) -> Result<Option<Message>, Error> {
+        let entries = self.entries.as_mut().expect("called within such a frame");
+        while entries.left > 0 {
+            let Some(entry) = take_framed(&mut self.input, 0)? else { return Ok(None) };
+            entries.bytes += entry.len();
+            if entries.bytes > FRAME_BYTES_MAX {
+                return Err(Error::TooLarge);
+            }
+            entries.append.entries.push(decode_entry(&entry)?);
+            entries.left -= 1;
+        }
+        let Some(commit) = u64_at(&self.input, 0) else { return Ok(None) };
+        self.input.advance(size_of::<u64>());
+        let mut append = self.entries.take().expect("as above").append;
+        append.commit = LogIndex(commit);
+        check_entries(&append)?;
+        self.position.index = Position::after(&append).index;
+        Ok(Some(append))
+    }
+}
+
+/// Appends the head of a snapshot's transfer. The unchanged database follows up to the end of the body.
+pub fn encode_snapshot_head(message: &Message, snapshot_data: &[u8], out: &mut Vec<u8>) {
+    put_framed(message, snapshot_data, out);
+}
+
+/// Reads the head of a snapshot's transfer.
+#[derive(Debug, Default)]
+pub struct SnapshotHead {
+    input: BytesMut,
+}
+
+impl SnapshotHead {
+    /// Adds received bytes of the body. When the head is complete, gives its message and the bytes of the
+    /// database that were received after it. `None` in the place of the message means that other members must
+    /// not send this kind of message.
+    ///
+    /// # Errors
+    /// The transfer cannot be used.
+    pub fn push(&mut self, bytes: &[u8]) -> Result<Option<(Option<Envelope>, Bytes)>, Error> {
+        self.input.extend_from_slice(bytes);
+        let Some(frame) = take_framed(&mut self.input, 0)? else { return Ok(None) };
+        Ok(Some((decode_message(&frame)?, self.input.split().freeze())))
+    }
+}
+
+fn put_framed(message: &Message, snapshot_data: &[u8], out: &mut Vec<u8>) {
+    put_u64(out, message_len(message, snapshot_data) as u64);
+    encode_message(message, snapshot_data, out);
+}
+
+/// Takes a frame: the length at `offset`, and then that many bytes. `None` if it is incomplete.
+fn take_framed(input: &mut BytesMut, offset: usize) -> Result<Option<Bytes>, Error> {
+    let Some(length) = u64_at(input, offset) else { return Ok(None) };
+    let length = usize::try_from(length).ok().filter(|n| *n <= FRAME_BYTES_MAX).ok_or(Error::TooLarge)?;
+    let head_bytes = offset + size_of::<u64>();
+    if input.len() < head_bytes + length {
+        return Ok(None);
+    }
+    input.advance(head_bytes);
+    Ok(Some(input.split_to(length).freeze()))
+}
+
+fn u64_at(input: &[u8], offset: usize) -> Option<u64> {
+    input.get(offset..)?.first_chunk().map(|bytes| u64::from_be_bytes(*bytes))
+}
+
+fn put_u64(out: &mut Vec<u8>, value: u64) {
+    out.extend_from_slice(&value.to_be_bytes());
+}

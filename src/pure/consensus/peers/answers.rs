@@ -1,0 +1,276 @@
+//! The answers to requests of other members, with the same bytes as etcd's.
+
+use std::io::Write;
+use std::time::Duration;
+
+use bytes::Bytes;
+use time::OffsetDateTime;
+use time::format_description::well_known::Rfc3339;
+
+use super::calls::Reply;
+use crate::cluster::{Member, context, versions};
+use etchd_protocol::wire::http1::reason;
+use etchd_protocol::wire::protobuf::{
+    Reader, Value, bytes_field_len, int_field_len, put_bytes_field, put_int_field, put_message_head,
+};
+use etchd_stdx::time::civil_date;
+use etchd_stdx::types::{LeaseId, Revision};
+use etchd_store::mvcc::HistoryHash;
+
+/// The node's answer to a [`super::Question`].
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Answer {
+    /// The time since 1970.
+    Clock(Duration),
+    /// The members. This is also the answer to a promotion.
+    Members(Vec<Member>),
+    /// The cluster's version, as in `3.7.0`, or `None` until it is decided.
+    ClusterVersion(Option<String>),
+    /// Whether the cluster is being downgraded to an older version.
+    IsDowngradeEnabled(bool),
+    /// The hash of the key space.
+    HashKv {
+        /// The current revision.
+        present: Revision,
+        /// The hash at the revision that was asked for.
+        hash: HistoryHash,
+    },
+    /// The lease was renewed.
+    LeaseRenewed {
+        /// The id of the lease.
+        lease: LeaseId,
+        /// The TTL that the lease has again.
+        ttl_seconds: i64,
+    },
+    /// The remaining time of a lease.
+    LeaseTimeToLive {
+        /// The id of the lease.
+        lease: LeaseId,
+        /// The remaining seconds.
+        ttl_seconds: i64,
+        /// The TTL with which the lease was granted.
+        granted_ttl_seconds: i64,
+        /// The keys that are attached to the lease, if they were asked for.
+        keys: Vec<Bytes>,
+    },
+    /// The request can't be fulfilled.
+    Failed {
+        /// The HTTP status that etcd uses for the case: 404, 408, 412 and so on.
+        status: u16,
+        /// The error text, without a newline.
+        text: String,
+    },
+    /// A promotion failed for a reason that etcd does not tell.
+    InternalError,
+}
+
+impl Answer {
+    /// Makes the HTTP response. `version` is this member's.
+    pub(super) fn to_response(&self, version: &str) -> Response {
+        match self {
+            Answer::Clock(time) => {
+                let body = format!("{{\"OK\":true,\"Now\":\"{}\"}}\n", rfc3339(*time));
+                Response::ok("text/plain; charset=utf-8", body.into_bytes())
+            }
+            Answer::Members(members) => Response::ok("application/json", listed(members)),
+            Answer::ClusterVersion(cluster) => {
+                Response::ok("application/json", versions(version, cluster.as_deref()).into_bytes())
+            }
+            Answer::IsDowngradeEnabled(is_enabled) => {
+                Response::ok("text/plain", is_enabled.to_string().into_bytes())
+            }
+            Answer::HashKv { present, hash } => {
+                let mut body = format!("{{\"header\":{{{}}}", number("revision", *present));
+                for (name, value) in [
+                    ("hash", i64::from(hash.hash)),
+                    ("compact_revision", hash.compact_revision),
+                    ("hash_revision", hash.revision),
+                ] {
+                    body += if value == 0 { "" } else { "," };
+                    body += &number(name, value);
+                }
+                Response::ok("application/json", (body + "}").into_bytes())
+            }
+            Answer::LeaseRenewed { lease, ttl_seconds } => {
+                let mut body = Vec::new();
+                put_int_field(&mut body, 2, *lease);
+                put_int_field(&mut body, 3, *ttl_seconds);
+                Response::ok("application/protobuf", body)
+            }
+            Answer::LeaseTimeToLive { lease, ttl_seconds, granted_ttl_seconds, keys } => {
+                let numbers = [(2, *lease), (3, *ttl_seconds), (4, *granted_ttl_seconds)];
+                Response::ok("application/protobuf", time_to_live(numbers, keys))
+            }
+            Answer::Failed { status, text } => Response::error(*status, text),
+            Answer::InternalError => Response {
+                status: 500,
+                fields: vec![("Content-Type", "application/json".into())],
+                body: br#"{"message":"Internal Server Error"}"#.to_vec(),
+            },
+        }
+    }
+}
+
+impl Reply {
+    /// Returns the member's version from its answer to [`super::Question::Versions`].
+    pub fn server_version(&self) -> Option<String> {
+        let versions: serde_json::Value = serde_json::from_slice(&self.body).ok()?;
+        versions.get("etcdserver")?.as_str().map(str::to_owned)
+    }
+
+    /// Returns the member's revision and the hash from its answer to [`super::Question::HashKv`] of `revision`, or
+    /// `None` if the answer has no hash.
+    pub fn hash_kv(&self, revision: Revision) -> Option<(Revision, HistoryHash)> {
+        if self.status != 200 {
+            return None;
+        }
+        let answer: serde_json::Value = serde_json::from_slice(&self.body).ok()?;
+        let number =
+            |object: &serde_json::Value, name| object.get(name).map_or(Some(0), serde_json::Value::as_i64);
+        let compact_revision = number(&answer, "compact_revision")?;
+        let hash = u32::try_from(number(&answer, "hash")?).ok()?;
+        let present = number(answer.get("header")?, "revision")?;
+        Some((present, HistoryHash { revision, compact_revision, hash }))
+    }
+
+    /// Returns the TTL in seconds that a renewed lease has, or `None` if the answer can't be read.
+    pub fn renewed_seconds(&self) -> Option<i64> {
+        read_lease(&self.body).map(|lease| lease.ttl_seconds)
+    }
+
+    /// Returns what the leader knows about a lease, or `None` if the answer can't be read.
+    pub fn lease(&self) -> Option<LeaseLeft> {
+        let mut reader = Reader::new(&self.body);
+        while let Some(field) = reader.next().ok()? {
+            if let (1, Value::Bytes(response)) = (field.number, field.value) {
+                return read_lease(response);
+            }
+        }
+        None
+    }
+}
+
+/// What the leader knows about a lease.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct LeaseLeft {
+    /// The remaining time in seconds.
+    pub ttl_seconds: i64,
+    /// The time in seconds for which the lease was granted.
+    pub granted_ttl_seconds: i64,
+    /// The keys attached to it, if they were asked for.
+    pub keys: Vec<Bytes>,
+}
+
+/// Reads a LeaseTimeToLiveResponse, or a LeaseKeepAliveResponse, which has only the first number.
+fn read_lease(response: &[u8]) -> Option<LeaseLeft> {
+    let (mut reader, mut lease) = (Reader::new(response), LeaseLeft::default());
+    while let Some(field) = reader.next().ok()? {
+        match (field.number, field.value) {
+            (3, Value::Varint(value)) => lease.ttl_seconds = value.cast_signed(),
+            (4, Value::Varint(value)) => lease.granted_ttl_seconds = value.cast_signed(),
+            (5, Value::Bytes(key)) => lease.keys.push(Bytes::copy_from_slice(key)),
+            _ => {}
+        }
+    }
+    Some(lease)
+}
+
+/// Formats a JSON field. Like Go, it leaves out fields that are zero.
+fn number(name: &str, value: i64) -> String {
+    if value == 0 { String::new() } else { format!("\"{name}\":{value}") }
+}
+
+fn listed(members: &[Member]) -> Vec<u8> {
+    let mut members: Vec<&Member> = members.iter().collect();
+    members.sort_unstable_by_key(|member| member.id);
+    let members: Vec<Vec<u8>> = members.into_iter().map(context::encode).collect();
+    [b"[", &members.join(&b","[..])[..], b"]\n"].concat()
+}
+
+/// Encodes a LeaseInternalResponse: an envelope around a LeaseTimeToLiveResponse with an empty header.
+fn time_to_live(numbers: [(u32, i64); 3], keys: &[Bytes]) -> Vec<u8> {
+    let header_bytes = 2;
+    let length = header_bytes
+        + numbers.iter().map(|(field, value)| int_field_len(*field, *value)).sum::<usize>()
+        + keys.iter().map(|key| bytes_field_len(5, key.len())).sum::<usize>();
+    let mut out = Vec::new();
+    put_message_head(&mut out, 1, length);
+    put_message_head(&mut out, 1, 0);
+    for (field, value) in numbers {
+        put_int_field(&mut out, field, value);
+    }
+    for key in keys {
+        put_bytes_field(&mut out, 5, key);
+    }
+    out
+}
+
+/// Reads the time since 1970 from the answer to a probe. etcd writes it in its local time zone.
+pub(super) fn read_clock(body: &[u8]) -> Option<Duration> {
+    let answer: serde_json::Value = serde_json::from_slice(body).ok()?;
+    let time = OffsetDateTime::parse(answer.get("Now")?.as_str()?, &Rfc3339).ok()?;
+    Some((time - OffsetDateTime::UNIX_EPOCH).try_into().unwrap_or_default())
+}
+
+/// Formats a time as Go does, without trailing zeros in the fraction.
+fn rfc3339(unix_time: Duration) -> String {
+    let (seconds, nanoseconds) = (unix_time.as_secs(), unix_time.subsec_nanos());
+    let (year, month, day) = civil_date(seconds / 86_400);
+    let (hour, minute, second) = (seconds / 3600 % 24, seconds / 60 % 60, seconds % 60);
+    let fraction = format!(".{nanoseconds:09}");
+    let fraction = fraction.trim_end_matches('0').trim_end_matches('.');
+    format!("{year:04}-{month:02}-{day:02}T{hour:02}:{minute:02}:{second:02}{fraction}Z")
+}
+
+/// A complete HTTP response.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) struct Response {
+    pub(super) status: u16,
+    pub(super) fields: Vec<(&'static str, String)>,
+    pub(super) body: Vec<u8>,
+}
+
+impl Response {
+    pub(super) fn ok(content_type: &str, body: Vec<u8>) -> Response {
+        Response { status: 200, fields: vec![("Content-Type", content_type.into())], body }
+    }
+
+    pub(super) fn empty(status: u16) -> Response {
+        Response { status, fields: vec![], body: vec![] }
+    }
+
+    /// Makes an error in Go's form: the text and a newline.
+    pub(super) fn error(status: u16, text: &str) -> Response {
+        let content_type = ("Content-Type", "text/plain; charset=utf-8".into());
+        let fields = vec![content_type, ("X-Content-Type-Options", "nosniff".into())];
+        Response { status, fields, body: format!("{text}\n").into_bytes() }
+    }
+
+    pub(super) fn with(mut self, name: &'static str, value: String) -> Response {
+        self.fields.push((name, value));
+        self
+    }
+
+    /// Appends the response. `keeps_connection` says whether another one may follow it.
+    pub(super) fn write(&self, keeps_connection: bool, out: &mut Vec<u8>) {
+        self.write_head(out);
+        if self.status != 204 {
+            write!(out, "Content-Length: {}\r\n", self.body.len()).expect("memory takes all");
+        }
+        out.extend_from_slice(if keeps_connection { b"\r\n" } else { b"Connection: close\r\n\r\n" });
+        out.extend_from_slice(&self.body);
+    }
+
+    /// Appends the head of a response whose body has no end.
+    pub(super) fn write_stream_head(&self, out: &mut Vec<u8>) {
+        self.write_head(out);
+        out.extend_from_slice(b"Transfer-Encoding: chunked\r\n\r\n");
+    }
+
+    fn write_head(&self, out: &mut Vec<u8>) {
+        write!(out, "HTTP/1.1 {} {}\r\n", self.status, reason(self.status)).expect("memory takes all");
+        for (name, value) in &self.fields {
+            write!(out, "{name}: {value}\r\n").expect("memory takes all");
+        }
+    }
+}

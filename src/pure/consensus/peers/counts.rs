@@ -1,0 +1,95 @@
+//! Counters for each other member, which the metrics show.
+
+use std::time::Duration;
+
+use super::Peers;
+use crate::raft::MemberId;
+use etchd_stdx::histogram::Histogram;
+
+/// The counters of one member since this process began. They are kept when the member leaves. All except
+/// `under_way` only grow.
+#[derive(Clone, Debug)]
+pub struct Counts {
+    /// Bytes sent to the member on connections for messages, snapshots and probes, with their HTTP framing
+    /// but without TLS.
+    pub sent_bytes: u64,
+    /// Bytes received from the member, counted in the same way. Of its posts to this member, only the
+    /// messages count.
+    pub received_bytes: u64,
+    /// Messages and snapshots to the member that did not arrive.
+    pub send_failures: u64,
+    /// How often the connection from the member was lost.
+    pub disconnections: u64,
+    /// Round trip times of the probes, in seconds.
+    pub round_trip_seconds: Histogram,
+    /// Snapshots that were sent to the member.
+    pub snapshots_sent: Transfers,
+    /// Snapshots that were received from the member.
+    pub snapshots_received: Transfers,
+}
+
+/// Counters of the snapshots in one direction.
+#[derive(Clone, Debug)]
+pub struct Transfers {
+    /// Snapshots that have begun and not ended yet.
+    pub under_way: u64,
+    /// Snapshots that arrived.
+    pub done: u64,
+    /// Snapshots that were given up by either side.
+    pub failed: u64,
+    /// Durations of the snapshots that arrived, in seconds.
+    pub seconds: Histogram,
+}
+
+impl Default for Counts {
+    fn default() -> Counts {
+        Counts {
+            sent_bytes: 0,
+            received_bytes: 0,
+            send_failures: 0,
+            disconnections: 0,
+            // 0.1 ms to 3.3 s, as in etcd.
+            round_trip_seconds: Histogram::doubling(0.0001, 16),
+            snapshots_sent: Transfers::default(),
+            snapshots_received: Transfers::default(),
+        }
+    }
+}
+
+impl Default for Transfers {
+    fn default() -> Transfers {
+        // 0.1 s to 51.2 s, as in etcd.
+        Transfers { under_way: 0, done: 0, failed: 0, seconds: Histogram::doubling(0.1, 10) }
+    }
+}
+
+impl Transfers {
+    pub(super) fn begin(&mut self) {
+        self.under_way += 1;
+    }
+
+    /// Counts the end of a transfer. `took` is `None` if the snapshot did not arrive.
+    pub(super) fn end(&mut self, took: Option<Duration>) {
+        self.under_way -= 1;
+        match took {
+            Some(took) => {
+                self.done += 1;
+                self.seconds.observe_duration(took);
+            }
+            None => self.failed += 1,
+        }
+    }
+}
+
+impl Peers {
+    /// Returns the counters of each member that this one has ever known, and whether the member is connected
+    /// now.
+    pub fn counts(&self) -> impl Iterator<Item = (MemberId, &Counts, bool)> {
+        self.counts.iter().map(|(id, counts)| (*id, counts, self.connected_since(*id).is_some()))
+    }
+
+    /// Returns the counters of a member that is known or was known earlier.
+    pub(super) fn count(&mut self, id: MemberId) -> Option<&mut Counts> {
+        self.counts.get_mut(&id)
+    }
+}

@@ -1,0 +1,132 @@
+//! Tests of questions that share connections.
+
+use super::network::{Network, id};
+use super::*;
+use etchd_stdx::limits::peers::{PIPELINED_MAX, QUESTION_CONNECTIONS_MAX};
+
+/// Makes two connected members, of which the first one answers questions only when the test does.
+fn network() -> Network {
+    let mut network = Network::new(2, 1);
+    network.run(MOMENT);
+    network.holds_answers = true;
+    network
+}
+
+fn ask(network: &mut Network, question: Question) -> QuestionId {
+    network.members[1].ask(network.now, id(0), question)
+}
+
+/// Takes the questions that have arrived at the first member.
+fn arrived(network: &mut Network) -> Vec<(PeerRequest, Question)> {
+    let asked = network.told[0].drain(..).filter_map(|(_, effect)| match effect {
+        Effect::Asked { request, question } => Some((request, question)),
+        _ => None,
+    });
+    asked.collect()
+}
+
+/// Takes the results that the second member has.
+fn results(network: &mut Network) -> BTreeMap<QuestionId, Result<Reply, CallFailed>> {
+    let mut results = BTreeMap::new();
+    for (_, effect) in network.told[1].drain(..) {
+        if let Effect::Answered { question, reply } = effect {
+            assert_eq!(results.insert(question, reply), None, "a question has one result");
+        }
+    }
+    results
+}
+
+#[test]
+fn thousands_of_keepalives_share_a_few_connections() {
+    let mut network = network();
+    network.holds_answers = false;
+    let before = dials(&network, 1);
+    for round in 0..30 {
+        for lease in 0..500 {
+            ask(&mut network, Question::RenewLease(lease));
+        }
+        network.run(Duration::from_millis(100));
+        let renewed = results(&mut network).into_values().filter_map(|reply| reply.ok()?.renewed_seconds());
+        assert_eq!(renewed.count(), 500, "round {round}");
+    }
+    assert!(dials(&network, 1) - before <= QUESTION_CONNECTIONS_MAX as u64);
+    network.run(Duration::from_secs(5));
+    assert!(network.members[1].pools.is_empty(), "idle connections are closed");
+}
+
+/// The leader confirms many keepalives with one round of heartbeats, so it has to see them together.
+#[test]
+fn pipelined_questions_arrive_together_and_each_gets_its_own_answer() {
+    let mut network = network();
+    let leases = 1..=PIPELINED_MAX as i64 + 10;
+    let asked: Vec<_> = leases.map(|lease| (ask(&mut network, Question::RenewLease(lease)), lease)).collect();
+    for expected in [PIPELINED_MAX, 10] {
+        network.run(MOMENT);
+        let questions = arrived(&mut network);
+        assert_eq!(questions.len(), expected);
+        questions.iter().rev().for_each(|(request, question)| network.answer(0, *request, question));
+    }
+    network.run(MOMENT);
+    let results = results(&mut network);
+    for (question, lease) in asked {
+        let expected = Answer::LeaseRenewed { lease, ttl_seconds: 60 }.to_response("").body;
+        assert_eq!(results[&question].as_ref().map(|reply| reply.body.to_vec()), Ok(expected));
+    }
+}
+
+#[test]
+fn a_slow_answer_holds_up_no_question_of_another_kind() {
+    let mut network = network();
+    ask(&mut network, Question::HashKv { revision: 0 });
+    ask(&mut network, Question::LeaseTimeToLive { lease: 1, with_keys: true });
+    network.run(MOMENT);
+    assert_eq!(arrived(&mut network).len(), 2);
+    network.holds_answers = false;
+    let renewal = ask(&mut network, Question::RenewLease(1));
+    network.run(MOMENT);
+    assert_eq!(results(&mut network).into_keys().collect::<Vec<_>>(), [renewal]);
+}
+
+#[test]
+fn questions_to_a_silent_leader_are_withdrawn_at_once() {
+    let mut network = network();
+    let sent = ask(&mut network, Question::RenewLease(1));
+    network.run(MOMENT);
+    network.cut = [(0, 1), (1, 0)].into();
+    let unsent = ask(&mut network, Question::LeaseTimeToLive { lease: 1, with_keys: false });
+    let version = ask(&mut network, Question::Versions);
+    network.members[1].withdraw_questions(network.now);
+    network.run(MOMENT);
+    assert_eq!(
+        results(&mut network),
+        [sent, unsent].map(|question| (question, Err(CallFailed::Lost))).into()
+    );
+    network.run(Duration::from_secs(3));
+    assert_eq!(results(&mut network), [(version, Err(CallFailed::Lost))].into());
+}
+
+#[test]
+fn each_question_has_one_result_whatever_happens_to_its_connection() {
+    for seed in 0..20 {
+        let (mut network, mut prng, mut asked) = (Network::new(2, seed), Prng::new(seed), Vec::new());
+        for lease in 0..600 {
+            network.resets = [0, 0, 30, 3][prng.below(4) as usize];
+            match prng.below(200) {
+                0 => network.members[1].withdraw_questions(network.now),
+                1 => network.members[1].set_members(network.now, &[], &[]),
+                2 => network.cut = [(0, 1)].into(),
+                3..=12 => {
+                    network.cut.clear();
+                    network.members[1].set_members(network.now, &[contact(0)], &[]);
+                }
+                _ => {}
+            }
+            let question = if prng.chance(1, 4) { Question::Versions } else { Question::RenewLease(lease) };
+            asked.push(ask(&mut network, question));
+            network.run(Duration::from_millis(prng.below(20)));
+            assert!(network.members[1].queues().attempts <= 5, "two streams, a probe and two pools");
+        }
+        network.run(Duration::from_secs(30));
+        assert_eq!(results(&mut network).into_keys().collect::<Vec<_>>(), asked, "seed {seed}");
+    }
+}

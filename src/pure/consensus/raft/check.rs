@@ -1,0 +1,136 @@
+//! Checks the messages of peers before the engine sees them. The engine would stop the process on some
+//! impossible messages, and would believe others.
+
+use super::conf::{ConfChange, ConfState};
+use super::message::{Message, MessageKind};
+use super::types::{EntryKind, MemberId};
+use etchd_stdx::types::{LogIndex, Term};
+
+/// Terms and indexes from this number on are refused, because counting up from them could overflow.
+const NUMBER_MAX: u64 = 1 << 62;
+
+/// Why a message was refused. Nothing was changed; for the cluster it is as if the message had been lost.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum MessageRefused {
+    /// The message is for another member, or its sender is not the one that it names.
+    Misaddressed,
+    /// A response from a member that this one does not know.
+    UnknownSender,
+    /// No working member sends such a message: the peer is damaged, or what it remembers of this member is.
+    /// The text says why.
+    Impossible(&'static str),
+    /// The message says that this member has acknowledged more than its log holds, so its log was lost. The
+    /// member has to be removed and added again.
+    LogLost,
+    /// The message is for a leader, but this member neither leads nor knows the leader.
+    NoLeader,
+    /// A limit is reached. The sender will try again.
+    Full,
+    /// An earlier change of members has not been applied yet.
+    ConfChangePending,
+    /// This member can't stand for election: its disk is behind, or it has no vote.
+    NotReady,
+}
+
+/// What this member knows about itself.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Own<'a> {
+    pub(super) id: MemberId,
+    pub(super) term: Term,
+    pub(super) leads: bool,
+    pub(super) last: LogIndex,
+    pub(super) conf: &'a ConfState,
+}
+
+/// Checks a message that came from `sender`.
+pub(super) fn check(message: &Message, sender: MemberId, own: Own<'_>) -> Result<(), MessageRefused> {
+    let forwarded = matches!(message.kind, MessageKind::Propose | MessageKind::ReadIndex);
+    let known_sender = forwarded || message.from == sender && message.from != own.id;
+    if message.to != own.id || !known_sender || message.from == MemberId::NONE {
+        return Err(MessageRefused::Misaddressed);
+    }
+    possible(forwarded == (message.term == Term(0)), "a term where none belongs, or none where one does")?;
+    let numbers =
+        [message.term.0, message.log_term.0, message.index.0, message.commit.0, message.reject_hint.0];
+    possible(numbers.into_iter().all(|number| number < NUMBER_MAX), "a number beyond all terms and indexes")?;
+    match message.kind {
+        MessageKind::Propose => check_proposals(message),
+        MessageKind::ReadIndex => possible(message.entries.len() == 1, "a read without a context"),
+        MessageKind::ReadIndexResponse => {
+            possible(message.entries.len() == 1, "a read index without a context")
+        }
+        MessageKind::Append => check_append(message, own),
+        MessageKind::Heartbeat => check_heartbeat(message, own),
+        MessageKind::Snapshot => check_snapshot(message, own),
+        MessageKind::AppendResponse => {
+            check_member(message, own)?;
+            let counts = own.leads && message.term == own.term;
+            let held = message.index.max(message.reject_hint);
+            possible(!counts || held <= own.last, "an answer beyond the leader's log")
+        }
+        MessageKind::HeartbeatResponse | MessageKind::VoteResponse | MessageKind::PreVoteResponse => {
+            check_member(message, own)
+        }
+        MessageKind::Vote | MessageKind::PreVote | MessageKind::TransferLeader | MessageKind::TimeoutNow => {
+            Ok(())
+        }
+    }
+}
+
+fn possible(is_so: bool, why: &'static str) -> Result<(), MessageRefused> {
+    if is_so { Ok(()) } else { Err(MessageRefused::Impossible(why)) }
+}
+
+fn check_member(message: &Message, own: Own<'_>) -> Result<(), MessageRefused> {
+    if own.conf.contains(message.from) { Ok(()) } else { Err(MessageRefused::UnknownSender) }
+}
+
+fn check_proposals(message: &Message) -> Result<(), MessageRefused> {
+    possible(!message.entries.is_empty(), "a proposal of nothing")?;
+    let known = message.entries.iter().all(|entry| match entry.kind {
+        EntryKind::Normal => !entry.payload.is_empty(),
+        EntryKind::ConfChange => ConfChange::decode(&entry.payload).is_some(),
+        EntryKind::ConfChangeV2 => false,
+    });
+    possible(known, "a proposal that no member could apply")
+}
+
+fn one_leader(message: &Message, own: Own<'_>) -> Result<(), MessageRefused> {
+    possible(!own.leads || message.term != own.term, "a second leader of the term")
+}
+
+fn check_append(message: &Message, own: Own<'_>) -> Result<(), MessageRefused> {
+    one_leader(message, own)?;
+    // The engine treats term 0 as the term of an entry past the end of its log, and would acknowledge the
+    // entry.
+    possible((message.index == LogIndex(0)) == (message.log_term == Term(0)), "an entry without a term")?;
+    let (mut term, mut index) = (message.log_term, message.index);
+    for entry in &message.entries {
+        possible(entry.index.0 == index.0 + 1, "entries with a gap")?;
+        possible(term <= entry.term && entry.term <= message.term, "terms out of order")?;
+        possible(entry.term != Term(0), "an entry without a term")?;
+        (term, index) = (entry.term, entry.index);
+    }
+    Ok(())
+}
+
+fn check_heartbeat(message: &Message, own: Own<'_>) -> Result<(), MessageRefused> {
+    one_leader(message, own)?;
+    // A heartbeat of an older term gets an answer, but its commit index is not believed.
+    if own.term <= message.term && own.last < message.commit {
+        return Err(MessageRefused::LogLost);
+    }
+    Ok(())
+}
+
+fn check_snapshot(message: &Message, own: Own<'_>) -> Result<(), MessageRefused> {
+    one_leader(message, own)?;
+    let meta = message.snapshot.as_ref().ok_or(MessageRefused::Impossible("a snapshot without one"))?;
+    let is_term = Term(0) < meta.term && meta.term <= message.term;
+    possible(is_term && LogIndex(0) < meta.index && meta.index.0 < NUMBER_MAX, "a snapshot of nothing")?;
+    let ConfState { voters, learners } = &meta.conf_state;
+    possible(!voters.is_empty(), "a cluster without voters")?;
+    let mut ids: Vec<MemberId> = voters.iter().chain(learners).copied().collect();
+    ids.sort_unstable();
+    possible(ids[0] != MemberId::NONE && ids.windows(2).all(|pair| pair[0] < pair[1]), "a member twice")
+}

@@ -1,0 +1,150 @@
+//! Conversions between our types and the engine's, which are its protobuf messages. Payloads are shared; they
+//! are never copied or parsed. The engine only looks into proposals, and those never reach it.
+
+use ::raft::eraftpb::{
+    self, ConfChangeSingle, ConfChangeType, ConfChangeV2, EntryType, MessageType, SnapshotMetadata,
+};
+
+use super::conf::{ConfChange, ConfChangeKind, ConfState};
+use super::message::{Message, MessageKind, SnapshotMeta};
+use super::types::{Entry, EntryKind, HardState, MemberId};
+use etchd_stdx::types::{LogIndex, Term};
+
+pub(super) fn hard_state(state: &HardState) -> eraftpb::HardState {
+    let mut out = eraftpb::HardState::default();
+    (out.term, out.vote, out.commit) = (state.term.0, state.vote.0, state.commit.0);
+    out
+}
+
+pub(super) fn conf_state(conf: &ConfState) -> eraftpb::ConfState {
+    let ids = |members: &[MemberId]| members.iter().map(|id| id.0).collect();
+    eraftpb::ConfState { voters: ids(&conf.voters), learners: ids(&conf.learners), ..Default::default() }
+}
+
+pub(super) fn conf_state_back(conf: &eraftpb::ConfState) -> ConfState {
+    let ascending = |ids: &[u64]| {
+        let mut ids: Vec<MemberId> = ids.iter().copied().map(MemberId).collect();
+        ids.sort_unstable();
+        ids
+    };
+    ConfState { voters: ascending(&conf.voters), learners: ascending(&conf.learners) }
+}
+
+pub(super) fn snapshot(term: Term, index: LogIndex, conf: &ConfState) -> eraftpb::Snapshot {
+    let mut meta = SnapshotMetadata::default();
+    (meta.term, meta.index) = (term.0, index.0);
+    meta.set_conf_state(conf_state(conf));
+    let mut out = eraftpb::Snapshot::default();
+    out.set_metadata(meta);
+    out
+}
+
+pub(super) fn snapshot_back(snapshot: &eraftpb::Snapshot) -> SnapshotMeta {
+    let meta = snapshot.get_metadata();
+    SnapshotMeta {
+        conf_state: conf_state_back(meta.get_conf_state()),
+        index: LogIndex(meta.index),
+        term: Term(meta.term),
+    }
+}
+
+pub(super) fn entry(entry: Entry) -> eraftpb::Entry {
+    let mut out = eraftpb::Entry::default();
+    (out.term, out.index, out.data) = (entry.term.0, entry.index.0, entry.payload);
+    out.entry_type = match entry.kind {
+        EntryKind::Normal => EntryType::EntryNormal,
+        EntryKind::ConfChange => EntryType::EntryConfChange,
+        EntryKind::ConfChangeV2 => EntryType::EntryConfChangeV2,
+    };
+    out
+}
+
+pub(super) fn entry_back(entry: eraftpb::Entry) -> Entry {
+    let kind = match entry.entry_type {
+        EntryType::EntryNormal => EntryKind::Normal,
+        EntryType::EntryConfChange => EntryKind::ConfChange,
+        EntryType::EntryConfChangeV2 => EntryKind::ConfChangeV2,
+    };
+    Entry { term: Term(entry.term), index: LogIndex(entry.index), kind, payload: entry.data }
+}
+
+/// Returns the change in the form in which the engine applies it, or `None` if it does not concern the
+/// engine.
+pub(super) fn conf_change(change: &ConfChange) -> Option<ConfChangeV2> {
+    let kind = match change.kind {
+        ConfChangeKind::AddNode => ConfChangeType::AddNode,
+        ConfChangeKind::RemoveNode => ConfChangeType::RemoveNode,
+        ConfChangeKind::AddLearnerNode => ConfChangeType::AddLearnerNode,
+        ConfChangeKind::UpdateNode => return None,
+    };
+    let mut single = ConfChangeSingle::default();
+    (single.change_type, single.node_id) = (kind, change.member.0);
+    let mut out = ConfChangeV2::default();
+    out.mut_changes().push(single);
+    Some(out)
+}
+
+fn message_type(kind: MessageKind) -> MessageType {
+    match kind {
+        MessageKind::Propose => MessageType::MsgPropose,
+        MessageKind::Append => MessageType::MsgAppend,
+        MessageKind::AppendResponse => MessageType::MsgAppendResponse,
+        MessageKind::Vote => MessageType::MsgRequestVote,
+        MessageKind::VoteResponse => MessageType::MsgRequestVoteResponse,
+        MessageKind::Snapshot => MessageType::MsgSnapshot,
+        MessageKind::Heartbeat => MessageType::MsgHeartbeat,
+        MessageKind::HeartbeatResponse => MessageType::MsgHeartbeatResponse,
+        MessageKind::TransferLeader => MessageType::MsgTransferLeader,
+        MessageKind::TimeoutNow => MessageType::MsgTimeoutNow,
+        MessageKind::ReadIndex => MessageType::MsgReadIndex,
+        MessageKind::ReadIndexResponse => MessageType::MsgReadIndexResp,
+        MessageKind::PreVote => MessageType::MsgRequestPreVote,
+        MessageKind::PreVoteResponse => MessageType::MsgRequestPreVoteResponse,
+    }
+}
+
+pub(super) fn message(message: Message) -> eraftpb::Message {
+    let mut out = eraftpb::Message { msg_type: message_type(message.kind), ..Default::default() };
+    (out.to, out.from, out.term) = (message.to.0, message.from.0, message.term.0);
+    match is_vote_response(message.kind) {
+        true => out.commit_term = message.log_term.0,
+        false => out.log_term = message.log_term.0,
+    }
+    out.index = message.index.0;
+    out.entries = message.entries.into_iter().map(entry).collect();
+    out.commit = message.commit.0;
+    if let Some(meta) = message.snapshot {
+        out.set_snapshot(snapshot(meta.term, meta.index, &meta.conf_state));
+    }
+    (out.reject, out.reject_hint, out.context) = (message.reject, message.reject_hint.0, message.context);
+    out
+}
+
+/// A member that refuses a vote also reports the last entry that it knows to be committed, by index and term.
+/// Without this, the last voter of two would wait forever if the other one was removed while it led and its
+/// last message was lost. In etcd these fields are 0, and etcd ignores them.
+fn is_vote_response(kind: MessageKind) -> bool {
+    matches!(kind, MessageKind::VoteResponse | MessageKind::PreVoteResponse)
+}
+
+/// Converts a message to a peer into the form in which etcd would send it. Fields that only the engine has
+/// are left out, and so is its commit index where etcd sends none.
+pub(super) fn message_back(mut message: eraftpb::Message) -> Message {
+    let kind = MessageKind::from_u64(message.msg_type as u64).expect("the engine sends what may travel");
+    let is_vote_response = is_vote_response(kind);
+    let commits = is_vote_response || matches!(kind, MessageKind::Append | MessageKind::Heartbeat);
+    Message {
+        kind,
+        to: MemberId(message.to),
+        from: MemberId(message.from),
+        term: Term(message.term),
+        log_term: Term(if is_vote_response { message.commit_term } else { message.log_term }),
+        index: LogIndex(message.index),
+        entries: message.take_entries().into_iter().map(entry_back).collect(),
+        commit: LogIndex(if commits { message.commit } else { 0 }),
+        snapshot: message.snapshot.as_ref().map(snapshot_back),
+        reject: message.reject,
+        reject_hint: LogIndex(message.reject_hint),
+        context: message.context,
+    }
+}

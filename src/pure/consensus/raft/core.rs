@@ -1,0 +1,544 @@
+//! The Raft instance of one member: the engine, and the parts that the engine leaves to its user.
+
+use std::collections::VecDeque;
+
+use ::raft::StateRole;
+use ::raft::eraftpb::{self, MessageType};
+use bytes::Bytes;
+
+use super::check::{self, MessageRefused, Own};
+use super::conf::{ConfChange, ConfState};
+use super::convert;
+use super::disk::Disk;
+use super::effects::Effect;
+use super::elections::{self, Elections};
+use super::flow::Flow;
+use super::log::Log;
+use super::message::{Message, MessageKind, SnapshotMeta};
+use super::proposals::Stranded;
+use super::reads::Reads;
+use super::types::{Entry, EntryKind, HardState, MemberId};
+use etchd_stdx::limits::raft::{CATCH_UP_ENTRIES, LOG_BYTES_KEPT, UNCOMMITTED_BYTES_MAX};
+use etchd_stdx::types::{LogIndex, Term};
+
+/// Raft for one member of a cluster of one to seven.
+///
+/// On every turn, the sequencer first reports what happened (`handle_*`, `propose`, `read_index`). It then
+/// calls [`Raft::poll_effect`] until that returns `None`, and carries out the effects in the order in which
+/// they were returned. Each effect names what it has to wait for.
+pub struct Raft {
+    pub(super) config: Config,
+    pub(super) engine: ::raft::Raft<Log>,
+    pub(super) disk: Disk,
+    pub(super) elections: Elections,
+    pub(super) reads: Reads,
+    pub(super) stranded: Stranded,
+    pub(super) flow: Flow,
+    /// Bytes of proposals that the stream to the leader still takes.
+    pub(super) forwarding_room: usize,
+    /// The term, leader and role that were reported last.
+    standing: Standing,
+    /// While this member leads: index of the entry that began its term.
+    pub(super) term_start: LogIndex,
+    /// The term and vote that the disk was given last, and the last entry that it was given.
+    pub(super) promised: (u64, u64),
+    pub(super) given: LogIndex,
+    /// What the next order to the disk begins with: a snapshot, or the first index whose entry on disk is
+    /// overridden.
+    pub(super) snapshot: Option<SnapshotMeta>,
+    pub(super) overrides: Option<LogIndex>,
+    /// Index of the last entry that was handed out to be applied.
+    pub(super) applying: LogIndex,
+    /// While this member leads: payload bytes that it accepted and that are not committed yet.
+    pub(super) uncommitted_bytes: usize,
+    /// Entries up to this index were already subtracted as committed.
+    counted: LogIndex,
+    /// Effects that are handed out after those for the disk.
+    pub(super) news: VecDeque<Effect>,
+    pub(super) effects: VecDeque<Effect>,
+    /// Bytes of applied entries that stay in memory for other members.
+    pub(super) log_bytes_kept: usize,
+    /// Bytes that the memory has room for. If they are more, the last [`Config::catch_up_entries`] may take them.
+    pub(super) catch_up_room: usize,
+    /// The members that were active before the leader's last check of the quorum. The engine forgets them at that check.
+    pub(super) were_active: Vec<u64>,
+    #[cfg(any(test, feature = "testing"))]
+    pub(super) injected_bugs: RaftBugs,
+}
+
+/// Bugs that a test injects.
+#[cfg(any(test, feature = "testing"))]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct RaftBugs {
+    /// M2: an entry counts as committed as soon as it is on the leader's disk.
+    pub commits_alone: bool,
+    /// M5: an entry that a majority has counts as committed, whichever term it is from.
+    pub counts_former_terms: bool,
+    /// M22: a leader continues to lead although its disk is stuck.
+    pub ignores_late_disk: bool,
+}
+
+/// Settings that do not change while the member runs.
+#[derive(Clone, Debug)]
+pub struct Config {
+    /// This member's id.
+    pub id: MemberId,
+    /// Ticks without a leader before a campaign: `--election-timeout` / `--heartbeat-interval`, at least 2.
+    pub election_ticks: u32,
+    /// Whether a candidate asks the others before it raises the term, `--pre-vote`.
+    pub pre_vote: bool,
+    /// Uncommitted payload bytes above which a leader refuses proposals. It always accepts one if nothing is
+    /// uncommitted.
+    pub uncommitted_bytes_max: usize,
+    /// Entries that are kept for members that are behind, `--snapshot-catchup-entries`.
+    pub catch_up_entries: u64,
+    /// Seed of the random part of the election timeout.
+    pub seed: u64,
+}
+
+impl Config {
+    /// Returns the configuration of a member with etcd's default timing: ten ticks to an election timeout.
+    pub fn standard(id: MemberId, seed: u64) -> Config {
+        Config {
+            id,
+            election_ticks: 10,
+            pre_vote: true,
+            uncommitted_bytes_max: UNCOMMITTED_BYTES_MAX,
+            catch_up_entries: CATCH_UP_ENTRIES,
+            seed,
+        }
+    }
+}
+
+/// What a member knows when it starts. All of it is on disk.
+#[derive(Clone, Debug, Default)]
+pub struct Start {
+    /// Voters and learners as of `applied`.
+    pub conf_state: ConfState,
+    /// The last hard state that was written.
+    pub hard_state: HardState,
+    /// Term and index of the entry before `entries`, or (0, 0) if the log is complete.
+    pub before: (Term, LogIndex),
+    /// The entries that follow `before`.
+    pub entries: Vec<Entry>,
+    /// Index of the last applied entry: at least the index of `before`, at most the commit index.
+    pub applied: LogIndex,
+}
+
+/// The role of a member in the current term.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Role {
+    /// The member follows a leader or waits for one.
+    Follower,
+    /// The member asks the others whether they would vote for it.
+    PreCandidate,
+    /// The member asks for votes.
+    Candidate,
+    /// The member decides the order of entries.
+    Leader,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+struct Standing {
+    term: u64,
+    leader: u64,
+    role: StateRole,
+}
+
+/// The given state is impossible: `before <= applied <= commit <= last` does not hold, the entries have a
+/// gap, or an entry has a later term than the hard state.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct StartRefused;
+
+/// The change of members would leave no voter.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct NoVoterLeft;
+
+/// Why leadership is not transferred.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum TransferRefused {
+    /// This member does not lead. The leader is the given one, if it is known.
+    NotLeader(Option<MemberId>),
+    /// The target has no vote.
+    NoSuchVoter,
+}
+
+impl Raft {
+    /// Starts a member of a new cluster. `members` are all of its members, each with the context of its
+    /// entry. As in etcd, each member's entry is committed from the beginning, in the order of the ids.
+    pub fn bootstrap(config: Config, mut members: Vec<(MemberId, Bytes)>) -> Raft {
+        members.sort_unstable_by_key(|(id, _)| *id);
+        let voters = members.iter().map(|(id, _)| *id).collect();
+        let conf = ConfState { voters, learners: Vec::new() };
+        let mut raft = Raft::new(config, Log::new((Term(0), LogIndex(0)), HardState::default(), conf));
+        raft.engine.become_follower(1, 0);
+        let entries = members.into_iter().map(|(member, context)| {
+            let payload = ConfChange { member, context, ..ConfChange::default() }.encode();
+            Entry { kind: EntryKind::ConfChange, payload, ..Entry::default() }
+        });
+        raft.append_entries(entries);
+        raft.engine.raft_log.committed = raft.last_index().0;
+        raft.settle();
+        raft
+    }
+
+    /// Starts a member that ran before, or one that joins with an empty log.
+    ///
+    /// # Errors
+    /// The given state is impossible.
+    pub fn restart(config: Config, start: Start) -> Result<Raft, StartRefused> {
+        let Start { conf_state, hard_state, before, entries, applied } = start;
+        let mut last = before;
+        for entry in &entries {
+            if entry.index != last.1.next() || entry.term < last.0 {
+                return Err(StartRefused);
+            }
+            last = (entry.term, entry.index);
+        }
+        let in_order = before.1 <= applied && applied <= hard_state.commit && hard_state.commit <= last.1;
+        if !in_order || hard_state.term < last.0 {
+            return Err(StartRefused);
+        }
+        let mut log = Log::new(before, hard_state, conf_state);
+        entries.into_iter().for_each(|entry| log.append(entry));
+        log.set_applied(applied);
+        let mut raft = Raft::new(config, log);
+        raft.engine.commit_apply(applied.0);
+        raft.forget_applied();
+        raft.settle();
+        Ok(raft)
+    }
+
+    fn new(config: Config, log: Log) -> Raft {
+        let (applied, last) = (log.applied(), log.last().1);
+        let engine = elections::engine(&config, log);
+        let standing = Standing::of(&engine);
+        let elections = Elections::new(&config);
+        Raft {
+            config,
+            promised: (engine.term, engine.vote),
+            counted: LogIndex(engine.raft_log.committed),
+            engine,
+            disk: Disk::new(last),
+            elections,
+            reads: Reads::default(),
+            stranded: Stranded::default(),
+            flow: Flow::default(),
+            forwarding_room: usize::MAX,
+            standing,
+            term_start: LogIndex(0),
+            given: last,
+            snapshot: None,
+            overrides: None,
+            applying: applied,
+            uncommitted_bytes: 0,
+            news: VecDeque::new(),
+            effects: VecDeque::new(),
+            log_bytes_kept: LOG_BYTES_KEPT,
+            catch_up_room: LOG_BYTES_KEPT,
+            were_active: Vec::new(),
+            #[cfg(any(test, feature = "testing"))]
+            injected_bugs: RaftBugs::default(),
+        }
+    }
+
+    /// Injects these bugs from here on.
+    #[cfg(any(test, feature = "testing"))]
+    pub fn inject(&mut self, injected_bugs: RaftBugs) {
+        self.injected_bugs = injected_bugs;
+    }
+
+    /// Returns the committed entries after that index, as far as they are in memory.
+    #[cfg(any(test, feature = "testing"))]
+    pub fn committed_since(&self, after: LogIndex) -> impl Iterator<Item = &Entry> {
+        let log = &self.engine.raft_log.store;
+        // After a snapshot that has just arrived there are no entries yet.
+        let to = self.committed().min(log.last().1);
+        log.range(after.max(log.before().1).min(to), to)
+    }
+
+    /// Keeps this many bytes of applied entries instead of `LOG_BYTES_KEPT`.
+    #[cfg(any(test, feature = "testing"))]
+    pub fn keep_log_bytes(&mut self, bytes: usize) {
+        (self.log_bytes_kept, self.catch_up_room) = (bytes, bytes);
+    }
+
+    /// Sends a member this many bytes before it has to answer, in messages of at most `message_bytes`.
+    #[cfg(any(test, feature = "testing"))]
+    pub fn set_window(&mut self, bytes: usize, message_bytes: usize) {
+        (self.flow.bytes_max, self.engine.max_msg_size) = (bytes, message_bytes as u64);
+    }
+
+    /// Handles a message that came from `sender`.
+    ///
+    /// # Errors
+    /// The message was refused. The process that sent it may be told so.
+    pub fn handle_message(&mut self, sender: MemberId, message: Message) -> Result<(), MessageRefused> {
+        let log = &self.engine.raft_log;
+        let own = Own {
+            id: self.config.id,
+            term: self.term(),
+            leads: self.leads(),
+            last: LogIndex(log.last_index()),
+            conf: log.store.conf(),
+        };
+        check::check(&message, sender, own)?;
+        match message.kind {
+            MessageKind::Propose => return self.handle_proposals(message),
+            MessageKind::ReadIndex => return self.handle_read(message),
+            MessageKind::TransferLeader if !self.leads() => return Err(MessageRefused::NoLeader),
+            MessageKind::TimeoutNow if !self.may_campaign() => return Err(MessageRefused::NotReady),
+            MessageKind::AppendResponse if self.take_late_answer(&message) => return Ok(()),
+            MessageKind::Append if !message.entries.is_empty() && self.is_log_full() => {
+                return Err(MessageRefused::Full);
+            }
+            _ => {}
+        }
+        self.take_accepted_probe(&message);
+        self.step(convert::message(message));
+        self.settle();
+        Ok(())
+    }
+
+    /// Passes a message to the engine. Everything that the engine could refuse was checked before.
+    pub(super) fn step(&mut self, message: eraftpb::Message) {
+        let kind = message.msg_type;
+        self.engine.step(message).unwrap_or_else(|error| panic!("{kind:?} was refused: {error}"));
+    }
+
+    /// Changes the members as an applied entry says; `None` means that the change had no effect. Call it
+    /// before [`Raft::handle_applied`] for that entry.
+    ///
+    /// # Errors
+    /// The change would leave no voter. Nothing was changed.
+    pub fn apply_conf_change(&mut self, change: Option<&ConfChange>) -> Result<&ConfState, NoVoterLeft> {
+        if let Some(change) = change.and_then(convert::conf_change) {
+            let conf = self.engine.apply_conf_change(&change).map_err(|_| NoVoterLeft)?;
+            let conf = convert::conf_state_back(&conf);
+            // A member that has just joined applies changes from before the leader joined.
+            let before = self.engine.raft_log.store.conf();
+            let was_removed =
+                |leader: &MemberId| before.voters.contains(leader) && !conf.voters.contains(leader);
+            let gone = self.leader().filter(was_removed);
+            self.engine.raft_log.store.set_conf(conf);
+            match gone {
+                // The engine would continue as a leader that is not a member, and would stop the process at
+                // its next entry. The other members still have to learn that the change is committed.
+                Some(leader) if leader == self.config.id => {
+                    self.engine.bcast_append();
+                    let term = self.engine.term;
+                    self.engine.become_follower(term, 0);
+                }
+                Some(leader) => self.handle_peer_dead(leader),
+                None => {}
+            }
+            self.settle();
+        }
+        Ok(self.conf_state())
+    }
+
+    /// Transfers leadership to another voter. Nothing happens if that one leads already. Proposals are
+    /// refused until the transfer is done or an election timeout has passed.
+    ///
+    /// # Errors
+    /// This member does not lead, or the target has no vote.
+    pub fn transfer_leader(&mut self, target: MemberId) -> Result<(), TransferRefused> {
+        if !self.leads() {
+            return Err(TransferRefused::NotLeader(self.leader()));
+        }
+        if !self.conf_state().voters.contains(&target) {
+            return Err(TransferRefused::NoSuchVoter);
+        }
+        self.tell_engine(MessageType::MsgTransferLeader, target, false);
+        Ok(())
+    }
+
+    /// Reports that a message to that member was lost.
+    pub fn handle_unreachable(&mut self, member: MemberId) {
+        self.tell_engine(MessageType::MsgUnreachable, member, false);
+    }
+
+    /// Passes to the engine what it expects as a message from a member to itself.
+    pub(super) fn tell_engine(&mut self, kind: MessageType, about: MemberId, reject: bool) {
+        let mut message = eraftpb::Message::default();
+        (message.msg_type, message.from, message.reject) = (kind, about.0, reject);
+        self.step(message);
+        self.settle();
+    }
+
+    /// Handles the consequences of the last event.
+    pub(super) fn settle(&mut self) {
+        self.take_appended();
+        #[cfg(any(test, feature = "testing"))]
+        self.commit_too_early();
+        let standing = Standing::of(&self.engine);
+        if standing != self.standing {
+            let before = std::mem::replace(&mut self.standing, standing);
+            self.standing_changed(before);
+        }
+        self.count_committed();
+        self.serve_reads();
+        self.pass_on_stranded();
+        if !self.leads() {
+            self.campaign_if_sole();
+        } else if !self.is_alone() {
+            self.fill_windows();
+        }
+        self.check_invariants();
+    }
+
+    #[cfg(any(test, feature = "testing"))]
+    fn commit_too_early(&mut self) {
+        if !self.leads() {
+            return;
+        }
+        let alone = if self.injected_bugs.commits_alone { self.engine.raft_log.persisted } else { 0 };
+        let is_counted = self.injected_bugs.counts_former_terms;
+        let by_majority = if is_counted { self.engine.mut_prs().maximal_committed_index().0 } else { 0 };
+        let log = &mut self.engine.raft_log;
+        log.committed = log.committed.max(alone).max(by_majority);
+    }
+
+    fn standing_changed(&mut self, before: Standing) {
+        let now = self.standing;
+        self.elections.restart(now.leader != 0 || now.role == StateRole::Candidate);
+        if self.leads() && (before.role, before.term) != (now.role, now.term) {
+            // The engine has noted the index before its own first entry.
+            self.term_start = LogIndex(self.engine.pending_conf_index + 1);
+            self.uncommitted_bytes = 0;
+        }
+        if (before.leader, before.term) != (now.leader, now.term) {
+            self.flow.restart();
+            self.drop_reads();
+            if before.leader != 0 || now.leader != 0 {
+                self.news.push_back(Effect::LeaderChanged { term: self.term(), leader: self.leader() });
+            }
+        }
+    }
+
+    fn count_committed(&mut self) {
+        let committed = LogIndex(self.engine.raft_log.committed);
+        if self.counted == committed {
+            return;
+        }
+        // Entries of earlier terms were never added.
+        let from = self.counted.max(self.term_start);
+        if self.leads() && from < committed {
+            let entries = self.engine.raft_log.store.range(from, committed);
+            self.uncommitted_bytes -= entries.map(|entry| entry.payload.len()).sum::<usize>();
+        }
+        self.counted = committed;
+    }
+
+    /// Returns this member's role.
+    pub fn role(&self) -> Role {
+        match self.engine.state {
+            StateRole::Follower => Role::Follower,
+            StateRole::PreCandidate => Role::PreCandidate,
+            StateRole::Candidate => Role::Candidate,
+            StateRole::Leader => Role::Leader,
+        }
+    }
+
+    pub(super) fn leads(&self) -> bool {
+        self.engine.state == StateRole::Leader
+    }
+
+    /// Returns the current term.
+    pub fn term(&self) -> Term {
+        Term(self.engine.term)
+    }
+
+    /// Returns the leader, if it is known.
+    pub fn leader(&self) -> Option<MemberId> {
+        (self.engine.leader_id != 0).then_some(MemberId(self.engine.leader_id))
+    }
+
+    /// Returns the term, vote and commit index as they would be written now.
+    pub fn hard_state(&self) -> HardState {
+        HardState { term: self.term(), vote: MemberId(self.engine.vote), commit: self.committed() }
+    }
+
+    /// Returns the voters and learners as of the last change that was applied.
+    pub fn conf_state(&self) -> &ConfState {
+        self.engine.raft_log.store.conf()
+    }
+
+    /// Returns true between the message that announces a snapshot and the [`Persist`](super::Persist) that
+    /// contains it.
+    pub fn is_replaced(&self) -> bool {
+        self.snapshot.is_some()
+    }
+
+    /// Returns the index of the last committed entry.
+    pub fn committed(&self) -> LogIndex {
+        LogIndex(self.engine.raft_log.committed)
+    }
+
+    /// Returns the index of the last applied entry.
+    pub fn applied(&self) -> LogIndex {
+        self.engine.raft_log.store.applied()
+    }
+
+    /// Returns the index of the last entry.
+    pub fn last_index(&self) -> LogIndex {
+        LogIndex(self.engine.raft_log.last_index())
+    }
+
+    /// Returns the bytes of the entries that this member has appended as the leader, and that are not committed yet.
+    pub fn uncommitted_bytes(&self) -> usize {
+        self.uncommitted_bytes
+    }
+
+    /// While this member leads, returns the last index that another member is known to have. A learner that
+    /// is close to the end of the log may be promoted.
+    pub fn match_index(&self, member: MemberId) -> Option<LogIndex> {
+        let progress = self.leads().then(|| self.engine.prs().get(member.0)).flatten();
+        progress.map(|progress| LogIndex(progress.matched))
+    }
+
+    /// Returns true if a linearizable read needs no other member. That is the case if this member is the only
+    /// voter, leads, and has applied an entry of its term, so that no acknowledged entry is missing.
+    pub fn reads_locally(&self) -> bool {
+        self.leads() && self.is_sole() && self.term_start <= self.applied()
+    }
+
+    /// Returns true if an entry of the leader's own term is committed. Only then does the leader know the
+    /// commit index.
+    pub(super) fn knows_committed(&self) -> bool {
+        self.leads() && self.term_start <= self.committed()
+    }
+
+    /// Returns true if there is no other member to send entries to. Entries then leave memory as soon as they
+    /// are handed out to be applied.
+    pub fn is_alone(&self) -> bool {
+        self.is_sole() && self.conf_state().learners.is_empty()
+    }
+
+    pub(super) fn is_sole(&self) -> bool {
+        self.conf_state().voters == [self.config.id]
+    }
+
+    /// Returns true if the disk has everything that this member has.
+    pub(super) fn is_quiet(&self) -> bool {
+        let given = self.snapshot.is_none() && self.given == self.last_index();
+        !self.disk.is_busy() && given && self.promised == (self.engine.term, self.engine.vote)
+    }
+
+    fn check_invariants(&self) {
+        let log = &self.engine.raft_log;
+        assert!(self.promised.0 <= self.engine.term, "terms only grow");
+        assert!(log.committed <= log.last_index(), "what is committed is in the log");
+        assert!(log.applied <= self.applying.0, "applied was given to apply");
+        if self.leads() {
+            assert_eq!(self.engine.vote, self.config.id.0, "a leader voted for itself");
+            assert_eq!(self.engine.leader_id, self.config.id.0, "a leader knows it leads");
+        }
+    }
+}
+
+impl Standing {
+    fn of(engine: &::raft::Raft<Log>) -> Standing {
+        Standing { term: engine.term, leader: engine.leader_id, role: engine.state }
+    }
+}

@@ -1,0 +1,130 @@
+//! Tracks the orders that the disk was given, and which of them it has carried out.
+
+use std::collections::VecDeque;
+
+use super::types::{Persisted, Ticket};
+use etchd_stdx::limits::raft::DISK_BYTES_PER_TICK_MIN;
+use etchd_stdx::types::LogIndex;
+
+/// Why a report of the disk is impossible.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum PersistedRefused {
+    /// It reports more than the disk was given.
+    NotHanded,
+    /// It reports less than an earlier report.
+    OutOfOrder,
+    /// It names an entry whose term is not the one at that index.
+    OtherTerm,
+}
+
+/// The orders that the disk has not carried out yet, oldest first.
+#[derive(Debug)]
+pub(super) struct Disk {
+    open: VecDeque<(Ticket, Write)>,
+    /// The greatest index that the disk was ever given.
+    last: LogIndex,
+    given: Ticket,
+    done: Ticket,
+    /// The tick of the last report.
+    reported: u64,
+    /// Ticket of the last order that changed the term or the vote.
+    promise: Ticket,
+}
+
+/// The parts of an order that matter after it was given.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Write {
+    /// Index of the last entry once this order is carried out.
+    pub(super) last: LogIndex,
+    /// The first index at which this order overrides entries of earlier ones.
+    pub(super) overrides: Option<LogIndex>,
+    /// Index of the snapshot with which this order begins.
+    pub(super) snapshot: Option<LogIndex>,
+    /// Bytes of payload in its entries.
+    pub(super) bytes: usize,
+    /// The tick at which the order was given.
+    pub(super) now: u64,
+    /// The tick at which another voter was first known to have its entries on disk.
+    pub(super) copied: Option<u64>,
+}
+
+/// What follows from a report of the disk.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct Settled {
+    /// Entries up to this index stay on disk, whatever the open orders do.
+    pub(super) to: LogIndex,
+    /// Index of the snapshot that has now taken effect.
+    pub(super) snapshot: Option<LogIndex>,
+}
+
+impl Disk {
+    /// Starts with a disk that has the log up to `last`.
+    pub(super) fn new(last: LogIndex) -> Disk {
+        let none = Ticket(0);
+        Disk { open: VecDeque::new(), last, given: none, done: none, reported: 0, promise: none }
+    }
+
+    /// Notes the next order and returns its ticket. `promises` is true if the order changes the term or the
+    /// vote.
+    pub(super) fn give(&mut self, write: Write, promises: bool) -> Ticket {
+        self.given = Ticket(self.given.0 + 1);
+        if promises {
+            self.promise = self.given;
+        }
+        self.last = self.last.max(write.last);
+        self.open.push_back((self.given, write));
+        self.given
+    }
+
+    /// Handles a report that came at the tick `now`. An entry that an open order overrides does not count: the disk is about to lose it,
+    /// and another order may bring the same index and term again later.
+    pub(super) fn report(&mut self, persisted: Persisted, now: u64) -> Result<Settled, PersistedRefused> {
+        if self.given < persisted.ticket || self.last < persisted.index {
+            return Err(PersistedRefused::NotHanded);
+        }
+        if persisted.ticket < self.done {
+            return Err(PersistedRefused::OutOfOrder);
+        }
+        (self.done, self.reported) = (persisted.ticket, now);
+        let mut snapshot = None;
+        while let Some((_, write)) = self.open.front().filter(|(ticket, _)| *ticket <= persisted.ticket) {
+            snapshot = write.snapshot.or(snapshot);
+            self.open.pop_front();
+        }
+        let overridden = self.open.iter().filter_map(|(_, write)| write.overrides).min();
+        let to = overridden.map_or(persisted.index, |first| persisted.index.min(LogIndex(first.0 - 1)));
+        Ok(Settled { to, snapshot })
+    }
+
+    /// Returns true while the disk has open orders.
+    pub(super) fn is_busy(&self) -> bool {
+        !self.open.is_empty()
+    }
+
+    /// Returns the ticket that a message has to wait for if it depends on the term and the vote.
+    pub(super) fn promise(&self) -> Option<Ticket> {
+        (self.done < self.promise).then_some(self.promise)
+    }
+
+    /// Returns the ticket that a message has to wait for if it depends on the log.
+    pub(super) fn all(&self) -> Option<Ticket> {
+        (self.done < self.given).then_some(self.given)
+    }
+
+    /// Notes that another voter has the entries up to `index` on its disk at the tick `now`.
+    pub(super) fn note_copied(&mut self, index: LogIndex, now: u64) {
+        for (_, write) in self.open.iter_mut().filter(|(_, write)| write.last <= index) {
+            write.copied.get_or_insert(now);
+        }
+    }
+
+    /// Returns true if the disk has had work for more than `patience` ticks and has not reported anything, and for
+    /// more than twice as long as another voter needed for that work. It gets more time for large entries.
+    pub(super) fn is_stuck(&self, now: u64, patience: u64) -> bool {
+        let Some((_, oldest)) = self.open.front() else { return false };
+        let Some(copied) = oldest.copied else { return false };
+        let bytes: usize = self.open.iter().map(|(_, write)| write.bytes).sum();
+        let silence = now - oldest.now.max(self.reported);
+        silence > patience + (bytes / DISK_BYTES_PER_TICK_MIN) as u64 && silence > 2 * (copied - oldest.now)
+    }
+}

@@ -1,0 +1,71 @@
+//! The effects that the driver has to carry out.
+
+use super::message::{Message, SnapshotMeta};
+use super::types::{Entry, HardState, MemberId, Ticket};
+use etchd_stdx::types::{LogIndex, Term};
+
+/// One effect. The effects have to be carried out in the order in which they are returned.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[must_use]
+pub enum Effect {
+    /// Write this to disk, and report it with [`super::Raft::handle_persisted`].
+    Persist(Persist),
+    /// Send a message once this ticket is on disk. A message that can't be sent may be dropped; report that
+    /// with [`super::Raft::handle_unreachable`].
+    Send {
+        /// The message to send.
+        message: Message,
+        /// The ticket that the message waits for. `None` means that it may be sent at once.
+        after: Option<Ticket>,
+    },
+    /// Send a snapshot to a member that needs entries from before the beginning of the log. Any state that
+    /// has applied `message.snapshot.index` will do; the message then has to name that state's own index,
+    /// term and members. Until [`super::Raft::handle_snapshot_sent`] is called, the member is sent nothing
+    /// else but heartbeats.
+    SendSnapshot {
+        /// The message without the state.
+        message: Message,
+        /// The ticket that the message waits for. `None` means that it may be sent at once.
+        after: Option<Ticket>,
+    },
+    /// Apply these entries in their order, and report it with [`super::Raft::handle_applied`]. They are
+    /// committed and on this member's disk.
+    Apply {
+        /// The next entries.
+        entries: Vec<Entry>,
+    },
+    /// A linearizable read may be answered from any state that has applied `index`.
+    ReadReady {
+        /// The context that was passed to [`super::Raft::read_index`].
+        context: u64,
+        /// The read index.
+        index: LogIndex,
+    },
+    /// A read will get no answer, because the leader that was asked does not lead any more, or because too
+    /// many reads wait. Ask again with another context.
+    ReadDropped {
+        /// The context that was passed to [`super::Raft::read_index`].
+        context: u64,
+    },
+    /// The leader has changed, or there is none. Proposals that have not been applied may be lost.
+    LeaderChanged {
+        /// The current term.
+        term: Term,
+        /// The leader, if known.
+        leader: Option<MemberId>,
+    },
+}
+
+/// One order to the disk. After a crash, all of it or any prefix of it may be there.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Persist {
+    /// The ticket to pass to [`super::Raft::handle_persisted`].
+    pub ticket: Ticket,
+    /// The state that came with the leader's snapshot of this index replaces this member's whole state and
+    /// its whole log. Entries that were handed out earlier to be applied must not be applied any more.
+    pub snapshot: Option<SnapshotMeta>,
+    /// This has to be on disk no later than the entries. A change of the commit index alone needs no sync.
+    pub hard_state: HardState,
+    /// The entries to append. An entry whose index is already on disk overrides that entry and all after it.
+    pub entries: Vec<Entry>,
+}

@@ -1,0 +1,207 @@
+//! Decides when this member stands for election, and when it gives up leadership.
+//!
+//! The engine would take its random timeouts from the system. Here they come from the seed, and the engine
+//! never starts a campaign by itself.
+
+use ::raft::ReadOnlyOption;
+use ::raft::eraftpb::{self, MessageType};
+
+use super::core::{Config, Raft, Role};
+use super::log::Log;
+use super::types::MemberId;
+use etchd_stdx::limits::raft::MESSAGE_BYTES_MAX;
+use etchd_stdx::prng::Prng;
+
+/// Ticks between the first campaigns of the members that survive a dead leader. They campaign one after the
+/// other, and this is enough time for one to win.
+const RANK_TICKS: u64 = 2;
+
+/// The clock of elections.
+#[derive(Debug)]
+pub(super) struct Elections {
+    prng: Prng,
+    election_ticks: u64,
+    /// Ticks since the start.
+    now: u64,
+    /// Ticks without a leader after which the next campaign begins.
+    patience: u64,
+    /// Set while the leader's process is known to be dead: a shorter patience, valid until a given tick.
+    hurry: Option<Hurry>,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct Hurry {
+    until: u64,
+    patience: u64,
+}
+
+impl Elections {
+    pub(super) fn new(config: &Config) -> Elections {
+        let election_ticks = u64::from(config.election_ticks.max(2));
+        let prng = Prng::new(config.seed);
+        let mut elections = Elections { prng, election_ticks, now: 0, patience: 0, hurry: None };
+        elections.draw();
+        elections
+    }
+
+    pub(super) fn now(&self) -> u64 {
+        self.now
+    }
+
+    /// Draws a new timeout after a change of term, role or leader. `calm` is true if there is a leader or an
+    /// election is under way; a shortened timeout then ends.
+    pub(super) fn restart(&mut self, calm: bool) {
+        if calm {
+            self.hurry = None;
+        }
+        self.draw();
+    }
+
+    fn draw(&mut self) {
+        let random = self.prng.below(self.election_ticks);
+        let hurry = self.hurry.filter(|hurry| self.now < hurry.until);
+        self.patience = hurry.map_or(self.election_ticks + random, |hurry| hurry.patience);
+    }
+}
+
+/// Makes the engine with the settings that etcd uses for its own.
+pub(super) fn engine(config: &Config, log: Log) -> ::raft::Raft<Log> {
+    let never = usize::MAX;
+    let settings = ::raft::Config {
+        id: config.id.0,
+        election_tick: config.election_ticks.max(2) as usize,
+        heartbeat_tick: 1,
+        max_size_per_msg: MESSAGE_BYTES_MAX as u64,
+        // The windows are kept in `flow`.
+        max_inflight_msgs: 1,
+        check_quorum: true,
+        pre_vote: config.pre_vote,
+        min_election_tick: never - 1,
+        max_election_tick: never,
+        read_only_option: ReadOnlyOption::Safe,
+        ..::raft::Config::default()
+    };
+    let silent = slog::Logger::root(slog::Discard, slog::o!());
+    ::raft::Raft::new(&settings, log, &silent).expect("the settings and the members are valid")
+}
+
+impl Raft {
+    /// Handles a tick, which is one heartbeat interval.
+    pub fn handle_tick(&mut self) {
+        self.elections.now += 1;
+        match self.role() {
+            Role::Leader => {
+                if self.engine.election_elapsed as u64 + 1 >= self.elections.election_ticks {
+                    let active = self.engine.prs().iter().filter(|(_, progress)| progress.recent_active);
+                    self.were_active = active.map(|(id, _)| *id).collect();
+                }
+                self.engine.tick();
+                self.give_way_if_disk_is_late();
+                if self.leads() {
+                    self.tick_windows();
+                }
+            }
+            // A slow disk is no reason to raise the term again, which would only give the disk more to write.
+            Role::PreCandidate | Role::Candidate if !self.is_quiet() => {}
+            Role::Follower | Role::PreCandidate | Role::Candidate => {
+                self.engine.tick();
+                if self.engine.election_elapsed as u64 >= self.elections.patience {
+                    self.campaign();
+                    self.forget_silent_leader();
+                }
+            }
+        }
+        self.settle();
+        // A member for which entries were kept may have caught up since the last one was applied.
+        self.forget_applied();
+    }
+
+    /// Forgets the leader on a member that could not stand for election: a learner, or a voter whose disk is behind.
+    /// Its clients would otherwise take old data for current.
+    fn forget_silent_leader(&mut self) {
+        if self.role() == Role::Follower {
+            self.engine.leader_id = 0;
+        }
+    }
+
+    /// Reports that a member is gone: its host refuses connections, or it was removed. If it was the leader,
+    /// the other members need not wait for the election timeout. They stand for election one after the other,
+    /// in the order of their ids. If the leader is alive after all, its next heartbeat ends this.
+    pub fn handle_peer_dead(&mut self, member: MemberId) {
+        if self.leader() != Some(member) || self.leads() {
+            return;
+        }
+        let voters = self.conf_state().voters.iter().filter(|voter| **voter != member);
+        let rank = voters.take_while(|voter| **voter != self.config.id).count() as u64;
+        let until = self.elections.now + self.elections.election_ticks;
+        self.elections.hurry = Some(Hurry { until, patience: 1 + rank * RANK_TICKS });
+        let term = self.engine.term;
+        self.engine.become_follower(term, 0);
+        if rank == 0 {
+            self.campaign();
+        }
+        self.settle();
+    }
+
+    /// Starts a campaign if this member is the only voter, since there is nothing to wait for. It first
+    /// applies everything that is known to be committed, because that may add members.
+    pub(super) fn campaign_if_sole(&mut self) {
+        if self.is_sole() && self.applied() == self.committed() && self.is_quiet() {
+            self.campaign();
+            self.settle();
+        }
+    }
+
+    /// Returns true if this member may start a campaign. Its disk has to have everything, because a sole
+    /// voter wins at once, and the log with which it wins must still be there after a crash.
+    pub(super) fn may_campaign(&self) -> bool {
+        let log = &self.engine.raft_log.store;
+        // The engine searches the entries that are not applied yet for changes of members.
+        let knows_unapplied = log.before().1 <= log.applied();
+        self.engine.promotable() && self.is_quiet() && knows_unapplied
+    }
+
+    fn campaign(&mut self) {
+        if !self.may_campaign() {
+            return;
+        }
+        self.engine.election_elapsed = 0;
+        let mut message = eraftpb::Message::default();
+        (message.msg_type, message.from) = (MessageType::MsgHup, self.config.id.0);
+        self.step(message);
+        self.elections.draw();
+    }
+
+    /// Gives up leadership if this member's disk is stuck. This leader can't answer clients meanwhile, but
+    /// another one can. If all disks are slow, nothing is gained, and each change of the leader would fail requests
+    /// and extend all leases.
+    fn give_way_if_disk_is_late(&mut self) {
+        #[cfg(any(test, feature = "testing"))]
+        if self.injected_bugs.ignores_late_disk {
+            return;
+        }
+        let others = self.conf_state().voters.iter().filter(|voter| **voter != self.config.id);
+        if let Some(copied) = others.filter_map(|voter| self.match_index(*voter)).max() {
+            self.disk.note_copied(copied, self.elections.now);
+        }
+        if self.disk.is_stuck(self.elections.now(), self.elections.election_ticks / 2) {
+            self.give_way();
+        }
+    }
+
+    /// Transfers leadership to the voter that is active and has most of the log. Does nothing if this member
+    /// does not lead or has no other voter.
+    pub fn give_way(&mut self) {
+        if !self.leads() || self.engine.lead_transferee.is_some() {
+            return;
+        }
+        let is_there =
+            |voter: MemberId| self.engine.prs().get(voter.0).is_some_and(|progress| progress.recent_active);
+        let others = self.conf_state().voters.iter().filter(|voter| **voter != self.config.id);
+        let best =
+            others.max_by_key(|voter| (is_there(**voter), self.match_index(**voter), **voter)).copied();
+        if let Some(best) = best {
+            self.transfer_leader(best).expect("it leads, and the other one votes");
+        }
+    }
+}

@@ -1,0 +1,193 @@
+//! The part of the log that is in memory, and the engine's view of it.
+
+use std::collections::VecDeque;
+
+use ::raft::eraftpb;
+use ::raft::{GetEntriesContext, RaftState, Storage, StorageError};
+
+use super::conf::ConfState;
+use super::convert;
+use super::types::{Entry, HardState};
+use etchd_stdx::types::{LogIndex, Term};
+
+/// Entries for which room is kept when entries are taken out. The batches of a loaded member are smaller.
+const ENTRIES_ROOM_KEPT: usize = 16 * 1024;
+
+/// Returns the bytes of memory that an entry takes.
+fn cost(entry: &Entry) -> usize {
+    entry.payload.len() + size_of::<Entry>()
+}
+
+/// The entries that the disk was given, from the first one that is still needed. The engine holds those that
+/// were not given to the disk yet.
+#[derive(Debug)]
+pub(super) struct Log {
+    /// Term and index of the entry before the first one in memory.
+    before: (Term, LogIndex),
+    entries: VecDeque<Entry>,
+    bytes: usize,
+    applied: LogIndex,
+    /// Members as of `applied`.
+    conf: ConfState,
+    /// The hard state at the start. The engine asks for it once.
+    hard_state: HardState,
+}
+
+impl Log {
+    pub(super) fn new(before: (Term, LogIndex), hard_state: HardState, conf: ConfState) -> Log {
+        Log { before, entries: VecDeque::new(), bytes: 0, applied: before.1, conf, hard_state }
+    }
+
+    pub(super) fn last(&self) -> (Term, LogIndex) {
+        self.entries.back().map_or(self.before, |entry| (entry.term, entry.index))
+    }
+
+    /// Returns the term and index of the entry before the first one in memory.
+    pub(super) fn before(&self) -> (Term, LogIndex) {
+        self.before
+    }
+
+    /// Returns the bytes of memory that the entries take.
+    pub(super) fn bytes(&self) -> usize {
+        self.bytes
+    }
+
+    pub(super) fn applied(&self) -> LogIndex {
+        self.applied
+    }
+
+    pub(super) fn conf(&self) -> &ConfState {
+        &self.conf
+    }
+
+    pub(super) fn set_conf(&mut self, conf: ConfState) {
+        self.conf = conf;
+    }
+
+    /// Returns the term of an entry in memory or of the one before it, and `None` for any other.
+    pub(super) fn term_at(&self, index: LogIndex) -> Option<Term> {
+        if index == self.before.1 {
+            return Some(self.before.0);
+        }
+        let nth = index.0.checked_sub(self.before.1.0 + 1)?;
+        self.entries.get(usize::try_from(nth).ok()?).map(|entry| entry.term)
+    }
+
+    /// Appends an entry after the last one.
+    pub(super) fn append(&mut self, entry: Entry) {
+        let (term, index) = self.last();
+        assert_eq!(entry.index, index.next(), "the log has no gaps");
+        assert!(term <= entry.term, "terms ascend along the log");
+        self.bytes += cost(&entry);
+        self.entries.push_back(entry);
+    }
+
+    /// Removes the entry at `index` and all after it, because another leader's entries replace them.
+    pub(super) fn truncate(&mut self, index: LogIndex) {
+        assert!(self.applied < index, "what was applied stays");
+        while let Some(entry) = self.entries.back().filter(|entry| index <= entry.index) {
+            self.bytes -= cost(entry);
+            self.entries.pop_back();
+        }
+    }
+
+    /// Empties the log, which then continues after a snapshot.
+    pub(super) fn restart(&mut self, before: (Term, LogIndex), conf: ConfState) {
+        self.entries.clear();
+        (self.before, self.bytes, self.conf) = (before, 0, conf);
+    }
+
+    pub(super) fn set_applied(&mut self, index: LogIndex) {
+        assert!(self.applied <= index && index <= self.last().1, "applied moves forward, in the log");
+        self.applied = index;
+    }
+
+    /// Removes the first entry if it was applied. Returns whether it did.
+    pub(super) fn forget_first(&mut self) -> bool {
+        let Some(first) = self.entries.front().filter(|first| first.index <= self.applied) else {
+            return false;
+        };
+        self.before = (first.term, first.index);
+        self.bytes -= cost(first);
+        self.entries.pop_front();
+        true
+    }
+
+    /// Returns the number of entries in memory up to `index`.
+    fn position(&self, index: LogIndex) -> usize {
+        usize::try_from(index.0 - self.before.1.0).expect("counts of entries in memory fit")
+    }
+
+    /// Removes the entries up to `to` and returns those in `(after, to]`.
+    pub(super) fn take(&mut self, after: LogIndex, to: LogIndex) -> Vec<Entry> {
+        let (first, end) = (self.position(after), self.position(to));
+        self.bytes -= self.entries.range(..first).map(cost).sum::<usize>();
+        let taken: Vec<Entry> = self.entries.drain(..end).skip(first).collect();
+        self.bytes -= taken.iter().map(cost).sum::<usize>();
+        // A start puts the whole log here at once, and that room is not needed again.
+        self.entries.shrink_to(ENTRIES_ROOM_KEPT);
+        self.before = taken.last().map_or(self.before, |last| (last.term, last.index));
+        taken
+    }
+
+    /// Returns the entries in `(after, to]`.
+    pub(super) fn range(&self, after: LogIndex, to: LogIndex) -> impl Iterator<Item = &Entry> {
+        assert!(self.before.1 <= after && after <= to, "the range is in memory");
+        self.entries.range(self.position(after)..self.position(to))
+    }
+}
+
+impl Storage for Log {
+    fn initial_state(&self) -> ::raft::Result<RaftState> {
+        Ok(RaftState::new(convert::hard_state(&self.hard_state), convert::conf_state(&self.conf)))
+    }
+
+    fn entries(
+        &self,
+        low: u64,
+        high: u64,
+        max_size: impl Into<Option<u64>>,
+        _context: GetEntriesContext,
+    ) -> ::raft::Result<Vec<eraftpb::Entry>> {
+        if low <= self.before.1.0 {
+            return Err(StorageError::Compacted.into());
+        }
+        let mut room = max_size.into().unwrap_or(u64::MAX);
+        let fits = |(nth, entry): &(usize, &Entry)| {
+            let bytes = cost(entry) as u64;
+            // The first entry is taken whatever its size.
+            let fits = *nth == 0 || bytes <= room;
+            room = room.saturating_sub(bytes);
+            fits
+        };
+        let range = self.range(LogIndex(low - 1), LogIndex(high - 1)).enumerate().take_while(fits);
+        Ok(range.map(|(_, entry)| convert::entry(entry.clone())).collect())
+    }
+
+    fn term(&self, index: u64) -> ::raft::Result<u64> {
+        match self.term_at(LogIndex(index)) {
+            Some(term) => Ok(term.0),
+            None if index < self.before.1.0 => Err(StorageError::Compacted.into()),
+            None => Err(StorageError::Unavailable.into()),
+        }
+    }
+
+    fn first_index(&self) -> ::raft::Result<u64> {
+        Ok(self.before.1.next().0)
+    }
+
+    fn last_index(&self) -> ::raft::Result<u64> {
+        Ok(self.last().1.0)
+    }
+
+    /// Returns the metadata of a snapshot. The driver has the state itself; the engine only has to know which
+    /// index it covers at least.
+    fn snapshot(&self, _at_least: u64, _to: u64) -> ::raft::Result<eraftpb::Snapshot> {
+        match self.term_at(self.applied) {
+            Some(term) if term > Term(0) => Ok(convert::snapshot(term, self.applied, &self.conf)),
+            // Nothing was applied yet, or this member was alone and has not applied all the entries that it
+            // handed out.
+            _ => Err(StorageError::SnapshotTemporarilyUnavailable.into()),
+        }
+    }
+}

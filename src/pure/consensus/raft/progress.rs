@@ -1,0 +1,249 @@
+//! Tracks how far entries have come: to the disk, to the other members, and to the state machine.
+
+use ::raft::{Progress, ProgressState};
+
+use super::convert;
+use super::core::Raft;
+use super::disk::{PersistedRefused, Write};
+use super::effects::{Effect, Persist};
+use super::message::{Message, MessageKind};
+use super::reads;
+use super::types::{Entry, Persisted, Ticket};
+use etchd_stdx::limits::raft::LOG_BYTES_MAX;
+use etchd_stdx::types::LogIndex;
+
+impl Raft {
+    /// Reports that the disk has all tickets up to `persisted.ticket`, and entries up to `persisted.index`. A
+    /// ticket with a snapshot may be reported only when the snapshot's state is also the one that is served.
+    ///
+    /// # Errors
+    /// The report goes back, or names something that the disk was never given. The driver is faulty in that
+    /// case.
+    pub fn handle_persisted(&mut self, persisted: Persisted) -> Result<(), PersistedRefused> {
+        if persisted.index.0 < self.engine.raft_log.persisted {
+            return Err(PersistedRefused::OutOfOrder);
+        }
+        let settled = self.disk.report(persisted, self.elections.now())?;
+        if let Some(index) = settled.snapshot {
+            self.engine.on_persist_snap(index.0);
+            self.engine.raft_log.store.set_applied(index);
+            self.engine.commit_apply(index.0);
+        }
+        // Entries that the next order will override do not count either.
+        let to = self.overrides.map_or(settled.to, |first| settled.to.min(LogIndex(first.0 - 1)));
+        // Entries that were handed out to be applied may have left memory. They need no check any more.
+        if let Some(term) = self.engine.raft_log.store.term_at(to) {
+            if to == persisted.index && term != persisted.term {
+                return Err(PersistedRefused::OtherTerm);
+            }
+            self.engine.on_persist_entries(to.0, term.0);
+        }
+        self.settle();
+        Ok(())
+    }
+
+    /// Reports that entries up to `index` were applied.
+    pub fn handle_applied(&mut self, index: LogIndex) {
+        assert!(index <= self.applying, "applied is what was given to apply");
+        self.engine.raft_log.store.set_applied(index);
+        self.engine.commit_apply(index.0);
+        self.forget_applied();
+        if !self.leads() {
+            self.campaign_if_sole();
+        }
+    }
+
+    /// Sets the bytes that applied entries may take for members that are away. Beyond `LOG_BYTES_KEPT` only the last
+    /// [`Config::catch_up_entries`](super::Config::catch_up_entries) stay.
+    pub fn set_catch_up_room(&mut self, bytes: usize) {
+        self.catch_up_room = bytes;
+        self.forget_applied();
+    }
+
+    /// Returns true if a follower has to apply entries before it takes more.
+    pub(super) fn is_log_full(&self) -> bool {
+        let beside_large_data = self.catch_up_room.saturating_sub(self.log_bytes_kept);
+        self.engine.raft_log.store.bytes().saturating_sub(beside_large_data) > LOG_BYTES_MAX
+    }
+
+    /// Removes the applied entries that are no longer kept for other members.
+    pub(super) fn forget_applied(&mut self) {
+        while self.engine.raft_log.store.bytes() > self.log_bytes_kept.min(self.catch_up_room) {
+            let log = &self.engine.raft_log.store;
+            let are_few = log.last().1.0 - log.before().1.0 <= self.config.catch_up_entries;
+            let is_held = are_few && log.bytes() <= self.catch_up_room
+                || (are_few || log.bytes() <= LOG_BYTES_MAX) && self.is_wanted(log.before().1.next());
+            if is_held || !self.engine.raft_log.store.forget_first() {
+                break;
+            }
+        }
+    }
+
+    /// Returns true if a member that is being served still lacks the entry.
+    fn is_wanted(&self, index: LogIndex) -> bool {
+        self.leads()
+            && self.engine.prs().iter().any(|(id, progress)| {
+                let is_active = progress.recent_active || self.were_active.contains(id);
+                let is_served = is_active || progress.state != ProgressState::Probe;
+                let has = progress.matched.max(progress.pending_snapshot);
+                *id != self.config.id.0 && is_served && has < index.0
+            })
+    }
+
+    /// Handles an answer that arrives after a later one of the same member. Returns false if it is not late.
+    pub(super) fn take_late_answer(&mut self, answer: &Message) -> bool {
+        if !self.leads() || answer.term != self.term() {
+            return false;
+        }
+        let Some(progress) = self.engine.prs().get(answer.from.0) else { return false };
+        let is_late = if answer.reject {
+            self.contradicts_acknowledged(answer, progress)
+        } else {
+            // It was sent before a snapshot. The engine would go back to the acknowledged index and send the snapshot
+            // again.
+            progress.state == ProgressState::Probe && answer.index.0 + 1 < progress.next_idx
+        };
+        if !is_late {
+            return false;
+        }
+        let progress = self.engine.mut_prs().get_mut(answer.from.0).expect("its progress was just looked at");
+        progress.recent_active = true;
+        if answer.reject {
+            // Continue with the entry after the last one that the member has acknowledged.
+            progress.next_idx = progress.matched + 1;
+            progress.resume();
+            self.engine.send_append(answer.from.0);
+            self.settle();
+        } else {
+            progress.maybe_update(answer.index.0);
+        }
+        true
+    }
+
+    /// Returns true if a rejection would make the engine resend entries that the member has acknowledged.
+    fn contradicts_acknowledged(&self, rejection: &Message, progress: &Progress) -> bool {
+        let is_awaited = progress.next_idx == rejection.index.0 + 1;
+        if progress.state == ProgressState::Replicate || !is_awaited {
+            // The engine itself recognizes these rejections as late.
+            return false;
+        }
+        // The engine searches for the last common entry in the same way.
+        let common = match rejection.log_term.0 {
+            0 => rejection.reject_hint.0,
+            term => self.engine.raft_log.find_conflict_by_term(rejection.reject_hint.0, term).0,
+        };
+        rejection.index.0.min(common + 1) <= progress.matched
+    }
+
+    /// Returns the next effect to carry out.
+    pub fn poll_effect(&mut self) -> Option<Effect> {
+        if self.effects.is_empty() {
+            // Effects for the disk come first, because the others refer to tickets that were given out
+            // before.
+            self.collect_persist();
+            self.collect_messages();
+            self.effects.append(&mut self.news);
+            self.collect_apply();
+        }
+        self.effects.pop_front()
+    }
+
+    fn collect_persist(&mut self) {
+        let promise = (self.engine.term, self.engine.vote);
+        let promises = self.promised != promise;
+        let log = &self.engine.raft_log.store;
+        let last = log.last().1;
+        if !promises && self.snapshot.is_none() && self.given == last {
+            return;
+        }
+        let entries: Vec<Entry> = log.range(self.given, last).cloned().collect();
+        (self.promised, self.given) = (promise, last);
+        let (snapshot, overrides) = (self.snapshot.take(), self.overrides.take());
+        let write = Write {
+            last,
+            overrides,
+            snapshot: snapshot.as_ref().map(|meta| meta.index),
+            bytes: entries.iter().map(|entry| entry.payload.len()).sum(),
+            now: self.elections.now(),
+            copied: None,
+        };
+        let ticket = self.disk.give(write, promises);
+        let hard_state = self.hard_state();
+        self.effects.push_back(Effect::Persist(Persist { ticket, snapshot, hard_state, entries }));
+    }
+
+    /// Moves the entries that the engine has appended to the log. For the engine they are stable from then
+    /// on, which does not mean that they are durable.
+    pub(super) fn take_appended(&mut self) {
+        let log = &mut self.engine.r.raft_log;
+        if let Some(snapshot) = log.unstable_snapshot() {
+            let meta = convert::snapshot_back(snapshot);
+            log.stable_snap(meta.index.0);
+            log.store.restart((meta.term, meta.index), meta.conf_state.clone());
+            (self.applying, self.given) = (meta.index, meta.index);
+            // Everything that the disk has is obsolete.
+            self.overrides = Some(LogIndex(1));
+            self.snapshot = Some(meta);
+        }
+        let Some(first) = log.unstable_entries().first().map(|entry| LogIndex(entry.index)) else { return };
+        if first <= log.store.last().1 {
+            log.store.truncate(first);
+        }
+        if first <= self.given {
+            self.overrides = Some(self.overrides.map_or(first, |earlier| earlier.min(first)));
+            self.given = LogIndex(first.0 - 1);
+        }
+        // This does the same as the engine's `stable_entries`, but without a copy of each entry.
+        for entry in log.unstable.entries.drain(..) {
+            log.store.append(convert::entry_back(entry));
+        }
+        (log.unstable.offset, log.unstable.entries_size) = (log.store.last().1.next().0, 0);
+    }
+
+    fn collect_messages(&mut self) {
+        if self.engine.msgs.is_empty() {
+            return;
+        }
+        self.flow.seen = 0;
+        for message in std::mem::take(&mut self.engine.msgs) {
+            let mut message = convert::message_back(message);
+            if message.kind == MessageKind::ReadIndexResponse {
+                reads::restore_context(&mut message);
+            }
+            let after = self.waits_for(&message);
+            self.effects.push_back(match message.kind {
+                MessageKind::Snapshot => Effect::SendSnapshot { message, after },
+                _ => Effect::Send { message, after },
+            });
+        }
+    }
+
+    /// Returns the ticket that a message waits for. No message leaves before the term and the vote that it
+    /// depends on are on disk, and a message that depends on the log waits for the log, too. An answer to a
+    /// heartbeat does not, because reads wait for it.
+    fn waits_for(&self, message: &Message) -> Option<Ticket> {
+        let speaks_for_log = match message.kind {
+            MessageKind::AppendResponse => !message.reject && message.index > LogIndex(0),
+            MessageKind::Vote | MessageKind::PreVote => true,
+            _ => false,
+        };
+        if speaks_for_log { self.disk.all() } else { self.disk.promise() }
+    }
+
+    fn collect_apply(&mut self) {
+        let is_alone = self.is_alone();
+        let log = &mut self.engine.raft_log;
+        // An entry must be committed and on this member's own disk, because a checkpoint must never be ahead
+        // of the log.
+        let to = LogIndex(log.committed.min(log.persisted));
+        if self.applying < to {
+            let entries = if is_alone {
+                log.store.take(self.applying, to)
+            } else {
+                log.store.range(self.applying, to).cloned().collect()
+            };
+            self.applying = to;
+            self.effects.push_back(Effect::Apply { entries });
+        }
+    }
+}

@@ -1,0 +1,201 @@
+//! Proposals: the leader appends them, and every other member forwards them to the leader.
+
+use bytes::Bytes;
+
+use super::check::MessageRefused;
+use super::conf::ConfChange;
+use super::core::Raft;
+use super::effects::Effect;
+use super::message::Message;
+use super::types::{Entry, EntryKind};
+use etchd_stdx::limits::raft::MESSAGE_BYTES_MAX;
+
+/// Why proposals were refused. None of them was accepted.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ProposeRefused {
+    /// There is no leader, or leadership is being transferred. Try again.
+    NoLeader,
+    /// Too many bytes wait to be committed, or to be sent to the leader.
+    Full,
+    /// An earlier change of members has not been applied yet.
+    ConfChangePending,
+}
+
+/// Proposals that other members forwarded while there was no leader or leadership was being transferred. They
+/// wait for the next leader.
+#[derive(Debug, Default)]
+pub(super) struct Stranded {
+    messages: Vec<Message>,
+    bytes: usize,
+    /// The tick at which the first one arrived. After an election timeout it is almost certain that no client
+    /// waits for them any more.
+    since: u64,
+}
+
+impl Raft {
+    /// Returns the bytes of proposals that wait for the next leader.
+    #[cfg(any(test, feature = "testing"))]
+    pub fn stranded_bytes(&self) -> usize {
+        self.stranded.bytes
+    }
+
+    /// Handles proposals that another member forwarded.
+    pub(super) fn handle_proposals(&mut self, message: Message) -> Result<(), MessageRefused> {
+        if self.is_between_leaders() {
+            return self.strand(message);
+        }
+        if !self.leads() {
+            return self.forward(message);
+        }
+        let changes = message.entries.iter().filter(|entry| entry.kind != EntryKind::Normal).count();
+        if changes > 1 || changes == 1 && self.engine.has_pending_conf() {
+            return Err(MessageRefused::ConfChangePending);
+        }
+        self.may_append().map_err(|refused| match refused {
+            ProposeRefused::Full => MessageRefused::Full,
+            ProposeRefused::NoLeader => MessageRefused::NoLeader,
+            ProposeRefused::ConfChangePending => MessageRefused::ConfChangePending,
+        })?;
+        self.append(message.entries.into_iter());
+        Ok(())
+    }
+
+    /// Returns true while no leader is known, or while this member transfers its leadership.
+    pub fn is_between_leaders(&self) -> bool {
+        self.leader().is_none() || self.leads() && self.engine.lead_transferee.is_some()
+    }
+
+    fn strand(&mut self, message: Message) -> Result<(), MessageRefused> {
+        let bytes: usize = message.entries.iter().map(|entry| entry.payload.len()).sum();
+        let stranded = &mut self.stranded;
+        if stranded.bytes + bytes > self.config.uncommitted_bytes_max {
+            return Err(MessageRefused::NoLeader);
+        }
+        if stranded.messages.is_empty() {
+            stranded.since = self.elections.now();
+        }
+        stranded.bytes += bytes;
+        stranded.messages.push(message);
+        Ok(())
+    }
+
+    /// Passes the waiting proposals on to the new leader.
+    pub(super) fn pass_on_stranded(&mut self) {
+        if self.stranded.messages.is_empty() {
+            return;
+        }
+        let is_late = self.elections.now() - self.stranded.since > u64::from(self.config.election_ticks);
+        if is_late {
+            self.stranded = Stranded::default();
+        } else if !self.is_between_leaders() {
+            for message in std::mem::take(&mut self.stranded).messages {
+                // A refused proposal is treated like one whose message was lost.
+                self.handle_proposals(message).unwrap_or_default();
+            }
+        }
+    }
+
+    /// Forwards a message to the leader. Its sender believed that this member leads.
+    pub(super) fn forward(&mut self, mut message: Message) -> Result<(), MessageRefused> {
+        message.to = self.leader().ok_or(MessageRefused::NoLeader)?;
+        self.news.push_back(Effect::Send { message, after: None });
+        Ok(())
+    }
+
+    /// Notes how many bytes of proposals the stream to the leader takes now.
+    pub fn set_forwarding_room(&mut self, bytes: usize) {
+        self.forwarding_room = bytes;
+    }
+
+    /// Appends requests in order and in one step. A follower forwards them to the leader instead, and leaves those in
+    /// the iterator for which the stream has no room. They may be lost on the way, and no error reports that.
+    ///
+    /// # Errors
+    /// There is no leader, too many bytes are uncommitted, or the stream to the leader is full.
+    pub fn propose(&mut self, payloads: impl IntoIterator<Item = Bytes>) -> Result<(), ProposeRefused> {
+        let entry = |payload: Bytes| {
+            assert!(!payload.is_empty(), "an empty entry is the leader's own");
+            Entry { payload, ..Entry::default() }
+        };
+        if self.forwarding_room == 0 && !self.leads() {
+            return Err(ProposeRefused::Full);
+        }
+        self.propose_entries(payloads.into_iter().map(entry))
+    }
+
+    /// Appends a change of members, or forwards it to the leader. Only one change can be under way at a time.
+    ///
+    /// # Errors
+    /// There is no leader, too many bytes are uncommitted, or an earlier change has not been applied yet.
+    pub fn propose_conf_change(&mut self, change: &ConfChange) -> Result<(), ProposeRefused> {
+        if self.leads() && self.engine.has_pending_conf() {
+            return Err(ProposeRefused::ConfChangePending);
+        }
+        let entry = Entry { kind: EntryKind::ConfChange, payload: change.encode(), ..Entry::default() };
+        self.propose_entries([entry].into_iter())
+    }
+
+    fn propose_entries(&mut self, entries: impl Iterator<Item = Entry>) -> Result<(), ProposeRefused> {
+        if self.leads() {
+            self.may_append()?;
+            self.append(entries);
+            return Ok(());
+        }
+        let to = self.leader().ok_or(ProposeRefused::NoLeader)?;
+        let message = Message { to, from: self.config.id, ..Message::default() };
+        let (mut some, mut bytes) = (Vec::new(), 0);
+        for entry in entries {
+            if bytes + entry.payload.len() > MESSAGE_BYTES_MAX && !some.is_empty() {
+                let message = Message { entries: std::mem::take(&mut some), ..message.clone() };
+                self.news.push_back(Effect::Send { message, after: None });
+                bytes = 0;
+            }
+            bytes += entry.payload.len();
+            self.forwarding_room = self.forwarding_room.saturating_sub(entry.payload.len());
+            some.push(entry);
+            if self.forwarding_room == 0 {
+                break;
+            }
+        }
+        if !some.is_empty() {
+            self.news.push_back(Effect::Send { message: Message { entries: some, ..message }, after: None });
+        }
+        Ok(())
+    }
+
+    fn may_append(&self) -> Result<(), ProposeRefused> {
+        let is_voter = self.conf_state().voters.contains(&self.config.id);
+        if self.engine.lead_transferee.is_some() || !is_voter {
+            return Err(ProposeRefused::NoLeader);
+        }
+        if self.uncommitted_bytes > self.config.uncommitted_bytes_max {
+            return Err(ProposeRefused::Full);
+        }
+        Ok(())
+    }
+
+    /// Does what the engine does with proposals, without making a message of each one first.
+    fn append(&mut self, entries: impl Iterator<Item = Entry>) {
+        let before = self.last_index();
+        self.append_entries(entries);
+        if before < self.last_index() {
+            self.engine.bcast_append();
+            self.settle();
+        }
+    }
+
+    pub(super) fn append_entries(&mut self, entries: impl Iterator<Item = Entry>) {
+        let term = self.term();
+        let core = &mut self.engine.r;
+        assert!(core.raft_log.unstable_entries().is_empty(), "the log has all that the engine has appended");
+        for entry in entries {
+            let index = core.raft_log.store.last().1.next();
+            if entry.kind != EntryKind::Normal {
+                core.pending_conf_index = index.0;
+            }
+            self.uncommitted_bytes += entry.payload.len();
+            core.raft_log.store.append(Entry { term, index, ..entry });
+        }
+        core.raft_log.unstable.offset = core.raft_log.store.last().1.next().0;
+    }
+}

@@ -1,0 +1,137 @@
+//! ReadIndex: finds the index that a member has to have applied before it may answer a linearizable read.
+//!
+//! A member identifies its read by a context. The leader's answer counts only while the same leader leads
+//! that was asked, because what an earlier leader says may be older than what a client was told since.
+//!
+//! The leader confirms that it still leads by a round of heartbeats, which carry a context of their own. This
+//! is never the context of the member that asks. etcd repeats a request with the same context until it gets
+//! an answer. So an answer to the heartbeats of the first request could arrive late and confirm the second
+//! request, and with it every earlier read, although another member leads by now. The leader therefore puts a
+//! number in front of the context ([`Reads::number`]), and removes it from the answer.
+
+use std::collections::VecDeque;
+
+use bytes::Bytes;
+
+use super::check::MessageRefused;
+use super::convert;
+use super::core::Raft;
+use super::effects::Effect;
+use super::message::{Message, MessageKind};
+use super::types::Entry;
+use etchd_stdx::limits::raft::READS_WAITING_MAX;
+use etchd_stdx::types::{LogIndex, Term};
+
+/// Reads that wait for their read index.
+#[derive(Debug, Default)]
+pub(super) struct Reads {
+    /// Contexts of this member's own reads, oldest first.
+    own: VecDeque<u64>,
+    /// Reads that arrived before the leader knew the commit index, including those of other members.
+    early: Vec<Message>,
+    /// Number of reads that were passed to the engine since this process began.
+    numbered: u64,
+}
+
+/// Bytes that [`Reads::number`] puts in front of a context: the term and a number, 8 bytes each.
+const NUMBER_BYTES: usize = 16;
+
+impl Reads {
+    /// Gives a read a context that no other read has ever had, of this leader or of any other. A term has
+    /// only one leader, whose process counts the reads, and a member that restarts leads in a later term.
+    fn number(&mut self, term: Term, message: &mut Message) {
+        self.numbered += 1;
+        let entry = &mut message.entries[0];
+        let parts = [&term.0.to_be_bytes()[..], &self.numbered.to_be_bytes(), &entry.payload];
+        entry.payload = parts.concat().into();
+    }
+}
+
+/// Restores the original context in the answer to another member's read.
+pub(super) fn restore_context(answer: &mut Message) {
+    let context = &mut answer.entries[0].payload;
+    *context = context.slice(NUMBER_BYTES..);
+}
+
+/// There is no read index because no leader is known.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct ReadRefused;
+
+impl Raft {
+    /// Returns how many reads wait for their read index: this member's own, and all those that a leader has
+    /// to answer.
+    #[cfg(any(test, feature = "testing"))]
+    pub fn reads_waiting(&self) -> (usize, usize) {
+        (self.reads.own.len(), self.reads.early.len() + self.engine.pending_read_count())
+    }
+
+    /// Asks for the read index of a linearizable read that has already begun. The answer is an
+    /// [`Effect::ReadReady`] or an [`Effect::ReadDropped`]. If a message is lost, there is no answer; ask
+    /// again in that case. No other read of any member of the cluster may ever have the same `context`,
+    /// because a late answer to one read would count for the other.
+    ///
+    /// # Errors
+    /// There is no leader to ask.
+    pub fn read_index(&mut self, context: u64) -> Result<(), ReadRefused> {
+        let to = self.leader().ok_or(ReadRefused)?;
+        if self.reads.own.len() == READS_WAITING_MAX {
+            // Its answer was probably lost.
+            let oldest = self.reads.own.pop_front();
+            self.news.extend(oldest.map(|context| Effect::ReadDropped { context }));
+        }
+        self.reads.own.push_back(context);
+        let payload = Bytes::copy_from_slice(&context.to_be_bytes());
+        let entries = vec![Entry { payload, ..Entry::default() }];
+        let from = self.config.id;
+        let message = Message { kind: MessageKind::ReadIndex, to, from, entries, ..Message::default() };
+        if self.leads() {
+            self.reads.early.push(message);
+            self.settle();
+        } else {
+            self.news.push_back(Effect::Send { message, after: None });
+        }
+        Ok(())
+    }
+
+    /// Handles a read that another member forwarded.
+    pub(super) fn handle_read(&mut self, message: Message) -> Result<(), MessageRefused> {
+        if !self.leads() {
+            return self.forward(message);
+        }
+        if self.reads.early.len() + self.engine.pending_read_count() >= READS_WAITING_MAX {
+            return Err(MessageRefused::Full);
+        }
+        self.reads.early.push(message);
+        self.settle();
+        Ok(())
+    }
+
+    /// Passes reads to the engine when it can handle them, and collects its answers.
+    pub(super) fn serve_reads(&mut self) {
+        if !self.reads.early.is_empty() && self.knows_committed() {
+            for mut message in std::mem::take(&mut self.reads.early) {
+                self.reads.number(self.term(), &mut message);
+                self.step(convert::message(message));
+            }
+        }
+        // The answers that a leader gives to itself still have the number in front. Those of another leader
+        // do not.
+        let number_bytes = if self.leads() { NUMBER_BYTES } else { 0 };
+        for answer in std::mem::take(&mut self.engine.read_states) {
+            let context = answer.request_ctx.get(number_bytes..).unwrap_or_default();
+            let place = self.reads.own.iter().position(|own| own.to_be_bytes() == context);
+            if let Some(place) = place {
+                let context = self.reads.own.remove(place);
+                let index = LogIndex(answer.index);
+                self.news.extend(context.map(|context| Effect::ReadReady { context, index }));
+            }
+        }
+    }
+
+    /// Drops all waiting reads because the leader has changed.
+    pub(super) fn drop_reads(&mut self) {
+        self.reads.early.clear();
+        let dropped = self.reads.own.drain(..).map(|context| Effect::ReadDropped { context });
+        self.news.extend(dropped);
+    }
+}

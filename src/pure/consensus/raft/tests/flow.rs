@@ -1,0 +1,177 @@
+//! Tests of what a member sends before it has an answer, and of members that wait in vain.
+
+use bytes::Bytes;
+
+use super::member::*;
+use crate::raft::*;
+use etchd_stdx::limits::raft::{INFLIGHT_BYTES_MAX, LOG_BYTES_MAX};
+use etchd_stdx::types::{LogIndex, Term};
+
+const MIB: usize = 1 << 20;
+const WINDOW: u64 = (INFLIGHT_BYTES_MAX / MIB) as u64;
+
+/// Makes the leader of three members, with this many further entries of 1 MiB from index 4 on.
+fn leader_with(entries: usize) -> Raft {
+    let start = Start { before: (Term(1), LogIndex(2)), ..start_of_three() };
+    let config = Config { uncommitted_bytes_max: usize::MAX, ..config() };
+    let mut raft = elected(Raft::restart(config, start).unwrap());
+    raft.propose(vec![Bytes::from(vec![1; MIB]); entries]).unwrap();
+    raft
+}
+
+fn sent(raft: &mut Raft, to: MemberId, kind: MessageKind) -> Vec<Message> {
+    let messages = std::iter::from_fn(|| raft.poll_effect()).filter_map(|effect| match effect {
+        Effect::Send { message, .. } | Effect::SendSnapshot { message, .. } => Some(message),
+        _ => None,
+    });
+    messages.filter(|message| (message.to, message.kind) == (to, kind)).collect()
+}
+
+/// Returns the indexes of the entries that the second member is sent.
+fn appended(raft: &mut Raft) -> Vec<u64> {
+    let entries = sent(raft, OTHER, MessageKind::Append).into_iter().flat_map(|message| message.entries);
+    entries.map(|entry| entry.index.0).collect()
+}
+
+fn answer(raft: &mut Raft, from: MemberId, kind: MessageKind, index: u64) {
+    raft.handle_message(from, Message { from, index: LogIndex(index), ..from_other(kind, 2) }).unwrap();
+}
+
+#[test]
+fn a_slow_member_is_sent_one_window_and_each_entry_once() {
+    let mut raft = leader_with(40);
+    assert_eq!(appended(&mut raft), Vec::from_iter(4..4 + WINDOW));
+    for _ in 0..50 {
+        answer(&mut raft, OTHER, MessageKind::HeartbeatResponse, 0);
+    }
+    assert_eq!(appended(&mut raft), [0; 0], "answers to heartbeats make no room");
+    answer(&mut raft, OTHER, MessageKind::AppendResponse, 5);
+    assert_eq!(appended(&mut raft), [4 + WINDOW, 5 + WINDOW]);
+}
+
+#[test]
+fn a_full_window_opens_again_after_a_loss_that_nobody_has_reported() {
+    let mut raft = leader_with(40);
+    poll(&mut raft);
+    raft.handle_tick();
+    let [asked] = &sent(&mut raft, OTHER, MessageKind::Append)[..] else { panic!("it asks once in a tick") };
+    assert_eq!((asked.index.0, asked.entries.len()), (3 + WINDOW, 0));
+    let rejection = Message {
+        reject: true,
+        index: asked.index,
+        reject_hint: LogIndex(3),
+        ..from_other(MessageKind::AppendResponse, 2)
+    };
+    raft.handle_message(OTHER, rejection).unwrap();
+    answer(&mut raft, OTHER, MessageKind::HeartbeatResponse, 0);
+    let probes = sent(&mut raft, OTHER, MessageKind::Append);
+    assert!(!probes.is_empty() && probes.iter().all(|probe| probe.index.0 == 3 && probe.entries.is_empty()));
+    answer(&mut raft, OTHER, MessageKind::AppendResponse, 3);
+    assert_eq!(appended(&mut raft), Vec::from_iter(4..4 + WINDOW));
+}
+
+#[test]
+fn a_member_that_catches_up_needs_no_snapshot_after_a_burst_of_large_entries() {
+    let last = 3 + 2 * (LOG_BYTES_MAX / MIB) as u64;
+    let mut raft = leader_with(last as usize - 3);
+    answer(&mut raft, THIRD, MessageKind::AppendResponse, 3);
+    poll(&mut raft);
+    raft.handle_persisted(on_disk(3, 2, last)).unwrap();
+    answer(&mut raft, OTHER, MessageKind::AppendResponse, last);
+    poll(&mut raft);
+    raft.handle_applied(LogIndex(last));
+    answer(&mut raft, THIRD, MessageKind::AppendResponse, 4);
+    assert_eq!(sent(&mut raft, THIRD, MessageKind::Append).len(), 1);
+    answer(&mut raft, THIRD, MessageKind::AppendResponse, last);
+    raft.handle_tick();
+    assert!(
+        raft.engine.raft_log.store.bytes() < LOG_BYTES_MAX,
+        "the memory comes back without another write"
+    );
+}
+
+#[test]
+fn a_member_that_was_away_gets_entries_as_far_as_there_is_room_for_them() {
+    for (missed, room, catch_up_entries, expected) in [
+        (50, 100 * MIB, 5_000, MessageKind::Append),
+        (50, 40 * MIB, 5_000, MessageKind::Snapshot),
+        (50, 100 * MIB, 40, MessageKind::Snapshot),
+        (20, 100 * MIB, 10, MessageKind::Append),
+        (20, 10 * MIB, 5_000, MessageKind::Snapshot),
+    ] {
+        let (mut raft, last) = (leader_with(missed), missed as u64 + 3);
+        raft.config.catch_up_entries = catch_up_entries;
+        raft.set_catch_up_room(room);
+        poll(&mut raft);
+        raft.handle_persisted(on_disk(3, 2, last)).unwrap();
+        answer(&mut raft, OTHER, MessageKind::AppendResponse, last);
+        poll(&mut raft);
+        raft.handle_applied(LogIndex(last));
+        answer(&mut raft, THIRD, MessageKind::HeartbeatResponse, 0);
+        assert_eq!(sent(&mut raft, THIRD, expected).len(), 1, "{room} bytes, {catch_up_entries} entries");
+    }
+}
+
+#[test]
+fn the_pause_between_failed_snapshots_grows() {
+    let mut raft = leader_with(0);
+    let rejection = Message {
+        from: THIRD,
+        reject: true,
+        index: LogIndex(2),
+        ..from_other(MessageKind::AppendResponse, 2)
+    };
+    raft.handle_message(THIRD, rejection).unwrap();
+    let mut attempts = Vec::new();
+    for tick in 0..100 {
+        while !sent(&mut raft, THIRD, MessageKind::Snapshot).is_empty() {
+            attempts.push(tick);
+            raft.handle_snapshot_sent(THIRD, false);
+            answer(&mut raft, THIRD, MessageKind::HeartbeatResponse, 0);
+        }
+        raft.handle_tick();
+        [OTHER, THIRD]
+            .into_iter()
+            .for_each(|from| answer(&mut raft, from, MessageKind::HeartbeatResponse, 0));
+    }
+    assert_eq!(attempts, [0, 0, 1, 4, 11, 26, 56, 86]);
+}
+
+#[test]
+fn a_follower_forwards_what_the_stream_takes() {
+    let mut raft = one_of_three();
+    raft.handle_message(OTHER, from_other(MessageKind::Heartbeat, 1)).unwrap();
+    raft.set_forwarding_room(5);
+    let mut payloads = vec![Bytes::from_static(b"abc"); 4].into_iter();
+    assert_eq!((raft.propose(&mut payloads), payloads.len()), (Ok(()), 2));
+    assert_eq!((raft.propose(&mut payloads), payloads.len()), (Err(ProposeRefused::Full), 2));
+    assert_eq!(sent(&mut raft, OTHER, MessageKind::Propose)[0].entries.len(), 2);
+}
+
+#[test]
+fn a_learner_forgets_a_silent_leader() {
+    let conf_state = ConfState { voters: vec![OTHER], learners: vec![ME] };
+    let start = Start { conf_state, before: (Term(1), LogIndex(2)), ..start_of_three() };
+    let mut raft = Raft::restart(config(), start).unwrap();
+    for (ticks, expected) in [(9, Some(OTHER)), (9, Some(OTHER)), (20, None), (9, Some(OTHER))] {
+        raft.handle_message(OTHER, from_other(MessageKind::Heartbeat, 1)).unwrap();
+        (0..ticks).for_each(|_| raft.handle_tick());
+        assert_eq!((raft.leader(), raft.term()), (expected, Term(1)));
+    }
+}
+
+#[test]
+fn a_leader_keeps_leading_if_the_disks_of_the_others_are_as_slow() {
+    for (ticks_of_other, gives_way) in [(12, false), (6, false), (3, true)] {
+        let mut raft = leader_with(0);
+        raft.propose([Bytes::from_static(b"c")]).unwrap();
+        poll(&mut raft);
+        let mut has_given_way = false;
+        for tick in 1..=12 {
+            raft.handle_tick();
+            answer(&mut raft, OTHER, MessageKind::AppendResponse, if tick >= ticks_of_other { 4 } else { 3 });
+            has_given_way |= !sent(&mut raft, OTHER, MessageKind::TimeoutNow).is_empty();
+        }
+        assert_eq!(has_given_way, gives_way, "{ticks_of_other}");
+    }
+}

@@ -1,0 +1,78 @@
+//! The types of the log: entries, and the state that has to be on disk with them.
+
+use bytes::Bytes;
+
+use etchd_stdx::types::{LogIndex, Term};
+
+/// A member's id, the same as in `consensus::cluster`. 0 means "none".
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct MemberId(pub u64);
+
+impl MemberId {
+    /// No member: no vote was given, or no leader is known.
+    pub const NONE: MemberId = MemberId(0);
+}
+
+/// raftpb.EntryType, with the same numbers.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
+pub enum EntryKind {
+    /// A request, or an empty payload (the leader's own entry at the start of its term).
+    #[default]
+    Normal = 0,
+    /// A change of members, with a raftpb.ConfChange as its payload.
+    ConfChange = 1,
+    /// A raftpb.ConfChangeV2. etcd never writes one, and stops if it finds one.
+    ConfChangeV2 = 2,
+}
+
+impl EntryKind {
+    /// Returns the kind with this number, as read from disk or from the network.
+    pub fn from_u64(number: u64) -> Option<EntryKind> {
+        match number {
+            0 => Some(EntryKind::Normal),
+            1 => Some(EntryKind::ConfChange),
+            2 => Some(EntryKind::ConfChangeV2),
+            _ => None,
+        }
+    }
+}
+
+/// One entry of the log. Clones share the payload.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Entry {
+    /// Term of the leader that made the entry.
+    pub term: Term,
+    /// Position of the entry. The first one is 1.
+    pub index: LogIndex,
+    /// What the payload is.
+    pub kind: EntryKind,
+    /// Empty, an InternalRaftRequest or a ConfChange. Raft and the log never look inside.
+    pub payload: Bytes,
+}
+
+/// What a member has to remember besides its entries.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct HardState {
+    /// The newest term that the member has seen.
+    pub term: Term,
+    /// The member that this one voted for in that term.
+    pub vote: MemberId,
+    /// The last index known to be committed. On disk it may be older.
+    pub commit: LogIndex,
+}
+
+/// The number of a [`super::Persist`]. The numbers ascend without end, and the log reports them once they are
+/// on disk.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct Ticket(pub u64);
+
+/// What is on this member's disk and synced.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Persisted {
+    /// This ticket and all before it are completely on disk.
+    pub ticket: Ticket,
+    /// Term of the last entry on disk.
+    pub term: Term,
+    /// Index of the last entry on disk.
+    pub index: LogIndex,
+}

@@ -1,0 +1,104 @@
+//! The write-ahead log: it turns entries and hard states into bytes, and after a start turns the bytes back
+//! into what the member knew.
+//!
+//! Owns: the log's format, the batch that is being formed, the positions in the log, and recovery.
+//! Takes: entries and hard states of Raft, tokens of finished writes, and images of segments.
+//! Gives: writes, orders for segments, and "persisted up to"; after a crash, the entries and a verdict.
+//! Always true: one write is in flight at a time. Recovery finds whatever was reported as persisted, or it
+//! refuses the log. A batch counts as a whole or not at all. A sector that holds something acknowledged is
+//! never written again. After a failed write nothing is reported.
+//! Not here: files, syncs and directories (`platform::disk`), and what an entry means.
+//!
+//! `schema/disk/wal.md` describes the format; `writer` and `recovery` describe the rules.
+
+mod format;
+mod fresh;
+mod injected_bugs;
+mod recovery;
+mod salvage;
+mod writer;
+
+#[cfg(test)]
+mod tests;
+
+pub use format::{FORMAT_VERSION, Identity, Lsn, SEGMENT_HEADER_BYTES, contents};
+pub use fresh::FreshSegment;
+pub use injected_bugs::WalBugs;
+pub use recovery::{
+    Corrupt, Damage, End, NoLog, Outcome, Recovered, Recovery, RecoveryStart, Refused, SegmentBlock,
+};
+pub use salvage::{SalvagedLog, salvage};
+pub use writer::{BatchBuffer, NeedSegment, Poisoned, WriteBatch, Writer};
+
+use crate::raft::HardState;
+use etchd_stdx::limits;
+use etchd_stdx::types::{LogIndex, Term};
+
+/// Sizes of the log. Tests make them small.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Config {
+    /// Bytes of the segment that is made at a start, a multiple of the block size.
+    pub segment_bytes_first: u64,
+    /// Bytes of every later segment, a multiple of the block size.
+    pub segment_bytes: u64,
+    /// Bytes of payload in a batch. A single entry may be larger; it then gets a batch of its own.
+    pub batch_bytes_max: usize,
+    /// Injected bugs. There are none outside of tests.
+    pub injected_bugs: WalBugs,
+}
+
+impl Config {
+    /// Returns the sizes of `limits::log`.
+    pub fn standard() -> Config {
+        Config {
+            segment_bytes_first: limits::log::SEGMENT_BYTES_FIRST,
+            segment_bytes: limits::log::SEGMENT_BYTES,
+            batch_bytes_max: limits::log::BATCH_BYTES_MAX,
+            injected_bugs: WalBugs::default(),
+        }
+    }
+}
+
+/// A segment that holds a part of the log.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct SegmentSpan {
+    /// The segment's number, which is also in its file's name.
+    pub number: u64,
+    /// Size of the segment's file in bytes.
+    pub bytes: u64,
+    /// What recovery has to know when it begins to read at this segment.
+    pub start: RecoveryStart,
+}
+
+/// Where a [`Writer`] continues: at the end of a [`FreshSegment`], or at the end of the log as it was found.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[must_use]
+pub struct Resume {
+    salt: u64,
+    identity: Identity,
+    segment: u64,
+    segment_bytes: u64,
+    offset: u64,
+    lsn: Lsn,
+    /// The position up to which recovery can prove that the log was durable.
+    claimed: Lsn,
+    batch_number: u64,
+    hard_state: HardState,
+    last: (Term, LogIndex),
+    /// Where the log begins in this segment.
+    start: RecoveryStart,
+    /// Earlier segments that hold a part of the log, oldest first.
+    former: Vec<SegmentSpan>,
+    /// Numbers and sizes of the segments that hold no part of the log.
+    unused: Vec<(u64, u64)>,
+    /// The greatest number that any segment file has.
+    highest: u64,
+}
+
+impl Resume {
+    /// Term and index of the last entry of the log, or (0, 0) if there is none.
+    #[cfg(any(test, feature = "internals"))]
+    pub fn last(&self) -> (Term, LogIndex) {
+        self.last
+    }
+}

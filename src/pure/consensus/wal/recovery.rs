@@ -1,0 +1,864 @@
+//! Recovery reads the images of all segments. It returns what the member knew, a verdict, and a fresh segment
+//! in which the log continues.
+//!
+//! Recovery follows the valid batches from the log's first position. It stops at X, the first position
+//! without a valid batch. Every valid header found anywhere, before or after X, claims that everything below
+//! some position was durable when the header was written. M is the greatest of these positions. If X < M, the
+//! log is damaged, and recovery refuses it.
+//!
+//! No header covers the last batch before a crash. If that batch is broken within one sector, it was damaged,
+//! because a disk writes a sector as a whole or not at all. Recovery then refuses the log, since the batch
+//! may have been acknowledged. Otherwise a power failure may have torn the batch, and it is cut off. Damage
+//! can look the same, so the verdict does not claim that nothing was acknowledged.
+//!
+//! The batches in [M, X) may be only in a cache (if the process died but the machine did not). They are
+//! therefore written again, to a segment of their own, and synced before anybody may rely on them.
+
+use std::collections::VecDeque;
+use std::fmt;
+
+use bytes::{Bytes, BytesMut};
+
+use super::format::{
+    BATCH_EARLY, BATCH_HEADER_BYTES, BatchHeader, FORMAT_VERSION, Frame, FrameKind, Identity, Lsn,
+    SEGMENT_HEADER_BYTES, SegmentHead, SegmentHeader, is_damaged_header, is_damaged_in_first_sector, is_zero,
+    walk_frames,
+};
+use super::fresh::{FreshSegment, FreshSpec, TailBatch, frame_fresh, grouped, kept_frames};
+use super::{Config, Resume, SegmentSpan};
+use crate::raft::{Entry, HardState};
+use etchd_stdx::limits::log::{BLOCK_BYTES, REPLAY_BLOCK_BYTES};
+use etchd_stdx::types::{LogIndex, Term};
+
+/// The first block of a segment's file. It is shorter if the file is.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct SegmentBlock {
+    /// The number in the file's name.
+    pub number: u64,
+    /// At most [`SEGMENT_HEADER_BYTES`] bytes.
+    pub bytes: Vec<u8>,
+}
+
+/// What is known before the segments are read.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct RecoveryStart {
+    /// Where reading begins: at the first batch of a segment. A checkpoint covers everything before it.
+    pub first_lsn: Lsn,
+    /// Number of the batch at that position.
+    pub batch_number: u64,
+    /// The position up to which another file (the manifest) recorded the log as durable, or 0.
+    pub durable_to: Lsn,
+    /// Term and index of the entry before the first one in the log.
+    pub before: (Term, LogIndex),
+}
+
+impl RecoveryStart {
+    /// Reads a log from its beginning.
+    pub const WHOLE: RecoveryStart = RecoveryStart {
+        first_lsn: Lsn(0),
+        batch_number: 1,
+        durable_to: Lsn(0),
+        before: (Term(0), LogIndex(0)),
+    };
+
+    /// Reads a log from its beginning. Its first entry follows `before`.
+    pub fn after(before: (Term, LogIndex)) -> RecoveryStart {
+        RecoveryStart { before, ..RecoveryStart::WHOLE }
+    }
+}
+
+/// Why a log is refused. The member must not start with it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[must_use]
+pub enum Refused {
+    /// Something that was durable is missing.
+    Corrupt(Corrupt),
+    /// The log was written in another version of the format.
+    OtherVersion {
+        /// The segment whose header has that version.
+        segment: u64,
+        /// The version that was found.
+        found: u32,
+        /// The version that this code reads.
+        known: u32,
+    },
+}
+
+/// Damage, and where to look.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Corrupt {
+    /// Number of the damaged segment.
+    pub segment: u64,
+    /// Offset in the segment's file, in bytes.
+    pub offset: u64,
+    /// The position at which reading the log ended.
+    pub lsn: Lsn,
+    /// The position up to which the log is known to have been durable.
+    pub durable_to: Lsn,
+    /// What is wrong there.
+    pub damage: Damage,
+}
+
+impl fmt::Display for Corrupt {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Corrupt { lsn, durable_to, damage, .. } = self;
+        if durable_to <= lsn {
+            return write!(
+                f,
+                "{damage}: no power cut leaves that behind, and the write may have been acknowledged"
+            );
+        }
+        write!(f, "{damage}: it was durable up to position {}, but reads only up to {}", durable_to.0, lsn.0)
+    }
+}
+
+/// The kinds of damage.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Damage {
+    /// The segment's header can't be read although batches follow it.
+    SegmentHeader,
+    /// The segment belongs to another data directory.
+    ForeignSegment,
+    /// The segment in which the log continues is missing, or its file is not complete.
+    MissingSegment,
+    /// There is no valid batch header.
+    BatchHeader,
+    /// A frame of the batch does not match its checksum.
+    Frame,
+    /// All checksums are right, but the content is impossible: a gap in the indexes, a committed entry that
+    /// is overridden, a commit index past the end, or two identities.
+    Content,
+}
+
+impl fmt::Display for Damage {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Damage::SegmentHeader => "the first block can't be read",
+            Damage::ForeignSegment => "the file belongs to another data directory",
+            Damage::MissingSegment => "the file that follows is missing",
+            Damage::BatchHeader => "no entries can be read there",
+            Damage::Frame => "a check sum is wrong",
+            Damage::Content => "what is there does not fit to what is before it",
+        })
+    }
+}
+
+/// How the log ended.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum End {
+    /// Nothing follows the last batch.
+    Clean,
+    /// Something that is not a complete batch follows, and is left out. If a power failure tore the write, it
+    /// was not acknowledged; if it was damaged later, it may have been.
+    Torn {
+        /// Number of the segment.
+        segment: u64,
+        /// Offset in the segment's file, in bytes.
+        offset: u64,
+    },
+}
+
+impl End {
+    /// Returns the warning for an operator if the log ended in a torn write.
+    pub fn warning(&self) -> Option<String> {
+        let End::Torn { segment, offset } = self else { return None };
+        Some(format!(
+            "the log ends with a write that is not whole, in {segment:016x}.log at byte {offset}, and it is left out. A power \
+             cut in the middle of a write leaves that behind, and then nobody was told that it was done. If the power did not \
+             fail, the disk has damaged it, and the last change before the stop may be lost"
+        ))
+    }
+}
+
+/// A directory without a log.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[must_use]
+pub struct NoLog {
+    number: u64,
+    /// Numbers and sizes of segments that are left over from a start that did not finish.
+    unused: Vec<(u64, u64)>,
+}
+
+impl NoLog {
+    /// The state of an empty directory.
+    pub const EMPTY: NoLog = NoLog { number: 1, unused: Vec::new() };
+
+    /// Makes the log of a new member. `salt` is random, which keeps a client's payload from looking like a
+    /// batch. Pass the second value to [`Writer::resume`](super::Writer::resume) once the first is on disk.
+    pub fn create(&self, config: &Config, salt: u64, identity: Identity) -> (FreshSegment, Resume) {
+        self.create_after(config, salt, identity, HardState::default(), Default::default(), &[])
+    }
+
+    /// Makes the log of a member whose state comes from elsewhere. The first of its entries follows
+    /// `applied`. A checkpoint has to cover everything up to `applied`, and has to begin to read the log at
+    /// [`RecoveryStart::after`].
+    pub fn create_after(
+        &self,
+        config: &Config,
+        salt: u64,
+        identity: Identity,
+        hard_state: HardState,
+        applied: (Term, LogIndex),
+        entries: &[Entry],
+    ) -> (FreshSegment, Resume) {
+        let spec = FreshSpec {
+            number: self.number,
+            salt,
+            identity,
+            first_lsn: Lsn(0),
+            before: applied,
+            first_batch_number: 1,
+            durable_to: Lsn(0),
+            hard_state,
+            last: entries.last().map_or(applied, |entry| (entry.term, entry.index)),
+        };
+        let (fresh, mut resume) = frame_fresh(config, &spec, grouped(config, entries));
+        resume.unused.clone_from(&self.unused);
+        (fresh, resume)
+    }
+}
+
+/// The content of a log.
+#[derive(Debug)]
+#[must_use]
+pub struct Recovered {
+    /// The cluster and the member that the log belongs to.
+    pub identity: Identity,
+    /// The last hard state. Its commit index is at most the last entry's index.
+    pub hard_state: HardState,
+    /// The entries that [`Recovery::drain_committed`] has not handed out, ascending and without gaps.
+    pub entries: Vec<Entry>,
+    /// Term and index of the last entry, or (0, 0) if there is none.
+    pub last: (Term, LogIndex),
+    /// The position at which reading ended (X).
+    #[allow(dead_code, reason = "tests compare it with what was written")]
+    pub end: Lsn,
+    /// The position up to which the log is proven to have been durable (M).
+    #[allow(dead_code, reason = "tests compare it with what was written")]
+    pub durable_to: Lsn,
+    /// How the log ended.
+    pub verdict: End,
+    /// The writes to carry out before a message is sent or an entry counts as persisted.
+    pub fresh: FreshSegment,
+    /// The value for [`Writer::resume`](super::Writer::resume) after those writes.
+    pub resume: Resume,
+    /// The value for [`Writer::resume`](super::Writer::resume) if the disk has no space for a fresh segment.
+    /// The log then continues in the segment in which it ended. This is allowed only if everything that was
+    /// read is certain to be on disk.
+    pub in_place: Resume,
+}
+
+/// The result of a recovery that did not refuse the log.
+#[derive(Debug)]
+#[must_use]
+pub enum Outcome {
+    /// The directory has no log.
+    NoLog(NoLog),
+    /// The directory has a log, with this content.
+    Log(Box<Recovered>),
+}
+
+/// A recovery in progress. Segments are read one at a time:
+///
+/// ```text
+/// let mut recovery = Recovery::new(config, start, first blocks of all files)?;
+/// while let Some(number) = recovery.poll_segment() {
+///     if recovery.skip_segment(its size) { continue }      optional: saves reading
+///     recovery.handle_segment(number, its whole file)?;
+///     recovery.drain_committed(|entry| replay);      optional: keeps memory small
+/// }
+/// match recovery.finish()? { .. }
+/// ```
+///
+/// Entries are not final before `finish` has succeeded. If it refuses the log, drop what was built from them.
+#[derive(Debug)]
+pub struct Recovery {
+    config: Config,
+    segments: Vec<Segment>,
+    /// Index of the segment that is read next.
+    at: usize,
+    salt: Option<u64>,
+    /// The greatest position that was claimed to be durable so far (M).
+    durable_to: Lsn,
+    /// Where reading began. A checkpoint covers everything before it.
+    first_lsn: Lsn,
+    /// The current position, and the place where reading stopped.
+    lsn: Lsn,
+    batch_number: u64,
+    stop: Option<Stop>,
+    /// A segment without a header whose batches begin at the current position.
+    suspect: Option<u64>,
+    state: State,
+    /// The last batches that were read. At the end they include at least all from M on.
+    tail: VecDeque<TailBatch>,
+    /// First position of the segment that is being read.
+    segment_first_lsn: Lsn,
+    /// True if that segment holds a batch that was written after its header was synced.
+    segment_header_is_durable: bool,
+}
+
+#[derive(Debug)]
+struct Segment {
+    number: u64,
+    header: Option<SegmentHeader>,
+    /// First position that a later segment overrides.
+    end: Lsn,
+    /// True if there is no header although the first block is not empty.
+    headless: bool,
+    /// Size of the file in bytes, once it was read.
+    bytes: u64,
+    /// Where the log begins in this segment, if the segment holds batches of it.
+    used: Option<RecoveryStart>,
+}
+
+#[derive(Debug, Clone, Copy)]
+struct Stop {
+    segment: u64,
+    offset: u64,
+    damage: Damage,
+    /// True if nothing there belongs to the log.
+    clean: bool,
+    /// True if the bytes there were a complete batch once, whatever the headers claim.
+    was_whole: bool,
+}
+
+/// The state that results from the frames.
+#[derive(Debug, Default)]
+struct State {
+    identity: Option<Identity>,
+    hard_state: HardState,
+    entries: VecDeque<Entry>,
+    last: (Term, LogIndex),
+    handed_out: LogIndex,
+    /// Index of the last committed entry that was handed out. Unlike `handed_out`, it does not count the
+    /// entry before the log.
+    settled: LogIndex,
+    /// Term of the last entry that was handed out, or of the entry before the log.
+    handed_out_term: Term,
+    /// The room that is left in the block into which payloads are copied.
+    block: BytesMut,
+}
+
+impl Recovery {
+    /// Begins with the first block of every segment file in the directory, in any order.
+    ///
+    /// # Errors
+    /// A segment has another format version or belongs to another data directory.
+    pub fn new(
+        config: Config,
+        start: RecoveryStart,
+        mut blocks: Vec<SegmentBlock>,
+    ) -> Result<Recovery, Refused> {
+        blocks.sort_unstable_by_key(|block| block.number);
+        let mut segments = Vec::with_capacity(blocks.len());
+        let (mut salt, mut durable_to) = (None, start.durable_to);
+        for SegmentBlock { number, bytes } in blocks {
+            let header = match SegmentHeader::decode(&bytes) {
+                SegmentHead::Header(header) => Some(header).filter(|header| header.number == number),
+                SegmentHead::OtherVersion(found) => {
+                    return Err(Refused::OtherVersion { segment: number, found, known: FORMAT_VERSION });
+                }
+                SegmentHead::None => None,
+            };
+            if let Some(header) = header {
+                if *salt.get_or_insert(header.salt) != header.salt {
+                    let damage = Damage::ForeignSegment;
+                    let lsn = header.first_lsn;
+                    return Err(Refused::Corrupt(Corrupt {
+                        segment: number,
+                        offset: 0,
+                        lsn,
+                        durable_to,
+                        damage,
+                    }));
+                }
+                durable_to = durable_to.max(header.durable_to);
+            }
+            let headless = header.is_none() && !is_zero(&bytes);
+            segments.push(Segment { number, header, end: Lsn(u64::MAX), headless, bytes: 0, used: None });
+        }
+        let mut end = Lsn(u64::MAX);
+        for segment in segments.iter_mut().rev() {
+            segment.end = end;
+            end = segment.header.map_or(end, |header| end.min(header.first_lsn));
+        }
+        let (term, index) = start.before;
+        let state = State {
+            last: start.before,
+            handed_out: index,
+            settled: LogIndex(0),
+            handed_out_term: term,
+            // The commit index on disk may be older than the entries there. A checkpoint may know a newer
+            // one.
+            hard_state: HardState { term, ..HardState::default() },
+            ..State::default()
+        };
+        let (lsn, batch_number) = (start.first_lsn, start.batch_number);
+        Ok(Recovery {
+            config,
+            segments,
+            at: 0,
+            salt,
+            durable_to,
+            first_lsn: lsn,
+            lsn,
+            batch_number,
+            stop: None,
+            suspect: None,
+            state,
+            tail: VecDeque::new(),
+            segment_first_lsn: lsn,
+            segment_header_is_durable: false,
+        })
+    }
+
+    /// Returns the number of the segment to read next.
+    pub fn poll_segment(&self) -> Option<u64> {
+        self.segments.get(self.at).map(|segment| segment.number)
+    }
+
+    /// Passes over the segment that [`Recovery::poll_segment`] named, if it ends before the position where reading
+    /// begins. `bytes` is the size of its file. Returns false if the segment has to be read.
+    pub fn skip_segment(&mut self, bytes: u64) -> bool {
+        let segment = &mut self.segments[self.at];
+        let is_covered = self.stop.is_none() && segment.header.is_some() && segment.end <= self.first_lsn;
+        if is_covered {
+            segment.bytes = bytes;
+            self.at += 1;
+        }
+        is_covered
+    }
+
+    /// Takes the whole file of the segment that [`Recovery::poll_segment`] named. Nothing refers to this image
+    /// afterwards, so a start holds one at a time.
+    ///
+    /// # Errors
+    /// The log is certainly damaged.
+    pub fn handle_segment(&mut self, number: u64, image: Bytes) -> Result<(), Refused> {
+        assert_eq!(self.poll_segment(), Some(number), "segments are read in the order that is asked for");
+        let segment = &self.segments[self.at];
+        let (header, end) = (segment.header, segment.end);
+        self.segments[self.at].bytes = image.len() as u64;
+        self.at += 1;
+        let Some(header) = header else { return self.scan_without_header(number, &image) };
+        let mut offset = SEGMENT_HEADER_BYTES as u64;
+        if self.stop.is_none() && header.first_lsn <= self.lsn && self.lsn < end {
+            if header.first_lsn < self.lsn {
+                // Two headers claim the same range, which no crash leaves behind.
+                return Err(self.corrupt(number, 0, Damage::Content));
+            }
+            offset = self.walk(&header, end, &image)?;
+            self.tail.iter_mut().for_each(|batch| batch.bytes = Bytes::copy_from_slice(&batch.bytes));
+        } else if self.stop.is_none() && self.lsn < header.first_lsn && header.first_lsn < end {
+            self.stop = Some(self.stop_at_gap(number));
+        }
+        if let Some(stop) = self.stop {
+            self.scan_for_claims(&header, &image, offset);
+            // There is no need to read on, unless a missing header may be the reason for the stop.
+            if self.segments[self.at..].iter().all(|segment| !segment.headless) {
+                self.judge(stop)?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Hands out the entries that no later record can override, in order and each once.
+    #[cfg(any(test, feature = "internals"))]
+    pub fn drain_committed(&mut self, mut each: impl FnMut(Entry)) {
+        while let Some(entry) = self.state.entries.front()
+            && entry.index <= self.state.hard_state.commit
+        {
+            (self.state.handed_out, self.state.settled) = (entry.index, entry.index);
+            self.state.handed_out_term = entry.term;
+            each(self.state.entries.pop_front().expect("seen above"));
+        }
+    }
+
+    /// Returns the verdict after the last segment.
+    ///
+    /// # Errors
+    /// The log is damaged at a position that was durable.
+    pub fn finish(mut self) -> Result<Outcome, Refused> {
+        assert_eq!(self.poll_segment(), None, "all segments were read");
+        let highest = self.segments.last().map_or(0, |segment| segment.number);
+        let number =
+            highest.checked_add(1).ok_or_else(|| self.corrupt(highest, 0, Damage::ForeignSegment))?;
+        let stop = self.stop.unwrap_or_else(|| self.stop_at_gap(highest));
+        let blamed = self.suspect.filter(|_| stop.clean).map_or(stop, |segment| Stop {
+            segment,
+            offset: 0,
+            damage: Damage::SegmentHeader,
+            clean: false,
+            was_whole: false,
+        });
+        self.judge(blamed)?;
+        let (Some(salt), Some(identity)) = (self.salt, self.state.identity) else {
+            if self.salt.is_some() && self.lsn > Lsn(0) {
+                return Err(self.corrupt(stop.segment, stop.offset, Damage::Content));
+            }
+            let unused = sizes_of(&self.segments, |segment| segment.used.is_none());
+            return Ok(Outcome::NoLog(NoLog { number, unused }));
+        };
+        if self.state.hard_state.commit > self.state.last.1 {
+            return Err(self.corrupt(stop.segment, stop.offset, Damage::Content));
+        }
+        // Headers after the end may have raised the claims.
+        self.trim_tail();
+        let first_lsn = self.tail.front().map_or(self.lsn, |batch| batch.header.lsn);
+        if self.durable_to < first_lsn {
+            // The recorded position is inside a batch.
+            return Err(self.corrupt(stop.segment, stop.offset, Damage::Content));
+        }
+        // If the segment's header was never synced, it may be missing at the next start, together with what
+        // it claims.
+        let proven = if self.segment_header_is_durable { self.lsn } else { self.segment_first_lsn };
+        let spec = FreshSpec {
+            number,
+            salt,
+            identity,
+            first_lsn,
+            before: self.tail.front().map_or(self.state.last, |batch| batch.before),
+            first_batch_number: self.batch_number - self.tail.len() as u64,
+            durable_to: self.durable_to.min(proven),
+            hard_state: self.state.hard_state,
+            last: self.state.last,
+        };
+        let (mut fresh, mut resume) =
+            frame_fresh(&self.config, &spec, self.tail.iter().map(kept_frames).collect());
+        // A segment whose batches are being moved is never recycled: until the fresh segment has its header,
+        // it holds their only copy.
+        let is_spare = |segment: &&Segment| segment.used.is_none() && segment.bytes >= fresh.segment_bytes;
+        let spare = self.segments.iter().filter(is_spare).min_by_key(|segment| segment.bytes);
+        let spare = spare.map(|segment| (segment.number, segment.bytes));
+        // A segment that was moved as a whole is not needed any more either.
+        let former = |segment: &Segment| segment.used.filter(|start| start.first_lsn < first_lsn);
+        let span = |s: &Segment| Some(SegmentSpan { number: s.number, bytes: s.bytes, start: former(s)? });
+        resume.former = self.segments.iter().filter_map(span).collect();
+        resume.unused = sizes_of(&self.segments, |segment| former(segment).is_none());
+        if let Some((number, bytes)) = spare {
+            (fresh.recycled, fresh.segment_bytes, resume.segment_bytes) = (Some(number), bytes, bytes);
+            resume.unused.retain(|(unused, _)| *unused != number);
+        }
+        let in_place = self.in_place(salt, identity, highest);
+        let verdict =
+            if stop.clean { End::Clean } else { End::Torn { segment: stop.segment, offset: stop.offset } };
+        Ok(Outcome::Log(Box::new(Recovered {
+            identity,
+            hard_state: self.state.hard_state,
+            entries: self.state.entries.into(),
+            last: self.state.last,
+            end: self.lsn,
+            durable_to: self.durable_to,
+            verdict,
+            fresh,
+            resume,
+            in_place,
+        })))
+    }
+
+    /// Returns the value for a writer that continues in the segment where the log ended.
+    fn in_place(&self, salt: u64, identity: Identity, highest: u64) -> Resume {
+        let is_last =
+            |segment: &&Segment| segment.header.is_some_and(|h| h.first_lsn == self.segment_first_lsn);
+        let last = self.segments.iter().rfind(is_last).expect("the walk was in it");
+        // That segment may have no batch yet.
+        let here = RecoveryStart {
+            first_lsn: self.lsn,
+            batch_number: self.batch_number,
+            durable_to: self.lsn,
+            before: self.state.last,
+        };
+        let others = || self.segments.iter().filter(|segment| segment.number != last.number);
+        let span = |s: &Segment| Some(SegmentSpan { number: s.number, bytes: s.bytes, start: s.used? });
+        Resume {
+            salt,
+            identity,
+            segment: last.number,
+            segment_bytes: last.bytes,
+            offset: SEGMENT_HEADER_BYTES as u64 + self.lsn.0 - self.segment_first_lsn.0,
+            lsn: self.lsn,
+            claimed: self.durable_to.min(self.lsn),
+            batch_number: self.batch_number,
+            hard_state: self.state.hard_state,
+            last: self.state.last,
+            start: last.used.unwrap_or(here),
+            former: others().filter_map(span).collect(),
+            unused: sizes_of(others(), |segment| segment.used.is_none()),
+            highest,
+        }
+    }
+
+    /// Reads the batches of one segment and returns the offset at which that ended. Sets `stop` unless the
+    /// segment's part of the log was read to its end.
+    fn walk(&mut self, header: &SegmentHeader, end: Lsn, image: &Bytes) -> Result<u64, Refused> {
+        let mut offset = SEGMENT_HEADER_BYTES as u64;
+        self.segment_first_lsn = header.first_lsn;
+        self.segment_header_is_durable = false;
+        let start = RecoveryStart {
+            first_lsn: self.lsn,
+            batch_number: self.batch_number,
+            durable_to: self.lsn,
+            before: self.state.last,
+        };
+        while self.lsn < end {
+            match self.read_batch(header, end, image, offset) {
+                Ok((batch, frames)) => {
+                    self.accept(&batch, &frames, image, offset)?;
+                    offset += u64::from(batch.bytes);
+                    self.trim_tail();
+                }
+                Err(stop) => {
+                    self.stop = Some(stop);
+                    break;
+                }
+            }
+        }
+        let is_used = offset > SEGMENT_HEADER_BYTES as u64;
+        self.segments[self.at - 1].used = is_used.then_some(start);
+        Ok(offset)
+    }
+
+    /// Returns the valid batch at the current position, with all its frames, or the reason why there is none.
+    /// Changes nothing.
+    fn read_batch<'a>(
+        &self,
+        header: &SegmentHeader,
+        end: Lsn,
+        image: &'a [u8],
+        offset: u64,
+    ) -> Result<(BatchHeader, Vec<Frame<'a>>), Stop> {
+        let stop = |at, damage, was_whole| Stop {
+            segment: header.number,
+            offset: at,
+            damage,
+            clean: false,
+            was_whole,
+        };
+        let start = usize::try_from(offset).unwrap_or(usize::MAX);
+        let rest = image.get(start..).unwrap_or(&[]);
+        let head = &rest[..rest.len().min(BATCH_HEADER_BYTES)];
+        let found = BatchHeader::decode(head).filter(|batch| {
+            batch.segment == header.number
+                && batch.salt == header.salt
+                && batch.lsn == self.lsn
+                && batch.batch_number == self.batch_number
+                && claim_is_possible(batch)
+                && u64::from(batch.bytes) <= end.0 - self.lsn.0
+        });
+        let Some(batch) = found else {
+            let was_whole = is_damaged_header(head, &self.expected_header(header));
+            let clean = !was_whole && (is_zero(head) || holds_former_batches(header.number, rest));
+            return Err(Stop { clean, ..stop(offset, Damage::BatchHeader, was_whole) });
+        };
+        let Some(bytes) = rest.get(..batch.bytes as usize) else {
+            // The writer never writes past the end of a file, so the file was longer.
+            return Err(stop(offset, Damage::Frame, true));
+        };
+        let mut frames = Vec::new();
+        let checked = !self.config.injected_bugs.ignores_checksums();
+        walk_frames(&batch, bytes, checked, |frame, _| frames.push(frame)).map_err(|broken| {
+            let was_whole = is_damaged_in_first_sector(&batch, bytes, broken);
+            stop(offset + broken.0, Damage::Frame, was_whole)
+        })?;
+        Ok((batch, frames))
+    }
+
+    /// Returns the fields of the next batch's header that are known before it is read.
+    fn expected_header(&self, segment: &SegmentHeader) -> BatchHeader {
+        BatchHeader {
+            bytes: 0,
+            used_bytes: 0,
+            segment: segment.number,
+            salt: segment.salt,
+            lsn: self.lsn,
+            batch_number: self.batch_number,
+            durable_to: Lsn(0),
+            frames: 0,
+            flags: 0,
+        }
+    }
+
+    /// Adds a valid batch to the state.
+    fn accept(
+        &mut self,
+        batch: &BatchHeader,
+        frames: &[Frame<'_>],
+        image: &Bytes,
+        offset: u64,
+    ) -> Result<(), Refused> {
+        let before = self.state.last;
+        for frame in frames {
+            if !self.state.accept(frame) {
+                return Err(self.corrupt(batch.segment, offset, Damage::Content));
+            }
+        }
+        self.durable_to = self.durable_to.max(batch.durable_to);
+        self.segment_header_is_durable |= !is_early(batch);
+        self.lsn = self.lsn.plus(u64::from(batch.bytes));
+        self.batch_number += 1;
+        let start = usize::try_from(offset).expect("the batch was read there");
+        let bytes = image.slice(start..start + batch.bytes as usize);
+        self.tail.push_back(TailBatch { header: *batch, bytes, before });
+        Ok(())
+    }
+
+    /// Drops batches that are proven to be durable where they are. Two kinds of segments are kept in the tail
+    /// all the same, and so are moved as a whole. The first is a segment that holds little. Moving it leaves
+    /// the old file unused; otherwise a member that crashes at each start would leave a segment behind each
+    /// time. The second is a segment that holds only early batches: its header was perhaps never synced, and
+    /// without the header they do not count.
+    fn trim_tail(&mut self) {
+        let little = self.lsn.0 - self.segment_first_lsn.0 <= self.config.segment_bytes_first / 8;
+        let moved = little || !self.segment_header_is_durable;
+        let keep_from = if moved { self.segment_first_lsn.min(self.durable_to) } else { self.durable_to };
+        while self.tail.front().is_some_and(|batch| batch.header.lsn < keep_from) {
+            self.tail.pop_front();
+        }
+    }
+
+    /// Searches every block after the end of the log for headers that claim a greater durable position.
+    fn scan_for_claims(&mut self, header: &SegmentHeader, image: &[u8], from: u64) {
+        let from = usize::try_from(from).unwrap_or(usize::MAX);
+        for offset in (from..image.len()).step_by(BLOCK_BYTES) {
+            let lsn = header.first_lsn.plus((offset - SEGMENT_HEADER_BYTES) as u64);
+            let found = BatchHeader::decode(&image[offset..]).filter(|batch| {
+                batch.segment == header.number
+                    && batch.salt == header.salt
+                    && batch.lsn == lsn
+                    && claim_is_possible(batch)
+            });
+            self.durable_to = self.durable_to.max(found.map_or(Lsn(0), |batch| batch.durable_to));
+        }
+    }
+
+    /// Searches a segment without a header. Such a segment never counted, unless it holds a batch that was
+    /// written after its header was durable. What a batch claims is true in any case.
+    fn scan_without_header(&mut self, number: u64, image: &[u8]) -> Result<(), Refused> {
+        for offset in (SEGMENT_HEADER_BYTES..image.len()).step_by(BLOCK_BYTES) {
+            let found = BatchHeader::decode(&image[offset..]).filter(|batch| {
+                // Other batches are left over from the file's earlier number, or a checkpoint covers them.
+                // Neither kind is missed.
+                batch.segment == number
+                    && batch.lsn >= self.first_lsn
+                    && self.salt.is_none_or(|salt| salt == batch.salt)
+                    && claim_is_possible(batch)
+            });
+            let Some(batch) = found else { continue };
+            self.durable_to = self.durable_to.max(batch.durable_to);
+            if batch.lsn == self.lsn {
+                // The log would continue here. If it has to continue, this segment is the damaged one.
+                self.suspect = Some(number);
+            }
+            if !is_early(&batch) && !self.config.injected_bugs.cuts_at_damage() {
+                return Err(self.corrupt(number, 0, Damage::SegmentHeader));
+            }
+        }
+        Ok(())
+    }
+
+    /// Decides whether the stop is damage, by what has been claimed so far.
+    fn judge(&self, stop: Stop) -> Result<(), Refused> {
+        let is_damage = self.lsn < self.durable_to || stop.was_whole;
+        if is_damage && !self.config.injected_bugs.cuts_at_damage() {
+            return Err(self.corrupt(stop.segment, stop.offset, stop.damage));
+        }
+        Ok(())
+    }
+
+    /// Finds the segment to blame when the log continues neither in `segment` nor before it.
+    fn stop_at_gap(&self, segment: u64) -> Stop {
+        let read = &self.segments[..self.at];
+        let headless = read.iter().rev().take_while(|s| s.used.is_none()).find(|s| s.headless);
+        let (segment, damage) =
+            headless.map_or((segment, Damage::MissingSegment), |s| (s.number, Damage::SegmentHeader));
+        Stop { segment, offset: 0, damage, clean: self.segments.is_empty(), was_whole: false }
+    }
+
+    fn corrupt(&self, segment: u64, offset: u64, damage: Damage) -> Refused {
+        let (lsn, durable_to) = (self.lsn, self.durable_to);
+        Refused::Corrupt(Corrupt { segment, offset, lsn, durable_to, damage })
+    }
+}
+
+/// Returns the numbers and sizes of the segments that `which` selects.
+fn sizes_of<'a>(
+    segments: impl IntoIterator<Item = &'a Segment>,
+    which: impl Fn(&Segment) -> bool,
+) -> Vec<(u64, u64)> {
+    segments
+        .into_iter()
+        .filter(|segment| which(segment))
+        .map(|segment| (segment.number, segment.bytes))
+        .collect()
+}
+
+/// Returns true if blocks at the end of a segment are left over from the time when its file had another
+/// number.
+fn holds_former_batches(number: u64, rest: &[u8]) -> bool {
+    let mut blocks = rest.chunks_exact(BLOCK_BYTES);
+    blocks.any(|block| BatchHeader::decode(block).is_some_and(|batch| batch.segment != number))
+}
+
+fn is_early(batch: &BatchHeader) -> bool {
+    batch.flags & BATCH_EARLY != 0
+}
+
+/// Only recovery, which writes older entries anew, can claim more than what lies before its batch.
+fn claim_is_possible(batch: &BatchHeader) -> bool {
+    is_early(batch) || batch.durable_to <= batch.lsn
+}
+
+impl State {
+    /// Applies one frame. Returns false if the frame is impossible at this place.
+    fn accept(&mut self, frame: &Frame<'_>) -> bool {
+        match frame.kind {
+            FrameKind::Identity => {
+                let Some(identity) = frame.identity() else { return false };
+                *self.identity.get_or_insert(identity) == identity
+            }
+            FrameKind::HardState => {
+                let Some(state) = frame.hard_state() else { return false };
+                let forward = self.hard_state.term <= state.term && self.hard_state.commit <= state.commit;
+                self.hard_state = state;
+                forward
+            }
+            FrameKind::Entry => self.accept_entry(frame),
+            // This version writes no such frames. If a reader skipped one, it would start with the wrong
+            // state.
+            FrameKind::SnapshotMarker | FrameKind::ConfState => false,
+        }
+    }
+
+    /// Applies an entry. An entry whose index is already there overrides all from that index on, but never a
+    /// committed one.
+    fn accept_entry(&mut self, frame: &Frame<'_>) -> bool {
+        let index = frame.index;
+        if index > self.last.1.next() || index <= self.settled {
+            return false;
+        }
+        // When the first segment began, not all entries before it were committed, and a leader may have
+        // replaced some of them. The checkpoint covers those that were.
+        if index <= self.handed_out {
+            self.handed_out = LogIndex(index.0 - 1);
+        }
+        let keep = usize::try_from(index.0 - self.handed_out.0 - 1).unwrap_or(usize::MAX);
+        self.entries.truncate(keep);
+        let term_before = self.entries.back().map_or(self.handed_out_term, |entry| entry.term);
+        if frame.term < term_before {
+            return false;
+        }
+        self.last = (frame.term, index);
+        let payload = self.copy(frame.payload);
+        self.entries.push_back(Entry { term: frame.term, index, kind: frame.entry_kind, payload });
+        true
+    }
+
+    /// Copies a payload into a block that it shares with its neighbours (see `REPLAY_BLOCK_BYTES`).
+    fn copy(&mut self, payload: &[u8]) -> Bytes {
+        if self.block.capacity() < payload.len() {
+            self.block = BytesMut::with_capacity(payload.len().max(REPLAY_BLOCK_BYTES));
+        }
+        self.block.extend_from_slice(payload);
+        self.block.split().freeze()
+    }
+}

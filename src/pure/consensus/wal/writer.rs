@@ -1,0 +1,719 @@
+//! The writer forms batches of the pending entries and has one write in flight at a time.
+
+use std::collections::VecDeque;
+
+use super::format::{
+    BATCH_HEADER_BYTES, BatchEncoder, BatchHeader, Frame, HARD_STATE_FRAME_BYTES, IDENTITY_FRAME_BYTES,
+    Identity, Lsn, SEGMENT_HEADER_BYTES, SegmentHeader, block_aligned, frame_bytes,
+};
+use super::fresh::{push_hard_state, push_identity};
+use super::{Config, RecoveryStart, Resume, SegmentSpan};
+use crate::raft::{Entry, HardState, Persisted, Ticket};
+use etchd_stdx::limits::log::{
+    BLOCK_BYTES, ENTRY_BYTES_MAX, ROOM_RESERVE_BYTES, SPARE_SEGMENTS_MAX, WHOLE_BLOCKS_MAX,
+};
+use etchd_stdx::types::{LogIndex, Term};
+
+/// Forms batches, and knows which part of the log is on disk.
+///
+/// On every turn, the sequencer calls it like this:
+///
+/// ```text
+/// writer.append(ticket, hard_state, entries)          for each Persist of Raft
+/// while let Some(need) = writer.poll_segment()        make the file of zeros, then
+///                                                     handle_segment_ready / handle_segment_failed
+/// if let Some(write) = writer.poll_write(&mut buffer) one write with O_DIRECT and RWF_DSYNC, then
+///                                                     handle_written / handle_write_failed
+/// ```
+///
+/// Three positions only grow, and always `claimed <= durable_to <= lsn`. A batch is in flight exactly when
+/// the last two differ.
+#[derive(Debug)]
+pub struct Writer {
+    config: Config,
+    salt: u64,
+    identity: Identity,
+    segment: Segment,
+    /// The greatest number of the segment files that were found at the start.
+    highest: u64,
+    /// Earlier segments that may still be needed, oldest first.
+    former: VecDeque<SegmentSpan>,
+    /// Numbers and sizes of segments that are not needed any more.
+    spare: Vec<(u64, u64)>,
+    /// How many spare segments are kept, so that they can be written to again.
+    spares_kept: usize,
+    next: Next,
+    /// End of the batches that have been formed.
+    lsn: Lsn,
+    /// End of the batches that are on disk.
+    durable_to: Lsn,
+    /// The greatest `durable_to` that is itself on disk. Recovery can prove that the log was durable up to
+    /// here.
+    claimed: Lsn,
+    /// End of the last durable batch that held something to acknowledge.
+    needs_proof_to: Lsn,
+    batch_number: u64,
+    entries: Pending,
+    /// The newest state, and the state in the last batch that was formed.
+    hard_state: HardState,
+    hard_state_formed: HardState,
+    flight: Option<Flight>,
+    /// Number of entries that were appended while the last write was in flight.
+    came_meanwhile: u64,
+    writes: u64,
+    persisted: Persisted,
+    idle_due: bool,
+    poisoned: bool,
+}
+
+/// The segment that batches are written to.
+#[derive(Debug)]
+struct Segment {
+    number: u64,
+    bytes: u64,
+    start: RecoveryStart,
+    /// Offset of the next batch in the segment's file.
+    offset: u64,
+    has_identity: bool,
+}
+
+/// The state of the segment that follows the current one.
+#[derive(Debug, Clone, Copy)]
+enum Next {
+    NotNeeded,
+    Wanted(NeedSegment),
+    Asked(NeedSegment),
+    Failed(NeedSegment),
+    Ready(NeedSegment),
+}
+
+/// Entries that wait to be put into a batch.
+#[derive(Debug, Default)]
+struct Pending {
+    queue: VecDeque<Entry>,
+    /// Sum of [`Writer::cost_of`] over the queue.
+    cost_bytes: u64,
+    /// Number of entries in the queue that override an earlier one.
+    overrides: u64,
+    /// The last entry that was appended, and the last one that was put into a batch.
+    last: (Term, LogIndex),
+    last_formed: (Term, LogIndex),
+    /// How many entries were appended, and put into batches, since the start. A ticket waits until `formed`
+    /// reaches its number.
+    appended: u64,
+    formed: u64,
+    tickets: VecDeque<(u64, Ticket)>,
+    ticket_formed: Ticket,
+}
+
+#[derive(Debug)]
+struct Flight {
+    token: u64,
+    bytes: usize,
+    /// The position that `claimed` takes once this write is on disk.
+    claims: Lsn,
+    /// True if the write holds something that may be acknowledged.
+    needs_proof: bool,
+    last: (Term, LogIndex),
+    ticket: Ticket,
+    /// How many entries had been appended when the write began.
+    appended: u64,
+    /// Set if the write is the header of this segment.
+    opens: Option<NeedSegment>,
+}
+
+/// An order for a file of `bytes` zeros. The file and its directory have to be synced.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[must_use]
+pub struct NeedSegment {
+    /// The number for the file's name.
+    pub number: u64,
+    /// Size of the file in bytes.
+    pub bytes: u64,
+    /// The number of a segment of that size which is not needed any more. It is to be renamed to `number`.
+    pub recycled: Option<u64>,
+}
+
+/// One write that has to be synced. Its bytes are in the buffer that was lent.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[must_use]
+pub struct WriteBatch {
+    /// Number of the segment.
+    pub segment: u64,
+    /// Offset in the segment's file, a multiple of the block size.
+    pub offset: u64,
+    /// Bytes of the write, a multiple of the block size.
+    pub bytes: usize,
+    /// The token to pass to [`Writer::handle_written`].
+    pub token: u64,
+    /// Term and index of the last entry in the batch, or of the last one before it if it holds none.
+    pub last: (Term, LogIndex),
+    /// Injected bug M1: the driver leaves out the sync of this write.
+    #[cfg(any(test, feature = "testing"))]
+    pub skip_sync: bool,
+}
+
+/// A write failed or was short. What is on disk is unknown, and nothing is ever written again.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[must_use]
+pub struct Poisoned;
+
+/// A buffer that the caller lends for a batch. The caller aligns it as its disk requires, and may reuse it.
+pub trait BatchBuffer {
+    /// Returns exactly `bytes` bytes of any content. All of them will be overwritten.
+    fn lend(&mut self, bytes: usize) -> &mut [u8];
+}
+
+impl BatchBuffer for Vec<u8> {
+    fn lend(&mut self, bytes: usize) -> &mut [u8] {
+        self.resize(bytes, 0);
+        self
+    }
+}
+
+/// The content of the next batch.
+struct Plan {
+    entries: usize,
+    bytes: usize,
+    hard_state: Option<HardState>,
+}
+
+impl Pending {
+    /// Returns the greatest index that no entry after the first `taken` ones of the queue overrides.
+    fn settled_before(&self, taken: usize) -> LogIndex {
+        // Overrides are rare. Without any, the next entry has the lowest index.
+        let look_at = if self.overrides == 0 { 1 } else { self.queue.len() };
+        let lowest = self.queue.iter().skip(taken).take(look_at).map(|entry| entry.index.0).min();
+        LogIndex(lowest.map_or(u64::MAX, |index| index - 1))
+    }
+}
+
+impl Writer {
+    /// Continues at the end of a fresh segment. The caller has carried out and synced all writes of the
+    /// [`super::FreshSegment`] that came with `resume`. If there was no space for a fresh segment, the writer
+    /// continues where the log ended: see [`super::Recovered::in_place`].
+    pub fn resume(config: Config, resume: Resume) -> Writer {
+        let (term, index) = resume.last;
+        let writer = Writer {
+            config,
+            salt: resume.salt,
+            identity: resume.identity,
+            segment: Segment {
+                number: resume.segment,
+                bytes: resume.segment_bytes,
+                start: resume.start,
+                offset: resume.offset,
+                has_identity: resume.offset > SEGMENT_HEADER_BYTES as u64,
+            },
+            highest: resume.highest,
+            former: resume.former.into(),
+            spare: resume.unused,
+            spares_kept: SPARE_SEGMENTS_MAX,
+            next: Next::NotNeeded,
+            lsn: resume.lsn,
+            durable_to: resume.lsn,
+            claimed: resume.claimed,
+            needs_proof_to: resume.lsn,
+            batch_number: resume.batch_number,
+            entries: Pending { last: resume.last, last_formed: resume.last, ..Pending::default() },
+            hard_state: resume.hard_state,
+            hard_state_formed: resume.hard_state,
+            flight: None,
+            came_meanwhile: 0,
+            writes: 0,
+            persisted: Persisted { ticket: Ticket(0), term, index },
+            idle_due: false,
+            poisoned: false,
+        };
+        writer.check_invariants();
+        writer
+    }
+
+    /// Takes one order of Raft. The state and the entries reach the disk together, and `ticket` is reported
+    /// once all of them have.
+    pub fn append(&mut self, ticket: Ticket, hard_state: Option<HardState>, entries: Vec<Entry>) {
+        if let Some(state) = hard_state {
+            self.set_hard_state(state);
+        }
+        for entry in entries {
+            self.append_entry(entry);
+        }
+        let newest = self.entries.tickets.back().map_or(self.entries.ticket_formed, |(_, newest)| *newest);
+        assert!(newest < ticket, "tickets ascend");
+        self.entries.tickets.push_back((self.entries.appended, ticket));
+        self.want_segment();
+        self.check_invariants();
+    }
+
+    /// Appends an entry. If its index is already there, it overrides that entry and all after it.
+    pub fn append_entry(&mut self, entry: Entry) {
+        assert!(entry.payload.len() <= ENTRY_BYTES_MAX, "requests are refused far below this size");
+        assert!(LogIndex(0) < entry.index, "the first entry has index 1");
+        assert!(entry.index <= self.entries.last.1.next(), "the log has no gaps");
+        self.entries.overrides += u64::from(entry.index <= self.entries.last.1);
+        self.entries.last = (entry.term, entry.index);
+        self.entries.cost_bytes += Writer::cost_of(entry.payload.len());
+        self.entries.appended += 1;
+        self.entries.queue.push_back(entry);
+    }
+
+    /// Sets the state that goes in front of the next batch. A change of the commit index alone does not cause
+    /// a write; it is written along with the next batch (etcd does not sync it either).
+    pub fn set_hard_state(&mut self, state: HardState) {
+        assert!(self.hard_state.term <= state.term, "terms only grow");
+        self.hard_state = state;
+    }
+
+    /// Returns the cluster and the member that the log belongs to.
+    pub fn identity(&self) -> Identity {
+        self.identity
+    }
+
+    /// Returns how many of the waiting entries fit into one block, and whether they fill it.
+    pub fn next_entries(&self) -> (usize, bool) {
+        let mut used = BATCH_HEADER_BYTES;
+        for (at, entry) in self.entries.queue.iter().enumerate() {
+            used += frame_bytes(entry.payload.len());
+            // The block counts as full if another entry of that size would not fit.
+            if used + frame_bytes(entry.payload.len()) > BLOCK_BYTES {
+                return (at + 1, true);
+            }
+        }
+        (self.entries.queue.len(), false)
+    }
+
+    /// Returns true if something waits that has to be on disk before anybody may act on it.
+    pub fn has_pending(&self) -> bool {
+        let formed = &self.hard_state_formed;
+        let promised = (formed.term, formed.vote) != (self.hard_state.term, self.hard_state.vote);
+        promised || !self.entries.queue.is_empty() || !self.entries.tickets.is_empty()
+    }
+
+    /// Returns true if the end of the log is on disk but nothing on disk proves it: damage there would look
+    /// like a torn write. The node calls [`Writer::idle_batch`] when this has lasted for 1 s.
+    pub fn needs_idle_batch(&self) -> bool {
+        self.claimed < self.needs_proof_to && self.flight.is_none() && !self.has_pending()
+    }
+
+    /// Makes the next [`Writer::poll_write`] return an empty batch, which proves everything before it.
+    pub fn idle_batch(&mut self) {
+        self.idle_due = self.needs_idle_batch();
+    }
+
+    /// Returns the next write if none is in flight and there is a reason for one. Its bytes are in `out`,
+    /// which must not change until the write is done.
+    pub fn poll_write(&mut self, out: &mut impl BatchBuffer) -> Option<WriteBatch> {
+        let due = self.has_pending() || self.idle_due;
+        if self.poisoned || self.flight.is_some() || !due {
+            return None;
+        }
+        let write = match self.plan() {
+            Some(plan) => Some(self.form_batch(&plan, out)),
+            None => match self.next {
+                Next::Ready(next) if self.fits(next) => Some(self.form_header(next, out)),
+                Next::Ready(_) | Next::NotNeeded | Next::Wanted(_) | Next::Asked(_) | Next::Failed(_) => None,
+            },
+        };
+        // The next segment's header proves the end of a full segment.
+        self.idle_due = false;
+        self.want_segment();
+        self.check_invariants();
+        write
+    }
+
+    /// Handles the end of a write that returned `bytes` without an error. Returns what is on disk now.
+    ///
+    /// # Errors
+    /// A short write counts as a failed one.
+    pub fn handle_written(&mut self, token: u64, bytes: usize) -> Result<Persisted, Poisoned> {
+        if self.poisoned {
+            return Err(Poisoned);
+        }
+        let flight = self.flight.take().expect("a write is in flight");
+        assert_eq!(flight.token, token, "one write is in flight, and this is its token");
+        if bytes != flight.bytes {
+            self.poisoned = true;
+            return Err(Poisoned);
+        }
+        self.claimed = flight.claims;
+        self.durable_to = self.lsn;
+        self.came_meanwhile = self.entries.appended - flight.appended;
+        if let Some(next) = flight.opens {
+            let Segment { number, bytes, start, .. } = self.segment;
+            self.former.push_back(SegmentSpan { number, bytes, start });
+            self.segment = Segment {
+                number: next.number,
+                bytes: next.bytes,
+                start: RecoveryStart {
+                    first_lsn: self.lsn,
+                    batch_number: self.batch_number,
+                    durable_to: self.durable_to,
+                    before: self.entries.last_formed,
+                },
+                offset: SEGMENT_HEADER_BYTES as u64,
+                has_identity: false,
+            };
+            self.next = Next::NotNeeded;
+        }
+        if flight.needs_proof {
+            self.needs_proof_to = self.durable_to;
+        }
+        let (term, index) = flight.last;
+        self.persisted = Persisted { ticket: flight.ticket, term, index };
+        self.want_segment();
+        self.check_invariants();
+        Ok(self.persisted)
+    }
+
+    /// Handles a failed write. Nothing is acknowledged from here on. The process has to stop (exit code 74),
+    /// and recovery decides what is on disk.
+    pub fn handle_write_failed(&mut self, token: u64) -> Result<Persisted, Poisoned> {
+        if self.config.injected_bugs.believes_failed_write() {
+            let bytes = self.flight.as_ref().map_or(0, |flight| flight.bytes);
+            return self.handle_written(token, bytes);
+        }
+        self.poisoned = true;
+        Err(Poisoned)
+    }
+
+    /// Returns where recovery has to begin if a checkpoint made now covers everything up to `applied`.
+    pub fn start_after(&self, applied: LogIndex) -> RecoveryStart {
+        let former = self.former.iter().map(|span| span.start);
+        let starts = former.chain([self.segment.start]);
+        let start = starts.take_while(|start| start.before.1 <= applied).last();
+        let start = start.expect("the log goes back to the last checkpoint at least");
+        RecoveryStart { durable_to: self.durable_to, ..start }
+    }
+
+    /// Returns true if [`Writer::release`] with this start would free a segment.
+    pub fn would_release(&self, start: RecoveryStart) -> bool {
+        self.former.front().is_some_and(|span| span.start.first_lsn < start.first_lsn)
+    }
+
+    /// Frees the segments before `start`. A durable checkpoint lets recovery begin there.
+    pub fn release(&mut self, start: RecoveryStart) {
+        while self.would_release(start) {
+            let span = self.former.pop_front().expect("it would be released");
+            self.spare.push((span.number, span.bytes));
+        }
+    }
+
+    /// Makes all segments that are spare now surplus, because somebody needs space on the disk.
+    pub fn give_back_spares(&mut self) {
+        self.spares_kept = 0;
+    }
+
+    /// Returns a segment to remove: one that is not needed and can't be used for a new one either.
+    pub fn poll_surplus(&mut self) -> Option<u64> {
+        let bytes = self.config.segment_bytes;
+        let of_use = |(_, size): &&(u64, u64)| *size == bytes;
+        let surplus = match self.spare.iter().position(|spare| !of_use(&spare)) {
+            Some(position) => position,
+            None if self.spare.len() > self.spares_kept => 0,
+            None => {
+                self.spares_kept = SPARE_SEGMENTS_MAX;
+                return None;
+            }
+        };
+        Some(self.spare.remove(surplus).0)
+    }
+
+    /// Returns the bytes that were written to the log since this position.
+    pub fn bytes_since(&self, start: Lsn) -> u64 {
+        self.lsn.0 - start.0
+    }
+
+    /// Returns the end of the batches that have been formed.
+    pub fn end(&self) -> Lsn {
+        self.lsn
+    }
+
+    /// Returns the order for the next segment, once.
+    pub fn poll_segment(&mut self) -> Option<NeedSegment> {
+        let Next::Wanted(need) = self.next else { return None };
+        self.next = Next::Asked(need);
+        Some(need)
+    }
+
+    /// Reports that the segment exists: its file holds zeros and is synced, and so is its directory.
+    pub fn handle_segment_ready(&mut self, number: u64) {
+        match self.next {
+            Next::Asked(need) | Next::Failed(need) if need.number == number => self.next = Next::Ready(need),
+            Next::NotNeeded | Next::Wanted(_) | Next::Asked(_) | Next::Failed(_) | Next::Ready(_) => {
+                panic!("segment {number} was not asked for")
+            }
+        }
+        self.want_segment();
+        self.check_invariants();
+    }
+
+    /// Reports that the segment can't be made because there is no space. Writing continues to the end of the
+    /// current one.
+    pub fn handle_segment_failed(&mut self, number: u64) {
+        let Next::Asked(need) = self.next else { panic!("segment {number} was not asked for") };
+        assert_eq!(need.number, number, "one segment is asked for at a time");
+        self.next = Next::Failed(need);
+    }
+
+    /// Orders a segment again that could not be made. The node calls this now and then.
+    pub fn retry_segment(&mut self) {
+        let Next::Failed(failed) = self.next else { return };
+        if failed.recycled.is_some() {
+            self.next = Next::Wanted(failed);
+            return;
+        }
+        // By now there may be a spare segment whose blocks can be used. Otherwise a smaller one may find
+        // space.
+        let mut need = self.need(failed.number);
+        if need.recycled.is_none() {
+            let half = block_aligned((failed.bytes / 2) as usize) as u64;
+            need.bytes = half.max(self.config.segment_bytes_first).max(self.first_entry_bytes());
+        }
+        self.next = Next::Wanted(need);
+    }
+
+    /// Returns true if the next segment could not be made.
+    pub fn lacks_room(&self) -> bool {
+        matches!(self.next, Next::Failed(_))
+    }
+
+    /// Returns the bytes, counted by [`Writer::cost_of`], that are sure to find a place. There is no limit
+    /// unless the next segment could not be made. In that case the node answers proposals that cost more with
+    /// `etcdserver: no space`. No entry that was taken is lost: those that do not fit wait.
+    pub fn room(&self) -> u64 {
+        match self.next {
+            Next::Failed(_) => {
+                let rest = self.segment.bytes - self.segment.offset;
+                rest.saturating_sub(self.entries.cost_bytes).saturating_sub(ROOM_RESERVE_BYTES)
+            }
+            Next::NotNeeded | Next::Wanted(_) | Next::Asked(_) | Next::Ready(_) => u64::MAX,
+        }
+    }
+
+    /// Returns the bytes on disk that an entry with such a payload takes at most, which is when it is alone
+    /// in its batch.
+    pub fn cost_of(payload_bytes: usize) -> u64 {
+        block_aligned(BATCH_HEADER_BYTES + HARD_STATE_FRAME_BYTES + frame_bytes(payload_bytes)) as u64
+    }
+
+    /// Returns what is on disk.
+    pub fn persisted(&self) -> Persisted {
+        self.persisted
+    }
+
+    /// Returns the token of the write in flight.
+    pub fn write_token(&self) -> Option<u64> {
+        self.flight.as_ref().map(|flight| flight.token)
+    }
+
+    /// Returns the number of the segment that is written to.
+    #[cfg(any(test, feature = "internals"))]
+    pub fn segment_number(&self) -> u64 {
+        self.segment.number
+    }
+
+    /// Returns true after a failed write.
+    #[cfg(any(test, feature = "internals"))]
+    pub fn is_poisoned(&self) -> bool {
+        self.poisoned
+    }
+
+    /// Decides what goes into the next batch of the current segment. Returns `None` if not even one entry
+    /// fits.
+    fn plan(&self) -> Option<Plan> {
+        let rest = usize::try_from(self.segment.bytes - self.segment.offset).unwrap_or(usize::MAX);
+        let mut used = BATCH_HEADER_BYTES;
+        let write_state = self.hard_state != self.hard_state_formed || !self.segment.has_identity;
+        used += if self.segment.has_identity { 0 } else { IDENTITY_FRAME_BYTES };
+        used += if write_state { HARD_STATE_FRAME_BYTES } else { 0 };
+        let mut entries = 0;
+        let mut payload_bytes = 0;
+        let mut last = self.entries.last_formed;
+        // The same three values at the last point where the entries filled their blocks.
+        let mut whole = (used, entries, last);
+        for entry in &self.entries.queue {
+            let with = used + frame_bytes(entry.payload.len());
+            payload_bytes += entry.payload.len();
+            // The first entry is taken whatever its size.
+            if block_aligned(with) > rest || entries > 0 && payload_bytes > self.config.batch_bytes_max {
+                break;
+            }
+            if block_aligned(used) < block_aligned(with) {
+                whole = (used, entries, last);
+            }
+            used = with;
+            entries += 1;
+            last = (entry.term, entry.index);
+        }
+        // Entries that would begin a block without filling it wait for the next write. A few of them always
+        // wait. More wait if so many entries arrive during a write that the next write fills the block.
+        let padding = |used| block_aligned(used) - used;
+        let is_small = used < WHOLE_BLOCKS_MAX * BLOCK_BYTES;
+        let left = (entries - whole.1) as u64;
+        let padding_max = if left < self.came_meanwhile { BLOCK_BYTES / 8 } else { BLOCK_BYTES / 2 };
+        if is_small && whole.1 > 0 && padding(used) > padding_max && padding(whole.0) < BLOCK_BYTES / 8 {
+            (used, entries, last) = whole;
+        }
+        let bytes = block_aligned(used);
+        if bytes > rest || entries == 0 && !self.entries.queue.is_empty() {
+            return None;
+        }
+        // A commit index never points past the entries that are on disk with it. Nor does it point to an
+        // entry that another one of the same index is still going to override.
+        let commit = self.hard_state.commit.min(last.1).min(self.entries.settled_before(entries));
+        assert!(self.hard_state_formed.commit <= commit, "committed entries are not overridden");
+        let hard_state = write_state.then_some(HardState { commit, ..self.hard_state });
+        Some(Plan { entries, bytes, hard_state })
+    }
+
+    fn form_batch(&mut self, plan: &Plan, out: &mut impl BatchBuffer) -> WriteBatch {
+        let buffer = out.lend(plan.bytes);
+        assert_eq!(buffer.len(), plan.bytes, "the buffer has the size that was asked for");
+        let mut encoder = BatchEncoder::new(
+            buffer,
+            BatchHeader {
+                bytes: 0,
+                used_bytes: 0,
+                segment: self.segment.number,
+                salt: self.salt,
+                lsn: self.lsn,
+                batch_number: self.batch_number,
+                durable_to: self.durable_to,
+                frames: 0,
+                flags: 0,
+            },
+        );
+        if !self.segment.has_identity {
+            push_identity(&mut encoder, &self.identity);
+        }
+        // A commit index needs no proof, because it was proven when it was reached.
+        let mut needs_proof = plan.entries > 0;
+        if let Some(state) = plan.hard_state {
+            push_hard_state(&mut encoder, &state);
+            let before = std::mem::replace(&mut self.hard_state_formed, state);
+            needs_proof |= (before.term, before.vote) != (state.term, state.vote);
+        }
+        for entry in self.entries.queue.drain(..plan.entries) {
+            encoder.push(&Frame::of_entry(&entry));
+            self.entries.cost_bytes -= Writer::cost_of(entry.payload.len());
+            self.entries.overrides -= u64::from(entry.index <= self.entries.last_formed.1);
+            self.entries.last_formed = (entry.term, entry.index);
+            self.entries.formed += 1;
+        }
+        let header = encoder.finish();
+        // The hard state is already in the batch, so a ticket only waits for its entries.
+        while let Some((at, ticket)) = self.entries.tickets.front().copied() {
+            if self.entries.formed < at {
+                break;
+            }
+            self.entries.ticket_formed = ticket;
+            self.entries.tickets.pop_front();
+        }
+        let write = WriteBatch {
+            segment: self.segment.number,
+            offset: self.segment.offset,
+            bytes: plan.bytes,
+            token: self.writes,
+            last: self.entries.last_formed,
+            #[cfg(any(test, feature = "testing"))]
+            skip_sync: self.config.injected_bugs.skips_sync(self.batch_number),
+        };
+        self.take_off(&write, header.durable_to, needs_proof, None);
+        self.segment.offset += plan.bytes as u64;
+        self.segment.has_identity = true;
+        self.lsn = self.lsn.plus(plan.bytes as u64);
+        self.batch_number += 1;
+        write
+    }
+
+    /// Forms the write of a segment's header. The header is written and synced alone, before the first batch.
+    /// So a batch proves that its segment had a header, and an unreadable header in front of a batch is
+    /// damage, never a torn write.
+    fn form_header(&mut self, next: NeedSegment, out: &mut impl BatchBuffer) -> WriteBatch {
+        assert_eq!(self.lsn, self.durable_to, "a header claims that all before it is durable");
+        let header = SegmentHeader {
+            number: next.number,
+            salt: self.salt,
+            first_lsn: self.lsn,
+            first_index: self.entries.last_formed.1.next(),
+            durable_to: self.lsn,
+        };
+        header.encode(out.lend(SEGMENT_HEADER_BYTES));
+        let write = WriteBatch {
+            segment: next.number,
+            offset: 0,
+            bytes: SEGMENT_HEADER_BYTES,
+            token: self.writes,
+            last: self.entries.last_formed,
+            #[cfg(any(test, feature = "testing"))]
+            skip_sync: false,
+        };
+        self.take_off(&write, self.lsn, false, Some(next));
+        write
+    }
+
+    fn take_off(&mut self, write: &WriteBatch, claims: Lsn, needs_proof: bool, opens: Option<NeedSegment>) {
+        assert!(self.flight.is_none(), "at most one write is in flight");
+        self.writes += 1;
+        self.flight = Some(Flight {
+            token: write.token,
+            bytes: write.bytes,
+            claims,
+            needs_proof,
+            last: write.last,
+            ticket: self.entries.ticket_formed,
+            appended: self.entries.appended,
+            opens,
+        });
+    }
+
+    /// Orders the next segment before it is needed: when an eighth of the current one is full, or when the
+    /// current one can't take the next entry. If the next entry is larger than the usual segment, a larger
+    /// one is ordered.
+    fn want_segment(&mut self) {
+        match self.next {
+            Next::NotNeeded => {
+                let stuck = self.has_pending() && self.plan().is_none();
+                // It is ordered early because making it is slow.
+                if stuck || self.segment.offset >= self.segment.bytes / 8 {
+                    self.next = Next::Wanted(self.need(self.segment.number.max(self.highest) + 1));
+                }
+            }
+            Next::Ready(next) if !self.fits(next) => self.next = Next::Wanted(self.need(next.number + 1)),
+            Next::Ready(_) | Next::Wanted(_) | Next::Asked(_) | Next::Failed(_) => {}
+        }
+    }
+
+    fn need(&mut self, number: u64) -> NeedSegment {
+        let bytes = self.config.segment_bytes.max(self.first_entry_bytes());
+        let spare = self.spare.iter().position(|(_, size)| *size == bytes);
+        let recycled = spare.map(|position| self.spare.remove(position).0);
+        NeedSegment { number, bytes, recycled }
+    }
+
+    fn fits(&self, next: NeedSegment) -> bool {
+        self.first_entry_bytes() <= next.bytes
+    }
+
+    /// Returns the bytes of a segment that holds only the next entry.
+    fn first_entry_bytes(&self) -> u64 {
+        let first = self.entries.queue.front().map_or(0, |entry| frame_bytes(entry.payload.len()));
+        let batch = BATCH_HEADER_BYTES + IDENTITY_FRAME_BYTES + HARD_STATE_FRAME_BYTES + first;
+        (SEGMENT_HEADER_BYTES + block_aligned(batch)) as u64
+    }
+
+    fn check_invariants(&self) {
+        assert!(self.claimed <= self.durable_to && self.durable_to <= self.lsn, "positions are in order");
+        assert!(self.needs_proof_to <= self.durable_to, "what needs proof is durable");
+        assert!(self.segment.offset <= self.segment.bytes, "batches stay inside their segment");
+        assert!(self.segment.offset.is_multiple_of(BLOCK_BYTES as u64), "batches are aligned");
+        assert_eq!(self.entries.appended - self.entries.formed, self.entries.queue.len() as u64);
+        assert!(
+            self.persisted.ticket <= self.entries.ticket_formed,
+            "nothing is durable before it is formed"
+        );
+        if self.flight.is_none() && !self.poisoned {
+            assert_eq!(self.durable_to, self.lsn, "without a write in flight all that was formed is durable");
+        }
+    }
+}

@@ -1,0 +1,79 @@
+//! Events that wait for the application. They hold little, because a client may cause ten thousands of them;
+//! what their streams know is added when they are taken.
+
+use std::collections::VecDeque;
+
+use crate::wire::grpc::message::PREFIX_BYTES;
+use crate::wire::h2::streams::StreamId;
+use etchd_stdx::limits::http2::KEPT_EVENTS;
+
+/// An event that the application has not taken yet.
+#[derive(Debug)]
+pub(super) struct Pending {
+    /// The message of a `Call` or `Message` event as it was received. It is decompressed only when the event
+    /// is taken, because nothing limits the decompressed size of many messages together.
+    pub(super) message: Box<[u8]>,
+    pub(super) stream: StreamId,
+    pub(super) what: What,
+    /// The number of the RPC, if the stream was live when the event was queued.
+    pub(super) route: u16,
+    pub(super) is_compressed: bool,
+}
+
+/// What the next event of a session is.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Upcoming {
+    /// A request of an RPC, or a message of its stream.
+    Rpc {
+        /// The number of the RPC.
+        route: u16,
+        /// The length of the message.
+        bytes: usize,
+    },
+    /// It may be a request or a message of any length.
+    Unknown,
+    /// It is something else, such as a cancellation or a request of HTTP, or there is no event.
+    NoRpc,
+}
+
+/// The kind of `SessionEvent` that it becomes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum What {
+    Call,
+    Http,
+    Request,
+    Message,
+    HalfClosed,
+    Cancelled,
+    DeadlineExceeded,
+}
+
+impl Pending {
+    /// The bytes of the client's flow-control windows that the event holds.
+    pub(super) fn window_bytes(&self) -> usize {
+        match self.what {
+            What::Call | What::Http | What::Message => PREFIX_BYTES + self.message.len(),
+            What::Request | What::HalfClosed | What::Cancelled | What::DeadlineExceeded => 0,
+        }
+    }
+
+    /// The bytes of memory that the event uses: its place in a queue that grows by doubling, its message, and
+    /// the overhead of an allocation.
+    pub(super) fn memory(&self) -> usize {
+        2 * size_of::<Pending>() + 16 + self.message.len()
+    }
+
+    /// False if the application gets the event even after the end of its call.
+    pub(super) fn needs_call(&self) -> bool {
+        !matches!(self.what, What::Cancelled | What::DeadlineExceeded)
+    }
+}
+
+/// Takes the first element of a queue. A queue that has grown long frees its memory when it becomes empty.
+pub(super) fn pop<T>(queue: &mut VecDeque<T>) -> Option<T> {
+    let first = queue.pop_front()?;
+    if queue.is_empty() && queue.capacity() > KEPT_EVENTS {
+        *queue = VecDeque::new();
+    }
+    Some(first)
+}

@@ -1,0 +1,535 @@
+//! HTTP/1 on one connection. It serves the JSON gateway, health checks and metrics.
+
+use std::io::Write;
+use std::time::Duration;
+
+use bytes::Bytes;
+
+use super::json::{Exchange, HttpWriter};
+use super::socket::Socket;
+use super::{SessionEvent, StreamId};
+use crate::wire::h2::account::{Account, Pressure};
+use crate::wire::h2::error::{Bound, Bounds};
+use crate::wire::h2::transmit::{Piece, Transmit};
+use crate::wire::http1::{Body, HeadReader, Refused, reason};
+use etchd_stdx::limits::http2::{
+    CONNECTION_SEND_BYTES_MAX, HANDSHAKE_SECONDS, HTTP1_HEAD_BYTES_MAX, HTTP1_SHORT_HEAD_BYTES_MAX,
+    HTTP1_SKIPPED_BYTES_MAX, KEPT_CAPACITY_BYTES, LINGER_SECONDS,
+};
+use etchd_stdx::limits::shard::RECEIVE_BUFFER_BYTES;
+use etchd_stdx::time::Monotonic;
+
+pub use crate::wire::http1::{Request as HttpRequest, Version as HttpVersion};
+
+/// ```text
+/// Head --complete--> Body --complete--> Answering --answered--> Answered --> Head, or Closed if the connection is not kept
+///   |                  +--too long, or no memory: answered--> Refused --body over, or late--> Closed
+///   +--fault: answered---------------------------------------------------------------------> Closed
+/// ```
+#[derive(Debug)]
+enum Phase {
+    /// The bytes of a request head are collected. `since` is the time at which the first of them arrived.
+    Head {
+        since: Option<Monotonic>,
+    },
+    Body {
+        request: Box<HttpRequest>,
+        body: Body,
+    },
+    Answering(Answer),
+    /// The answer is complete; what follows it begins when the time is known.
+    Answered,
+    /// The request was refused because of its body. Many clients read no answer before they have sent
+    /// everything, and lose it if the connection is closed in the meantime. The rest of the body is therefore
+    /// read and discarded, up to a number of bytes and a time.
+    Refused {
+        body: Body,
+        bytes_left: usize,
+        until: Monotonic,
+    },
+    Closed,
+}
+
+/// The properties of the answer in progress.
+#[derive(Clone, Copy, Debug)]
+struct Answer {
+    keep: bool,
+    bodyless: bool,
+    chunked: bool,
+    version: HttpVersion,
+}
+
+/// Lets the application choose the answer to a request that the session refuses: status, content type and
+/// text. The path is empty if it is not known.
+pub type Refusal = fn(path: &str, status: u16) -> (u16, &'static str, String);
+
+/// Refuses a request with a text for people.
+pub fn refuse_in_text(_: &str, status: u16) -> (u16, &'static str, String) {
+    (status, "text/plain; charset=utf-8", format!("{status} {}", reason(status)))
+}
+
+/// One HTTP/1 connection.
+#[derive(Debug)]
+pub(super) struct Http1 {
+    phase: Phase,
+    /// Input that was not parsed yet.
+    pub(super) input: Vec<u8>,
+    head: HeadReader,
+    /// The bytes of memory that the head of the current request takes. The application may keep parts of it until it
+    /// has answered.
+    head_bytes: usize,
+    body: Vec<u8>,
+    pub(super) body_bytes_max: usize,
+    refusal: Refusal,
+    ready: Option<HttpRequest>,
+    pub(super) output: Vec<u8>,
+    /// A long body, which is sent after `output` without being copied.
+    tail: Option<Bytes>,
+    /// The time at which input came last.
+    received_at: Monotonic,
+    stopping: bool,
+    /// True once a complete request head was received.
+    greeted: bool,
+    /// How short memory is.
+    pub(super) pressure: Pressure,
+    bounds: Bounds,
+    /// The current request, if it is an RPC.
+    pub(super) json: Option<Box<Exchange>>,
+    /// Present once the connection is a WebSocket.
+    pub(super) socket: Option<Box<Socket>>,
+    /// The current request. Streams are counted so that late answers to earlier requests have no effect.
+    pub(super) last_stream: StreamId,
+    /// The memory that the application keeps for this connection.
+    pub(super) account: Account,
+}
+
+impl Http1 {
+    pub(super) fn new(body_bytes_max: usize, refusal: Refusal, now: Monotonic) -> Http1 {
+        Http1 {
+            phase: Phase::Head { since: None },
+            input: Vec::new(),
+            head: HeadReader::default(),
+            head_bytes: 0,
+            body: Vec::new(),
+            body_bytes_max,
+            refusal,
+            ready: None,
+            output: Vec::new(),
+            tail: None,
+            received_at: now,
+            stopping: false,
+            greeted: false,
+            pressure: Pressure::default(),
+            bounds: Bounds::default(),
+            json: None,
+            socket: None,
+            last_stream: StreamId(0),
+            account: Account::default(),
+        }
+    }
+
+    pub(super) fn handle_bytes(&mut self, now: Monotonic, bytes: &[u8]) {
+        self.go_on(now);
+        if matches!(self.phase, Phase::Closed) {
+            return;
+        }
+        self.input.extend_from_slice(bytes);
+        self.received_at = now;
+        // A client that sends more requests than `wants_read` allows is disconnected.
+        if matches!(self.phase, Phase::Answering(_)) && self.input.len() > self.input_bytes_max() {
+            self.bounds.note(Bound::Http1);
+            self.phase = Phase::Closed;
+            return;
+        }
+        self.advance(now);
+    }
+
+    /// The client sends nothing more. If it waits for an answer, it still gets it.
+    pub(super) fn handle_disconnect(&mut self) {
+        self.stopping = true;
+        if self.socket.is_some() {
+            self.cancel_json();
+            self.close();
+        } else if !self.is_answering() || self.end_json_stream() {
+            self.phase = Phase::Closed;
+        }
+    }
+
+    pub(super) fn handle_timeout(&mut self, now: Monotonic) {
+        self.check_deadline(now);
+        self.go_on(now);
+        if self.next_timeout().is_some_and(|at| at <= now) {
+            if matches!(self.phase, Phase::Head { since: Some(_) }) {
+                self.bounds.note(Bound::Handshake);
+            }
+            self.phase = Phase::Closed;
+        }
+    }
+
+    pub(super) fn next_timeout(&self) -> Option<Monotonic> {
+        match &self.phase {
+            Phase::Head { since: Some(since) } => Some(*since + Duration::from_secs(HANDSHAKE_SECONDS)),
+            // The next request can begin at once.
+            Phase::Answered => Some(self.received_at),
+            Phase::Refused { until, .. } => Some(*until),
+            Phase::Answering(_) => self.json.as_ref().and_then(|json| json.deadline()),
+            Phase::Head { since: None } | Phase::Body { .. } | Phase::Closed => None,
+        }
+    }
+
+    pub(super) fn poll_event(&mut self) -> Option<SessionEvent> {
+        self.read_socket();
+        let stream = self.last_stream;
+        self.poll_json().or_else(|| self.ready.take().map(|request| SessionEvent::Http { stream, request }))
+    }
+
+    pub(super) fn wants_read(&self) -> bool {
+        match &self.phase {
+            Phase::Head { .. } | Phase::Body { .. } | Phase::Refused { .. } => true,
+            Phase::Answering(_) | Phase::Answered => {
+                let is_starved = self.socket.as_ref().is_some_and(|socket| socket.is_starved);
+                (self.input.len() < HTTP1_SHORT_HEAD_BYTES_MAX || is_starved)
+                    && self.output.len() < CONNECTION_SEND_BYTES_MAX
+            }
+            Phase::Closed => false,
+        }
+    }
+
+    pub(super) fn wants_transmit(&self) -> bool {
+        self.has_unsent() || self.json.as_ref().is_some_and(|json| json.has_output())
+    }
+
+    fn has_unsent(&self) -> bool {
+        !self.output.is_empty() || self.tail.is_some()
+    }
+
+    pub(super) fn unsent_bytes(&self) -> usize {
+        self.written_bytes() + self.json.as_ref().map_or(0, |json| json.unwritten_bytes())
+    }
+
+    /// The bytes to send that are already in their final form.
+    fn written_bytes(&self) -> usize {
+        self.output.len() + self.tail.as_ref().map_or(0, Bytes::len)
+    }
+
+    /// The bytes of memory that the connection holds for its client.
+    pub(super) fn held_bytes(&self) -> usize {
+        let json = self.json.as_ref().map_or(0, |json| json.held_bytes());
+        self.unfinished_bytes() + self.written_bytes() + json + self.account.total()
+    }
+
+    pub(super) fn unfinished_bytes(&self) -> usize {
+        let socket = self.socket.as_ref().map_or(0, |socket| socket.held_bytes());
+        self.input.capacity() + self.head_bytes + self.body.capacity() + socket
+    }
+
+    /// The bound that refuses the request that is arriving, if there is no memory for it.
+    pub(super) fn lack_of_memory(&self) -> Option<Bound> {
+        let own = self.unfinished_bytes();
+        self.pressure.refuses(own, own)
+    }
+
+    /// Lets an incomplete request wait for its next bytes, if there is memory for it.
+    fn wait_for_more(&self) -> Result<bool, Refused> {
+        match self.lack_of_memory() {
+            None => Ok(false),
+            Some(Bound::ClientBytes) => Err(Refused(429)),
+            Some(_) => Err(Refused(503)),
+        }
+    }
+
+    pub(super) fn bounds(&mut self) -> &mut Bounds {
+        &mut self.bounds
+    }
+
+    pub(super) fn is_silent(&self) -> bool {
+        matches!(self.phase, Phase::Head { since: None }) && !self.has_unsent()
+    }
+
+    pub(super) fn is_in_handshake(&self) -> bool {
+        !self.greeted && !self.is_silent()
+    }
+
+    pub(super) fn is_answering(&self) -> bool {
+        matches!(self.phase, Phase::Answering(_))
+    }
+
+    pub(super) fn is_closed(&self) -> bool {
+        matches!(self.phase, Phase::Closed)
+    }
+
+    pub(super) fn go_away_graceful(&mut self) {
+        self.stopping = true;
+        if matches!(self.phase, Phase::Head { since: None } | Phase::Answered) {
+            self.phase = Phase::Closed;
+        }
+    }
+
+    pub(super) fn poll_transmit(&mut self, transmit: &mut Transmit) {
+        loop {
+            transmit.take_copied(&mut self.output);
+            if let Some(tail) = self.tail.take() {
+                transmit.reference(Piece::Bytes(tail));
+            }
+            if transmit.has_room() {
+                self.write_json();
+            }
+            if !self.has_unsent() {
+                return;
+            }
+        }
+    }
+
+    fn write_head(&mut self, status: u16, fields: &[(&str, &str)], answer: Answer) {
+        self.settle_tail();
+        write!(self.output, "HTTP/1.1 {status} {}\r\n", reason(status)).expect("memory takes all");
+        for (name, value) in fields {
+            write!(self.output, "{name}: {value}\r\n").expect("memory takes all");
+        }
+        if !answer.keep || self.stopping {
+            self.output.extend_from_slice(b"Connection: close\r\n");
+        } else if answer.version == HttpVersion::Http10 {
+            self.output.extend_from_slice(b"Connection: keep-alive\r\n");
+        }
+    }
+
+    /// Writes the last head of the connection, after which it has another protocol.
+    pub(super) fn write_upgrade(&mut self, fields: &[(&str, String)]) {
+        self.settle_tail();
+        self.output.extend_from_slice(b"HTTP/1.1 101 Switching Protocols\r\n");
+        for (name, value) in fields {
+            write!(self.output, "{name}: {value}\r\n").expect("memory takes all");
+        }
+        self.output.extend_from_slice(b"\r\n");
+    }
+
+    /// Ends the connection once the output was sent.
+    pub(super) fn close(&mut self) {
+        self.phase = Phase::Closed;
+    }
+
+    /// Copies the rest of the last answer to the output, so that it is sent before what follows.
+    fn settle_tail(&mut self) {
+        if let Some(tail) = self.tail.take() {
+            self.output.extend_from_slice(&tail);
+        }
+    }
+
+    fn answered(&mut self, answer: Answer) {
+        self.head_bytes = 0;
+        self.phase = if !answer.keep || self.stopping { Phase::Closed } else { Phase::Answered };
+    }
+
+    /// Continues with the next request after an answer.
+    pub(super) fn go_on(&mut self, now: Monotonic) {
+        if matches!(self.phase, Phase::Answered) {
+            self.phase = Phase::Head { since: None };
+            self.advance(now);
+        }
+    }
+
+    fn input_bytes_max(&self) -> usize {
+        HTTP1_HEAD_BYTES_MAX + self.body_bytes_max + RECEIVE_BUFFER_BYTES
+    }
+
+    /// Parses input until more bytes or an answer are needed.
+    fn advance(&mut self, now: Monotonic) {
+        loop {
+            let step = match &mut self.phase {
+                Phase::Head { since } => {
+                    if self.input.is_empty() {
+                        *since = None;
+                        self.trim_input();
+                        return;
+                    }
+                    since.get_or_insert(now);
+                    self.read_head()
+                }
+                Phase::Body { .. } => self.read_body(),
+                Phase::Refused { .. } => return self.skip_body(),
+                Phase::Answering(_) | Phase::Answered | Phase::Closed => return,
+            };
+            match step {
+                Ok(true) => {}
+                Ok(false) => return,
+                Err(Refused(status)) => self.refuse(status, now),
+            }
+        }
+    }
+
+    /// Frees the memory of input that was long.
+    pub(super) fn trim_input(&mut self) {
+        if self.input.capacity() > KEPT_CAPACITY_BYTES.max(4 * self.input.len()) {
+            self.input.shrink_to_fit();
+        }
+    }
+
+    fn refuse(&mut self, status: u16, now: Monotonic) {
+        self.bounds.note(match status {
+            429 => Bound::ClientBytes,
+            503 => Bound::Memory,
+            _ => Bound::Http1,
+        });
+        self.settle_tail();
+        let (path, phase) = match std::mem::replace(&mut self.phase, Phase::Closed) {
+            Phase::Body { request, body } if status != 400 => {
+                let until = now + Duration::from_secs(LINGER_SECONDS);
+                (request.path, Phase::Refused { body, bytes_left: HTTP1_SKIPPED_BYTES_MAX, until })
+            }
+            _ => (String::new(), Phase::Closed),
+        };
+        self.phase = phase;
+        (self.head_bytes, self.body) = (0, Vec::new());
+        if self.is_closed() {
+            self.input = Vec::new();
+        }
+        let (status, kind, text) = (self.refusal)(&path, status);
+        write!(
+            self.output,
+            "HTTP/1.1 {status} {}\r\nContent-Type: {kind}\r\nConnection: close\r\nContent-Length: {}\r\n\r\n{text}",
+            reason(status),
+            text.len()
+        )
+        .expect("memory takes all");
+    }
+
+    /// Discards what was received of a refused body.
+    fn skip_body(&mut self) {
+        let Phase::Refused { body, bytes_left, .. } = &mut self.phase else {
+            unreachable!("called in this phase")
+        };
+        *bytes_left = bytes_left.saturating_sub(self.input.len());
+        let is_over = body.take(&mut self.input, usize::MAX, |_| {}).unwrap_or(true);
+        if is_over || *bytes_left == 0 {
+            self.phase = Phase::Closed;
+        }
+    }
+
+    /// Returns true if a request head, or empty lines before one, were taken from the input.
+    fn read_head(&mut self) -> Result<bool, Refused> {
+        let Some((request, body)) = self.head.take(&mut self.input)? else {
+            // Input that had only empty lines has begun no request.
+            return if self.input.is_empty() { Ok(true) } else { self.wait_for_more() };
+        };
+        (self.greeted, self.head_bytes) = (true, request.head_memory());
+        if self.head_bytes > HTTP1_SHORT_HEAD_BYTES_MAX {
+            self.trim_input();
+        }
+        if let Body::Sized { left } = &body
+            && *left > self.body_bytes_max
+        {
+            self.phase = Phase::Body { request: Box::new(request), body };
+            return Err(Refused(413));
+        }
+        // RFC 9110 section 10.1.1: the client may wait for this before it sends the body.
+        let expects = request.field("expect").is_some_and(|v| v.eq_ignore_ascii_case(b"100-continue"));
+        if expects && request.version == HttpVersion::Http11 && self.input.is_empty() {
+            self.settle_tail();
+            self.output.extend_from_slice(b"HTTP/1.1 100 Continue\r\n\r\n");
+        }
+        self.phase = Phase::Body { request: Box::new(request), body };
+        Ok(true)
+    }
+
+    /// Returns true when the body is complete.
+    fn read_body(&mut self) -> Result<bool, Refused> {
+        let Phase::Body { body, .. } = &mut self.phase else { unreachable!("called in this phase") };
+        let room = self.body_bytes_max - self.body.len();
+        let complete = body.take(&mut self.input, room, |part| self.body.extend_from_slice(part))?;
+        if !complete {
+            return self.wait_for_more();
+        }
+        let Phase::Body { request, .. } = std::mem::replace(&mut self.phase, Phase::Closed) else {
+            unreachable!("called in this phase")
+        };
+        let mut request = *request;
+        request.body = Bytes::from(std::mem::take(&mut self.body));
+        self.phase = Phase::Answering(Answer {
+            keep: request.keeps_connection(),
+            bodyless: request.method == "HEAD",
+            chunked: false,
+            version: request.version,
+        });
+        self.last_stream = StreamId(self.last_stream.0.wrapping_add(1));
+        self.ready = Some(request);
+        Ok(true)
+    }
+}
+
+/// The caller has to call [`Http1::go_on`] after the end of an answer.
+impl HttpWriter for Http1 {
+    fn respond(&mut self, status: u16, fields: &[(&str, &str)], body: Bytes) {
+        let Phase::Answering(answer) = self.phase else { return };
+        if answer.chunked {
+            return;
+        }
+        if self.socket.is_some() {
+            self.write_text(&body, true);
+            return self.end_socket();
+        }
+        self.write_head(status, fields, answer);
+        let length = body.len();
+        if !(100..200).contains(&status) && status != 204 && status != 304 {
+            write!(self.output, "Content-Length: {length}\r\n").expect("memory takes all");
+        }
+        self.output.extend_from_slice(b"\r\n");
+        if !answer.bodyless && length > 0 {
+            self.tail = Some(body);
+        }
+        self.answered(answer);
+    }
+
+    /// Begins an answer in chunks. For HTTP/1.0, the end of the connection marks the end of the answer.
+    fn begin(&mut self, status: u16, fields: &[(&str, &str)]) {
+        let Phase::Answering(mut answer) = self.phase else { return };
+        if self.socket.is_some() {
+            return;
+        }
+        answer.keep &= answer.version == HttpVersion::Http11;
+        self.write_head(status, fields, answer);
+        if answer.version == HttpVersion::Http11 {
+            self.output.extend_from_slice(b"Transfer-Encoding: chunked\r\n");
+        }
+        self.output.extend_from_slice(b"\r\n");
+        answer.chunked = true;
+        self.phase = Phase::Answering(answer);
+    }
+
+    fn chunk(&mut self, chunk: &[u8]) {
+        let Phase::Answering(answer) = self.phase else { return };
+        if self.socket.is_some() {
+            // Only the last part of a message in a stream has a new line.
+            let line = chunk.strip_suffix(b"\n");
+            return self.write_text(line.unwrap_or(chunk), line.is_some());
+        }
+        if !answer.chunked || answer.bodyless || chunk.is_empty() {
+            return;
+        }
+        if answer.version == HttpVersion::Http10 {
+            self.output.extend_from_slice(chunk);
+            return;
+        }
+        write!(self.output, "{:x}\r\n", chunk.len()).expect("memory takes all");
+        self.output.extend_from_slice(chunk);
+        self.output.extend_from_slice(b"\r\n");
+    }
+
+    fn end(&mut self) {
+        let Phase::Answering(answer) = self.phase else { return };
+        if self.socket.is_some() {
+            return self.end_socket();
+        }
+        if !answer.chunked {
+            return;
+        }
+        if answer.version == HttpVersion::Http11 && !answer.bodyless {
+            self.output.extend_from_slice(b"0\r\n\r\n");
+        }
+        self.answered(answer);
+    }
+
+    /// Ends the connection, even in the middle of an answer.
+    fn cut(&mut self) {
+        self.phase = Phase::Closed;
+    }
+}

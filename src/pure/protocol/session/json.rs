@@ -1,0 +1,671 @@
+//! RPCs over HTTP, with answers in JSON.
+//!
+//! The application describes the request with a [`JsonCall`]. From then on it gets events for it, and answers
+//! it like any other RPC. The answer to a unary RPC is a single JSON value. For other RPCs, each message is a
+//! line.
+//!
+//! Messages stay in the form in which the application passes them, mostly as references into the key space,
+//! until the client reads the JSON. The JSON is written in parts, so a client that asks for much data and
+//! reads slowly costs no more memory than a gRPC client.
+
+use std::collections::VecDeque;
+use std::fmt;
+
+use bytes::Bytes;
+
+use super::events::pop;
+use super::http1::Http1;
+use super::{Code, Meta, RpcKind, SessionEvent, StreamId};
+use crate::wire::h2::transmit::Piece;
+use etchd_stdx::limits::http2::{CONNECTION_SEND_BYTES_MAX, JSON_PART_BYTES, STREAM_SEND_BYTES_MAX};
+use etchd_stdx::time::Monotonic;
+
+/// An RPC that was requested over HTTP.
+#[derive(Clone, Debug)]
+pub struct JsonCall {
+    /// The number of the RPC in the application's table.
+    pub route: u16,
+    /// The kind of the RPC.
+    pub kind: RpcKind,
+    /// The metadata of the request.
+    pub meta: Meta,
+    /// All messages of the client, in protobuf.
+    pub messages: Vec<Bytes>,
+    /// When the client stops waiting, if it has said so.
+    pub deadline: Option<Monotonic>,
+    /// Header fields that are added to every answer.
+    pub fields: Vec<(&'static str, String)>,
+    /// Converts the answers to JSON.
+    pub writer: JsonWriter,
+}
+
+/// Functions that convert the application's messages and statuses to JSON.
+#[derive(Clone, Copy)]
+pub struct JsonWriter {
+    /// Begins a message of `length` bytes that answers this RPC.
+    pub message: fn(route: u16, length: usize) -> Box<dyn JsonMessage>,
+    /// Returns the HTTP status and the body for a gRPC status.
+    pub status: fn(Code, &str) -> (u16, Vec<u8>),
+    /// Returns the last line of a stream that has failed.
+    pub last_line: fn(Code, &str) -> Vec<u8>,
+}
+
+/// A message that is being converted from protobuf to JSON.
+pub trait JsonMessage: fmt::Debug + Send {
+    /// Takes the next bytes of the message.
+    fn append(&mut self, pieces: Vec<Piece>);
+
+    /// Appends about `bytes_max` bytes of JSON to `out`, as far as the message was received. Returns true at
+    /// the end of the message.
+    fn write(&mut self, bytes_max: usize, out: &mut Vec<u8>) -> bool;
+
+    /// The bytes of the message that were received and not written yet.
+    fn unwritten(&self) -> usize;
+
+    /// The bytes of memory that the message uses, without memory that is kept for other reasons anyway.
+    fn held_bytes(&self) -> usize;
+}
+
+impl fmt::Debug for JsonWriter {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        out.write_str("JsonWriter")
+    }
+}
+
+/// The RPC that is being answered.
+///
+/// A unary answer begins when its status is known, because an error replaces the message. It also begins when
+/// the application passes the message in parts, which it does only for answers that cannot fail any more.
+#[derive(Debug)]
+pub(super) struct Exchange {
+    stream: StreamId,
+    route: u16,
+    is_unary: bool,
+    events: VecDeque<SessionEvent>,
+    /// The bytes of memory that the events have taken since there were none.
+    event_bytes: usize,
+    is_held: bool,
+    deadline: Option<Monotonic>,
+    fields: Vec<(&'static str, String)>,
+    writer: JsonWriter,
+    /// The messages that are not completely written yet.
+    messages: VecDeque<Box<dyn JsonMessage>>,
+    /// True if the application passes the first message in parts.
+    in_parts: bool,
+    /// True if a part of the first message was written.
+    is_inside: bool,
+    /// True if the head of the answer was written.
+    has_begun: bool,
+    /// The status with which the application has ended the answer.
+    end: Option<(Code, String)>,
+    pub(super) wants_room: bool,
+    /// What `messages` hold.
+    sizes: Sizes,
+}
+
+/// The sizes of messages that are not completely written yet. They are kept as sums, because a stream may have
+/// thousands of short messages.
+#[derive(Clone, Copy, Debug, Default)]
+struct Sizes {
+    /// Bytes that were received and not written yet.
+    unwritten: usize,
+    /// Bytes of memory that the messages use.
+    held: usize,
+}
+
+impl Sizes {
+    fn of(message: &dyn JsonMessage) -> Sizes {
+        Sizes { unwritten: message.unwritten(), held: message.held_bytes() }
+    }
+
+    /// Replaces the sizes that a message had before by those that it has now.
+    fn change(&mut self, before: Sizes, after: Sizes) {
+        self.unwritten = self.unwritten + after.unwritten - before.unwritten;
+        self.held = self.held + after.held - before.held;
+    }
+}
+
+fn memory_of(event: &SessionEvent) -> usize {
+    match event {
+        SessionEvent::Call { message, .. } | SessionEvent::Message { message, .. } => {
+            size_of_val(event) + message.len()
+        }
+        _ => size_of_val(event),
+    }
+}
+
+/// Writes the answer to one HTTP request, over HTTP/1 or HTTP/2.
+pub(super) trait HttpWriter {
+    /// Writes a complete answer.
+    fn respond(&mut self, status: u16, fields: &[(&str, &str)], body: Bytes);
+    /// Begins an answer whose length is not known yet.
+    fn begin(&mut self, status: u16, fields: &[(&str, &str)]);
+    /// Writes the next part of such an answer.
+    fn chunk(&mut self, part: &[u8]);
+    /// Ends such an answer.
+    fn end(&mut self);
+    /// Ends an answer in its middle, so that the client notices it.
+    fn cut(&mut self);
+}
+
+const CONTENT_TYPE: (&str, &str) = ("Content-Type", "application/json");
+/// etcd's gateway also shows the metadata of the gRPC answer, which is always this field.
+const OF_GRPC: (&str, &str) = ("Grpc-Metadata-Content-Type", "application/grpc");
+/// Without this field, nginx keeps the lines of a stream until its buffer is full.
+const UNBUFFERED: (&str, &str) = ("X-Accel-Buffering", "no");
+
+impl Exchange {
+    /// The exchange for an RPC whose events are not taken yet.
+    pub(super) fn new(stream: StreamId, call: JsonCall, events: VecDeque<SessionEvent>) -> Exchange {
+        Exchange {
+            stream,
+            route: call.route,
+            is_unary: call.kind == RpcKind::Unary,
+            event_bytes: events.iter().map(memory_of).sum(),
+            events,
+            is_held: false,
+            deadline: call.deadline,
+            fields: call.fields,
+            writer: call.writer,
+            messages: VecDeque::new(),
+            in_parts: false,
+            is_inside: false,
+            has_begun: false,
+            end: None,
+            wants_room: false,
+            sizes: Sizes::default(),
+        }
+    }
+
+    fn fields<'a>(&'a self, more: &[(&'static str, &'a str)]) -> Vec<(&'a str, &'a str)> {
+        let own = self.fields.iter().map(|(name, value)| (*name, &value[..]));
+        own.chain(more.iter().copied()).collect()
+    }
+
+    /// Adds a complete message.
+    pub(super) fn append(&mut self, pieces: Vec<Piece>) {
+        let length = pieces.iter().map(Piece::len).sum();
+        let mut message = (self.writer.message)(self.route, length);
+        message.append(pieces);
+        self.push(message);
+    }
+
+    /// Begins the only message of an answer. Its bytes follow through [`Exchange::append_pieces`].
+    pub(super) fn begin_message(&mut self, length: usize) {
+        let message = (self.writer.message)(self.route, length);
+        self.push(message);
+        self.in_parts = true;
+    }
+
+    fn push(&mut self, message: Box<dyn JsonMessage>) {
+        self.sizes.change(Sizes::default(), Sizes::of(&*message));
+        self.messages.push_back(message);
+    }
+
+    /// Adds bytes to the last message.
+    pub(super) fn append_pieces(&mut self, pieces: Vec<Piece>) {
+        let Some(message) = self.messages.back_mut() else { return };
+        let before = Sizes::of(&**message);
+        message.append(pieces);
+        self.sizes.change(before, Sizes::of(&**message));
+    }
+
+    /// Ends the answer after its messages.
+    pub(super) fn set_end(&mut self, code: Code, text: &str) {
+        self.end = Some((code, text.to_owned()));
+        (self.events, self.event_bytes) = (VecDeque::new(), 0);
+        (self.is_held, self.wants_room) = (false, false);
+    }
+
+    /// Adds an event for the application.
+    pub(super) fn push_event(&mut self, event: SessionEvent) {
+        self.event_bytes += memory_of(&event);
+        self.events.push_back(event);
+    }
+
+    fn pop_event(&mut self) -> Option<SessionEvent> {
+        let event = pop(&mut self.events);
+        if self.events.is_empty() {
+            self.event_bytes = 0;
+        }
+        event
+    }
+
+    /// True if the application has taken all events, and accepts more.
+    pub(super) fn is_idle(&self) -> bool {
+        self.events.is_empty() && !self.is_held && self.end.is_none()
+    }
+
+    /// True if the head of the answer was written.
+    pub(super) fn has_begun(&self) -> bool {
+        self.has_begun
+    }
+
+    /// True if a part of the answer can be written.
+    pub(super) fn has_output(&self) -> bool {
+        let has_message = self.messages.front().is_some_and(|first| !self.in_parts || first.unwritten() > 0);
+        self.end.is_some() || has_message && (!self.is_unary || self.in_parts)
+    }
+
+    /// When the answer ends with an error, if the application has not ended it before.
+    pub(super) fn deadline(&self) -> Option<Monotonic> {
+        self.deadline.filter(|_| self.end.is_none())
+    }
+
+    /// The bytes of messages that wait to be written.
+    pub(super) fn unwritten_bytes(&self) -> usize {
+        self.sizes.unwritten
+    }
+
+    /// The bytes of memory that the waiting requests and answers use.
+    pub(super) fn held_bytes(&self) -> usize {
+        self.event_bytes + self.sizes.held
+    }
+
+    /// Writes the next part of the first message, with the JSON that encloses each message of a stream.
+    /// Returns true at the end of the message.
+    fn write_message(&mut self, out: &mut Vec<u8>) -> bool {
+        let Some(message) = self.messages.front_mut() else { return true };
+        let before = Sizes::of(&**message);
+        if !std::mem::replace(&mut self.is_inside, true) && !self.is_unary {
+            out.extend_from_slice(b"{\"result\":");
+        }
+        // Some clients treat each chunk of a stream as one message.
+        let is_chunk = !self.is_unary && message.unwritten() <= CONNECTION_SEND_BYTES_MAX;
+        let is_over = message.write(if is_chunk { usize::MAX } else { JSON_PART_BYTES }, out);
+        let after = if is_over { Sizes::default() } else { Sizes::of(&**message) };
+        self.sizes.change(before, after);
+        if !is_over {
+            return false;
+        }
+        if !self.is_unary {
+            out.extend_from_slice(b"}\n");
+        }
+        self.messages.pop_front();
+        self.is_inside = false;
+        true
+    }
+
+    /// Writes the next part of the answer. Returns true at the end of the answer.
+    pub(super) fn write_next(&mut self, to: &mut impl HttpWriter) -> bool {
+        if self.is_unary { self.write_unary(to) } else { self.write_stream(to) }
+    }
+
+    /// Writes the next part of a unary answer. Returns true at the end of the answer.
+    fn write_unary(&mut self, to: &mut impl HttpWriter) -> bool {
+        if let Some((code, text)) = self.end.as_ref().filter(|(code, _)| *code != Code::Ok) {
+            if self.has_begun {
+                to.cut();
+                return true;
+            }
+            let (status, body) = (self.writer.status)(*code, text);
+            let mut fields = self.fields(&[CONTENT_TYPE]);
+            if status == 401 {
+                fields.push(("WWW-Authenticate", text));
+            }
+            to.respond(status, &fields, Bytes::from(body));
+            return true;
+        }
+        let mut out = Vec::new();
+        if self.messages.is_empty() && !self.has_begun {
+            out.extend_from_slice(b"{}");
+        }
+        let is_over = self.write_message(&mut out) && self.end.is_some();
+        if is_over && !self.has_begun {
+            to.respond(200, &self.fields(&[CONTENT_TYPE, OF_GRPC]), Bytes::from(out));
+            return true;
+        }
+        self.write_part(to, &out);
+        if is_over {
+            to.end();
+        }
+        is_over
+    }
+
+    /// Writes the next part of a stream of messages. Returns true at the end of the answer.
+    fn write_stream(&mut self, to: &mut impl HttpWriter) -> bool {
+        if !self.messages.is_empty() {
+            let mut out = Vec::new();
+            self.write_message(&mut out);
+            self.write_part(to, &out);
+            return false;
+        }
+        let Some((code, text)) = &self.end else { return false };
+        let has_failed = *code != Code::Ok;
+        if !self.has_begun {
+            // An answer without messages has no body, and therefore no content type.
+            let (status, more): (_, &[_]) =
+                if has_failed { ((self.writer.status)(*code, text).0, &[CONTENT_TYPE]) } else { (200, &[]) };
+            to.begin(status, &self.fields(more));
+        }
+        if has_failed {
+            to.chunk(&(self.writer.last_line)(*code, text));
+        }
+        to.end();
+        true
+    }
+
+    fn write_part(&mut self, to: &mut impl HttpWriter, part: &[u8]) {
+        if !std::mem::replace(&mut self.has_begun, true) {
+            let mut fields = self.fields(&[CONTENT_TYPE, OF_GRPC]);
+            fields.extend((!self.is_unary).then_some(UNBUFFERED));
+            to.begin(200, &fields);
+        }
+        to.chunk(part);
+    }
+}
+
+impl Http1 {
+    /// Treats the current request as this RPC.
+    pub(super) fn begin_json(&mut self, stream: StreamId, mut call: JsonCall) {
+        let (route, meta) = (call.route, std::mem::take(&mut call.meta));
+        let messages = std::mem::take(&mut call.messages).into_iter();
+        let events = if call.kind == RpcKind::ClientStream {
+            let messages = messages.map(|message| SessionEvent::Message { stream, message });
+            let begin = SessionEvent::Request { stream, route, meta };
+            std::iter::once(begin).chain(messages).chain([SessionEvent::HalfClosed { stream }]).collect()
+        } else {
+            let message = messages.last().unwrap_or_default();
+            VecDeque::from([SessionEvent::Call { stream, route, meta, message }])
+        };
+        self.json = Some(Box::new(Exchange::new(stream, call, events)));
+    }
+
+    pub(super) fn poll_json(&mut self) -> Option<SessionEvent> {
+        let has_room = self.unsent_bytes() <= STREAM_SEND_BYTES_MAX / 2;
+        let json = self.json.as_mut()?;
+        if has_room && std::mem::take(&mut json.wants_room) {
+            return Some(SessionEvent::Room { stream: json.stream });
+        }
+        if json.is_held { None } else { json.pop_event() }
+    }
+
+    /// The RPC on this stream, if the application may still answer it.
+    fn exchange(&mut self, stream: StreamId) -> Option<&mut Exchange> {
+        self.json.as_deref_mut().filter(|json| json.stream == stream && json.end.is_none())
+    }
+
+    pub(super) fn hold_messages(&mut self, stream: StreamId) {
+        if let Some(json) = self.exchange(stream) {
+            json.is_held = true;
+        }
+    }
+
+    pub(super) fn release_messages(&mut self, stream: StreamId) -> bool {
+        self.exchange(stream).is_some_and(|json| std::mem::take(&mut json.is_held))
+    }
+
+    pub(super) fn stream_room(&mut self, stream: StreamId) -> usize {
+        let room = STREAM_SEND_BYTES_MAX.saturating_sub(self.unsent_bytes());
+        if self.exchange(stream).is_some() { room } else { 0 }
+    }
+
+    pub(super) fn stream_unsent(&mut self, stream: StreamId) -> usize {
+        let unsent = self.unsent_bytes();
+        if self.exchange(stream).is_some() { unsent } else { 0 }
+    }
+
+    pub(super) fn want_room(&mut self, stream: StreamId) -> bool {
+        self.exchange(stream).map(|json| json.wants_room = true).is_some()
+    }
+
+    pub(super) fn send_pieces(&mut self, stream: StreamId, pieces: Vec<Piece>) {
+        if let Some(json) = self.exchange(stream) {
+            json.append(pieces);
+        }
+    }
+
+    /// Begins a message. Its bytes follow through [`Http1::append_pieces`].
+    pub(super) fn begin_message(&mut self, stream: StreamId, length: usize) {
+        if let Some(json) = self.exchange(stream) {
+            json.begin_message(length);
+        }
+    }
+
+    pub(super) fn append_pieces(&mut self, stream: StreamId, pieces: Vec<Piece>) {
+        if let Some(json) = self.exchange(stream) {
+            json.append_pieces(pieces);
+        }
+    }
+
+    pub(super) fn send_status(&mut self, stream: StreamId, code: Code, text: &str) {
+        if let Some(json) = self.exchange(stream) {
+            json.set_end(code, text);
+        }
+    }
+
+    /// Ends the answer if its deadline has passed. The application is told.
+    pub(super) fn check_deadline(&mut self, now: Monotonic) {
+        let late = self.json.as_ref().filter(|json| json.deadline().is_some_and(|at| at <= now));
+        let Some(stream) = late.map(|json| json.stream) else { return };
+        self.send_status(stream, Code::DeadlineExceeded, "context deadline exceeded");
+        if let Some(json) = &mut self.json {
+            json.events.push_back(SessionEvent::DeadlineExceeded { stream });
+        }
+    }
+
+    /// Writes the next part of the answer to the output, if there is one.
+    pub(super) fn write_json(&mut self) {
+        let Some(mut json) = self.json.take_if(|json| json.has_output()) else { return };
+        if !json.write_next(self) {
+            self.json = Some(json);
+        }
+    }
+
+    /// Ends an answer without a status. The connection is closed, which tells the client that the answer is
+    /// incomplete.
+    #[cfg(any(test, feature = "internals"))]
+    pub(super) fn reset(&mut self, stream: StreamId) {
+        if self.exchange(stream).is_some() {
+            self.json = None;
+            self.cut();
+        }
+    }
+
+    /// The client sends nothing more. A client that waits for a single answer still gets it, but a stream is
+    /// cancelled, because nobody reads it any more. Returns true for a stream.
+    pub(super) fn end_json_stream(&mut self) -> bool {
+        let is_stream = self.json.as_ref().is_some_and(|json| !json.is_unary && json.end.is_none());
+        if is_stream {
+            self.cancel_json();
+        }
+        is_stream
+    }
+
+    /// Tells the application that nobody waits for the answer any more.
+    pub(super) fn cancel_json(&mut self) {
+        if let Some(json) = self.json.as_mut().filter(|json| json.end.is_none()) {
+            json.events = VecDeque::from([SessionEvent::Cancelled { stream: json.stream }]);
+            (json.is_held, json.wants_room) = (false, false);
+        }
+    }
+}
+
+#[cfg(test)]
+pub(super) mod tests {
+    use super::*;
+    use crate::session::{Config, Session, Transmit};
+
+    const NOW: Monotonic = Monotonic(1);
+    const DEADLINE: Monotonic = Monotonic(9);
+    const REQUEST: &[u8] = b"POST /v3/x HTTP/1.1\r\nHost: a\r\nContent-Length: 2\r\n\r\n{}";
+    pub(crate) const WRITER: JsonWriter = JsonWriter {
+        message: |route, length| Box::new(Stars { route, length, written: 0, read: 0 }),
+        status: |code, text| (500, format!("{{{}:{text}}}", code as u32).into_bytes()),
+        last_line: |code, text| format!("{{\"error\":{{{}:{text}}}}}\n", code as u32).into_bytes(),
+    };
+
+    /// Writes the route, and then a star for each byte of the message.
+    #[derive(Debug)]
+    struct Stars {
+        route: u16,
+        length: usize,
+        written: usize,
+        read: usize,
+    }
+
+    impl JsonMessage for Stars {
+        fn append(&mut self, pieces: Vec<Piece>) {
+            self.read += pieces.iter().map(Piece::len).sum::<usize>();
+        }
+
+        fn write(&mut self, bytes_max: usize, out: &mut Vec<u8>) -> bool {
+            if self.written == 0 {
+                out.extend_from_slice(self.route.to_string().as_bytes());
+            }
+            let stars = self.unwritten().min(bytes_max);
+            out.resize(out.len() + stars, b'*');
+            self.written += stars;
+            self.written == self.length
+        }
+
+        fn unwritten(&self) -> usize {
+            self.read - self.written
+        }
+
+        fn held_bytes(&self) -> usize {
+            0
+        }
+    }
+
+    /// A session whose client has sent one request, which is an RPC of this kind.
+    fn session(kind: RpcKind) -> Session {
+        let mut session = Session::new(Config::default(), NOW);
+        session.handle_bytes(NOW, REQUEST);
+        begin(&mut session, kind);
+        session
+    }
+
+    fn begin(session: &mut Session, kind: RpcKind) {
+        let Some(SessionEvent::Http { stream, .. }) = session.poll_event() else {
+            panic!("a request has come")
+        };
+        let messages = vec![Bytes::from_static(b"abc")];
+        let (meta, fields) = (Meta::default(), vec![("A", "b".to_owned())]);
+        let deadline = Some(DEADLINE);
+        let writer = WRITER;
+        session.begin_json(stream, JsonCall { route: 7, kind, meta, messages, deadline, fields, writer });
+    }
+
+    fn sent(session: &mut Session) -> String {
+        let mut transmit = Transmit::new(1 << 20, 16);
+        session.poll_transmit(&mut transmit);
+        String::from_utf8(transmit.slices().collect::<Vec<_>>().concat()).expect("it is text")
+    }
+
+    #[test]
+    fn a_unary_answer_is_one_value_and_the_connection_goes_on() {
+        let mut session = session(RpcKind::Unary);
+        for (text, code) in [("", Code::Ok), ("no", Code::Internal)] {
+            let Some(SessionEvent::Call { stream, route: 7, message, .. }) = session.poll_event() else {
+                panic!("it was begun")
+            };
+            assert_eq!(&message[..], b"abc");
+            session.send_message(stream, b"12345");
+            assert_eq!(sent(&mut session), "", "its status may still say no");
+            session.send_status(stream, code, text);
+            let answer = sent(&mut session);
+            let expected = if code == Code::Ok { "HTTP/1.1 200" } else { "HTTP/1.1 500" };
+            assert!(answer.starts_with(expected) && answer.contains("A: b\r\n"), "{answer}");
+            assert!(
+                answer.ends_with(if code == Code::Ok { "\r\n\r\n7*****" } else { "\r\n\r\n{13:no}" }),
+                "{answer}"
+            );
+            // The RPC is already answered, so this has no effect.
+            session.send_unary(stream, b"x");
+            assert_eq!(sent(&mut session), "");
+            session.handle_bytes(NOW, REQUEST);
+            begin(&mut session, RpcKind::Unary);
+        }
+    }
+
+    #[test]
+    fn an_answer_of_many_messages_has_a_line_for_each() {
+        let mut session = session(RpcKind::ClientStream);
+        let Some(SessionEvent::Request { stream, .. }) = session.poll_event() else { panic!("it begins") };
+        session.hold_messages(stream);
+        assert!(session.poll_event().is_none());
+        assert!(session.release_messages(stream));
+        assert!(matches!(session.poll_event(), Some(SessionEvent::Message { .. })));
+        assert!(matches!(session.poll_event(), Some(SessionEvent::HalfClosed { .. })));
+        session.send_message(stream, b"12");
+        session.send_message(stream, b"");
+        session.send_status(stream, Code::Unavailable, "gone");
+        let answer = sent(&mut session);
+        let lines: Vec<&str> = answer.lines().filter(|line| line.starts_with('{')).collect();
+        assert_eq!(lines, ["{\"result\":7**}", "{\"result\":7}", "{\"error\":{14:gone}}"]);
+        assert!(answer.starts_with("HTTP/1.1 200") && answer.ends_with("0\r\n\r\n"), "{answer}");
+        assert!(answer.contains("\r\nX-Accel-Buffering: no\r\n"), "proxies pass each line on: {answer}");
+    }
+
+    /// The number of stars that one send takes from the answer, without the framing of chunks.
+    fn stars(session: &mut Session, bytes_max: usize) -> usize {
+        let mut transmit = Transmit::new(bytes_max, 16);
+        session.poll_transmit(&mut transmit);
+        transmit.slices().flatten().filter(|byte| **byte == b'*').count()
+    }
+
+    #[test]
+    fn a_long_answer_is_written_as_it_is_taken() {
+        const BYTES: usize = 50 << 20;
+        const SEND_BYTES: usize = 100_000;
+        let mut session = session(RpcKind::Unary);
+        let Some(SessionEvent::Call { stream, .. }) = session.poll_event() else { panic!("it was begun") };
+        session.send_unary_pieces(stream, vec![Piece::from(vec![0; BYTES])]);
+        assert_eq!(session.unsent_bytes(), BYTES);
+        let mut taken = 0;
+        while session.wants_transmit() {
+            let stars = stars(&mut session, SEND_BYTES);
+            assert!(stars <= SEND_BYTES + JSON_PART_BYTES, "{stars} at once");
+            assert!(session.held_bytes() < 4 * JSON_PART_BYTES, "{} are held", session.held_bytes());
+            taken += stars;
+        }
+        assert_eq!(taken, BYTES);
+        // The connection can be used for the next request.
+        session.handle_bytes(NOW, REQUEST);
+        assert!(matches!(session.poll_event(), Some(SessionEvent::Http { .. })));
+    }
+
+    #[test]
+    fn an_answer_in_parts_begins_before_its_end_is_there() {
+        let mut session = session(RpcKind::Unary);
+        let Some(SessionEvent::Call { stream, .. }) = session.poll_event() else { panic!("it was begun") };
+        assert!(session.begin_message(stream, 3 * STREAM_SEND_BYTES_MAX));
+        for _ in 0..3 {
+            assert_eq!(session.stream_room(stream), STREAM_SEND_BYTES_MAX);
+            session.append_pieces(stream, vec![Piece::from(vec![0; STREAM_SEND_BYTES_MAX])]);
+            assert_eq!(session.stream_room(stream), 0);
+            session.want_room(stream);
+            assert!(session.poll_event().is_none());
+            assert_eq!(stars(&mut session, usize::MAX), STREAM_SEND_BYTES_MAX);
+            assert!(matches!(session.poll_event(), Some(SessionEvent::Room { .. })));
+        }
+        assert_eq!(sent(&mut session), "");
+        session.send_status(stream, Code::Ok, "");
+        assert_eq!(sent(&mut session), "0\r\n\r\n");
+    }
+
+    #[test]
+    fn a_stream_ends_with_its_client() {
+        let mut session = session(RpcKind::ServerStream);
+        assert!(matches!(session.poll_event(), Some(SessionEvent::Call { .. })));
+        session.handle_disconnect();
+        assert!(matches!(session.poll_event(), Some(SessionEvent::Cancelled { .. })));
+        assert!(session.is_closed());
+    }
+
+    #[test]
+    fn an_answer_ends_at_its_deadline() {
+        for kind in [RpcKind::Unary, RpcKind::ServerStream] {
+            let mut session = session(kind);
+            assert!(matches!(session.poll_event(), Some(SessionEvent::Call { .. })));
+            assert_eq!(session.next_timeout(), Some(DEADLINE));
+            session.handle_timeout(DEADLINE);
+            assert!(matches!(session.poll_event(), Some(SessionEvent::DeadlineExceeded { .. })));
+            assert!(session.poll_event().is_none());
+            let answer = sent(&mut session);
+            assert!(answer.contains("{4:context deadline exceeded}"), "{answer}");
+            assert!(!session.is_closed());
+        }
+    }
+}

@@ -1,0 +1,930 @@
+//! One HTTP/2 connection: its gRPC requests, and the events that the application gets for all requests.
+
+use std::collections::VecDeque;
+use std::mem;
+
+use bytes::Bytes;
+
+use self::http::Http;
+use self::long::{Long, LongMessages};
+use super::deadlines::Deadlines;
+use super::events::{Pending, Upcoming, What, pop};
+use super::{Config, Protocols, Refusal, SessionEvent};
+use crate::wire::grpc::gzip;
+use crate::wire::grpc::head::{Encoding, HeadReader, Meta, RpcKind};
+use crate::wire::grpc::message::{Assembler, Framed, PREFIX_BYTES, only_message};
+use crate::wire::grpc::status::{self, Code, Status};
+use crate::wire::h2::account::{Account, MemoryPurpose, Pressure};
+use crate::wire::h2::connection::{Connection, Counters, Received};
+use crate::wire::h2::error::{Bound, Bounds, Code as ResetCode};
+use crate::wire::h2::streams::StreamId;
+use crate::wire::h2::transmit::Transmit;
+use etchd_stdx::limits::account::STREAM_BYTES_FREE;
+use etchd_stdx::limits::http2::{EVENTS_WAITING_MAX, KEPT_CAPACITY_BYTES, KEPT_EVENTS};
+use etchd_stdx::limits::shard::RECEIVE_BUFFER_BYTES;
+use etchd_stdx::slab::Key;
+use etchd_stdx::time::Monotonic;
+
+mod answers;
+mod http;
+mod long;
+mod overtaking;
+
+/// The requests of one connection.
+#[derive(Debug)]
+pub(super) struct Rpc {
+    connection: Connection<Call>,
+    head: HeadReader,
+    deadlines: Deadlines,
+    /// The events that the driver has not taken yet.
+    events: VecDeque<Pending>,
+    /// Requests that wait until the client has read answers, or that others have overtaken.
+    held_calls: VecDeque<Pending>,
+    /// The number of those, from the first on, that are known not to overtake.
+    held_in_order: usize,
+    /// True if some of these events may belong to streams that have ended.
+    has_dead_events: bool,
+    /// Input that was received while none was parsed.
+    unread: VecDeque<Vec<u8>>,
+    message_bytes_max: usize,
+    http_body_bytes_max: usize,
+    refusal: Refusal,
+    /// True if requests that are no gRPC are accepted.
+    accepts_http: bool,
+    long: LongMessages,
+    /// Events are held back until this time, because too many requests of the client came to nothing.
+    delayed_until: Option<Monotonic>,
+}
+
+/// The deadline of requests that have none.
+const NEVER: Monotonic = Monotonic(u64::MAX);
+
+/// How much of a request the application knows.
+///
+/// ```text
+/// Waiting --message (unary)--------------------> Told
+///    +----message (server stream)--> Whole --end--^
+///    +----head (client stream)--------------------^      any --last answer given--> Answered
+/// ```
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+enum Phase {
+    /// Only the request's head was received.
+    #[default]
+    Waiting,
+    /// The only message was received, but not the end of the request.
+    Whole,
+    /// There is an event for the request.
+    Told,
+    /// The last answer was given by the application or by the session. A part of it may still wait to be
+    /// sent.
+    Answered,
+}
+
+/// The state of a stream. There may be ten thousands of them, so fields that few streams need are kept
+/// separately in `rare`.
+#[derive(Debug)]
+struct Call {
+    route: u16,
+    kind: RpcKind,
+    encoding: Encoding,
+    phase: Phase,
+    /// True once the application has taken the first event of the request. It gets no events for a request
+    /// that ended before.
+    delivered: bool,
+    head_sent: bool,
+    /// True if the answer is a single message that is passed in parts.
+    in_parts: bool,
+    deadline: Monotonic,
+    /// The metadata of the request, until the application takes it.
+    meta: Meta,
+    assembler: Assembler,
+    rare: Option<Box<Rare>>,
+}
+
+impl Default for Call {
+    fn default() -> Call {
+        Call {
+            route: 0,
+            kind: RpcKind::default(),
+            encoding: Encoding::default(),
+            phase: Phase::default(),
+            delivered: false,
+            head_sent: false,
+            in_parts: false,
+            deadline: NEVER,
+            meta: Meta::default(),
+            assembler: Assembler::default(),
+            rare: None,
+        }
+    }
+}
+
+/// Fields that few requests need.
+#[derive(Debug, Default)]
+struct Rare {
+    subtype: Box<[u8]>,
+    /// The state of a message that is longer than the stream's window.
+    long: Long,
+    /// The message of a request in the phase `Whole`.
+    message: Option<Framed>,
+    /// True if the application accepts no messages now.
+    is_held: bool,
+    /// The input that arrived in the meantime, unparsed, and whether the request has ended then.
+    held_input: Vec<u8>,
+    held_end: bool,
+    /// The bytes of metadata that the application has taken and may keep, if they are too many to be shared.
+    taken_meta_bytes: usize,
+    /// Present if the request is no gRPC.
+    http: Option<Box<Http>>,
+}
+
+impl Call {
+    /// The bytes that the request holds of [`MemoryPurpose::Messages`], besides its metadata.
+    fn message_bytes(&self) -> usize {
+        let rare = self.rare.as_ref().map_or(0, |rare| {
+            rare.held_input.capacity() + rare.http.as_ref().map_or(0, |http| http.message_bytes())
+        });
+        self.assembler.kept_bytes() + rare
+    }
+
+    /// The bytes that the request holds of [`MemoryPurpose::Requests`].
+    fn request_bytes(&self) -> usize {
+        self.rare.as_ref().map_or(0, |rare| {
+            rare.subtype.len()
+                + rare.message.as_ref().map_or(0, |message| message.bytes.len())
+                + rare.http.as_ref().map_or(0, |http| http.request_bytes())
+        })
+    }
+
+    fn subtype(&self) -> &[u8] {
+        self.rare.as_ref().map_or(&[], |rare| &rare.subtype)
+    }
+
+    /// True if the request is plain gRPC, and nothing has to be released with it once the application knows it.
+    fn is_plain(&self) -> bool {
+        let is_plain =
+            |rare: &Rare| rare.subtype.is_empty() && rare.http.is_none() && rare.taken_meta_bytes == 0;
+        self.rare.as_deref().is_none_or(is_plain)
+    }
+
+    fn is_held(&self) -> bool {
+        self.rare.as_ref().is_some_and(|rare| rare.is_held)
+    }
+
+    fn long(&self) -> Long {
+        self.rare.as_ref().map_or(Long::None, |rare| rare.long)
+    }
+
+    fn rare(&mut self) -> &mut Rare {
+        self.rare.get_or_insert_default()
+    }
+}
+
+impl Rpc {
+    pub(super) fn new(config: Config, now: Monotonic) -> Rpc {
+        Rpc {
+            connection: Connection::new(config.h2, now),
+            head: HeadReader::new(config.resolver, config.is_traced),
+            deadlines: Deadlines::default(),
+            events: VecDeque::new(),
+            held_calls: VecDeque::new(),
+            held_in_order: 0,
+            has_dead_events: false,
+            unread: VecDeque::new(),
+            message_bytes_max: config.message_bytes_max,
+            http_body_bytes_max: config.http_body_bytes_max,
+            refusal: config.refusal,
+            accepts_http: config.protocols != Protocols::Grpc,
+            long: LongMessages::default(),
+            delayed_until: None,
+        }
+    }
+
+    pub(super) fn handle_bytes(&mut self, now: Monotonic, bytes: &[u8]) {
+        for part in bytes.chunks(RECEIVE_BUFFER_BYTES) {
+            if self.connection.is_closed() {
+                return;
+            }
+            self.drop_dead_events();
+            if self.unread.is_empty() && self.wants_read() {
+                self.read(now, part);
+            } else {
+                self.connection.account.charge(MemoryPurpose::Events, part.len());
+                self.unread.push_back(part.to_vec());
+                self.connection.hold(now, true);
+            }
+        }
+    }
+
+    pub(super) fn handle_unread(&mut self, now: Monotonic) -> bool {
+        self.drop_dead_events();
+        if self.unread.is_empty() || !self.wants_read() {
+            return false;
+        }
+        if let Some(part) = self.unread.pop_front() {
+            self.connection.account.release(MemoryPurpose::Events, part.len());
+            self.read(now, &part);
+        }
+        if self.unread.is_empty() {
+            self.unread = VecDeque::new();
+            self.connection.hold(now, false);
+        }
+        true
+    }
+
+    pub(super) fn has_unread(&self) -> bool {
+        !self.unread.is_empty()
+    }
+
+    fn read(&mut self, now: Monotonic, bytes: &[u8]) {
+        let mut input = bytes;
+        while let Some(received) = self.connection.handle_bytes(now, &mut input, &mut self.head) {
+            match received {
+                Received::Head { stream, key, end } => self.opened(now, stream, key, end, &mut input),
+                Received::Data { key, bytes, end } => self.data(key, bytes, end),
+                Received::End { key } => self.ended(key),
+                Received::Gone { stream, app } => self.gone(stream, app),
+            }
+        }
+        self.delayed_until = self.connection.delayed_until(now);
+        if self.connection.is_closed() {
+            self.handle_disconnect();
+        }
+    }
+
+    /// Drops events of ended streams, which the application would never get, once there are many. They would
+    /// otherwise slow down a client whose requests all come to nothing, and it would not reach the bound for
+    /// such requests.
+    fn drop_dead_events(&mut self) {
+        let live = self.connection.streams_live();
+        let are_many =
+            self.events.len() >= EVENTS_WAITING_MAX || self.held_calls.len() > 2 * live + KEPT_EVENTS;
+        if !are_many || !mem::take(&mut self.has_dead_events) {
+            return;
+        }
+        self.held_in_order = 0;
+        let Rpc { connection, events, held_calls, .. } = self;
+        for queue in [events, held_calls] {
+            queue.retain(|pending| {
+                let is_dead = pending.needs_call() && connection.find(pending.stream).is_none();
+                if is_dead {
+                    connection.account.release(MemoryPurpose::Events, pending.memory());
+                    connection.credit(pending.window_bytes() as i64);
+                }
+                !is_dead
+            });
+        }
+    }
+
+    pub(super) fn account(&mut self) -> &mut Account {
+        &mut self.connection.account
+    }
+
+    pub(super) fn is_backlogged(&self) -> bool {
+        self.connection.is_backlogged()
+    }
+
+    pub(super) fn handle_disconnect(&mut self) {
+        self.connection.close(ResetCode::NoError, "");
+        let unread = mem::take(&mut self.unread).iter().map(Vec::len).sum();
+        self.connection.account.release(MemoryPurpose::Events, unread);
+        for (stream, call) in self.connection.take_all() {
+            self.gone(stream, call);
+        }
+    }
+
+    pub(super) fn handle_timeout(&mut self, now: Monotonic) {
+        while let Some(stream) = self.deadlines.pop_due(now) {
+            self.deadline_passed(stream, now);
+        }
+        self.check_long(now);
+        self.connection.handle_timeout(now);
+        self.delayed_until = self.connection.delayed_until(now);
+        if self.connection.is_closed() {
+            self.handle_disconnect();
+        }
+    }
+
+    pub(super) fn next_timeout(&self) -> Option<Monotonic> {
+        // A closed connection has no timeouts. One that stayed in the past would keep the event loop busy
+        // forever.
+        if self.connection.is_closed() {
+            return None;
+        }
+        [self.connection.next_timeout(), self.deadlines.next(), self.delayed_until, self.long.check_at]
+            .into_iter()
+            .flatten()
+            .min()
+    }
+
+    #[inline]
+    fn poll_room(&mut self) -> Option<StreamId> {
+        while let Some(stream) = self.connection.poll_room() {
+            if self.pass_room(stream) {
+                return Some(stream);
+            }
+        }
+        None
+    }
+
+    pub(super) fn poll_event(&mut self) -> Option<SessionEvent> {
+        if let Some(stream) = self.poll_room() {
+            return Some(SessionEvent::Room { stream });
+        }
+        if self.delayed_until.is_some() && !self.connection.is_closed() {
+            return None;
+        }
+        let takes_calls = self.takes_calls();
+        loop {
+            let held = if takes_calls { pop(&mut self.held_calls) } else { None };
+            let pending = match held {
+                Some(pending) => {
+                    self.held_in_order = self.held_in_order.saturating_sub(1);
+                    pending
+                }
+                None => pop(&mut self.events)?,
+            };
+            if !takes_calls && matches!(pending.what, What::Call | What::Http) {
+                self.held_calls.push_back(pending);
+                continue;
+            }
+            if let Some(event) = self.take(pending) {
+                return Some(event);
+            }
+        }
+    }
+
+    pub(super) fn upcoming(&self) -> Upcoming {
+        match self.held_calls.front().filter(|_| self.takes_calls()).or(self.events.front()) {
+            Some(Pending { is_compressed: true, .. }) => Upcoming::Unknown,
+            Some(Pending { what: What::Call | What::Request | What::Message, route, message, .. }) => {
+                Upcoming::Rpc { route: *route, bytes: message.len() }
+            }
+            Some(_) | None => Upcoming::NoRpc,
+        }
+    }
+
+    pub(super) fn waiting_calls(&self, route: u16) -> impl Iterator<Item = (StreamId, &[u8])> {
+        let is_wanted =
+            move |event: &&Pending| event.what == What::Call && event.route == route && !event.is_compressed;
+        self.events.iter().take(KEPT_EVENTS).filter(is_wanted).map(|event| (event.stream, &event.message[..]))
+    }
+
+    /// True if the client reads its answers fast enough for new ones to be made.
+    fn takes_calls(&self) -> bool {
+        let has_room =
+            self.connection.account.has_room(MemoryPurpose::LongRequests) && !self.connection.is_backlogged();
+        has_room || self.connection.is_closed()
+    }
+
+    /// True if requests that had to wait can continue.
+    pub(super) fn has_calls(&self) -> bool {
+        !self.held_calls.is_empty() && self.delayed_until.is_none() && self.takes_calls()
+    }
+
+    /// Takes an event from the queue. Returns None if its request ended before the application heard of it,
+    /// so that no work is done for it. A request that the application knows gets all of its events.
+    #[inline(always)]
+    fn take(&mut self, pending: Pending) -> Option<SessionEvent> {
+        let window_bytes = pending.window_bytes();
+        self.connection.credit(window_bytes as i64);
+        self.connection.account.release(MemoryPurpose::Events, pending.memory());
+        let Pending { message, stream, what, is_compressed, route } = pending;
+        match what {
+            What::Cancelled => return Some(SessionEvent::Cancelled { stream }),
+            What::DeadlineExceeded => return Some(SessionEvent::DeadlineExceeded { stream }),
+            What::Call | What::Http | What::Request | What::Message | What::HalfClosed => {}
+        }
+        let key = self.connection.find(stream)?;
+        if what == What::Http {
+            return self.give_http(key, stream, message);
+        }
+        if what == What::Message {
+            // The window is not given back for the only message of a request, because nothing has to follow
+            // it.
+            self.connection.credit_stream(key, window_bytes);
+        }
+        let call = self.connection.app_mut(key).expect("found alive");
+        if matches!(what, What::Call | What::Request) {
+            call.delivered = true;
+        } else if !call.delivered {
+            return None;
+        }
+        let message = if is_compressed {
+            match gzip::inflate(&message, self.message_bytes_max) {
+                Ok(inflated) => inflated,
+                Err(status) => {
+                    if what == What::Call {
+                        // The application does not know the request, and nothing was done for it.
+                        (call.phase, call.delivered) = (Phase::Waiting, false);
+                    }
+                    self.fail(key, &status);
+                    return Some(SessionEvent::Undone { bytes: self.message_bytes_max });
+                }
+            }
+        } else {
+            Bytes::from(message)
+        };
+        Some(match what {
+            What::Message => SessionEvent::Message { stream, message },
+            What::HalfClosed => SessionEvent::HalfClosed { stream },
+            _ => {
+                let meta = mem::take(&mut call.meta);
+                let bytes = meta.text_bytes();
+                if bytes > KEPT_CAPACITY_BYTES {
+                    call.rare().taken_meta_bytes = bytes;
+                    self.connection.account.charge(MemoryPurpose::Watches, bytes);
+                }
+                self.connection.account.release(MemoryPurpose::Messages, bytes);
+                if what == What::Call {
+                    SessionEvent::Call { stream, route, meta, message }
+                } else {
+                    SessionEvent::Request { stream, route, meta }
+                }
+            }
+        })
+    }
+
+    pub(super) fn poll_transmit(&mut self, transmit: &mut Transmit) {
+        self.connection.poll_transmit(transmit);
+        if self.connection.streams_live() == 0 {
+            self.deadlines.clear();
+        }
+    }
+
+    pub(super) fn held_bytes(&self) -> usize {
+        self.connection.held_bytes()
+    }
+
+    /// The bytes of incomplete messages, and of messages that wait for the end of their request.
+    pub(super) fn unfinished_bytes(&self) -> usize {
+        self.connection.account.unfinished()
+    }
+
+    pub(super) fn set_pressure(&mut self, pressure: Pressure) {
+        self.connection.pressure = pressure;
+    }
+
+    pub(super) fn bounds(&mut self) -> &mut Bounds {
+        &mut self.connection.bounds
+    }
+
+    pub(super) fn is_silent(&self) -> bool {
+        self.connection.is_silent()
+    }
+
+    pub(super) fn is_in_handshake(&self) -> bool {
+        self.connection.is_in_handshake()
+    }
+
+    pub(super) fn wants_transmit(&self) -> bool {
+        self.connection.wants_transmit()
+    }
+
+    /// Reading continues when the driver has taken events and the socket accepts answers. Neither depends on
+    /// a frame from the client.
+    pub(super) fn wants_read(&self) -> bool {
+        self.connection.wants_read() && self.events.len() < EVENTS_WAITING_MAX
+    }
+
+    pub(super) fn hold_messages(&mut self, stream: StreamId) {
+        let Some(key) = self.find_unanswered(stream) else { return };
+        self.connection.app_mut(key).expect("found alive").rare().is_held = true;
+    }
+
+    pub(super) fn release_messages(&mut self, stream: StreamId) -> bool {
+        let Some(key) = self.find_unanswered(stream) else { return false };
+        let call = self.connection.app_mut(key).expect("found alive");
+        if !call.is_held() {
+            return false;
+        }
+        let rare = call.rare();
+        rare.is_held = false;
+        let (input, end) = (mem::take(&mut rare.held_input), mem::take(&mut rare.held_end));
+        self.connection.account.release(MemoryPurpose::Messages, input.capacity());
+        self.take_data(key, &input, end, 0);
+        true
+    }
+
+    pub(super) fn is_closed(&self) -> bool {
+        self.connection.is_closed()
+    }
+
+    pub(super) fn go_away_graceful(&mut self, now: Monotonic) {
+        self.connection.go_away_graceful(now);
+    }
+
+    pub(super) fn unsent_bytes(&self) -> usize {
+        self.connection.unsent_bytes()
+    }
+
+    #[cfg(any(test, feature = "testing"))]
+    pub(super) fn queues(&self) -> super::Queues {
+        let (output_bytes, control_replies) = self.connection.output_queue();
+        super::Queues {
+            unsent_bytes: self.connection.unsent_bytes(),
+            output_bytes,
+            control_replies,
+            events: self.events.len(),
+            unfinished_bytes: self.connection.account.held(MemoryPurpose::Messages),
+        }
+    }
+
+    #[cfg(any(test, feature = "internals"))]
+    pub(super) fn streams_live(&self) -> usize {
+        self.connection.streams_live()
+    }
+
+    #[cfg(test)]
+    pub(super) fn deadlines_len(&self) -> usize {
+        self.deadlines.len()
+    }
+
+    #[cfg(test)]
+    pub(super) fn levels(&mut self, now: Monotonic) -> Vec<(&'static str, usize, usize)> {
+        let mut levels = self.connection.levels(now);
+        let account = &self.connection.account;
+        let uses = [("requests", MemoryPurpose::Requests), ("answers", MemoryPurpose::Answers)];
+        levels.extend(uses.map(|(name, what)| (name, account.held(what), account.bytes_max(what))));
+        let messages = account.held(MemoryPurpose::Messages);
+        levels.push(("messages", messages, etchd_stdx::limits::shard::SHARD_HELD_BYTES_MAX));
+        levels.push(("events", self.events.len(), EVENTS_WAITING_MAX));
+        levels
+    }
+
+    #[cfg(any(test, feature = "internals"))]
+    pub(super) fn counters(&self) -> Counters {
+        self.connection.counters
+    }
+
+    pub(super) fn stream_room(&mut self, stream: StreamId) -> usize {
+        let key = self.connection.find(stream);
+        key.map_or(0, |key| self.connection.stream_room(key).saturating_sub(self.json_unwritten(key)))
+    }
+
+    pub(super) fn stream_unsent(&mut self, stream: StreamId) -> usize {
+        let key = self.connection.find(stream);
+        key.map_or(0, |key| self.connection.stream_unsent(key) + self.json_unwritten(key))
+    }
+
+    pub(super) fn want_room(&mut self, stream: StreamId) -> bool {
+        let key = self.connection.find(stream);
+        if let Some(key) = key
+            && !self.answer_json(key, |json| json.wants_room = true)
+        {
+            self.connection.want_room(key);
+        }
+        key.is_some()
+    }
+
+    #[cfg(any(test, feature = "internals"))]
+    pub(super) fn reset(&mut self, stream: StreamId, code: ResetCode) {
+        if let Some(key) = self.connection.find(stream)
+            && let Some(call) = self.connection.reset(key, code)
+        {
+            self.forget(&call);
+        }
+    }
+
+    /// Handles the head of a request. Its message is taken from `input` at once if it follows there.
+    fn opened(&mut self, now: Monotonic, stream: StreamId, key: Key, end: bool, input: &mut &[u8]) {
+        if self.accepts_http
+            && let Some(request) = self.head.take_http()
+        {
+            return self.open_http(key, request, end);
+        }
+        let accepted = match self.head.finish(now) {
+            Ok(accepted) => accepted,
+            Err(refused) => {
+                let Status { code, text } = &refused.status;
+                let block = status::trailers_only_block(refused.http_status, &refused.subtype, *code, text);
+                self.connection.send_head(key, &block, true);
+                return;
+            }
+        };
+        self.set_deadline(key, stream, accepted.deadline);
+        let call = self.connection.app_mut(key).expect("just opened");
+        call.route = accepted.route;
+        call.kind = accepted.kind;
+        call.encoding = accepted.encoding;
+        if !accepted.subtype.is_empty() {
+            call.rare().subtype = accepted.subtype;
+        }
+        call.meta = accepted.meta;
+        let (meta_bytes, request_bytes) = (call.meta.text_bytes(), call.request_bytes());
+        if call.kind == RpcKind::ClientStream {
+            call.phase = Phase::Told;
+            self.connection.set_endless(key);
+            self.push(stream, What::Request);
+        }
+        if meta_bytes + request_bytes > 0 {
+            self.connection.account.charge(MemoryPurpose::Messages, meta_bytes);
+            self.connection.account.charge(MemoryPurpose::Requests, request_bytes);
+            if !end {
+                self.bound_request(key);
+            }
+        }
+        if end {
+            return self.ended(key);
+        }
+        if accepted.kind == RpcKind::Unary {
+            self.read_only_message(stream, key, accepted.route, input);
+        }
+    }
+
+    /// Takes the message of a unary request without the assembler, if it is all that is left of the request, is not compressed,
+    /// and lies whole at the front of `input`. Most requests arrive like this.
+    fn read_only_message(&mut self, stream: StreamId, key: Key, route: u16, input: &mut &[u8]) {
+        let bytes_max = self.message_bytes_max;
+        let only = |body| only_message(body).filter(|message| message.len() <= bytes_max);
+        let Some(message) = self.connection.read_whole_body(key, input, only) else { return };
+        self.connection.app_mut(key).expect("it has a body").phase = Phase::Told;
+        self.queue(Pending {
+            message: message.into(),
+            stream,
+            what: What::Call,
+            route,
+            is_compressed: false,
+        });
+    }
+
+    fn data(&mut self, key: Key, bytes: &[u8], end: bool) {
+        match self.connection.app_mut(key) {
+            Some(call) if call.http().is_some() => self.take_body(key, bytes, end),
+            Some(call) if call.is_held() => {
+                let before = call.message_bytes();
+                let rare = call.rare();
+                rare.held_input.extend_from_slice(bytes);
+                rare.held_end |= end;
+                let after = call.message_bytes();
+                self.connection.account.change(MemoryPurpose::Messages, before, after);
+                // Only the connection's window is given back. The stream's window stays smaller by these
+                // bytes.
+                self.connection.credit(bytes.len() as i64);
+                self.bound_request(key);
+            }
+            Some(_) | None => self.take_data(key, bytes, end, bytes.len()),
+        }
+    }
+
+    /// Handles a part of a request's body. `owed` is the number of its bytes that still have to be given back
+    /// to the connection's window.
+    fn take_data(&mut self, key: Key, bytes: &[u8], end: bool, owed: usize) {
+        let mut input = bytes;
+        // The bytes whose memory is free again, less those of events that wait to be taken.
+        let mut owed = owed as i64;
+        // The bytes for the stream's window. Those of incomplete messages are not given back yet.
+        let mut owed_stream = 0;
+        while !input.is_empty() {
+            let Some(call) = self.connection.app_mut(key) else { break };
+            // Like in grpc-go, a unary request is not read after its only message.
+            if call.phase == Phase::Answered || call.kind == RpcKind::Unary && call.phase == Phase::Told {
+                owed_stream += input.len();
+                break;
+            }
+            let before = call.assembler.kept_bytes();
+            let fed = call.assembler.feed(&mut input, self.message_bytes_max);
+            let after = call.assembler.kept_bytes();
+            let is_whole = matches!(fed, Ok(Some(_)));
+            let long =
+                call.rare.as_mut().filter(|_| is_whole).map_or(Long::None, |rare| mem::take(&mut rare.long));
+            self.connection.account.change(MemoryPurpose::Messages, before, after);
+            match fed {
+                Ok(None) => {}
+                Ok(Some(framed)) => {
+                    let length = PREFIX_BYTES + framed.bytes.len();
+                    let held = self.message(key, framed);
+                    owed -= held as i64;
+                    owed_stream += length - held;
+                    self.release_long(long);
+                }
+                Err(too_long) => {
+                    let max = self.message_bytes_max;
+                    let text = format!("grpc: received message larger than max ({} vs. {max})", too_long.0);
+                    self.connection.bounds.note(Bound::MessageBytes);
+                    self.fail(key, &Status::new(Code::ResourceExhausted, text));
+                    break;
+                }
+            }
+        }
+        if owed != 0 {
+            self.connection.credit(owed);
+        }
+        if owed_stream > 0 {
+            self.connection.credit_stream(key, owed_stream);
+        }
+        if end {
+            self.ended(key);
+        } else {
+            self.bound_request(key);
+        }
+        self.open_window(key);
+    }
+
+    /// Refuses a request that keeps memory if its connection, its client or the shard holds too much.
+    fn bound_request(&mut self, key: Key) {
+        let Some(call) = self.connection.app(key) else { return };
+        let request_bytes = call.request_bytes();
+        let own = call.message_bytes() + call.meta.text_bytes() + request_bytes;
+        if own == 0 {
+            return;
+        }
+        let account = &self.connection.account;
+        if request_bytes > 0
+            && !account.has_room(MemoryPurpose::Requests)
+            && account.held(MemoryPurpose::Requests) > request_bytes
+        {
+            return self.overflow(key, Bound::KeptBytes);
+        }
+        match self.connection.pressure.refuses(own, account.unfinished()) {
+            None => {}
+            // Keepalives have no limit, and the application refuses the other streams when it takes them.
+            Some(Bound::ClientBytes)
+                if call.kind == RpcKind::ClientStream && call.message_bytes() <= STREAM_BYTES_FREE => {}
+            Some(Bound::ClientBytes) if call.http().is_some() => self.refuse_http(key, Bound::ClientBytes),
+            Some(Bound::ClientBytes) => {
+                self.connection.bounds.note(Bound::ClientBytes);
+                self.fail(key, &Status::new(Code::ResourceExhausted, Pressure::CLIENT_TEXT));
+            }
+            Some(bound) => self.overflow(key, bound),
+        }
+    }
+
+    /// Removes what a request has kept from the connection's account.
+    fn forget(&mut self, call: &Call) {
+        self.connection
+            .account
+            .release(MemoryPurpose::Messages, call.message_bytes() + call.meta.text_bytes());
+        self.connection.account.release(MemoryPurpose::Requests, call.request_bytes());
+        if let Some(rare) = &call.rare {
+            self.connection.account.release(MemoryPurpose::Watches, rare.taken_meta_bytes);
+        }
+        if let Some(http) = call.http() {
+            let (purpose, bytes) = http.charged();
+            self.connection.account.release(purpose, bytes);
+        }
+        self.release_long(call.long());
+    }
+
+    /// Handles a complete message. Returns the number of its bytes whose window is held by an event.
+    fn message(&mut self, key: Key, framed: Framed) -> usize {
+        let call = self.connection.app_mut(key).expect("called for a live stream");
+        if let Err(status) = check_flag(framed.flag, call.encoding) {
+            self.fail(key, &status);
+            return 0;
+        }
+        let held = PREFIX_BYTES + framed.bytes.len();
+        match (call.kind, call.phase) {
+            (RpcKind::ServerStream, Phase::Waiting) => {
+                let bytes = framed.bytes.len();
+                call.rare().message = Some(framed);
+                call.phase = Phase::Whole;
+                self.connection.account.charge(MemoryPurpose::Requests, bytes);
+                // The window is given back at once, because the message only waits for the end of the
+                // request, and no other may follow.
+                0
+            }
+            (RpcKind::ServerStream, Phase::Whole | Phase::Told | Phase::Answered) => {
+                let text =
+                    "cardinality violation: received multiple request messages for non-client-streaming RPC";
+                self.fail(key, &Status::new(Code::Internal, text));
+                0
+            }
+            (RpcKind::ClientStream, _) => {
+                let stream = self.connection.stream_of(key).expect("alive");
+                self.push_message(stream, What::Message, framed);
+                held
+            }
+            (RpcKind::Unary, _) => {
+                self.tell(key, framed);
+                held
+            }
+        }
+    }
+
+    /// Queues the event for a request with one message.
+    fn tell(&mut self, key: Key, framed: Framed) {
+        let stream = self.connection.stream_of(key).expect("called for a live stream");
+        self.connection.app_mut(key).expect("called for a live stream").phase = Phase::Told;
+        self.push_message(stream, What::Call, framed);
+    }
+
+    /// Handles the end of a request.
+    fn ended(&mut self, key: Key) {
+        let Some(stream) = self.connection.stream_of(key) else { return };
+        let call = self.connection.app_mut(key).expect("alive");
+        if call.http().is_some() {
+            return self.end_http(key);
+        }
+        if call.is_held() {
+            call.rare().held_end = true;
+            return;
+        }
+        let (kind, phase, inside) = (call.kind, call.phase, call.assembler.is_inside());
+        match (kind, phase) {
+            (_, Phase::Answered) | (RpcKind::Unary, Phase::Told) => {}
+            // grpc-go reports these errors with the code Unknown for unary requests, and with Internal for
+            // others.
+            (RpcKind::Unary, _) => {
+                let text = if inside { "unexpected EOF" } else { "EOF" };
+                self.fail(key, &Status::new(Code::Unknown, text));
+            }
+            (_, _) if inside => self.fail(key, &Status::new(Code::Internal, "unexpected EOF")),
+            (RpcKind::ServerStream, Phase::Whole) => {
+                let framed = call.rare().message.take().expect("Whole has the message");
+                self.connection.account.release(MemoryPurpose::Requests, framed.bytes.len());
+                // The event may wait for long, so it holds the connection's window from now on.
+                let held = PREFIX_BYTES + framed.bytes.len();
+                self.connection.credit(-(held as i64));
+                self.tell(key, framed);
+            }
+            (RpcKind::ServerStream, Phase::Waiting) => {
+                let text = "cardinality violation: received no request message from non-client-streaming RPC";
+                self.fail(key, &Status::new(Code::Internal, text));
+            }
+            (RpcKind::ServerStream, Phase::Told) => {}
+            (RpcKind::ClientStream, _) => self.push(stream, What::HalfClosed),
+        }
+    }
+
+    fn gone(&mut self, stream: StreamId, call: Call) {
+        self.forget(&call);
+        if call.phase == Phase::Told && call.delivered {
+            self.push(stream, What::Cancelled);
+        }
+        self.has_dead_events = true;
+    }
+
+    /// Resets a request because the connection or the shard holds too much memory for its clients.
+    fn overflow(&mut self, key: Key, bound: Bound) {
+        let Some(stream) = self.connection.stream_of(key) else { return };
+        // Nothing was done for a request that the application does not know, so the client may send it again.
+        let code = match self.connection.app(key).expect("alive").phase {
+            Phase::Waiting | Phase::Whole => ResetCode::RefusedStream,
+            Phase::Told | Phase::Answered => ResetCode::EnhanceYourCalm,
+        };
+        self.connection.bounds.note(bound);
+        if let Some(call) = self.connection.reset(key, code) {
+            self.gone(stream, call);
+        }
+        self.connection.charge_reset();
+    }
+
+    #[inline]
+    fn set_deadline(&mut self, key: Key, stream: StreamId, deadline: Option<Monotonic>) {
+        let Some(deadline) = deadline else { return };
+        let live = self.connection.streams_live();
+        let connection = &mut self.connection;
+        self.deadlines.push(deadline, stream, live, |stream| connection.find(stream).is_some());
+        self.connection.app_mut(key).expect("found alive").deadline = deadline;
+    }
+
+    fn deadline_passed(&mut self, stream: StreamId, now: Monotonic) {
+        let Some(key) = self.connection.find(stream) else { return };
+        let call = self.connection.app(key).expect("found alive");
+        if call.deadline > now {
+            return;
+        }
+        let told = call.phase == Phase::Told && call.delivered;
+        const TEXT: &str = "context deadline exceeded";
+        if self.has_json(key) {
+            self.end_json(key, Code::DeadlineExceeded, TEXT);
+        } else {
+            // This also applies if the answer was given but waits for flow-control windows, because the client
+            // cannot read it in time.
+            self.cut_answer(key, ResetCode::Cancel, Code::DeadlineExceeded, TEXT);
+        }
+        if told {
+            self.push(stream, What::DeadlineExceeded);
+        }
+    }
+
+    fn push(&mut self, stream: StreamId, what: What) {
+        self.push_message(stream, what, Framed { flag: 0, bytes: Box::default() });
+    }
+
+    fn push_message(&mut self, stream: StreamId, what: What, framed: Framed) {
+        let call = self.connection.find(stream).and_then(|key| self.connection.app(key));
+        let route = call.map_or(0, |call| call.route);
+        self.queue(Pending { message: framed.bytes, stream, what, route, is_compressed: framed.flag != 0 });
+    }
+
+    #[inline]
+    fn queue(&mut self, pending: Pending) {
+        self.connection.account.charge(MemoryPurpose::Events, pending.memory());
+        self.events.push_back(pending);
+    }
+}
+
+/// Checks if a message may have this flag, like `checkRecvPayload` of grpc-go.
+fn check_flag(flag: u8, encoding: Encoding) -> Result<(), Status> {
+    match (flag, encoding) {
+        (0, _) | (1, Encoding::Gzip) => Ok(()),
+        (1, Encoding::Identity) => {
+            Err(Status::new(Code::Internal, "grpc: compressed flag set with identity or empty encoding"))
+        }
+        (flag, _) => {
+            Err(Status::new(Code::Internal, format!("grpc: received unexpected payload format {flag}")))
+        }
+    }
+}

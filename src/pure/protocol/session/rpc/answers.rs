@@ -1,0 +1,191 @@
+//! The answers to requests: heads, messages, and the status at the end.
+
+use std::mem;
+
+use super::{Call, Phase, ResetCode, Rpc};
+use crate::session::events::What;
+use crate::wire::grpc::gzip;
+use crate::wire::grpc::head::Encoding;
+use crate::wire::grpc::message::prefix;
+use crate::wire::grpc::status::{self, Code, Status, TRAILERS_OK};
+use crate::wire::h2::streams::StreamId;
+use crate::wire::h2::transmit::Piece;
+use etchd_stdx::limits::http2::COPIED_PIECE_BYTES_MAX;
+use etchd_stdx::slab::Key;
+
+impl Rpc {
+    pub(crate) fn send_unary(&mut self, stream: StreamId, message: &[u8]) {
+        let Some(key) = self.connection.find(stream) else { return };
+        let call = self.connection.app(key).expect("found alive");
+        let plain = call.encoding == Encoding::Identity && !call.head_sent && call.is_plain();
+        // A unary request that the application knows has no incomplete message, so nothing is lost with it.
+        if plain && call.phase == Phase::Told {
+            let head = prefix(false, message.len());
+            if self.connection.send_whole(key, status::HEAD, &head, message, TRAILERS_OK) {
+                return;
+            }
+        }
+        self.send_message(stream, message);
+        self.send_status(stream, Code::Ok, "");
+    }
+
+    pub(crate) fn send_message(&mut self, stream: StreamId, message: &[u8]) {
+        let Some(key) = self.find_unanswered(stream) else { return };
+        if self.answer_json(key, |json| json.append(vec![Piece::from(message.to_vec())])) {
+            return;
+        }
+        let gzip = self.begin_answer(key);
+        self.connection.send_copied(key, |copied| write_framed(copied, gzip, message));
+    }
+
+    pub(crate) fn send_pieces(&mut self, stream: StreamId, pieces: Vec<Piece>) {
+        let Some(key) = self.find_unanswered(stream) else { return };
+        if self.has_json(key) {
+            self.answer_json(key, |json| json.append(pieces));
+            return;
+        }
+        let gzip = self.begin_answer(key);
+        let length = pieces.iter().map(Piece::len).sum();
+        if gzip {
+            let mut message = Vec::with_capacity(length);
+            pieces.iter().for_each(|piece| message.extend_from_slice(piece.as_slice()));
+            self.connection.send_copied(key, |copied| write_framed(copied, true, &message));
+            return;
+        }
+        self.connection.send_copied(key, |copied| copied.extend_from_slice(&prefix(false, length)));
+        self.queue_pieces(key, pieces);
+    }
+
+    /// Returns false, and does nothing, if the answer has to be compressed.
+    pub(crate) fn begin_message(&mut self, stream: StreamId, length: usize) -> bool {
+        let Some(key) = self.find_unanswered(stream) else { return true };
+        if self.answer_json(key, |json| json.begin_message(length)) {
+            return true;
+        }
+        if self.connection.app(key).expect("found alive").encoding == Encoding::Gzip {
+            return false;
+        }
+        self.begin_answer(key);
+        self.connection.app_mut(key).expect("found alive").in_parts = true;
+        self.connection.send_copied(key, |copied| copied.extend_from_slice(&prefix(false, length)));
+        true
+    }
+
+    pub(crate) fn append_pieces(&mut self, stream: StreamId, pieces: Vec<Piece>) {
+        let Some(key) = self.find_unanswered(stream) else { return };
+        if self.has_json(key) {
+            self.answer_json(key, |json| json.append_pieces(pieces));
+        } else {
+            self.queue_pieces(key, pieces);
+        }
+    }
+
+    /// Queues pieces of a message. Short ones are copied into common memory.
+    fn queue_pieces(&mut self, key: Key, pieces: Vec<Piece>) {
+        for piece in pieces {
+            if piece.len() <= COPIED_PIECE_BYTES_MAX {
+                self.connection.send_copied(key, |copied| copied.extend_from_slice(piece.as_slice()));
+            } else {
+                self.connection.send_piece(key, piece);
+            }
+        }
+    }
+
+    pub(crate) fn send_status(&mut self, stream: StreamId, code: Code, text: &str) {
+        if let Some(key) = self.find_unanswered(stream) {
+            self.end_answer(key, code, text);
+        }
+    }
+
+    /// Finds a live stream whose last answer was not given yet.
+    pub(super) fn find_unanswered(&mut self, stream: StreamId) -> Option<Key> {
+        let key = self.connection.find(stream)?;
+        self.connection.app(key).filter(|call| call.phase != Phase::Answered).map(|_| key)
+    }
+
+    /// Sends the head of an answer if that was not done yet. Returns true if its messages have to be
+    /// compressed.
+    fn begin_answer(&mut self, key: Key) -> bool {
+        let call = self.connection.app_mut(key).expect("found alive");
+        let gzip = call.encoding == Encoding::Gzip;
+        if !mem::replace(&mut call.head_sent, true) {
+            let block = status::head_block(call.subtype(), gzip);
+            self.connection.send_head(key, &block, false);
+        }
+        gzip
+    }
+
+    pub(super) fn end_answer(&mut self, key: Key, code: Code, text: &str) {
+        if self.has_json(key) {
+            return self.end_json(key, code, text);
+        }
+        let call = self.connection.app_mut(key).expect("called for a live stream");
+        // What the request has kept is not needed any more.
+        let ended = Call {
+            phase: Phase::Answered,
+            route: call.route,
+            kind: call.kind,
+            encoding: call.encoding,
+            delivered: call.delivered,
+            head_sent: call.head_sent,
+            in_parts: call.in_parts,
+            deadline: call.deadline,
+            ..Call::default()
+        };
+        let call = mem::replace(call, ended);
+        self.forget(&call);
+        if call.head_sent {
+            self.connection.send_end(key, Some(status::trailers_block(code, text)));
+        } else {
+            let block = status::trailers_only_block(200, call.subtype(), code, text);
+            self.connection.send_head(key, &block, true);
+        }
+    }
+
+    /// Ends an answer, and drops what is queued of it. If a part of a message was already sent, the stream is
+    /// reset, as in grpc-go, because trailers in the middle of a message would look like a fault of the
+    /// server. Otherwise the status is sent.
+    pub(super) fn cut_answer(&mut self, key: Key, reset: ResetCode, code: Code, text: &str) {
+        let call = self.connection.app(key).expect("called for a live stream");
+        if call.http().is_some() {
+            return self.cut_http(key, reset, code, text);
+        }
+        let is_unfinished = call.in_parts && call.phase != Phase::Answered;
+        let is_in_message = is_unfinished || self.connection.stream_unsent(key) > 0;
+        self.has_dead_events = true;
+        if is_in_message && self.connection.has_sent_data(key) {
+            let call = self.connection.reset(key, reset).expect("alive");
+            self.forget(&call);
+            return;
+        }
+        self.connection.drop_queue(key);
+        self.end_answer(key, code, text);
+    }
+
+    /// Ends a request that violated a rule of gRPC. The application gets an event if it knows the request.
+    pub(super) fn fail(&mut self, key: Key, status: &Status) {
+        let Some(stream) = self.connection.stream_of(key) else { return };
+        let call = self.connection.app(key).expect("alive");
+        let (told, delivered) = (call.phase == Phase::Told, call.delivered);
+        self.cut_answer(key, ResetCode::Internal, status.code, &status.text);
+        if told {
+            // This counts like a reset by the client, because work was begun in vain.
+            self.connection.charge_reset();
+        }
+        if delivered && told {
+            self.push(stream, What::Cancelled);
+        }
+    }
+}
+
+/// Appends the prefix and the payload of a message. Empty messages are not compressed, as in grpc-go.
+fn write_framed(target: &mut Vec<u8>, gzip: bool, message: &[u8]) {
+    if gzip && !message.is_empty() {
+        let compressed = gzip::deflate(message);
+        target.extend_from_slice(&prefix(true, compressed.len()));
+        target.extend_from_slice(&compressed);
+        return;
+    }
+    target.extend_from_slice(&prefix(false, message.len()));
+    target.extend_from_slice(message);
+}

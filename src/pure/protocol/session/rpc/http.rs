@@ -1,0 +1,368 @@
+//! HTTP requests that are no gRPC: the JSON gateway, health checks and metrics.
+
+use std::borrow::Cow;
+use std::mem;
+
+use bytes::Bytes;
+
+use super::{Call, Phase, Rpc};
+use crate::session::events::What;
+use crate::session::json::{Exchange, HttpWriter, JsonCall};
+use crate::session::{Code, RpcKind, SessionEvent};
+use crate::wire::grpc::message::{Framed, PREFIX_BYTES};
+use crate::wire::h2::account::MemoryPurpose;
+use crate::wire::h2::connection::Connection;
+use crate::wire::h2::error::{Bound, Code as ResetCode};
+use crate::wire::h2::streams::StreamId;
+use crate::wire::h2::transmit::Piece;
+use crate::wire::hpack::encoder;
+use crate::wire::http::Request;
+use etchd_stdx::limits::http2::{FRAME_BYTES_MAX, JSON_PART_BYTES, STREAM_SEND_BYTES_MAX};
+use etchd_stdx::slab::Key;
+
+/// Bytes of JSON that are written before the client takes them. The rest of an answer stays in the form in which
+/// the application has passed it.
+const WRITTEN_BYTES_MAX: usize = 2 * JSON_PART_BYTES;
+
+/// What a stream knows of a request that is no gRPC.
+#[derive(Debug)]
+pub(super) struct Http {
+    /// The request without its body, until the application takes it.
+    request: Option<Request>,
+    /// The bytes of `request`.
+    request_bytes: usize,
+    body: Vec<u8>,
+    /// The length of the body, if the client has announced it.
+    body_bytes: Option<usize>,
+    /// True if the answer has no body, because the method is HEAD.
+    is_bodyless: bool,
+    /// The RPC for which the application has taken the request.
+    json: Option<Exchange>,
+    /// The memory that `json` is charged for, and its purpose.
+    charged: (MemoryPurpose, usize),
+}
+
+impl Http {
+    pub(super) fn message_bytes(&self) -> usize {
+        self.body.capacity()
+    }
+
+    pub(super) fn request_bytes(&self) -> usize {
+        self.request_bytes
+    }
+
+    pub(super) fn charged(&self) -> (MemoryPurpose, usize) {
+        self.charged
+    }
+
+    /// Bytes of the body that are still to come. `window` is what the client may send without our help. If the
+    /// length is not known, the body may need `bytes_max` bytes once the window is used up.
+    pub(super) fn missing_bytes(&self, window: usize, bytes_max: usize) -> usize {
+        match self.body_bytes {
+            _ if self.request.is_none() => 0,
+            Some(length) => length.saturating_sub(self.body.len()),
+            None if window >= FRAME_BYTES_MAX => 0,
+            None => bytes_max.saturating_sub(self.body.len()),
+        }
+    }
+}
+
+impl Call {
+    pub(super) fn http(&self) -> Option<&Http> {
+        self.rare.as_ref()?.http.as_deref()
+    }
+
+    fn http_mut(&mut self) -> Option<&mut Http> {
+        self.rare.as_mut()?.http.as_deref_mut()
+    }
+
+    fn json_mut(&mut self) -> Option<&mut Exchange> {
+        self.http_mut()?.json.as_mut()
+    }
+}
+
+impl Rpc {
+    /// Begins a request whose head was received.
+    pub(super) fn open_http(&mut self, key: Key, request: Request, end: bool) {
+        let length = request.field("content-length").and_then(|value| std::str::from_utf8(value).ok());
+        let length = length.and_then(|length| length.parse().ok());
+        let request_bytes = request.head_memory();
+        let expects =
+            request.field("expect").is_some_and(|value| value.eq_ignore_ascii_case(b"100-continue"));
+        let call = self.connection.app_mut(key).expect("just opened");
+        call.rare().http = Some(Box::new(Http {
+            request_bytes,
+            body: Vec::new(),
+            body_bytes: length,
+            is_bodyless: request.method == "HEAD",
+            json: None,
+            charged: (MemoryPurpose::Answers, 0),
+            request: Some(request),
+        }));
+        self.connection.account.charge(MemoryPurpose::Requests, request_bytes);
+        if length.is_some_and(|length| length > self.http_body_bytes_max) {
+            self.refuse_http(key, Bound::MessageBytes);
+        } else if end {
+            // A few bytes of a header block can stand for a long list, so even a complete request needs room.
+            self.bound_request(key);
+            self.end_http(key);
+        } else {
+            if expects {
+                self.connection.send_head(key, &head_block(100, &[], None), false);
+            }
+            self.bound_request(key);
+        }
+    }
+
+    /// Handles a part of the body.
+    pub(super) fn take_body(&mut self, key: Key, bytes: &[u8], end: bool) {
+        self.connection.credit(bytes.len() as i64);
+        let Some(call) = self.connection.app_mut(key) else { return };
+        let before = call.message_bytes();
+        let Some(http) = call.http_mut().filter(|http| http.request.is_some()) else { return };
+        let fits = http.body.len() + bytes.len() <= self.http_body_bytes_max;
+        if fits {
+            http.body.extend_from_slice(bytes);
+        }
+        let after = call.message_bytes();
+        self.connection.account.change(MemoryPurpose::Messages, before, after);
+        if !fits {
+            self.refuse_http(key, Bound::MessageBytes);
+        } else if end {
+            self.end_http(key);
+        } else {
+            self.bound_request(key);
+            self.open_window(key);
+        }
+    }
+
+    /// Handles the end of a request: the application can take it.
+    pub(super) fn end_http(&mut self, key: Key) {
+        let Some(stream) = self.connection.stream_of(key) else { return };
+        let call = self.connection.app_mut(key).expect("alive");
+        if call.phase != Phase::Waiting {
+            return;
+        }
+        call.phase = Phase::Told;
+        let before = call.message_bytes();
+        let long = mem::take(&mut call.rare().long);
+        let body = mem::take(&mut call.http_mut().expect("called for such a request").body);
+        self.connection.account.change(MemoryPurpose::Messages, before, 0);
+        self.release_long(long);
+        self.push_held(stream, What::Http, body.into_boxed_slice());
+    }
+
+    /// Queues an event that holds as much of the connection's window as its message is long.
+    fn push_held(&mut self, stream: StreamId, what: What, bytes: Box<[u8]>) {
+        self.connection.credit(-((PREFIX_BYTES + bytes.len()) as i64));
+        self.push_message(stream, what, Framed { flag: 0, bytes });
+    }
+
+    /// Gives a complete request to the application.
+    pub(super) fn give_http(&mut self, key: Key, stream: StreamId, body: Box<[u8]>) -> Option<SessionEvent> {
+        let call = self.connection.app_mut(key).expect("found alive");
+        call.delivered = true;
+        let http = call.http_mut()?;
+        let released = mem::take(&mut http.request_bytes);
+        let mut request = http.request.take()?;
+        self.connection.account.release(MemoryPurpose::Requests, released);
+        request.body = Bytes::from(body);
+        Some(SessionEvent::Http { stream, request })
+    }
+
+    /// Answers a request whose body is too long, or whose client holds too much memory.
+    pub(super) fn refuse_http(&mut self, key: Key, bound: Bound) {
+        self.connection.bounds.note(bound);
+        let status = if bound == Bound::ClientBytes { 429 } else { 413 };
+        let http = self.connection.app(key).and_then(Call::http);
+        let path = http.and_then(|http| http.request.as_ref()).map_or("", |request| &request.path);
+        let (status, kind, text) = (self.refusal)(path, status);
+        self.write_answer(key, status, &[("Content-Type", kind)], Bytes::from(text));
+    }
+
+    pub(crate) fn respond(&mut self, stream: StreamId, status: u16, fields: &[(&str, &str)], body: Bytes) {
+        let Some(key) = self.find_unanswered(stream) else { return };
+        if self.connection.app(key).and_then(Call::http).is_some_and(|http| http.json.is_none()) {
+            self.write_answer(key, status, fields, body);
+        }
+    }
+
+    fn write_answer(&mut self, key: Key, status: u16, fields: &[(&str, &str)], body: Bytes) {
+        let http = self.settle_http(key);
+        let is_bodyless = http.is_some_and(|http| http.is_bodyless);
+        HttpStream { connection: &mut self.connection, key, is_bodyless }.respond(status, fields, body);
+    }
+
+    /// Notes that the application has given its last answer, and frees what the request has kept. Returns what
+    /// the stream knew of the request.
+    fn settle_http(&mut self, key: Key) -> Option<Box<Http>> {
+        let call = self.connection.app_mut(key)?;
+        let http = call.rare().http.take();
+        let ended = Call { phase: Phase::Answered, delivered: call.delivered, ..Call::default() };
+        let call = mem::replace(call, ended);
+        self.forget(&call);
+        let released = http.as_ref().map_or(0, |http| http.request_bytes);
+        self.connection.account.release(MemoryPurpose::Requests, released);
+        let kept = http.as_ref().map_or(0, |http| http.message_bytes());
+        self.connection.account.release(MemoryPurpose::Messages, kept);
+        http
+    }
+
+    pub(crate) fn begin_json(&mut self, stream: StreamId, mut json: JsonCall) {
+        let Some(key) = self.find_unanswered(stream) else { return };
+        self.set_deadline(key, stream, json.deadline);
+        let is_endless = json.kind == RpcKind::ClientStream;
+        if is_endless {
+            self.connection.set_endless(key);
+        }
+        let call = self.connection.app_mut(key).expect("found alive");
+        let before = call.meta.text_bytes();
+        (call.route, call.kind, call.meta) = (json.route, json.kind, mem::take(&mut json.meta));
+        let after = call.meta.text_bytes();
+        self.connection.account.change(MemoryPurpose::Messages, before, after);
+        let messages = mem::take(&mut json.messages);
+        let call = self.connection.app_mut(key).expect("found alive");
+        let Some(http) = call.http_mut().filter(|http| http.json.is_none()) else { return };
+        http.json = Some(Exchange::new(stream, json, Default::default()));
+        if !is_endless {
+            let message = messages.into_iter().next_back().unwrap_or_default();
+            self.push_held(stream, What::Call, message.to_vec().into_boxed_slice());
+            return;
+        }
+        http.charged = (MemoryPurpose::Watches, 0);
+        self.push(stream, What::Request);
+        for message in messages {
+            self.push_held(stream, What::Message, message.to_vec().into_boxed_slice());
+        }
+        self.push(stream, What::HalfClosed);
+    }
+
+    /// True if the stream belongs to an RPC that came as JSON.
+    pub(super) fn has_json(&self, key: Key) -> bool {
+        self.connection.app(key).and_then(Call::http).is_some_and(|http| http.json.is_some())
+    }
+
+    /// Changes the answer to an RPC that came as JSON, and writes what the client can take of it. Returns false,
+    /// and does nothing, if the stream belongs to gRPC.
+    pub(super) fn answer_json(&mut self, key: Key, change: impl FnOnce(&mut Exchange)) -> bool {
+        let Some(json) = self.connection.app_mut(key).and_then(Call::json_mut) else { return false };
+        change(json);
+        self.write_json(key);
+        true
+    }
+
+    /// Ends the answer to such an RPC after its messages.
+    pub(super) fn end_json(&mut self, key: Key, code: Code, text: &str) {
+        // The exchange goes on until the client has taken everything.
+        let http = self.settle_http(key);
+        self.connection.app_mut(key).expect("alive").rare().http = http;
+        self.answer_json(key, |json| json.set_end(code, text));
+    }
+
+    /// Ends the answer to a request that is no gRPC before everything of it was sent.
+    pub(super) fn cut_http(&mut self, key: Key, reset: ResetCode, code: Code, text: &str) {
+        let json = self.connection.app_mut(key).and_then(Call::json_mut);
+        if json.is_some_and(|json| !json.has_begun()) {
+            return self.end_json(key, code, text);
+        }
+        if let Some(call) = self.connection.reset(key, reset) {
+            self.forget(&call);
+        }
+    }
+
+    /// Writes as much of an answer in JSON as may wait for the client.
+    fn write_json(&mut self, key: Key) {
+        let Some(http) = self.connection.app_mut(key).and_then(Call::http_mut) else { return };
+        let Some(mut json) = http.json.take() else { return };
+        let (is_bodyless, (purpose, charged)) = (http.is_bodyless, http.charged);
+        http.charged = (purpose, 0);
+        self.connection.account.release(purpose, charged);
+        while json.has_output() && self.connection.stream_unsent(key) < WRITTEN_BYTES_MAX {
+            let mut to = HttpStream { connection: &mut self.connection, key, is_bodyless };
+            if json.write_next(&mut to) {
+                return;
+            }
+        }
+        if json.has_output() || json.wants_room {
+            self.connection.want_room(key);
+        }
+        let charged = json.held_bytes();
+        self.connection.account.charge(purpose, charged);
+        let http = self.connection.app_mut(key).and_then(Call::http_mut).expect("its answer is not over");
+        (http.json, http.charged) = (Some(json), (purpose, charged));
+    }
+
+    /// Goes on with an answer in JSON after the client has taken a part of it. Returns false if the application
+    /// does not have to know of the room.
+    pub(super) fn pass_room(&mut self, stream: StreamId) -> bool {
+        let Some(key) = self.connection.find(stream) else { return true };
+        if self.connection.app(key).and_then(Call::http).is_none() {
+            return true;
+        }
+        self.write_json(key);
+        let unsent = self.json_unwritten(key) + self.connection.stream_unsent(key);
+        let Some(json) = self.connection.app_mut(key).and_then(Call::json_mut) else { return false };
+        unsent <= STREAM_SEND_BYTES_MAX / 2 && mem::take(&mut json.wants_room)
+    }
+
+    /// Bytes of an answer in JSON that are not written yet.
+    pub(super) fn json_unwritten(&self, key: Key) -> usize {
+        let http = self.connection.app(key).and_then(Call::http);
+        http.and_then(|http| http.json.as_ref()).map_or(0, Exchange::unwritten_bytes)
+    }
+}
+
+/// Writes an answer to a stream of HTTP/2.
+struct HttpStream<'a> {
+    connection: &'a mut Connection<Call>,
+    key: Key,
+    is_bodyless: bool,
+}
+
+impl HttpWriter for HttpStream<'_> {
+    fn respond(&mut self, status: u16, fields: &[(&str, &str)], body: Bytes) {
+        let block = head_block(status, fields, Some(body.len()));
+        let is_over = self.is_bodyless || body.is_empty();
+        self.connection.send_head(self.key, &block, is_over);
+        if !is_over {
+            self.connection.send_piece(self.key, Piece::Bytes(body));
+            self.connection.send_end(self.key, None);
+        }
+    }
+
+    fn begin(&mut self, status: u16, fields: &[(&str, &str)]) {
+        self.connection.send_head(self.key, &head_block(status, fields, None), false);
+    }
+
+    fn chunk(&mut self, part: &[u8]) {
+        if !self.is_bodyless && !part.is_empty() {
+            self.connection.send_copied(self.key, |copied| copied.extend_from_slice(part));
+        }
+    }
+
+    fn end(&mut self) {
+        self.connection.send_end(self.key, None);
+    }
+
+    fn cut(&mut self) {
+        self.connection.reset(self.key, ResetCode::Internal);
+    }
+}
+
+/// The header block of an answer.
+fn head_block(status: u16, fields: &[(&str, &str)], body_bytes: Option<usize>) -> Vec<u8> {
+    let mut block = Vec::with_capacity(256);
+    encoder::field(&mut block, b":status", status.to_string().as_bytes());
+    for (name, value) in fields {
+        let name = if name.bytes().any(|byte| byte.is_ascii_uppercase()) {
+            Cow::Owned(name.to_ascii_lowercase())
+        } else {
+            Cow::Borrowed(*name)
+        };
+        encoder::field(&mut block, name.as_bytes(), value.as_bytes());
+    }
+    if let Some(length) = body_bytes.filter(|_| status != 204 && status != 304) {
+        encoder::field(&mut block, b"content-length", length.to_string().as_bytes());
+    }
+    block
+}

@@ -1,0 +1,155 @@
+//! Admits messages that are longer than a stream's window one after the other, so that many incomplete ones
+//! need little memory.
+//!
+//! Not every client can follow that order. A proxy passes frames on as it has received them, so the rest of an
+//! admitted message may lie behind a frame of one that waits. A connection therefore admits more at a time
+//! whenever its admitted messages stand still, and every message that has begun can finish.
+
+use std::collections::VecDeque;
+use std::mem;
+use std::time::Duration;
+
+use super::super::events::pop;
+use super::{Call, Phase, Rpc};
+use etchd_stdx::limits::http2::{
+    FRAME_BYTES_MAX, KEPT_EVENTS, LONG_MESSAGE_BYTES_AT_ONCE, LONG_MESSAGE_DOUBLINGS_MAX,
+    LONG_MESSAGE_PAUSE_MILLISECONDS,
+};
+use etchd_stdx::slab::Key;
+use etchd_stdx::time::Monotonic;
+
+/// The state of a message that is longer than its stream's window.
+///
+/// ```text
+/// None --window too small--> Queued --turn--> Admitted --message whole, or stream over--> None
+/// ```
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) enum Long {
+    #[default]
+    None,
+    Queued,
+    /// This many bytes were admitted.
+    Admitted(u32),
+}
+
+/// The long messages of one connection.
+#[derive(Debug, Default)]
+pub(super) struct LongMessages {
+    /// The bytes of those that are admitted now.
+    admitted_bytes: usize,
+    /// The streams whose messages wait to be admitted. Some of the streams may have ended.
+    waiting: VecDeque<Key>,
+    /// How often the admitted messages have stood still.
+    doublings: u32,
+    /// While messages wait, the time of the next check whether the admitted ones stand still.
+    pub(super) check_at: Option<Monotonic>,
+    /// True if an admitted message has grown since the last check, or if the client could not send then.
+    is_excused: bool,
+    /// The bytes of DATA that the connection had received at the last check.
+    received_bytes: u64,
+}
+
+impl LongMessages {
+    /// The bytes that may be admitted at a time. `None` if all messages are admitted.
+    fn bytes_max(&self) -> Option<usize> {
+        (self.doublings < LONG_MESSAGE_DOUBLINGS_MAX).then(|| LONG_MESSAGE_BYTES_AT_ONCE << self.doublings)
+    }
+
+    /// The pause grows with the bytes, so that a long round trip or a busy client doubles them only a few times.
+    fn pause(&self) -> Duration {
+        Duration::from_millis(LONG_MESSAGE_PAUSE_MILLISECONDS << self.doublings)
+    }
+}
+
+impl Rpc {
+    /// Admits a message that does not fit into its stream's window, or queues it.
+    pub(super) fn open_window(&mut self, key: Key) {
+        let Some(call) = self.connection.app(key) else { return };
+        let window = self.connection.stream_window(key);
+        let missing = self.missing_bytes(call, window);
+        if missing == 0 || call.phase == Phase::Answered {
+            return;
+        }
+        let long = call.long();
+        self.long.is_excused |= matches!(long, Long::Admitted(_));
+        match long {
+            Long::None if missing > window => {
+                self.set_long(key, Long::Queued);
+                self.long.waiting.push_back(key);
+                if self.long.waiting.len() > 2 * self.connection.streams_live() + KEPT_EVENTS {
+                    let connection = &self.connection;
+                    self.long
+                        .waiting
+                        .retain(|key| connection.app(*key).is_some_and(|call| call.long() == Long::Queued));
+                }
+                self.admit_long();
+                if !self.long.waiting.is_empty() && self.long.check_at.is_none() {
+                    self.long.check_at = Some(self.connection.received_at() + self.long.pause());
+                }
+            }
+            // Padding has used up a part of the window, and may use more.
+            Long::Admitted(_) if window < missing.min(FRAME_BYTES_MAX) => {
+                self.connection.lend_window(key, missing - window + FRAME_BYTES_MAX);
+            }
+            Long::None | Long::Queued | Long::Admitted(_) => {}
+        }
+    }
+
+    /// Bytes of a message, or of the body of an HTTP request, that are still to come.
+    fn missing_bytes(&self, call: &Call, window: usize) -> usize {
+        match call.http() {
+            Some(http) => http.missing_bytes(window, self.http_body_bytes_max),
+            None => call.assembler.missing_bytes(),
+        }
+    }
+
+    fn set_long(&mut self, key: Key, long: Long) {
+        self.connection.app_mut(key).expect("called for a live stream").rare().long = long;
+    }
+
+    /// Admits long messages in the order in which they began.
+    fn admit_long(&mut self) {
+        while let Some(key) = self.long.waiting.front().copied() {
+            if let Some(call) = self.connection.app(key).filter(|call| call.long() == Long::Queued) {
+                let window = self.connection.stream_window(key);
+                let missing = self.missing_bytes(call, window);
+                let others = self.long.admitted_bytes;
+                if others > 0 && self.long.bytes_max().is_some_and(|most| others + missing > most) {
+                    return;
+                }
+                let admitted = u32::try_from(missing).expect("messages stay below 4 GiB");
+                self.set_long(key, Long::Admitted(admitted));
+                self.long.admitted_bytes += missing;
+                self.connection.lend_window(key, missing.saturating_sub(window));
+            }
+            pop(&mut self.long.waiting);
+        }
+        self.long.check_at = None;
+    }
+
+    /// Admits more at a time if the admitted messages have stood still while others wait.
+    pub(super) fn check_long(&mut self, now: Monotonic) {
+        if self.long.check_at.is_none_or(|at| at > now) {
+            return;
+        }
+        let received = self.connection.counters.data_bytes_received;
+        let is_quiet = mem::replace(&mut self.long.received_bytes, received) == received;
+        // Requests that wait for the server close the connection's window, and keep its socket from being read.
+        let has_backlog = !self.events.is_empty() || !self.held_calls.is_empty() || self.has_unread();
+        let is_held_up = is_quiet && has_backlog;
+        if !mem::replace(&mut self.long.is_excused, is_held_up) && !is_held_up {
+            self.long.doublings += 1;
+        }
+        self.long.check_at = Some(now + self.long.pause());
+        self.admit_long();
+    }
+
+    /// Gives back what a long message was admitted for, when it is complete or its stream has ended.
+    pub(super) fn release_long(&mut self, long: Long) {
+        if let Long::Admitted(bytes) = long {
+            self.long.admitted_bytes -= bytes as usize;
+            self.long.is_excused = true;
+            self.admit_long();
+        }
+    }
+}

@@ -1,0 +1,53 @@
+//! Takes events past the calls that wait.
+
+use super::super::Meta;
+use super::super::events::{What, pop};
+use super::{MemoryPurpose, Rpc, SessionEvent};
+
+impl Rpc {
+    pub(crate) fn poll_overtaking(
+        &mut self,
+        may_overtake: impl Fn(u16, &Meta, &[u8]) -> bool,
+    ) -> Option<SessionEvent> {
+        if let Some(stream) = self.poll_room() {
+            return Some(SessionEvent::Room { stream });
+        }
+        // A list that overtakes may have to wait for its turn. Such requests get as much memory again as those before them.
+        let account = &self.connection.account;
+        let has_room =
+            account.held(MemoryPurpose::LongRequests) / 2 <= account.bytes_max(MemoryPurpose::LongRequests);
+        if !has_room || self.delayed_until.is_some() || self.connection.is_backlogged() {
+            return None;
+        }
+        loop {
+            let pending = match self.held_calls.get(self.held_in_order) {
+                Some(held)
+                    if held.what == What::Call
+                        && !held.is_compressed
+                        && self
+                            .connection
+                            .find(held.stream)
+                            .and_then(|key| self.connection.app(key))
+                            .is_some_and(|call| may_overtake(held.route, &call.meta, &held.message)) =>
+                {
+                    self.held_calls.remove(self.held_in_order)?
+                }
+                Some(_) => {
+                    self.held_in_order += 1;
+                    continue;
+                }
+                None => {
+                    let next = pop(&mut self.events)?;
+                    if matches!(next.what, What::Call | What::Http) {
+                        self.held_calls.push_back(next);
+                        continue;
+                    }
+                    next
+                }
+            };
+            if let Some(event) = self.take(pending) {
+                return Some(event);
+            }
+        }
+    }
+}

@@ -1,0 +1,401 @@
+//! RPCs over WebSocket, which web pages use for streams. A request over HTTP/1 begins it, and from then on both
+//! sides send frames: the messages of the client are requests in JSON, and each answer is a message.
+
+use std::collections::VecDeque;
+use std::fmt;
+
+use bytes::Bytes;
+
+use super::http1::Http1;
+use super::json::{Exchange, JsonCall};
+use super::{Code, Meta, Pressure, RpcKind, SessionEvent, StreamId};
+use crate::wire::h2::error::Bound;
+use crate::wire::websocket::{self, Fault, Frame, answer_close, kind, read_frame, write_frame};
+use etchd_stdx::limits::http2::FRAME_BYTES_MAX;
+
+/// Converts the messages of a client to requests in protobuf. A message may have several requests, or a part of one.
+pub trait TextReader: fmt::Debug + Send {
+    /// Takes the text of the next message.
+    fn append(&mut self, text: Vec<u8>);
+
+    /// Returns the next request, if it is complete.
+    ///
+    /// # Errors
+    /// The reason why no further request can be read.
+    fn take(&mut self) -> Result<Option<Bytes>, Unreadable>;
+
+    /// The bytes of text that were appended and not taken.
+    fn unread(&self) -> usize;
+
+    /// The bytes of memory that the reader uses.
+    fn held_bytes(&self) -> usize;
+}
+
+/// Why a text is no request. Each variant has the text for the status.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Unreadable {
+    /// It is not valid.
+    Invalid(String),
+    /// The request would be too long.
+    TooLong(String),
+}
+
+/// What a WebSocket needs besides its RPC.
+#[derive(Debug)]
+pub struct Upgrade {
+    /// The header fields of the answer with which the connection changes its protocol.
+    pub fields: Vec<(&'static str, String)>,
+    /// Reads the messages of the client.
+    pub reader: Box<dyn TextReader>,
+}
+
+/// The state of a connection that is a WebSocket.
+#[derive(Debug)]
+pub(super) struct Socket {
+    stream: StreamId,
+    route: u16,
+    /// `None` once the RPC takes no further requests. Later messages are ignored.
+    reader: Option<Box<dyn TextReader>>,
+    /// The metadata for an RPC with a single request, until that has come. `None` for other RPCs.
+    awaits: Option<Meta>,
+    /// The beginning of a message that comes in several frames.
+    partial: Option<Vec<u8>>,
+    /// True if the input has no complete frame.
+    pub(super) is_starved: bool,
+    /// True if a part of a message was sent, but not its end.
+    is_writing: bool,
+}
+
+impl Socket {
+    /// The bytes of memory that incomplete requests use.
+    pub(super) fn held_bytes(&self) -> usize {
+        self.partial.as_ref().map_or(0, Vec::capacity)
+            + self.reader.as_ref().map_or(0, |reader| reader.held_bytes())
+    }
+
+    fn append(&mut self, text: Vec<u8>) {
+        if let Some(reader) = &mut self.reader {
+            reader.append(text);
+        }
+    }
+
+    /// Passes on the next request, or what follows from a text that is none. Returns false if more text is needed.
+    fn pass_request(&mut self, json: &mut Exchange) -> bool {
+        let Some(next) = self.reader.as_mut().and_then(|reader| reader.take().transpose()) else {
+            return false;
+        };
+        let (stream, route, meta) = (self.stream, self.route, self.awaits.take());
+        if next.is_err() || meta.is_some() {
+            self.reader = None;
+        }
+        match (next, meta) {
+            (Ok(message), None) => json.push_event(SessionEvent::Message { stream, message }),
+            (Ok(message), Some(meta)) => json.push_event(SessionEvent::Call { stream, route, meta, message }),
+            // As in etcd, such a text ends a stream of requests, and has no answer.
+            (Err(Unreadable::Invalid(_)), None) => json.push_event(SessionEvent::HalfClosed { stream }),
+            (Err(Unreadable::Invalid(text)), Some(_)) => json.set_end(Code::InvalidArgument, &text),
+            (Err(Unreadable::TooLong(text)), meta) => {
+                json.set_end(Code::ResourceExhausted, &text);
+                if meta.is_none() {
+                    json.push_event(SessionEvent::Cancelled { stream });
+                }
+            }
+        }
+        true
+    }
+}
+
+impl Http1 {
+    /// Turns the connection of the current request into a WebSocket for this RPC.
+    pub(super) fn begin_socket(&mut self, stream: StreamId, mut call: JsonCall, upgrade: Upgrade) {
+        self.write_upgrade(&upgrade.fields);
+        let (route, is_stream) = (call.route, call.kind == RpcKind::ClientStream);
+        let meta = std::mem::take(&mut call.meta);
+        let (awaits, events) = if is_stream {
+            (None, VecDeque::from([SessionEvent::Request { stream, route, meta }]))
+        } else {
+            (Some(meta), VecDeque::new())
+        };
+        self.json = Some(Box::new(Exchange::new(stream, call, events)));
+        self.socket = Some(Box::new(Socket {
+            stream,
+            route,
+            reader: Some(upgrade.reader),
+            awaits,
+            partial: None,
+            is_starved: true,
+            is_writing: false,
+        }));
+    }
+
+    /// Reads frames until there is an event for the application.
+    pub(super) fn read_socket(&mut self) {
+        if !self.is_answering() {
+            return;
+        }
+        let Some(mut socket) = self.socket.take() else { return };
+        let (mut used, mut closes) = (0, false);
+        socket.is_starved = false;
+        // Answers to PINGs must not pile up.
+        while !closes
+            && self.output.len() < FRAME_BYTES_MAX
+            && let Some(json) = self.json.as_mut().filter(|json| json.is_idle())
+        {
+            if socket.pass_request(json) {
+                continue;
+            }
+            let begun = socket.partial.as_ref().map_or(0, Vec::len)
+                + socket.reader.as_ref().map_or(0, |reader| reader.unread());
+            let step = match read_frame(&self.input[used..], self.body_bytes_max.saturating_sub(begun)) {
+                Ok(None) => {
+                    socket.is_starved = true;
+                    break;
+                }
+                Ok(Some((frame, bytes))) => {
+                    used += bytes;
+                    self.take_frame(&mut socket, frame)
+                }
+                Err(fault) => Err(fault),
+            };
+            closes = step.unwrap_or_else(|fault| {
+                self.refuse_socket(Bound::Http1, fault);
+                true
+            });
+        }
+        self.input.drain(..used);
+        self.trim_input();
+        let is_inside = !self.input.is_empty()
+            || socket.partial.is_some()
+            || socket.reader.as_ref().is_some_and(|reader| reader.unread() > 0);
+        let is_arriving = socket.is_starved && is_inside;
+        self.socket = Some(socket);
+        if is_arriving && let Some(bound) = self.lack_of_memory() {
+            let text =
+                if bound == Bound::ClientBytes { Pressure::CLIENT_TEXT } else { "no memory for the message" };
+            self.refuse_socket(bound, Fault(websocket::TRY_AGAIN_LATER, text));
+            closes = true;
+        }
+        if closes {
+            self.cancel_json();
+            self.close();
+            self.input = Vec::new();
+            if let Some(socket) = &mut self.socket {
+                (socket.reader, socket.partial) = (None, None);
+            }
+        }
+    }
+
+    /// Tells the client why its connection ends.
+    fn refuse_socket(&mut self, bound: Bound, Fault(code, text): Fault) {
+        self.bounds().note(bound);
+        write_frame(
+            &mut self.output,
+            kind::CLOSE,
+            true,
+            &[&code.to_be_bytes()[..], text.as_bytes()].concat(),
+        );
+    }
+
+    /// Handles a frame. Returns true if the client has closed the connection.
+    fn take_frame(&mut self, socket: &mut Socket, frame: Frame) -> Result<bool, Fault> {
+        let protocol = |text| Err(Fault(websocket::PROTOCOL_ERROR, text));
+        match (frame.kind, &mut socket.partial) {
+            (kind::PING, _) => write_frame(&mut self.output, kind::PONG, true, &frame.payload),
+            (kind::PONG, _) => {}
+            (kind::CLOSE, _) => {
+                write_frame(&mut self.output, kind::CLOSE, true, answer_close(&frame.payload)?);
+                return Ok(true);
+            }
+            (kind::CONTINUATION, Some(partial)) => {
+                partial.extend_from_slice(&frame.payload);
+                if frame.is_last {
+                    let message = socket.partial.take().unwrap_or_default();
+                    socket.append(message);
+                }
+            }
+            (kind::CONTINUATION, None) => return protocol("continuation after FIN"),
+            (_, Some(_)) => return protocol("data before FIN"),
+            (_, None) if frame.is_last => socket.append(frame.payload),
+            (_, None) => socket.partial = Some(frame.payload),
+        }
+        Ok(false)
+    }
+
+    /// Writes a part of a message. With `is_last`, the message ends there.
+    pub(super) fn write_text(&mut self, part: &[u8], is_last: bool) {
+        let Some(socket) = &mut self.socket else { return };
+        let kind = if socket.is_writing { kind::CONTINUATION } else { kind::TEXT };
+        socket.is_writing = !is_last;
+        write_frame(&mut self.output, kind, is_last, part);
+    }
+
+    /// Ends the WebSocket after the last answer.
+    pub(super) fn end_socket(&mut self) {
+        if self.socket.as_ref().is_some_and(|socket| socket.is_writing) {
+            self.write_text(b"", true);
+        }
+        write_frame(&mut self.output, kind::CLOSE, true, &websocket::NORMAL.to_be_bytes());
+        self.close();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::session::json::tests::WRITER;
+    use crate::session::{Config, Session, Transmit};
+    use crate::wire::websocket::masked;
+    use etchd_stdx::time::Monotonic;
+
+    const NOW: Monotonic = Monotonic(1);
+
+    /// Takes each word for a request.
+    #[derive(Debug, Default)]
+    struct Words(VecDeque<Bytes>);
+
+    impl TextReader for Words {
+        fn append(&mut self, text: Vec<u8>) {
+            self.0.extend(text.split(|byte| *byte == b' ').map(Bytes::copy_from_slice));
+        }
+
+        fn take(&mut self) -> Result<Option<Bytes>, Unreadable> {
+            match self.0.pop_front() {
+                Some(word) if word == "bad" => Err(Unreadable::Invalid("bad for 7".to_owned())),
+                Some(word) if word == "huge" => Err(Unreadable::TooLong("huge".to_owned())),
+                word => Ok(word),
+            }
+        }
+
+        fn unread(&self) -> usize {
+            self.0.iter().map(Bytes::len).sum()
+        }
+
+        fn held_bytes(&self) -> usize {
+            self.unread()
+        }
+    }
+
+    fn session(kind: RpcKind) -> (Session, StreamId) {
+        let mut session = Session::new(Config::default(), NOW);
+        session.handle_bytes(NOW, b"GET /v3/watch HTTP/1.1\r\nHost: a\r\n\r\n");
+        let Some(SessionEvent::Http { stream, .. }) = session.poll_event() else {
+            panic!("a request has come")
+        };
+        let (meta, fields) = (Meta::default(), vec![("Ignored", "b".to_owned())]);
+        let (messages, deadline) = (Vec::new(), None);
+        let call = JsonCall { route: 7, kind, meta, messages, deadline, fields, writer: WRITER };
+        session.begin_socket(
+            stream,
+            call,
+            Upgrade { fields: vec![("Upgrade", "websocket".to_owned())], reader: Box::<Words>::default() },
+        );
+        assert_eq!(sent(&mut session), b"HTTP/1.1 101 Switching Protocols\r\nUpgrade: websocket\r\n\r\n");
+        (session, stream)
+    }
+
+    fn sent(session: &mut Session) -> Vec<u8> {
+        let mut transmit = Transmit::new(1 << 20, 16);
+        session.poll_transmit(&mut transmit);
+        transmit.slices().collect::<Vec<_>>().concat()
+    }
+
+    fn events(session: &mut Session) -> Vec<String> {
+        std::iter::from_fn(|| session.poll_event())
+            .map(|event| match event {
+                SessionEvent::Request { .. } => "request".to_owned(),
+                SessionEvent::Call { message, .. } => format!("call {message:?}"),
+                SessionEvent::Message { message, .. } => format!("message {message:?}"),
+                SessionEvent::Cancelled { .. } => "cancelled".to_owned(),
+                SessionEvent::HalfClosed { .. } => "half-closed".to_owned(),
+                other => panic!("unexpected {other:?}"),
+            })
+            .collect()
+    }
+
+    #[test]
+    fn messages_are_requests_and_answers_are_messages() {
+        let (mut session, stream) = session(RpcKind::ClientStream);
+        assert_eq!(events(&mut session), ["request"]);
+        let two = [masked(0x81, b"a b"), masked(0x82, b"c"), masked(0x89, b"hi")].concat();
+        for byte in two {
+            session.handle_bytes(NOW, &[byte]);
+            assert!(session.wants_read());
+        }
+        assert_eq!(events(&mut session), ["message b\"a\"", "message b\"b\"", "message b\"c\""]);
+        assert_eq!(sent(&mut session), b"\x8a\x02hi");
+        session.send_message(stream, b"12");
+        assert_eq!(sent(&mut session), b"\x81\x0e{\"result\":7**}");
+        // A message in parts, with a PING in its middle.
+        let parts = [masked(0x01, b"lon"), masked(0x89, b""), masked(0x80, b"g")].concat();
+        session.handle_bytes(NOW, &parts);
+        assert_eq!(events(&mut session), ["message b\"long\""]);
+        session.handle_bytes(NOW, &masked(0x88, b"\x03\xe8bye"));
+        assert_eq!(events(&mut session), ["cancelled"]);
+        assert_eq!(sent(&mut session), b"\x8a\x00\x88\x02\x03\xe8");
+        assert!(session.wants_close());
+    }
+
+    /// A real etcd 3.7.4 does the same.
+    #[test]
+    fn a_text_that_is_no_request_ends_the_requests() {
+        let (mut session, _) = session(RpcKind::ClientStream);
+        session.handle_bytes(NOW, &[masked(0x81, b"a bad b"), masked(0x81, b"c")].concat());
+        assert_eq!(events(&mut session), ["request", "message b\"a\"", "half-closed"]);
+        let (mut session, _) = self::session(RpcKind::ClientStream);
+        session.handle_bytes(NOW, &masked(0x81, b"huge"));
+        assert_eq!(events(&mut session), ["request", "cancelled"]);
+        assert_eq!(sent(&mut session), b"\x81\x12{\"error\":{8:huge}}\x88\x02\x03\xe8");
+    }
+
+    #[test]
+    fn an_rpc_with_one_request_is_answered_and_ends() {
+        let (mut session, stream) = session(RpcKind::Unary);
+        session.handle_bytes(NOW, &[masked(0x81, b"a"), masked(0x81, b"b")].concat());
+        assert_eq!(events(&mut session), ["call b\"a\""]);
+        session.send_unary(stream, b"123");
+        assert_eq!(sent(&mut session), b"\x81\x047***\x88\x02\x03\xe8");
+        assert!(session.wants_close());
+        let (mut session, _) = self::session(RpcKind::Unary);
+        session.handle_bytes(NOW, &masked(0x81, b"bad"));
+        assert_eq!(events(&mut session), [""; 0]);
+        assert_eq!(sent(&mut session), b"\x81\x0d{3:bad for 7}\x88\x02\x03\xe8");
+    }
+
+    #[test]
+    fn a_long_answer_is_one_message_in_parts() {
+        let (mut session, stream) = session(RpcKind::Unary);
+        session.handle_bytes(NOW, &masked(0x81, b"a"));
+        assert_eq!(events(&mut session).len(), 1);
+        session.send_unary(stream, &[0; 50_000]);
+        let (mut rest, mut stars, mut kinds) = (sent(&mut session), 0, Vec::new());
+        while !rest.is_empty() {
+            let (length, head) = match rest[1] {
+                126 => (usize::from(u16::from_be_bytes([rest[2], rest[3]])), 4),
+                short => (usize::from(short), 2),
+            };
+            stars += rest[head..head + length].iter().filter(|byte| **byte == b'*').count();
+            kinds.push(rest[0]);
+            rest.drain(..head + length);
+        }
+        assert_eq!(stars, 50_000);
+        let (first, last) = (kinds[0], &kinds[kinds.len() - 2..]);
+        assert_eq!((first, last), (0x01, &[0x80, 0x88][..]), "{kinds:x?}");
+    }
+
+    #[test]
+    fn faults_end_the_connection_with_a_reason() {
+        for (bytes, text) in [
+            (masked(0x80, b"x"), &b"continuation after FIN"[..]),
+            ([masked(0x01, b"x"), masked(0x81, b"x")].concat(), b"data before FIN"),
+            (vec![0x81, 0x00], b"bad MASK"),
+            (masked(0x88, b"\x00\x05"), b"bad close code"),
+        ] {
+            let (mut session, _) = session(RpcKind::ClientStream);
+            session.handle_bytes(NOW, &bytes);
+            assert_eq!(events(&mut session), ["request", "cancelled"]);
+            let answer = sent(&mut session);
+            assert_eq!((answer[0], &answer[4..]), (0x88, text));
+            assert!(session.wants_close());
+        }
+    }
+}

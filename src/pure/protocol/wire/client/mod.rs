@@ -1,0 +1,296 @@
+//! The client's side of gRPC over HTTP/2. It makes one call after the other on a connection, each with one
+//! message in both directions.
+//!
+//! Owns: the HPACK table of the responses, the answer that is being received, and the windows in which the
+//! server accepts data.
+//! Always true: the size of an answer is bounded. Whatever a server sends leads to an answer or to an error,
+//! and after an error the connection cannot be used any more.
+//! Not here: sockets and time, and the meaning of a message.
+
+use crate::wire::grpc::message::{self, Assembler, PREFIX_BYTES};
+use crate::wire::h2::frame::{self, FrameHead, HEAD_BYTES, INITIAL_WINDOW, PREFACE, flag, kind, setting};
+use crate::wire::hpack::{Decoder, FieldSink, encoder};
+use etchd_stdx::limits::discovery::ANSWER_BYTES_MAX;
+use etchd_stdx::limits::http2::{FRAME_BYTES_MAX, HEADER_BLOCK_BYTES_MAX};
+
+/// The result of a call: a message, or the status which says why there is none.
+pub type Answer = Result<Box<[u8]>, Refusal>;
+
+/// A status other than OK.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Refusal {
+    /// The code. It can be a number that gRPC does not define, if the server has sent one.
+    pub code: u32,
+    /// The text that belongs to the code.
+    pub text: String,
+}
+
+/// The reason why the connection cannot be used any more.
+pub type ConnectionError = &'static str;
+
+/// One connection to a server.
+pub struct Client {
+    authority: String,
+    is_secure: bool,
+    decoder: Decoder,
+    output: Vec<u8>,
+    input: Vec<u8>,
+    /// The stream of the last call; 0 before the first call.
+    stream: u32,
+    /// True until the last call is answered. Only then do frames on its stream count, because a server may
+    /// reset the stream after its answer (RFC 9113, section 8.1).
+    is_waiting: bool,
+    /// Bytes that the server accepts: on the connection, and on every new stream.
+    windows: [i64; 2],
+    /// True if the server will not answer further calls.
+    is_leaving: bool,
+    reading: Reading,
+}
+
+/// The answer that is being received.
+#[derive(Default)]
+struct Reading {
+    body: Assembler,
+    message: Option<Box<[u8]>>,
+    /// An incomplete header block that continues in the next frame, and whether the stream ends after it.
+    block: Option<(Vec<u8>, bool)>,
+    fields: Fields,
+}
+
+/// The fields of heads and trailers that are needed.
+#[derive(Default)]
+struct Fields {
+    http_status: Vec<u8>,
+    status: Option<Vec<u8>>,
+    text: Vec<u8>,
+}
+
+impl FieldSink for Fields {
+    fn classify(&self, _: &[u8], _: &[u8]) -> u32 {
+        0
+    }
+
+    fn begin(&mut self) {}
+
+    fn field(&mut self, _: u32, name: &[u8], value: &[u8]) {
+        match name {
+            b":status" => self.http_status = value.to_vec(),
+            b"grpc-status" => self.status = Some(value.to_vec()),
+            b"grpc-message" => self.text = value.to_vec(),
+            _ => {}
+        }
+    }
+}
+
+impl Client {
+    /// A new connection. `authority` is the name of the server, for example `example.com:2379`.
+    pub fn new(authority: String, is_secure: bool) -> Client {
+        let answer = u32::try_from(ANSWER_BYTES_MAX + PREFIX_BYTES).expect("a bound of some MiB");
+        let mut output = PREFACE.to_vec();
+        frame::write_settings(
+            &mut output,
+            &[(setting::ENABLE_PUSH, 0), (setting::INITIAL_WINDOW_SIZE, answer)],
+        );
+        frame::write_window_update(&mut output, 0, answer);
+        Client {
+            authority,
+            is_secure,
+            decoder: Decoder::default(),
+            output,
+            input: Vec::new(),
+            stream: 0,
+            is_waiting: false,
+            windows: [i64::from(INITIAL_WINDOW); 2],
+            is_leaving: false,
+            reading: Reading::default(),
+        }
+    }
+
+    /// Starts a call. The call before it must have got its answer.
+    ///
+    /// # Errors
+    /// The connection accepts no further calls, but a new connection will.
+    pub fn call(
+        &mut self,
+        path: &str,
+        metadata: &[(&str, &str)],
+        message: &[u8],
+    ) -> Result<(), ConnectionError> {
+        let length = PREFIX_BYTES + message.len();
+        let room = self.windows[0].min(self.windows[1]);
+        if self.is_leaving || length as i64 > room {
+            return Err("the server takes no more on this connection");
+        }
+        self.stream += if self.stream == 0 { 1 } else { 2 };
+        self.windows[0] -= length as i64;
+        let mut block = Vec::new();
+        let scheme = if self.is_secure { "https" } else { "http" };
+        let fields = [
+            (":method", "POST"),
+            (":scheme", scheme),
+            (":path", path),
+            (":authority", &self.authority),
+            ("content-type", "application/grpc"),
+            ("te", "trailers"),
+        ];
+        for (name, value) in fields.iter().chain(metadata) {
+            encoder::field(&mut block, name.as_bytes(), value.as_bytes());
+        }
+        if block.len() > FRAME_BYTES_MAX {
+            return Err("the call's metadata is too long");
+        }
+        frame::write_headers(&mut self.output, self.stream, &block, false);
+        let body = [&message::prefix(false, message.len())[..], message].concat();
+        let mut rest = &body[..];
+        while !rest.is_empty() {
+            let part;
+            (part, rest) = rest.split_at(rest.len().min(FRAME_BYTES_MAX));
+            frame::write_data_head(&mut self.output, self.stream, part.len(), rest.is_empty());
+            self.output.extend_from_slice(part);
+        }
+        self.reading = Reading::default();
+        self.is_waiting = true;
+        Ok(())
+    }
+
+    /// Takes the bytes that have to be sent.
+    pub fn take_output(&mut self) -> Vec<u8> {
+        std::mem::take(&mut self.output)
+    }
+
+    /// Handles received bytes. Gives the answer when it is complete.
+    ///
+    /// # Errors
+    /// The server breaks the protocol, or gives up the call.
+    pub fn receive(&mut self, bytes: &[u8]) -> Result<Option<Answer>, ConnectionError> {
+        self.input.extend_from_slice(bytes);
+        let input = std::mem::take(&mut self.input);
+        let (mut rest, mut answer) = (&input[..], None);
+        while let Some((head, tail)) = rest.split_first_chunk::<HEAD_BYTES>() {
+            let head = FrameHead::parse(head);
+            if head.length as usize > FRAME_BYTES_MAX {
+                return Err("the server sends a frame that is too long");
+            }
+            let Some((payload, after)) = tail.split_at_checked(head.length as usize) else { break };
+            answer = self.handle(head, payload)?.or(answer);
+            rest = after;
+        }
+        self.input = rest.to_vec();
+        Ok(answer)
+    }
+
+    fn handle(&mut self, head: FrameHead, payload: &[u8]) -> Result<Option<Answer>, ConnectionError> {
+        const MALFORMED: ConnectionError = "the server sends a malformed frame";
+        if self.reading.block.is_some() != (head.kind == kind::CONTINUATION) {
+            return Err(MALFORMED);
+        }
+        let is_ours = self.is_ours(head);
+        let number = |bytes: &[u8]| bytes.first_chunk().map(|bytes| u32::from_be_bytes(*bytes));
+        match head.kind {
+            kind::SETTINGS if !head.has(flag::ACK) => {
+                for one in payload.chunks_exact(6) {
+                    if one[..2] == setting::INITIAL_WINDOW_SIZE.to_be_bytes() {
+                        self.windows[1] = number(&one[2..]).map_or(0, i64::from);
+                    }
+                }
+                frame::write_settings_ack(&mut self.output);
+            }
+            kind::PING if !head.has(flag::ACK) => {
+                frame::write_ping_ack(&mut self.output, payload.try_into().map_err(|_| MALFORMED)?);
+            }
+            kind::WINDOW_UPDATE if head.stream == 0 => {
+                self.windows[0] += i64::from(number(payload).ok_or(MALFORMED)?);
+            }
+            // Calls that the server has already received may still be answered.
+            kind::GOAWAY if number(payload).is_some_and(|last| last & 0x7fff_ffff >= self.stream) => {
+                self.is_leaving = true;
+            }
+            kind::GOAWAY => return Err("the server closes the connection"),
+            kind::RST_STREAM if is_ours => return Err("the server gives the call up"),
+            kind::DATA => {
+                if head.length > 0 {
+                    frame::write_window_update(&mut self.output, 0, head.length);
+                }
+                // This bit means priority in HEADERS, but nothing in DATA.
+                let head = FrameHead { flags: head.flags & !flag::PRIORITY, ..head };
+                let mut body = frame::without_padding(head, payload).map_err(|_| MALFORMED)?;
+                if is_ours {
+                    let whole = self.reading.body.feed(&mut body, ANSWER_BYTES_MAX);
+                    if let Some(message) = whole.map_err(|_| "the server's answer is too long")? {
+                        self.reading.message = Some(message.bytes).filter(|_| message.flag == 0);
+                    }
+                    if head.has(flag::END_STREAM) {
+                        return Err("the server's answer ends without a status");
+                    }
+                }
+            }
+            kind::HEADERS | kind::CONTINUATION => return self.handle_block(head, payload),
+            _ => {}
+        }
+        Ok(None)
+    }
+
+    fn is_ours(&self, head: FrameHead) -> bool {
+        self.is_waiting && head.stream == self.stream
+    }
+
+    fn handle_block(&mut self, head: FrameHead, payload: &[u8]) -> Result<Option<Answer>, ConnectionError> {
+        const MALFORMED: ConnectionError = "the server sends malformed headers";
+        const TOO_LONG: ConnectionError = "the server sends headers that are too long";
+        let (block, ends) = match self.reading.block.take() {
+            Some((block, ends)) => ([&block, payload].concat(), ends),
+            None => {
+                let payload = frame::without_padding(head, payload).map_err(|_| MALFORMED)?;
+                (payload.to_vec(), head.has(flag::END_STREAM))
+            }
+        };
+        if block.len() > HEADER_BLOCK_BYTES_MAX {
+            return Err(TOO_LONG);
+        }
+        if !head.has(flag::END_HEADERS) {
+            self.reading.block = Some((block, ends));
+            return Ok(None);
+        }
+        // Blocks on other streams are decoded, too, because the HPACK table has to stay up to date.
+        let mut others = Fields::default();
+        let is_ours = self.is_ours(head);
+        let fields = if is_ours { &mut self.reading.fields } else { &mut others };
+        if !self.decoder.decode(&block, fields).map_err(|_| MALFORMED)? {
+            return Err(TOO_LONG);
+        }
+        if !is_ours || !ends {
+            return Ok(None);
+        }
+        self.is_waiting = false;
+        let Reading { message, fields, .. } = std::mem::take(&mut self.reading);
+        let Some(status) = fields.status else {
+            return Err(if fields.http_status == b"200" {
+                "the server's answer ends without a status"
+            } else {
+                "the server does not speak gRPC"
+            });
+        };
+        let code = std::str::from_utf8(&status).ok().and_then(|digits| digits.parse().ok());
+        Ok(Some(match (code, message) {
+            (Some(0), Some(message)) => Ok(message),
+            (Some(0), None) => return Err("the server's answer has no message"),
+            (code, _) => Err(Refusal { code: code.ok_or(MALFORMED)?, text: plain(&fields.text) }),
+        }))
+    }
+}
+
+/// Decodes gRPC's percent-encoding. Invalid escapes are left unchanged.
+pub fn plain(encoded: &[u8]) -> String {
+    let (mut plain, mut rest) = (Vec::new(), encoded);
+    while let Some((&byte, after)) = rest.split_first() {
+        let digits =
+            after.get(..2).filter(|_| byte == b'%').and_then(|digits| std::str::from_utf8(digits).ok());
+        let decoded = digits.and_then(|digits| u8::from_str_radix(digits, 16).ok());
+        plain.push(decoded.unwrap_or(byte));
+        rest = if decoded.is_some() { &after[2..] } else { after };
+    }
+    String::from_utf8_lossy(&plain).into_owned()
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,160 @@
+//! Tests the client with the server side of this project, and with a server that breaks the rules.
+
+use super::{Answer, Client, ConnectionError};
+use crate::session::{Code, Config, ResetCode, RpcKind, Session, SessionEvent, Transmit};
+use crate::wire::grpc::head::Resolved;
+use crate::wire::grpc::message::prefix;
+use crate::wire::h2::frame::{flag, kind, setting, write_goaway, write_ping, write_settings};
+use crate::wire::h2::testkit::{block, data, raw};
+use etchd_stdx::limits::discovery::ANSWER_BYTES_MAX;
+use etchd_stdx::time::Monotonic;
+
+fn resolve(path: &[u8]) -> Resolved {
+    match path {
+        b"/t.S/Echo" => Resolved::Rpc { route: 1, kind: RpcKind::Unary },
+        b"/t.S/Fail" => Resolved::Rpc { route: 2, kind: RpcKind::Unary },
+        _ => Resolved::UnknownService,
+    }
+}
+
+/// A server that receives and sends this many bytes at a time.
+struct Server {
+    session: Session,
+    bytes: usize,
+}
+
+impl Server {
+    fn answer(&mut self, client: &mut Client) -> Answer {
+        let now = Monotonic(0);
+        loop {
+            for part in client.take_output().chunks(self.bytes) {
+                self.session.handle_bytes(now, part);
+            }
+            while let Some(event) = self.session.poll_event() {
+                match event {
+                    SessionEvent::Call { stream, route: 1, message, meta } => {
+                        assert!(meta.texts.is_some_and(|texts| texts.token.is_some()));
+                        self.session.send_unary(stream, &message);
+                    }
+                    SessionEvent::Call { stream, .. } => {
+                        self.session.send_status(stream, Code::NotFound, "50 % of “it”");
+                    }
+                    other => panic!("{other:?}"),
+                }
+            }
+            let mut transmit = Transmit::new(64 * 1024, 64);
+            self.session.poll_transmit(&mut transmit);
+            let sent: Vec<u8> = transmit.slices().flatten().copied().collect();
+            assert!(!sent.is_empty(), "both wait");
+            for part in sent.chunks(self.bytes) {
+                if let Some(answer) = client.receive(part).expect("the server keeps the rules") {
+                    return answer;
+                }
+            }
+        }
+    }
+}
+
+#[test]
+fn calls_one_after_the_other() {
+    for bytes in [1, 7, 64 * 1024] {
+        let mut server = Server { session: Session::new(Config::new(resolve), Monotonic(0)), bytes };
+        let mut client = Client::new("x:1".to_owned(), false);
+        for length in [0, 1, 9_000, 16_000] {
+            let message = vec![b'x'; length];
+            client.call("/t.S/Echo", &[("token", "t")], &message).expect("there is room");
+            assert_eq!(server.answer(&mut client).as_deref(), Ok(&message[..]));
+        }
+        client.call("/t.S/Fail", &[], b"").expect("there is room");
+        let refusal = server.answer(&mut client).expect_err("it fails");
+        assert_eq!((refusal.code, refusal.text.as_str()), (Code::NotFound as u32, "50 % of “it”"));
+        client.call("/t.T/Fail", &[], b"").expect("there is room");
+        let refusal = server.answer(&mut client).expect_err("there is none");
+        assert_eq!(refusal.code, Code::Unimplemented as u32);
+    }
+}
+
+/// The result of a call that is answered with these frames.
+fn after_call(frames: &[&[u8]]) -> Result<Option<Answer>, ConnectionError> {
+    let mut client = Client::new("x:1".to_owned(), true);
+    client.call("/t.S/Echo", &[], b"").expect("there is room");
+    client.receive(&frames.concat())
+}
+
+#[test]
+fn answers_of_all_forms() {
+    let head = block(&[(":status", "200"), ("content-type", "application/grpc")]);
+    let ok = block(&[("grpc-status", "0")]);
+    let (first, rest) = ok.split_at(3);
+    let ends = flag::END_HEADERS | flag::END_STREAM;
+    let message = [&prefix(false, 2)[..], b"ok"].concat();
+    let padded = [&[3][..], &message, b"000"].concat();
+    let answer = after_call(&[
+        &raw(kind::HEADERS, flag::END_HEADERS | flag::PRIORITY, 1, &[&[0; 5][..], &head].concat()),
+        &raw(kind::DATA, flag::PADDED | flag::PRIORITY, 1, &padded),
+        &data(3, true, b"of another stream"),
+        &raw(kind::HEADERS, flag::END_STREAM, 1, first),
+        &raw(kind::CONTINUATION, flag::END_HEADERS, 1, rest),
+    ]);
+    assert_eq!(answer, Ok(Some(Ok(b"ok"[..].into()))));
+    // The server does not need the rest of the request.
+    let reset = raw(kind::RST_STREAM, 0, 1, &[0; 4]);
+    let alone = raw(
+        kind::HEADERS,
+        ends,
+        1,
+        &block(&[(":status", "200"), ("grpc-status", "99"), ("grpc-message", "a%")]),
+    );
+    let refusal = after_call(&[&alone, &reset])
+        .expect("it is an answer")
+        .expect("it is whole")
+        .expect_err("it is none");
+    assert_eq!((refusal.code, refusal.text.as_str()), (99, "a%"));
+}
+
+#[test]
+fn servers_that_break_the_rules() {
+    let ends = flag::END_HEADERS | flag::END_STREAM;
+    let ok = block(&[(":status", "200"), ("grpc-status", "0")]);
+    let frames = [
+        (raw(kind::HEADERS, ends, 1, &ok), "the server's answer has no message"),
+        (raw(kind::HEADERS, ends, 1, &block(&[(":status", "404")])), "the server does not speak gRPC"),
+        (raw(kind::HEADERS, ends, 1, b"\xff"), "the server sends malformed headers"),
+        (raw(kind::HEADERS, ends | flag::PADDED, 1, &[200]), "the server sends malformed headers"),
+        (data(1, true, b""), "the server's answer ends without a status"),
+        (data(1, false, &prefix(false, ANSWER_BYTES_MAX + 1)), "the server's answer is too long"),
+        (raw(kind::CONTINUATION, 0, 1, &ok), "the server sends a malformed frame"),
+        (raw(kind::PING, 0, 0, b"1"), "the server sends a malformed frame"),
+        (raw(kind::RST_STREAM, 0, 1, &[0; 4]), "the server gives the call up"),
+        (b"HTTP/1.1 400 Bad Request\r\n".to_vec(), "the server sends a frame that is too long"),
+    ];
+    for (frame, expected) in frames {
+        assert_eq!(after_call(&[&frame]), Err(expected));
+    }
+}
+
+#[test]
+fn what_the_server_asks_for() {
+    let mut client = Client::new("x:1".to_owned(), true);
+    client.take_output();
+    let mut asked = Vec::new();
+    write_settings(&mut asked, &[(setting::INITIAL_WINDOW_SIZE, 10)]);
+    write_ping(&mut asked, *b"12345678");
+    assert_eq!(client.receive(&asked), Ok(None));
+    let expected = [raw(kind::SETTINGS, flag::ACK, 0, b""), raw(kind::PING, flag::ACK, 0, b"12345678")];
+    assert_eq!(client.take_output(), expected.concat());
+    assert!(client.call("/x", &[], b"123456").is_err(), "a stream takes ten bytes, five are the prefix");
+    client.call("/x", &[], b"12345").expect("there is room");
+    let mut leaving = Vec::new();
+    write_goaway(&mut leaving, 1, ResetCode::NoError, b"");
+    assert_eq!(client.receive(&leaving), Ok(None), "the call is still answered");
+    assert!(client.call("/x", &[], b"").is_err());
+}
+
+/// A server that never returns the window gets a new connection in time.
+#[test]
+fn the_window_of_the_connection() {
+    let mut client = Client::new("x:1".to_owned(), true);
+    let taken = (0..9).take_while(|_| client.call("/x", &[], &[0; 16_000]).is_ok()).count();
+    assert_eq!(taken, 4);
+}

@@ -1,0 +1,185 @@
+//! Questions to name servers about SRV records (RFC 2782), and their answers.
+//!
+//! Owns: nothing.
+//! Always true: an answer is accepted only if it has the number and the name of the question. The library
+//! `simple-dns` reads and writes the messages.
+//! Not here: sockets and time, and what a service is used for (`cluster`).
+
+mod settings;
+
+pub use settings::Settings;
+
+use simple_dns::rdata::{OPT, RData};
+use simple_dns::{CLASS, Name, Packet, PacketFlag, QCLASS, QTYPE, Question, RCODE, TYPE, header_buffer};
+
+use etchd_stdx::limits::discovery::DATAGRAM_BYTES_MAX;
+
+/// The location of one instance of a service.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Service {
+    /// The priority. Instances with smaller numbers come first.
+    pub priority: u16,
+    /// The name of the host, without a dot at its end.
+    pub host: String,
+    /// The port.
+    pub port: u16,
+}
+
+/// The meaning of a message that came after a question.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Answer {
+    /// The records that were asked for. There is at least one.
+    Services(Vec<Service>),
+    /// There are no such records. Other servers will not have any, either.
+    None,
+    /// The answer did not fit into a datagram, so it has to be requested by TCP.
+    Truncated,
+    /// This server cannot answer, but another one may be able to.
+    Failed(&'static str),
+    /// The message belongs to another question, or is no answer.
+    Foreign,
+}
+
+/// Encodes a question for the SRV records of a name; `None` if the name is invalid.
+pub fn ask(number: u16, name: &str) -> Option<Vec<u8>> {
+    let mut question = Packet::new_query(number);
+    question.set_flags(PacketFlag::RECURSION_DESIRED);
+    let name = Name::new(name).ok()?;
+    question.questions.push(Question::new(name, QTYPE::TYPE(TYPE::SRV), QCLASS::CLASS(CLASS::IN), false));
+    *question.opt_mut() =
+        Some(OPT { opt_codes: Vec::new(), udp_packet_size: DATAGRAM_BYTES_MAX, version: 0 });
+    question.build_bytes_vec().ok()
+}
+
+/// Reads a message that came after that question. `by_datagram` is true if a truncated answer can be
+/// requested again by TCP.
+pub fn read_answer(number: u16, name: &str, message: &[u8], by_datagram: bool) -> Answer {
+    let is_answer = header_buffer::id(message) == Ok(number)
+        && header_buffer::has_flags(message, PacketFlag::RESPONSE) == Ok(true);
+    if !is_answer {
+        return Answer::Foreign;
+    }
+    // This has to be checked before the rest is read, which may end in the middle of a record.
+    if by_datagram && header_buffer::has_flags(message, PacketFlag::TRUNCATION) == Ok(true) {
+        return Answer::Truncated;
+    }
+    let Ok(answer) = Packet::parse(message) else { return Answer::Failed("cannot unmarshal DNS message") };
+    let asked = Name::new(name).ok();
+    if answer.questions.first().is_none_or(|question| Some(&question.qname) != asked.as_ref()) {
+        return Answer::Foreign;
+    }
+    match answer.rcode() {
+        RCODE::NoError => {}
+        RCODE::NameError => return Answer::None,
+        _ => return Answer::Failed("server misbehaving"),
+    }
+    let mut services = Vec::new();
+    // The answer also contains the aliases that lead to the records.
+    for record in &answer.answers {
+        let RData::SRV(service) = &record.rdata else { continue };
+        if !is_host(&service.target) {
+            return Answer::Failed("DNS response contained records which contain invalid names");
+        }
+        let (priority, port) = (service.priority, service.port);
+        services.push(Service { priority, port, host: service.target.to_string() });
+    }
+    let knows = PacketFlag::AUTHORITATIVE_ANSWER;
+    let asks_others = PacketFlag::RECURSION_AVAILABLE;
+    if services.is_empty() {
+        let is_final = answer.has_flags(knows) || answer.has_flags(asks_others);
+        return if is_final { Answer::None } else { Answer::Failed("lame referral") };
+    }
+    // etcd numbers the members in this order. RFC 2782 leaves the order of equal priorities open; here they
+    // are sorted, so that all members get the same result.
+    services.sort();
+    Answer::Services(services)
+}
+
+/// True if the name can be the host in a URL. Underscores are allowed, because they are in use.
+fn is_host(name: &Name<'_>) -> bool {
+    let is_good = |byte: &u8| byte.is_ascii_alphanumeric() || b"-_".contains(byte);
+    !name.get_labels().is_empty() && name.as_bytes().all(|label| label.iter().all(is_good))
+}
+
+#[cfg(test)]
+mod tests {
+    use simple_dns::ResourceRecord;
+    use simple_dns::rdata::{CNAME, SRV};
+
+    use super::*;
+
+    const NAME: &str = "_etcd-server._tcp.example.com.";
+
+    fn service(priority: u16, host: &str) -> RData<'_> {
+        RData::SRV(SRV { priority, weight: 0, port: 2380, target: Name::new_unchecked(host) })
+    }
+
+    /// The answer of a server to question number 7.
+    fn answer(records: Vec<RData<'_>>, change: impl FnOnce(&mut Packet<'_>)) -> Vec<u8> {
+        let question = ask(7, NAME).expect("it is a name");
+        let mut answer = Packet::parse(&question).expect("it is a question").into_reply();
+        answer.set_flags(PacketFlag::RECURSION_AVAILABLE);
+        let record = |data| ResourceRecord::new(Name::new_unchecked("x.example.com"), CLASS::IN, 60, data);
+        answer.answers.extend(records.into_iter().map(record));
+        change(&mut answer);
+        answer.build_bytes_vec_compressed().expect("it is short")
+    }
+
+    fn read(message: &[u8]) -> Answer {
+        read_answer(7, NAME, message, true)
+    }
+
+    #[test]
+    fn a_question_has_all_that_servers_want() {
+        let question = ask(7, NAME).expect("it is a name");
+        let expected =
+            b"\0\x07\x01\0\0\x01\0\0\0\0\0\x01\x0c_etcd-server\x04_tcp\x07example\x03com\0\0\x21\0\x01";
+        assert_eq!(question[..expected.len()], expected[..]);
+        // The number of bytes that an answer may have (RFC 6891).
+        assert_eq!(question[expected.len()..], *b"\0\0\x29\x04\xd0\0\0\0\0\0\0");
+        assert_eq!(ask(7, &"x".repeat(64)), None);
+    }
+
+    #[test]
+    fn services_come_in_their_order() {
+        let alias = RData::CNAME(CNAME(Name::new_unchecked("y.example.com")));
+        let message = answer(vec![alias, service(2, "a.x"), service(1, "c.x"), service(1, "b_1.x")], |_| {});
+        let Answer::Services(found) = read(&message) else { panic!("{:?}", read(&message)) };
+        let hosts: Vec<&str> = found.iter().map(|service| service.host.as_str()).collect();
+        assert_eq!(hosts, ["b_1.x", "c.x", "a.x"]);
+        assert_eq!(found[0].port, 2380);
+    }
+
+    #[test]
+    fn answers_without_services() {
+        assert_eq!(read(&answer(vec![], |_| {})), Answer::None);
+        assert_eq!(read(&answer(vec![], |answer| *answer.rcode_mut() = RCODE::NameError)), Answer::None);
+        let refused = read(&answer(vec![], |answer| *answer.rcode_mut() = RCODE::Refused));
+        assert_eq!(refused, Answer::Failed("server misbehaving"));
+        let elsewhere = read(&answer(vec![], |answer| answer.remove_flags(PacketFlag::RECURSION_AVAILABLE)));
+        assert_eq!(elsewhere, Answer::Failed("lame referral"));
+        assert!(matches!(read(&answer(vec![service(1, "a b")], |_| {})), Answer::Failed(_)));
+        assert!(matches!(read(&answer(vec![service(1, ".")], |_| {})), Answer::Failed(_)));
+    }
+
+    #[test]
+    fn what_does_not_fit_is_asked_for_by_tcp() {
+        let mut message = answer(vec![service(1, "a.x")], |answer| answer.set_flags(PacketFlag::TRUNCATION));
+        assert!(matches!(read_answer(7, NAME, &message, false), Answer::Services(_)));
+        message.truncate(message.len() - 20);
+        assert_eq!(read(&message), Answer::Truncated);
+        assert!(matches!(read_answer(7, NAME, &message, false), Answer::Failed(_)));
+    }
+
+    #[test]
+    fn answers_to_others() {
+        let message = answer(vec![service(1, "a.x")], |_| {});
+        assert_eq!(read_answer(8, NAME, &message, true), Answer::Foreign);
+        assert_eq!(read_answer(7, "_other._tcp.example.com", &message, true), Answer::Foreign);
+        assert!(matches!(read_answer(7, &NAME.to_uppercase(), &message, true), Answer::Services(_)));
+        assert_eq!(read(&ask(7, NAME).expect("it is a name")), Answer::Foreign);
+        for length in 0..message.len() {
+            assert!(!matches!(read(&message[..length]), Answer::Services(_)), "{length} bytes");
+        }
+    }
+}

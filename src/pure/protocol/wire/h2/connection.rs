@@ -1,0 +1,628 @@
+//! The state machine of a connection: its phases, its streams and its windows.
+
+use std::collections::VecDeque;
+use std::time::Duration;
+
+use super::account::{Account, MemoryPurpose, Pressure};
+use super::error::{Bound, Bounds, Code};
+use super::frame::{self, INITIAL_WINDOW, WINDOW_MAX, setting};
+use super::guard::{Bucket, LateFrames, PingGuard, PingPolicy, Returns, Waits};
+use super::settings::PeerSettings;
+use super::streams::{Finish, State, Stream, StreamId, Streams};
+use crate::wire::hpack::{Decoder, FieldSink};
+use etchd_stdx::limits::account::ANSWERS_BYTES_MAX;
+use etchd_stdx::limits::http2::{
+    CONNECTION_SEND_BYTES_MAX, CONNECTION_WINDOW_BYTES, FRAME_BYTES_MAX, FRAMES_WITHOUT_EFFECT_BURST,
+    FRAMES_WITHOUT_EFFECT_PER_SECOND, HEADER_LIST_BYTES_MAX, OUTPUT_BYTES_MAX, RESETS_BURST,
+    RESETS_PER_SECOND, RESETS_UNDELAYED_MAX, SETTINGS_FRAMES_BURST, SETTINGS_FRAMES_PER_SECOND,
+    STALLED_SEND_BYTES_MAX, STREAM_SEND_BYTES_MAX, STREAM_SEND_BYTES_MIN, STREAM_WINDOW_BYTES,
+    STREAMS_ADVERTISED_MAX, STREAMS_FOR_CALLS_MIN, STREAMS_LIVE_MAX, UNFINISHED_FRAME_SECONDS,
+};
+use etchd_stdx::slab::Key;
+use etchd_stdx::time::Monotonic;
+
+mod receive;
+
+use receive::{Block, Reading, Step};
+
+/// The options that an operator can set.
+#[derive(Clone, Copy, Debug)]
+pub struct Config {
+    /// The number of live streams, `--max-concurrent-streams`. It is never more than `STREAMS_ADVERTISED_MAX`.
+    pub concurrent_streams_max: u32,
+    /// The rules for a client's PINGs. With `None` they only count as frames without effect.
+    pub ping_policy: Option<PingPolicy>,
+    /// Time without input after which we send a PING, `--grpc-keepalive-interval`.
+    pub keepalive_idle: Duration,
+    /// Time without input after that PING until the connection is closed, `--grpc-keepalive-timeout`.
+    pub keepalive_timeout: Duration,
+    /// The seed for the index of the streams.
+    pub seed: u64,
+    /// How much may wait to be sent.
+    pub send: SendLimits,
+}
+
+impl Config {
+    /// The number of live streams that is advertised at first.
+    fn streams_max(&self) -> u32 {
+        self.concurrent_streams_max.min(STREAMS_LIVE_MAX as u32)
+    }
+}
+
+/// Bytes that may wait to be sent before producers have to wait.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct SendLimits {
+    /// The limit for each stream.
+    pub stream: usize,
+    /// Bytes that each stream may always queue, whatever the others do.
+    pub stream_min: usize,
+    /// The limit for the connection.
+    pub connection: usize,
+    /// The limit for the connection when all but `connection` bytes wait for the windows of their
+    /// own streams.
+    pub stalled: usize,
+    /// The limit for the memory that is held only for the connection's answers, without those that wait for the
+    /// windows of their own streams.
+    pub answers: usize,
+}
+
+impl Default for SendLimits {
+    fn default() -> SendLimits {
+        SendLimits {
+            stream: STREAM_SEND_BYTES_MAX,
+            stream_min: STREAM_SEND_BYTES_MIN,
+            connection: CONNECTION_SEND_BYTES_MAX,
+            stalled: STALLED_SEND_BYTES_MAX,
+            answers: ANSWERS_BYTES_MAX,
+        }
+    }
+}
+
+impl Default for Config {
+    fn default() -> Config {
+        Config {
+            concurrent_streams_max: u32::MAX,
+            ping_policy: Some(PingPolicy { interval_min: Duration::from_secs(5) }),
+            keepalive_idle: Duration::from_secs(2 * 60 * 60),
+            keepalive_timeout: Duration::from_secs(20),
+            seed: 0,
+            send: SendLimits::default(),
+        }
+    }
+}
+
+/// What was found in a peer's bytes.
+#[derive(Debug)]
+pub enum Received<'a, T> {
+    /// The head of a request. Its fields were passed to the sink.
+    Head {
+        /// The id of the new stream.
+        stream: StreamId,
+        /// The handle of the new stream.
+        key: Key,
+        /// True if the request has no body.
+        end: bool,
+    },
+    /// A part of a request's body, which may be empty.
+    Data {
+        /// The handle of the stream.
+        key: Key,
+        /// The bytes. They have to be returned with `credit` when they need no memory any more.
+        bytes: &'a [u8],
+        /// True if the request ends here.
+        end: bool,
+    },
+    /// The end of a request with trailers.
+    End {
+        /// The handle of the stream.
+        key: Key,
+    },
+    /// A stream ended early. The client reset it, or we did because of a fault of the client.
+    Gone {
+        /// The id of the stream.
+        stream: StreamId,
+        /// The data that the application kept for the stream.
+        app: T,
+    },
+}
+
+/// Numbers for the metrics.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Counters {
+    /// Frames of all types that were received.
+    pub frames_received: u64,
+    /// Requests that got a stream.
+    pub streams_opened: u64,
+    /// Requests that were refused because there were too many streams or too little memory.
+    pub streams_refused: u64,
+    /// RST_STREAM frames of the client for live streams.
+    pub resets_received: u64,
+    /// RST_STREAM frames that we sent because of a fault or for the application.
+    pub resets_sent: u64,
+    /// PING frames of the client.
+    pub pings_received: u64,
+    /// Bytes of received DATA payloads, including padding.
+    pub data_bytes_received: u64,
+    /// Bytes of sent DATA payloads.
+    pub data_bytes_sent: u64,
+}
+
+/// The phases of a connection.
+///
+/// ```text
+/// Open --go_away_graceful--> Warned --PING ack or 5 s--> Draining --no stream left--> Closed
+///   +------------------------- fault of the connection ------------------------------^
+/// ```
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Phase {
+    Open,
+    /// GOAWAY(2^31-1) and a PING were sent. New streams are still served.
+    Warned {
+        until: Monotonic,
+    },
+    /// The final GOAWAY was sent. Streams with ids above `last` are ignored.
+    Draining {
+        last: u32,
+    },
+    Closed,
+}
+
+/// One connection, seen from the server.
+#[derive(Debug)]
+pub struct Connection<T> {
+    pub(super) config: Config,
+    phase: Phase,
+    reading: Reading,
+    settings_seen: bool,
+    /// True if the client has acknowledged our SETTINGS.
+    settings_acked: bool,
+    /// The time until which the client's SETTINGS and its acknowledgement have to come. It has no meaning before the
+    /// client's first byte.
+    handshake_until: Monotonic,
+    /// The beginning of an incomplete frame head or payload.
+    partial: Vec<u8>,
+    /// The time at which that frame head or payload began.
+    partial_at: Monotonic,
+    block: Option<Block>,
+    decoder: Decoder,
+    pub(super) peer: PeerSettings,
+    pub(super) streams: Streams<T>,
+    /// The highest stream id that the client has used.
+    stream_last: u32,
+    receive_window: i64,
+    /// Bytes that we have to return to the client for the whole connection. The number is negative while
+    /// messages wait.
+    credit: i64,
+    pub(super) send_window: i64,
+    /// Frames that are ready to be sent, in their order. They go out before everything in the queues of
+    /// the streams.
+    pub(super) output: Vec<u8>,
+    /// The capacity with which `output` begins again after it was taken. A client usually asks for as much as before, and
+    /// growing would copy it several times.
+    pub(super) output_room: usize,
+    /// The number of acknowledgements and resets in `output`.
+    pub(super) control_replies: usize,
+    /// Streams that have something to send and a window for it, in the order of their turns.
+    pub(super) ready: VecDeque<Key>,
+    /// The sum of `queue_bytes` of all streams.
+    pub(super) queued_bytes: usize,
+    /// The part of that sum on streams whose answers do not follow requests.
+    pub(super) endless_queued_bytes: usize,
+    /// The memory that is held for the client, here and in the layers above.
+    pub account: Account,
+    /// Streams whose producers asked for room and now have it.
+    pub(super) rooms: VecDeque<StreamId>,
+    pub(super) ping_guard: PingGuard,
+    pub(super) cheap_frames: Bucket,
+    late_frames: LateFrames,
+    pub(super) returns: Returns,
+    settings_frames: Bucket,
+    /// Tokens for streams that end early. An answered request gives one back.
+    pub(super) resets: Bucket,
+    waits: Waits,
+    /// The number of live streams that was advertised last, and how many of the live ones are endless.
+    streams_max: u32,
+    endless_streams: u32,
+    /// True if input waits unread because we chose so.
+    is_held: bool,
+    /// How short memory is. While the shard is full, new streams are refused.
+    pub pressure: Pressure,
+    received_at: Monotonic,
+    keepalive_ping_at: Option<Monotonic>,
+    /// Numbers for the metrics.
+    pub counters: Counters,
+    /// Counts the bounds that the client has reached.
+    pub bounds: Bounds,
+}
+
+/// The payload of the PING that follows a graceful GOAWAY.
+const DRAIN_PING: [u8; 8] = *b"etchdbye";
+/// The payload of keepalive PINGs.
+const KEEPALIVE_PING: [u8; 8] = [0; 8];
+/// Time that the client has to answer the PING of a graceful GOAWAY.
+const DRAIN_PING_TIMEOUT: Duration = Duration::from_secs(5);
+
+impl<T: Default> Connection<T> {
+    /// A connection whose client has not sent anything yet. Our SETTINGS are ready to be sent.
+    pub fn new(config: Config, now: Monotonic) -> Connection<T> {
+        let mut output = Vec::with_capacity(256);
+        let settings = [
+            (setting::MAX_CONCURRENT_STREAMS, config.streams_max()),
+            (setting::INITIAL_WINDOW_SIZE, STREAM_WINDOW_BYTES),
+            (setting::MAX_FRAME_SIZE, FRAME_BYTES_MAX as u32),
+            (setting::MAX_HEADER_LIST_SIZE, HEADER_LIST_BYTES_MAX as u32),
+        ];
+        frame::write_settings(&mut output, &settings);
+        frame::write_window_update(&mut output, 0, CONNECTION_WINDOW_BYTES - INITIAL_WINDOW);
+        Connection {
+            config,
+            phase: Phase::Open,
+            reading: Reading::Preface { matched: 0 },
+            settings_seen: false,
+            settings_acked: false,
+            handshake_until: now,
+            partial: Vec::new(),
+            partial_at: now,
+            block: None,
+            decoder: Decoder::default(),
+            peer: PeerSettings::default(),
+            streams: Streams::new(config.seed),
+            stream_last: 0,
+            receive_window: i64::from(CONNECTION_WINDOW_BYTES),
+            credit: 0,
+            send_window: i64::from(INITIAL_WINDOW),
+            output,
+            output_room: 0,
+            control_replies: 0,
+            ready: VecDeque::new(),
+            queued_bytes: 0,
+            endless_queued_bytes: 0,
+            account: Account::new(config.send.answers),
+            rooms: VecDeque::new(),
+            ping_guard: PingGuard::default(),
+            cheap_frames: Bucket::new(FRAMES_WITHOUT_EFFECT_BURST, FRAMES_WITHOUT_EFFECT_PER_SECOND, now),
+            late_frames: LateFrames::default(),
+            returns: Returns::default(),
+            settings_frames: Bucket::new(SETTINGS_FRAMES_BURST, SETTINGS_FRAMES_PER_SECOND, now),
+            resets: Bucket::new(RESETS_BURST, RESETS_PER_SECOND, now),
+            waits: Waits::default(),
+            streams_max: config.streams_max(),
+            endless_streams: 0,
+            is_held: false,
+            pressure: Pressure::default(),
+            received_at: now,
+            keepalive_ping_at: None,
+            counters: Counters::default(),
+            bounds: Bounds::default(),
+        }
+    }
+
+    /// Reads bytes from the front of `input` until there is something to report, or until the input is used
+    /// up. It has to be called again until it returns `None`.
+    pub fn handle_bytes<'a>(
+        &mut self,
+        now: Monotonic,
+        input: &mut &'a [u8],
+        sink: &mut impl FieldSink,
+    ) -> Option<Received<'a, T>> {
+        if !input.is_empty() {
+            self.waits.note_input(now, self.received_at, self.stream_last);
+            self.received_at = now;
+            self.keepalive_ping_at = None;
+        }
+        loop {
+            if self.output.len() > OUTPUT_BYTES_MAX {
+                self.close_for(Bound::Output, "answers are not taken");
+            }
+            if self.phase == Phase::Closed {
+                *input = &[];
+                return None;
+            }
+            let step = match self.reading {
+                Reading::Preface { matched } => self.read_preface(now, matched, input),
+                Reading::Head => self.read_head(now, input, sink),
+                Reading::Payload(head) => self.read_payload(now, head, input, sink),
+                Reading::Data(part) => self.read_data(part, input),
+            };
+            match step {
+                Ok(Step::Starved) => return None,
+                Ok(Step::Done) => {}
+                Ok(Step::Give(received)) => return Some(received),
+                Err(fault) => {
+                    if let Some(received) = self.punish(now, fault) {
+                        return Some(received);
+                    }
+                }
+            }
+        }
+    }
+
+    /// Has to be called at [`Connection::next_timeout`] or later.
+    pub fn handle_timeout(&mut self, now: Monotonic) {
+        if let Phase::Warned { until } = self.phase
+            && until <= now
+        {
+            self.drain();
+        }
+        if self.phase == Phase::Closed {
+            return;
+        }
+        if self.is_in_handshake() && self.handshake_until <= now {
+            self.bounds.note(Bound::Handshake);
+            self.close(Code::SettingsTimeout, "no SETTINGS, or no acknowledgement of ours, in time");
+            return;
+        }
+        if self.unfinished_until().is_some_and(|until| until <= now) {
+            self.close_for(Bound::SlowFrame, "a frame or header block is not finished in time");
+            return;
+        }
+        match self.keepalive_ping_at {
+            Some(sent) if sent + self.config.keepalive_timeout <= now => self.phase = Phase::Closed,
+            None if self.received_at + self.config.keepalive_idle <= now => {
+                frame::write_ping(&mut self.output, KEEPALIVE_PING);
+                self.keepalive_ping_at = Some(now);
+            }
+            Some(_) | None => {}
+        }
+    }
+
+    /// The time at which `handle_timeout` has something to do.
+    pub fn next_timeout(&self) -> Option<Monotonic> {
+        let keepalive = match self.keepalive_ping_at {
+            Some(sent) => sent + self.config.keepalive_timeout,
+            None => self.received_at + self.config.keepalive_idle,
+        };
+        let warned = match self.phase {
+            Phase::Closed => return None,
+            Phase::Warned { until } => Some(until),
+            Phase::Open | Phase::Draining { .. } => None,
+        };
+        let handshake = self.is_in_handshake().then_some(self.handshake_until);
+        [Some(keepalive), warned, handshake, self.unfinished_until()].into_iter().flatten().min()
+    }
+
+    /// The time until which a frame or header block that has begun has to be complete. There is no limit for
+    /// DATA, which is not buffered here.
+    fn unfinished_until(&self) -> Option<Monotonic> {
+        if self.is_held {
+            return None;
+        }
+        let begun_at = match (&self.block, self.reading) {
+            (Some(block), _) => block.begun_at,
+            (None, Reading::Payload(_)) => self.partial_at,
+            (None, Reading::Head) if !self.partial.is_empty() => self.partial_at,
+            (None, Reading::Head | Reading::Preface { .. } | Reading::Data(_)) => return None,
+        };
+        Some(begun_at + Duration::from_secs(UNFINISHED_FRAME_SECONDS))
+    }
+
+    /// Ends the connection gracefully: the client is told, and open streams can finish.
+    pub fn go_away_graceful(&mut self, now: Monotonic) {
+        if self.phase != Phase::Open {
+            return;
+        }
+        frame::write_goaway(&mut self.output, WINDOW_MAX as u32, Code::NoError, b"graceful_stop");
+        frame::write_ping(&mut self.output, DRAIN_PING);
+        self.phase = Phase::Warned { until: now + DRAIN_PING_TIMEOUT };
+    }
+
+    /// Ends the connection at once. The client gets the code and the text.
+    pub fn close(&mut self, code: Code, text: &str) {
+        if self.phase != Phase::Closed {
+            frame::write_goaway(&mut self.output, self.stream_last, code, text.as_bytes());
+            self.phase = Phase::Closed;
+        }
+    }
+
+    /// Ends the connection at once because the client has reached a bound.
+    pub fn close_for(&mut self, bound: Bound, text: &str) {
+        if self.phase != Phase::Closed {
+            self.bounds.note(bound);
+            self.close(Code::EnhanceYourCalm, text);
+        }
+    }
+
+    /// Tells whether input waits that was not passed on yet. While it does, no time limit runs for an
+    /// incomplete frame, and the full time starts again afterwards.
+    pub fn hold(&mut self, now: Monotonic, is_held: bool) {
+        if std::mem::replace(&mut self.is_held, is_held) && !is_held {
+            self.partial_at = now;
+            if let Some(block) = &mut self.block {
+                block.begun_at = now;
+            }
+        }
+    }
+
+    /// Counts work that was dropped because of the client, although the client sent no RST_STREAM. False if
+    /// that happened too often, and the connection was closed.
+    pub fn charge_reset(&mut self) -> bool {
+        let admitted = self.resets.take(self.received_at);
+        if !admitted {
+            self.close_for(Bound::Resets, "too many requests that came to nothing");
+        }
+        admitted
+    }
+
+    /// The time until which new requests have to wait, because too many earlier ones ended early.
+    pub fn delayed_until(&mut self, now: Monotonic) -> Option<Monotonic> {
+        let delayed = self.resets.missing(now) > RESETS_UNDELAYED_MAX;
+        delayed.then(|| self.resets.refilled_until(RESETS_UNDELAYED_MAX))
+    }
+
+    /// The time at which input came last.
+    pub fn received_at(&self) -> Monotonic {
+        self.received_at
+    }
+
+    /// True when no more input is read. `poll_transmit` may still give the last bytes to send.
+    pub fn is_closed(&self) -> bool {
+        self.phase == Phase::Closed
+    }
+
+    /// True until the client's first byte.
+    pub fn is_silent(&self) -> bool {
+        matches!(self.reading, Reading::Preface { matched: 0 })
+    }
+
+    /// True from the client's first byte until its preface, its first SETTINGS and its acknowledgement of ours have come.
+    pub fn is_in_handshake(&self) -> bool {
+        (!self.settings_seen || !self.settings_acked) && !self.is_silent()
+    }
+
+    /// False while the client does not take what it caused us to send. Reading more input would only add
+    /// to it.
+    pub fn wants_read(&self) -> bool {
+        self.output.len() < OUTPUT_BYTES_MAX / 4
+    }
+
+    /// Bytes in the output, and the number of control replies among them.
+    #[cfg(any(test, feature = "testing"))]
+    pub fn output_queue(&self) -> (usize, usize) {
+        (self.output.len(), self.control_replies)
+    }
+
+    /// How close the client is to its bounds at this moment: for each its name, what is used, and the bound.
+    #[cfg(test)]
+    pub(crate) fn levels(&mut self, now: Monotonic) -> Vec<(&'static str, usize, usize)> {
+        vec![
+            ("cheap_frames", self.cheap_frames.missing(now) as usize, FRAMES_WITHOUT_EFFECT_BURST as usize),
+            ("settings", self.settings_frames.missing(now) as usize, SETTINGS_FRAMES_BURST as usize),
+            ("resets", self.resets.missing(now) as usize, RESETS_BURST as usize),
+            ("resets undelayed", self.resets.missing(now) as usize, RESETS_UNDELAYED_MAX as usize),
+            ("control_replies", self.control_replies, etchd_stdx::limits::http2::CONTROL_REPLIES_MAX),
+            ("output", self.output.len(), OUTPUT_BYTES_MAX),
+            ("pings", self.ping_guard.strikes() as usize, 2),
+            ("streams", self.streams.len(), self.streams_max as usize),
+        ]
+    }
+
+    /// The number of live streams.
+    pub fn streams_live(&self) -> usize {
+        self.streams.len()
+    }
+
+    /// The handle of a live stream.
+    pub fn find(&mut self, stream: StreamId) -> Option<Key> {
+        self.streams.find(stream.0)
+    }
+
+    /// The data that the application keeps for a live stream.
+    pub fn app(&self, key: Key) -> Option<&T> {
+        self.streams.get(key).map(|stream| &stream.app)
+    }
+
+    /// A mutable reference to the data that the application keeps for a live stream.
+    pub fn app_mut(&mut self, key: Key) -> Option<&mut T> {
+        self.streams.get_mut(key).map(|stream| &mut stream.app)
+    }
+
+    /// The id of the stream with this handle.
+    pub fn stream_of(&self, key: Key) -> Option<StreamId> {
+        self.streams.get(key).map(|stream| StreamId(stream.id))
+    }
+
+    /// Removes all live streams at the end of the connection.
+    pub fn take_all(&mut self) -> Vec<(StreamId, T)> {
+        self.ready.clear();
+        self.take_block();
+        let keys = self.streams.keys();
+        let taken = keys.into_iter().filter_map(|key| self.remove(key, Finish::ByPeer));
+        taken.map(|stream| (StreamId(stream.id), stream.app)).collect()
+    }
+
+    /// Returns bytes of received data to the connection's window, because they need no memory any more.
+    /// With a negative number they are taken back. A WINDOW_UPDATE is sent once half of the window has to
+    /// be returned.
+    pub fn credit(&mut self, bytes: i64) {
+        self.credit += bytes;
+        if self.credit >= i64::from(CONNECTION_WINDOW_BYTES / 2) {
+            self.receive_window += self.credit;
+            frame::write_window_update(&mut self.output, 0, self.credit as u32);
+            self.credit = 0;
+        }
+    }
+
+    /// Returns bytes of received data to the window of a stream. A WINDOW_UPDATE is sent once half of the
+    /// window has to be returned.
+    pub fn credit_stream(&mut self, key: Key, bytes: usize) {
+        let Some(stream) = self.streams.get_mut(key) else { return };
+        stream.credit += window_bytes(bytes);
+        // A request that has ended needs no window.
+        if stream.credit >= window_bytes(STREAM_WINDOW_BYTES as usize / 2) && stream.state == State::Open {
+            stream.receive_window += stream.credit;
+            frame::write_window_update(&mut self.output, stream.id, stream.credit.unsigned_abs());
+            stream.credit = 0;
+        }
+    }
+
+    /// Bytes that the client may send on a stream before we open its window again.
+    pub fn stream_window(&self, key: Key) -> usize {
+        self.streams.get(key).map_or(0, |stream| usize::try_from(stream.receive_window).unwrap_or(0))
+    }
+
+    /// Opens the window of a stream in advance. The bytes that come are returned later like all others.
+    pub fn lend_window(&mut self, key: Key, bytes: usize) {
+        let Some(stream) = self.streams.get_mut(key) else { return };
+        if bytes > 0 && stream.state == State::Open {
+            stream.receive_window += window_bytes(bytes);
+            stream.credit -= window_bytes(bytes);
+            frame::write_window_update(&mut self.output, stream.id, window_bytes(bytes).unsigned_abs());
+        }
+    }
+
+    /// Starts the second phase of a graceful end.
+    fn drain(&mut self) {
+        frame::write_goaway(&mut self.output, self.stream_last, Code::NoError, b"graceful_stop");
+        self.phase = Phase::Draining { last: self.stream_last };
+        self.close_if_drained();
+    }
+
+    pub(super) fn close_if_drained(&mut self) {
+        if matches!(self.phase, Phase::Draining { .. }) && self.streams.len() == 0 {
+            self.phase = Phase::Closed;
+        }
+    }
+
+    fn is_beyond_drain(&self, id: u32) -> bool {
+        matches!(self.phase, Phase::Draining { last } if id > last)
+    }
+
+    /// Removes a stream and its queue.
+    pub(super) fn remove(&mut self, key: Key, finish: Finish) -> Option<Stream<T>> {
+        let stream = self.streams.remove(key, finish)?;
+        if finish == Finish::Early {
+            self.late_frames.stream_ended();
+        }
+        self.endless_streams -= u32::from(stream.is_endless);
+        self.note_unqueued(stream.is_endless, stream.queue_bytes());
+        self.account.release(MemoryPurpose::Streams, Streams::<T>::BYTES_EACH);
+        self.account.release(stream.answers_use(), stream.queue_memory());
+        if self.streams.len() == 0 {
+            // A connection that was busy earlier does not keep the memory for it.
+            self.streams.trim();
+        }
+        self.close_if_drained();
+        Some(stream)
+    }
+
+    /// Counts a stream that has become endless, and advertises more streams if too few are left for other calls.
+    pub(super) fn count_endless(&mut self) {
+        self.endless_streams += 1;
+        let most = self.config.concurrent_streams_max.min(STREAMS_ADVERTISED_MAX);
+        if self.streams_max < most.min(self.endless_streams + STREAMS_FOR_CALLS_MIN) {
+            self.streams_max = most.min(self.streams_max + STREAMS_FOR_CALLS_MIN);
+            frame::write_settings(&mut self.output, &[(setting::MAX_CONCURRENT_STREAMS, self.streams_max)]);
+        }
+    }
+
+    /// Notes that we refused a stream before it became live. The client does not know that yet.
+    fn remember_early(&mut self, id: u32) {
+        self.streams.remember(id, Finish::Early);
+        self.late_frames.stream_ended();
+    }
+}
+
+/// Converts a number of bytes to the type of windows.
+fn window_bytes(bytes: usize) -> i32 {
+    i32::try_from(bytes).expect("windows stay below 2^31")
+}

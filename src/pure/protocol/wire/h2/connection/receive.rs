@@ -1,0 +1,738 @@
+//! Reads frames and handles each of them (RFC 9113).
+
+use std::time::Duration;
+
+use super::super::account::MemoryPurpose;
+use super::super::error::{Bound, Code, Fault};
+use super::super::frame::{self, FrameHead, HEAD_BYTES, PREFACE, WINDOW_MAX, flag, kind};
+use super::super::head::{HeaderValidator, Part};
+use super::super::streams::{Finish, State, Stream, StreamId, Streams};
+use super::{Connection, DRAIN_PING, Phase, Received};
+use crate::wire::hpack::FieldSink;
+use etchd_stdx::limits::account::UNFINISHED_BYTES_FREE;
+use etchd_stdx::limits::http2::{
+    CONTINUATION_FRAMES_MAX, CONTROL_REPLIES_MAX, FRAME_BYTES_MAX, HANDSHAKE_SECONDS, HEADER_BLOCK_BYTES_MAX,
+    STREAM_WINDOW_BYTES,
+};
+use etchd_stdx::slab::Key;
+use etchd_stdx::time::Monotonic;
+
+/// Tokens for frames without effect that one useful frame gives back.
+const FRAMES_WITHOUT_EFFECT_EARNED: u32 = 2;
+
+/// The position of the reader within the input.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Reading {
+    Preface {
+        matched: usize,
+    },
+    Head,
+    /// Within a payload that is not DATA. It is handled when it is complete.
+    Payload(FrameHead),
+    Data(DataPart),
+}
+
+/// The rest of a DATA frame, whose contents are passed on as they come.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct DataPart {
+    /// The stream; `None` if the bytes are skipped.
+    key: Option<Key>,
+    /// Bytes that are left, including the padding. The length of the padding is read first.
+    left: usize,
+    pad_length_due: bool,
+    padding: usize,
+    end: bool,
+}
+
+/// A header block that continues in a CONTINUATION frame.
+#[derive(Debug)]
+pub(super) struct Block {
+    stream: u32,
+    end: bool,
+    bytes: Vec<u8>,
+    continuations: usize,
+    pub(super) begun_at: Monotonic,
+}
+
+/// The result of one step of the reader.
+pub(super) enum Step<'a, T> {
+    /// The input is used up.
+    Starved,
+    Done,
+    Give(Received<'a, T>),
+}
+
+impl<T: Default> Connection<T> {
+    pub(super) fn read_preface(
+        &mut self,
+        now: Monotonic,
+        matched: usize,
+        input: &mut &[u8],
+    ) -> Result<Step<'static, T>, Fault> {
+        if matched == 0 {
+            self.handshake_until = now + Duration::from_secs(HANDSHAKE_SECONDS);
+        }
+        let expected = &PREFACE[matched..];
+        let count = expected.len().min(input.len());
+        if input[..count] != expected[..count] {
+            if matched == 0 && frame::looks_like_tls(input) {
+                self.bounds.note(Bound::Tls);
+            }
+            return Err(Fault::protocol("not the HTTP/2 preface"));
+        }
+        *input = &input[count..];
+        if matched + count < PREFACE.len() {
+            self.reading = Reading::Preface { matched: matched + count };
+            return Ok(Step::Starved);
+        }
+        self.reading = Reading::Head;
+        Ok(Step::Done)
+    }
+
+    pub(super) fn read_head<'a>(
+        &mut self,
+        now: Monotonic,
+        input: &mut &'a [u8],
+        sink: &mut impl FieldSink,
+    ) -> Result<Step<'a, T>, Fault> {
+        let head = if self.partial.is_empty()
+            && let Some((bytes, rest)) = input.split_first_chunk::<HEAD_BYTES>()
+        {
+            *input = rest;
+            FrameHead::parse(bytes)
+        } else {
+            if !self.gather(now, HEAD_BYTES, input) {
+                return Ok(Step::Starved);
+            }
+            let bytes = *self.partial.first_chunk().expect("gathered a whole head");
+            self.partial.clear();
+            FrameHead::parse(&bytes)
+        };
+        self.counters.frames_received += 1;
+        self.check_order(head)?;
+        self.reading = Reading::Payload(head);
+        if head.kind != kind::DATA {
+            return self.read_payload(now, head, input, sink);
+        }
+        let part = self.begin_data(now, head)?;
+        self.reading = Reading::Data(part);
+        Ok(Step::Done)
+    }
+
+    /// Reads the whole body of the stream that [`Received::Head`] has just reported, if it is one plain DATA frame at the front of
+    /// `input`, and `accept` returns something for it. Otherwise this changes nothing, and the frames are read as always.
+    ///
+    /// The bytes of the body have to be returned with `credit`, like those of [`Received::Data`].
+    #[inline]
+    pub fn read_whole_body<'a, R>(
+        &mut self,
+        key: Key,
+        input: &mut &'a [u8],
+        accept: impl FnOnce(&'a [u8]) -> Option<R>,
+    ) -> Option<R> {
+        let (head, rest) = input.split_first_chunk::<HEAD_BYTES>()?;
+        let head = FrameHead::parse(head);
+        let stream = self.streams.get_mut(key)?;
+        let is_body = head.kind == kind::DATA && head.flags == flag::END_STREAM && head.stream == stream.id;
+        let length = head.length as usize;
+        let fits = (1..=FRAME_BYTES_MAX).contains(&length)
+            && i64::from(head.length) <= self.receive_window.min(i64::from(stream.receive_window));
+        if !is_body || !fits || stream.state != State::Open || stream.body_left.is_some() {
+            return None;
+        }
+        let (body, rest) = rest.split_at_checked(length)?;
+        let accepted = accept(body)?;
+        *input = rest;
+        stream.state = State::HalfClosed;
+        self.receive_window -= i64::from(head.length);
+        self.cheap_frames.earn(FRAMES_WITHOUT_EFFECT_EARNED);
+        self.counters.frames_received += 1;
+        self.counters.data_bytes_received += u64::from(head.length);
+        Some(accepted)
+    }
+
+    /// Checks whether a frame may come at this point, whatever its contents are.
+    fn check_order(&mut self, head: FrameHead) -> Result<(), Fault> {
+        if head.length as usize > FRAME_BYTES_MAX {
+            return Err(Fault::Connection(Code::FrameSize, "frame above MAX_FRAME_SIZE"));
+        }
+        // Section 3.4: the first frame has to be SETTINGS.
+        if !self.settings_seen && (head.kind != kind::SETTINGS || head.has(flag::ACK)) {
+            return Err(Fault::protocol("first frame is not SETTINGS"));
+        }
+        self.settings_seen = true;
+        // Section 6.10: no other frame may interrupt a header block.
+        match &self.block {
+            Some(block) if head.kind != kind::CONTINUATION || head.stream != block.stream => {
+                Err(Fault::protocol("header block interrupted"))
+            }
+            None if head.kind == kind::CONTINUATION => Err(Fault::protocol("CONTINUATION without HEADERS")),
+            Some(_) | None => Ok(()),
+        }
+    }
+
+    /// Moves input to `partial` until that has `bytes` bytes. True if it has.
+    fn gather(&mut self, now: Monotonic, bytes: usize, input: &mut &[u8]) -> bool {
+        if self.partial.is_empty() {
+            self.partial_at = now;
+        }
+        let count = (bytes - self.partial.len()).min(input.len());
+        self.partial.extend_from_slice(&input[..count]);
+        *input = &input[count..];
+        self.partial.len() == bytes
+    }
+
+    #[inline]
+    pub(super) fn read_payload(
+        &mut self,
+        now: Monotonic,
+        head: FrameHead,
+        input: &mut &[u8],
+        sink: &mut impl FieldSink,
+    ) -> Result<Step<'static, T>, Fault> {
+        let length = head.length as usize;
+        if self.partial.is_empty() && input.len() >= length {
+            let (payload, rest) = input.split_at(length);
+            *input = rest;
+            self.reading = Reading::Head;
+            return self.frame(now, head, payload, sink);
+        }
+        if !self.gather(now, length, input) {
+            return Ok(Step::Starved);
+        }
+        self.reading = Reading::Head;
+        let payload = std::mem::take(&mut self.partial);
+        let step = self.frame(now, head, &payload, sink);
+        // Only the memory of frames of ordinary size is kept.
+        if payload.capacity() <= 2_048 {
+            self.partial = payload;
+            self.partial.clear();
+        }
+        step
+    }
+
+    /// Handles a complete frame that is not DATA.
+    fn frame(
+        &mut self,
+        now: Monotonic,
+        head: FrameHead,
+        payload: &[u8],
+        sink: &mut impl FieldSink,
+    ) -> Result<Step<'static, T>, Fault> {
+        match head.kind {
+            kind::HEADERS => return self.headers(now, head, payload, sink),
+            kind::CONTINUATION => return self.continuation(now, head, payload, sink),
+            kind::RST_STREAM => return self.reset_received(now, head, payload),
+            kind::WINDOW_UPDATE => self.window_update(now, head, payload)?,
+            kind::SETTINGS => self.settings(now, head, payload)?,
+            kind::PING => self.ping(now, head, payload)?,
+            kind::PRIORITY => self.priority(now, head, payload)?,
+            kind::GOAWAY => {
+                if head.stream != 0 {
+                    return Err(Fault::protocol("GOAWAY on a stream"));
+                }
+                if payload.len() < 8 {
+                    return Err(Fault::Connection(Code::FrameSize, "GOAWAY of a wrong length"));
+                }
+                self.charge_cheap(now)?;
+            }
+            kind::PUSH_PROMISE => return Err(Fault::protocol("PUSH_PROMISE of a client")),
+            // Section 4.1: frames of unknown types have to be ignored.
+            _ => self.charge_cheap(now)?,
+        }
+        Ok(Step::Done)
+    }
+
+    fn begin_data(&mut self, now: Monotonic, head: FrameHead) -> Result<DataPart, Fault> {
+        let length = head.length as usize;
+        if head.stream == 0 {
+            return Err(Fault::protocol("DATA on stream 0"));
+        }
+        if head.has(flag::PADDED) && length == 0 {
+            return Err(Fault::Connection(Code::FrameSize, "padded DATA without a length"));
+        }
+        let end = head.has(flag::END_STREAM);
+        if length == 0 && !end {
+            self.charge_cheap(now)?;
+        }
+        self.counters.data_bytes_received += u64::from(head.length);
+        // Section 6.9: padding uses up the window, and so do frames for streams that are over.
+        self.receive_window -= i64::from(head.length);
+        if self.receive_window < 0 {
+            return Err(Fault::Connection(Code::FlowControl, "connection window exceeded"));
+        }
+        let part =
+            DataPart { key: None, left: length, pad_length_due: head.has(flag::PADDED), padding: 0, end };
+        let key = self.data_target(now, head);
+        match key {
+            Ok(Some(_)) if length > 0 => self.cheap_frames.earn(FRAMES_WITHOUT_EFFECT_EARNED),
+            Ok(Some(_)) => {}
+            Ok(None) | Err(_) => self.credit(i64::from(head.length)),
+        }
+        // The reader is set before the error is returned, because the bytes have to be skipped even after a
+        // fault of the stream.
+        self.reading = Reading::Data(part);
+        Ok(DataPart { key: key?, ..part })
+    }
+
+    /// Finds the stream of a DATA frame; `None` if the frame has to be skipped.
+    fn data_target(&mut self, now: Monotonic, head: FrameHead) -> Result<Option<Key>, Fault> {
+        let Some(key) = self.streams.find(head.stream) else {
+            self.absent(now, head.stream, "DATA")?;
+            return match self.streams.finish_of(head.stream) {
+                Some(Finish::Early) => Ok(None),
+                _ if self.is_beyond_drain(head.stream) => Ok(None),
+                // The stream is not remembered any more. We may have ended it early, for example because of a
+                // deadline, while its request was still under way.
+                None => Ok(None),
+                Some(Finish::Complete | Finish::ByPeer) => {
+                    Err(Fault::Stream(head.stream, Code::StreamClosed))
+                }
+            };
+        };
+        let stream = self.streams.get_mut(key).expect("found alive");
+        if stream.state == State::HalfClosed {
+            return Err(Fault::Stream(head.stream, Code::StreamClosed));
+        }
+        stream.receive_window -= i32::try_from(head.length).expect("frames are short");
+        if stream.receive_window < 0 {
+            return Err(Fault::Stream(head.stream, Code::FlowControl));
+        }
+        Ok(Some(key))
+    }
+
+    pub(super) fn read_data<'a>(
+        &mut self,
+        mut part: DataPart,
+        input: &mut &'a [u8],
+    ) -> Result<Step<'a, T>, Fault> {
+        if part.pad_length_due {
+            let Some((&padding, rest)) = input.split_first() else { return Ok(Step::Starved) };
+            *input = rest;
+            part.left -= 1;
+            part.pad_length_due = false;
+            part.padding = usize::from(padding);
+            if part.padding > part.left {
+                return Err(Fault::protocol("padding longer than the frame"));
+            }
+            if let Some(key) = part.key {
+                self.credit(1 + i64::from(padding));
+                self.credit_stream(key, 1 + usize::from(padding));
+            }
+        }
+        let data = part.left - part.padding;
+        if part.left > 0 && input.is_empty() {
+            self.reading = Reading::Data(part);
+            return Ok(Step::Starved);
+        }
+        let (bytes, rest) = input.split_at(data.min(input.len()));
+        *input = rest;
+        part.left -= bytes.len();
+        if part.left == part.padding {
+            let skipped = part.padding.min(input.len());
+            *input = &input[skipped..];
+            part.left -= skipped;
+            part.padding -= skipped;
+        }
+        let complete = part.left == 0;
+        self.reading = if complete { Reading::Head } else { Reading::Data(part) };
+        match part.key {
+            Some(key) if !bytes.is_empty() || complete => self.data(key, bytes, complete && part.end),
+            Some(_) | None => Ok(Step::Done),
+        }
+    }
+
+    fn data<'a>(&mut self, key: Key, bytes: &'a [u8], end: bool) -> Result<Step<'a, T>, Fault> {
+        let Some(stream) = self.streams.get_mut(key) else {
+            // Our answer finished the stream while this frame was being read.
+            self.credit(bytes.len() as i64);
+            return Ok(Step::Done);
+        };
+        // Section 8.1.1: the body must be as long as content-length says.
+        if let Some(left) = stream.body_left.as_deref_mut() {
+            let after = left.checked_sub(bytes.len() as u64).filter(|after| !end || *after == 0);
+            let id = stream.id;
+            match after {
+                Some(after) => *left = after,
+                None => {
+                    self.credit(bytes.len() as i64);
+                    return Err(Fault::Stream(id, Code::Protocol));
+                }
+            }
+        }
+        if end {
+            stream.state = State::HalfClosed;
+        }
+        Ok(Step::Give(Received::Data { key, bytes, end }))
+    }
+
+    fn headers(
+        &mut self,
+        now: Monotonic,
+        head: FrameHead,
+        payload: &[u8],
+        sink: &mut impl FieldSink,
+    ) -> Result<Step<'static, T>, Fault> {
+        // Section 5.1.1: clients use odd stream ids.
+        if head.stream.is_multiple_of(2) {
+            return Err(Fault::protocol("HEADERS on an even stream"));
+        }
+        let fragment = frame::without_padding(head, payload)?;
+        let end = head.has(flag::END_STREAM);
+        if head.has(flag::END_HEADERS) {
+            return self.block_complete(now, head.stream, end, fragment, sink);
+        }
+        let bytes = fragment.to_vec();
+        self.keep_block(Block { stream: head.stream, end, bytes, continuations: 0, begun_at: now });
+        Ok(Step::Done)
+    }
+
+    fn keep_block(&mut self, block: Block) {
+        self.account.charge(MemoryPurpose::Messages, block.bytes.capacity());
+        self.block = Some(block);
+    }
+
+    pub(super) fn take_block(&mut self) -> Option<Block> {
+        let block = self.block.take()?;
+        self.account.release(MemoryPurpose::Messages, block.bytes.capacity());
+        Some(block)
+    }
+
+    fn continuation(
+        &mut self,
+        now: Monotonic,
+        head: FrameHead,
+        payload: &[u8],
+        sink: &mut impl FieldSink,
+    ) -> Result<Step<'static, T>, Fault> {
+        let mut block = self.take_block().expect("checked with the frame's head");
+        block.continuations += 1;
+        let bytes = block.bytes.len() + payload.len();
+        if block.continuations > CONTINUATION_FRAMES_MAX || bytes > HEADER_BLOCK_BYTES_MAX {
+            return Err(Fault::Bound(Bound::HeaderBlock, "header block too long"));
+        }
+        block.bytes.extend_from_slice(payload);
+        if head.has(flag::END_HEADERS) {
+            return self.block_complete(now, block.stream, block.end, &block.bytes, sink);
+        }
+        // A block can't be skipped, because later ones depend on it. So a long one that has no memory ends the connection.
+        let kept = block.bytes.capacity();
+        if let Some(bound) = self.pressure.refuses(kept, kept).filter(|_| kept > UNFINISHED_BYTES_FREE) {
+            return Err(Fault::Bound(bound, "no memory for the header block"));
+        }
+        self.keep_block(block);
+        Ok(Step::Done)
+    }
+
+    /// Decodes a header block, which begins or ends a request.
+    fn block_complete<S: FieldSink>(
+        &mut self,
+        now: Monotonic,
+        id: u32,
+        end: bool,
+        block: &[u8],
+        sink: &mut S,
+    ) -> Result<Step<'static, T>, Fault> {
+        let live = if id > self.stream_last { None } else { self.streams.find(id) };
+        let part = match live {
+            Some(_) => Part::Trailers,
+            None if id > self.stream_last && !self.is_beyond_drain(id) => Part::Head,
+            None => Part::Ignored,
+        };
+        let outlined = if part == Part::Head { self.decoder.outline(block, S::VARYING) } else { None };
+        if let Some(outlined) = outlined
+            && sink.repeat(self.decoder.last_outline(), self.decoder.varying_value(outlined))
+        {
+            self.decoder.pass_over(outlined, &HeaderValidator::new(sink, Part::Ignored));
+            return self.open(id, end, Ok(None));
+        }
+        // The blocks of refused streams are decoded, too, because the HPACK table has to stay up to date.
+        let mut validator = HeaderValidator::new(sink, part);
+        let decoded = self.decoder.decode(block, &mut validator);
+        let verdict = match decoded.map_err(|_| Fault::Connection(Code::Compression, "header block"))? {
+            true => validator.finish().map_err(|_| Fault::Stream(id, Code::Protocol)),
+            false => {
+                self.bounds.note(Bound::HeaderList);
+                // grpc-go has the same code for this.
+                Err(Fault::Stream(id, Code::FrameSize))
+            }
+        };
+        if outlined.is_some() && matches!(verdict, Ok(None)) {
+            sink.remember(self.decoder.last_outline());
+        }
+        match (part, live) {
+            (Part::Head, _) => self.open(id, end, verdict),
+            (_, Some(key)) => self.trailers(id, key, end, verdict),
+            (_, None) => self.late_headers(now, id),
+        }
+    }
+
+    fn open(
+        &mut self,
+        id: u32,
+        end: bool,
+        verdict: Result<Option<u64>, Fault>,
+    ) -> Result<Step<'static, T>, Fault> {
+        self.stream_last = id;
+        let body_left = verdict?;
+        if end && body_left.is_some_and(|length| length > 0) {
+            return Err(Fault::Stream(id, Code::Protocol));
+        }
+        if self.streams.len() >= self.streams_max as usize || self.pressure.is_shard_full {
+            self.counters.streams_refused += 1;
+            self.bounds.note(if self.pressure.is_shard_full { Bound::Memory } else { Bound::Streams });
+            frame::write_reset(&mut self.output, id, Code::RefusedStream);
+            self.remember_early(id);
+            return Ok(Step::Done);
+        }
+        self.cheap_frames.earn(FRAMES_WITHOUT_EFFECT_EARNED);
+        let mut stream = Stream::new(id, STREAM_WINDOW_BYTES, self.peer.initial_window);
+        stream.body_left = body_left.map(Box::new);
+        stream.state = if end { State::HalfClosed } else { State::Open };
+        let key = self.streams.insert(stream);
+        self.account.charge(MemoryPurpose::Streams, Streams::<T>::BYTES_EACH);
+        self.counters.streams_opened += 1;
+        Ok(Step::Give(Received::Head { stream: StreamId(id), key, end }))
+    }
+
+    /// Handles a second header block on a stream. It has trailers, which end the request (section 8.1).
+    fn trailers(
+        &mut self,
+        id: u32,
+        key: Key,
+        end: bool,
+        verdict: Result<Option<u64>, Fault>,
+    ) -> Result<Step<'static, T>, Fault> {
+        let stream = self.streams.get_mut(key).expect("found alive");
+        if stream.state == State::HalfClosed {
+            return Err(Fault::Stream(id, Code::StreamClosed));
+        }
+        verdict?;
+        if !end || stream.body_left.as_ref().is_some_and(|left| **left > 0) {
+            return Err(Fault::Stream(id, Code::Protocol));
+        }
+        stream.state = State::HalfClosed;
+        Ok(Step::Give(Received::End { key }))
+    }
+
+    /// Handles HEADERS on a stream that is over, or that a GOAWAY has excluded.
+    fn late_headers(&mut self, now: Monotonic, id: u32) -> Result<Step<'static, T>, Fault> {
+        if self.is_beyond_drain(id) {
+            self.stream_last = self.stream_last.max(id);
+            self.charge_cheap(now)?;
+            return Ok(Step::Done);
+        }
+        match self.streams.finish_of(id) {
+            Some(Finish::Early) => {
+                self.charge_late(now)?;
+                Ok(Step::Done)
+            }
+            Some(Finish::Complete | Finish::ByPeer) => {
+                Err(Fault::Connection(Code::StreamClosed, "HEADERS on a closed stream"))
+            }
+            // Section 5.1.1: stream ids have to grow.
+            None => Err(Fault::protocol("stream id not above the last one")),
+        }
+    }
+
+    fn reset_received(
+        &mut self,
+        now: Monotonic,
+        head: FrameHead,
+        payload: &[u8],
+    ) -> Result<Step<'static, T>, Fault> {
+        if payload.len() != 4 {
+            return Err(Fault::Connection(Code::FrameSize, "RST_STREAM of a wrong length"));
+        }
+        let Some(key) = self.streams.find(head.stream) else {
+            self.absent(now, head.stream, "RST_STREAM")?;
+            return Ok(Step::Done);
+        };
+        self.counters.resets_received += 1;
+        // A client that took what was made of the answer has paid for the stream like for a complete answer.
+        let is_paid = self.streams.get(key).is_some_and(Stream::is_answer_taken);
+        if !is_paid && !self.waits.has_waited(head.stream) && !self.resets.take(now) {
+            return Err(Fault::Bound(Bound::Resets, "too many resets"));
+        }
+        let stream = self.remove(key, Finish::ByPeer).expect("found alive");
+        Ok(Step::Give(Received::Gone { stream: StreamId(stream.id), app: stream.app }))
+    }
+
+    /// Handles a frame for a stream that is not live. It is a fault if the stream never began. Otherwise the
+    /// frame counts as one without effect, unless it may have been under way when we ended the stream.
+    fn absent(&mut self, now: Monotonic, id: u32, what: &'static str) -> Result<(), Fault> {
+        self.check_not_idle(id, what)?;
+        self.charge_late(now)
+    }
+
+    fn check_not_idle(&self, id: u32, what: &'static str) -> Result<(), Fault> {
+        if id == 0 || id.is_multiple_of(2) || id > self.stream_last && !self.is_beyond_drain(id) {
+            return Err(Fault::protocol(what));
+        }
+        Ok(())
+    }
+
+    fn window_update(&mut self, now: Monotonic, head: FrameHead, payload: &[u8]) -> Result<(), Fault> {
+        let bytes: [u8; 4] = payload
+            .try_into()
+            .map_err(|_| Fault::Connection(Code::FrameSize, "WINDOW_UPDATE of a wrong length"))?;
+        let increment = i64::from(u32::from_be_bytes(bytes) & 0x7fff_ffff);
+        if head.stream == 0 {
+            if increment == 0 {
+                return Err(Fault::protocol("WINDOW_UPDATE of 0"));
+            }
+            if (self.send_window > 0 || self.queued_bytes == 0) && !self.returns.admit() {
+                self.charge_cheap(now)?;
+            }
+            self.send_window += increment;
+            if self.send_window > WINDOW_MAX {
+                return Err(Fault::Connection(Code::FlowControl, "connection window above 2^31-1"));
+            }
+            return Ok(());
+        }
+        let Some(key) = self.streams.find(head.stream) else {
+            self.check_not_idle(head.stream, "WINDOW_UPDATE on an idle stream")?;
+            return if self.returns.admit() { Ok(()) } else { self.charge_late(now) };
+        };
+        let stream = self.streams.get_mut(key).expect("found alive");
+        if increment == 0 {
+            return Err(Fault::Stream(head.stream, Code::Protocol));
+        }
+        // An update that lets waiting data go is not a frame without effect. Even windows of one byte
+        // are legitimate.
+        let idle = stream.send_window > 0 || stream.queue_bytes() == 0;
+        if !stream.move_send_window(increment) {
+            return Err(Fault::Stream(head.stream, Code::FlowControl));
+        }
+        self.make_ready(key);
+        if idle && !self.returns.admit() { self.charge_cheap(now) } else { Ok(()) }
+    }
+
+    fn settings(&mut self, now: Monotonic, head: FrameHead, payload: &[u8]) -> Result<(), Fault> {
+        if head.stream != 0 {
+            return Err(Fault::protocol("SETTINGS on a stream"));
+        }
+        if head.has(flag::ACK) {
+            if std::mem::replace(&mut self.settings_acked, true) {
+                self.charge_cheap(now)?;
+            }
+            return match payload {
+                [] => Ok(()),
+                _ => Err(Fault::Connection(Code::FrameSize, "SETTINGS ack with a payload")),
+            };
+        }
+        if !self.settings_frames.take(now) {
+            return Err(Fault::Bound(Bound::Settings, "too many SETTINGS"));
+        }
+        let before = i64::from(self.peer.initial_window);
+        self.peer.update(payload)?;
+        let change = i64::from(self.peer.initial_window) - before;
+        if change != 0 {
+            self.move_send_windows(change)?;
+        }
+        frame::write_settings_ack(&mut self.output);
+        self.count_reply()
+    }
+
+    /// Section 6.9.2: a new initial window changes the windows of all streams.
+    fn move_send_windows(&mut self, change: i64) -> Result<(), Fault> {
+        for key in self.streams.keys() {
+            let stream = self.streams.get_mut(key).expect("listed alive");
+            if !stream.move_send_window(change) {
+                return Err(Fault::Connection(Code::FlowControl, "stream window above 2^31-1"));
+            }
+            self.make_ready(key);
+        }
+        Ok(())
+    }
+
+    fn ping(&mut self, now: Monotonic, head: FrameHead, payload: &[u8]) -> Result<(), Fault> {
+        if head.stream != 0 {
+            return Err(Fault::protocol("PING on a stream"));
+        }
+        let payload: [u8; 8] =
+            payload.try_into().map_err(|_| Fault::Connection(Code::FrameSize, "PING of a wrong length"))?;
+        self.charge_cheap(now)?;
+        if head.has(flag::ACK) {
+            if payload == DRAIN_PING && matches!(self.phase, Phase::Warned { .. }) {
+                self.drain();
+            }
+            return Ok(());
+        }
+        self.counters.pings_received += 1;
+        frame::write_ping_ack(&mut self.output, payload);
+        self.count_reply()?;
+        if let Some(policy) = &self.config.ping_policy
+            && !self.ping_guard.admit(now, policy)
+        {
+            return Err(Fault::Bound(Bound::Pings, "too_many_pings"));
+        }
+        Ok(())
+    }
+
+    /// Handles a PRIORITY frame. It is ignored (section 5.3.2), but has to be well-formed (section 6.3).
+    fn priority(&mut self, now: Monotonic, head: FrameHead, payload: &[u8]) -> Result<(), Fault> {
+        if head.stream == 0 {
+            return Err(Fault::protocol("PRIORITY on stream 0"));
+        }
+        self.charge_cheap(now)?;
+        if payload.len() != 5 {
+            return Err(Fault::Stream(head.stream, Code::FrameSize));
+        }
+        Ok(())
+    }
+
+    /// Counts a frame for a stream that is over.
+    fn charge_late(&mut self, now: Monotonic) -> Result<(), Fault> {
+        if self.late_frames.admit() { Ok(()) } else { self.charge_cheap(now) }
+    }
+
+    fn charge_cheap(&mut self, now: Monotonic) -> Result<(), Fault> {
+        if self.cheap_frames.take(now) {
+            return Ok(());
+        }
+        Err(Fault::Bound(Bound::CheapFrames, "too many frames without effect"))
+    }
+
+    fn count_reply(&mut self) -> Result<(), Fault> {
+        self.control_replies += 1;
+        if self.control_replies > CONTROL_REPLIES_MAX {
+            return Err(Fault::Bound(Bound::ControlReplies, "replies are not taken"));
+        }
+        Ok(())
+    }
+
+    /// Answers a fault with RST_STREAM or GOAWAY.
+    pub(super) fn punish(&mut self, now: Monotonic, fault: Fault) -> Option<Received<'static, T>> {
+        let (id, code) = match fault {
+            Fault::Connection(code, text) => {
+                self.bounds.note(if code == Code::Compression { Bound::Hpack } else { Bound::Protocol });
+                self.close(code, text);
+                return None;
+            }
+            Fault::Bound(bound, text) => {
+                self.close_for(bound, text);
+                return None;
+            }
+            Fault::Stream(id, code) => (id, code),
+        };
+        // A fault of a stream costs as much as a reset by the client, because both make us drop work.
+        if !self.resets.take(now) {
+            self.close_for(Bound::Resets, "too many faults");
+            return None;
+        }
+        self.counters.resets_sent += 1;
+        frame::write_reset(&mut self.output, id, code);
+        if let Err(Fault::Bound(bound, text)) = self.count_reply() {
+            self.close_for(bound, text);
+        }
+        let Some(key) = self.streams.find(id) else {
+            if id <= self.stream_last && self.streams.finish_of(id).is_none() {
+                self.remember_early(id);
+            }
+            return None;
+        };
+        let stream = self.remove(key, Finish::Early).expect("found alive");
+        Some(Received::Gone { stream: StreamId(id), app: stream.app })
+    }
+}

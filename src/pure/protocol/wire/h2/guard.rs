@@ -1,0 +1,191 @@
+//! Limits what a peer can cause with cheap means: frames without effect, resets, late frames, WINDOW_UPDATEs
+//! and keepalive PINGs.
+
+use std::time::Duration;
+
+use etchd_stdx::limits::http2::{
+    LATE_FRAMES_MAX, LATE_FRAMES_PER_STREAM, RESET_FREE_MILLISECONDS, RETURNED_BYTES_PER_UPDATE,
+};
+use etchd_stdx::time::Monotonic;
+
+/// A token bucket. Tokens come back with time and with useful work, so they run out only under abuse.
+#[derive(Debug)]
+pub struct Bucket {
+    tokens: u32,
+    tokens_max: u32,
+    per_second: u32,
+    refilled_at: Monotonic,
+}
+
+impl Bucket {
+    /// A full bucket.
+    pub fn new(tokens_max: u32, per_second: u32, now: Monotonic) -> Bucket {
+        Bucket { tokens: tokens_max, tokens_max, per_second, refilled_at: now }
+    }
+
+    /// Takes a token. False if there is none.
+    #[must_use]
+    pub fn take(&mut self, now: Monotonic) -> bool {
+        self.refill(now);
+        let taken = self.tokens > 0;
+        self.tokens = self.tokens.saturating_sub(1);
+        taken
+    }
+
+    /// Gives tokens back for useful work.
+    pub fn earn(&mut self, tokens: u32) {
+        self.tokens = self.tokens.saturating_add(tokens).min(self.tokens_max);
+    }
+
+    /// The number of tokens that are missing from a full bucket.
+    pub fn missing(&mut self, now: Monotonic) -> u32 {
+        self.refill(now);
+        self.tokens_max - self.tokens
+    }
+
+    /// The time at which at most `missing` tokens will be missing, if none are taken or earned until then.
+    pub fn refilled_until(&self, missing: u32) -> Monotonic {
+        let due = (self.tokens_max - self.tokens).saturating_sub(missing);
+        self.refilled_at + self.per_token() * due
+    }
+
+    fn per_token(&self) -> Duration {
+        Duration::from_nanos(1_000_000_000 / u64::from(self.per_second))
+    }
+
+    fn refill(&mut self, now: Monotonic) {
+        if now <= self.refilled_at {
+            return;
+        }
+        let elapsed = now.since(self.refilled_at);
+        let per_token = self.per_token();
+        let earned = u32::try_from(elapsed.as_nanos() / per_token.as_nanos()).unwrap_or(u32::MAX);
+        // The remaining part of a token's time counts for the next token, unless the bucket is full.
+        if earned >= self.tokens_max - self.tokens {
+            (self.tokens, self.refilled_at) = (self.tokens_max, now);
+        } else {
+            self.tokens += earned;
+            self.refilled_at = self.refilled_at + per_token * earned;
+        }
+    }
+}
+
+/// Excuses the resets of streams for which the client has waited. Stream ids grow with time, so no stream needs a time of
+/// its own.
+#[derive(Debug, Default)]
+pub struct Waits {
+    /// Streams up to this id are old enough.
+    old_up_to: u32,
+    /// Streams up to this id were open at `marked_at`.
+    marked: u32,
+    marked_at: Monotonic,
+}
+
+impl Waits {
+    /// Notes that input comes. The input before it came at `before`, and has opened the streams up to `stream_last`.
+    #[inline]
+    pub fn note_input(&mut self, now: Monotonic, before: Monotonic, stream_last: u32) {
+        let age = Duration::from_millis(RESET_FREE_MILLISECONDS);
+        if self.marked_at + age <= now {
+            self.old_up_to = if before + age <= now { stream_last } else { self.marked };
+            (self.marked, self.marked_at) = (stream_last, now);
+        }
+    }
+
+    /// True if the stream has been open for `RESET_FREE_MILLISECONDS`.
+    pub fn has_waited(&self, stream: u32) -> bool {
+        stream <= self.old_up_to
+    }
+}
+
+/// Excuses frames that the client sent before it could know that we had ended their stream. Each stream that
+/// we end excuses a few frames, and the number of all excused frames is bounded.
+#[derive(Debug, Default)]
+pub struct LateFrames {
+    expected: u32,
+}
+
+impl LateFrames {
+    /// Notes that we ended a stream which the client may not have ended.
+    pub fn stream_ended(&mut self) {
+        self.expected = (self.expected + LATE_FRAMES_PER_STREAM).min(LATE_FRAMES_MAX);
+    }
+
+    /// Notes a frame for a stream that is over. False if no more late frames are excused.
+    #[must_use]
+    pub fn admit(&mut self) -> bool {
+        let admitted = self.expected > 0;
+        self.expected = self.expected.saturating_sub(1);
+        admitted
+    }
+}
+
+/// Excuses WINDOW_UPDATEs that return the window for data which was sent. Some clients return each message
+/// separately when their application reads it, even if many messages came in one frame and long ago.
+#[derive(Debug, Default)]
+pub struct Returns {
+    /// Bytes that were sent and are not yet used up by updates.
+    bytes: u64,
+}
+
+impl Returns {
+    /// Notes that DATA with this many bytes was sent.
+    pub fn sent(&mut self, bytes: usize) {
+        self.bytes += bytes as u64;
+    }
+
+    /// Notes a WINDOW_UPDATE. False if there was nothing left that it could return.
+    #[must_use]
+    pub fn admit(&mut self) -> bool {
+        let left = self.bytes.checked_sub(RETURNED_BYTES_PER_UPDATE);
+        self.bytes = left.unwrap_or(self.bytes);
+        left.is_some()
+    }
+}
+
+/// The rules for a client's PINGs.
+#[derive(Clone, Copy, Debug)]
+pub struct PingPolicy {
+    /// The shortest time between two PINGs, `--grpc-keepalive-min-time`. It also holds while no stream is open, where
+    /// etcd demands two hours.
+    pub interval_min: Duration,
+}
+
+/// The number of PINGs that may come too early before the connection is closed.
+const STRIKES_MAX: u32 = 2;
+
+/// Counts PINGs that come too early, as grpc-go does. When the server has sent something, they are
+/// all forgiven.
+#[derive(Debug, Default)]
+pub struct PingGuard {
+    strikes: u32,
+    last: Option<Monotonic>,
+    answered_since: bool,
+}
+
+impl PingGuard {
+    /// The number of PINGs so far that came too early.
+    #[cfg(test)]
+    pub(super) fn strikes(&self) -> u32 {
+        self.strikes
+    }
+
+    /// Notes that HEADERS or DATA were sent.
+    pub fn forgive(&mut self) {
+        self.answered_since = true;
+    }
+
+    /// Notes a PING that is no acknowledgement. False if too many came too early.
+    #[must_use]
+    pub fn admit(&mut self, now: Monotonic, policy: &PingPolicy) -> bool {
+        let previous = self.last.replace(now);
+        if std::mem::take(&mut self.answered_since) {
+            self.strikes = 0;
+            return true;
+        }
+        if previous.is_some_and(|previous| previous + policy.interval_min > now) {
+            self.strikes += 1;
+        }
+        self.strikes <= STRIKES_MAX
+    }
+}

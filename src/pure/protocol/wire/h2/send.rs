@@ -1,0 +1,407 @@
+//! Sends answers: their heads, their queued pieces and their trailers. It also decides which stream is next.
+
+use std::borrow::Cow;
+
+use super::account::{MemoryPurpose, Pressure};
+use super::connection::Connection;
+use super::error::Code;
+use super::frame;
+use super::streams::{End, Finish, OUTBOUND_BYTES, Outbound, State, Stream, StreamId, memory_of};
+use super::transmit::{Piece, Transmit};
+use crate::wire::hpack::encoder;
+use etchd_stdx::limits::http2::{COPIED_PIECE_BYTES_MAX, DIRECT_OUTPUT_BYTES_MAX, FRAME_BYTES_MAX};
+use etchd_stdx::slab::Key;
+
+/// Tokens for frames without effect that one sent DATA frame gives back, because clients measure their
+/// bandwidth with PINGs.
+const FRAMES_WITHOUT_EFFECT_EARNED: u32 = 2;
+/// The least capacity of the output in bytes. It has room for several short answers, so that the output
+/// does not grow with each of them.
+const OUTPUT_ROOM_MIN: usize = 2_048;
+/// The number of ready streams up to which their queues are added up to see how much could be sent.
+const READY_STREAMS_COUNTED_MAX: usize = 1_024;
+
+impl<T: Default> Connection<T> {
+    /// Sends the head of an answer. With `end` the answer is complete.
+    pub fn send_head(&mut self, key: Key, block: &[u8], end: bool) {
+        let Some(stream) = self.streams.get(key) else { return };
+        let id = stream.id;
+        self.write_block(id, block, end);
+        if end {
+            self.finish_local(key);
+        }
+    }
+
+    /// Queues a piece of the answer.
+    pub fn send_piece(&mut self, key: Key, piece: Piece) {
+        if piece.is_empty() {
+            return;
+        }
+        let Some((length, memory)) = self.with_outbound(key, |out| {
+            let (length, memory) = (piece.len(), memory_of(&piece));
+            out.close_tail();
+            out.queue.push_back(piece);
+            (length, memory)
+        }) else {
+            return;
+        };
+        self.note_queued(key, length, memory);
+    }
+
+    /// Queues the bytes that `write` appends. This is meant for short messages, which are copied into a
+    /// common buffer.
+    pub fn send_copied(&mut self, key: Key, write: impl FnOnce(&mut Vec<u8>)) {
+        let Some(length) = self.with_outbound(key, |out| {
+            let before = out.tail.len();
+            write(&mut out.tail);
+            let length = out.tail.len() - before;
+            if out.tail.len() >= COPIED_PIECE_BYTES_MAX {
+                out.close_tail();
+            }
+            length
+        }) else {
+            return;
+        };
+        self.note_queued(key, length, length);
+    }
+
+    /// Lets `queue` add to the queue of a live stream.
+    fn with_outbound<R>(&mut self, key: Key, queue: impl FnOnce(&mut Outbound) -> R) -> Option<R> {
+        let stream = self.streams.get_mut(key)?;
+        if stream.out.is_none() {
+            self.account.charge(stream.answers_use(), OUTBOUND_BYTES);
+        }
+        let out = stream.out.get_or_insert_with(Outbound::new);
+        assert!(matches!(out.end, End::Unknown), "nothing follows the end");
+        Some(queue(out))
+    }
+
+    fn note_queued(&mut self, key: Key, length: usize, memory: usize) {
+        let stream = self.streams.get_mut(key).expect("called for a live stream");
+        stream.out.as_mut().expect("it was queued just now").bytes += length;
+        self.queued_bytes += length;
+        self.endless_queued_bytes += if stream.is_endless { length } else { 0 };
+        self.account.charge(stream.answers_use(), memory);
+        self.make_ready(key);
+    }
+
+    pub(super) fn note_unqueued(&mut self, is_endless: bool, length: usize) {
+        self.queued_bytes -= length;
+        self.endless_queued_bytes -= if is_endless { length } else { 0 };
+    }
+
+    /// Marks a stream whose answers do not follow requests. Its producer has to limit what it queues, and new
+    /// requests do not wait for it. This has to be called before anything is queued.
+    pub fn set_endless(&mut self, key: Key) {
+        if let Some(stream) = self.streams.get_mut(key) {
+            debug_assert!(stream.out.is_none());
+            if !std::mem::replace(&mut stream.is_endless, true) {
+                self.count_endless();
+            }
+        }
+    }
+
+    /// Ends the answer after everything that is queued. Without trailers, the last DATA frame has END_STREAM.
+    pub fn send_end(&mut self, key: Key, trailers: Option<Cow<'static, [u8]>>) {
+        let Some(stream) = self.streams.get_mut(key) else { return };
+        let end = trailers.map_or(End::WithData, End::Trailers);
+        match stream.out.as_mut().filter(|out| out.bytes > 0) {
+            Some(out) => out.end = end,
+            None => self.write_end(key, end),
+        }
+    }
+
+    /// Sends a complete answer at once, if that is possible: the head, one DATA frame with `prefix` and
+    /// `body`, and the trailers. Head and trailers have to fit into a frame each. False if the windows, the
+    /// output or a change of the HPACK table do not allow it; then nothing was done.
+    #[inline]
+    pub fn send_whole(
+        &mut self,
+        key: Key,
+        head: &[u8],
+        prefix: &[u8],
+        body: &[u8],
+        trailers: &'static [u8],
+    ) -> bool {
+        let Some(stream) = self.streams.get_mut(key) else { return true };
+        let length = prefix.len() + body.len();
+        let window = i64::from(stream.send_window).min(self.send_window);
+        let fits = length as i64 <= window && length <= self.peer.frame_bytes_max;
+        let is_next = stream.queue_bytes() == 0 && !self.peer.table_update_owed;
+        if !fits || !is_next || self.output.len() > DIRECT_OUTPUT_BYTES_MAX {
+            return false;
+        }
+        let id = stream.id;
+        self.send_window -= length as i64;
+        if self.output.capacity() < OUTPUT_ROOM_MIN {
+            self.output.reserve(self.output_room.max(OUTPUT_ROOM_MIN));
+        }
+        frame::write_short_headers(&mut self.output, id, head, false);
+        frame::write_data_head(&mut self.output, id, length, false);
+        self.output.extend_from_slice(prefix);
+        self.output.extend_from_slice(body);
+        frame::write_short_headers(&mut self.output, id, trailers, true);
+        self.note_data(length);
+        self.resets.earn(1);
+        self.finish_local(key);
+        true
+    }
+
+    /// Drops everything that is queued on a stream, because its answer will end without it.
+    pub fn drop_queue(&mut self, key: Key) {
+        if let Some(stream) = self.streams.get_mut(key) {
+            let (is_endless, bytes) = (stream.is_endless, stream.queue_bytes());
+            self.account.release(stream.answers_use(), stream.queue_memory());
+            stream.out = None;
+            self.note_unqueued(is_endless, bytes);
+        }
+    }
+
+    /// Ends a stream with RST_STREAM and drops everything that is queued on it.
+    pub fn reset(&mut self, key: Key, code: Code) -> Option<T> {
+        let stream = self.remove(key, Finish::Early)?;
+        self.counters.resets_sent += 1;
+        frame::write_reset(&mut self.output, stream.id, code);
+        Some(stream.app)
+    }
+
+    /// Bytes that the producer of a stream may queue; 0 if the stream is not live.
+    pub fn stream_room(&self, key: Key) -> usize {
+        let Some(stream) = self.streams.get(key) else { return 0 };
+        let limits = self.config.send;
+        let stream_room = limits.stream.saturating_sub(stream.queue_bytes());
+        let shared = stream_room.min(limits.connection.saturating_sub(self.queued_bytes));
+        // With this minimum, a stream without room always has queued bytes of its own. When they are sent,
+        // its producer learns that there is room.
+        shared.max(limits.stream_min.saturating_sub(stream.queue_bytes()))
+    }
+
+    /// Bytes that are queued on a stream; 0 if the stream is not live.
+    pub fn stream_unsent(&self, key: Key) -> usize {
+        self.streams.get(key).map_or(0, Stream::queue_bytes)
+    }
+
+    /// Asks for a report by [`Connection::poll_room`] when half of the stream's queue is free.
+    pub fn want_room(&mut self, key: Key) {
+        if let Some(stream) = self.streams.get_mut(key) {
+            stream.room_wanted = true;
+        }
+    }
+
+    /// The next stream that has room again after its producer asked for it.
+    pub fn poll_room(&mut self) -> Option<StreamId> {
+        self.rooms.pop_front()
+    }
+
+    /// Bytes that wait in the queues of the streams and in the output.
+    pub fn unsent_bytes(&self) -> usize {
+        self.queued_bytes + self.output.len()
+    }
+
+    /// Approximate bytes of memory that the connection takes.
+    pub fn held_bytes(&self) -> usize {
+        self.account.total() + self.output.len()
+    }
+
+    /// True if a part of the stream's body was sent. False if the stream is not live.
+    pub fn has_sent_data(&self, key: Key) -> bool {
+        self.streams.get(key).is_some_and(|stream| stream.sent_bytes > 0)
+    }
+
+    /// True when the client takes too little for more answers to be made. Answers that wait for the windows of their own
+    /// streams have a far greater bound than the others, because a program may pause a stream and make calls meanwhile.
+    pub fn is_backlogged(&self) -> bool {
+        let (unsent, limits) = (self.unsent_bytes(), self.config.send);
+        let ready_bytes_max = if self.account.has_room(MemoryPurpose::Answers) {
+            if unsent <= limits.connection {
+                return false;
+            }
+            limits.connection
+        } else if self.has_memory_for_paused_streams() {
+            limits.answers
+        } else {
+            return true;
+        };
+        let only_streams_wait = self.send_window > 0 && self.ready.len() <= READY_STREAMS_COUNTED_MAX;
+        // Holding calls back would not shorten what watchers have left unread.
+        let of_watchers = if self.has_memory_for_paused_streams() { self.endless_queued_bytes } else { 0 };
+        if !only_streams_wait || unsent - of_watchers > limits.stalled {
+            return true;
+        }
+        let ready = self.ready.iter().filter_map(|key| self.streams.get(*key));
+        self.output.len() + ready.map(Stream::queue_bytes).sum::<usize>() > ready_bytes_max
+    }
+
+    /// True if streams that the client has paused may hold more than the bound for answers. A client whose streams begin
+    /// without a window for one frame has paused nothing: it takes no answers at all.
+    fn has_memory_for_paused_streams(&self) -> bool {
+        self.pressure == Pressure::default()
+            && self.peer.initial_window as usize >= FRAME_BYTES_MAX
+            && self.account.held(MemoryPurpose::Answers) <= self.config.send.stalled
+    }
+
+    /// True if `poll_transmit` would give something.
+    pub fn wants_transmit(&self) -> bool {
+        !self.output.is_empty() || self.send_window > 0 && !self.ready.is_empty()
+    }
+
+    /// Appends the next bytes to send: first control replies and heads, then one DATA frame of each ready
+    /// stream in turn.
+    pub fn poll_transmit(&mut self, transmit: &mut Transmit) {
+        self.flush_output(transmit);
+        while transmit.has_room() && self.send_window > 0 {
+            let Some(key) = self.ready.pop_front() else { break };
+            let Some(stream) = self.streams.get_mut(key) else { continue };
+            stream.in_ready = false;
+            let window = usize::try_from(i64::from(stream.send_window).min(self.send_window)).unwrap_or(0);
+            let wanted = stream.queue_bytes().min(window).min(self.peer.frame_bytes_max);
+            if wanted > 0 && !self.send_data(key, wanted, transmit) {
+                // The transmit has no room for another part. This stream will be the first one next time.
+                self.streams.get_mut(key).expect("still alive").in_ready = true;
+                self.ready.push_front(key);
+                break;
+            }
+            self.make_ready(key);
+        }
+        // Streams that ended just now have added their trailers.
+        self.flush_output(transmit);
+    }
+
+    /// Adds a stream that can send to the ready list, unless it is already there.
+    pub(super) fn make_ready(&mut self, key: Key) {
+        let Some(stream) = self.streams.get_mut(key) else { return };
+        if !stream.in_ready && stream.queue_bytes() > 0 && stream.send_window > 0 {
+            stream.in_ready = true;
+            self.ready.push_back(key);
+        }
+    }
+
+    fn flush_output(&mut self, transmit: &mut Transmit) {
+        if !self.output.is_empty() {
+            self.output_room = self.output.len().min(DIRECT_OUTPUT_BYTES_MAX).next_power_of_two();
+            transmit.take_copied(&mut self.output);
+            self.control_replies = 0;
+        }
+    }
+
+    /// Sends one DATA frame with at most `wanted` bytes. False if the transmit takes no more parts.
+    fn send_data(&mut self, key: Key, wanted: usize, transmit: &mut Transmit) -> bool {
+        // Frames that wait in the output have to be sent before this data.
+        self.flush_output(transmit);
+        let stream = self.streams.get_mut(key).expect("called for a live stream");
+        let out = stream.out.as_mut().expect("called for a stream with bytes");
+        // Find out how much fits into the remaining parts: each long piece needs a part of its own.
+        let (mut length, mut long_pieces, mut front) = (0, 0, out.front_sent);
+        for bytes in out.queue.iter().map(Piece::len).chain([out.tail.len()]) {
+            let bytes = (bytes - front).min(wanted - length);
+            long_pieces += usize::from(bytes > COPIED_PIECE_BYTES_MAX);
+            if length == wanted || !transmit.has_parts_room(long_pieces) {
+                break;
+            }
+            length += bytes;
+            front = 0;
+        }
+        if length == 0 {
+            return false;
+        }
+        let finished = length == out.bytes;
+        let end = finished && matches!(out.end, End::WithData);
+        transmit.copy(|copied| frame::write_data_head(copied, stream.id, length, end));
+        let (mut left, mut freed) = (length, 0);
+        while left > 0 {
+            let start = out.front_sent;
+            let Some(piece) = out.queue.front() else {
+                // The tail comes last and is short.
+                transmit.copy(|copied| copied.extend_from_slice(&out.tail[start..start + left]));
+                out.front_sent += left;
+                break;
+            };
+            let bytes = (piece.len() - start).min(left);
+            if bytes > COPIED_PIECE_BYTES_MAX {
+                transmit.reference(piece.slice(start..start + bytes));
+            } else {
+                transmit.copy(|copied| copied.extend_from_slice(&piece.as_slice()[start..start + bytes]));
+            }
+            left -= bytes;
+            out.front_sent += bytes;
+            if out.front_sent == piece.len() {
+                freed += memory_of(piece);
+                out.queue.pop_front();
+                out.front_sent = 0;
+            }
+        }
+        stream.sent_bytes = stream.sent_bytes.saturating_add(u32::try_from(length).unwrap_or(u32::MAX));
+        out.bytes -= length;
+        let unsent = out.bytes;
+        stream.send_window -= i32::try_from(length).expect("a frame is short");
+        if stream.room_wanted && unsent <= self.config.send.stream / 2 {
+            stream.room_wanted = false;
+            self.rooms.push_back(StreamId(stream.id));
+        }
+        let mut trailers = End::Unknown;
+        if finished {
+            freed += out.memory();
+            trailers = std::mem::replace(&mut out.end, End::Unknown);
+        }
+        let (answers_use, is_endless) = (stream.answers_use(), stream.is_endless);
+        if finished {
+            stream.out = None;
+        }
+        self.account.release(answers_use, freed);
+        self.note_unqueued(is_endless, length);
+        self.send_window -= length as i64;
+        self.note_data(length);
+        if end {
+            self.resets.earn(1);
+            self.finish_local(key);
+        } else if finished {
+            self.write_end(key, trailers);
+        }
+        true
+    }
+
+    fn note_data(&mut self, bytes: usize) {
+        self.counters.data_bytes_sent += bytes as u64;
+        self.ping_guard.forgive();
+        self.returns.sent(bytes);
+        self.cheap_frames.earn(FRAMES_WITHOUT_EFFECT_EARNED);
+    }
+
+    /// Ends an answer whose queue is empty.
+    fn write_end(&mut self, key: Key, end: End) {
+        let id = self.streams.get(key).expect("called for a live stream").id;
+        match end {
+            End::Unknown => return,
+            End::WithData => frame::write_data_head(&mut self.output, id, 0, true),
+            End::Trailers(block) => self.write_block(id, &block, true),
+        }
+        self.resets.earn(1);
+        self.finish_local(key);
+    }
+
+    /// Finishes a stream after our side has ended. A client that still sends is told to stop (RFC 9113,
+    /// section 8.1).
+    fn finish_local(&mut self, key: Key) {
+        let Some(stream) = self.streams.get(key) else { return };
+        let finish = match stream.state {
+            State::HalfClosed => Finish::Complete,
+            State::Open => {
+                frame::write_reset(&mut self.output, stream.id, Code::NoError);
+                Finish::Early
+            }
+        };
+        let removed = self.remove(key, finish);
+        debug_assert!(removed.is_some());
+    }
+
+    fn write_block(&mut self, id: u32, block: &[u8], end: bool) {
+        self.ping_guard.forgive();
+        if std::mem::take(&mut self.peer.table_update_owed) {
+            let mut with_update = vec![encoder::TABLE_SIZE_ZERO];
+            with_update.extend_from_slice(block);
+            frame::write_headers(&mut self.output, id, &with_update, end);
+            return;
+        }
+        frame::write_headers(&mut self.output, id, block, end);
+    }
+}

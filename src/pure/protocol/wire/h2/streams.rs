@@ -1,0 +1,276 @@
+//! The live streams of a connection, and the finished streams that it remembers.
+
+use std::borrow::Cow;
+use std::collections::VecDeque;
+
+use foldhash::fast::FixedState;
+use hashbrown::HashMap;
+
+use super::account::MemoryPurpose;
+use super::transmit::Piece;
+use etchd_stdx::limits::http2::{FINISHED_STREAMS_REMEMBERED, FRAME_BYTES_MAX};
+use etchd_stdx::slab::{Key, SLOTS_KEPT, Slab};
+
+/// The id of a stream. Streams of clients have odd ids, which only grow.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct StreamId(pub u32);
+
+/// What the client may still send on a live stream.
+///
+/// ```text
+/// (idle) --HEADERS--> Open --END_STREAM--> HalfClosed
+///                       |                      |
+///                       +---- our end, RST ----+--> (finished)
+/// ```
+///
+/// There is no state "half-closed (local)". If an answer ends before its request, we send
+/// RST_STREAM(NO_ERROR), as RFC 9113, section 8.1, allows, and the stream is finished.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum State {
+    Open,
+    HalfClosed,
+}
+
+/// How an answer ends once its queue is empty.
+#[derive(Debug)]
+pub(super) enum End {
+    /// The end is not known yet.
+    Unknown,
+    /// The last DATA frame has END_STREAM.
+    WithData,
+    /// A header block with these trailers follows.
+    Trailers(Cow<'static, [u8]>),
+}
+
+/// The part of an answer that waits to be sent: first the pieces in `queue`, then `tail`.
+#[derive(Debug)]
+pub(super) struct Outbound {
+    /// The number of unsent bytes.
+    pub(super) bytes: usize,
+    pub(super) queue: VecDeque<Piece>,
+    /// Short messages are copied together here, so that they do not need a piece each.
+    pub(super) tail: Vec<u8>,
+    /// Bytes of the first piece that were already sent. If there is no piece, they belong to the tail.
+    pub(super) front_sent: usize,
+    pub(super) end: End,
+}
+
+/// Approximate bytes of memory that an [`Outbound`] takes in addition to its contents.
+pub(super) const OUTBOUND_BYTES: usize = 256;
+/// Bytes of memory that a piece takes if somebody else holds its contents.
+const SHARED_PIECE_BYTES: usize = 64;
+
+/// Bytes of memory that a piece takes until it is sent.
+pub(super) fn memory_of(piece: &Piece) -> usize {
+    match piece {
+        Piece::Bytes(bytes) => bytes.len(),
+        Piece::Shared(..) => SHARED_PIECE_BYTES,
+    }
+}
+
+impl Outbound {
+    pub(super) fn new() -> Box<Outbound> {
+        Box::new(Outbound {
+            bytes: 0,
+            queue: VecDeque::new(),
+            tail: Vec::new(),
+            front_sent: 0,
+            end: End::Unknown,
+        })
+    }
+
+    /// Bytes of memory that it takes, including the contents.
+    pub(super) fn memory(&self) -> usize {
+        OUTBOUND_BYTES + self.tail.len() + self.queue.iter().map(memory_of).sum::<usize>()
+    }
+
+    /// Turns the tail into a piece, because the next piece cannot be copied into it.
+    pub(super) fn close_tail(&mut self) {
+        if !self.tail.is_empty() {
+            self.queue.push_back(Piece::from(std::mem::take(&mut self.tail)));
+        }
+    }
+}
+
+/// A live stream with the data that the application keeps for it. There may be tens of thousands of streams,
+/// so rarely used parts are allocated separately.
+#[derive(Debug)]
+pub(super) struct Stream<T> {
+    pub(super) id: u32,
+    pub(super) state: State,
+    /// True if the stream is in the ready list of the connection.
+    pub(super) in_ready: bool,
+    /// True if the producer waits for room in the queue.
+    pub(super) room_wanted: bool,
+    /// True if the answers of this stream do not follow requests. Other requests do not wait for them.
+    pub(super) is_endless: bool,
+    /// Bytes of the answer's body that were sent; `u32::MAX` if there were more.
+    pub(super) sent_bytes: u32,
+    /// Bytes that the client may still send.
+    pub(super) receive_window: i32,
+    /// Bytes that we have to return to the client by WINDOW_UPDATE. The number is negative while messages
+    /// wait for the application.
+    pub(super) credit: i32,
+    /// Bytes that we may still send. The number can be negative after the peer has lowered its
+    /// initial window.
+    pub(super) send_window: i32,
+    /// Bytes that are missing to the content-length. Few clients send that field.
+    pub(super) body_left: Option<Box<u64>>,
+    /// Present only while something is queued.
+    pub(super) out: Option<Box<Outbound>>,
+    pub(super) app: T,
+}
+
+impl<T: Default> Stream<T> {
+    pub(super) fn new(id: u32, receive_window: u32, send_window: u32) -> Stream<T> {
+        Stream {
+            id,
+            state: State::Open,
+            in_ready: false,
+            room_wanted: false,
+            is_endless: false,
+            sent_bytes: 0,
+            receive_window: i32::try_from(receive_window).expect("windows stay below 2^31"),
+            credit: 0,
+            send_window: i32::try_from(send_window).expect("windows stay below 2^31"),
+            body_left: None,
+            out: None,
+            app: T::default(),
+        }
+    }
+}
+
+impl<T> Stream<T> {
+    /// Bytes of the answer that wait to be sent.
+    pub(super) fn queue_bytes(&self) -> usize {
+        self.out.as_ref().map_or(0, |out| out.bytes)
+    }
+
+    /// Changes the window in which we may send. False if it would exceed the largest possible window.
+    #[must_use]
+    pub(super) fn move_send_window(&mut self, change: i64) -> bool {
+        let moved = i32::try_from(i64::from(self.send_window) + change);
+        self.send_window = moved.unwrap_or(self.send_window);
+        moved.is_ok()
+    }
+
+    /// The purpose for which the memory of its answers is counted.
+    pub(super) fn answers_use(&self) -> MemoryPurpose {
+        if self.is_endless { MemoryPurpose::Watches } else { MemoryPurpose::Answers }
+    }
+
+    /// Bytes of memory that its queue takes.
+    pub(super) fn queue_memory(&self) -> usize {
+        self.out.as_ref().map_or(0, |out| out.memory())
+    }
+
+    /// True if the client has taken its share of the answer: at least as much was sent as still waits, or as
+    /// fits into one frame. A client that opens its window by a single byte has taken nothing.
+    pub(super) fn is_answer_taken(&self) -> bool {
+        self.sent_bytes > 0 && self.sent_bytes as usize >= self.queue_bytes().min(FRAME_BYTES_MAX)
+    }
+}
+
+/// How a stream was finished, which determines the meaning of further frames.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Finish {
+    /// Both sides ended the stream. Further frames are a fault.
+    Complete,
+    /// We ended the stream before the client did. Frames that were under way are ignored.
+    Early,
+    /// The client reset the stream. Further frames are a fault.
+    ByPeer,
+}
+
+/// Bytes of memory that the index needs for each stream. The index doubles before it is full.
+const INDEX_BYTES: usize = 2 * (size_of::<(u32, Key)>() + 1);
+
+/// The live streams with their ids.
+#[derive(Debug)]
+pub(super) struct Streams<T> {
+    slab: Slab<Stream<T>>,
+    index: HashMap<u32, Key, FixedState>,
+    /// The result of the last lookup, because the frames of a request usually come one after the other.
+    last: Option<(u32, Key)>,
+    finished: VecDeque<(u32, Finish)>,
+}
+
+impl<T> Streams<T> {
+    /// Bytes of memory that each stream takes, without the parts that are allocated separately.
+    pub(super) const BYTES_EACH: usize = size_of::<(u32, Option<Stream<T>>)>() + INDEX_BYTES;
+
+    /// `seed` makes it impossible for clients to predict which ids collide in the index.
+    pub(super) fn new(seed: u64) -> Streams<T> {
+        Streams {
+            slab: Slab::default(),
+            index: HashMap::with_hasher(FixedState::with_seed(seed)),
+            last: None,
+            finished: VecDeque::new(),
+        }
+    }
+
+    pub(super) fn len(&self) -> usize {
+        self.index.len()
+    }
+
+    pub(super) fn insert(&mut self, stream: Stream<T>) -> Key {
+        let id = stream.id;
+        let key = self.slab.insert(stream);
+        let previous = self.index.insert(id, key);
+        assert!(previous.is_none(), "an id is opened once");
+        self.last = Some((id, key));
+        key
+    }
+
+    pub(super) fn find(&mut self, id: u32) -> Option<Key> {
+        if let Some((last, key)) = self.last
+            && last == id
+        {
+            return Some(key);
+        }
+        let key = *self.index.get(&id)?;
+        self.last = Some((id, key));
+        Some(key)
+    }
+
+    pub(super) fn get(&self, key: Key) -> Option<&Stream<T>> {
+        self.slab.get(key)
+    }
+
+    pub(super) fn get_mut(&mut self, key: Key) -> Option<&mut Stream<T>> {
+        self.slab.get_mut(key)
+    }
+
+    /// Removes a stream and remembers how it was finished.
+    pub(super) fn remove(&mut self, key: Key, finish: Finish) -> Option<Stream<T>> {
+        let stream = self.slab.remove(key)?;
+        self.index.remove(&stream.id);
+        self.last = self.last.filter(|(id, _)| *id != stream.id);
+        self.remember(stream.id, finish);
+        Some(stream)
+    }
+
+    pub(super) fn remember(&mut self, id: u32, finish: Finish) {
+        if self.finished.len() >= FINISHED_STREAMS_REMEMBERED {
+            self.finished.pop_front();
+        }
+        self.finished.push_back((id, finish));
+    }
+
+    pub(super) fn finish_of(&self, id: u32) -> Option<Finish> {
+        self.finished.iter().rev().find(|(finished, _)| *finished == id).map(|(_, finish)| *finish)
+    }
+
+    /// Frees memory when no stream is left.
+    pub(super) fn trim(&mut self) {
+        self.slab.trim();
+        if self.index.capacity() > SLOTS_KEPT {
+            self.index.shrink_to(SLOTS_KEPT);
+        }
+    }
+
+    /// The keys of all live streams in the order of their slots.
+    pub(super) fn keys(&self) -> Vec<Key> {
+        self.slab.iter().map(|(key, _)| key).collect()
+    }
+}

@@ -1,0 +1,382 @@
+//! Decodes header blocks to fields.
+
+use std::collections::VecDeque;
+
+use super::huffman;
+use super::outline::{Outline, Word};
+use super::tables::STATIC_TABLE;
+use etchd_stdx::limits::http2::{
+    HEADER_LIST_BYTES_MAX, HPACK_SIZE_UPDATES_MAX, HPACK_TABLE_BYTES_MAX, KEPT_CAPACITY_BYTES,
+};
+
+/// Bytes that RFC 7541, section 4.1, adds to the size of every entry.
+const ENTRY_OVERHEAD_BYTES: usize = 32;
+/// Marks a field of the static table that has not been classified yet.
+const UNKNOWN_TAG: u32 = u32::MAX;
+
+/// Receives the fields of a block.
+pub trait FieldSink {
+    /// Reduces a field to a number below `u32::MAX`. The result may depend only on the arguments, because the
+    /// decoder stores it with a table entry and passes it on each time the entry is used.
+    fn classify(&self, name: &[u8], value: &[u8]) -> u32;
+
+    /// Starts a new request. The fields of the last one have to be forgotten, because it may have been
+    /// refused in the middle.
+    fn begin(&mut self);
+
+    /// Receives the next field of the block, with the result of `classify`.
+    fn field(&mut self, tag: u32, name: &[u8], value: &[u8]);
+
+    /// The name of the field whose value may differ between two requests with the same [`Outline`].
+    const VARYING: &'static [u8] = b"";
+
+    /// Starts a new request whose head has this outline, and this value of the varying field. Returns false if it does not
+    /// remember such a head. [`FieldSink::begin`] and the fields follow then.
+    fn repeat(&mut self, _outline: &Outline, _varying: Option<&[u8]>) -> bool {
+        false
+    }
+
+    /// Tells the outline of the head whose fields were just received, if it may be repeated without them.
+    fn remember(&mut self, _outline: &Outline) {}
+}
+
+/// What [`Decoder::outline`] has found out about a block besides its outline.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Outlined {
+    /// The bytes of the name of the varying field, if the block has it as a literal. The field is in the decoder's buffer.
+    varying_name_bytes: Option<usize>,
+    /// True if that field enters the dynamic table.
+    is_kept: bool,
+}
+
+/// The block is not valid HPACK. The connection ends with COMPRESSION_ERROR, because the dynamic table no longer
+/// matches that of the peer.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Malformed;
+
+/// Bytes that the rest of a header list may have. `None` once the list was longer than `HEADER_LIST_BYTES_MAX`.
+type Left = Option<usize>;
+
+/// The decoder of one connection.
+#[derive(Debug)]
+pub struct Decoder {
+    /// The dynamic table, with the newest entry first, as the protocol counts them.
+    entries: VecDeque<Entry>,
+    /// The number of entries that were ever added.
+    added: u64,
+    /// The size of `entries` according to RFC 7541, section 4.1. It is at most `table_bytes_max`.
+    table_bytes: usize,
+    /// The size that the peer chose last. It is at most `HPACK_TABLE_BYTES_MAX`.
+    table_bytes_max: usize,
+    static_tags: Box<[u32; STATIC_TABLE.len()]>,
+    /// A buffer for the decoded name and value of a literal.
+    scratch: Vec<u8>,
+    /// The outline of the block that was outlined last.
+    outline: Outline,
+    /// The bytes of that block, if the same bytes would still mean the same. Otherwise it is empty.
+    repeatable: Vec<u8>,
+}
+
+/// A field of the dynamic table.
+#[derive(Debug)]
+struct Entry {
+    /// The name, followed by the value.
+    bytes: Vec<u8>,
+    name_bytes: usize,
+    tag: u32,
+}
+
+impl Entry {
+    fn size(&self) -> usize {
+        self.bytes.len() + ENTRY_OVERHEAD_BYTES
+    }
+}
+
+impl Default for Decoder {
+    fn default() -> Decoder {
+        Decoder {
+            entries: VecDeque::new(),
+            added: 0,
+            table_bytes: 0,
+            table_bytes_max: HPACK_TABLE_BYTES_MAX,
+            static_tags: Box::new([UNKNOWN_TAG; STATIC_TABLE.len()]),
+            scratch: Vec::new(),
+            outline: Outline::default(),
+            repeatable: Vec::new(),
+        }
+    }
+}
+
+impl Decoder {
+    /// Decodes a complete block and passes its fields to `sink`. The result is false if the fields exceed
+    /// `HEADER_LIST_BYTES_MAX`. `sink` then gets only the first ones, and only the dynamic table knows the others.
+    ///
+    /// # Errors
+    /// After an error the decoder must not be used any more.
+    pub fn decode(&mut self, block: &[u8], sink: &mut impl FieldSink) -> Result<bool, Malformed> {
+        self.repeatable.clear();
+        let mut rest = block;
+        let mut left = Some(HEADER_LIST_BYTES_MAX);
+        let mut updates_left = HPACK_SIZE_UPDATES_MAX;
+        while let Some(&first) = rest.first() {
+            if first & 0x80 != 0 {
+                updates_left = 0;
+                let index = read_integer(&mut rest, 7)?;
+                self.indexed(index, &mut left, sink)?;
+            } else if first & 0xe0 == 0x20 {
+                // Section 4.2 allows changes of the size only at the beginning of a block.
+                updates_left = updates_left.checked_sub(1).ok_or(Malformed)?;
+                self.resize(read_integer(&mut rest, 5)?)?;
+            } else {
+                updates_left = 0;
+                let (prefix_bits, keep) = if first & 0x40 != 0 { (6, true) } else { (4, false) };
+                let index = read_integer(&mut rest, prefix_bits)?;
+                self.literal(index, keep, &mut rest, &mut left, sink)?;
+            }
+        }
+        if self.scratch.capacity() > KEPT_CAPACITY_BYTES {
+            self.scratch = Vec::new();
+        }
+        Ok(left.is_some())
+    }
+
+    /// Finds the outline of a block, and leaves the dynamic table as it is. Returns `None` if the block has none: it is malformed
+    /// or long, or it has a literal field other than `varying` that enters the dynamic table or whose name is not in the static
+    /// one.
+    ///
+    /// Either [`Decoder::decode`] or [`Decoder::pass_over`] has to follow.
+    #[inline]
+    pub fn outline(&mut self, block: &[u8], varying: &[u8]) -> Option<Outlined> {
+        if !block.is_empty() && block == self.repeatable {
+            return Some(Outlined::default());
+        }
+        self.repeatable.clear();
+        let found = self.outline_anew(block, varying)?;
+        if found.varying_name_bytes.is_none() {
+            self.repeatable.extend_from_slice(block);
+        }
+        Some(found)
+    }
+
+    /// The outline that [`Decoder::outline`] has found last.
+    pub fn last_outline(&self) -> &Outline {
+        &self.outline
+    }
+
+    fn outline_anew(&mut self, block: &[u8], varying: &[u8]) -> Option<Outlined> {
+        self.outline.clear();
+        let (mut rest, mut found) = (block, Outlined::default());
+        // The entries that the rest of the block can name are behind the one that it has added, and were not evicted by it.
+        let (mut first_dynamic, mut entries) = (STATIC_TABLE.len(), self.entries.len());
+        while let Some(&first) = rest.first() {
+            if first & 0x80 != 0 {
+                let position = read_integer(&mut rest, 7).ok()?.checked_sub(1)?;
+                if position < STATIC_TABLE.len() {
+                    self.outline.push(Word::Static, position as u64)?;
+                } else {
+                    let position =
+                        position.checked_sub(first_dynamic).filter(|position| *position < entries)?;
+                    self.outline.push(Word::Dynamic, self.added - 1 - position as u64)?;
+                }
+                continue;
+            }
+            if first & 0xe0 == 0x20 {
+                return None;
+            }
+            let (field, is_kept) = (rest, first & 0x40 != 0);
+            let name_index = read_integer(&mut rest, if is_kept { 6 } else { 4 }).ok()?;
+            if !is_kept && (1..=STATIC_TABLE.len()).contains(&name_index) {
+                let value_bytes = read_integer(&mut rest, 7).ok()?;
+                rest = rest.get(value_bytes..)?;
+                self.outline.push_literal(&field[..field.len() - rest.len()])?;
+                continue;
+            }
+            if found.varying_name_bytes.is_some() {
+                return None;
+            }
+            let name_bytes = self.read_literal(name_index, &mut rest).ok()?;
+            let (name, value) = self.scratch.split_at(name_bytes);
+            if name != varying {
+                return None;
+            }
+            self.outline.push(Word::Varying, value.len() as u64)?;
+            found = Outlined { varying_name_bytes: Some(name_bytes), is_kept };
+            if is_kept {
+                first_dynamic += 1;
+                entries = self.entries_beside(self.scratch.len() + ENTRY_OVERHEAD_BYTES);
+            }
+        }
+        Some(found)
+    }
+
+    /// The value of the varying field in the block that was just outlined.
+    pub fn varying_value(&self, outlined: Outlined) -> Option<&[u8]> {
+        outlined.varying_name_bytes.map(|name_bytes| &self.scratch[name_bytes..])
+    }
+
+    /// Changes the dynamic table as the block would that was just outlined. `sink` gets no field.
+    pub fn pass_over(&mut self, outlined: Outlined, sink: &impl FieldSink) {
+        if let Outlined { varying_name_bytes: Some(name_bytes), is_kept: true } = outlined {
+            let (name, value) = self.scratch.split_at(name_bytes);
+            self.insert(name_bytes, sink.classify(name, value));
+        }
+    }
+
+    /// The number of entries that stay in the table when one of this size is added.
+    fn entries_beside(&self, size: usize) -> usize {
+        let mut excess = (self.table_bytes + size).saturating_sub(self.table_bytes_max);
+        let is_evicted = |entry: &&Entry| {
+            let is_evicted = excess > 0;
+            excess = excess.saturating_sub(entry.size());
+            is_evicted
+        };
+        self.entries.len() - self.entries.iter().rev().take_while(is_evicted).count()
+    }
+
+    /// The size of the dynamic table according to section 4.1.
+    #[cfg(any(test, feature = "internals"))]
+    pub fn table_bytes(&self) -> usize {
+        self.table_bytes
+    }
+
+    fn indexed(&mut self, index: usize, left: &mut Left, sink: &mut impl FieldSink) -> Result<(), Malformed> {
+        let position = index.checked_sub(1).ok_or(Malformed)?;
+        if let Some(&(name, value)) = STATIC_TABLE.get(position) {
+            if !charge(left, name.len() + value.len()) {
+                return Ok(());
+            }
+            let tag = &mut self.static_tags[position];
+            if *tag == UNKNOWN_TAG {
+                *tag = sink.classify(name, value);
+            }
+            sink.field(*tag, name, value);
+            return Ok(());
+        }
+        let entry = self.entries.get(position - STATIC_TABLE.len()).ok_or(Malformed)?;
+        if charge(left, entry.bytes.len()) {
+            let (name, value) = entry.bytes.split_at(entry.name_bytes);
+            sink.field(entry.tag, name, value);
+        }
+        Ok(())
+    }
+
+    fn literal(
+        &mut self,
+        name_index: usize,
+        keep: bool,
+        rest: &mut &[u8],
+        left: &mut Left,
+        sink: &mut impl FieldSink,
+    ) -> Result<(), Malformed> {
+        let name_bytes = self.read_literal(name_index, rest)?;
+        let (name, value) = self.scratch.split_at(name_bytes);
+        let tag = sink.classify(name, value);
+        if charge(left, self.scratch.len()) {
+            sink.field(tag, name, value);
+        }
+        if keep {
+            self.insert(name_bytes, tag);
+        }
+        Ok(())
+    }
+
+    /// Decodes the name and the value of a literal into the buffer, and returns the bytes of the name.
+    fn read_literal(&mut self, name_index: usize, rest: &mut &[u8]) -> Result<usize, Malformed> {
+        self.scratch.clear();
+        match name_index.checked_sub(1) {
+            None => read_string(rest, &mut self.scratch)?,
+            Some(position) if position < STATIC_TABLE.len() => {
+                self.scratch.extend_from_slice(STATIC_TABLE[position].0)
+            }
+            Some(position) => {
+                let entry = self.entries.get(position - STATIC_TABLE.len()).ok_or(Malformed)?;
+                self.scratch.extend_from_slice(&entry.bytes[..entry.name_bytes]);
+            }
+        }
+        let name_bytes = self.scratch.len();
+        read_string(rest, &mut self.scratch)?;
+        Ok(name_bytes)
+    }
+
+    /// Adds the literal in the buffer as described in section 4.4: old entries are evicted first. An entry that is larger than
+    /// the table empties the table and is not added.
+    fn insert(&mut self, name_bytes: usize, tag: u32) {
+        let size = self.scratch.len() + ENTRY_OVERHEAD_BYTES;
+        let mut spare = self.shrink_to(self.table_bytes_max.saturating_sub(size)).unwrap_or_default();
+        if size > self.table_bytes_max {
+            return;
+        }
+        // The memory of an evicted entry is reused, so that a steady stream of new values allocates nothing.
+        spare.clear();
+        spare.extend_from_slice(&self.scratch);
+        self.table_bytes += size;
+        self.added += 1;
+        self.entries.push_front(Entry { bytes: spare, name_bytes, tag });
+        assert!(self.table_bytes <= self.table_bytes_max, "the dynamic table keeps its bound");
+    }
+
+    fn resize(&mut self, bytes_max: usize) -> Result<(), Malformed> {
+        if bytes_max > HPACK_TABLE_BYTES_MAX {
+            return Err(Malformed);
+        }
+        self.table_bytes_max = bytes_max;
+        self.shrink_to(bytes_max);
+        Ok(())
+    }
+
+    /// Evicts entries until the rest takes at most `bytes_max`. Gives the memory of the last evicted entry.
+    fn shrink_to(&mut self, bytes_max: usize) -> Option<Vec<u8>> {
+        let mut spare = None;
+        while self.table_bytes > bytes_max {
+            let entry = self.entries.pop_back().expect("a size above zero has an entry");
+            self.table_bytes -= entry.size();
+            spare = Some(entry.bytes);
+        }
+        spare
+    }
+}
+
+/// Counts a field. The result is true if the list may have it.
+fn charge(left: &mut Left, bytes: usize) -> bool {
+    *left = left.and_then(|left| left.checked_sub(bytes + ENTRY_OVERHEAD_BYTES));
+    left.is_some()
+}
+
+/// Reads an integer (section 5.1). Numbers of more than 28 bits are refused, because they would exceed every
+/// bound anyway.
+#[inline]
+fn read_integer(rest: &mut &[u8], prefix_bits: u8) -> Result<usize, Malformed> {
+    let (&first, mut tail) = rest.split_first().ok_or(Malformed)?;
+    let prefix_max = (1_usize << prefix_bits) - 1;
+    let mut value = usize::from(first) & prefix_max;
+    if value == prefix_max {
+        let mut shift = 0;
+        loop {
+            let (&octet, after) = tail.split_first().ok_or(Malformed)?;
+            tail = after;
+            if shift > 21 {
+                return Err(Malformed);
+            }
+            value += usize::from(octet & 0x7f) << shift;
+            shift += 7;
+            if octet & 0x80 == 0 {
+                break;
+            }
+        }
+    }
+    *rest = tail;
+    Ok(value)
+}
+
+/// Reads a string, plain or in Huffman code, and appends it to `target` (section 5.2).
+fn read_string(rest: &mut &[u8], target: &mut Vec<u8>) -> Result<(), Malformed> {
+    let huffman = rest.first().is_some_and(|first| first & 0x80 != 0);
+    let bytes = read_integer(rest, 7)?;
+    let (string, tail) = rest.split_at_checked(bytes).ok_or(Malformed)?;
+    *rest = tail;
+    if huffman {
+        return huffman::decode(string, target).map_err(|_| Malformed);
+    }
+    target.extend_from_slice(string);
+    Ok(())
+}

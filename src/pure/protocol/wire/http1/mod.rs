@@ -1,0 +1,192 @@
+//! HTTP/1 (RFC 9112): reads the heads of requests and responses, and finds the ends of their bodies.
+//!
+//! Owns: the position within a head and within a body.
+//! Always true: a message whose length is ambiguous is refused, because that is how requests are smuggled.
+//! Not here: connections, and when they are kept or closed (`session` for clients, `peers` for members).
+
+mod body;
+
+use bytes::Bytes;
+
+use super::http::{first, keeps_connection};
+use etchd_stdx::limits::http2::{HTTP1_FIELDS_MAX, HTTP1_HEAD_BYTES_MAX, HTTP1_SHORT_HEAD_BYTES_MAX};
+
+pub use super::http::{Fields, Request, Version};
+pub use body::Body;
+
+/// Fields of a head for which there is room on the stack. A response with more is refused.
+const FIELDS_USUAL: usize = 64;
+
+/// The status for a request that cannot be served.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Refused(pub u16);
+
+/// The head of a response.
+#[derive(Clone, Debug)]
+pub struct Response {
+    /// The status, for example 200.
+    pub status: u16,
+    /// The header fields.
+    pub fields: Fields,
+    /// The version of the protocol.
+    pub version: Version,
+}
+
+impl Response {
+    /// The first value of a field. `name` has to be in lower case.
+    pub fn field(&self, name: &str) -> Option<&[u8]> {
+        first(&self.fields, name)
+    }
+
+    /// True if the connection continues after this response.
+    pub fn keeps_connection(&self) -> bool {
+        keeps_connection(&self.fields, self.version)
+    }
+}
+
+/// Reads the heads of one client's requests, which may be long.
+#[derive(Debug, Default)]
+pub struct HeadReader {
+    /// The bytes at the front of the input that are known not to contain the end of the head.
+    searched: usize,
+}
+
+impl HeadReader {
+    /// Takes the head of a request from `input`; `None` if it is still incomplete. Between two calls, the input may only
+    /// grow.
+    ///
+    /// # Errors
+    /// The status for a request that cannot be served.
+    pub fn take(&mut self, input: &mut Vec<u8>) -> Result<Option<(Request, Body)>, Refused> {
+        // RFC 9112, section 2.2: empty lines before a request are ignored. Any later one ends the head.
+        input.drain(..input.iter().take_while(|byte| matches!(byte, b'\r' | b'\n')).count());
+        // To parse a long head again for each of its parts would take quadratic time.
+        if (HTTP1_SHORT_HEAD_BYTES_MAX..=HTTP1_HEAD_BYTES_MAX).contains(&input.len()) {
+            let new = &input[self.searched.saturating_sub(2)..];
+            if !(0..new.len()).any(|at| matches!(new[at..], [b'\n', b'\n', ..] | [b'\n', b'\r', b'\n', ..])) {
+                self.searched = input.len();
+                return Ok(None);
+            }
+        }
+        self.searched = 0;
+        take_request_within(input, HTTP1_HEAD_BYTES_MAX)
+    }
+}
+
+/// Takes the head of another member's request from `input`; `None` if it is still incomplete.
+///
+/// # Errors
+/// The status for a request that cannot be served.
+pub fn take_request(input: &mut Vec<u8>) -> Result<Option<(Request, Body)>, Refused> {
+    take_request_within(input, HTTP1_SHORT_HEAD_BYTES_MAX)
+}
+
+fn take_request_within(input: &mut Vec<u8>, bytes_max: usize) -> Result<Option<(Request, Body)>, Refused> {
+    let (mut usual, mut many) = ([httparse::EMPTY_HEADER; FIELDS_USUAL], Vec::new());
+    let mut head = httparse::Request::new(&mut usual);
+    let mut parsed = head.parse(input);
+    if parsed == Err(httparse::Error::TooManyHeaders) {
+        let lines = input.iter().filter(|byte| **byte == b'\n').count();
+        many.resize(lines.min(HTTP1_FIELDS_MAX), httparse::EMPTY_HEADER);
+        head = httparse::Request::new(&mut many);
+        parsed = head.parse(input);
+    }
+    let Some(head_bytes) = complete(parsed, input.len(), bytes_max)? else { return Ok(None) };
+    let target = head.path.ok_or(Refused(400))?;
+    let (path, query) = target.split_once('?').unwrap_or((target, ""));
+    let request = Request {
+        method: head.method.ok_or(Refused(400))?.to_owned(),
+        path: path.to_owned(),
+        query: query.to_owned(),
+        fields: owned(head.headers),
+        body: Bytes::new(),
+        version: version(head.version),
+    };
+    // RFC 9112, section 3.2: there may be only one Host field, and HTTP/1.1 requires it.
+    let hosts = request.fields.iter().filter(|(name, _)| name == "host").count();
+    if hosts > 1 || hosts == 0 && request.version == Version::Http11 {
+        return Err(Refused(400));
+    }
+    let body = Body::of(&request.fields, request.version)?.unwrap_or(Body::NONE);
+    input.drain(..head_bytes);
+    Ok(Some((request, body)))
+}
+
+/// Takes the head of a response to a GET or POST from `input`; `None` if it is still incomplete.
+///
+/// # Errors
+/// The bytes are not the head of such a response.
+pub fn take_response(input: &mut Vec<u8>) -> Result<Option<(Response, Body)>, Refused> {
+    let mut fields = [httparse::EMPTY_HEADER; FIELDS_USUAL];
+    let mut head = httparse::Response::new(&mut fields);
+    let Some(head_bytes) = complete(head.parse(input), input.len(), HTTP1_SHORT_HEAD_BYTES_MAX)? else {
+        return Ok(None);
+    };
+    let status = head.code.ok_or(Refused(400))?;
+    let response = Response { status, fields: owned(head.headers), version: version(head.version) };
+    let body = match status {
+        // Our requests never ask for an informational response.
+        100..200 => return Err(Refused(400)),
+        204 | 304 => Body::NONE,
+        _ => Body::of(&response.fields, response.version)?.unwrap_or(Body::ToTheEnd),
+    };
+    input.drain(..head_bytes);
+    Ok(Some((response, body)))
+}
+
+/// Bytes of a complete head; `None` if it is incomplete.
+fn complete(
+    parsed: httparse::Result<usize>,
+    input_bytes: usize,
+    bytes_max: usize,
+) -> Result<Option<usize>, Refused> {
+    match parsed {
+        Ok(httparse::Status::Complete(bytes)) if bytes <= bytes_max => Ok(Some(bytes)),
+        Ok(httparse::Status::Partial) if input_bytes <= bytes_max => Ok(None),
+        Ok(_) | Err(httparse::Error::TooManyHeaders) => Err(Refused(431)),
+        Err(_) => Err(Refused(400)),
+    }
+}
+
+fn version(minor: Option<u8>) -> Version {
+    if minor == Some(1) { Version::Http11 } else { Version::Http10 }
+}
+
+fn owned(headers: &[httparse::Header<'_>]) -> Fields {
+    headers.iter().map(|h| (h.name.to_ascii_lowercase(), Bytes::copy_from_slice(h.value))).collect()
+}
+
+/// The text that belongs to a status.
+pub fn reason(status: u16) -> &'static str {
+    match status {
+        100 => "Continue",
+        200 => "OK",
+        204 => "No Content",
+        301 => "Moved Permanently",
+        304 => "Not Modified",
+        307 => "Temporary Redirect",
+        400 => "Bad Request",
+        401 => "Unauthorized",
+        403 => "Forbidden",
+        404 => "Not Found",
+        405 => "Method Not Allowed",
+        408 => "Request Timeout",
+        409 => "Conflict",
+        410 => "Gone",
+        412 => "Precondition Failed",
+        413 => "Request Entity Too Large",
+        415 => "Unsupported Media Type",
+        421 => "Misdirected Request",
+        429 => "Too Many Requests",
+        431 => "Request Header Fields Too Large",
+        499 => "Client Closed Request",
+        500 => "Internal Server Error",
+        501 => "Not Implemented",
+        503 => "Service Unavailable",
+        504 => "Gateway Timeout",
+        _ => "Status",
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,16 @@
+//! The formats in which processes exchange data.
+//!
+//! Owns: at most the state that the codecs of one connection need.
+//! Always true: hostile bytes give errors and never panics, and every buffer has a bound from `limits`.
+//! Not here: the meaning of a message (`api`), and the connection from which it came (`session`).
+
+pub mod client;
+pub mod dns;
+pub mod grpc;
+pub mod h2;
+pub mod hpack;
+pub mod http;
+pub mod http1;
+pub mod otlp;
+pub mod protobuf;
+pub mod websocket;

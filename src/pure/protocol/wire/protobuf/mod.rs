@@ -1,0 +1,290 @@
+//! The wire format of protobuf: reads the fields of a message, and writes fields.
+//!
+//! Owns: nothing.
+//! Always true: the reader accepts and refuses the same bytes as Go's protobuf runtime (etcd 3.7). It never
+//! reads past the end of the message, and allocates memory only for groups. The writer writes varints without
+//! needless bytes.
+//! Not here: which fields a message has (`api`).
+//!
+//! Go's runtime treats a field as unknown if its wire type is not the one that the message declares. Callers
+//! get the same result when they match on the number and the [`Value`] together and ignore everything else.
+//!
+//! The hottest functions are always inlined, but not in builds for tests: without optimization, each inlined call has its
+//! own part of the stack frame, and deeply nested transactions would overflow the stack.
+
+mod write;
+
+use std::fmt;
+use std::num::NonZeroUsize;
+
+use etchd_stdx::limits::request::{PROTOBUF_LEVELS_MAX, TXN_LEVELS_MAX};
+use etchd_stdx::varint;
+
+pub use write::{
+    BYTES, VARINT, bytes_field_len, int_field_len, key_len, message_field_len, put_bytes_field,
+    put_int_field, put_key, put_message_head, put_uint_field, put_varint, sign_extended, uint_field_len,
+    varint_len,
+};
+
+/// Why bytes are not a valid message.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum DecodeError {
+    /// The message is cut short, or has a varint of more than 64 bits, an invalid field number or wire type,
+    /// or the end of a group that never began.
+    Malformed,
+    /// A field of type `string` is not valid UTF-8.
+    InvalidUtf8,
+    /// Messages are nested more deeply than the decoder allows.
+    TooDeep,
+}
+
+impl fmt::Display for DecodeError {
+    /// Prints Go's error texts. In Go, "proto:" is followed by a space or by a no-break space, which changes
+    /// at random between builds. We always write the space.
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            DecodeError::Malformed => "proto: cannot parse invalid wire-format data",
+            DecodeError::InvalidUtf8 => "string field contains invalid UTF-8",
+            DecodeError::TooDeep => "proto: exceeded maximum recursion depth",
+        })
+    }
+}
+
+impl std::error::Error for DecodeError {}
+
+/// The value of a field, as far as its wire type determines it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Value<'a> {
+    /// Wire type 0: all integers, bools and enums.
+    Varint(u64),
+    /// Wire type 1: a number of 64 bits.
+    Fixed64(u64),
+    /// Wire type 2: bytes, strings, messages and packed numbers.
+    Bytes(&'a [u8]),
+    /// Wire types 3 and 4: a group, which was skipped as a whole.
+    Group,
+    /// Wire type 5: a number of 32 bits.
+    Fixed32(u32),
+}
+
+/// One field of a message.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Field<'a> {
+    /// The field's number, from 1 to 2^29 - 1.
+    pub number: u32,
+    /// The field's value.
+    pub value: Value<'a>,
+}
+
+/// Walks the fields of one message.
+///
+/// ```
+/// use etchd_protocol::wire::protobuf::{Reader, Value};
+/// let mut reader = Reader::new(b"\x0a\x03foo\x10\x07");
+/// while let Some(field) = reader.next().unwrap() {
+///     match (field.number, field.value) {
+///         (1, Value::Bytes(name)) => assert_eq!(name, b"foo"),
+///         (2, Value::Varint(count)) => assert_eq!(count, 7),
+///         _ => {} // unknown
+///     }
+/// }
+/// ```
+#[derive(Clone, Debug)]
+pub struct Reader<'a> {
+    rest: &'a [u8],
+}
+
+impl<'a> Reader<'a> {
+    /// Starts at the beginning of `message`.
+    #[inline]
+    pub fn new(message: &'a [u8]) -> Reader<'a> {
+        Reader { rest: message }
+    }
+
+    /// True at the end of the message.
+    #[inline]
+    pub fn is_empty(&self) -> bool {
+        self.rest.is_empty()
+    }
+
+    /// Bytes of the message that were not read yet.
+    #[inline]
+    pub fn left(&self) -> usize {
+        self.rest.len()
+    }
+
+    /// Reads the next field; `None` at the end. After an error, the position of the reader is undefined.
+    #[cfg_attr(not(debug_assertions), inline(always))]
+    #[allow(clippy::should_implement_trait, reason = "an iterator of results invites to skip errors")]
+    pub fn next(&mut self) -> Result<Option<Field<'a>>, DecodeError> {
+        if self.rest.is_empty() {
+            return Ok(None);
+        }
+        let (number, wire_type) = self.key()?;
+        let value = match wire_type {
+            0 => Value::Varint(self.varint()?),
+            2 => Value::Bytes(self.bytes()?),
+            _ => {
+                // A reader whose address is passed to a function could not stay in registers.
+                let mut copy = self.clone();
+                let value = copy.rare_value(number, wire_type)?;
+                *self = copy;
+                value
+            }
+        };
+        Ok(Some(Field { number, value }))
+    }
+
+    /// Reads a value of a wire type that etcd's requests do not have.
+    #[cold]
+    fn rare_value(&mut self, number: u32, wire_type: u8) -> Result<Value<'a>, DecodeError> {
+        match wire_type {
+            1 => Ok(Value::Fixed64(u64::from_le_bytes(self.array()?))),
+            5 => Ok(Value::Fixed32(u32::from_le_bytes(self.array()?))),
+            3 => self.skip_group(number).map(|()| Value::Group),
+            // 4 is the end of a group that never began, and 6 and 7 do not exist.
+            _ => Err(DecodeError::Malformed),
+        }
+    }
+
+    /// Reads a varint of up to ten bytes. Bits above the 64th are an error.
+    #[cfg_attr(not(debug_assertions), inline(always))]
+    pub fn varint(&mut self) -> Result<u64, DecodeError> {
+        if let Some((value, rest)) = varint::short(self.rest) {
+            self.rest = rest;
+            return Ok(value);
+        }
+        let (value, length) = long_varint(self.rest).ok_or(DecodeError::Malformed)?;
+        self.rest = &self.rest[length.get()..];
+        Ok(value)
+    }
+
+    #[cfg_attr(not(debug_assertions), inline(always))]
+    fn key(&mut self) -> Result<(u32, u8), DecodeError> {
+        let key = self.varint()?;
+        let number = key >> 3;
+        if number == 0 || number > FIELD_NUMBER_MAX {
+            return Err(DecodeError::Malformed);
+        }
+        Ok((number as u32, (key & 7) as u8))
+    }
+
+    #[cfg_attr(not(debug_assertions), inline(always))]
+    fn bytes(&mut self) -> Result<&'a [u8], DecodeError> {
+        let length = usize::try_from(self.varint()?).map_err(|_| DecodeError::Malformed)?;
+        let (bytes, rest) = self.rest.split_at_checked(length).ok_or(DecodeError::Malformed)?;
+        self.rest = rest;
+        Ok(bytes)
+    }
+
+    fn array<const N: usize>(&mut self) -> Result<[u8; N], DecodeError> {
+        let (array, rest) = self.rest.split_first_chunk::<N>().ok_or(DecodeError::Malformed)?;
+        self.rest = rest;
+        Ok(*array)
+    }
+
+    /// Skips everything up to the end of group `number`. The groups that are open are kept in a list and not
+    /// on the call stack, so that hostile nesting costs only four bytes per level.
+    fn skip_group(&mut self, number: u32) -> Result<(), DecodeError> {
+        let mut open = vec![number];
+        while let Some(&innermost) = open.last() {
+            let (number, wire_type) = self.key()?;
+            match wire_type {
+                0 => drop(self.varint()?),
+                1 => drop(self.array::<8>()?),
+                2 => drop(self.bytes()?),
+                5 => drop(self.array::<4>()?),
+                // Go limits the nesting of groups, too, but reports this error.
+                3 if open.len() > PROTOBUF_LEVELS_MAX => return Err(DecodeError::Malformed),
+                3 => open.push(number),
+                4 if number == innermost => drop(open.pop()),
+                _ => return Err(DecodeError::Malformed),
+            }
+        }
+        Ok(())
+    }
+}
+
+/// The varint at the front of `bytes` with its length, or `None` if it is cut short or has more than 64 bits.
+#[inline(never)]
+fn long_varint(bytes: &[u8]) -> Option<(u64, NonZeroUsize)> {
+    const MORE: u64 = 0x8080_8080_8080_8080;
+    let (mut value, mut done) = (0, 0);
+    // Each entry of the log has an id of nine or ten bytes, whose first eight are joined in halves without a loop.
+    if let Some(word) =
+        bytes.first_chunk().map(|word| u64::from_le_bytes(*word)).filter(|word| word & MORE == MORE)
+    {
+        let pairs = word & 0x007f_007f_007f_007f | (word & 0x7f00_7f00_7f00_7f00) >> 1;
+        let fours = pairs & 0x0000_3fff_0000_3fff | (pairs & 0x3fff_0000_3fff_0000) >> 2;
+        (value, done) = (fours & 0x0fff_ffff | (fours & 0x0fff_ffff_0000_0000) >> 4, 8);
+    }
+    for index in done..10 {
+        let byte = *bytes.get(index).filter(|byte| index < 9 || **byte <= 1)?;
+        value |= u64::from(byte & 0x7f) << (7 * index);
+        if byte < 0x80 {
+            return Some((value, NonZeroUsize::MIN.saturating_add(index)));
+        }
+    }
+    None
+}
+
+/// The contents of the first field of a message, if it has this number and consists of bytes. A later field may replace it.
+#[inline]
+pub fn first_bytes(message: &[u8], number: u32) -> Option<&[u8]> {
+    let mut reader = Reader::new(message);
+    if reader.key() == Ok((number, BYTES)) { reader.bytes().ok() } else { None }
+}
+
+/// The contents of the first field with this number, if it consists of bytes and the message can be read up to it.
+pub fn find_bytes(message: &[u8], number: u32) -> Option<&[u8]> {
+    let mut reader = Reader::new(message);
+    let field = std::iter::from_fn(|| reader.next().ok()?).find(|field| field.number == number)?;
+    if let Value::Bytes(bytes) = field.value { Some(bytes) } else { None }
+}
+
+/// Reads the elements of a repeated field of numbers that is packed.
+pub fn packed_varints(bytes: &[u8], mut each: impl FnMut(u64)) -> Result<(), DecodeError> {
+    let mut reader = Reader::new(bytes);
+    while !reader.is_empty() {
+        each(reader.varint()?);
+    }
+    Ok(())
+}
+
+/// Checks that a field of type `string` is valid UTF-8, and gives its text.
+pub fn text(bytes: &[u8]) -> Result<&str, DecodeError> {
+    std::str::from_utf8(bytes).map_err(|_| DecodeError::InvalidUtf8)
+}
+
+/// The levels of messages that a decoder may still enter. Each of them takes a part of the stack.
+#[derive(Clone, Copy, Debug)]
+pub struct Depth(usize);
+
+impl Depth {
+    /// The levels of a request: two for each nested transaction (the transaction and the operation that
+    /// contains it), and one for the contents of the innermost operation.
+    pub const REQUEST: Depth = Depth(2 * TXN_LEVELS_MAX + 1);
+
+    /// This bound with `more` additional levels, for a message that contains one which was
+    /// already accepted.
+    pub const fn plus(self, more: usize) -> Depth {
+        Depth(self.0 + more)
+    }
+
+    /// The number of levels from this message to the innermost one that is allowed.
+    pub const fn levels(self) -> usize {
+        self.0
+    }
+
+    /// The bound for a message that is nested in this one. It is an error if there may be none.
+    #[inline]
+    pub fn inside(self) -> Result<Depth, DecodeError> {
+        // The outermost message counts as one level, as in Go.
+        if self.0 <= 1 { Err(DecodeError::TooDeep) } else { Ok(Depth(self.0 - 1)) }
+    }
+}
+
+const FIELD_NUMBER_MAX: u64 = (1 << 29) - 1;
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,449 @@
+//! Reads the pairs of a bbolt file in order.
+
+use std::fmt;
+
+use super::{
+    BRANCH, BUCKET, BUCKET_HEADER_BYTES, ELEMENT_BYTES, LEAF, MAGIC, META, META_BYTES, PAGE_HEADER_BYTES,
+    VERSION, checksum,
+};
+use etchd_stdx::limits::etcd::TREE_DEPTH_MAX;
+
+/// What is wrong with a file.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Error {
+    /// Nothing in the file says that it is a bbolt database.
+    NotBolt,
+    /// Both meta pages, which say where everything is, are damaged.
+    NoMeta,
+    /// The file is shorter than its pages.
+    CutShort {
+        /// Bytes that the pages take.
+        expected: u64,
+        /// Bytes that the file has.
+        found: u64,
+    },
+    /// A page is damaged that leads to the pairs.
+    Page {
+        /// The number of the page.
+        page: u64,
+        /// What is wrong with the page.
+        error: PageError,
+    },
+}
+
+/// What is wrong with a page. Elements are counted from 0.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum PageError {
+    /// The page does not belong to the file, or extends beyond its pages.
+    Outside,
+    /// The page has the number of another one.
+    Number(u64),
+    /// The page is neither a leaf nor a branch.
+    Kind(u16),
+    /// The page has no elements, although another page refers to it.
+    Empty,
+    /// The page has no room for this many elements.
+    Count(u16),
+    /// The page is below more branches than a tree can have.
+    TooDeep,
+    /// The key or the value of this element is outside of the page, or overlaps with that of another element.
+    Element(u16),
+    /// The key of this element is not greater than the one before it.
+    Order(u16),
+    /// This element is a bucket where a pair is expected, or a pair where a bucket is expected, or a bucket
+    /// without a root.
+    Bucket(u16),
+}
+
+impl fmt::Display for Error {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Error::NotBolt => write!(f, "not a bbolt database"),
+            Error::NoMeta => write!(f, "both meta pages are damaged"),
+            Error::CutShort { expected, found } => {
+                write!(f, "cut short: its pages take {expected} bytes, and there are {found}")
+            }
+            Error::Page { page, error } => write!(f, "page {page} {error}"),
+        }
+    }
+}
+
+impl fmt::Display for PageError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            PageError::Outside => write!(f, "is outside of the file"),
+            PageError::Number(number) => write!(f, "says that it is page {number}"),
+            PageError::Kind(flags) => write!(f, "is neither leaf nor branch (flags {flags:#x})"),
+            PageError::Empty => write!(f, "is empty"),
+            PageError::Count(count) => write!(f, "has no room for its {count} elements"),
+            PageError::TooDeep => write!(f, "is below too many branches"),
+            PageError::Element(number) => write!(f, "has data of element {number} in a wrong place"),
+            PageError::Order(number) => write!(f, "has element {number} out of order"),
+            PageError::Bucket(number) => write!(f, "has an unexpected element {number}: a bucket, or none"),
+        }
+    }
+}
+
+impl std::error::Error for Error {}
+
+/// A bbolt file.
+#[derive(Clone, Copy, Debug)]
+pub struct Database<'a> {
+    bytes: &'a [u8],
+    page_bytes: u64,
+    /// Number of pages that may be in use.
+    pages: u64,
+    root: u64,
+    transaction_id: TransactionId,
+}
+
+/// Identifies a state of a database. Each transaction writes a new one.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct TransactionId {
+    /// The number of the last transaction.
+    pub transaction: u64,
+    /// The checksum of the meta page that the transaction wrote last.
+    pub checksum: u64,
+}
+
+impl<'a> Database<'a> {
+    /// Opens a file with its newest intact meta page.
+    ///
+    /// # Errors
+    /// Both meta pages are damaged, or the file is shorter than its pages.
+    pub fn open(bytes: &'a [u8]) -> Result<Database<'a>, Error> {
+        let first = Meta::at(bytes, 0);
+        // The second meta page follows the first one, but only an intact meta page says how long a page is.
+        let sizes = match first {
+            Ok(meta) => meta.page_bytes.ilog2()..=meta.page_bytes.ilog2(),
+            Err(_) => PAGE_BYTES_MIN.ilog2()..=PAGE_BYTES_MAX.ilog2(),
+        };
+        let second =
+            sizes.map(|log| Meta::at(bytes, 1 << log)).find(|meta| !matches!(meta, Err(Error::NotBolt)));
+        let second = second.unwrap_or(Err(Error::NotBolt));
+        let meta = match (first, second) {
+            (Ok(first), Ok(second))
+                if second.transaction_id.transaction > first.transaction_id.transaction =>
+            {
+                second
+            }
+            (Ok(meta), _) | (Err(_), Ok(meta)) => meta,
+            (Err(Error::NotBolt), Err(error)) | (Err(error), Err(_)) => return Err(error),
+        };
+        let (expected, found) = (meta.pages.saturating_mul(meta.page_bytes), bytes.len() as u64);
+        if expected > found {
+            return Err(Error::CutShort { expected, found });
+        }
+        let Meta { page_bytes, root, pages, transaction_id } = meta;
+        Ok(Database { bytes, page_bytes, pages, root, transaction_id })
+    }
+
+    /// Identifies the state of the database.
+    pub fn transaction_id(&self) -> TransactionId {
+        self.transaction_id
+    }
+
+    /// All buckets with their names, in order.
+    ///
+    /// # Errors
+    /// A page that leads to them is damaged.
+    pub fn buckets(&self) -> Result<Vec<(&'a [u8], Pairs<'a>)>, Error> {
+        let mut elements =
+            Elements { database: *self, open: vec![Frame::new(self.page(self.root)?)], last_key: &[] };
+        let mut buckets = Vec::new();
+        while let Some(element) = elements.next()? {
+            let pairs = self.bucket_of(&element).ok_or(element.error(PageError::Bucket))??;
+            buckets.push((element.key, pairs));
+        }
+        Ok(buckets)
+    }
+
+    /// The bucket for which an element stands; `None` if it stands for none.
+    fn bucket_of(&self, element: &Element<'a>) -> Option<Result<Pairs<'a>, Error>> {
+        let header = element.value.get(..BUCKET_HEADER_BYTES).filter(|_| element.is_bucket)?;
+        let root = match u64_at(header, 0) {
+            0 => Page::new(element.page, &element.value[BUCKET_HEADER_BYTES..]),
+            page => self.page(page),
+        };
+        let pairs = |root| Elements { database: *self, open: vec![Frame::new(root)], last_key: &[] };
+        Some(root.map(|root| Pairs(pairs(root))))
+    }
+
+    fn page(&self, id: u64) -> Result<Page<'a>, Error> {
+        let error = |error| Error::Page { page: id, error };
+        if id < 2 || id >= self.pages {
+            return Err(error(PageError::Outside));
+        }
+        // `open` has checked that all pages are within the file.
+        let from = (id * self.page_bytes) as usize;
+        let (number, overflow) = (u64_at(self.bytes, from), u32_at(self.bytes, from + 12));
+        if number != id {
+            return Err(error(PageError::Number(number)));
+        }
+        let end = id + 1 + u64::from(overflow);
+        if end > self.pages {
+            return Err(error(PageError::Outside));
+        }
+        Page::new(id, &self.bytes[from..(end * self.page_bytes) as usize])
+    }
+}
+
+/// The contents of a meta page.
+#[derive(Clone, Copy)]
+struct Meta {
+    page_bytes: u64,
+    root: u64,
+    pages: u64,
+    transaction_id: TransactionId,
+}
+
+const PAGE_BYTES_MIN: u64 = 1 << 10;
+const PAGE_BYTES_MAX: u64 = 1 << 24;
+
+impl Meta {
+    fn at(bytes: &[u8], from: usize) -> Result<Meta, Error> {
+        let page = bytes.get(from..).and_then(|rest| rest.get(..PAGE_HEADER_BYTES + META_BYTES + 8));
+        let page = page
+            .filter(|page| u16_at(page, 8) & META != 0 && u32_at(page, 16) == MAGIC)
+            .ok_or(Error::NotBolt)?;
+        let meta = &page[PAGE_HEADER_BYTES..];
+        let page_bytes = u64::from(u32_at(meta, 8));
+        let transaction_id =
+            TransactionId { transaction: u64_at(meta, 48), checksum: u64_at(meta, META_BYTES) };
+        let is_whole = u32_at(meta, 4) == VERSION
+            && transaction_id.checksum == checksum(&meta[..META_BYTES])
+            && page_bytes.is_power_of_two()
+            && (PAGE_BYTES_MIN..=PAGE_BYTES_MAX).contains(&page_bytes);
+        let (root, pages) = (u64_at(meta, 16), u64_at(meta, 40));
+        if is_whole { Ok(Meta { page_bytes, root, pages, transaction_id }) } else { Err(Error::NoMeta) }
+    }
+}
+
+/// A leaf or a branch that has room for all its elements.
+#[derive(Clone, Copy, Debug)]
+struct Page<'a> {
+    /// The page's number. For an inline bucket, it is the number of the page that contains the bucket.
+    id: u64,
+    bytes: &'a [u8],
+    is_leaf: bool,
+    count: u16,
+}
+
+impl<'a> Page<'a> {
+    fn new(id: u64, bytes: &'a [u8]) -> Result<Page<'a>, Error> {
+        let error = |error| Error::Page { page: id, error };
+        if bytes.len() < PAGE_HEADER_BYTES {
+            return Err(error(PageError::Count(0)));
+        }
+        let (flags, count) = (u16_at(bytes, 8), u16_at(bytes, 10));
+        let is_leaf = match flags {
+            LEAF => true,
+            BRANCH => false,
+            _ => return Err(error(PageError::Kind(flags))),
+        };
+        if bytes.len() < PAGE_HEADER_BYTES + usize::from(count) * ELEMENT_BYTES {
+            return Err(error(PageError::Count(count)));
+        }
+        Ok(Page { id, bytes, is_leaf, count })
+    }
+}
+
+/// A page that is being read.
+#[derive(Clone, Copy, Debug)]
+struct Frame<'a> {
+    page: Page<'a>,
+    /// The number of the next element, and the first position that its data may have. Without this check, a
+    /// small file could have elements that share their data and give huge results.
+    next: u16,
+    data_at: usize,
+}
+
+impl<'a> Frame<'a> {
+    fn new(page: Page<'a>) -> Frame<'a> {
+        Frame { page, next: 0, data_at: PAGE_HEADER_BYTES + usize::from(page.count) * ELEMENT_BYTES }
+    }
+
+    /// Reads a field of the next element.
+    fn field(&self, index: usize) -> u32 {
+        u32_at(self.page.bytes, PAGE_HEADER_BYTES + usize::from(self.next) * ELEMENT_BYTES + 4 * index)
+    }
+
+    /// Reads the next element. Gives its key, and in a leaf its value.
+    fn pass(&mut self) -> Result<[&'a [u8]; 2], Error> {
+        let data = if self.page.is_leaf {
+            self.data(self.field(1), [self.field(2), self.field(3)])?
+        } else {
+            self.data(self.field(0), [self.field(1), 0])?
+        };
+        self.next += 1;
+        Ok(data)
+    }
+
+    /// Gives bytes of these lengths from a position that is relative to the next element.
+    fn data(&mut self, position: u32, lengths: [u32; 2]) -> Result<[&'a [u8]; 2], Error> {
+        let page = &self.page;
+        let error = Error::Page { page: page.id, error: PageError::Element(self.next) };
+        let from = PAGE_HEADER_BYTES + usize::from(self.next) * ELEMENT_BYTES + position as usize;
+        let data = page.bytes.get(from..).filter(|_| from >= self.data_at).ok_or(error)?;
+        let (key, rest) = data.split_at_checked(lengths[0] as usize).ok_or(error)?;
+        let value = rest.get(..lengths[1] as usize).ok_or(error)?;
+        self.data_at = from + key.len() + value.len();
+        Ok([key, value])
+    }
+}
+
+/// An element of a leaf.
+struct Element<'a> {
+    key: &'a [u8],
+    value: &'a [u8],
+    is_bucket: bool,
+    page: u64,
+    number: u16,
+}
+
+impl Element<'_> {
+    fn error(&self, error: fn(u16) -> PageError) -> Error {
+        Error::Page { page: self.page, error: error(self.number) }
+    }
+}
+
+/// The elements of all leaves of a tree. The keys of each leaf have to be greater than all before them.
+/// Therefore no page can be read twice, and the walk ends.
+#[derive(Clone, Debug)]
+struct Elements<'a> {
+    database: Database<'a>,
+    /// The pages from the root to the one that is being read.
+    open: Vec<Frame<'a>>,
+    last_key: &'a [u8],
+}
+
+impl<'a> Elements<'a> {
+    fn next(&mut self) -> Result<Option<Element<'a>>, Error> {
+        while let Some(frame) = self.open.last_mut() {
+            let (page, number) = (frame.page, frame.next);
+            if number == page.count {
+                self.open.pop();
+            } else if page.is_leaf {
+                let is_bucket = frame.field(0) & BUCKET != 0;
+                let [key, value] = frame.pass()?;
+                let element = Element { key, value, is_bucket, page: page.id, number };
+                if key <= self.last_key {
+                    return Err(element.error(PageError::Order));
+                }
+                self.last_key = key;
+                return Ok(Some(element));
+            } else {
+                self.descend()?;
+            }
+        }
+        Ok(None)
+    }
+
+    /// Opens the page to which the next element of a branch refers.
+    fn descend(&mut self) -> Result<(), Error> {
+        let frame = self.open.last_mut().expect("a branch is being read");
+        let number = u64::from(frame.field(2)) | u64::from(frame.field(3)) << 32;
+        frame.pass()?;
+        let child = self.database.page(number)?;
+        let error = |error| Error::Page { page: child.id, error };
+        if child.count == 0 {
+            return Err(error(PageError::Empty));
+        }
+        if self.open.len() == TREE_DEPTH_MAX {
+            return Err(error(PageError::TooDeep));
+        }
+        self.open.push(Frame::new(child));
+        Ok(())
+    }
+
+    /// Goes from the beginning to the first element whose key is not less than `key`.
+    fn seek(&mut self, key: &[u8]) -> Result<(), Error> {
+        while let Some(frame) = self.open.last_mut() {
+            let mut here = *frame;
+            while here.next < here.page.count {
+                let before = here;
+                let [found, _] = here.pass()?;
+                if found > key || found == key && here.page.is_leaf {
+                    break;
+                }
+                // In a branch, the last such element leads to the key.
+                if here.page.is_leaf {
+                    (*frame, self.last_key) = (here, found);
+                } else {
+                    *frame = before;
+                }
+            }
+            if here.page.is_leaf {
+                return Ok(());
+            }
+            self.descend()?;
+        }
+        Ok(())
+    }
+
+    /// The part of all pages that was read, from 0 to 1.
+    fn part(&self) -> f64 {
+        let (mut part, mut all) = (0.0, 1.0);
+        for frame in &self.open {
+            all /= f64::from(frame.page.count.max(1));
+            // The last child of a branch is still being read.
+            part +=
+                all * f64::from(if frame.page.is_leaf { frame.next } else { frame.next.saturating_sub(1) });
+        }
+        if self.open.is_empty() { 1.0 } else { part }
+    }
+}
+
+/// The key and the value of a pair.
+pub type Pair<'a> = (&'a [u8], &'a [u8]);
+
+/// The pairs of one bucket in order.
+#[derive(Clone, Debug)]
+pub struct Pairs<'a>(Elements<'a>);
+
+impl<'a> Pairs<'a> {
+    /// The next pair; `None` at the end.
+    ///
+    /// # Errors
+    /// A page that leads to the pair is damaged. After an error, the position is undefined.
+    #[allow(clippy::should_implement_trait, reason = "an iterator of results invites to skip errors")]
+    pub fn next(&mut self) -> Result<Option<Pair<'a>>, Error> {
+        match self.0.next()? {
+            Some(element) if element.is_bucket => Err(element.error(PageError::Bucket)),
+            Some(element) => Ok(Some((element.key, element.value))),
+            None => Ok(None),
+        }
+    }
+
+    /// Goes to the first pair whose key is not less than `key`. No pair may have been read before.
+    ///
+    /// # Errors
+    /// A page that leads to the pair is damaged.
+    pub fn seek(&mut self, key: &[u8]) -> Result<(), Error> {
+        self.0.seek(key)
+    }
+
+    /// The part of the pairs that was read, from 0 to 1. It is an estimate, because not all pages are
+    /// equally full.
+    pub fn part(&self) -> f64 {
+        self.0.part()
+    }
+
+    /// Identifies the state of the database that the pairs belong to.
+    #[cfg(any(test, feature = "internals"))]
+    pub fn transaction_id(&self) -> TransactionId {
+        self.0.database.transaction_id()
+    }
+}
+
+fn u16_at(bytes: &[u8], at: usize) -> u16 {
+    u16::from_le_bytes(*bytes[at..].first_chunk().expect("the caller has seen the page's length"))
+}
+
+fn u32_at(bytes: &[u8], at: usize) -> u32 {
+    u32::from_le_bytes(*bytes[at..].first_chunk().expect("the caller has seen the page's length"))
+}
+
+fn u64_at(bytes: &[u8], at: usize) -> u64 {
+    u64::from_le_bytes(*bytes[at..].first_chunk().expect("the caller has seen the page's length"))
+}

@@ -1,0 +1,366 @@
+//! Converts the state of an etcd member or of a snapshot to a checkpoint and a log of etchd.
+//!
+//! Owns: the progress of the import. It gives segments of records one after the other, a manifest that names
+//! them, and at the end the rest of the state. An import that was interrupted can be continued.
+//! Always true: the hashes of the history are those of the source. What etchd does not support is refused by
+//! name before anything is converted. No more than one segment is held in memory.
+//! Not here: files on either side, and the application of the log's entries, which the first start does.
+
+use std::fmt;
+use std::sync::Arc;
+
+use super::bolt::{Pairs, TransactionId};
+use super::schema::{self, Change, Record, RevisionKey, Tables};
+use super::source::{Identity, Source};
+use etchd_consensus::cluster::joining::is_too_old;
+use etchd_consensus::cluster::{self, Member, RemovedMembers};
+use etchd_consensus::raft::{Entry, HardState, MemberId};
+use etchd_consensus::wal::{self, RecoveryStart};
+use etchd_state::checkpoint::{Manifest, Replicated, SegmentEntry};
+use etchd_state::lease::LeaseTable;
+use etchd_stdx::append::PageSource;
+use etchd_stdx::types::{LogIndex, Revision, Term};
+use etchd_store::mvcc::{CheckedImage, ForeignLog, ForeignRecord, Marks, SealedSegment};
+use etchd_store::revfile;
+
+/// What the member will be after the import.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum ImportAs {
+    /// The member whose data directory is imported, which has to be the only member of its cluster.
+    Itself,
+    /// The member whose data directory is imported, in a cluster that may have others. It replaces the etcd,
+    /// which must not be started again.
+    ItselfInPlace,
+    /// The member whose data directory is imported, as the only member. All others are removed from
+    /// the cluster.
+    ItselfAlone,
+    /// One of the first members of a new cluster, all of which start with the same state.
+    New {
+        /// The id of this member.
+        own: MemberId,
+        /// All first members, including this one.
+        members: Vec<Member>,
+    },
+    /// This member of a cluster with others, whose state the source has.
+    Restored(Identity),
+}
+
+/// How to import.
+#[derive(Clone, Debug)]
+pub struct Options {
+    /// What the member will be.
+    pub import_as: ImportAs,
+    /// Number by which the revision is raised, or 0. All revisions before the new one count as compacted, so
+    /// that watchers of the former cluster notice the change.
+    pub revision_bump: Revision,
+    /// Where the memory for the records comes from.
+    pub pages: PageSource,
+}
+
+/// Why a source is not imported.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Error {
+    /// The cluster has this many other members.
+    OtherMembers(usize),
+    /// The cluster continues with other members and has this version. Such old members may stop when they
+    /// hear of this one.
+    OldCluster(String),
+    /// The source is a snapshot, which belongs to no member.
+    NoMember,
+    /// The revision would exceed the greatest possible one.
+    RevisionBump,
+    /// A record is damaged.
+    Record(schema::Error),
+}
+
+impl From<schema::Error> for Error {
+    fn from(error: schema::Error) -> Error {
+        Error::Record(error)
+    }
+}
+
+impl fmt::Display for Error {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Error::OtherMembers(others) => {
+                write!(f, "its cluster has {others} other members")
+            }
+            Error::OldCluster(version) => {
+                write!(f, "its cluster has other members, and version {version}")
+            }
+            Error::NoMember => write!(f, "a snapshot does not say whose it is"),
+            Error::RevisionBump => write!(f, "the revision cannot be raised by so much"),
+            Error::Record(error) => write!(f, "the database is damaged: {error}"),
+        }
+    }
+}
+
+impl std::error::Error for Error {}
+
+/// An import that is under way. It is used like this:
+///
+/// ```text
+/// let mut import = Import::new(source, options)?;
+/// import.resume(manifest and last segment of an interrupted import)?;
+/// while let Some(segment) = import.next_segment()? {
+///     // write the segment; then import.manifest() is valid
+/// }
+/// import.finish()
+/// ```
+pub struct Import<'a> {
+    records: Pairs<'a>,
+    transaction_id: TransactionId,
+    log: ForeignLog,
+    /// The segments that the caller has got.
+    segments: Vec<SegmentEntry>,
+    /// The number of keys that have a version in the segments, or a little more.
+    keys: u64,
+    compact_revision: Revision,
+    /// The number by which the revision still has to be raised.
+    bump: Option<Revision>,
+    /// A pair that did not fit into the last segment.
+    next: Option<Pair<'a>>,
+    applied: (Term, LogIndex),
+    entries: Vec<Entry>,
+    identity: Identity,
+    replicated: Replicated,
+    pages: PageSource,
+    /// True if the cluster has other members, which know what is committed.
+    keeps_others: bool,
+}
+
+/// A record with the pair from which it was decoded.
+struct Pair<'a> {
+    record: Record<'a>,
+    key: &'a [u8],
+    message: &'a [u8],
+}
+
+/// The parts of the state that are written after the segments.
+pub struct Imported {
+    /// The manifest that names the segments.
+    pub manifest: Manifest,
+    /// The replicated state besides the keys.
+    pub replicated: Replicated,
+    /// The term, the vote, and the index that is known to be committed.
+    pub hard_state: HardState,
+    /// The entries of the log, which the first start applies.
+    pub entries: Vec<Entry>,
+}
+
+impl<'a> Import<'a> {
+    /// Checks whether the source can be imported with these options.
+    ///
+    /// # Errors
+    /// The reason why it cannot.
+    pub fn new(source: Source<'a>, options: Options) -> Result<Import<'a>, Error> {
+        let Source {
+            member,
+            mut tables,
+            records,
+            transaction_id,
+            applied,
+            mut entries,
+            tail,
+            members_before,
+            ..
+        } = source;
+        let mut keeps_others = matches!(options.import_as, ImportAs::Restored(_));
+        let membership = &mut tables.membership;
+        let (identity, applied) = match (&options.import_as, member) {
+            (ImportAs::New { own, members }, _) => {
+                membership.members.clone_from(members);
+                membership.members.sort_unstable_by_key(|member| member.id);
+                membership.removed.clear();
+                let ids: Vec<u64> = membership.members.iter().map(|member| member.id).collect();
+                // The log looks as if it had begun with an entry for each member that adds this member. That
+                // is what etcdutl does, too, and some of the other members may come from it: Raft takes
+                // entries with the same term and index for the same entry.
+                let (term, last) = (Term(1), LogIndex(ids.len() as u64));
+                for (entry, index) in entries.iter_mut().zip(last.0 + 1..) {
+                    (entry.term, entry.index) = (term, LogIndex(index));
+                }
+                let vote = ids.first().map_or(*own, |id| MemberId(*id));
+                let hard_state = HardState { term, vote, commit: last };
+                (Identity { member: *own, cluster: cluster::cluster_id(&ids), hard_state }, (term, last))
+            }
+            (ImportAs::Restored(identity), _) => (*identity, applied),
+            (_, None) => return Err(Error::NoMember),
+            (ImportAs::ItselfInPlace, Some(identity)) if membership.members.len() > 1 => {
+                if let Some(version) = membership.cluster_version.take_if(|version| is_too_old(version)) {
+                    return Err(Error::OldCluster(version));
+                }
+                *membership = members_before;
+                (entries, keeps_others) = (tail, true);
+                (identity, applied)
+            }
+            (import_as, Some(identity)) => {
+                let (mut own, others): (Vec<Member>, Vec<Member>) =
+                    membership.members.drain(..).partition(|member| member.id == identity.member.0);
+                if !others.is_empty() && *import_as == ImportAs::Itself {
+                    return Err(Error::OtherMembers(others.len()));
+                }
+                let own = own.pop().unwrap_or_else(|| Member { id: identity.member.0, ..Member::default() });
+                membership.members = vec![Member { is_learner: false, ..own }];
+                membership.removed.extend(others.iter().map(|member| member.id));
+                membership.removed.retain(|id| *id != identity.member.0);
+                membership.removed.sort_unstable();
+                (identity, applied)
+            }
+        };
+        let compactions = [tables.scheduled_compaction, tables.finished_compaction];
+        Ok(Import {
+            records,
+            transaction_id,
+            log: ForeignLog::new(options.pages),
+            segments: Vec::new(),
+            keys: 0,
+            compact_revision: compactions.into_iter().flatten().max().unwrap_or(-1),
+            bump: (options.revision_bump > 0).then_some(options.revision_bump),
+            next: None,
+            applied,
+            entries,
+            identity,
+            replicated: match replicated(tables) {
+                whole if keeps_others => whole,
+                // A member that is alone decides its cluster's version anew when it starts.
+                whole => Replicated { cluster_version: None, downgrade_target: None, ..whole },
+            },
+            pages: options.pages,
+            keeps_others,
+        })
+    }
+
+    /// Identifies the state of the source's database.
+    pub fn transaction_id(&self) -> TransactionId {
+        self.transaction_id
+    }
+
+    /// Continues an interrupted import of the same source after the segments in its manifest, of which
+    /// `last` is the last one. Gives false and changes nothing if the source does not have the last record
+    /// of that segment.
+    ///
+    /// # Errors
+    /// The database is damaged.
+    pub fn resume(&mut self, written: &Manifest, last: &CheckedImage) -> Result<bool, Error> {
+        let record = last.last_record();
+        let key = RevisionKey::new(record.main(), record.sub(), record.is_tombstone());
+        let mut records = self.records.clone();
+        records.seek(key.as_bytes()).map_err(schema::Error::Bolt)?;
+        let found = records.next().map_err(schema::Error::Bolt)?;
+        if found != Some((key.as_bytes(), record.stored_value())) {
+            return Ok(false);
+        }
+        let bytes = written.segments.iter().map(|segment| segment.bytes - revfile::HEADER_BYTES as u64);
+        self.log = ForeignLog::after(last, bytes.sum(), self.pages);
+        (self.records, self.keys) = (records, written.marks.keys);
+        self.segments.clone_from(&written.segments);
+        Ok(true)
+    }
+
+    /// Reads records until a segment is full; `None` after the last segment.
+    ///
+    /// # Errors
+    /// A record is damaged, or the revision cannot be raised.
+    pub fn next_segment(&mut self) -> Result<Option<SealedSegment>, Error> {
+        while let Some(pair) = self.next_pair()? {
+            let record = foreign(&pair.record, pair.message);
+            if self.log.is_full(&record) {
+                self.next = Some(pair);
+                break;
+            }
+            let damaged = |_| schema::Error::Pair { bucket: "key", key: pair.key.to_vec() };
+            self.log.add(&record).map_err(damaged)?;
+            // A compaction leaves at most one version of each key.
+            self.keys += u64::from(record.version == 1 || record.main <= self.compact_revision);
+        }
+        let segment = self.log.end_segment();
+        self.segments.extend(segment.iter().map(|segment| SegmentEntry {
+            file: segment.file,
+            bytes: segment.image.len() as u64,
+            dead: None,
+        }));
+        Ok(segment)
+    }
+
+    /// The next record of the source. After the last one comes the mark of a raised revision.
+    fn next_pair(&mut self) -> Result<Option<Pair<'a>>, Error> {
+        if self.next.is_some() {
+            return Ok(self.next.take());
+        }
+        if let Some((key, message)) = self.records.next().map_err(schema::Error::Bolt)? {
+            return Ok(Some(Pair { record: Record::decode(key, message)?, key, message }));
+        }
+        let Some(bump) = self.bump.take() else { return Ok(None) };
+        let last = self.log.revision().max(self.compact_revision).max(1);
+        self.compact_revision = last.checked_add(bump).ok_or(Error::RevisionBump)?;
+        // etcdutl marks a raised revision with such a record, and members include it in their hashes.
+        let change = Change::Put { create: self.compact_revision, version: 1, value: b"", lease: 0 };
+        let record = Record { main: self.compact_revision, sub: 0, key: b"", change };
+        Ok(Some(Pair { record, key: b"", message: b"" }))
+    }
+
+    /// The bytes of the records that were read, and an estimate for all records.
+    pub fn progress(&self) -> (u64, u64) {
+        let read = self.log.record_bytes();
+        // Both are 0 before the first record.
+        (read, (read as f64 / self.records.part()) as u64)
+    }
+
+    /// A checkpoint of the segments so far. It becomes the member's checkpoint together with the result
+    /// of [`Import::finish`].
+    pub fn manifest(&self) -> Manifest {
+        Manifest {
+            identity: wal::Identity { cluster_id: self.identity.cluster, member_id: self.identity.member.0 },
+            applied: self.applied,
+            marks: Marks {
+                revision: self.log.revision().max(self.compact_revision).max(1),
+                compact_revision: self.compact_revision,
+                cleaned_revision: 0,
+                next_file: self.log.next_file(),
+                keys: self.keys,
+            },
+            segments: self.segments.clone(),
+            log: RecoveryStart::after(self.applied),
+        }
+    }
+
+    /// Gives the rest of the state after the last segment.
+    pub fn finish(self) -> Imported {
+        let manifest = self.manifest();
+        let (term, last) = self.entries.last().map_or(self.applied, |entry| (entry.term, entry.index));
+        let HardState { term: seen, vote, commit: known } = self.identity.hard_state;
+        let commit = if self.keeps_others { known.max(self.applied.1) } else { last };
+        let hard_state = HardState { term: seen.max(term), vote, commit };
+        Imported { manifest, replicated: self.replicated, hard_state, entries: self.entries }
+    }
+}
+
+fn foreign<'a>(record: &Record<'a>, message: &'a [u8]) -> ForeignRecord<'a> {
+    let (create, version, lease, value) = match record.change {
+        Change::Put { create, version, value, lease } => (create, version, lease, value),
+        Change::Delete => (0, 0, 0, &[][..]),
+    };
+    let Record { main, sub, key, .. } = *record;
+    ForeignRecord { main, sub, create, version, lease, key, value, message }
+}
+
+/// The replicated state besides the keys.
+fn replicated(tables: Tables) -> Replicated {
+    let Tables { membership, auth, alarms, downgrade, leases: granted, .. } = tables;
+    let mut leases = LeaseTable::default();
+    for lease in granted {
+        leases.grant(lease.id, lease.ttl);
+        leases.checkpoint(lease.id, lease.remaining_ttl);
+    }
+    let removed_members = RemovedMembers { ids: membership.removed };
+    Replicated {
+        leases,
+        members: Arc::new(membership.members),
+        cluster_version: membership.cluster_version.map(Into::into),
+        downgrade_target: downgrade.filter(|one| one.is_enabled).map(|one| one.target_version.into()),
+        alarms,
+        auth: auth.state(),
+        removed_members: Arc::new(removed_members),
+    }
+}

@@ -1,0 +1,47 @@
+//! Databases in etcd's format that tests make up.
+
+use super::bolt::{Plan, Writer};
+use super::schema::{Pair, RevisionKey};
+use etchd_protocol::wire::protobuf as pb;
+
+/// A database with these pairs in its buckets.
+pub(super) fn database(pairs: impl Fn(&str) -> Vec<Pair>, buckets: &[&str]) -> Vec<u8> {
+    let mut plan = Plan::default();
+    for name in buckets {
+        pairs(name).iter().for_each(|(key, value)| plan.pair(key.len(), value.len()));
+        plan.end_bucket(name.as_bytes());
+    }
+    let mut writer = Writer::new(plan.finish());
+    let mut file = Vec::new();
+    for name in buckets {
+        pairs(name).into_iter().for_each(|(key, value)| writer.pair(&key, value));
+        writer.end_bucket(name.as_bytes());
+    }
+    writer.finish();
+    writer.take(&mut file, usize::MAX);
+    file
+}
+
+/// A database whose records fill some segments. Each transaction except the first also deletes a key.
+pub fn long_database(value: u8) -> Vec<u8> {
+    let message = |key: &[u8], numbers: [i64; 3], bytes: usize| {
+        let mut message = Vec::new();
+        pb::put_bytes_field(&mut message, 1, key);
+        for (field, number) in (2..).zip(numbers) {
+            pb::put_uint_field(&mut message, field, number as u64);
+        }
+        pb::put_bytes_field(&mut message, 5, &vec![value; bytes]);
+        message
+    };
+    let key = |main: i64| format!("key {value} {main}").into_bytes();
+    let records = |main: i64| {
+        let put = message(&key(main), [main, main, 1], main as usize % 7 * 400);
+        let put = (RevisionKey::new(main, 0, false).as_bytes().to_vec(), put);
+        let deleted = message(&key(main - 1), [0; 3], 0);
+        let delete = (RevisionKey::new(main, 1, true).as_bytes().to_vec(), deleted);
+        [Some(put), (main % 3 == 0).then_some(delete)].into_iter().flatten()
+    };
+    let pairs =
+        |bucket: &str| if bucket == "key" { (2..4_000).flat_map(records).collect() } else { Vec::new() };
+    database(pairs, &["key", "meta"])
+}

@@ -1,0 +1,262 @@
+//! All buckets but the key space. They are small and are read and written as a whole, except for the leases,
+//! of which there may be many.
+
+use serde_json::Value as Json;
+
+use super::records::RevisionKey;
+use crate::etcd::membership::Membership;
+use crate::etcd::wal::numbers;
+use etchd_consensus::cluster::Member;
+use etchd_consensus::cluster::context::{self, decode_member};
+use etchd_consensus::raft::{ConfState, MemberId};
+use etchd_protocol::wire::protobuf as pb;
+use etchd_state::api::codec::encode;
+use etchd_state::api::responses::AlarmMember;
+use etchd_state::auth::{self, Role, User};
+use etchd_stdx::types::{LeaseId, LogIndex, Revision, Term};
+
+/// The key and the value of a pair.
+pub type Pair = (Vec<u8>, Vec<u8>);
+
+/// The contents of all buckets but the key space.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Tables {
+    /// The last log entry whose effects are in the database. 0 means that there is none, or that the etcd was
+    /// too old to note it.
+    pub consistent_index: LogIndex,
+    /// The term of that entry. 0 means that it is unknown, as in databases before 3.5.
+    pub term: Term,
+    /// The voters and learners of Raft. `None` in databases before 3.5.
+    pub conf_state: Option<ConfState>,
+    /// The version of the format, as `major.minor.0` of a release. `None` in databases before 3.6.
+    pub storage_version: Option<String>,
+    /// The revision of the last compaction that was requested.
+    pub scheduled_compaction: Option<Revision>,
+    /// The revision of the last compaction that has removed all that it had to remove.
+    pub finished_compaction: Option<Revision>,
+    /// The leases in the order of the file: by id, with negative ids at the end.
+    pub leases: Vec<Lease>,
+    /// The active alarms.
+    pub alarms: Vec<AlarmMember>,
+    /// Users and roles.
+    pub auth: Auth,
+    /// The members of the cluster.
+    pub membership: Membership,
+    /// The last downgrade that was requested.
+    pub downgrade: Option<Downgrade>,
+}
+
+/// A lease without its keys, which are known from the records of the key space.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Lease {
+    /// The lease's id, which is never 0.
+    pub id: LeaseId,
+    /// The granted TTL in seconds.
+    pub ttl: i64,
+    /// The remaining TTL of the last checkpoint, in seconds; 0 if there was no checkpoint.
+    pub remaining_ttl: i64,
+}
+
+/// Users and roles, and whether authentication is on.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Auth {
+    /// True while authentication is on.
+    pub is_enabled: bool,
+    /// The number of changes of users and roles, counted from 1 on; 0 if it is unknown.
+    pub revision: u64,
+    /// All users, sorted by name.
+    pub users: Vec<User>,
+    /// All roles, sorted by name.
+    pub roles: Vec<Role>,
+}
+
+/// A downgrade of the cluster.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Downgrade {
+    /// The target version; empty if the downgrade was cancelled.
+    pub target_version: String,
+    /// False if the downgrade was cancelled.
+    pub is_enabled: bool,
+}
+
+impl Tables {
+    /// Reads a pair of a bucket other than the key space; `None` if it cannot be understood. Unknown keys
+    /// belong to later releases and are ignored, as in etcd.
+    pub(super) fn read(&mut self, bucket: &'static str, key: &[u8], value: &[u8]) -> Option<()> {
+        match (bucket, key) {
+            ("meta", b"consistent_index") => self.consistent_index = LogIndex(number(value)?),
+            ("meta", b"term") => self.term = Term(number(value)?),
+            ("meta", b"confState") => self.conf_state = Some(decode_conf_state(value)?),
+            ("meta", b"storageVersion") => self.storage_version = Some(text(value)?),
+            ("meta", b"scheduledCompactRev") => {
+                self.scheduled_compaction = Some(RevisionKey::parse(value)?.0)
+            }
+            ("meta", b"finishedCompactRev") => self.finished_compaction = Some(RevisionKey::parse(value)?.0),
+            ("lease", _) => self.leases.push(Lease::decode(key, value)?),
+            ("alarm", _) => self.alarms.push(decode_alarm(key)?),
+            ("auth", b"authEnabled") => self.auth.is_enabled = value == [1],
+            ("auth", b"authRevision") => self.auth.revision = number(value)?,
+            ("authUsers", _) => self.auth.users.push(User::decode(key, value)?),
+            ("authRoles", _) => self.auth.roles.push(Role::decode(key, value)?),
+            ("members", _) => self.membership.members.push(member(key, value)?),
+            ("members_removed", _) => self.membership.removed.push(member_id(key)?),
+            ("cluster", b"clusterVersion") => self.membership.cluster_version = Some(text(value)?),
+            ("cluster", b"downgrade") => self.downgrade = Some(Downgrade::decode(value)?),
+            _ => {}
+        }
+        Some(())
+    }
+
+    /// The pairs of a bucket in their order in the file. The key space and the leases are not available here.
+    pub fn pairs(&self, bucket: &str) -> Vec<Pair> {
+        let mut pairs = match bucket {
+            "meta" => self.meta(),
+            "alarm" => self.alarms.iter().map(|alarm| (encode(alarm), Vec::new())).collect(),
+            "auth" => self.auth.settings(),
+            "authUsers" => self.auth.users.iter().map(User::encode).collect(),
+            "authRoles" => self.auth.roles.iter().map(Role::encode).collect(),
+            "members" => {
+                let members = self.membership.members.iter();
+                members.map(|member| (hex(member.id), context::encode(member))).collect()
+            }
+            "members_removed" => {
+                self.membership.removed.iter().map(|id| (hex(*id), b"removed".to_vec())).collect()
+            }
+            "cluster" => self.cluster(),
+            _ => unreachable!("its pairs are written one by one"),
+        };
+        pairs.sort_unstable();
+        pairs
+    }
+
+    fn meta(&self) -> Vec<Pair> {
+        let revision = |main: Revision| RevisionKey::new(main, 0, false).as_bytes().to_vec();
+        present([
+            ("consistent_index", nonzero(self.consistent_index.0)),
+            ("term", nonzero(self.term.0)),
+            ("confState", self.conf_state.as_ref().map(encode_conf_state)),
+            ("storageVersion", self.storage_version.clone().map(String::into_bytes)),
+            ("scheduledCompactRev", self.scheduled_compaction.map(revision)),
+            ("finishedCompactRev", self.finished_compaction.map(revision)),
+        ])
+    }
+
+    fn cluster(&self) -> Vec<Pair> {
+        present([
+            ("clusterVersion", self.membership.cluster_version.clone().map(String::into_bytes)),
+            ("downgrade", self.downgrade.as_ref().map(Downgrade::encode)),
+        ])
+    }
+}
+
+fn present<const N: usize>(pairs: [(&str, Option<Vec<u8>>); N]) -> Vec<Pair> {
+    pairs.into_iter().filter_map(|(key, value)| Some((key.as_bytes().to_vec(), value?))).collect()
+}
+
+impl Lease {
+    /// Encodes the lease as a pair of its bucket.
+    pub fn encode(&self) -> Pair {
+        let mut message = Vec::new();
+        pb::put_int_field(&mut message, 1, self.id);
+        pb::put_int_field(&mut message, 2, self.ttl);
+        pb::put_int_field(&mut message, 3, self.remaining_ttl);
+        (self.id.to_be_bytes().to_vec(), message)
+    }
+
+    fn decode(key: &[u8], message: &[u8]) -> Option<Lease> {
+        let [id, ttl, remaining_ttl] = numbers(message)?.map(u64::cast_signed);
+        (id != 0 && key == id.to_be_bytes()).then_some(Lease { id, ttl, remaining_ttl })
+    }
+}
+
+/// Decodes an alarm from its key. The value of such a pair is empty.
+fn decode_alarm(key: &[u8]) -> Option<AlarmMember> {
+    let [member_id, alarm, _] = numbers(key)?;
+    Some(AlarmMember { member_id, alarm: i32::try_from(alarm).ok()? })
+}
+
+impl From<&auth::Auth> for Auth {
+    fn from(auth: &auth::Auth) -> Auth {
+        Auth {
+            is_enabled: auth.is_enabled(),
+            revision: auth.revision(),
+            users: auth.users().cloned().collect(),
+            roles: auth.roles().cloned().collect(),
+        }
+    }
+}
+
+impl Auth {
+    /// Users and roles in the form in which members hold them.
+    pub fn state(self) -> auth::Auth {
+        auth::Auth::restore(self.is_enabled, self.revision, self.users, self.roles)
+    }
+
+    fn settings(&self) -> Vec<Pair> {
+        present([
+            ("authEnabled", Some(vec![u8::from(self.is_enabled)])),
+            ("authRevision", nonzero(self.revision)),
+        ])
+    }
+}
+
+/// Encodes a `raftpb.ConfState` as JSON.
+fn encode_conf_state(state: &ConfState) -> Vec<u8> {
+    let list = |name: &str, ids: &[MemberId]| match ids {
+        [] => String::new(),
+        _ => format!("\"{name}\":{},", ids.iter().map(|id| id.0).collect::<Json>()),
+    };
+    let (voters, learners) = (list("voters", &state.voters), list("learners", &state.learners));
+    format!("{{{voters}{learners}\"auto_leave\":false}}").into_bytes()
+}
+
+fn decode_conf_state(text: &[u8]) -> Option<ConfState> {
+    let text: Json = serde_json::from_slice(text).ok()?;
+    let ids = |name: &str| match text.get(name) {
+        None | Some(Json::Null) => Some(Vec::new()),
+        Some(ids) => ids.as_array()?.iter().map(|id| id.as_u64().map(MemberId)).collect(),
+    };
+    // etcd never uses joint consensus, in which two configurations are valid at once.
+    let is_joint = ids("voters_outgoing")?.len() + ids("learners_next")?.len() > 0;
+    Some(ConfState { voters: ids("voters")?, learners: ids("learners")? }).filter(|_| !is_joint)
+}
+
+impl Downgrade {
+    fn encode(&self) -> Vec<u8> {
+        let target = Json::from(self.target_version.as_str());
+        format!("{{\"target-version\":{target},\"enabled\":{}}}", self.is_enabled).into_bytes()
+    }
+
+    fn decode(text: &[u8]) -> Option<Downgrade> {
+        let text: Json = serde_json::from_slice(text).ok()?;
+        let target_version = text.get("target-version").and_then(Json::as_str).unwrap_or_default().to_owned();
+        let is_enabled = text.get("enabled").and_then(Json::as_bool).unwrap_or_default();
+        Some(Downgrade { target_version, is_enabled })
+    }
+}
+
+/// An id as etcd writes it in keys: hexadecimal and without leading zeros.
+fn hex(id: u64) -> Vec<u8> {
+    format!("{id:x}").into_bytes()
+}
+
+/// Decodes a member and its id.
+fn member(key: &[u8], text: &[u8]) -> Option<Member> {
+    decode_member(member_id(key)?, &[&serde_json::from_slice(text).ok()?])
+}
+
+fn member_id(key: &[u8]) -> Option<u64> {
+    u64::from_str_radix(std::str::from_utf8(key).ok()?, 16).ok()
+}
+
+fn nonzero(number: u64) -> Option<Vec<u8>> {
+    (number != 0).then(|| number.to_be_bytes().to_vec())
+}
+
+fn number(value: &[u8]) -> Option<u64> {
+    Some(u64::from_be_bytes(value.try_into().ok()?))
+}
+
+fn text(value: &[u8]) -> Option<String> {
+    String::from_utf8(value.to_vec()).ok()
+}

@@ -1,0 +1,290 @@
+//! Writes a snapshot of the whole replicated state as the file that etcd's tools and members read.
+//!
+//! Owns: the instant that the snapshot shows, and the position in its file. The length of the file is known
+//! first, then its bytes are made slice by slice.
+//! Always true: the bytes depend only on the instant at the start. The memory that is held meanwhile does not
+//! grow with the key space.
+//! Not here: how the bytes are sent. The caller has to announce the compact revision as a floor, so that
+//! cleaning spares the history.
+//!
+//! A bbolt file has the position of its end at its beginning. Therefore all pairs are walked twice, first for
+//! their lengths and then for their contents.
+
+use std::sync::Arc;
+
+use super::bolt::{Plan, Writer};
+use super::membership::Membership;
+use super::schema::{Auth, BUCKETS, Downgrade, Lease, Pair, RevisionKey, Tables};
+use crate::node::View;
+use etchd_consensus::raft::{ConfState, MemberId};
+use etchd_state::apply::alarms::kind;
+use etchd_state::lease::LeaseTable;
+use etchd_stdx::limits::response::{BYTES_PER_UNIT, SNAPSHOT_BLOB_BYTES};
+use etchd_stdx::types::{LeaseId, Revision};
+use etchd_stdx::work::{Step, Work};
+use etchd_store::mvcc::{KvView, RecordRef, SnapshotWalk};
+
+/// A snapshot that is being made.
+pub struct Snapshot {
+    /// All pairs from the first one on, for the second pass.
+    pairs: Pairs,
+    stage: Stage,
+}
+
+enum Stage {
+    Measure { pairs: Pairs, plan: Plan },
+    Write { pairs: Pairs, writer: Box<Writer<Stored>> },
+}
+
+impl Snapshot {
+    /// A snapshot of what `view` shows, with the storage version of the release that will read it.
+    pub fn new(view: &View, storage_version: &str) -> Snapshot {
+        let pairs = Pairs::new(view, storage_version);
+        Snapshot { stage: Stage::Measure { pairs: pairs.clone(), plan: Plan::default() }, pairs }
+    }
+
+    /// The revision from which on the snapshot needs the whole history.
+    pub fn floor(&self) -> Revision {
+        self.pairs.records.compact_revision()
+    }
+
+    /// Measures the file, which has to be done first. Gives the bytes of the file.
+    ///
+    /// # Panics
+    /// When the snapshot has been measured before.
+    pub fn measure(&mut self, view: &KvView, work: &mut Work) -> Step<u64> {
+        let Stage::Measure { pairs, plan } = &mut self.stage else { panic!("a snapshot is measured once") };
+        loop {
+            match pairs.next(view, work) {
+                Step::More => return Step::More,
+                Step::Pending => return Step::Pending,
+                Step::Done(Next::Pair(key, value)) => plan.pair(key.as_ref().len(), value.as_ref().len()),
+                Step::Done(Next::EndOfBucket(name)) => plan.end_bucket(name.as_bytes()),
+                Step::Done(Next::End) => break,
+            }
+        }
+        let layout = std::mem::take(plan).finish();
+        self.stage = Stage::Write { pairs: self.pairs.clone(), writer: Box::new(Writer::new(layout)) };
+        Step::Done(layout.file_bytes())
+    }
+
+    /// Appends the next bytes of the file to `target`, at most `bytes_max`, and returns their number. It is
+    /// smaller than `bytes_max` when the work is spent or the file has ended.
+    ///
+    /// # Panics
+    /// When the snapshot has not been measured.
+    pub fn read(&mut self, view: &KvView, target: &mut Vec<u8>, bytes_max: usize, work: &mut Work) -> usize {
+        let Stage::Write { pairs, writer } = &mut self.stage else { panic!("a snapshot is measured first") };
+        let mut taken = 0;
+        while taken < bytes_max && !work.is_spent() {
+            if !writer.is_empty() {
+                let part = writer.take(target, (bytes_max - taken).min(PART_BYTES));
+                taken += part;
+                work.charge((part / BYTES_PER_UNIT) as u32);
+                continue;
+            }
+            if writer.is_done() {
+                break;
+            }
+            match pairs.next(view, work) {
+                Step::More | Step::Pending => break,
+                Step::Done(Next::Pair(key, value)) => writer.pair(key.as_ref(), value),
+                Step::Done(Next::EndOfBucket(name)) => writer.end_bucket(name.as_bytes()),
+                Step::Done(Next::End) => writer.finish(),
+            }
+        }
+        taken
+    }
+}
+
+/// The file of a snapshot in parts of [`SNAPSHOT_BLOB_BYTES`], which are made slice by slice.
+pub struct Parts {
+    snapshot: Snapshot,
+    /// Bytes of the file that follow the last complete part; `None` until the file is measured.
+    remaining_bytes: Option<u64>,
+    /// The beginning of the next part.
+    part: Vec<u8>,
+}
+
+/// Bytes that are read before the work is checked again.
+const BYTES_AT_ONCE: usize = 4096;
+
+impl Parts {
+    /// Starts before the first part.
+    pub fn new(snapshot: Snapshot) -> Parts {
+        Parts { snapshot, remaining_bytes: None, part: Vec::new() }
+    }
+
+    /// Continues until a part is complete. Gives the part and the bytes of the file that follow it; after the
+    /// last part, an empty one. `None` means that the work was spent before. `note` gets all bytes of the
+    /// file once and in order.
+    pub fn step(
+        &mut self,
+        view: &KvView,
+        work: &mut Work,
+        mut note: impl FnMut(&[u8], &mut Work),
+    ) -> Option<(Vec<u8>, u64)> {
+        let remaining = match self.remaining_bytes {
+            Some(remaining) => remaining,
+            None => match self.snapshot.measure(view, work) {
+                Step::More | Step::Pending => return None,
+                Step::Done(file_bytes) => *self.remaining_bytes.insert(file_bytes),
+            },
+        };
+        let part_bytes =
+            usize::try_from(remaining).map_or(SNAPSHOT_BLOB_BYTES, |left| left.min(SNAPSHOT_BLOB_BYTES));
+        if self.part.capacity() == 0 {
+            self.part.reserve_exact(part_bytes);
+        }
+        while self.part.len() < part_bytes {
+            if work.is_spent() {
+                return None;
+            }
+            let before = self.part.len();
+            let bytes_max = (part_bytes - before).min(BYTES_AT_ONCE);
+            self.snapshot.read(view, &mut self.part, bytes_max, work);
+            note(&self.part[before..], work);
+        }
+        let remaining_bytes = remaining - part_bytes as u64;
+        self.remaining_bytes = Some(remaining_bytes);
+        Some((std::mem::take(&mut self.part), remaining_bytes))
+    }
+}
+
+/// Bytes that are copied before the work is checked again.
+const PART_BYTES: usize = 4096;
+
+/// All pairs of all buckets in the order of the file.
+#[derive(Clone)]
+struct Pairs {
+    tables: Arc<Tables>,
+    leases: LeaseTable,
+    records: SnapshotWalk,
+    /// The number of the current bucket, and its remaining pairs if it is a small one.
+    bucket: usize,
+    small: Option<std::vec::IntoIter<Pair>>,
+    /// The smallest id that the next lease may have.
+    next_lease: LeaseId,
+}
+
+enum Next {
+    Pair(Key, Stored),
+    EndOfBucket(&'static str),
+    End,
+}
+
+enum Key {
+    Revision(RevisionKey),
+    Bytes(Vec<u8>),
+}
+
+/// A value that is read from where it is stored.
+enum Stored {
+    Record(RecordRef),
+    Bytes(Vec<u8>),
+}
+
+impl AsRef<[u8]> for Key {
+    fn as_ref(&self) -> &[u8] {
+        match self {
+            Key::Revision(key) => key.as_bytes(),
+            Key::Bytes(bytes) => bytes,
+        }
+    }
+}
+
+impl AsRef<[u8]> for Stored {
+    fn as_ref(&self) -> &[u8] {
+        match self {
+            Stored::Record(record) => record.stored_value(),
+            Stored::Bytes(bytes) => bytes,
+        }
+    }
+}
+
+impl Pairs {
+    fn new(view: &View, storage_version: &str) -> Pairs {
+        let ids = |is_learner: bool| {
+            view.members
+                .iter()
+                .filter(|member| member.is_learner == is_learner)
+                .map(|member| MemberId(member.id))
+                .collect()
+        };
+        let records = SnapshotWalk::new(&view.kv);
+        let compaction = Some(records.compact_revision()).filter(|revision| *revision >= 0);
+        let tables = Tables {
+            consistent_index: view.applied,
+            term: view.term,
+            conf_state: Some(ConfState { voters: ids(false), learners: ids(true) }),
+            storage_version: Some(storage_version.to_owned()),
+            scheduled_compaction: compaction,
+            finished_compaction: compaction,
+            auth: Auth::from(&view.auth),
+            membership: Membership {
+                members: view.members.to_vec(),
+                removed: view.removed_members.ids.clone(),
+                cluster_version: view.cluster_version.as_deref().map(str::to_owned),
+            },
+            downgrade: view
+                .downgrade_target
+                .as_deref()
+                .map(|target| Downgrade { target_version: target.to_owned(), is_enabled: true }),
+            alarms: view.alarms.list(kind::NONE),
+            ..Tables::default()
+        };
+        let tables = Arc::new(tables);
+        Pairs { tables, leases: view.leases.clone(), records, bucket: 0, small: None, next_lease: 1 }
+    }
+
+    fn next(&mut self, view: &KvView, work: &mut Work) -> Step<Next> {
+        let Some(name) = BUCKETS.get(self.bucket) else { return Step::Done(Next::End) };
+        let pair = match *name {
+            "key" => match self.records.next(view, work) {
+                Step::More => return Step::More,
+                Step::Pending => return Step::Pending,
+                Step::Done(record) => record.map(|record| {
+                    let key = RevisionKey::new(record.main(), record.sub(), record.is_tombstone());
+                    (Key::Revision(key), Stored::Record(record))
+                }),
+            },
+            "lease" => {
+                work.charge(2);
+                self.next_lease().map(|(key, value)| (Key::Bytes(key), Stored::Bytes(value)))
+            }
+            name => {
+                work.charge(1);
+                let small = self.small.get_or_insert_with(|| self.tables.pairs(name).into_iter());
+                small.next().map(|(key, value)| (Key::Bytes(key), Stored::Bytes(value)))
+            }
+        };
+        Step::Done(match pair {
+            Some((key, value)) => Next::Pair(key, value),
+            None => {
+                self.bucket += 1;
+                self.small = None;
+                Next::EndOfBucket(name)
+            }
+        })
+    }
+
+    /// Finds the next lease. Leases are ordered by their ids as unsigned numbers, so negative ids
+    /// come last.
+    fn next_lease(&mut self) -> Option<Pair> {
+        if self.next_lease == 0 {
+            return None;
+        }
+        let found = |from: LeaseId| self.leases.first_from(from).filter(|lease| (lease.id < 0) == (from < 0));
+        let lease = match found(self.next_lease) {
+            None if self.next_lease > 0 => found(LeaseId::MIN),
+            lease => lease,
+        }?;
+        // After the greatest id comes the least one. After -1 comes 0, which no lease has and which marks
+        // the end.
+        self.next_lease = lease.id.wrapping_add(1);
+        Some(Lease { id: lease.id, ttl: lease.ttl, remaining_ttl: lease.remaining_ttl }.encode())
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,189 @@
+use std::collections::BTreeMap;
+
+use super::*;
+use crate::etcd::bolt::Database;
+use crate::etcd::schema::{self, Change, Record};
+use etchd_consensus::cluster::Member;
+use etchd_stdx::prng::Prng;
+use etchd_stdx::types::{LogIndex, Term};
+use etchd_store::mvcc::{HashWalk, Store};
+
+fn view(store: &mut Store, leases: &LeaseTable) -> View {
+    let member = |id, is_learner| Member {
+        id,
+        name: format!("m{id}"),
+        peer_urls: vec!["http://127.0.0.1:2380".to_owned()],
+        client_urls: Vec::new(),
+        is_learner,
+    };
+    View {
+        kv: store.view(),
+        leases: leases.clone(),
+        members: Arc::new(vec![member(3, true), member(7, false)]),
+        cluster_version: Some("3.7.0".into()),
+        downgrade_target: None,
+        auth: Default::default(),
+        tokens: Default::default(),
+        removed_members: Arc::default(),
+        applied: LogIndex(40),
+        committed: LogIndex(41),
+        term: Term(2),
+        leader: 7,
+        is_learner: false,
+        is_left_behind: false,
+        full_disk: None,
+        full_memory: None,
+        local_read_ok: true,
+        alarms: Default::default(),
+        hashes: Default::default(),
+        db_bytes: 0,
+        db_bytes_in_use: 0,
+        settings: crate::node::Settings::STANDARD,
+        others_wrote_at: None,
+        marks: Default::default(),
+        others_mark_locks: true,
+    }
+}
+
+/// Changes some keys in transactions with up to four changes each.
+fn change(store: &mut Store, random: &mut Prng) {
+    for _ in 0..=random.below(3) {
+        let key = [b'a' + random.below(12) as u8];
+        if random.chance(1, 3) {
+            store.delete(&key);
+        } else {
+            let length = if random.chance(1, 20) { 9_000 } else { random.below(90) as usize };
+            store.put(&key, &vec![b'v'; length], 0);
+        }
+    }
+    store.end_txn();
+}
+
+/// Makes the file slice by slice. Between the slices, `meanwhile` may change the store and clean it up to
+/// the floor.
+fn file(
+    store: &mut Store,
+    leases: &LeaseTable,
+    units: u32,
+    mut meanwhile: impl FnMut(&mut Store, Revision),
+) -> Vec<u8> {
+    let mut snapshot = Snapshot::new(&view(store, leases), "3.7.0");
+    let mut next_view = |store: &mut Store, floor: Revision| {
+        meanwhile(store, floor);
+        store.view()
+    };
+    let bytes = loop {
+        let view = next_view(store, snapshot.floor());
+        if let Step::Done(bytes) = snapshot.measure(&view, &mut Work::new(units)) {
+            break bytes as usize;
+        }
+    };
+    let mut file = Vec::new();
+    while file.len() < bytes {
+        let view = next_view(store, snapshot.floor());
+        let (before, bytes_max) = (file.len(), 1 + units as usize);
+        let taken = snapshot.read(&view, &mut file, bytes_max, &mut Work::new(units));
+        assert!(taken == file.len() - before && taken <= bytes_max);
+    }
+    assert_eq!(snapshot.read(&store.view(), &mut file, 1, &mut Work::new(units)), 0);
+    file
+}
+
+/// Computes HashKV at a revision from the contents of the file, as etcd does.
+fn hash_of_file(records: &[(Vec<u8>, Vec<u8>)], compacted: Revision, revision: Revision) -> u32 {
+    let decoded = || records.iter().map(|(key, value)| (Record::decode(key, value).unwrap(), key, value));
+    let mut newest = BTreeMap::new();
+    for (record, ..) in decoded().filter(|(record, ..)| record.main <= revision) {
+        newest.insert(record.key, record);
+    }
+    newest.retain(|_, record| record.change != Change::Delete);
+    let is_hashed = |record: &Record<'_>| {
+        let is_kept = newest.is_empty() || newest.get(record.key) == Some(record);
+        let is_last_tombstone = record.main == compacted && record.change == Change::Delete;
+        record.main <= revision && (record.main > compacted || is_kept) && !is_last_tombstone
+    };
+    decoded()
+        .filter(|(record, ..)| is_hashed(record))
+        .fold(crc32c::crc32c(b"key"), |hash, (_, key, value)| {
+            crc32c::crc32c_append(crc32c::crc32c_append(hash, key), value)
+        })
+}
+
+fn hash_of_store(view: &KvView, revision: Revision) -> u32 {
+    match HashWalk::new(view, revision).step(view, &mut Work::new(u32::MAX)) {
+        Step::Done(hash) => hash,
+        Step::More | Step::Pending => unreachable!("there was work enough"),
+    }
+}
+
+#[test]
+fn a_snapshot_has_the_history_of_its_instant() {
+    for seed in 0..30 {
+        let mut random = Prng::new(seed);
+        let (mut store, leases) = (Store::new(seed), LeaseTable::default());
+        for _ in 0..random.below(120) {
+            change(&mut store, &mut random);
+            if random.chance(1, 30) && store.revision() > store.compact_revision() {
+                let range = (store.revision() - store.compact_revision()) as u64;
+                store.compact(store.compact_revision() + 1 + random.below(range) as i64);
+            }
+        }
+        let quiet = file(&mut store, &leases, 10_000, |_, _| ());
+        let (revision, compacted) = (store.revision(), store.compact_revision());
+        let (tables, mut pairs) = schema::read(&Database::open(&quiet).unwrap()).unwrap();
+        assert_eq!(tables.finished_compaction, Some(compacted).filter(|revision| *revision >= 0));
+        let mut records = Vec::new();
+        while let Some((key, value)) = pairs.next().unwrap() {
+            records.push((key.to_vec(), value.to_vec()));
+        }
+        for revision in compacted.max(1)..=revision {
+            let expected = hash_of_store(&store.view(), revision);
+            assert_eq!(
+                hash_of_file(&records, compacted, revision),
+                expected,
+                "seed {seed}, revision {revision}"
+            );
+        }
+        let busy = file(&mut store, &leases, 300, |store, floor| {
+            change(store, &mut random);
+            if random.chance(1, 5) && store.revision() > store.compact_revision() {
+                store.compact(store.revision());
+            }
+            let floor = floor.min(store.compact_revision());
+            while store.clean(floor, true, &mut Work::new(1_000)) != Step::Done(()) {}
+            drop(store.take_retired());
+        });
+        assert!(busy == quiet, "seed {seed}: what comes later leaves no trace");
+    }
+}
+
+#[test]
+fn everything_else_is_there_too() {
+    let (mut store, mut leases) = (Store::new(1), LeaseTable::default());
+    for id in [i64::MIN, -1, 1, 2, 77, i64::MAX] {
+        leases.grant(id, 60);
+    }
+    leases.checkpoint(77, 5);
+    let file = file(&mut store, &leases, 1, |_, _| ());
+    let view = view(&mut store, &leases);
+    let (tables, mut records) = schema::read(&Database::open(&file).unwrap()).unwrap();
+    assert_eq!(records.next().unwrap(), None);
+    let ids: Vec<LeaseId> = tables.leases.iter().map(|lease| lease.id).collect();
+    assert_eq!(ids, [1, 2, 77, i64::MAX, i64::MIN, -1]);
+    assert_eq!(tables.leases[2], Lease { id: 77, ttl: 60, remaining_ttl: 5 });
+    let expected = Tables {
+        consistent_index: LogIndex(40),
+        term: Term(2),
+        conf_state: Some(ConfState { voters: vec![MemberId(7)], learners: vec![MemberId(3)] }),
+        storage_version: Some("3.7.0".to_owned()),
+        leases: tables.leases.clone(),
+        membership: Membership {
+            members: view.members.to_vec(),
+            removed: Vec::new(),
+            cluster_version: Some("3.7.0".to_owned()),
+        },
+        auth: schema::Auth { revision: 1, ..Default::default() },
+        ..Tables::default()
+    };
+    assert_eq!(tables, expected);
+}

@@ -1,0 +1,287 @@
+//! Reads a data directory or a snapshot of etcd, by combining its files in the way in which etcd itself does
+//! at a start.
+//!
+//! Owns: the rules by which the files are combined. The result is the state in the database, the log entries
+//! that still have to be applied to it, and the identity of the member.
+//! Always true: every write that a client was told of is in the database or in the entries. A write that the
+//! cluster may still drop is in neither.
+//! Not here: files, and what becomes of the result (`import`).
+
+use std::fmt;
+
+use aws_lc_rs::digest::{SHA256, digest};
+use bytes::Bytes;
+
+use super::bolt::{Database, Pairs, TransactionId};
+use super::membership::Membership;
+use super::schema::{self, Tables};
+use super::snap::Snapshot;
+use super::wal::{self, Log, Segment, SegmentName};
+use etchd_consensus::cluster::change::publish;
+use etchd_consensus::cluster::major_minor;
+use etchd_consensus::raft::{Entry, EntryKind, HardState, MemberId};
+use etchd_state::api::requests::{MemberAttributes, Operation};
+use etchd_state::apply::entries::{self, Content};
+use etchd_stdx::types::{LogIndex, Term};
+
+/// The files of a data directory.
+#[derive(Clone, Debug, Default)]
+pub struct Files<'a> {
+    /// The database, `db`.
+    pub database: &'a [u8],
+    /// Databases that a leader has sent and that have not replaced `db` yet: `INDEX.snap.db`.
+    pub received: Vec<(LogIndex, &'a [u8])>,
+    /// The Raft snapshots `TERM-INDEX.snap`, the newest first.
+    pub snapshots: Vec<Bytes>,
+    /// The log files in the order of their names.
+    pub log: Vec<Segment>,
+}
+
+/// The contents of a source of data.
+#[derive(Clone, Debug)]
+pub struct Source<'a> {
+    /// The member to which the data directory belongs; `None` for a snapshot.
+    pub member: Option<Identity>,
+    /// The contents of the database besides the key space. The members are those after the last entry.
+    pub tables: Tables,
+    /// The records of the key space.
+    pub records: Pairs<'a>,
+    /// Identifies the state of the database.
+    pub transaction_id: TransactionId,
+    /// The last entry whose effects are in the database.
+    pub applied: (Term, LogIndex),
+    /// The entries after that one, in the form in which etchd's own log has them. Entries that change only
+    /// the members are empty.
+    pub entries: Vec<Entry>,
+    /// The entries after that one as they are in etcd's log, whether committed or not. A member of a cluster
+    /// with others has to keep them.
+    pub tail: Vec<Entry>,
+    /// The members before these entries.
+    pub members_before: Membership,
+    /// The file and the position of an incomplete record at the end of the log. It was never acknowledged.
+    pub torn: Option<(SegmentName, u64)>,
+}
+
+/// The identity of a member, and its hard state.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Identity {
+    /// The member's id.
+    pub member: MemberId,
+    /// The id of the member's cluster.
+    pub cluster: u64,
+    /// The term, the vote and the commit index that the member saved.
+    pub hard_state: HardState,
+}
+
+/// Why a source cannot be read.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Error {
+    /// The database is damaged.
+    Database(schema::Error),
+    /// The log is damaged.
+    Log(wal::Error),
+    /// An entry cannot be read that still has to be applied.
+    Entry(entries::Error),
+    /// Entries are missing between the database and the log.
+    Behind {
+        /// The last entry in the database.
+        database: LogIndex,
+        /// The last entry before the log.
+        snapshot: LogIndex,
+    },
+    /// The log ends before the last entry in the database.
+    LogEnds {
+        /// The last entry in the database.
+        database: LogIndex,
+        /// The last entry in the log.
+        log: LogIndex,
+    },
+    /// A snapshot has no checksum at its end.
+    NoChecksum,
+    /// The checksum of a snapshot does not match its contents.
+    Checksum,
+}
+
+impl From<schema::Error> for Error {
+    fn from(error: schema::Error) -> Error {
+        Error::Database(error)
+    }
+}
+
+impl From<wal::Error> for Error {
+    fn from(error: wal::Error) -> Error {
+        Error::Log(error)
+    }
+}
+
+impl From<entries::Error> for Error {
+    fn from(error: entries::Error) -> Error {
+        Error::Entry(error)
+    }
+}
+
+impl fmt::Display for Error {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Error::Database(error) => write!(f, "the database is damaged: {error}"),
+            Error::Log(error) => write!(f, "the log is damaged: {error}"),
+            Error::Entry(error) => write!(f, "{error}"),
+            Error::Behind { database, snapshot } => write!(
+                f,
+                "the database has entries up to {} only, and the log begins after {}: a part is missing",
+                database.0, snapshot.0
+            ),
+            Error::LogEnds { database, log } => write!(
+                f,
+                "the log ends with entry {}, and the database has entries up to {}: a part of the log is missing",
+                log.0, database.0
+            ),
+            Error::NoChecksum => {
+                write!(f, "the snapshot has no checksum at its end: it is cut short, or a copied db")
+            }
+            Error::Checksum => write!(f, "the snapshot is damaged: its checksum is another"),
+        }
+    }
+}
+
+impl std::error::Error for Error {}
+
+const CHECKSUM_BYTES: usize = 32;
+
+/// Checks the checksum at the end of a snapshot file and gives the database before it.
+///
+/// # Errors
+/// The checksum is missing or wrong.
+pub fn check_snapshot(file: &[u8]) -> Result<&[u8], Error> {
+    // All pages are multiples of 512 bytes long, so the checksum shows in the length of the file.
+    if file.len() % 512 != CHECKSUM_BYTES {
+        return Err(Error::NoChecksum);
+    }
+    let (database, sum) = file.split_at(file.len() - CHECKSUM_BYTES);
+    if digest(&SHA256, database).as_ref() == sum { Ok(database) } else { Err(Error::Checksum) }
+}
+
+impl<'a> Source<'a> {
+    /// Reads a database alone, for example that of a snapshot.
+    ///
+    /// # Errors
+    /// The database is damaged.
+    pub fn of_database(database: &'a [u8]) -> Result<Source<'a>, Error> {
+        let database = Database::open(database).map_err(schema::Error::Bolt)?;
+        let (tables, records) = schema::read(&database)?;
+        let (applied, transaction_id) = ((tables.term, tables.consistent_index), database.transaction_id());
+        Ok(Source {
+            member: None,
+            tables,
+            records,
+            transaction_id,
+            applied,
+            entries: Vec::new(),
+            tail: Vec::new(),
+            members_before: Membership::default(),
+            torn: None,
+        })
+    }
+
+    /// Reads a data directory.
+    ///
+    /// # Errors
+    /// A file is damaged, or the files do not fit together.
+    pub fn of_member(files: &Files<'a>) -> Result<Source<'a>, Error> {
+        let log = Log::read(&files.log)?;
+        let mut source = Source::of_database(files.database)?;
+        let is_valid = |metadata: &wal::SnapshotMetadata| {
+            log.snapshots.iter().any(|known| (known.index, known.term) == (metadata.index, metadata.term))
+                && metadata.index <= log.hard_state.commit
+        };
+        let snapshot = files.snapshots.iter().filter_map(|file| Snapshot::decode(file));
+        let snapshot = snapshot.into_iter().find(|snapshot| is_valid(&snapshot.metadata));
+        let cut = snapshot.as_ref().map_or(LogIndex(0), |snapshot| snapshot.metadata.index);
+        if source.applied.1 < cut {
+            // The member was stopped after it had received a database and before it replaced its own.
+            let received = files.received.iter().find(|(index, _)| *index == cut);
+            let (_, database) =
+                received.ok_or(Error::Behind { database: source.applied.1, snapshot: cut })?;
+            source = Source::of_database(database)?;
+        }
+        // Everything in the database was in the log before.
+        if log.last_index() < source.applied.1 {
+            return Err(Error::LogEnds { database: source.applied.1, log: log.last_index() });
+        }
+        source.go_on(&log, snapshot)?;
+        source.torn = log.torn;
+        source.member =
+            Some(Identity { member: log.member, cluster: log.cluster, hard_state: log.hard_state });
+        Ok(source)
+    }
+
+    /// Reads the entries that the log has beyond the database, and finds out the members from both.
+    pub(super) fn go_on(&mut self, log: &Log, snapshot: Option<Snapshot>) -> Result<(), Error> {
+        // Up to 3.5 the list of members in the database lacks some changes. The list that counts is that of
+        // the snapshot with the changes from the log.
+        // A database that etcd 3.5 was restored from may have the storage version of a later release, which 3.5 leaves there.
+        let cluster = self.tables.membership.cluster_version.as_deref().and_then(major_minor);
+        let is_listed =
+            self.tables.storage_version.is_some() && cluster.is_none_or(|cluster| cluster > (3, 5));
+        let (mut membership, entries) = if is_listed {
+            (self.tables.membership.clone(), log.entries_after(self.applied.1)?)
+        } else {
+            let (cut, membership) =
+                snapshot.map_or((LogIndex(0), None), |old| (old.metadata.index, old.membership));
+            (membership.unwrap_or_default(), log.entries_after(cut)?)
+        };
+        let is_new = |entry: &Entry| entry.index > self.applied.1;
+        let first_new = entries.iter().position(is_new).unwrap_or(entries.len());
+        self.tail = entries[first_new..].to_vec();
+        for (place, entry) in entries.into_iter().enumerate() {
+            let is_new = place >= first_new;
+            if place == first_new {
+                self.members_before = membership.clone();
+            }
+            if is_new && entry.index > log.hard_state.commit && !is_alone(&membership, log.member) {
+                break;
+            }
+            self.take(entry, is_new, &mut membership)?;
+        }
+        if self.tail.is_empty() {
+            self.members_before = membership.clone();
+        }
+        self.tables.membership = membership;
+        Ok(())
+    }
+
+    fn take(&mut self, entry: Entry, is_new: bool, membership: &mut Membership) -> Result<(), Error> {
+        let content = match entries::decode(&entry) {
+            // The effects of this entry are in the database already.
+            Err(_) if !is_new => Content::Nothing,
+            content => content?,
+        };
+        let mut changes_more = false;
+        match content {
+            Content::Members(change) => {
+                let undecodable = entries::Error { index: entry.index, reason: entries::Reason::Undecodable };
+                membership.apply(&change).ok_or(undecodable)?;
+            }
+            Content::Operation(Operation::ClusterMemberAttrSet(attributes)) => {
+                let MemberAttributes { member_id, name, client_urls } = &attributes;
+                publish(&mut membership.members, *member_id, name, client_urls);
+            }
+            Content::Operation(Operation::ClusterVersionSet(version)) => {
+                membership.cluster_version = Some(version);
+            }
+            Content::Operation(_) => changes_more = true,
+            Content::Nothing => {}
+        }
+        if is_new {
+            let payload = if changes_more { entry.payload } else { Bytes::new() };
+            self.entries.push(Entry { kind: EntryKind::Normal, payload, ..entry });
+        }
+        Ok(())
+    }
+}
+
+/// True if the member commits entries without any other member. Then everything in its log is valid, because
+/// clients may have got their answers before the member noted the commit index.
+fn is_alone(membership: &Membership, member: MemberId) -> bool {
+    membership.members.iter().all(|other| other.is_learner || other.id == member.0)
+}

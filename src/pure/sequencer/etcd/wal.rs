@@ -1,0 +1,370 @@
+//! Reads etcd's write-ahead log, which has everything that a member has written, committed or not.
+//!
+//! Owns: the format. From the files of a log it gives the member that wrote it, its hard state and
+//! its entries.
+//! Always true: the checksum of each record covers all records before it, so no record can be missing in
+//! between. Only the last file may end within a record, as it does after a crash.
+//! Not here: which entries are needed (`source`).
+//!
+//! ```text
+//! frame     u64: bytes of the record; the highest byte is 0x80 + bytes of padding, if any; 0 ends the file
+//! record    type = 1, crc = 2 (CRC-32C of all data up to and including this record), data = 3
+//! ```
+
+use std::fmt;
+
+use bytes::Bytes;
+
+use etchd_consensus::peer_wire::{decode_conf_state, decode_entry, decode_hard_state};
+use etchd_consensus::raft::{ConfState, Entry, HardState, MemberId};
+use etchd_protocol::wire::protobuf::{Reader, Value};
+use etchd_stdx::types::{LogIndex, Term};
+
+/// One file of the log.
+#[derive(Clone, Debug)]
+pub struct Segment {
+    /// The name, which has the file's number and the index of the first entry that it may contain.
+    pub name: SegmentName,
+    /// The contents of the file.
+    pub bytes: Bytes,
+}
+
+/// The name of a log file.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct SegmentName {
+    /// The number of the file. The numbers of a log are consecutive.
+    pub sequence: u64,
+    /// The index of the first entry that the file may contain.
+    pub index: u64,
+}
+
+impl SegmentName {
+    /// Parses the name of a file; `None` if it is not a log file.
+    pub fn parse(name: &str) -> Option<SegmentName> {
+        let (sequence, index) = name.strip_suffix(".wal")?.split_once('-')?;
+        Some(SegmentName { sequence: hex16(sequence)?, index: hex16(index)? })
+    }
+}
+
+impl fmt::Display for SegmentName {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{:016x}-{:016x}.wal", self.sequence, self.index)
+    }
+}
+
+/// Parses exactly sixteen hexadecimal digits.
+pub fn hex16(digits: &str) -> Option<u64> {
+    let is_hex = digits.len() == 16 && digits.bytes().all(|digit| digit.is_ascii_hexdigit());
+    u64::from_str_radix(digits, 16).ok().filter(|_| is_hex)
+}
+
+/// The contents of a log.
+#[derive(Clone, Debug, Default)]
+pub struct Log {
+    /// The member that wrote the log.
+    pub member: MemberId,
+    /// The id of the member's cluster.
+    pub cluster: u64,
+    /// The last hard state that the member saved.
+    pub hard_state: HardState,
+    /// The snapshots that the member has made or received.
+    pub snapshots: Vec<SnapshotMetadata>,
+    /// The entries in the order in which they were written. An entry replaces an earlier one with the same
+    /// index and all entries after that one.
+    written: Vec<Entry>,
+    /// The file and the position of a record at the end that is incomplete.
+    pub torn: Option<(SegmentName, u64)>,
+    /// The end of the last complete record.
+    pub end: End,
+}
+
+/// The position at which a log can be continued.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct End {
+    /// Bytes of complete records in the last file.
+    pub offset: u64,
+    /// The checksum of all records.
+    pub sum: u32,
+}
+
+/// The description of a snapshot, as the log and the snapshot itself have it.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct SnapshotMetadata {
+    /// The last entry whose effects are in the snapshot.
+    pub index: LogIndex,
+    /// The term of that entry.
+    pub term: Term,
+    /// The voters and learners at that time. `None` before 3.5.
+    pub conf_state: Option<ConfState>,
+}
+
+/// What is wrong with a log.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Error {
+    /// There are no files.
+    Empty,
+    /// This file does not follow the one before it.
+    Sequence(SegmentName),
+    /// A record is damaged.
+    Record {
+        /// The file that has the record.
+        segment: SegmentName,
+        /// The position of the record in bytes.
+        offset: u64,
+        /// What is wrong with the record.
+        error: RecordError,
+    },
+    /// No record says which member wrote the log.
+    Nameless,
+    /// The entry after this one is missing.
+    Gap(LogIndex),
+}
+
+/// What is wrong with a record.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum RecordError {
+    /// The file ends within the record.
+    CutShort,
+    /// The record cannot be decoded.
+    Undecodable,
+    /// The checksum of the record is wrong, or does not continue that of the file before.
+    Checksum,
+    /// The record has a type that no release of etcd writes.
+    Kind(u64),
+    /// The record names another member or cluster than the beginning of the log.
+    Identity,
+}
+
+impl fmt::Display for Error {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Error::Empty => write!(f, "there are no log files"),
+            Error::Sequence(name) => write!(f, "{name} does not follow the log file before it"),
+            Error::Record { segment, offset, error } => {
+                write!(f, "{segment}: the record at byte {offset} {error}")
+            }
+            Error::Nameless => write!(f, "nothing in the log says which member wrote it"),
+            Error::Gap(index) => write!(f, "the log has no entry {}", index.0 + 1),
+        }
+    }
+}
+
+impl fmt::Display for RecordError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            RecordError::CutShort => write!(f, "is cut short"),
+            RecordError::Undecodable => write!(f, "cannot be decoded"),
+            RecordError::Checksum => write!(f, "has a wrong checksum"),
+            RecordError::Kind(kind) => write!(f, "is of the unknown type {kind}"),
+            RecordError::Identity => write!(f, "is of another member or cluster"),
+        }
+    }
+}
+
+impl std::error::Error for Error {}
+
+/// The type of the record that names the member and its cluster. The other types of records follow.
+pub(super) const METADATA: u64 = 1;
+pub(super) const ENTRY: u64 = 2;
+pub(super) const STATE: u64 = 3;
+pub(super) const CRC: u64 = 4;
+pub(super) const SNAPSHOT: u64 = 5;
+
+/// Bytes of a sector. An interrupted write leaves out whole sectors.
+const SECTOR_BYTES: usize = 512;
+
+impl Log {
+    /// Reads the files of a log in the order of their names. The oldest files may have been removed.
+    ///
+    /// # Errors
+    /// A file is missing or damaged. An incomplete record at the end is no error.
+    pub fn read(segments: &[Segment]) -> Result<Log, Error> {
+        let (mut log, mut crc, mut identity) = (Log::default(), None, None);
+        for (number, segment) in segments.iter().enumerate() {
+            if number > 0 && segment.name.sequence != segments[number - 1].name.sequence + 1 {
+                return Err(Error::Sequence(segment.name));
+            }
+            let is_last = number + 1 == segments.len();
+            let mut at = 0;
+            while let Some(frame) = Frame::at(&segment.bytes, at) {
+                let error = match frame.and_then(|frame| log.take(segment, &frame, &mut crc, &mut identity)) {
+                    Ok(end) => {
+                        at = end;
+                        continue;
+                    }
+                    Err(error) => error,
+                };
+                if !is_last || !is_torn(&segment.bytes, at, error) {
+                    return Err(Error::Record { segment: segment.name, offset: at as u64, error });
+                }
+                log.torn = Some((segment.name, at as u64));
+                break;
+            }
+            log.end = End { offset: at as u64, sum: crc.unwrap_or(0) };
+        }
+        match identity {
+            _ if segments.is_empty() => Err(Error::Empty),
+            None => Err(Error::Nameless),
+            Some((member, cluster)) => Ok(Log { member: MemberId(member), cluster, ..log }),
+        }
+    }
+
+    /// Reads a record, and returns the position of the next one.
+    fn take(
+        &mut self,
+        segment: &Segment,
+        frame: &Frame,
+        crc: &mut Option<u32>,
+        identity: &mut Option<(u64, u64)>,
+    ) -> Result<usize, RecordError> {
+        let record = Record::decode(&segment.bytes, frame).ok_or(RecordError::Undecodable)?;
+        if record.kind == CRC {
+            // The log may begin with any file, because the first record of each file has the checksum of all
+            // files before.
+            if crc.is_some_and(|crc| crc != record.crc) {
+                return Err(RecordError::Checksum);
+            }
+            *crc = Some(record.crc);
+            return Ok(frame.end);
+        }
+        let sum = crc32c::crc32c_append(crc.unwrap_or(0), &record.data);
+        if sum != record.crc {
+            return Err(RecordError::Checksum);
+        }
+        match record.kind {
+            METADATA => {
+                let [member, cluster, _] = numbers(&record.data).ok_or(RecordError::Undecodable)?;
+                if identity.is_some_and(|identity| identity != (member, cluster)) {
+                    return Err(RecordError::Identity);
+                }
+                *identity = Some((member, cluster));
+            }
+            ENTRY => self.written.push(decode_entry(&record.data).map_err(|_| RecordError::Undecodable)?),
+            STATE => {
+                self.hard_state = decode_hard_state(&record.data).map_err(|_| RecordError::Undecodable)?;
+            }
+            SNAPSHOT => {
+                self.snapshots.push(SnapshotMetadata::decode(&record.data).ok_or(RecordError::Undecodable)?)
+            }
+            kind => return Err(RecordError::Kind(kind)),
+        }
+        *crc = Some(sum);
+        Ok(frame.end)
+    }
+
+    /// The index of the last entry in the log or in a snapshot.
+    pub fn last_index(&self) -> LogIndex {
+        let snapshot = self.snapshots.last().map_or(LogIndex(0), |metadata| metadata.index);
+        self.written.last().map_or(snapshot, |last| last.index.max(snapshot))
+    }
+
+    /// The entries after a snapshot that are valid now. Those beyond `hard_state.commit` may still
+    /// be replaced.
+    ///
+    /// # Errors
+    /// An entry is missing.
+    pub fn entries_after(&self, snapshot: LogIndex) -> Result<Vec<Entry>, Error> {
+        let mut entries: Vec<Entry> = Vec::new();
+        for entry in self.written.iter().filter(|entry| entry.index > snapshot) {
+            let place = usize::try_from(entry.index.0 - snapshot.0 - 1).unwrap_or(usize::MAX);
+            if place > entries.len() {
+                return Err(Error::Gap(entries.last().map_or(snapshot, |last| last.index)));
+            }
+            entries.truncate(place);
+            entries.push(entry.clone());
+        }
+        Ok(entries)
+    }
+}
+
+/// The position of a record and its end with the padding.
+struct Frame {
+    record: std::ops::Range<usize>,
+    end: usize,
+}
+
+impl Frame {
+    /// Finds the frame that begins at `at`; `None` at the end of what was written.
+    fn at(bytes: &[u8], at: usize) -> Option<Result<Frame, RecordError>> {
+        let rest = &bytes[at..];
+        if rest.is_empty() {
+            return None;
+        }
+        let Some((field, rest)) = rest.split_first_chunk() else { return Some(Err(RecordError::CutShort)) };
+        let field = u64::from_le_bytes(*field);
+        if field == 0 {
+            return None;
+        }
+        let record = usize::try_from(field & (u64::MAX >> 8)).unwrap_or(usize::MAX);
+        let padding = if field >> 63 == 1 { (field >> 56) as usize & 7 } else { 0 };
+        if record.checked_add(padding).is_none_or(|length| length > rest.len()) {
+            return Some(Err(RecordError::CutShort));
+        }
+        let from = at + size_of::<u64>();
+        Some(Ok(Frame { record: from..from + record, end: from + record + padding }))
+    }
+}
+
+struct Record {
+    kind: u64,
+    crc: u32,
+    data: Bytes,
+}
+
+impl Record {
+    fn decode(bytes: &Bytes, frame: &Frame) -> Option<Record> {
+        let mut record = Record { kind: 0, crc: 0, data: Bytes::new() };
+        let mut reader = Reader::new(&bytes[frame.record.clone()]);
+        while let Some(field) = reader.next().ok()? {
+            match (field.number, field.value) {
+                (1, Value::Varint(kind)) => record.kind = kind,
+                (2, Value::Varint(crc)) => record.crc = u32::try_from(crc).ok()?,
+                (3, Value::Bytes(data)) => record.data = bytes.slice_ref(data),
+                _ => return None,
+            }
+        }
+        Some(record)
+    }
+}
+
+/// True if a damaged record is what a crash leaves of the last write: the file ends within the record, or one
+/// of its sectors was never written.
+fn is_torn(bytes: &[u8], at: usize, error: RecordError) -> bool {
+    let Some(Ok(frame)) = Frame::at(bytes, at) else { return error == RecordError::CutShort };
+    let mut from = frame.record.start;
+    while from < frame.end {
+        let to = ((from / SECTOR_BYTES + 1) * SECTOR_BYTES).min(frame.end);
+        if bytes[from..to].iter().all(|byte| *byte == 0) {
+            return matches!(error, RecordError::Undecodable | RecordError::Checksum);
+        }
+        from = to;
+    }
+    false
+}
+
+impl SnapshotMetadata {
+    fn decode(message: &[u8]) -> Option<SnapshotMetadata> {
+        let mut metadata = SnapshotMetadata::default();
+        let mut reader = Reader::new(message);
+        while let Some(field) = reader.next().ok()? {
+            match (field.number, field.value) {
+                (1, Value::Varint(index)) => metadata.index = LogIndex(index),
+                (2, Value::Varint(term)) => metadata.term = Term(term),
+                (3, Value::Bytes(state)) => metadata.conf_state = Some(decode_conf_state(state).ok()?),
+                _ => return None,
+            }
+        }
+        Some(metadata)
+    }
+}
+
+/// Reads the first three fields of a message that consists of numbers.
+pub(super) fn numbers(message: &[u8]) -> Option<[u64; 3]> {
+    let mut numbers = [0; 3];
+    let mut reader = Reader::new(message);
+    while let Some(field) = reader.next().ok()? {
+        let Value::Varint(number) = field.value else { return None };
+        *numbers.get_mut(field.number as usize - 1)? = number;
+    }
+    Some(numbers)
+}

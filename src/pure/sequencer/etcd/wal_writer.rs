@@ -1,0 +1,69 @@
+//! Writes etcd's write-ahead log, with the records that `wal` reads.
+//!
+//! Owns: the running checksum. It turns what a member saves into bytes that are appended to the last file of
+//! the log.
+//! Always true: numbers are written even if they are 0, as etcd did up to 3.5.
+//! Not here: files and their names.
+
+use super::wal::{CRC, ENTRY, Log, METADATA, SNAPSHOT, STATE};
+use etchd_consensus::raft::{Entry, HardState, MemberId};
+use etchd_protocol::wire::protobuf as pb;
+
+/// The length of a record is padded to a multiple of this many bytes.
+const ALIGN: usize = 8;
+
+/// Encodes records. The checksum of each record covers all records before it.
+#[derive(Debug)]
+pub struct Writer {
+    pub(super) sum: u32,
+}
+
+impl Writer {
+    /// Starts a log whose first entry will be entry 1.
+    pub fn begin(member: MemberId, cluster: u64, out: &mut Vec<u8>) -> Writer {
+        let mut writer = Writer { sum: 0 };
+        writer.record(CRC, &[], out);
+        writer.record(METADATA, &message_of(&[member.0, cluster]), out);
+        writer.record(SNAPSHOT, &message_of(&[0, 0]), out);
+        writer
+    }
+
+    /// Continues a log after its last complete record.
+    pub fn resume(log: &Log) -> Writer {
+        Writer { sum: log.end.sum }
+    }
+
+    /// Appends what a member saves together.
+    pub fn save(&mut self, entries: &[Entry], hard_state: Option<HardState>, out: &mut Vec<u8>) {
+        for entry in entries {
+            let mut message = message_of(&[entry.kind as u64, entry.term.0, entry.index.0]);
+            pb::put_bytes_field(&mut message, 4, &entry.payload);
+            self.record(ENTRY, &message, out);
+        }
+        if let Some(HardState { term, vote, commit }) = hard_state {
+            self.record(STATE, &message_of(&[term.0, vote.0, commit.0]), out);
+        }
+    }
+
+    pub(super) fn record(&mut self, kind: u64, data: &[u8], out: &mut Vec<u8>) {
+        // A record without data leaves the checksum as it is.
+        self.sum = crc32c::crc32c_append(self.sum, data);
+        let mut record = message_of(&[kind, u64::from(self.sum)]);
+        pb::put_bytes_field(&mut record, 3, data);
+        let padding = record.len().next_multiple_of(ALIGN) - record.len();
+        let mark = if padding > 0 { 0x80 | padding as u64 } else { 0 };
+        out.extend((mark << 56 | record.len() as u64).to_le_bytes());
+        out.extend(record);
+        out.resize(out.len() + padding, 0);
+    }
+}
+
+/// Encodes a message whose first fields are these numbers.
+pub(super) fn message_of(numbers: &[u64]) -> Vec<u8> {
+    let mut message = Vec::new();
+    for (field, number) in (1..).zip(numbers) {
+        pb::put_key(&mut message, field, pb::VARINT);
+        pb::put_varint(&mut message, *number);
+    }
+    message
+}

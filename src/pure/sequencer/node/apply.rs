@@ -1,0 +1,230 @@
+//! Applies committed entries, a slice at a time.
+//!
+//! Always true: entries are applied in order, and nothing is published while an entry is half applied.
+
+use std::time::Duration;
+
+use super::core::Core;
+use super::reports::Report;
+use etchd_consensus::raft::{Entry, EntryKind};
+use etchd_state::api::log_payload;
+use etchd_state::api::requests::{InternalRequest, Operation, RequestOp};
+use etchd_state::apply::Outcome;
+use etchd_state::apply::entries::{self, Content};
+use etchd_state::auth::{Caller, ROOT};
+use etchd_stdx::prefetch;
+use etchd_stdx::time::Monotonic;
+use etchd_stdx::types::{LogIndex, Term};
+use etchd_stdx::work::{Step, Work};
+use etchd_store::mvcc::LOOK_AHEAD;
+
+/// The payload of the entry this far ahead is prefetched, up to so many bytes.
+const PREFETCH_DISTANCE: usize = 4;
+const PREFETCH_BYTES_MAX: usize = 512;
+
+/// The result of a step, which tells the node what to do next.
+pub(super) enum Next {
+    /// An entry has taken effect. `id` is that of its request, if it has one.
+    Applied { index: LogIndex, id: Option<u64>, outcome: Outcome },
+    /// The first entry of a leader, which is empty, was applied. The term of the leader begins here.
+    TermBegins { index: LogIndex, term: Term },
+    /// An entry changes the members.
+    ChangeMembers(Entry),
+    /// The next entry may take several slices. It has to begin from a published state, because nothing is
+    /// published until it has ended.
+    Publish,
+}
+
+/// The progress of applying entries.
+pub(super) struct Apply {
+    /// The keys of all entries up to this one were looked up.
+    prefetched: LogIndex,
+    /// A request that begins as soon as the state is published.
+    next: Option<(LogIndex, InternalRequest)>,
+    /// The entry that is half applied.
+    running: Option<Running>,
+    /// The units of work that the newest entry has taken so far.
+    units: u32,
+}
+
+/// An entry that has begun to be applied.
+#[derive(Clone, Copy, Debug)]
+struct Running {
+    index: LogIndex,
+    id: Option<u64>,
+    /// The operation's name.
+    operation: &'static str,
+    since: Monotonic,
+}
+
+impl Apply {
+    pub(super) fn new(applied: LogIndex) -> Apply {
+        Apply { prefetched: applied, next: None, running: None, units: 0 }
+    }
+
+    /// True while an entry is half applied.
+    pub(super) fn is_running(&self) -> bool {
+        self.running.is_some()
+    }
+
+    /// The units of work that the entry has taken which was applied last.
+    pub(super) fn units(&self) -> u32 {
+        self.units
+    }
+
+    /// Continues until something happens that the node has to handle. Returns `None` if the slice is over or
+    /// no entry is left.
+    pub(super) fn next(&mut self, core: &mut Core, work: &mut Work) -> Option<Next> {
+        let before = work.used();
+        let next = self.go_on(core, work);
+        self.units = self.units.saturating_add(work.used() - before);
+        next
+    }
+
+    #[inline]
+    fn go_on(&mut self, core: &mut Core, work: &mut Work) -> Option<Next> {
+        if let Some((index, request)) = self.next.take()
+            && let Some(applied) = self.begin(core, index, request)
+        {
+            return Some(applied);
+        }
+        if work.is_spent() {
+            return None;
+        }
+        if let Some(running) = self.running {
+            return self.step(core, running, work);
+        }
+        let index = core.committed.front()?.index;
+        assert_eq!(index, core.applied.next(), "entries are applied in order");
+        if index > self.prefetched {
+            self.prefetch(core);
+        }
+        // A large batch has left the processor's cache while the disk has written it.
+        if let Some(Entry { payload, .. }) = core.committed.get(PREFETCH_DISTANCE) {
+            prefetch::lines(payload.as_ptr(), payload.len().min(PREFETCH_BYTES_MAX));
+        }
+        let entry = core.committed.front().expect("it was just seen");
+        core.applied_term = entry.term;
+        self.units = 0;
+        work.charge(3);
+        let put = match entry.kind {
+            EntryKind::Normal => log_payload::decode_put(&entry.payload),
+            EntryKind::ConfChange | EntryKind::ConfChangeV2 => None,
+        };
+        if let Some((header, put)) = put {
+            let outcome = core.applier.put(Caller::from(&header), &put);
+            let id = Some(header.id);
+            core.counters.puts += 1;
+            core.counters.apply_times.add_put(&outcome);
+            core.committed.pop_front();
+            return Some(Next::Applied { index, id, outcome });
+        }
+        let entry = core.committed.pop_front().expect("it was just seen");
+        Some(self.apply_other(core, entry, work))
+    }
+
+    /// Continues the entry that is half applied.
+    fn step(&mut self, core: &mut Core, running: Running, work: &mut Work) -> Option<Next> {
+        let Running { index, id, operation, since } = running;
+        let Step::Done(outcome) = core.applier.step(work) else { return None };
+        self.running = None;
+        let took = core.now.since(since);
+        // An entry that fits into one slice never counts as slow.
+        if took > core.config.settings.slow_apply {
+            core.counters.slow_applies += 1;
+            core.report(Report::SlowApply { operation, took });
+        }
+        core.counters.apply_times.add(operation, &outcome, took);
+        Some(Next::Applied { index, id, outcome })
+    }
+
+    /// Looks up the keys of the next plain puts together.
+    fn prefetch(&mut self, core: &mut Core) {
+        let next = core.committed.iter().take(LOOK_AHEAD);
+        self.prefetched = LogIndex(core.applied.0 + next.len() as u64);
+        core.applier.prefetch(next.filter_map(|entry| log_payload::peek_put_key(&entry.payload)));
+    }
+
+    /// Applies an entry that is not a plain put, if it is short.
+    fn apply_other(&mut self, core: &mut Core, entry: Entry, work: &mut Work) -> Next {
+        let (index, term) = (entry.index, entry.term);
+        if entry.kind != EntryKind::Normal {
+            return Next::ChangeMembers(entry);
+        }
+        if entry.payload.is_empty() {
+            return Next::TermBegins { index, term };
+        }
+        let Ok(request) = log_payload::decode(&entry.payload) else {
+            return Next::Applied { index, id: None, outcome: apply_former(core, &entry, work) };
+        };
+        let request = with_bugs(core, request);
+        if let Operation::DeleteRange(_) = &request.operation {
+            core.counters.deletes += 1;
+        }
+        if !request.operation.is_bounded() {
+            self.next = Some((index, request));
+            return Next::Publish;
+        }
+        let (id, operation) = (Some(request.id), request.operation.name());
+        let caller = Caller { name: &request.username, revision: request.auth_revision };
+        let outcome = apply_at_once(core, caller, request.operation, work);
+        core.counters.apply_times.add(operation, &outcome, Duration::ZERO);
+        Next::Applied { index, id, outcome }
+    }
+
+    /// Begins an operation that may take several slices. Returns its outcome if it has already ended.
+    fn begin(&mut self, core: &mut Core, index: LogIndex, request: InternalRequest) -> Option<Next> {
+        let (id, operation) = (Some(request.id), request.operation.name());
+        let caller = Caller { name: &request.username, revision: request.auth_revision };
+        let Some(outcome) = core.applier.begin(caller, request.operation) else {
+            self.running = Some(Running { index, id, operation, since: core.now });
+            return None;
+        };
+        core.counters.apply_times.add(operation, &outcome, Duration::ZERO);
+        Some(Next::Applied { index, id, outcome })
+    }
+}
+
+/// Applies an entry in one of the formats in which etcd published a member's attributes before 3.6.
+fn apply_former(core: &mut Core, entry: &Entry, work: &mut Work) -> Outcome {
+    match entries::decode(entry) {
+        Ok(Content::Operation(operation)) => {
+            let caller = Caller { name: ROOT, revision: core.applier.auth().revision() };
+            apply_at_once(core, caller, operation, work)
+        }
+        Ok(Content::Nothing) => Outcome::Nothing,
+        Ok(Content::Members(_)) => unreachable!("changes of members have a kind of their own"),
+        Err(error) => panic!(
+            "{error}: it was written by a newer version or the log is damaged; start the version that wrote it, or \
+             replace this member. If it is alone, restore a backup"
+        ),
+    }
+}
+
+/// Applies an operation in one piece. Its work is bounded by its size.
+fn apply_at_once(core: &mut Core, caller: Caller<'_>, operation: Operation, work: &mut Work) -> Outcome {
+    if let Some(outcome) = core.applier.begin(caller, operation) {
+        return outcome;
+    }
+    let mut unlimited = Work::new(u32::MAX);
+    match core.applier.step(&mut unlimited) {
+        Step::Done(outcome) => {
+            work.charge(unlimited.used());
+            outcome
+        }
+        Step::More | Step::Pending => unreachable!("records live in memory and the work is bounded"),
+    }
+}
+
+/// Applies the injected bug M14: a transaction from a client of another member loses its reads.
+fn with_bugs(core: &Core, mut request: InternalRequest) -> InternalRequest {
+    if core.bugs().reads_for_own_only
+        && core.requests.waiter(request.id).is_none()
+        && let Operation::Txn(txn) = &mut request.operation
+    {
+        let is_no_read = |op: &RequestOp| !matches!(op, RequestOp::Range(_));
+        txn.success.retain(is_no_read);
+        txn.failure.retain(is_no_read);
+    }
+    request
+}

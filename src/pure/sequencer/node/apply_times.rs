@@ -1,0 +1,84 @@
+//! The durations of applying entries, for the metrics.
+
+use std::time::Duration;
+
+use etchd_state::apply::Outcome;
+use etchd_stdx::histogram::Histogram;
+
+/// The name of the most frequent operation.
+const PUT: &str = "Put";
+
+/// The entries of one kind that were applied since this process began.
+#[derive(Clone, Debug)]
+pub struct Applies {
+    /// The operation's name, such as `Put`.
+    pub operation: &'static str,
+    /// False for entries that were refused.
+    pub success: bool,
+    /// The durations in seconds.
+    pub seconds: Histogram,
+}
+
+/// The durations for all kinds of entries.
+#[derive(Default)]
+pub struct ApplyTimes {
+    /// There are only a few kinds. The most frequent ones usually come first.
+    kinds: Vec<Applies>,
+    /// The duration that is assumed for an entry that ends within a turn.
+    short_apply: Duration,
+    /// The number of entries of all kinds.
+    count: u64,
+    /// The puts of the current slice that are not counted yet.
+    puts: u64,
+}
+
+impl ApplyTimes {
+    /// Counts an entry. `took` is zero if it ended within the turn in which it began.
+    pub(super) fn add(&mut self, operation: &'static str, outcome: &Outcome, took: Duration) {
+        self.add_many(operation, !matches!(outcome, Outcome::Failed(_)), took, 1);
+    }
+
+    /// Counts a put. Those that succeed show only after [`ApplyTimes::end_slice`], which counts them together.
+    #[inline]
+    pub(super) fn add_put(&mut self, outcome: &Outcome) {
+        match outcome {
+            Outcome::Failed(_) => self.add(PUT, outcome, Duration::ZERO),
+            _ => self.puts += 1,
+        }
+    }
+
+    /// Ends a slice of entries.
+    pub(super) fn end_slice(&mut self) {
+        if self.puts > 0 {
+            let puts = std::mem::take(&mut self.puts);
+            self.add_many(PUT, true, Duration::ZERO, puts);
+        }
+    }
+
+    fn add_many(&mut self, operation: &'static str, success: bool, took: Duration, entries: u64) {
+        self.count += entries;
+        let is_same = |kind: &Applies| kind.operation == operation && kind.success == success;
+        let place = self.kinds.iter().position(is_same).unwrap_or_else(|| {
+            // The buckets are etcd's: from 0.1 ms to 52 s.
+            self.kinds.push(Applies { operation, success, seconds: Histogram::doubling(0.0001, 20) });
+            self.kinds.len() - 1
+        });
+        self.kinds[place].seconds.observe_many(took.max(self.short_apply).as_secs_f64(), entries);
+    }
+
+    /// Sets the duration that is assumed for entries that end within a turn. Reading a clock for each entry
+    /// would cost more than most of them do, so the loop measures a turn now and then.
+    pub(super) fn set_short_apply(&mut self, time: Duration) {
+        self.short_apply = time;
+    }
+
+    /// The durations for each operation.
+    pub fn kinds(&self) -> &[Applies] {
+        &self.kinds
+    }
+
+    /// The number of entries that were applied since the process began.
+    pub fn count(&self) -> u64 {
+        self.count
+    }
+}

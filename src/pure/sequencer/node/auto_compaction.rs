@@ -1,0 +1,208 @@
+//! Automatic compactions (`--auto-compaction-*`). They come at the times at which etcd would make them, and
+//! compact to the revisions of etcd.
+
+use std::collections::VecDeque;
+use std::time::Duration;
+
+use super::core::Core;
+use super::reports::Report;
+use super::requests::Waiter;
+use super::settings::AutoCompaction;
+use etchd_state::api::requests::{CompactionRequest, Operation};
+use etchd_state::apply::{ApplyError, Outcome};
+use etchd_stdx::time::Monotonic;
+use etchd_stdx::types::Revision;
+
+const HOUR: Duration = Duration::from_secs(3_600);
+/// The current revision is noted this many times within the retention, or within an hour if that is shorter.
+const NOTES_PER_INTERVAL: u32 = 10;
+/// The interval at which the number of revisions is checked.
+const REVISIONS_INTERVAL: Duration = Duration::from_secs(300);
+/// The shortest interval, even if the retention is shorter. Otherwise the member would do nothing else.
+const INTERVAL_MIN: Duration = Duration::from_millis(1);
+
+/// Decides when to compact next, and to which revision.
+#[derive(Debug)]
+pub(super) struct AutoCompactor {
+    kept: AutoCompaction,
+    next: Monotonic,
+    /// The time of the last successful compaction, or of the member's start.
+    succeeded_at: Monotonic,
+    /// The revision of the last successful compaction.
+    compacted: Revision,
+    /// The revisions noted within the retention, oldest first.
+    noted: VecDeque<Revision>,
+}
+
+impl AutoCompactor {
+    /// A compactor that does nothing, for the time until the member has replayed its log.
+    pub(super) fn off() -> AutoCompactor {
+        AutoCompactor::new(AutoCompaction::Off, 0, Monotonic(0))
+    }
+
+    /// Begins now with the current revision. The times of older revisions are not known.
+    fn new(kept: AutoCompaction, revision: Revision, now: Monotonic) -> AutoCompactor {
+        let mut compactor =
+            AutoCompactor { kept, next: now, succeeded_at: now, compacted: 0, noted: VecDeque::new() };
+        compactor.note(revision);
+        compactor.next = now + compactor.interval();
+        compactor
+    }
+
+    /// Begins when the member has replayed its log, or when the setting has changed. The history from before the start counts as new.
+    pub(super) fn begin(&mut self, core: &Core) {
+        *self = AutoCompactor::new(
+            core.config.settings.auto_compaction,
+            core.applier.store().revision(),
+            core.now,
+        );
+    }
+
+    /// The time between two checks.
+    fn interval(&self) -> Duration {
+        match self.kept {
+            AutoCompaction::Off | AutoCompaction::Revisions(_) => REVISIONS_INTERVAL,
+            AutoCompaction::Periodic(retention) => {
+                (retention.min(HOUR) / NOTES_PER_INTERVAL).max(INTERVAL_MIN)
+            }
+        }
+    }
+
+    fn note(&mut self, revision: Revision) {
+        let AutoCompaction::Periodic(retention) = self.kept else { return };
+        let notes_max = retention.as_nanos() / self.interval().as_nanos() + 1;
+        self.noted.push_back(revision);
+        if self.noted.len() as u128 > notes_max {
+            self.noted.pop_front();
+        }
+    }
+
+    /// Returns the revision to compact to, if it is time and this member leads. This is repeated until
+    /// [`AutoCompactor::succeeded`] is called.
+    fn poll(&mut self, revision: Revision, leads: bool, now: Monotonic) -> Option<Revision> {
+        if self.next_timeout().is_none_or(|next| next > now) {
+            return None;
+        }
+        self.next = now + self.interval();
+        let due = match self.kept {
+            AutoCompaction::Off => None,
+            AutoCompaction::Revisions(kept) => Some(revision - kept).filter(|revision| *revision > 0),
+            AutoCompaction::Periodic(retention) => {
+                // The first compaction waits for the whole retention.
+                let pause = if self.compacted == 0 { retention } else { retention.min(HOUR) };
+                self.noted.front().copied().filter(|_| now.since(self.succeeded_at) >= pause)
+            }
+        };
+        self.note(revision);
+        due.filter(|due| leads && *due != self.compacted)
+    }
+
+    /// Notes that everything below this revision was compacted, by this compactor or by a client.
+    fn succeeded(&mut self, revision: Revision, now: Monotonic) {
+        self.compacted = revision;
+        self.succeeded_at = now;
+    }
+
+    pub(super) fn next_timeout(&self) -> Option<Monotonic> {
+        (self.kept != AutoCompaction::Off).then_some(self.next)
+    }
+
+    /// Compacts if it is time.
+    pub(super) fn turn(&mut self, core: &mut Core) {
+        let (present, leads, now) = (core.applier.store().revision(), core.leads(), core.now);
+        let Some(revision) = self.poll(present, leads, now) else { return };
+        let request = CompactionRequest { revision, physical: false };
+        core.propose(Operation::Compaction(request), Some(Waiter::AutoCompaction(revision, now)));
+        core.report(Report::AutoCompactionBegins { kept: self.kept, revision });
+    }
+
+    /// Handles the end of a compaction to `revision` that began at `since`. If a client has already compacted
+    /// as far, this counts as a success.
+    pub(super) fn ended(&mut self, core: &mut Core, revision: Revision, since: Monotonic, outcome: &Outcome) {
+        let error = match outcome {
+            Outcome::Failed(error) if *error != ApplyError::Compacted => Some(*error),
+            _ => None,
+        };
+        if error.is_none() {
+            self.succeeded(revision, core.now);
+        }
+        let (kept, took) = (self.kept, core.now.since(since));
+        core.report(Report::AutoCompactionEnds { kept, revision, took, error });
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const MINUTE: Duration = Duration::from_secs(60);
+
+    /// Polls the compactor `polls` times at the times that it wants, each time with one more revision.
+    /// Returns the numbers of the polls, counted from 1, at which it compacted, and the revisions.
+    fn compactions(kept: AutoCompaction, polls: i64, failing: &[i64], paused: i64) -> Vec<(i64, Revision)> {
+        let mut compactor = AutoCompactor::new(kept, 1, Monotonic(7));
+        let mut made = Vec::new();
+        for poll in 1..=polls {
+            let now = compactor.next_timeout().expect("it is on");
+            assert_eq!(compactor.poll(0, true, Monotonic(now.0 - 1)), None, "not before its time");
+            let Some(revision) = compactor.poll(poll + 1, poll > paused, now) else { continue };
+            made.push((poll, revision));
+            if !failing.contains(&poll) {
+                compactor.succeeded(revision, now);
+            }
+        }
+        made
+    }
+
+    /// An etcd 3.7 does the same with this clock and these revisions.
+    #[test]
+    fn periodic() {
+        let two_hours = AutoCompaction::Periodic(2 * HOUR);
+        assert_eq!(compactions(two_hours, 55, &[], 0), [(20, 1), (30, 10), (40, 20), (50, 30)]);
+        let five_minutes = AutoCompaction::Periodic(5 * MINUTE);
+        assert_eq!(compactions(five_minutes, 45, &[], 0), [(10, 1), (20, 10), (30, 20), (40, 30)]);
+        assert_eq!(AutoCompactor::new(two_hours, 1, Monotonic(0)).interval(), 6 * MINUTE);
+        assert_eq!(AutoCompactor::new(five_minutes, 1, Monotonic(0)).interval(), MINUTE / 2);
+    }
+
+    #[test]
+    fn a_failed_one_is_tried_again_with_newer_revisions() {
+        let five_minutes = AutoCompaction::Periodic(5 * MINUTE);
+        assert_eq!(compactions(five_minutes, 25, &[20, 21], 0), [(10, 1), (20, 10), (21, 11), (22, 12)]);
+    }
+
+    /// After three hours as a follower, the member compacts to the revision of an hour before.
+    #[test]
+    fn revisions_are_noted_while_another_member_leads() {
+        assert_eq!(compactions(AutoCompaction::Periodic(HOUR), 34, &[], 33), [(34, 24)]);
+    }
+
+    #[test]
+    fn by_revisions() {
+        let mut compactor = AutoCompactor::new(AutoCompaction::Revisions(10), 1, Monotonic(0));
+        let mut poll = |revision| {
+            let now = compactor.next_timeout().expect("it is on");
+            let due = compactor.poll(revision, true, now);
+            due.into_iter().for_each(|due| compactor.succeeded(due, now));
+            (due, now.0 / 1_000_000_000)
+        };
+        assert_eq!(poll(10), (None, 300));
+        assert_eq!(poll(11), (Some(1), 600));
+        assert_eq!(poll(11), (None, 900));
+        assert_eq!(poll(25), (Some(15), 1_200));
+    }
+
+    #[test]
+    fn nothing_without_a_change_and_nothing_when_off() {
+        let kept = AutoCompaction::Periodic(Duration::from_nanos(5));
+        let mut compactor = AutoCompactor::new(kept, 9, Monotonic(0));
+        let mut made = 0;
+        for _ in 0..100 {
+            let now = compactor.next_timeout().expect("it is on");
+            assert!(now.0.is_multiple_of(1_000_000), "however short the retention is");
+            made += compactor.poll(9, true, now).inspect(|due| compactor.succeeded(*due, now)).iter().count();
+        }
+        assert_eq!(made, 1);
+        assert_eq!(AutoCompactor::new(AutoCompaction::Off, 1, Monotonic(0)).next_timeout(), None);
+    }
+}

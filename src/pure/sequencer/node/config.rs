@@ -1,0 +1,115 @@
+//! The configuration of a member, and the policy of its cluster.
+
+use std::time::Duration;
+
+use super::settings::Settings;
+use etchd_consensus::cluster::ETCD_CLUSTER_VERSION;
+use etchd_stdx::limits;
+
+/// The configuration of a member.
+#[derive(Clone, Debug)]
+pub struct Config {
+    /// This member's id.
+    pub member_id: u64,
+    /// The member's name, `--name`.
+    pub name: String,
+    /// The URLs at which clients reach the member, `--advertise-client-urls`.
+    pub client_urls: Vec<String>,
+    /// The cluster version that a new cluster decides on, `major.minor.0`.
+    pub cluster_version: String,
+    /// How long a follower waits for its leader before it campaigns, `--election-timeout`.
+    pub election_timeout: Duration,
+    /// How often a leader sends heartbeats, `--heartbeat-interval`.
+    pub heartbeat: Duration,
+    /// True if other members could reach this one.
+    pub can_be_joined: bool,
+    /// The settings that can change while the member runs.
+    pub settings: Settings,
+    /// The shortest lease, in seconds. Shorter ones are raised to it.
+    pub ttl_seconds_min: i64,
+    /// `--auth-token-ttl`: how long a token lasts after its last use.
+    pub token_ttl: Duration,
+    /// A checkpoint is due when the log has grown by this many bytes since the last one.
+    pub checkpoint_log_bytes: u64,
+    /// Bytes that are kept back on the disk for the requests that free space when the disk is full.
+    pub reserve_bytes: u64,
+    /// A checkpoint is due after this many entries, however small they were.
+    pub checkpoint_entries: u64,
+    /// Injected bug M19: a delete walks its keys in the order of a hash with this seed.
+    #[cfg(any(test, feature = "testing"))]
+    pub delete_order_seed: Option<u64>,
+}
+
+impl Config {
+    /// The configuration of a member with etcd's defaults. Only the size of the log decides when a
+    /// checkpoint is made.
+    ///
+    /// The server, the simulator, the tests and the benches start from it and set what they need, so that a new field
+    /// is written once.
+    pub fn standard(member_id: u64) -> Config {
+        Config {
+            member_id,
+            name: String::new(),
+            client_urls: Vec::new(),
+            cluster_version: ETCD_CLUSTER_VERSION.to_owned(),
+            election_timeout: Duration::from_secs(1),
+            heartbeat: Duration::from_millis(100),
+            can_be_joined: true,
+            settings: Settings::STANDARD,
+            ttl_seconds_min: 2,
+            token_ttl: Duration::from_secs(300),
+            checkpoint_log_bytes: limits::files::CHECKPOINT_LOG_BYTES,
+            reserve_bytes: limits::files::RESERVE_BYTES,
+            checkpoint_entries: u64::MAX,
+            #[cfg(any(test, feature = "testing"))]
+            delete_order_seed: None,
+        }
+    }
+}
+
+/// The policy of a cluster for everything besides Raft.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct ClusterPolicy {
+    /// `--max-learners`: how many members without a vote there may be. All members need the same value.
+    pub learners_max: usize,
+    /// `--strict-reconfig-check`: refuse a change of members that could cost the quorum.
+    pub is_strict: bool,
+    /// When the members compare their data.
+    pub corruption_checks: CorruptionChecks,
+    /// `--auto-promote`: a member without a vote asks for one as soon as it has caught up.
+    pub asks_for_vote: bool,
+    /// Gate `LeaseCheckpoint`: the interval at which the remaining time of long leases is written to the log, so that the next
+    /// leader goes on with it. `None` turns this off.
+    pub notes_lease_times: Option<Duration>,
+    /// `--keep-cluster-version`: while this member leads, the cluster's version does not rise.
+    pub keeps_version: bool,
+    /// `--force-new-cluster`: this member goes on as the only one, whatever other members the cluster has. Raft has to know
+    /// already that no other one has a vote.
+    pub leaves_others: bool,
+}
+
+impl Default for ClusterPolicy {
+    /// The policy that etcd has without flags.
+    fn default() -> ClusterPolicy {
+        ClusterPolicy {
+            learners_max: limits::raft::LEARNERS_MAX_DEFAULT,
+            is_strict: true,
+            corruption_checks: CorruptionChecks::default(),
+            asks_for_vote: false,
+            notes_lease_times: None,
+            keeps_version: false,
+            leaves_others: false,
+        }
+    }
+}
+
+/// When members compare their data.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct CorruptionChecks {
+    /// This member compares its data before it serves: gate `InitialCorruptCheck`.
+    pub at_start: bool,
+    /// The leader compares the present data at this interval: `--corrupt-check-time`.
+    pub present: Option<Duration>,
+    /// The leader compares what was compacted at this interval: gate `CompactHashCheck` and `--compact-hash-check-time`.
+    pub compactions: Option<Duration>,
+}

@@ -1,0 +1,281 @@
+//! The state that all parts of the node use: Raft, the replicated state, effects and replies, and the time.
+//!
+//! A part that needs more gets it as an argument, so that its signature shows what it depends on.
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+
+use super::config::{ClusterPolicy, Config};
+use super::counters::Counters;
+use super::effects::Effect;
+use super::fatal_error::FatalError;
+use super::injected_bugs::InjectedBugs;
+#[cfg(any(test, feature = "testing"))]
+use super::injected_bugs::MessageLog;
+use super::messages::{Asker, FromSequencer, Refusal, Reply, Ticket};
+use super::reports::Report;
+use super::requests::{Requests, Waiter};
+use super::settings::{Operator, Settings, SettingsChange, SettingsChanged};
+use super::startup::Startup;
+use etchd_consensus::cluster::Member;
+use etchd_consensus::peers::Question;
+use etchd_consensus::raft::{Entry, MemberId, Raft, RaftStatus, Role};
+use etchd_state::api::log_payload;
+use etchd_state::api::requests::{InternalRequest, Operation};
+use etchd_state::apply::Applier;
+use etchd_state::auth::ROOT;
+use etchd_stdx::time::Monotonic;
+use etchd_stdx::types::{LogIndex, Term};
+use etchd_store::files::{FileJob, JobToken};
+
+/// The time for a request, to which two election timeouts are added, as in etcd. A leader may be lost and
+/// another one elected meanwhile.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// The shared state. Only the node and its parts change it.
+pub struct Core {
+    pub(super) config: Config,
+    pub(super) policy: ClusterPolicy,
+    pub(super) raft: Raft,
+    pub(super) applier: Applier,
+    pub(super) requests: Requests,
+    /// Entries in ascending order that are committed and on this disk, but not applied yet.
+    pub(super) committed: VecDeque<Entry>,
+    /// The last entry that was in the log when the process began. Its effect and those of all entries before it were reported
+    /// by an earlier process.
+    pub(super) reported_to: LogIndex,
+    /// The last entry that was applied, and its term.
+    pub(super) applied: LogIndex,
+    pub(super) applied_term: Term,
+    pub(super) startup: Startup,
+    /// The time at which a write of another member's client was last applied.
+    pub(super) others_wrote_at: Option<Monotonic>,
+    /// False while a voter is not known to mark the key of a lock for a repeated call.
+    pub(super) others_mark_locks: bool,
+    /// The time that was passed with the last call.
+    pub(super) now: Monotonic,
+    /// True if this member was the whole cluster when the last turn began, so that there is no other member
+    /// to notify or to ask.
+    pub(super) is_alone: bool,
+    /// True when the member is stopping and refuses proposals.
+    pub(super) is_stopping: bool,
+    /// True if something that views show has changed since the last one was published.
+    pub(super) is_view_outdated: bool,
+    pub(super) fatal_error: Option<FatalError>,
+    /// Replies that are sent after the next view was published.
+    pub(super) replies: Vec<FromSequencer>,
+    pub(super) effects: VecDeque<Effect>,
+    pub(super) counters: Counters,
+    #[cfg(any(test, feature = "testing"))]
+    pub(super) bugs: InjectedBugs,
+    #[cfg(any(test, feature = "testing"))]
+    pub(super) message_log: MessageLog,
+}
+
+/// The status of the member, for the loop.
+impl Core {
+    /// True once the member has published itself, so that clients may be served.
+    pub fn is_ready(&self) -> bool {
+        self.startup == Startup::Ready
+    }
+
+    /// True from the time when this member has applied everything that was in its log until it is ready.
+    /// During this time the state shows the attributes from the previous start.
+    pub fn is_publishing(&self) -> bool {
+        matches!(self.startup, Startup::Publishing(_))
+    }
+
+    /// True if the data with which this member started is not that of the others. It must not serve.
+    pub fn has_other_data(&self) -> bool {
+        self.startup == Startup::DataDiffers
+    }
+
+    /// The reason why this member has to end, if there is one.
+    pub fn fatal_error(&self) -> Option<&FatalError> {
+        self.fatal_error.as_ref()
+    }
+
+    /// True if this member leads, as far as it knows.
+    pub fn leads(&self) -> bool {
+        self.raft.role() == Role::Leader
+    }
+
+    /// The leader, if it is known.
+    pub fn leader(&self) -> Option<MemberId> {
+        self.raft.leader()
+    }
+
+    /// True if proposals wait because Raft had no leader or no room for them.
+    pub fn holds_proposals(&self) -> bool {
+        self.requests.are_held()
+    }
+
+    /// True if a leader is known.
+    pub fn has_leader(&self) -> bool {
+        self.raft.leader().is_some()
+    }
+
+    /// The number of entries that were applied, and the number that are known to be committed.
+    pub fn replayed(&self) -> (u64, u64) {
+        (self.applied.0, self.raft.committed().0)
+    }
+
+    /// The members, sorted by id.
+    pub fn members(&self) -> &Arc<Vec<Member>> {
+        self.applier.members()
+    }
+
+    /// The ids of former members.
+    pub fn removed_members(&self) -> Vec<MemberId> {
+        if self.bugs().forgets_removed {
+            return Vec::new();
+        }
+        self.applier.removed_members().ids.iter().copied().map(MemberId).collect()
+    }
+
+    /// Changes settings. Returns true if automatic compactions have to begin anew with theirs.
+    pub(super) fn change_settings(&mut self, (change, by): (SettingsChange, Operator)) -> bool {
+        let before = self.config.settings;
+        let settings = before.changed(change);
+        if settings != before {
+            self.config.settings = settings;
+            self.is_view_outdated = true;
+            self.report(Report::SettingsChanged(Box::new(SettingsChanged { before, after: settings, by })));
+        }
+        settings.auto_compaction != before.auto_compaction
+    }
+
+    /// The settings that apply now.
+    pub fn settings(&self) -> &Settings {
+        &self.config.settings
+    }
+
+    /// What this member knows of its Raft group, for debugging.
+    pub fn raft_status(&self) -> RaftStatus {
+        RaftStatus { applied: self.applied.0, ..self.raft.status() }
+    }
+
+    /// The counters for the metrics.
+    pub fn counters(&self) -> &Counters {
+        &self.counters
+    }
+}
+
+impl Core {
+    /// The bugs that a test has injected.
+    #[cfg(any(test, feature = "testing"))]
+    pub(super) fn bugs(&self) -> &InjectedBugs {
+        &self.bugs
+    }
+
+    #[cfg(not(any(test, feature = "testing")))]
+    pub(super) const fn bugs(&self) -> &'static InjectedBugs {
+        &InjectedBugs::NONE
+    }
+
+    /// The id of this member.
+    pub fn own_id(&self) -> MemberId {
+        MemberId(self.config.member_id)
+    }
+
+    /// How long a request may take.
+    pub(super) fn request_timeout(&self) -> Duration {
+        REQUEST_TIMEOUT + 2 * self.config.election_timeout
+    }
+
+    /// The time for leases. It is the monotonic time, unless a test has injected a bug.
+    pub(super) fn lease_time(&self) -> Monotonic {
+        Monotonic(self.now.0.saturating_add_signed(self.bugs().wall_ahead))
+    }
+
+    /// The monotonic time at which the clock of leases shows `at`.
+    pub(super) fn monotonic_of(&self, at: Monotonic) -> Monotonic {
+        Monotonic(at.0.saturating_add_signed(-self.bugs().wall_ahead))
+    }
+
+    /// Reports the effect of the entry `index`, unless the entry is replayed.
+    pub(super) fn report_effect(&mut self, index: LogIndex, effect: Report) {
+        if index > self.reported_to {
+            self.report(effect);
+        }
+    }
+
+    /// Queues a reply until the next view is published, so that the client finds there what it was told.
+    pub(super) fn reply(&mut self, ticket: Ticket, reply: Reply) {
+        self.replies.push(FromSequencer::new(ticket, reply));
+    }
+
+    pub(super) fn refuse(&mut self, ticket: Ticket, refusal: Refusal) {
+        self.reply(ticket, Reply::Refused(refusal));
+    }
+
+    pub(super) fn report(&mut self, report: Report) {
+        self.effects.push_back(Effect::Report(report));
+    }
+
+    pub(super) fn start_job(&mut self, token: JobToken, job: FileJob) {
+        self.effects.push_back(Effect::File(token, job));
+    }
+
+    /// Asks all other members, and returns their number.
+    pub(super) fn ask_others(&mut self, asker: Asker, question: &Question) -> usize {
+        let (own, before) = (self.own_id(), self.effects.len());
+        let others = self.applier.members().iter().map(|member| MemberId(member.id));
+        let asked = others.filter(|member| *member != own);
+        self.effects.extend(asked.map(|member| Effect::Ask { member, asker, question: question.clone() }));
+        self.effects.len() - before
+    }
+
+    /// Registers `waiter` for the request with this id. It is served when the request was applied or is given
+    /// up.
+    pub(super) fn wait_for(&mut self, id: u64, waiter: Waiter) {
+        let timeout = (!self.is_alone).then(|| self.request_timeout());
+        self.requests.wait(id, waiter, timeout);
+    }
+
+    /// Proposes an operation of the member itself.
+    pub(super) fn propose(&mut self, operation: Operation, waiter: Option<Waiter>) {
+        let (id, payload) = self.encode(operation);
+        self.requests.push(id, payload);
+        if let Some(waiter) = waiter {
+            self.wait_for(id, waiter);
+        }
+    }
+
+    /// Encodes a request of the member itself, and returns it with its id. The member acts as root and may
+    /// therefore do everything. That user exists at the latest when authentication is enabled, even if this
+    /// happens before the entry is applied.
+    pub(super) fn encode(&mut self, operation: Operation) -> (u64, Bytes) {
+        let id = self.requests.next_id();
+        let (username, auth_revision) = (ROOT.to_owned(), self.applier.auth().revision());
+        let request = InternalRequest { id, username, auth_revision, operation };
+        (id, log_payload::encode(&request).into())
+    }
+
+    /// True if this member has applied all that is committed, a leader is known, and the member belongs to the cluster.
+    pub(super) fn has_caught_up(&self) -> bool {
+        let is_abreast = self.committed.is_empty() && self.applied == self.raft.committed();
+        is_abreast
+            && self.has_leader()
+            && self.members().iter().any(|member| member.id == self.config.member_id)
+    }
+
+    /// A request that was sent to a former leader is lost if it is not applied when all entries of earlier
+    /// terms are. Returns the time up to which requests have to be given up for this reason, once for each
+    /// leader.
+    pub(super) fn take_lost_until(&mut self) -> Option<Monotonic> {
+        let is_settled = self.applied_term == self.raft.term() && self.committed.is_empty();
+        let transit = self.config.election_timeout;
+        let since = self.requests.timeouts.take_settled(is_settled, transit, self.now)?;
+        Some(since + self.request_timeout())
+    }
+
+    /// Why a request was not answered in time.
+    pub(super) fn timeout_refusal(&self) -> Refusal {
+        let lost_leader = self.requests.timeouts.lost_leader_within(self.request_timeout());
+        if lost_leader { Refusal::LeaderFailed } else { Refusal::TimedOut }
+    }
+}

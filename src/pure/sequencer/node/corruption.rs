@@ -1,0 +1,308 @@
+//! Compares the data of the members, which etcd calls corruption checks.
+//!
+//! Always true: only hashes of the same revision with the same compact revision are compared, and every
+//! comparison ends.
+//! Not here: how hashes are computed (`hashes`), and what the alarm CORRUPT refuses (`apply`).
+
+use std::time::Duration;
+
+use super::core::Core;
+use super::hashes::{Hashes, Requester};
+use super::messages::Asker;
+use super::read_index::{ReadIndex, Reader};
+use super::reports::{Compared, Report};
+use super::startup::Startup;
+use etchd_consensus::peers::{Question, Reply};
+use etchd_consensus::raft::MemberId;
+use etchd_state::api::requests::{AlarmRequest, Operation};
+use etchd_state::apply::alarms::{action, kind};
+use etchd_stdx::time::Monotonic;
+use etchd_stdx::types::Revision;
+use etchd_store::mvcc::HistoryHash;
+
+/// Compares this member's data with that of the others, one comparison after the other.
+#[derive(Default)]
+pub(super) struct CorruptionChecker {
+    running: Option<Running>,
+    /// True if the data with which this member started is that of the others.
+    is_start_same: bool,
+    present_at: Option<Monotonic>,
+    compactions_at: Option<Monotonic>,
+    /// The newest compaction for which all members had the same hash.
+    same_at: Revision,
+}
+
+/// A comparison that has not ended.
+struct Running {
+    what: Compared,
+    /// This member's hash, once it is known.
+    own: Option<HistoryHash>,
+    /// Hashes of compactions that are compared if the current data can't be. The newest is the last.
+    earlier: Vec<HistoryHash>,
+    /// The number of compactions that were compared, including the current one.
+    count: usize,
+    /// The number of members that have not answered.
+    awaited: usize,
+    answers: Vec<(MemberId, Option<Theirs>)>,
+    /// True if different hashes prove nothing. After a compaction that left no key, etcd has two different
+    /// hashes, that of the compaction and that of the current data, and a member may answer with either. Data
+    /// that was compacted further can't be compared at all. A later comparison decides.
+    is_vague: bool,
+}
+
+/// The current revision and the hash of another member.
+type Theirs = (Revision, HistoryHash);
+
+impl Running {
+    fn own(&self) -> HistoryHash {
+        self.own.expect("the others are asked with it")
+    }
+
+    /// The members that have other data, as far as this comparison can tell.
+    fn others(&self) -> impl Iterator<Item = (MemberId, HistoryHash)> {
+        let own = self.own();
+        let theirs = self.answers.iter().filter_map(|(member, theirs)| Some((*member, (*theirs)?.1)));
+        let differs = move |theirs: &HistoryHash| is_comparable(&own, theirs) && theirs.hash != own.hash;
+        theirs.filter(move |(_, theirs)| !self.is_vague && differs(theirs))
+    }
+}
+
+fn is_comparable(own: &HistoryHash, theirs: &HistoryHash) -> bool {
+    own.compact_revision == theirs.compact_revision
+}
+
+/// True if there are other members. A cluster of one member has nothing to compare, so it computes no hashes.
+fn has_others(core: &Core) -> bool {
+    core.members().len() > 1
+}
+
+impl CorruptionChecker {
+    pub(super) fn next_timeout(&self) -> Option<Monotonic> {
+        let next = [self.present_at, self.compactions_at].into_iter().flatten().min();
+        next.filter(|_| self.running.is_none())
+    }
+
+    /// True if this member may serve. If it has to compare its data before that, this begins the comparison.
+    pub(super) fn may_serve(&mut self, core: &mut Core, hashes: &mut Hashes) -> bool {
+        if !core.policy.corruption_checks.at_start || !has_others(core) {
+            return true;
+        }
+        if !self.is_start_same && self.running.is_none() {
+            self.begin(core, hashes, Compared::Start);
+        }
+        self.is_start_same
+    }
+
+    /// Begins a comparison that is due, if this member leads.
+    pub(super) fn turn(&mut self, core: &mut Core, hashes: &mut Hashes) {
+        if self.running.is_some() {
+            return;
+        }
+        let (checks, now) = (core.policy.corruption_checks, core.now);
+        let is_due = |at: &mut Option<Monotonic>, interval: Option<Duration>| {
+            let next = now + interval?;
+            at.replace(at.filter(|at| *at > now).unwrap_or(next)).filter(|at| *at <= now)
+        };
+        let compactions = is_due(&mut self.compactions_at, checks.compactions).is_some();
+        // If both comparisons are due, the other one is still due when this one has ended.
+        let present = !compactions && is_due(&mut self.present_at, checks.present).is_some();
+        if core.leads() && compactions {
+            self.begin(core, hashes, Compared::Compactions);
+        } else if core.leads() && present && has_others(core) {
+            self.begin(core, hashes, Compared::Present);
+        }
+    }
+
+    fn begin(&mut self, core: &mut Core, hashes: &mut Hashes, what: Compared) {
+        let taken = hashes.taken().iter().filter(|hash| hash.revision > self.same_at);
+        let earlier = taken.filter(|_| what == Compared::Compactions).copied().collect();
+        let (own, awaited, answers) = (None, 0, Vec::new());
+        self.running = Some(Running { what, own, earlier, count: 0, awaited, answers, is_vague: false });
+        match what {
+            Compared::Compactions => self.compare_next(core),
+            Compared::Start | Compared::Present => hashes.ask(Requester::Comparison, 0),
+        }
+    }
+
+    fn running(&mut self) -> &mut Running {
+        self.running.as_mut().expect("only a comparison asks for this")
+    }
+
+    fn compare_next(&mut self, core: &mut Core) {
+        match self.running().earlier.pop() {
+            Some(own) => self.compare(core, own),
+            None => self.end(core),
+        }
+    }
+
+    /// Asks the other members for their hash of the revision for which this member has the hash `own`.
+    pub(super) fn compare(&mut self, core: &mut Core, own: HistoryHash) {
+        let awaited = core.ask_others(Asker::Comparison, &Question::HashKv { revision: own.revision });
+        let running = self.running();
+        (running.own, running.awaited) = (Some(own), awaited);
+        running.count += 1;
+        running.answers.clear();
+        if awaited == 0 {
+            self.judge(core);
+        }
+    }
+
+    /// Handles the answer of a member, or the failure to ask it.
+    pub(super) fn handle_hash(
+        &mut self,
+        core: &mut Core,
+        reads: &mut ReadIndex,
+        member: MemberId,
+        answer: Option<&Reply>,
+    ) {
+        let running = self.running();
+        let theirs = answer.and_then(|answer| answer.hash_kv(running.own().revision));
+        running.answers.push((member, theirs));
+        running.awaited -= 1;
+        match (running.awaited, running.what) {
+            // A follower must not be ahead of what is committed, so the leader first has to know what that
+            // is.
+            (0, Compared::Present) => reads.add(core, Reader::Comparison),
+            (0, _) => self.judge(core),
+            _ => {}
+        }
+    }
+
+    /// Evaluates the comparison when all members have answered.
+    pub(super) fn judge(&mut self, core: &mut Core) {
+        let running = self.running.as_mut().expect("only a comparison asks for this");
+        let (what, own) = (running.what, running.own());
+        if running.others().next().is_some() {
+            let view = core.applier.store_mut().view();
+            running.is_vague = own.revision < view.compact_revision() || !view.has_keys_at(own.revision);
+        }
+        for (member, theirs) in running.others() {
+            core.report(Report::DataDiffers { what, own, member, theirs });
+        }
+        match what {
+            Compared::Start => {
+                self.is_start_same = running.others().next().is_none();
+                if !self.is_start_same {
+                    core.startup = Startup::DataDiffers;
+                } else if core.startup == Startup::Replaying {
+                    core.startup = Startup::DataCompared;
+                }
+                self.end(core);
+            }
+            Compared::Present => {
+                let store = core.applier.store();
+                let present = (store.revision(), store.compact_revision());
+                // As in etcd, one alarm is raised at a time.
+                if let Some(member) = first_other(running, present) {
+                    raise_alarm(core, member.0);
+                }
+                self.end(core);
+            }
+            Compared::Compactions => self.judge_compaction(core),
+        }
+    }
+
+    fn judge_compaction(&mut self, core: &mut Core) {
+        let running = self.running();
+        if running.is_vague {
+            return self.end(core);
+        }
+        let own = running.own();
+        let theirs = running.answers.iter().filter_map(|(member, theirs)| Some((member.0, (*theirs)?.1)));
+        let theirs = theirs.filter(|(_, theirs)| is_comparable(&own, theirs));
+        let theirs = theirs.map(|(member, theirs)| (member, theirs.hash));
+        let hashes: Vec<(u64, u32)> = theirs.chain([(core.config.member_id, own.hash)]).collect();
+        let members = running.answers.len() + 1;
+        if hashes.iter().any(|(_, hash)| *hash != own.hash) {
+            minority(&hashes, members).into_iter().for_each(|member| raise_alarm(core, member));
+        } else if hashes.len() == members {
+            self.same_at = own.revision;
+        } else {
+            // Some members could not answer. All of them may know the hash of an earlier compaction.
+            return self.compare_next(core);
+        }
+        self.end(core);
+    }
+
+    fn end(&mut self, core: &mut Core) {
+        let Running { what, count, answers, .. } = self.running.take().expect("it has not ended before");
+        let members = answers.iter().filter(|(_, theirs)| theirs.is_some()).count();
+        core.report(Report::DataCompared { what, members, compactions: count });
+    }
+
+    /// Ends the comparison, because no leader has confirmed in time what is committed.
+    pub(super) fn give_up(&mut self) {
+        self.running = None;
+    }
+}
+
+fn raise_alarm(core: &mut Core, member_id: u64) {
+    let alarm = AlarmRequest { action: action::ACTIVATE, member_id, alarm: kind::CORRUPT };
+    core.propose(Operation::Alarm(alarm), None);
+}
+
+/// The first member that has other data than the leader, or is ahead of it. `present` is the revision and the
+/// compact revision of the leader.
+fn first_other(running: &Running, present: (Revision, Revision)) -> Option<MemberId> {
+    let is_ahead = |(revision, theirs): Theirs| revision > present.0 || theirs.compact_revision > present.1;
+    let is_other = |id| running.others().any(|(other, _)| other == id);
+    let mut answers = running.answers.iter();
+    answers.find(|(id, theirs)| theirs.is_some_and(is_ahead) || is_other(*id)).map(|(id, _)| *id)
+}
+
+/// The members whose hash differs from that of the majority. If there is no majority, the result is 0, which
+/// stands for all members.
+fn minority(hashes: &[(u64, u32)], members: usize) -> Vec<u64> {
+    let count = |hash| hashes.iter().filter(|(_, other)| *other == hash).count();
+    match hashes.iter().find(|(_, hash)| count(*hash) > members / 2) {
+        Some((_, most)) => hashes.iter().filter(|(_, hash)| hash != most).map(|(id, _)| *id).collect(),
+        None => vec![0],
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn hash(hash: u32, compact_revision: Revision) -> HistoryHash {
+        HistoryHash { revision: 9, compact_revision, hash }
+    }
+
+    fn running(answers: &[Option<Theirs>]) -> Running {
+        let answers = answers.iter().zip(1..).map(|(theirs, id)| (MemberId(id), *theirs)).collect();
+        Running {
+            what: Compared::Present,
+            own: Some(hash(7, 4)),
+            earlier: Vec::new(),
+            count: 1,
+            awaited: 0,
+            answers,
+            is_vague: false,
+        }
+    }
+
+    #[test]
+    fn one_that_is_ahead_of_its_leader_or_has_another_hash_is_found() {
+        let same = Some((12, hash(7, 4)));
+        for (answers, expected) in [
+            (vec![same, None, same], None),
+            (vec![same, Some((12, hash(8, 4)))], Some(2)),
+            // A different compact revision proves nothing.
+            (vec![Some((12, hash(8, 5))), Some((12, hash(8, -1)))], None),
+            (vec![Some((12, hash(7, 6)))], Some(1)),
+            (vec![same, Some((13, hash(7, 4))), Some((12, hash(8, 4)))], Some(2)),
+        ] {
+            let found = first_other(&running(&answers), (12, 5));
+            assert_eq!(found, expected.map(MemberId), "{answers:?}");
+        }
+    }
+
+    #[test]
+    fn the_majority_is_right() {
+        assert_eq!(minority(&[(2, 5), (3, 5), (1, 6)], 3), [1], "the leader itself may be the one");
+        assert_eq!(minority(&[(2, 5), (3, 7), (1, 6)], 3), [0]);
+        assert_eq!(minority(&[(2, 5), (1, 6)], 2), [0]);
+        assert_eq!(minority(&[(2, 5), (3, 5), (1, 6)], 5), [0], "two have not answered");
+        assert_eq!(minority(&[(2, 5), (3, 5), (4, 5), (5, 8), (1, 6)], 5), [5, 1]);
+    }
+}

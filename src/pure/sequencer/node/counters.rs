@@ -1,0 +1,97 @@
+//! The counters for the metrics.
+
+use std::collections::BTreeMap;
+
+use super::apply_times::ApplyTimes;
+use etchd_state::api::responses::{ResponseOp, TxnResponse};
+use etchd_stdx::histogram::Histogram;
+
+/// Counters since the process began. They never decrease.
+pub struct Counters {
+    /// Proposals that were refused for a reason of this member, and those of the member itself that were lost. The shards count
+    /// those of clients that were lost.
+    pub proposals_failed: u64,
+    /// How often another leader was found while linearizable reads waited for the former one.
+    pub read_indexes_failed: u64,
+    /// How often linearizable reads were given up because no leader has confirmed them in time. All that are given up within
+    /// the time for one request count as one, because etcd confirms all waiting reads together.
+    pub slow_read_indexes: u64,
+    /// How often another leader was found.
+    pub leader_changes: u64,
+    /// Leases that were granted.
+    pub leases_granted: u64,
+    /// The TTLs with which leases were granted, in seconds.
+    pub lease_ttls: Histogram,
+    /// Leases that were renewed.
+    pub leases_renewed: u64,
+    /// Leases that were revoked.
+    pub leases_revoked: u64,
+    /// Leases whose expiry was proposed.
+    pub leases_expired: u64,
+    /// Puts that were applied, those of transactions included.
+    pub puts: u64,
+    /// Deletes that were applied, those of transactions included.
+    pub deletes: u64,
+    /// Transactions that were applied and did more than one thing, which is how etcd counts them.
+    pub txns: u64,
+    /// Entries whose apply took longer than `--warning-apply-duration`.
+    pub slow_applies: u64,
+    /// Heartbeats that were sent late, counted for each member.
+    pub late_heartbeats: u64,
+    /// Learners that got their vote while this member led.
+    pub promotions: u64,
+    /// How often this member refused a learner its vote while it led, for each reason.
+    pub refused_promotions: BTreeMap<String, u64>,
+    /// The durations of applying entries.
+    pub apply_times: ApplyTimes,
+}
+
+impl Default for Counters {
+    fn default() -> Counters {
+        Counters {
+            proposals_failed: 0,
+            read_indexes_failed: 0,
+            slow_read_indexes: 0,
+            leader_changes: 0,
+            leases_granted: 0,
+            // The buckets are etcd's: from 1 s to 97 days.
+            lease_ttls: Histogram::doubling(1.0, 24),
+            leases_renewed: 0,
+            leases_revoked: 0,
+            leases_expired: 0,
+            puts: 0,
+            deletes: 0,
+            txns: 0,
+            slow_applies: 0,
+            late_heartbeats: 0,
+            promotions: 0,
+            refused_promotions: BTreeMap::new(),
+            apply_times: ApplyTimes::default(),
+        }
+    }
+}
+
+impl Counters {
+    /// Counts the operations of a transaction. etcd's metrics also count its puts and deletes, and Kubernetes
+    /// writes only with transactions.
+    pub(super) fn add_txn(&mut self, response: &TxnResponse) {
+        let (mut txns, mut operations) = (vec![response], 0);
+        while let Some(txn) = txns.pop() {
+            operations +=
+                txn.responses.iter().filter(|response| !matches!(response, ResponseOp::Txn(_))).count();
+            for response in &txn.responses {
+                match response {
+                    ResponseOp::Put(_) => self.puts += 1,
+                    ResponseOp::DeleteRange(_) => self.deletes += 1,
+                    ResponseOp::Txn(nested) => txns.push(nested),
+                    ResponseOp::Range(_) => {}
+                }
+            }
+        }
+        self.txns += u64::from(operations > 1);
+    }
+
+    pub(super) fn add_refused_promotion(&mut self, reason: &str) {
+        *self.refused_promotions.entry(reason.to_owned()).or_default() += 1;
+    }
+}

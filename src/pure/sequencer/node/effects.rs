@@ -1,0 +1,95 @@
+//! The events that the loop reports to the node, and the effects that the node requests from the loop.
+
+use std::time::Duration;
+
+use super::messages::{Asker, FromSequencer};
+use super::reports::Report;
+use super::view::View;
+use etchd_consensus::peers::{self, Answer, CallFailed, PeerRequest, Question};
+use etchd_consensus::raft::{HardState, MemberId, Message};
+use etchd_stdx::time::Monotonic;
+use etchd_store::files::{FileJob, FileName, JobToken};
+use etchd_store::mvcc::Retired;
+
+/// An event that the loop reports with `Node::handle_event`. Requests, messages and completions of the disk
+/// have methods of their own.
+pub enum Event {
+    /// Another member has answered an [`Effect::Ask`], or could not be asked.
+    Answered {
+        /// The member that was asked.
+        member: MemberId,
+        /// The part of this member that has asked.
+        asker: Asker,
+        /// The answer.
+        answer: Result<peers::Reply, CallFailed>,
+    },
+    /// For each of the other members, the time since which it has been heard without a break. Members that
+    /// are away are not in the list.
+    Connected(Vec<(MemberId, Monotonic)>),
+    /// Whether all other voters have said that they mark the key of a lock for a repeated call.
+    OthersMarkLocks(bool),
+    /// The stream to the leader takes this many bytes of proposals now.
+    ForwardingRoom(usize),
+    /// A message to this member was lost.
+    Unreachable(MemberId),
+    /// Nothing listens at this member's addresses: its process is gone.
+    Gone(MemberId),
+    /// The transfer of a snapshot has ended.
+    SnapshotSent {
+        /// The member for which the snapshot was.
+        member: MemberId,
+        /// True if the member has received it.
+        has_arrived: bool,
+    },
+    /// [`Effect::Restore`] was carried out, so that the next start knows the term and the vote in any case.
+    RestoreSaved,
+    /// The server is about to restart from the leader's snapshot.
+    Restarting,
+    /// A file of the last checkpoint is damaged.
+    FileDamaged(FileName),
+    /// The loop has not handled clients for this long.
+    Blocked(Duration),
+    /// Whether a shard does not read a connection that renews leases, because its earlier requests wait.
+    KeepAlivesHeld(bool),
+    /// Each entry of the last turn took this long to be applied.
+    ApplyTimed(Duration),
+    /// The server begins to stop.
+    Stopping,
+    /// The server has done its last turn for clients.
+    Stopped,
+}
+
+/// An order to the loop. The loop carries them out in the order in which they come.
+#[must_use]
+pub enum Effect {
+    /// Carry out this job on a file on another thread, and answer with `Node::handle_file_done`.
+    File(JobToken, FileJob),
+    /// Publish a new view.
+    Publish(Box<View>),
+    /// Keep this memory until every reader has left the current epoch, and then drop it.
+    Retire(Vec<Retired>),
+    /// Send a message to another member.
+    Send(Message),
+    /// Send the state that `Node::state_for` returns to a member that lacks too much of the log.
+    SendSnapshot(Message),
+    /// Save the term and the vote for the next start, because the leader's snapshot has arrived and replaces
+    /// the state of this member.
+    Restore(HardState),
+    /// Ask another member, and answer with [`Event::Answered`].
+    Ask {
+        /// The member to ask.
+        member: MemberId,
+        /// The part of this member that asks.
+        asker: Asker,
+        /// The question.
+        question: Question,
+    },
+    /// Give up the questions to the leader, because it has changed. Each still gets its [`Event::Answered`].
+    WithdrawQuestions,
+    /// Answer a question of another member that had to wait (see `Node::answer_member`).
+    Answer(PeerRequest, Answer),
+    /// Send these replies to their shards, in this order.
+    Replies(Vec<FromSequencer>),
+    /// Write something into the operator's log.
+    Report(Report),
+}

@@ -1,0 +1,19 @@
+//! The reasons why a member can't continue. The member ends, and ends again after each start until an
+//! operator has solved the problem.
+
+use etchd_stdx::types::LogIndex;
+
+/// The reason why a member can't continue.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum FatalError {
+    /// A part of the member's log is gone. Its vote could elect a leader that lacks writes which clients were told of.
+    LogLost {
+        /// The member has acknowledged its log up to at least this entry.
+        acknowledged: LogIndex,
+        /// The last entry that it has now.
+        last: LogIndex,
+    },
+    /// The cluster has decided on this version, which is above the member's own. Its log may hold entries that this member does
+    /// not know.
+    TooOld(String),
+}

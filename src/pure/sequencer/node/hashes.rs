@@ -1,0 +1,113 @@
+//! Computes hashes of the key space, a slice at a time.
+//!
+//! There are two kinds. The first is for the newest compactions. It covers the history up to the compacted
+//! revision as it was before the compaction, so that HashKV has the same answer before and after it. The
+//! second is for members that ask with HashKV.
+//!
+//! Always true: the cleaner removes nothing that a hash still has to read.
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+
+use etchd_consensus::peers::{Answer, PeerRequest};
+use etchd_stdx::types::Revision;
+use etchd_stdx::work::{Step, Work};
+use etchd_store::mvcc::{CompactionHashWalk, HashKv, HashWalk, HistoryHash, OutOfReach, Store};
+
+/// The number of hashes of compactions that are kept, as in etcd.
+const KEPT: usize = 10;
+
+/// The hashes that are known, and those that were requested.
+#[derive(Default)]
+pub(super) struct Hashes {
+    /// The hashes of the newest compactions, sorted by revision.
+    taken: Arc<Vec<HistoryHash>>,
+    taking: Option<CompactionHashWalk>,
+    /// The requested hashes. The first one may have begun.
+    asked: VecDeque<(Requester, Revision)>,
+    walk: Option<Box<HashWalk>>,
+}
+
+/// The requester of a hash.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Requester {
+    /// Another member.
+    Member(PeerRequest),
+    /// The comparison of the members' data.
+    Comparison,
+}
+
+/// A hash, or the reason why the revision can't be read.
+pub(super) type Found = Result<HistoryHash, OutOfReach>;
+
+impl Hashes {
+    /// Begins the hash of a compaction from the first revision to the second one. While another hash is being
+    /// computed, none is begun. Otherwise a client that compacts all the time would cause a walk over all
+    /// keys each time.
+    pub(super) fn compacted(&mut self, previous: Revision, revision: Revision) {
+        if self.taking.is_none() {
+            self.taking = Some(CompactionHashWalk::new(previous, revision));
+        }
+    }
+
+    /// Requests the hash of a revision. 0 stands for the current revision.
+    pub(super) fn ask(&mut self, requester: Requester, revision: Revision) {
+        self.asked.push_back((requester, revision));
+    }
+
+    /// True while the cleaner has to wait.
+    pub(super) fn is_taking(&self) -> bool {
+        self.taking.is_some() || !self.asked.is_empty()
+    }
+
+    /// Continues for a slice. Returns a requested hash when it is complete.
+    pub(super) fn step(&mut self, store: &mut Store, work: &mut Work) -> Option<(Requester, Found)> {
+        if let Some(walk) = &mut self.taking {
+            if let Step::Done(hash) = walk.step(store, work) {
+                self.taking = None;
+                let taken = Arc::make_mut(&mut self.taken);
+                taken.push(hash);
+                let surplus = taken.len().saturating_sub(KEPT);
+                taken.drain(..surplus);
+            }
+            return None;
+        }
+        let (requester, revision) = *self.asked.front()?;
+        let view = store.view();
+        let begun = match self.walk.take() {
+            Some(walk) => Ok(HashKv::Walk(walk)),
+            None => HashKv::begin(&view, &self.taken, revision),
+        };
+        let found = match begun {
+            Ok(HashKv::Walk(mut walk)) => match walk.step(&view, work) {
+                Step::Done(hash) => {
+                    let (revision, compact_revision) = (walk.revision(), walk.compact_revision());
+                    Ok(HistoryHash { revision, compact_revision, hash })
+                }
+                Step::More | Step::Pending => {
+                    self.walk = Some(walk);
+                    return None;
+                }
+            },
+            Ok(HashKv::Known(hash)) => Ok(hash),
+            Err(why) => Err(why),
+        };
+        self.asked.pop_front();
+        Some((requester, found))
+    }
+
+    /// The hashes of the newest compactions.
+    pub(super) fn taken(&self) -> &Arc<Vec<HistoryHash>> {
+        &self.taken
+    }
+}
+
+/// The answer to another member. `present` is the current revision of this member.
+pub(super) fn answer(found: Found, present: Revision) -> Answer {
+    let refused = |text: &str| Answer::Failed { status: 400, text: text.to_owned() };
+    match found {
+        Ok(hash) => Answer::HashKv { present, hash },
+        Err(OutOfReach::Compacted) => refused("mvcc: required revision has been compacted"),
+        Err(OutOfReach::Future) => refused("mvcc: required revision is a future revision"),
+    }
+}

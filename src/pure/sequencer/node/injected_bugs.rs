@@ -1,0 +1,96 @@
+//! The bugs that a test can inject into the sequencer, and the messages that the simulator's checkers see.
+
+#[cfg(any(test, feature = "testing"))]
+use std::collections::VecDeque;
+
+#[cfg(any(test, feature = "testing"))]
+use super::effects::Effect;
+#[cfg(any(test, feature = "testing"))]
+use etchd_consensus::raft::{self, Message, MessageKind};
+
+/// The bugs that are switched on. A released server has [`InjectedBugs::NONE`] as a constant, so that the
+/// compiler removes them.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct InjectedBugs {
+    /// M13: leases go by the wall clock, which is ahead of the monotonic one by this many nanoseconds.
+    pub wall_ahead: i64,
+    /// M25: after a start the revision is that of the newest key.
+    pub revision_of_newest_key: bool,
+    /// M4: a checkpoint names the entry before the last one whose effect it has.
+    pub applied_lags: bool,
+    /// M2, M5 and M22.
+    #[cfg(any(test, feature = "testing"))]
+    pub raft: raft::RaftBugs,
+    /// M3: messages are sent before the entries that they acknowledge are on disk.
+    pub sends_early: bool,
+    /// M6: the leader answers reads without asking the others.
+    pub reads_alone: bool,
+    /// M7: all rounds of ReadIndex have the same context.
+    pub reuses_rounds: bool,
+    /// M12: a former leader continues to end leases, through the current leader.
+    pub forwards_revokes: bool,
+    /// M27: the state for another member lacks the leases.
+    pub sends_no_leases: bool,
+    /// M20: nothing checks what a user may do in a nested transaction.
+    #[cfg(any(test, feature = "testing"))]
+    pub skips_nested: bool,
+    /// M14: only the member whose client waits for a transaction checks whether its reads can be answered.
+    pub reads_for_own_only: bool,
+    /// M21: the member has forgotten which members were removed.
+    pub forgets_removed: bool,
+}
+
+impl InjectedBugs {
+    /// No bug.
+    pub const NONE: InjectedBugs = InjectedBugs {
+        wall_ahead: 0,
+        revision_of_newest_key: false,
+        applied_lags: false,
+        #[cfg(any(test, feature = "testing"))]
+        raft: raft::RaftBugs { commits_alone: false, counts_former_terms: false, ignores_late_disk: false },
+        sends_early: false,
+        reads_alone: false,
+        reuses_rounds: false,
+        forwards_revokes: false,
+        sends_no_leases: false,
+        #[cfg(any(test, feature = "testing"))]
+        skips_nested: false,
+        reads_for_own_only: false,
+        forgets_removed: false,
+    };
+}
+
+/// Messages between members, for tests that look at them or repeat them.
+#[cfg(any(test, feature = "testing"))]
+#[derive(Default)]
+pub(super) struct MessageLog {
+    pub(super) is_on: bool,
+    /// Messages that this member has sent since the test last asked, and that depend on what it has on disk.
+    pub(super) sent: Vec<Message>,
+    /// The last messages that came, the newest first.
+    pub(super) received: VecDeque<Message>,
+}
+
+/// The number of recent messages that can be repeated.
+#[cfg(any(test, feature = "testing"))]
+const RECEIVED_MAX: usize = 16;
+
+#[cfg(any(test, feature = "testing"))]
+impl MessageLog {
+    pub(super) fn note_effect(&mut self, effect: Option<&Effect>) {
+        use MessageKind::{AppendResponse, HeartbeatResponse, Vote, VoteResponse};
+        if let Some(Effect::Send(message)) = effect.filter(|_| self.is_on)
+            && matches!(message.kind, AppendResponse | HeartbeatResponse | Vote | VoteResponse)
+        {
+            self.sent.push(message.clone());
+        }
+    }
+
+    /// Proposals are left out, because no network repeats them. They would take effect twice, as in etcd.
+    pub(super) fn note_received(&mut self, message: &Message) {
+        if self.is_on && !matches!(message.kind, MessageKind::Propose | MessageKind::Snapshot) {
+            self.received.truncate(RECEIVED_MAX - 1);
+            self.received.push_front(message.clone());
+        }
+    }
+}

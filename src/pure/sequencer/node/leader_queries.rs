@@ -1,0 +1,303 @@
+//! Questions that only the leader can answer, such as the remaining time of a lease, or whether a learner may
+//! get a vote.
+//!
+//! A member that does not lead asks the leader for its clients. The leader first has to confirm that it still
+//! leads, and to apply everything that was committed when the question came. A keepalive for a lease that it knows waits only
+//! for a revoke of that lease. A turn lists only so many keys of leases, so that such questions hold up nobody else.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::time::Duration;
+
+use super::core::Core;
+use super::effects::Effect;
+use super::leases::Leases;
+use super::membership::Membership;
+use super::messages::{Asker, Recipient, Refusal, Reply};
+use super::pending_revokes::PendingRevokes;
+use super::read_index::{ReadIndex, Reader};
+use super::requests::Waiter;
+use etchd_consensus::peers::{self, Answer, CallFailed, LeaseLeft, Question};
+use etchd_state::api::requests::{LeaseCheckpoint, Operation};
+use etchd_state::api::status;
+use etchd_state::lease::Renewal;
+use etchd_stdx::limits::peers::APPLY_WAIT_MILLISECONDS;
+use etchd_stdx::limits::slice::LEASE_LIST_UNITS;
+use etchd_stdx::time::Monotonic;
+use etchd_stdx::types::{LeaseId, LogIndex};
+use etchd_stdx::work::Work;
+
+/// If a leader has not answered, it is asked again after this time.
+const ASK_AGAIN: Duration = Duration::from_millis(50);
+
+/// Questions that wait, because another member leads, because there is no leader, or because this one has to
+/// confirm first that it leads.
+#[derive(Default)]
+pub(super) struct LeaderQueries {
+    waiting: VecDeque<Waiting>,
+    /// The questions of clients that the leader was asked, by their numbers. The first one is given up first.
+    asked: BTreeMap<u64, Waiting>,
+    /// The number of questions that have come.
+    count: u64,
+    revokes: PendingRevokes,
+}
+
+struct Waiting {
+    number: u64,
+    recipient: Recipient,
+    question: Question,
+    came: Monotonic,
+    /// The last entry that was committed when the question came. When it is applied, this member knows all
+    /// leases that were granted or revoked before.
+    committed: LogIndex,
+    /// The time at which the question is given up.
+    until: Monotonic,
+    /// The time at which the leader is asked, for the first time or again.
+    ask_at: Monotonic,
+}
+
+/// The parts of a leader that have the answers.
+struct Leader<'a> {
+    leases: &'a mut Leases,
+    reads: &'a mut ReadIndex,
+    membership: &'a mut Membership,
+    revokes: &'a mut PendingRevokes,
+    /// The work that is left for listing the keys of leases.
+    listing: Work,
+}
+
+impl LeaderQueries {
+    pub(super) fn next_timeout(&self) -> Option<Monotonic> {
+        let waiting = self.waiting.iter().map(|waiting| waiting.until.min(waiting.ask_at));
+        waiting.chain(self.asked.values().take(1).map(|asked| asked.until)).min()
+    }
+
+    /// Has the questions to the former leader given up, so that the next one is asked.
+    pub(super) fn leader_changed(&self, core: &mut Core) {
+        if !self.asked.is_empty() {
+            core.effects.push_back(Effect::WithdrawQuestions);
+        }
+    }
+
+    /// Answers the question if this member can. Otherwise keeps it until the leader has answered.
+    pub(super) fn ask(
+        &mut self,
+        core: &mut Core,
+        leases: &mut Leases,
+        reads: &mut ReadIndex,
+        membership: &mut Membership,
+        recipient: Recipient,
+        question: Question,
+    ) {
+        // Keys are listed only in turns, where earlier questions come first.
+        let mut leader =
+            Leader { leases, reads, membership, revokes: &mut self.revokes, listing: Work::new(0) };
+        let (came, committed, until) = (core.now, core.raft.committed(), core.now + core.request_timeout());
+        self.count += 1;
+        let waiting =
+            Waiting { number: self.count, recipient, question, came, committed, until, ask_at: came };
+        if !leader.answer(core, &waiting) {
+            self.waiting.push_back(waiting);
+        }
+    }
+
+    /// Asks the leader the questions that are due, or answers them if this member leads by now. Returns true if another
+    /// turn has to follow at once.
+    pub(super) fn turn(
+        &mut self,
+        core: &mut Core,
+        leases: &mut Leases,
+        reads: &mut ReadIndex,
+        membership: &mut Membership,
+    ) -> bool {
+        while let Some(late) = self.asked.first_entry().filter(|first| first.get().until <= core.now) {
+            give_up(core, &late.remove());
+        }
+        if self.waiting.is_empty() {
+            return false;
+        }
+        let listing = Work::new(LEASE_LIST_UNITS);
+        let mut leader = Leader { leases, reads, membership, revokes: &mut self.revokes, listing };
+        let other = core.raft.leader().filter(|found| *found != core.own_id());
+        for mut waiting in std::mem::take(&mut self.waiting) {
+            if leader.answer(core, &waiting) {
+                continue;
+            }
+            // Raft may already know that another member leads, while the leases do not.
+            let leads = leader.leases.deadlines.is_some() && core.leads();
+            let is_slow = core.applied < waiting.committed
+                && core.now.since(waiting.came) >= Duration::from_millis(APPLY_WAIT_MILLISECONDS);
+            let is_sent_away = matches!(waiting.recipient, Recipient::Member(_)) && (!leads || is_slow);
+            if waiting.until <= core.now || is_sent_away {
+                give_up(core, &waiting);
+                continue;
+            }
+            if waiting.ask_at <= core.now {
+                waiting.ask_at = core.now + ASK_AGAIN;
+                if let Some(member) = other {
+                    let (asker, question) = (Asker::Client(waiting.number), waiting.question.clone());
+                    core.effects.push_back(Effect::Ask { member, asker, question });
+                    self.asked.insert(waiting.number, waiting);
+                    continue;
+                }
+            }
+            self.waiting.push_back(waiting);
+        }
+        leader.listing.is_spent()
+    }
+
+    /// Handles the leader's answer to a client's question, or the failure to ask it.
+    pub(super) fn handle_answer(
+        &mut self,
+        core: &mut Core,
+        reads: &mut ReadIndex,
+        number: u64,
+        answer: Result<peers::Reply, CallFailed>,
+    ) {
+        // The question may have timed out.
+        let Some(asked) = self.asked.remove(&number) else { return };
+        let Recipient::Client(ticket) = asked.recipient else { unreachable!("other members are sent away") };
+        let Some(reply) = answer.ok().and_then(|answer| reply_of(&asked.question, &answer)) else {
+            return self.waiting.push_back(Waiting { ask_at: core.now + ASK_AGAIN, ..asked });
+        };
+        match reply {
+            // The client gets the list of members, and this member may not have the new list yet.
+            Reply::Done => reads.add(core, Reader::Client(ticket)),
+            reply => core.reply(ticket, reply),
+        }
+    }
+}
+
+impl Leader<'_> {
+    /// Answers the question. Returns false if this member does not know the answer, or does not know it yet.
+    fn answer(&mut self, core: &mut Core, waiting: &Waiting) -> bool {
+        let Waiting { recipient, question, came, committed, .. } = waiting;
+        let Some(deadlines) = self.leases.deadlines.as_mut() else { return false };
+        let knows_enough = core.applied >= *committed
+            || matches!(question, Question::RenewLease(id) if core.applier.leases().get(*id).is_some()
+                && !self.revokes.may_revoke(*id, core.applied, &core.committed, *committed));
+        if !knows_enough {
+            return false;
+        }
+        let reply = match question {
+            // A renewal by a former leader may be lost. etcd also asks the other members first.
+            Question::RenewLease(_) if !self.reads.has_led_since(core, *came) => return false,
+            Question::RenewLease(id) => match (deadlines.renew(*id, core.lease_time()), recipient) {
+                (Renewal::Renewed(ttl), _) => {
+                    core.counters.leases_renewed += 1;
+                    if core.applier.leases().get(*id).is_some_and(|lease| lease.remaining_ttl > 0) {
+                        // The next leader must not use the remaining time that was written to the log before.
+                        // The answer therefore waits until that entry is void.
+                        let cleared = LeaseCheckpoint { id: *id, remaining_ttl: 0 };
+                        let waiter = Waiter::KeepAlive(*recipient, *id, ttl);
+                        core.propose(Operation::LeaseCheckpoint(vec![cleared]), Some(waiter));
+                        return true;
+                    }
+                    Reply::Renewed(ttl)
+                }
+                (Renewal::Unknown, _) => Reply::Renewed(0),
+                (Renewal::Expiring, Recipient::Client(ticket)) => {
+                    self.leases.wait_for_revoke(*ticket, *id);
+                    return true;
+                }
+                // The other member asks again until the lease was revoked.
+                (Renewal::Expiring, Recipient::Member(_)) => Reply::Refused(Refusal::NotLeader),
+            },
+            Question::LeaseTimeToLive { with_keys: true, .. } if self.listing.is_spent() => return false,
+            Question::LeaseTimeToLive { lease, with_keys } => {
+                let left = deadlines.remaining_seconds(*lease, core.lease_time());
+                let found = left.zip(core.applier.leases().get(*lease));
+                Reply::Remaining(found.map(|(ttl_seconds, lease)| LeaseLeft {
+                    ttl_seconds,
+                    granted_ttl_seconds: lease.ttl,
+                    keys: lease.keys.iter().take_while(|_| *with_keys).map(|(key, _)| key.clone()).collect(),
+                }))
+            }
+            Question::Promote { member, .. } => {
+                let Recipient::Client(ticket) = recipient else { unreachable!("a member has its own way") };
+                self.membership.promote(core, *member, Waiter::Client(*ticket));
+                return true;
+            }
+            _ => unreachable!("nothing else is asked in a client's name"),
+        };
+        self.listing.charge(reply.units());
+        tell(core, *recipient, question, reply);
+        true
+    }
+}
+
+fn give_up(core: &mut Core, waiting: &Waiting) {
+    let refusal = if core.has_leader() { Refusal::TimedOut } else { Refusal::NoLeader };
+    tell(core, waiting.recipient, &waiting.question, Reply::Refused(refusal));
+}
+
+/// Sends an answer to a client or to another member.
+pub(super) fn tell(core: &mut Core, recipient: Recipient, question: &Question, reply: Reply) {
+    match recipient {
+        Recipient::Client(ticket) => core.reply(ticket, reply),
+        Recipient::Member(request) => {
+            let answer = answer_of(question, reply);
+            core.effects.push_back(Effect::Answer(request, answer));
+        }
+    }
+}
+
+/// The answer to another member that corresponds to this reply to a client.
+fn answer_of(question: &Question, reply: Reply) -> Answer {
+    match (question, reply) {
+        (_, Reply::Renewed(0) | Reply::Remaining(None)) => {
+            Answer::Failed { status: 404, text: "lease not found".to_owned() }
+        }
+        (Question::RenewLease(lease), Reply::Renewed(ttl_seconds)) => {
+            Answer::LeaseRenewed { lease: *lease, ttl_seconds }
+        }
+        (Question::LeaseTimeToLive { lease, .. }, Reply::Remaining(Some(left))) => {
+            let LeaseLeft { ttl_seconds, granted_ttl_seconds, keys } = left;
+            Answer::LeaseTimeToLive { lease: *lease, ttl_seconds, granted_ttl_seconds, keys }
+        }
+        _ => not_primary(),
+    }
+}
+
+/// Answers a keepalive, because the remaining time that was noted for the lease is now void.
+pub(super) fn renewed(core: &mut Core, recipient: Recipient, lease: LeaseId, ttl: i64) {
+    let is_there = core.applier.leases().get(lease).is_some();
+    tell(core, recipient, &Question::RenewLease(lease), Reply::Renewed(if is_there { ttl } else { 0 }));
+}
+
+/// Answers a question that every member can answer.
+pub(super) fn answer_at_once(core: &Core, question: &Question) -> Answer {
+    match question {
+        Question::Members => Answer::Members(core.members().to_vec()),
+        Question::Versions => {
+            Answer::ClusterVersion(core.applier.cluster_version().map(|version| version.to_string()))
+        }
+        Question::IsDowngradeEnabled => Answer::IsDowngradeEnabled(core.applier.downgrade_target().is_some()),
+        _ => unreachable!("they are answered elsewhere"),
+    }
+}
+
+/// The reply to the client for the leader's answer, or `None` if the leader has to be asked again.
+fn reply_of(question: &Question, answer: &peers::Reply) -> Option<Reply> {
+    let is_about = |text: &[u8]| answer.body.windows(text.len()).any(|part| part == text);
+    Some(match (question, answer.status) {
+        (Question::Promote { .. }, 200) => Reply::Done,
+        (Question::Promote { .. }, 404) => Reply::Refused(Refusal::MemberNotFound),
+        (Question::Promote { .. }, 412) if is_about(b"in sync") => Reply::Refused(Refusal::LearnerNotReady),
+        (Question::Promote { .. }, 412) if is_about(b"not enough") => {
+            Reply::Refused(Refusal::NotEnoughStarted)
+        }
+        (Question::Promote { .. }, 412) => Reply::Refused(Refusal::NotLearner),
+        (Question::RenewLease(_), 200) => Reply::Renewed(answer.renewed_seconds()?),
+        (Question::RenewLease(_), 404) => Reply::Renewed(0),
+        // The answer contains the keys, because this member may not know the lease yet, or may know other
+        // keys.
+        (_, 200) => Reply::Remaining(Some(answer.lease()?)),
+        (_, 404) => Reply::Remaining(None),
+        _ => return None,
+    })
+}
+
+/// The refusal by a member that does not lead.
+pub(super) fn not_primary() -> Answer {
+    Answer::Failed { status: 400, text: status::NOT_PRIMARY_LESSOR.message.into_owned() }
+}

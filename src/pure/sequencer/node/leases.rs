@@ -1,0 +1,177 @@
+//! The expiry of leases. Only the leader keeps their deadlines.
+
+use std::collections::VecDeque;
+use std::time::Duration;
+
+use super::core::Core;
+use super::messages::{Refusal, Reply, Ticket};
+use etchd_state::api::requests::{LeaseRevokeRequest, Operation};
+use etchd_state::lease::Deadlines;
+use etchd_stdx::limits::leases::{BACKLOG_BYTES_MIN, BACKLOG_ENTRIES_MIN};
+use etchd_stdx::limits::shares::DEAF_MILLISECONDS_MIN;
+use etchd_stdx::limits::slice::LEASE_LIST_UNITS;
+use etchd_stdx::time::Monotonic;
+use etchd_stdx::types::LeaseId;
+use etchd_stdx::work::Work;
+
+/// The deadlines of leases, and the requests that wait for their expiry.
+#[derive(Default)]
+pub(super) struct Leases {
+    /// The deadlines, or `None` unless this member leads and has applied an entry of its own term.
+    pub(super) deadlines: Option<Deadlines>,
+    /// Leases that have expired, but whose revocation is not in the log yet.
+    expired: Vec<LeaseId>,
+    /// Keepalives that came too late. They wait until the lease is revoked, so that no client is told that
+    /// its lease lives.
+    keepalives: Vec<(Ticket, LeaseId)>,
+    /// Requests for the ids of all leases, which wait for a turn.
+    listers: VecDeque<Ticket>,
+    /// The end of the last time in which this member could not listen.
+    deaf_until: Monotonic,
+    /// True while a connection of this member that renews leases is not read, because its earlier requests wait.
+    pub(super) are_keepalives_held: bool,
+}
+
+impl Leases {
+    pub(super) fn next_timeout(&self, core: &Core) -> Option<Monotonic> {
+        let next = self.deadlines.as_ref().and_then(Deadlines::next_timeout);
+        next.map(|at| core.monotonic_of(at))
+    }
+
+    /// Finds leases that have expired, and proposes to write down the remaining time of the others.
+    pub(super) fn turn(&mut self, core: &mut Core) {
+        let Some(deadlines) = &mut self.deadlines else { return };
+        let now = core.lease_time();
+        let keys_of = |id| core.applier.leases().get(id).map_or(0, |lease| lease.keys.len());
+        self.expired.extend(deadlines.poll_due(now, keys_of));
+        let noted = deadlines.poll_checkpoints(now);
+        if !noted.is_empty() {
+            core.propose(Operation::LeaseCheckpoint(noted), None);
+        }
+    }
+
+    /// Proposes to revoke the leases that have expired. Only the leader does this, and only in its own log.
+    /// Revocations are never forwarded, because the next leader may have renewed the leases.
+    pub(super) fn propose_revokes(&mut self, core: &mut Core) {
+        if self.expired.is_empty() || !(core.leads() || core.bugs().forwards_revokes) {
+            return;
+        }
+        let revoke = |id: &LeaseId| core.encode(Operation::LeaseRevoke(LeaseRevokeRequest { id: *id })).1;
+        let revokes: Vec<_> = self.expired.iter().map(revoke).collect();
+        if core.raft.propose(revokes).is_ok() {
+            core.counters.leases_expired += self.expired.len() as u64;
+            self.expired.clear();
+        }
+    }
+
+    /// Begins to keep deadlines, because this member leads and knows all leases.
+    pub(super) fn begin_term(&mut self, core: &Core) {
+        let now = core.lease_time();
+        let deadlines = Deadlines::promote(core.applier.leases(), now, core.config.election_timeout);
+        self.deadlines = Some(match core.policy.notes_lease_times {
+            Some(every) => deadlines.with_checkpoints(now, every),
+            None => deadlines,
+        });
+    }
+
+    pub(super) fn leader_changed(&mut self, core: &Core) {
+        self.expired.clear();
+        if !core.bugs().forwards_revokes {
+            self.deadlines = None;
+        }
+    }
+
+    pub(super) fn granted(&mut self, core: &mut Core, id: LeaseId, ttl: i64) {
+        core.counters.leases_granted += 1;
+        core.counters.lease_ttls.observe(ttl as f64);
+        if let Some(deadlines) = &mut self.deadlines {
+            deadlines.granted(id, ttl, core.lease_time());
+        }
+    }
+
+    pub(super) fn revoked(&mut self, core: &mut Core, id: LeaseId) {
+        core.counters.leases_revoked += 1;
+        if let Some(deadlines) = &mut self.deadlines {
+            deadlines.revoked(id);
+        }
+        self.keepalives.retain(|(ticket, waits_for)| {
+            if *waits_for == id {
+                core.reply(*ticket, Reply::Renewed(0));
+            }
+            *waits_for != id
+        });
+    }
+
+    /// Keeps a keepalive until its lease is revoked.
+    pub(super) fn wait_for_revoke(&mut self, ticket: Ticket, id: LeaseId) {
+        self.keepalives.push((ticket, id));
+    }
+
+    /// Refuses the keepalives that wait for revocations if an alarm prevents these. In a corrupt cluster this
+    /// may last for any time.
+    pub(super) fn alarms_changed(&mut self, core: &mut Core) {
+        if core.applier.alarms().refuse_change().is_some() {
+            self.keepalives.drain(..).for_each(|(ticket, _)| core.refuse(ticket, Refusal::Corrupt));
+        }
+    }
+
+    /// Extends all leases, because this member has not handled clients for this long, and keepalives that
+    /// came in time may still be waiting. A time that has several such causes counts once.
+    pub(super) fn did_not_listen(&mut self, time: Duration, now: Monotonic) {
+        let since_last = now.since(std::mem::replace(&mut self.deaf_until, now));
+        if let Some(deadlines) = &mut self.deadlines {
+            deadlines.pause(time.min(since_last), time >= since_last);
+        }
+    }
+
+    /// Notes a log write that has lasted until now. A slow one counts only if keepalives wait behind the writes of their
+    /// connections. For the clients of other members, a long backlog in the log is the only sign of that.
+    pub(super) fn note_write(&mut self, core: &Core, began: Monotonic) {
+        let time = core.now.since(began);
+        let has_backlog = || {
+            core.raft.last_index().0.saturating_sub(core.applied.0) >= BACKLOG_ENTRIES_MIN
+                || core.raft.uncommitted_bytes() >= BACKLOG_BYTES_MIN
+        };
+        if time >= Duration::from_millis(DEAF_MILLISECONDS_MIN)
+            && (self.are_keepalives_held || !core.is_alone && has_backlog())
+        {
+            self.did_not_listen(time, core.now);
+        }
+    }
+
+    /// Renews a lease as soon as its keepalive has come, because the answer may have to wait for other members and their disks.
+    /// That is safe even if this member no longer leads: a lease may always last longer than its client was told.
+    pub(super) fn keepalive_came(&mut self, core: &Core, id: LeaseId) {
+        if let Some(deadlines) = self.deadlines.as_mut().filter(|_| !core.is_alone) {
+            deadlines.renew(id, core.lease_time());
+        }
+    }
+
+    /// Notes a request for the ids of all leases, which [`Leases::list_ids`] answers.
+    pub(super) fn ask_for_ids(&mut self, ticket: Ticket) {
+        self.listers.push_back(ticket);
+    }
+
+    /// Answers as many of those requests as a turn has work for, and returns true if some are left. If this member knows the
+    /// deadlines of the leases, the ids are sorted by these.
+    pub(super) fn list_ids(&mut self, core: &mut Core) -> bool {
+        let mut work = Work::new(LEASE_LIST_UNITS);
+        while !work.is_spent()
+            && let Some(ticket) = self.listers.pop_front()
+        {
+            let reply = Reply::Leases(match &self.deadlines {
+                Some(deadlines) => deadlines.soonest_first().collect(),
+                None => core.applier.leases().iter().map(|lease| lease.id).collect(),
+            });
+            work.charge(reply.units());
+            core.reply(ticket, reply);
+        }
+        !self.listers.is_empty()
+    }
+
+    /// The number of keepalives that wait until their lease is revoked.
+    #[cfg(any(test, feature = "testing"))]
+    pub(super) fn keepalives(&self) -> usize {
+        self.keepalives.len()
+    }
+}

@@ -1,0 +1,406 @@
+//! Changes of the cluster's members, and transfers of the leadership for clients.
+//!
+//! A change is checked twice. The member that proposes it checks whether it could cost the quorum
+//! (`--strict-reconfig-check`), and every member checks it when it is applied.
+
+use std::collections::VecDeque;
+use std::time::Duration;
+
+use super::core::Core;
+use super::effects::Effect;
+use super::messages::{Refusal, Reply, Ticket};
+use super::read_index::{ReadIndex, Reader};
+use super::reports::Report;
+use super::requests::Waiter;
+use etchd_consensus::cluster::change::MembershipError;
+use etchd_consensus::cluster::{Member, context, urls};
+use etchd_consensus::peers::{Answer, PeerRequest};
+use etchd_consensus::raft::{
+    ConfChange, ConfChangeKind, Entry, EntryKind, MemberId, Message, MessageKind, ProposeRefused,
+    TransferRefused,
+};
+use etchd_state::apply::{ApplyError, Outcome};
+use etchd_stdx::time::Monotonic;
+use etchd_stdx::types::{LogIndex, Term};
+
+/// A member counts as connected after it was heard without a break for this long, as in etcd.
+const STABLE: Duration = Duration::from_secs(5);
+/// A member that was removed continues for this long, so that the others learn of the removal.
+const FAREWELL: Duration = Duration::from_secs(1);
+/// The leader gets a change again after this time, because it may have lost it, or had to finish another one
+/// first.
+const SEND_AGAIN: Duration = Duration::from_millis(500);
+/// A learner that got no vote asks again after this time.
+const ASK_FOR_VOTE_AGAIN: Duration = Duration::from_secs(1);
+
+/// etcd's texts for promotions that are not possible.
+const NOT_LEARNER: &str = "membership: can only promote a learner member";
+const NOT_FOUND: &str = "membership: ID not found";
+
+/// The changes of members that this member wants, and the transfer of the leadership.
+#[derive(Default)]
+pub(super) struct Membership {
+    /// Changes that were not applied yet. They are proposed one after the other.
+    wanted: VecDeque<Wanted>,
+    transfer: Option<Transfer>,
+    /// The time at which this member was removed from the cluster.
+    removed_at: Option<Monotonic>,
+    /// Set on a member that continues without the others. Changes up to this entry have no effect in Raft.
+    former: Option<LogIndex>,
+    /// The next time at which this learner tries to get its vote.
+    vote_at: Option<Monotonic>,
+    /// For each of the other members, the time since which it has been heard without a break. Members that
+    /// are away are not in the list.
+    connected: Vec<(MemberId, Monotonic)>,
+}
+
+struct Wanted {
+    change: ConfChange,
+    /// The term of the leader that was given the change, and the time when it was.
+    given: Option<(Term, Monotonic)>,
+    /// True if the change removes this member, which led and has already tried to hand over the leadership.
+    has_given_way: bool,
+}
+
+impl Wanted {
+    fn new(change: ConfChange) -> Wanted {
+        Wanted { change, given: None, has_given_way: false }
+    }
+}
+
+/// A transfer of the leadership that a client has requested.
+struct Transfer {
+    ticket: Ticket,
+    to: MemberId,
+    until: Monotonic,
+}
+
+impl Membership {
+    pub(super) fn next_timeout(&self) -> Option<Monotonic> {
+        let transfer = self.transfer.as_ref().map(|transfer| transfer.until);
+        let again = self.wanted.front().and_then(|wanted| wanted.given).map(|(_, since)| since + SEND_AGAIN);
+        let removed = self.removed_at.map(|at| at + FAREWELL);
+        [transfer, again, removed, self.vote_at].into_iter().flatten().min()
+    }
+
+    pub(super) fn set_connected(&mut self, connected: Vec<(MemberId, Monotonic)>) {
+        self.connected = connected;
+    }
+
+    fn connected_since(&self, member: u64) -> Option<Monotonic> {
+        self.connected.iter().find(|(id, _)| id.0 == member).map(|(_, since)| *since)
+    }
+
+    /// Proposes a change of the members, if enough of them would be left for a quorum.
+    pub(super) fn change(&mut self, core: &mut Core, change: ConfChange, waiter: Waiter) {
+        let Err(refusal) = self.may_change(core, &change) else {
+            core.wait_for(change.id, waiter);
+            return self.wanted.push_back(Wanted::new(change));
+        };
+        let is_known = || core.members().iter().any(|member| member.id == change.member.0);
+        if core.leads() && change.kind == ConfChangeKind::AddNode && is_known() {
+            core.counters.add_refused_promotion(&refusal.status().message);
+        }
+        match waiter {
+            Waiter::Client(ticket) => core.refuse(ticket, refusal),
+            Waiter::Member(request) => {
+                let status = if refusal == Refusal::MemberNotFound { 404 } else { 412 };
+                let text = refusal.status().message.into_owned();
+                core.effects.push_back(Effect::Answer(request, Answer::Failed { status, text }));
+            }
+            Waiter::Vote => self.vote_refused(core),
+            _ => unreachable!("a member wants no other changes of its own"),
+        }
+    }
+
+    /// Takes over another member's proposal to remove this leader. It is treated like a change that this
+    /// member wants, so that the leadership is handed over first. Returns false if the message is something
+    /// else.
+    pub(super) fn take_own_removal(&mut self, core: &mut Core, message: &Message) -> bool {
+        let [Entry { kind: EntryKind::ConfChange, payload, .. }] = &message.entries[..] else { return false };
+        if message.kind != MessageKind::Propose || message.to != core.own_id() || !core.leads() {
+            return false;
+        }
+        let Some(change) = ConfChange::decode(payload).filter(|change| removes_itself(core, change)) else {
+            return false;
+        };
+        // The other member may repeat its proposal until it is applied.
+        if core.requests.waiter(change.id).is_none() {
+            core.wait_for(change.id, Waiter::OwnRemoval);
+            self.wanted.push_back(Wanted::new(change));
+        }
+        true
+    }
+
+    /// Gives a learner its vote. This is proposed by the leader, if the learner has enough of the log, or by
+    /// the learner itself.
+    pub(super) fn promote(&mut self, core: &mut Core, learner: MemberId, waiter: Waiter) {
+        let context = context::encode_promotion(learner.0).into();
+        let id = core.requests.next_id();
+        let change = ConfChange { id, kind: ConfChangeKind::AddNode, member: learner, context };
+        self.change(core, change, waiter);
+    }
+
+    /// Lets this learner get its vote as soon as it has applied everything that is committed now. The learner
+    /// proposes this itself. The leader would accept such a request only from a user with the permission, and
+    /// a member is not a user.
+    pub(super) fn ask_for_vote(&mut self, core: &Core, reads: &mut ReadIndex, lacks_room: bool) {
+        let is_learner = core.raft.conf_state().learners.contains(&core.own_id());
+        if !core.policy.asks_for_vote || !is_learner || !core.is_ready() || !core.has_leader() || lacks_room {
+            self.vote_at = None;
+        } else if self.vote_at.is_none_or(|at| at <= core.now) {
+            // The read and the change that follow always end, and then set the time for the next attempt.
+            self.vote_at = Some(core.now + 3 * core.request_timeout());
+            reads.add(core, Reader::Learner);
+        }
+    }
+
+    /// Notes that this learner has got no vote yet, because there is no quorum or too few members have
+    /// started.
+    pub(super) fn vote_refused(&mut self, core: &Core) {
+        self.vote_at = Some(core.now + ASK_FOR_VOTE_AGAIN);
+    }
+
+    /// Checks whether enough members would be left for a quorum.
+    fn may_change(&self, core: &Core, change: &ConfChange) -> Result<(), Refusal> {
+        let own = core.config.member_id;
+        let is_there = |member: &Member| {
+            member.id == own
+                || self.connected_since(member.id).is_some_and(|since| core.now.since(since) >= STABLE)
+        };
+        let voters = || core.members().iter().filter(|member| !member.is_learner);
+        let others = || voters().filter(|member| member.id != change.member.0);
+        let started = others().filter(|member| !member.name.is_empty()).count();
+        let known = core.members().iter().find(|member| member.id == change.member.0);
+        let majority = |members: usize| members / 2 + 1;
+        let context = context::decode(change.member.0, &change.context);
+        let is_promotion = context.as_ref().is_some_and(|context| context.is_promotion);
+        if !is_promotion && context.is_some_and(|context| respells_url(&context.member, core.members())) {
+            return Err(Refusal::UrlTaken);
+        }
+        if is_promotion && known.is_none() {
+            return Err(Refusal::MemberNotFound);
+        }
+        let is_new = known.is_none()
+            && matches!(change.kind, ConfChangeKind::AddNode | ConfChangeKind::AddLearnerNode);
+        if is_new && !core.config.can_be_joined {
+            return Err(Refusal::Unhealthy);
+        }
+        // A learner that proposes its own promotion has already confirmed that it is ready.
+        if is_promotion && change.member.0 != own && !is_ready_to_vote(core, change.member) {
+            return Err(Refusal::LearnerNotReady);
+        }
+        if !core.policy.is_strict {
+            return Ok(());
+        }
+        match change.kind {
+            ConfChangeKind::UpdateNode => return Ok(()),
+            ConfChangeKind::RemoveNode => {
+                let Some(member) = known.filter(|member| !member.is_learner) else { return Ok(()) };
+                if started < majority(others().count()) {
+                    return Err(Refusal::NotEnoughStarted);
+                }
+                // Removing a member that is away does not weaken the quorum.
+                if member.id != own && self.connected_since(member.id).is_none() {
+                    return Ok(());
+                }
+                let there = voters().filter(|member| is_there(member)).count();
+                let is_enough = there > majority(others().count());
+                return if is_enough { Ok(()) } else { Err(Refusal::Unhealthy) };
+            }
+            // The learner has started. Otherwise it would not be ready.
+            ConfChangeKind::AddNode if is_promotion => {
+                let is_enough = started + 1 >= majority(voters().count() + 1);
+                return if is_enough { Ok(()) } else { Err(Refusal::NotEnoughStarted) };
+            }
+            ConfChangeKind::AddNode => {
+                // A cluster of one member could not grow otherwise.
+                let is_second = started == 1 && others().count() == 1;
+                if !is_second && started < majority(others().count() + 1) {
+                    return Err(Refusal::NotEnoughStarted);
+                }
+            }
+            ConfChangeKind::AddLearnerNode => {}
+        }
+        let (there, all) = (voters().filter(|member| is_there(member)).count(), voters().count());
+        // The new member counts as away at first.
+        if all == 1 || there >= majority(all + 1) { Ok(()) } else { Err(Refusal::Unhealthy) }
+    }
+
+    /// Transfers the leadership to another member, for a client.
+    pub(super) fn move_leader(&mut self, core: &mut Core, ticket: Ticket, to: MemberId) {
+        match core.raft.transfer_leader(to) {
+            Ok(()) => {
+                let until = core.now + core.request_timeout();
+                self.transfer = Some(Transfer { ticket, to, until });
+            }
+            Err(TransferRefused::NotLeader(_)) => core.refuse(ticket, Refusal::NotLeader),
+            Err(TransferRefused::NoSuchVoter) => core.refuse(ticket, Refusal::BadTransferee),
+        }
+    }
+
+    /// Notes that the client of a change has gone. If no leader has the change yet, it is dropped.
+    pub(super) fn give_up(&self, core: &mut Core, ticket: Ticket) {
+        let is_its =
+            |id: &u64| matches!(core.requests.waiter(*id), Some(Waiter::Client(of)) if *of == ticket);
+        if let Some(id) = self.wanted.iter().map(|wanted| wanted.change.id).find(is_its) {
+            core.requests.take_waiter(id);
+            core.refuse(ticket, Refusal::TimedOut);
+        }
+    }
+
+    /// Passes changes to Raft, one after the other, and checks the progress of a transfer.
+    pub(super) fn turn(&mut self, core: &mut Core) {
+        // If a change has no waiter, it was applied or given up.
+        self.wanted.retain(|wanted| core.requests.waiter(wanted.change.id).is_some());
+        if let Some(wanted) = self.wanted.front_mut() {
+            hand_to_leader(core, wanted);
+        }
+        let leader = core.raft.leader();
+        if let Some(done) = self.transfer.take_if(|transfer| leader == Some(transfer.to)) {
+            core.reply(done.ticket, Reply::Done);
+        }
+        if let Some(late) = self.transfer.take_if(|transfer| transfer.until <= core.now) {
+            core.refuse(late.ticket, Refusal::TimedOut);
+        }
+    }
+
+    /// Continues as the only member of the cluster, even if the cluster has others. Raft already knows that
+    /// no other member has a vote.
+    pub(super) fn leave_others(&mut self, core: &Core) {
+        self.former = Some(core.raft.last_index());
+    }
+
+    /// Removes the next of the members without which this one continues. Returns false if none is left. They
+    /// are removed one after the other before this member publishes itself. The entry with which it does so
+    /// also writes to the disk that the removals are committed, so that the next start needs no other member.
+    pub(super) fn remove_next_former(&mut self, core: &mut Core) -> bool {
+        let (own, members) = (core.config.member_id, core.members());
+        let Some(itself) = members.iter().find(|member| member.id == own) else { return false };
+        let (kind, member, context) = match members.iter().find(|member| member.id != own) {
+            _ if self.former.is_none() => return false,
+            _ if itself.is_learner => (ConfChangeKind::AddNode, own, context::encode_promotion(own)),
+            Some(other) => (ConfChangeKind::RemoveNode, other.id, Vec::new()),
+            None => return false,
+        };
+        let id = core.requests.next_id();
+        let change = ConfChange { id, kind, member: MemberId(member), context: context.into() };
+        core.wait_for(id, Waiter::FormerMemberRemoved);
+        self.wanted.push_back(Wanted::new(change));
+        true
+    }
+
+    /// Applies an entry that changes the members. Returns the id of its request, if it has one, and the
+    /// outcome.
+    pub(super) fn apply(&mut self, core: &mut Core, entry: &Entry) -> (Option<u64>, Outcome) {
+        let change = ConfChange::decode(&entry.payload);
+        let (learners_max, members) = (core.policy.learners_max, core.members().len());
+        let former = change.as_ref().and_then(|change| member(core, change.member));
+        let result = change.as_ref().map_or(Err(MembershipError::Unreadable), |change| {
+            core.applier.change_members(change, learners_max)
+        });
+        let Some(change) = change.filter(|_| result != Err(MembershipError::Unreadable)) else {
+            panic!(
+                "log entry {} changes the members in a way that this version does not know; start the version that \
+                 wrote it",
+                entry.index.0
+            )
+        };
+        let counts = result.is_ok() && self.former.is_none_or(|former| entry.index > former);
+        core.raft.apply_conf_change(counts.then_some(&change)).expect("a voter is left");
+        if change.kind == ConfChangeKind::AddNode && core.leads() {
+            match result {
+                Ok(()) if core.members().len() == members => core.counters.promotions += 1,
+                Err(MembershipError::NotLearner) => core.counters.add_refused_promotion(NOT_LEARNER),
+                Err(MembershipError::NotFound) => core.counters.add_refused_promotion(NOT_FOUND),
+                _ => {}
+            }
+        }
+        if result.is_ok() && removes_itself(core, &change) {
+            self.removed_at = Some(core.now);
+        }
+        if result.is_ok() {
+            report(core, entry.index, &change, former);
+        }
+        let outcome =
+            result.map_or_else(|void| Outcome::Failed(ApplyError::Members(void)), |()| Outcome::Members);
+        (Some(change.id).filter(|id| *id != 0), outcome)
+    }
+
+    /// True if this member was removed, and the others have had time to learn of it.
+    pub(super) fn has_left(&self, now: Monotonic) -> bool {
+        self.removed_at.is_some_and(|at| now.since(at) >= FAREWELL)
+    }
+}
+
+fn member(core: &Core, id: MemberId) -> Option<Member> {
+    core.members().iter().find(|member| member.id == id.0).cloned()
+}
+
+/// Reports a change that was applied. `former` is the member as it was before, if there was one.
+fn report(core: &mut Core, index: LogIndex, change: &ConfChange, former: Option<Member>) {
+    let changed = match (former, member(core, change.member)) {
+        (None, Some(added)) => Report::MemberAdded(added),
+        (Some(removed), None) => Report::MemberRemoved(removed),
+        (Some(before), Some(now)) if before.is_learner && !now.is_learner => {
+            Report::MemberPromoted(change.member)
+        }
+        (Some(_), Some(updated)) => Report::MemberUpdated(updated),
+        (None, None) => return,
+    };
+    core.report_effect(index, changed);
+}
+
+fn removes_itself(core: &Core, change: &ConfChange) -> bool {
+    change.kind == ConfChangeKind::RemoveNode && change.member == core.own_id()
+}
+
+/// True if a learner has nine tenths of the leader's log, which is etcd's condition.
+fn is_ready_to_vote(core: &Core, learner: MemberId) -> bool {
+    let has = core.raft.match_index(learner).unwrap_or(LogIndex(0));
+    !core.raft.conf_state().learners.contains(&learner) || has.0 * 10 >= core.raft.last_index().0 * 9
+}
+
+/// Passes a change to the leader, and repeats this if the former leader may have lost it. The repetition is
+/// harmless: the second of two equal changes has no effect, unless a later change of the same URLs came
+/// between them.
+fn hand_to_leader(core: &mut Core, wanted: &mut Wanted) {
+    let term = core.raft.term();
+    let is_due = wanted.given.is_none_or(|(given, since)| {
+        let is_lost = given != term || !core.leads() && core.now.since(since) >= SEND_AGAIN;
+        is_lost && wanted.change.kind != ConfChangeKind::UpdateNode
+    });
+    if !is_due {
+        return;
+    }
+    // Members of etcd notice only after an election timeout that their leader was removed. Another member
+    // therefore takes over first, and gets the change. If none does in time, this member proposes the change
+    // itself.
+    if core.leads() && removes_itself(core, &wanted.change) && !wanted.has_given_way {
+        wanted.has_given_way = true;
+        core.raft.give_way();
+    }
+    match core.raft.propose_conf_change(&wanted.change) {
+        Ok(()) => wanted.given = Some((term, core.now)),
+        Err(ProposeRefused::NoLeader | ProposeRefused::Full | ProposeRefused::ConfChangePending) => {}
+    }
+}
+
+/// Tells another member the result of the promotion that it has requested.
+pub(super) fn answer_promotion(core: &mut Core, request: PeerRequest, outcome: &Outcome) {
+    let answer = match outcome {
+        Outcome::Failed(ApplyError::Members(MembershipError::NotLearner)) => {
+            Answer::Failed { status: 412, text: NOT_LEARNER.to_owned() }
+        }
+        Outcome::Failed(_) => Answer::Failed { status: 404, text: NOT_FOUND.to_owned() },
+        _ => Answer::Members(core.members().to_vec()),
+    };
+    core.effects.push_back(Effect::Answer(request, answer));
+}
+
+/// True if another member has one of this member's peer URLs in another spelling. The check of an applied change finds
+/// only equal texts, because members of etcd have to come to the same result.
+fn respells_url(member: &Member, members: &[Member]) -> bool {
+    let mut taken = members.iter().filter(|other| other.id != member.id).flat_map(|other| &other.peer_urls);
+    taken.any(|taken| member.peer_urls.iter().any(|url| url != taken && urls::are_same(url, taken)))
+}

@@ -1,0 +1,245 @@
+//! The messages between a shard and the sequencer. All values are owned.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+
+use super::settings::{Operator, SettingsChange};
+use super::stages::Stages;
+use etchd_consensus::peers::{LeaseLeft, PeerRequest};
+use etchd_consensus::raft::{ConfChange, MemberId};
+use etchd_state::api::rpcs::Priority;
+use etchd_state::api::status::{self, Status};
+use etchd_state::apply::Outcome;
+use etchd_stdx::types::LeaseId;
+
+/// Identifies a request. The shard creates the ticket and gets it back with the reply.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct Ticket {
+    /// The shard that has sent the request.
+    pub shard: u16,
+    /// The shard's number for the request.
+    pub request: u64,
+}
+
+/// The part of this member that has asked another member.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Asker {
+    /// A client's question that only the leader can answer, by its number among those questions.
+    Client(u64),
+    /// The decision of the leader about the cluster's version, which depends on the versions of the members.
+    Version,
+    /// The comparison of the members' data.
+    Comparison,
+}
+
+/// The recipient of an answer that only the leader can give.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Recipient {
+    Client(Ticket),
+    /// Another member, which regards this one as the leader.
+    Member(PeerRequest),
+}
+
+/// A shard's request.
+pub struct ToSequencer {
+    /// Names the request. Each ticket gets exactly one reply.
+    pub ticket: Ticket,
+    /// The kind of the request.
+    pub ask: Ask,
+}
+
+// Each put is moved several times in this form, and the compiler calls `memcpy` for a value of more than 128 bytes.
+const _: () = assert!(size_of::<ToSequencer>() <= 128);
+
+/// The kinds of requests from a shard (see [`ToSequencer`]).
+pub enum Ask {
+    /// Write this entry to the log and apply it.
+    Propose(Proposal),
+    /// Reply when the published state shows everything that any client was told before this request.
+    ReadIndex,
+    /// Renew a lease.
+    KeepAlive(LeaseId),
+    /// Return the remaining time of a lease.
+    TimeToLive {
+        /// The lease.
+        lease: LeaseId,
+        /// True if the keys that are attached to the lease are wanted, too.
+        with_keys: bool,
+    },
+    /// Return the ids of all leases. The lease that ends first comes first.
+    Leases,
+    /// Change the members. The change's id is that of the request.
+    ChangeMembers(ConfChange),
+    /// Refuse the proposals and changes of members with these tickets unless a leader may have them, because their clients
+    /// have gone.
+    GiveUp(Vec<Ticket>),
+    /// Give a learner its vote. Only the leader can decide whether it may have one.
+    Promote {
+        /// The learner.
+        learner: MemberId,
+        /// The token of the user who requests this, which the leader needs. It is empty without a token.
+        token: String,
+    },
+    /// Transfer the leadership to another member.
+    MoveLeader(MemberId),
+    /// Free the space of all dead records.
+    Defragment,
+    /// Change settings of this member.
+    ChangeSettings(Box<(SettingsChange, Operator)>),
+    /// Extend these tokens, which were used within about the last second.
+    TokensUsed(Vec<Arc<str>>),
+}
+
+impl Ask {
+    /// True if the answer depends only on what this member knows now, so that it can be given while a snapshot is installed.
+    pub(super) fn is_answered_locally(&self) -> bool {
+        match self {
+            Ask::Leases | Ask::GiveUp(_) | Ask::TokensUsed(_) => true,
+            Ask::Propose(_)
+            | Ask::ReadIndex
+            | Ask::KeepAlive(_)
+            | Ask::TimeToLive { .. }
+            | Ask::ChangeMembers(_) => false,
+            Ask::Promote { .. } | Ask::MoveLeader(_) | Ask::Defragment | Ask::ChangeSettings(_) => false,
+        }
+    }
+}
+
+/// A request for the log.
+#[derive(Clone, Debug)]
+pub struct Proposal {
+    /// The id in the header of the request. The waiter is found by it when the entry is applied.
+    pub id: u64,
+    /// The encoded `InternalRaftRequest`. Its header has the id, the user, and the revision of users and
+    /// roles with which the shard has checked the permission.
+    pub payload: Bytes,
+    /// Determines how many entries may wait to be applied before the request is refused.
+    pub priority: Priority,
+    /// The number of bytes that the request may add to the data. 0 means that it needs no room.
+    pub cost: u64,
+    /// The request frees space (a physical compaction), and is answered when that is back.
+    pub until_clean: bool,
+    /// The log write does not wait for more entries. A modest client's request would wait for those of a paced one.
+    pub is_hurried: bool,
+}
+
+/// The sequencer's answer.
+pub struct FromSequencer {
+    /// The request's ticket.
+    pub ticket: Ticket,
+    /// The reply. The view that shows its effect was published before.
+    pub reply: Reply,
+    /// The way of the request's entry through the log, while the access log is on.
+    pub stages: Option<Box<Stages>>,
+    /// The units of work that the sequencer has done for the request, mostly to apply its entry. A shard can't tell them from
+    /// the request.
+    pub units: u32,
+}
+
+impl FromSequencer {
+    /// A reply that is not about an applied entry.
+    pub fn new(ticket: Ticket, reply: Reply) -> FromSequencer {
+        FromSequencer { ticket, units: reply.units(), reply, stages: None }
+    }
+}
+
+/// The kinds of replies (see [`FromSequencer`]).
+pub enum Reply {
+    /// The entry was applied.
+    Applied(Outcome),
+    /// The answer to a keepalive: the granted TTL in seconds, or 0 if the lease does not exist.
+    Renewed(i64),
+    /// What the leader knows about a lease, or `None` if there is no such lease.
+    Remaining(Option<LeaseLeft>),
+    /// The ids of the leases.
+    Leases(Vec<LeaseId>),
+    /// The published state shows everything that any client was told before the request.
+    ReadIndex,
+    /// The request was carried out.
+    Done,
+    /// The request was refused, or its result is unknown.
+    Refused(Refusal),
+}
+
+impl Reply {
+    /// The units of work for making the list in this reply: one for each key or lease.
+    pub(super) fn units(&self) -> u32 {
+        let listed = match self {
+            Reply::Remaining(Some(left)) => left.keys.len(),
+            Reply::Leases(ids) => ids.len(),
+            _ => 0,
+        };
+        u32::try_from(listed).unwrap_or(u32::MAX)
+    }
+}
+
+/// The reason why a request was refused, with the text for the client.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Refusal {
+    /// The log or the quota has no room: `etcdserver: mvcc: database space exceeded`.
+    NoSpace,
+    /// This member can't serve the request, but others may. Its disk is full, or a snapshot is about to
+    /// replace its state. The text is `there is no connection available`.
+    NotHere,
+    /// The members' data differ: `etcdserver: corrupt cluster`.
+    Corrupt,
+    /// Too many committed entries wait to be applied: `etcdserver: too many requests`.
+    TooManyRequests,
+    /// The server is stopping: `etcdserver: server stopped`.
+    Stopped,
+    /// The other members did not answer in time. A proposal may still be applied. `etcdserver: request timed out`.
+    TimedOut,
+    /// No leader was found in time, and the request will never be proposed: `context deadline exceeded`.
+    NotProposed,
+    /// No leader was found in time, and only the leader knows the answer: `etcdserver: no leader`.
+    NoLeader,
+    /// The request timed out, and a leader was lost meanwhile.
+    LeaderFailed,
+    /// Too few members have started to remove one or to add one.
+    NotEnoughStarted,
+    /// Too many members are not connected.
+    Unhealthy,
+    /// The learner has too little of the log to get a vote.
+    LearnerNotReady,
+    /// The leader knows no such member.
+    MemberNotFound,
+    /// Another member has one of the peer URLs, in another spelling.
+    UrlTaken,
+    /// The member has a vote already.
+    NotLearner,
+    /// Another member leads.
+    NotLeader,
+    /// The member that is to lead has no vote.
+    BadTransferee,
+}
+
+impl Refusal {
+    /// True if the request was given up because no answer came in time.
+    pub fn is_loss(self) -> bool {
+        matches!(self, Refusal::TimedOut | Refusal::NotProposed | Refusal::LeaderFailed)
+    }
+
+    /// The status that etcd gives to the client.
+    pub fn status(self) -> Status {
+        match self {
+            Refusal::NoSpace => status::NO_SPACE,
+            Refusal::NotHere => status::NOT_HERE,
+            Refusal::Corrupt => status::CORRUPT,
+            Refusal::TooManyRequests => status::REQUEST_TOO_MANY_REQUESTS,
+            Refusal::Stopped => status::STOPPED,
+            Refusal::TimedOut => status::TIMEOUT,
+            Refusal::NotProposed => status::CONTEXT_DEADLINE,
+            Refusal::NoLeader => status::NO_LEADER,
+            Refusal::LeaderFailed => status::TIMEOUT_DUE_TO_LEADER_FAIL,
+            Refusal::NotEnoughStarted => status::MEMBER_NOT_ENOUGH_STARTED,
+            Refusal::Unhealthy => status::UNHEALTHY,
+            Refusal::LearnerNotReady => status::LEARNER_NOT_READY,
+            Refusal::MemberNotFound => status::MEMBER_NOT_FOUND,
+            Refusal::UrlTaken => status::PEER_URL_EXIST,
+            Refusal::NotLearner => status::MEMBER_NOT_LEARNER,
+            Refusal::NotLeader => status::NOT_LEADER,
+            Refusal::BadTransferee => status::BAD_LEADER_TRANSFEREE,
+        }
+    }
+}

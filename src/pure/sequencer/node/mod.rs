@@ -1,0 +1,957 @@
+//! The sequencer: one member, which gets events and returns effects. The server and the simulator use the
+//! same code.
+//!
+//! Owns: Raft, the log's writer, all replicated state, the deadlines of leases, and the requests that wait
+//! for entries.
+//! Takes: requests of shards, messages and questions of other members, completions of the disk, times, and
+//! the floor of running reads.
+//! Gives: log writes, views, replies, messages, and memory to drop once its readers have left.
+//! Always true: a reply is sent after the view that shows its effect. Nothing is published while an entry is
+//! half applied. Only what is synced on this disk is applied here.
+//! Not here: sockets, files, clocks, and the encodings for clients.
+//!
+//! [`Node`] determines the order of the steps in a turn. Each part has its state, its methods and its timers,
+//! and gets the [`Core`] that all of them share. If a part needs another one, the node passes it as an
+//! argument. No file uses one that uses it back.
+
+mod apply;
+mod apply_times;
+mod auto_compaction;
+mod config;
+mod core;
+mod corruption;
+mod counters;
+mod effects;
+mod fatal_error;
+mod hand_over;
+mod hashes;
+mod injected_bugs;
+mod install;
+mod leader_queries;
+mod leases;
+mod membership;
+mod memory_use;
+mod messages;
+mod outbox;
+mod pending_revokes;
+mod raft_clock;
+mod read_index;
+mod reported_alarms;
+mod reports;
+mod request_timeouts;
+mod requests;
+mod settings;
+mod stages;
+mod startup;
+mod storage;
+#[cfg(any(test, feature = "testing"))]
+mod testing;
+#[cfg(test)]
+mod tests;
+mod tokens;
+mod versions;
+mod view;
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+
+pub use apply_times::Applies;
+pub use config::{ClusterPolicy, Config, CorruptionChecks};
+pub use core::Core;
+pub use effects::{Effect, Event};
+pub use fatal_error::FatalError;
+#[cfg(any(test, feature = "testing"))]
+pub use injected_bugs::InjectedBugs;
+pub use memory_use::MemoryUse;
+pub use messages::{Ask, Asker, FromSequencer, Proposal, Refusal, Reply, Ticket, ToSequencer};
+pub use reports::{Compared, Disk, Report};
+pub use settings::{
+    AccessLogSettings, AutoCompaction, LogLevel, Operator, Settings, SettingsChange, SettingsChanged,
+};
+pub use stages::Stages;
+#[cfg(any(test, feature = "testing"))]
+pub use testing::{Queues, Testing};
+pub use tokens::KeptTokens;
+pub use view::View;
+
+use apply::{Apply, Next};
+use auto_compaction::AutoCompactor;
+use corruption::CorruptionChecker;
+use counters::Counters;
+use hand_over::HandOver;
+use hashes::{Hashes, Requester};
+use install::SnapshotInstall;
+use leader_queries::LeaderQueries;
+use leases::Leases;
+use membership::Membership;
+use messages::Recipient;
+use outbox::Outbox;
+use raft_clock::RaftClock;
+use read_index::{ReadIndex, Reader};
+use reported_alarms::ReportedAlarms;
+use requests::{Requests, Waiter};
+use stages::Timeline;
+use startup::Startup;
+use storage::Storage;
+use tokens::Tokens;
+use versions::Versions;
+
+use etchd_consensus::peers::{Answer, PeerRequest, Question};
+use etchd_consensus::raft::{
+    Effect as RaftEffect, HardState, MemberId, Message, MessageRefused, Raft, SnapshotMeta,
+};
+use etchd_consensus::wal::{BatchBuffer, Identity, Poisoned, WriteBatch, Writer};
+use etchd_state::api::log_payload::RequestIds;
+use etchd_state::api::requests::{MemberAttributes, Operation};
+use etchd_state::api::status;
+use etchd_state::apply::alarms::kind;
+use etchd_state::apply::{Applier, Outcome};
+use etchd_state::checkpoint::Restored;
+use etchd_state::credentials::SimpleTokens;
+use etchd_stdx::limits;
+use etchd_stdx::time::Monotonic;
+use etchd_stdx::types::{LogIndex, Revision, Term};
+use etchd_stdx::work::Work;
+use etchd_store::files::{JobToken, NoSpace};
+use etchd_store::mvcc::{KvView, OutOfReach};
+
+/// One member.
+pub struct Node {
+    core: Core,
+    apply: Apply,
+    storage: Storage,
+    raft_clock: RaftClock,
+    outbox: Outbox,
+    read_index: ReadIndex,
+    leases: Leases,
+    leader_queries: LeaderQueries,
+    membership: Membership,
+    hand_over: HandOver,
+    versions: Versions,
+    corruption: CorruptionChecker,
+    hashes: Hashes,
+    auto_compactor: AutoCompactor,
+    tokens: Tokens,
+    reported_alarms: ReportedAlarms,
+    install: SnapshotInstall,
+    timeline: Timeline,
+}
+
+/// The methods for the loop.
+impl Node {
+    /// Creates a member from its last checkpoint, which is empty if there is none, and the log after it.
+    /// `raft` was made from what `log` recovered, or is new, and campaigns by itself.
+    pub fn new(config: Config, raft: Raft, log: Writer, ids: RequestIds, restored: Restored) -> Node {
+        let Restored { store, replicated, applied, log: log_start, checkpointer, .. } = restored;
+        let sizes = (store.cleaned_to(), store.bytes().total);
+        let applier = Applier::new(store, replicated, config.ttl_seconds_min);
+        #[cfg(any(test, feature = "testing"))]
+        let applier = applier.with_delete_order(config.delete_order_seed);
+        let (applied_term, applied) = applied;
+        let (reported_to, alarms) = (log.persisted().index, applier.alarms().list(kind::NONE));
+        Node {
+            tokens: Tokens::new(SimpleTokens::new(config.token_ttl)),
+            core: Core {
+                config,
+                policy: ClusterPolicy::default(),
+                raft,
+                applier,
+                requests: Requests::new(ids),
+                committed: VecDeque::new(),
+                others_wrote_at: None,
+                others_mark_locks: true,
+                reported_to,
+                applied,
+                applied_term,
+                startup: Startup::Replaying,
+                now: Monotonic::default(),
+                is_alone: false,
+                is_stopping: false,
+                is_view_outdated: true,
+                fatal_error: None,
+                replies: Vec::new(),
+                effects: VecDeque::new(),
+                counters: Counters::default(),
+                #[cfg(any(test, feature = "testing"))]
+                bugs: InjectedBugs::NONE,
+                #[cfg(any(test, feature = "testing"))]
+                message_log: Default::default(),
+            },
+            apply: Apply::new(applied),
+            storage: Storage::new(log, checkpointer, log_start.first_lsn, applied, sizes),
+            raft_clock: RaftClock::default(),
+            outbox: Outbox::default(),
+            read_index: ReadIndex::default(),
+            leases: Leases::default(),
+            leader_queries: LeaderQueries::default(),
+            membership: Membership::default(),
+            hand_over: HandOver::default(),
+            versions: Versions::default(),
+            corruption: CorruptionChecker::default(),
+            hashes: Hashes::default(),
+            auto_compactor: AutoCompactor::off(),
+            reported_alarms: ReportedAlarms::new(alarms),
+            install: SnapshotInstall::default(),
+            timeline: Timeline::default(),
+        }
+    }
+
+    /// The ids of the member and of its cluster.
+    pub fn identity(&self) -> Identity {
+        self.storage.identity()
+    }
+
+    /// Replaces etcd's default policy. This has to be called before the first turn.
+    pub fn set_policy(&mut self, policy: ClusterPolicy) {
+        self.core.policy = policy;
+        if policy.leaves_others {
+            self.membership.leave_others(&self.core);
+        }
+    }
+
+    /// Takes the simple tokens of a member that is about to restart from a leader's snapshot.
+    pub fn take_tokens(&mut self) -> KeptTokens {
+        self.tokens.take(&self.core)
+    }
+
+    /// Hands those tokens to the restarted member. This has to be called before the first turn.
+    pub fn keep_tokens(&mut self, kept: KeptTokens) {
+        self.tokens.keep(&self.core, kept);
+    }
+
+    /// The member's knowledge of itself and its cluster.
+    pub fn status(&self) -> &Core {
+        &self.core
+    }
+
+    /// Handles a request of a shard.
+    pub fn handle_ask(&mut self, request: ToSequencer, now: Monotonic) {
+        self.core.now = now;
+        let ToSequencer { ticket, ask } = request;
+        let core = &mut self.core;
+        if self.install.has_begun() && !ask.is_answered_locally() {
+            return self.install.hold(core, ticket);
+        }
+        match ask {
+            Ask::Propose(proposal) => self.storage.propose(core, ticket, proposal),
+            Ask::ReadIndex if self.storage.is_left_behind(core) => core.refuse(ticket, Refusal::NotHere),
+            Ask::ReadIndex => self.read_index.add(core, Reader::Client(ticket)),
+            Ask::KeepAlive(lease) => {
+                self.ask_leader(Recipient::Client(ticket), Question::RenewLease(lease));
+            }
+            Ask::TimeToLive { lease, with_keys } => {
+                let question = Question::LeaseTimeToLive { lease, with_keys };
+                self.ask_leader(Recipient::Client(ticket), question);
+            }
+            Ask::Leases => self.leases.ask_for_ids(ticket),
+            Ask::ChangeMembers(change) => self.membership.change(core, change, Waiter::Client(ticket)),
+            Ask::GiveUp(tickets) => {
+                tickets.iter().for_each(|of| self.membership.give_up(core, *of));
+                for withdrawn in core.requests.withdraw(&tickets.into_iter().collect()) {
+                    core.refuse(withdrawn, Refusal::NotProposed);
+                }
+                core.reply(ticket, Reply::Done);
+            }
+            Ask::Promote { learner, token } => {
+                self.ask_leader(Recipient::Client(ticket), Question::Promote { member: learner, token });
+            }
+            Ask::MoveLeader(to) => self.membership.move_leader(core, ticket, to),
+            Ask::Defragment => self.storage.cleaner.defragment(ticket),
+            Ask::ChangeSettings(change) => {
+                if core.change_settings(*change) {
+                    self.auto_compactor.begin(core);
+                }
+                core.reply(ticket, Reply::Done);
+            }
+            Ask::TokensUsed(tokens) => {
+                self.tokens.used(&tokens, now);
+                core.reply(ticket, Reply::Done);
+            }
+        }
+    }
+
+    /// Handles a message of another member.
+    ///
+    /// # Errors
+    /// Returns an error if the message was not accepted.
+    pub fn handle_message(&mut self, message: Message) -> Result<(), MessageRefused> {
+        let core = &mut self.core;
+        #[cfg(any(test, feature = "testing"))]
+        core.message_log.note_received(&message);
+        if self.install.has_begun() {
+            self.install.answer(core, &message);
+            return Ok(());
+        }
+        if self.membership.take_own_removal(core, &message) || !self.storage.takes(core, &message) {
+            return Ok(());
+        }
+        let acknowledged = message.commit;
+        let taken = core.raft.handle_message(message.from, message);
+        // Only a loss of data causes this, and never the order of events. An entry that a leader counts for
+        // this member was acknowledged in the leader's own term, when it was on disk, and in that term no
+        // other member makes this one drop it. In a later term the message is not accepted.
+        if taken == Err(MessageRefused::LogLost) {
+            core.fatal_error = Some(FatalError::LogLost { acknowledged, last: core.raft.last_index() });
+        }
+        taken
+    }
+
+    /// Answers another member. Returns `None` if the answer follows later as an [`Effect::Answer`] that names
+    /// `request`. `signed_for` is the user of the signed token that came with the question.
+    pub fn answer_member(
+        &mut self,
+        request: PeerRequest,
+        question: &Question,
+        signed_for: Option<&str>,
+        now: Monotonic,
+    ) -> Option<Answer> {
+        self.core.now = now;
+        let core = &mut self.core;
+        match question {
+            Question::Promote { member, token } => {
+                if !core.leads() || !self.tokens.is_admin(core, signed_for, token) {
+                    return Some(Answer::InternalError);
+                }
+                self.membership.promote(core, *member, Waiter::Member(request));
+            }
+            Question::RenewLease(_) | Question::LeaseTimeToLive { .. } => {
+                if self.leases.deadlines.is_none() {
+                    return Some(leader_queries::not_primary());
+                }
+                self.ask_leader(Recipient::Member(request), question.clone());
+            }
+            Question::HashKv { revision } => self.hashes.ask(Requester::Member(request), *revision),
+            Question::Clock | Question::Members | Question::Versions | Question::IsDowngradeEnabled => {
+                return Some(leader_queries::answer_at_once(core, question));
+            }
+        }
+        None
+    }
+
+    /// Handles an event from outside.
+    pub fn handle_event(&mut self, event: Event, now: Monotonic) {
+        self.core.now = now;
+        let core = &mut self.core;
+        match event {
+            Event::Answered { asker: Asker::Client(number), answer, .. } => {
+                self.leader_queries.handle_answer(core, &mut self.read_index, number, answer);
+            }
+            Event::Answered { asker: Asker::Version, member, answer } => {
+                if let Some(version) = answer.ok().and_then(|answer| answer.server_version()) {
+                    self.versions.handle_version(core, member, &version);
+                }
+            }
+            Event::Answered { asker: Asker::Comparison, member, answer } => {
+                self.corruption.handle_hash(core, &mut self.read_index, member, answer.ok().as_ref());
+                self.publish_if(Startup::DataCompared);
+            }
+            Event::Connected(connected) => self.membership.set_connected(connected),
+            Event::OthersMarkLocks(all) => {
+                core.is_view_outdated |= std::mem::replace(&mut core.others_mark_locks, all) != all;
+            }
+            Event::ForwardingRoom(bytes) => core.raft.set_forwarding_room(bytes),
+            Event::Unreachable(member) => core.raft.handle_unreachable(member),
+            Event::Gone(member) => core.raft.handle_peer_dead(member),
+            Event::SnapshotSent { member, has_arrived } => {
+                core.raft.handle_snapshot_sent(member, has_arrived)
+            }
+            Event::RestoreSaved => self.install.saved(),
+            Event::Restarting => self.install.restart(core),
+            Event::FileDamaged(name) => self.storage.file_damaged(core, name),
+            Event::Blocked(time) => self.leases.did_not_listen(time, now),
+            Event::KeepAlivesHeld(are_held) => self.leases.are_keepalives_held = are_held,
+            Event::ApplyTimed(time) => core.counters.apply_times.set_short_apply(time),
+            Event::Stopping => self.hand_over.begin(core),
+            Event::Stopped => core.is_stopping = true,
+        }
+    }
+
+    /// Handles the completion of a log write, which is durable now.
+    ///
+    /// # Panics
+    /// Panics if the write was short. That has to be reported as a failure.
+    pub fn handle_log_written(&mut self, token: u64, bytes: usize, now: Monotonic) {
+        self.core.now = now;
+        let began = self.storage.log.writing_since().unwrap_or(now);
+        self.leases.note_write(&self.core, began);
+        let persisted = self.storage.log.written(token, bytes, now);
+        if self.core.config.settings.access_log.is_on() {
+            self.timeline.written(persisted.index, began, now);
+        }
+        self.outbox.persisted(&mut self.core, persisted);
+    }
+
+    /// Handles the failure of a log write, which stops the process.
+    ///
+    /// # Errors
+    /// Always returns an error, unless a test has injected a bug.
+    pub fn handle_log_failed(&mut self, token: u64) -> Result<(), Poisoned> {
+        let persisted = self.storage.log.write_failed(token)?;
+        self.outbox.persisted(&mut self.core, persisted);
+        Ok(())
+    }
+
+    /// Handles the result of a file job. Errors other than a full disk end the process.
+    pub fn handle_file_done(&mut self, token: JobToken, result: Result<(), NoSpace>, now: Monotonic) {
+        self.core.now = now;
+        self.storage.file_done(&mut self.core, token, result);
+    }
+
+    /// Calls `measure` if the memory of the process has to be measured. Without such calls the memory counts as endless.
+    pub fn watch_memory(&mut self, now: Monotonic, measure: impl FnOnce() -> MemoryUse) {
+        if self.storage.wants_memory_measured(&self.core, now) {
+            self.core.now = now;
+            self.storage.memory_measured(&mut self.core, measure());
+        }
+    }
+
+    /// The next log write. Returns `None` if there is nothing to write, if another write has not ended, or if
+    /// it is better to wait for more entries.
+    pub fn poll_log_write(&mut self, buffer: &mut impl BatchBuffer, now: Monotonic) -> Option<WriteBatch> {
+        self.storage.log.poll_write(buffer, now)
+    }
+
+    /// Makes the next log write prove that all writes before it were durable, if none does yet (see
+    /// [`Writer::needs_idle_batch`]). Returns true until this write is on disk.
+    pub fn prove_end(&mut self) -> bool {
+        self.storage.log.prove_end()
+    }
+
+    /// Runs one turn, which does what is due, proposes new requests, and applies a slice of the committed
+    /// entries. Returns true if there is more to do at once.
+    pub fn turn(&mut self, now: Monotonic) -> bool {
+        self.core.now = now;
+        let lists_wait = self.leases.list_ids(&mut self.core);
+        if self.install.has_begun() {
+            // Readers still see what is committed, but nothing else begins.
+            self.apply_entries();
+            self.flush();
+            return !self.core.committed.is_empty() || self.apply.is_running() || lists_wait;
+        }
+        self.do_what_is_due();
+        self.feed_raft();
+        self.apply_entries();
+        self.reported_alarms.turn(&mut self.core);
+        // The results of applying, such as an election or proposals of this member, do not have to wait for
+        // another event.
+        self.feed_raft();
+        while let Some(readers) = self.read_index.take_applied(self.core.applied) {
+            readers.for_each(|reader| self.answer_read(reader));
+        }
+        let questions_wait = self.leader_queries.turn(
+            &mut self.core,
+            &mut self.leases,
+            &mut self.read_index,
+            &mut self.membership,
+        );
+        // This comes before the replies are sent, because some of them wait for a checkpoint.
+        self.storage.turn_checkpoints(&mut self.core);
+        self.flush();
+        self.storage.end_turn(&mut self.core);
+        // Views show whether the disk is full. A member that is alone may have no other turn for long.
+        if self.core.is_view_outdated {
+            self.flush();
+        }
+        !self.core.committed.is_empty()
+            || self.apply.is_running()
+            || self.core.requests.may_propose()
+            || self.reported_alarms.is_measuring()
+            || lists_wait
+            || questions_wait
+    }
+
+    /// The time at which [`Node::turn`] has to be called if nothing else happens.
+    pub fn next_timeout(&self) -> Option<Monotonic> {
+        // This names every part, so that the compiler reports a new one that is missing.
+        let Node {
+            core,
+            apply: _,
+            storage,
+            raft_clock,
+            outbox: _,
+            read_index,
+            leases,
+            leader_queries,
+            membership,
+            hand_over: _,
+            versions,
+            corruption,
+            hashes: _,
+            auto_compactor,
+            tokens,
+            reported_alarms: _,
+            install,
+            timeline: _,
+        } = self;
+        if install.has_begun() {
+            return None;
+        }
+        let timeouts = [
+            core.requests.timeouts.next_timeout(),
+            storage.next_timeout(),
+            raft_clock.next_timeout(),
+            read_index.next_timeout(),
+            leases.next_timeout(core),
+            leader_queries.next_timeout(),
+            membership.next_timeout(),
+            versions.next_timeout(),
+            corruption.next_timeout(),
+            auto_compactor.next_timeout(),
+            tokens.next_timeout(),
+        ];
+        timeouts.into_iter().flatten().min()
+    }
+
+    /// The next effect. Effects have to be carried out in this order.
+    pub fn poll_effect(&mut self) -> Option<Effect> {
+        #[cfg(any(test, feature = "testing"))]
+        self.core.message_log.note_effect(self.core.effects.front());
+        self.core.effects.pop_front()
+    }
+
+    /// The current state.
+    ///
+    /// # Panics
+    /// Panics while an entry is half applied.
+    pub fn view(&mut self) -> View {
+        let core = &mut self.core;
+        assert!(!core.applier.is_busy(), "nothing is published inside an entry");
+        let bytes = core.applier.store().bytes();
+        View {
+            kv: core.applier.store_mut().view(),
+            leases: core.applier.leases().clone(),
+            members: core.applier.members().clone(),
+            cluster_version: core.applier.cluster_version().cloned(),
+            downgrade_target: core.applier.downgrade_target().cloned(),
+            auth: core.applier.auth().clone(),
+            removed_members: core.applier.removed_members().clone(),
+            applied: core.applied,
+            committed: core.raft.committed(),
+            term: core.raft.term(),
+            leader: core.raft.leader().map_or(0, |leader| leader.0),
+            is_learner: core.raft.conf_state().learners.contains(&core.own_id()),
+            is_left_behind: self.storage.is_left_behind(core),
+            full_disk: self.storage.full_disk(),
+            full_memory: self.storage.memory_shortage(),
+            local_read_ok: core.raft.reads_locally(),
+            tokens: self.tokens.table().clone(),
+            alarms: core.applier.alarms().clone(),
+            hashes: Arc::clone(self.hashes.taken()),
+            db_bytes: bytes.total,
+            db_bytes_in_use: bytes.retained,
+            settings: core.config.settings,
+            others_wrote_at: core.others_wrote_at,
+            marks: core.applier.marks().clone(),
+            others_mark_locks: core.others_mark_locks,
+        }
+    }
+
+    /// The state for a member that lacks too much of the log, and the message that goes with it. Returns
+    /// `None` while an entry is half applied. The caller then has to ask again.
+    pub fn state_for(&mut self, message: &Message) -> Option<(Message, View)> {
+        if self.core.applier.is_busy() {
+            return None;
+        }
+        // The term is that of the last applied entry, not the current one. With another term the log would
+        // not continue after the snapshot, and the state would be sent again and again while the leader can't
+        // commit without that member.
+        let mut view = View { term: self.core.applied_term, ..self.view() };
+        if self.core.bugs().sends_no_leases {
+            view.leases = Default::default();
+        }
+        let conf_state = self.core.raft.conf_state().clone();
+        let covers = SnapshotMeta { conf_state, index: view.applied, term: view.term };
+        Some((Message { snapshot: Some(covers), ..message.clone() }, view))
+    }
+
+    /// The current key space, or `None` while an entry is half applied.
+    pub fn keys(&mut self) -> Option<KvView> {
+        (!self.core.applier.is_busy()).then(|| self.core.applier.store_mut().view())
+    }
+
+    /// True if a slice of cleaning would find work with this floor (see [`Node::clean`]).
+    pub fn wants_cleaning(&self, floor: Option<Revision>) -> bool {
+        let is_wanted = self.hashes.is_taking() || self.storage.wants_cleaning(&self.core, floor);
+        is_wanted && !self.core.applier.is_busy()
+    }
+
+    /// Cleans for a slice. `floor` is the lowest revision that a running read or watch still needs. The
+    /// caller has waited until every shard has seen the view with the current compact revision. Returns true
+    /// if a client or the quota waits for the space.
+    ///
+    /// # Panics
+    /// Panics while an entry is half applied.
+    pub fn clean(&mut self, floor: Option<Revision>) -> bool {
+        let core = &mut self.core;
+        assert!(!core.applier.is_busy(), "cleaning waits for the entry to end");
+        let is_urgent = self.storage.cleaner.is_forced();
+        if !self.hashes.is_taking() {
+            self.storage.clean(core, floor, self.hashes.taken());
+            self.flush();
+            return is_urgent;
+        }
+        let newest = self.hashes.taken().last().copied();
+        match self.hashes.step(core.applier.store_mut(), &mut Work::new(limits::slice::CLEAN_UNITS)) {
+            Some((Requester::Member(request), found)) => {
+                // This state is no longer that of the cluster. If a compaction has left no key, a member that
+                // compares hashes may find another one, as with etcd.
+                let found = if self.install.has_begun() { Err(OutOfReach::Compacted) } else { found };
+                let answer = hashes::answer(found, core.applier.store().revision());
+                core.effects.push_back(Effect::Answer(request, answer));
+            }
+            Some((Requester::Comparison, found)) => {
+                self.corruption.compare(core, found.expect("the present is there"));
+                self.publish_if(Startup::DataCompared);
+            }
+            None => core.is_view_outdated |= self.hashes.taken().last().copied() != newest,
+        }
+        self.flush();
+        is_urgent
+    }
+
+    /// True if no request is waiting, and no other member needs this one for the hand-over of the leadership.
+    pub fn is_idle(&self, now: Monotonic) -> bool {
+        let has_work = !self.core.requests.is_empty() || self.apply.is_running();
+        !has_work && !self.hand_over.is_under_way(&self.core, now)
+    }
+
+    /// True if this member was removed from the cluster, and the others have had time to learn of it.
+    pub fn is_removed(&self, now: Monotonic) -> bool {
+        self.membership.has_left(now)
+    }
+
+    /// True once a leader's snapshot has replaced the state of this member, which then does nothing more with
+    /// its old state.
+    pub fn is_replaced(&self) -> bool {
+        self.install.has_begun() || self.core.raft.is_replaced()
+    }
+
+    /// The methods with which tests change and observe the member.
+    #[cfg(any(test, feature = "testing"))]
+    pub fn testing(&mut self) -> Testing<'_> {
+        let queues = Queues {
+            committed: self.core.committed.len(),
+            waiting: self.core.requests.waiting(),
+            expiring: self.leases.keepalives(),
+        };
+        Testing {
+            core: &mut self.core,
+            is_replaced: self.install.has_begun(),
+            expires_leases: self.leases.deadlines.is_some(),
+            queues,
+        }
+    }
+}
+
+/// The steps of a turn, and the consequences of an event in one part for the others.
+impl Node {
+    fn do_what_is_due(&mut self) {
+        let core = &mut self.core;
+        core.is_alone = core.raft.is_alone();
+        core.requests.timeouts.begin_turn(core.now);
+        if let Some(began) = self.storage.log.writing_since() {
+            self.leases.note_write(core, began);
+        }
+        self.leases.turn(core);
+        self.tokens.turn(core);
+        self.auto_compactor.turn(core);
+        self.storage.log.turn(core);
+        self.raft_clock.turn(core);
+        // A leader has to apply the first entry of its term before. It may have published itself to the leader before it,
+        // with whom that was lost.
+        let may_publish = !core.leads() || core.applied_term == core.raft.term();
+        if core.startup == Startup::Replaying && may_publish && core.has_caught_up() {
+            self.publish_if(Startup::Replaying);
+        }
+        if let Some(until) = self.core.take_lost_until() {
+            self.give_up_requests(until);
+        }
+        self.give_up_requests(self.core.now);
+        let core = &mut self.core;
+        self.leader_queries.turn(core, &mut self.leases, &mut self.read_index, &mut self.membership);
+        self.membership.turn(core);
+        self.membership.ask_for_vote(core, &mut self.read_index, self.storage.is_unfit_to_vote(core));
+        self.versions.turn(core);
+        self.corruption.turn(core, &mut self.hashes);
+        let late = self.read_index.turn(core);
+        self.give_up_reads(late);
+    }
+
+    /// Passes new requests to Raft, and carries out the results.
+    fn feed_raft(&mut self) {
+        if self.install.has_begun() {
+            return;
+        }
+        self.leases.propose_revokes(&mut self.core);
+        self.core.requests.propose(&mut self.core.raft);
+        while let Some(effect) = self.core.raft.poll_effect() {
+            let core = &mut self.core;
+            match effect {
+                RaftEffect::Persist(persist) if persist.snapshot.is_some() => {
+                    return self.begin_install(persist.hard_state);
+                }
+                RaftEffect::Persist(persist) => self.storage.log.append(persist),
+                RaftEffect::Send { message, after } => self.outbox.send(core, message, after),
+                RaftEffect::SendSnapshot { message, .. } => {
+                    core.effects.push_back(Effect::SendSnapshot(message));
+                }
+                RaftEffect::Apply { entries } => {
+                    if let Some(last) = entries.last().filter(|_| core.config.settings.access_log.is_on()) {
+                        self.timeline.committed(last.index, core.now);
+                    }
+                    core.committed.extend(entries);
+                }
+                RaftEffect::ReadReady { context, index } => self.read_index.round_confirmed(context, index),
+                RaftEffect::ReadDropped { context } => self.read_index.round_dropped(context),
+                RaftEffect::LeaderChanged { term, leader } => self.leader_changed(term, leader),
+            }
+        }
+        self.storage.request_segments(&mut self.core);
+    }
+
+    fn leader_changed(&mut self, term: Term, leader: Option<MemberId>) {
+        let core = &mut self.core;
+        // As with etcd, the time between two leaders does not count.
+        core.counters.leader_changes += u64::from(leader.is_some());
+        if !core.raft.is_alone() {
+            core.report(Report::LeaderChanged { leader, term });
+        }
+        core.is_view_outdated = true;
+        core.requests.timeouts.leader_changed(leader.is_some(), core.now);
+        if leader.is_some() {
+            self.read_index.leader_found(core);
+        }
+        self.leases.leader_changed(core);
+        self.leader_queries.leader_changed(core);
+        self.hand_over.leader_changed(leader.is_some(), core.now);
+        let late = self.read_index.turn(core);
+        self.give_up_reads(late);
+    }
+
+    /// Begins to replace the state of this member by a leader's snapshot. Everything that waits for the
+    /// cluster is given up.
+    fn begin_install(&mut self, hard_state: HardState) {
+        self.install.begin();
+        self.outbox.clear();
+        self.core.effects.push_back(Effect::Restore(hard_state));
+        self.give_up_requests(self.core.now + self.core.request_timeout());
+        let readers = self.read_index.take_all();
+        self.give_up_reads(readers);
+    }
+
+    fn ask_leader(&mut self, recipient: Recipient, question: Question) {
+        let Node { core, leader_queries, leases, read_index, membership, .. } = self;
+        if let Question::RenewLease(id) = question {
+            leases.keepalive_came(core, id);
+        }
+        leader_queries.ask(core, leases, read_index, membership, recipient, question);
+    }
+
+    fn apply_entries(&mut self) {
+        let mut work = Work::new(limits::slice::APPLY_UNITS);
+        while let Some(next) = self.apply.next(&mut self.core, &mut work) {
+            match next {
+                Next::Applied { index, id, outcome } => self.finish_entry(index, id, outcome),
+                Next::Publish => self.flush(),
+                Next::TermBegins { index, term } => {
+                    // Reads may be served here and leases end from now on.
+                    if term == self.core.raft.term() && self.core.leads() {
+                        #[cfg(any(test, feature = "testing"))]
+                        self.core.forget_revision_by_bug();
+                        self.leases.begin_term(&self.core);
+                        self.publish_if(Startup::Replaying);
+                    }
+                    self.finish_entry(index, None, Outcome::Nothing);
+                }
+                Next::ChangeMembers(entry) => {
+                    let (id, outcome) = self.membership.apply(&mut self.core, &entry);
+                    self.finish_entry(entry.index, id, outcome);
+                }
+            }
+        }
+        self.core.counters.apply_times.end_slice();
+    }
+
+    /// Finishes an entry that was applied: notifies the parts that it concerns, and serves its waiter.
+    fn finish_entry(&mut self, index: LogIndex, id: Option<u64>, mut outcome: Outcome) {
+        let core = &mut self.core;
+        core.applied = index;
+        core.raft.handle_applied(index);
+        core.is_view_outdated = true;
+        match &mut outcome {
+            Outcome::Auth { answer, .. } => self.tokens.auth_applied(core, index, answer),
+            Outcome::LeaseGrant { id, ttl, .. } => self.leases.granted(core, *id, *ttl),
+            Outcome::LeaseRevoke { id, .. } => self.leases.revoked(core, *id),
+            Outcome::Alarms(_) => {
+                self.reported_alarms.changed(core, index);
+                self.leases.alarms_changed(core);
+            }
+            // No member asks for hashes of compactions that are replayed.
+            Outcome::Compaction { previous, .. } if core.is_ready() => {
+                self.hashes.compacted(*previous, core.applier.store().compact_revision());
+            }
+            Outcome::Txn(response) => core.counters.add_txn(response),
+            Outcome::ClusterVersion { from } => {
+                let from = from.take();
+                versions::changed(core, index, from);
+            }
+            Outcome::Downgrade => versions::downgrade_applied(core),
+            Outcome::Nothing
+            | Outcome::Failed(_)
+            | Outcome::Put { .. }
+            | Outcome::DeleteRange { .. }
+            | Outcome::Members
+            | Outcome::Compaction { .. } => {}
+        }
+        let stages = self.timeline.applied(index);
+        // Entries that another process or another member has proposed have no waiter here.
+        match id.and_then(|id| core.requests.take_waiter(id)) {
+            Some(waiter) => self.complete(waiter, outcome, stages),
+            None if core.is_ready() && outcome.revision_of_write().is_some() => {
+                core.others_wrote_at = Some(core.now)
+            }
+            None => {}
+        }
+    }
+
+    /// Serves the waiter of an entry with its outcome.
+    fn complete(&mut self, waiter: Waiter, outcome: Outcome, stages: Option<Stages>) {
+        let core = &mut self.core;
+        match waiter {
+            Waiter::Client(ticket) => {
+                let (reply, stages) = (Reply::Applied(outcome), stages.map(Box::new));
+                core.replies.push(FromSequencer { ticket, reply, stages, units: self.apply.units() });
+            }
+            Waiter::ClientAfterCleaning(ticket) => match outcome {
+                Outcome::Compaction { .. } => self.storage.wait_for_cleaning(core, ticket, outcome),
+                other => core.reply(ticket, Reply::Applied(other)),
+            },
+            Waiter::Member(request) => membership::answer_promotion(core, request, &outcome),
+            Waiter::OwnRemoval => {}
+            Waiter::NoSpaceAlarm => self.storage.quota.alarm_raised(core),
+            Waiter::Vote => self.membership.vote_refused(core),
+            Waiter::AutoCompaction(revision, since) => {
+                self.auto_compactor.ended(core, revision, since, &outcome);
+            }
+            Waiter::FormerMemberRemoved => self.publish_if(Startup::RemovingFormerMembers),
+            Waiter::KeepAlive(recipient, lease, ttl) => {
+                leader_queries::renewed(core, recipient, lease, ttl);
+            }
+            Waiter::Published => {
+                let Startup::Publishing(left) = core.startup else { unreachable!("own entries are counted") };
+                core.startup = if left > 1 { Startup::Publishing(left - 1) } else { Startup::Ready };
+                // The replay had all entries of the log here at once.
+                core.committed.shrink_to_fit();
+                versions::check_own(core);
+            }
+        }
+    }
+
+    /// Gives up the requests whose time ends at `until` or earlier.
+    fn give_up_requests(&mut self, until: Monotonic) {
+        while let Some((waiter, is_withdrawn)) = self.core.requests.take_late(until) {
+            let core = &mut self.core;
+            match waiter {
+                Waiter::Client(ticket) if is_withdrawn && self.install.has_begun() => {
+                    self.install.hold(core, ticket);
+                }
+                Waiter::Client(ticket) | Waiter::ClientAfterCleaning(ticket) => {
+                    let refusal = if is_withdrawn { Refusal::NotProposed } else { core.timeout_refusal() };
+                    core.refuse(ticket, refusal);
+                }
+                Waiter::KeepAlive(recipient, lease, _) => {
+                    let reply = Reply::Refused(core.timeout_refusal());
+                    leader_queries::tell(core, recipient, &Question::RenewLease(lease), reply);
+                }
+                // All entries of this member about itself are proposed again, as in etcd.
+                Waiter::Published => {
+                    core.counters.proposals_failed += 1;
+                    core.requests.forget_published();
+                    core.startup = Startup::Replaying;
+                }
+                Waiter::AutoCompaction(..) => core.counters.proposals_failed += 1,
+                Waiter::OwnRemoval => {}
+                Waiter::FormerMemberRemoved => unreachable!("a member that goes on alone waits for no other"),
+                Waiter::Member(request) => {
+                    let text = status::TIMEOUT.message.into_owned();
+                    let answer = Answer::Failed { status: 408, text };
+                    core.effects.push_back(Effect::Answer(request, answer));
+                }
+                Waiter::NoSpaceAlarm => {
+                    core.counters.proposals_failed += 1;
+                    self.storage.quota.alarm_raised(core);
+                }
+                Waiter::Vote => self.membership.vote_refused(core),
+            }
+        }
+    }
+
+    /// Answers a linearizable read whose index was applied. The client reads the view that is published
+    /// before the reply is sent.
+    fn answer_read(&mut self, reader: Reader) {
+        let core = &mut self.core;
+        match reader {
+            Reader::Client(ticket) => core.reply(ticket, Reply::ReadIndex),
+            Reader::Comparison => self.corruption.judge(core),
+            Reader::Learner => {
+                let own = core.own_id();
+                self.membership.promote(core, own, Waiter::Vote);
+            }
+        }
+    }
+
+    fn give_up_reads(&mut self, readers: Vec<Reader>) {
+        let core = &mut self.core;
+        for reader in readers {
+            match reader {
+                Reader::Client(ticket) if self.install.has_begun() => self.install.hold(core, ticket),
+                Reader::Client(ticket) => core.refuse(ticket, Refusal::TimedOut),
+                Reader::Comparison => self.corruption.give_up(),
+                Reader::Learner => self.membership.vote_refused(core),
+            }
+        }
+    }
+
+    /// Publishes this member to the cluster if its start has reached this step, and nothing else has to be
+    /// done before.
+    fn publish_if(&mut self, reached: Startup) {
+        let core = &mut self.core;
+        if core.startup != reached || !self.corruption.may_serve(core, &mut self.hashes) {
+            return;
+        }
+        if self.membership.remove_next_former(core) {
+            core.startup = Startup::RemovingFormerMembers;
+            return;
+        }
+        self.reported_alarms.report_old(core);
+        self.auto_compactor.begin(core);
+        let attributes = MemberAttributes {
+            member_id: core.config.member_id,
+            name: core.config.name.clone(),
+            client_urls: core.config.client_urls.clone(),
+        };
+        let mut own = vec![Operation::ClusterMemberAttrSet(attributes)];
+        if core.raft.is_alone() {
+            own.extend(versions::decide(core, &[]));
+        }
+        core.startup = Startup::Publishing(u32::try_from(own.len()).expect("two at most"));
+        own.into_iter().for_each(|operation| core.propose(operation, Some(Waiter::Published)));
+    }
+
+    /// Publishes a new view if something has changed, and then releases the replies.
+    fn flush(&mut self) {
+        let retired = self.core.applier.store_mut().take_retired();
+        let is_busy = self.core.applier.is_busy();
+        if !is_busy && std::mem::take(&mut self.core.is_view_outdated) {
+            let view = Box::new(self.view());
+            self.core.effects.push_back(Effect::Publish(view));
+        }
+        if !retired.is_empty() {
+            self.core.effects.push_back(Effect::Retire(retired));
+        }
+        if !is_busy && !self.core.replies.is_empty() {
+            let next = Vec::with_capacity(self.core.replies.len());
+            self.core.effects.push_back(Effect::Replies(std::mem::replace(&mut self.core.replies, next)));
+        }
+    }
+}

@@ -1,0 +1,37 @@
+//! Raft's clock, with one tick in each heartbeat interval. A member that is alone needs no ticks, and
+//! therefore has no timer.
+
+use super::core::Core;
+use etchd_stdx::time::Monotonic;
+
+/// The state of Raft's clock.
+#[derive(Default)]
+pub(super) struct RaftClock {
+    next_tick: Option<Monotonic>,
+}
+
+impl RaftClock {
+    pub(super) fn next_timeout(&self) -> Option<Monotonic> {
+        self.next_tick
+    }
+
+    pub(super) fn turn(&mut self, core: &mut Core) {
+        if core.is_alone {
+            self.next_tick = None;
+            return;
+        }
+        let (now, heartbeat) = (core.now, core.config.heartbeat);
+        let at = *self.next_tick.get_or_insert(now + heartbeat);
+        if at > now {
+            return;
+        }
+        // As in etcd, a heartbeat is late if it is sent more than two intervals after the one before.
+        if now.since(at) > heartbeat && core.leads() {
+            core.counters.late_heartbeats += core.members().len() as u64 - 1;
+        }
+        // There is only one tick, even if several were missed, so that a member that was stopped for a while
+        // first listens.
+        core.raft.handle_tick();
+        self.next_tick = Some(now + heartbeat);
+    }
+}

@@ -1,0 +1,76 @@
+//! The alarms that were reported to the operator, and the search for the prefixes that have filled the quota.
+
+use super::core::Core;
+use super::reports::Report;
+use etchd_state::api::responses::AlarmMember;
+use etchd_state::apply::alarms::kind;
+use etchd_state::usage::SizeWalk;
+use etchd_stdx::limits;
+use etchd_stdx::types::LogIndex;
+use etchd_stdx::work::{Step, Work};
+
+/// The alarms of which the operator knows.
+pub(super) struct ReportedAlarms {
+    active: Vec<AlarmMember>,
+    /// Those among them that were raised before the process began, and that it has not reported yet.
+    old: Vec<AlarmMember>,
+    /// The search for the largest prefixes, after the alarm NOSPACE was reported.
+    largest: Option<Box<SizeWalk>>,
+}
+
+impl ReportedAlarms {
+    /// Begins with the alarms that are active at the start.
+    pub(super) fn new(active: Vec<AlarmMember>) -> ReportedAlarms {
+        ReportedAlarms { old: active.clone(), active, largest: None }
+    }
+
+    /// Reports the alarms that the entry `index` has raised or ended, unless the entry is replayed.
+    pub(super) fn changed(&mut self, core: &mut Core, index: LogIndex) {
+        let alarms = core.applier.alarms().list(kind::NONE);
+        let before = std::mem::replace(&mut self.active, alarms);
+        let (raised, ended) = (missing_from(&before, &self.active), missing_from(&self.active, &before));
+        self.old.retain(|alarm| !ended.contains(alarm));
+        if index <= core.reported_to {
+            return self.old.extend(raised);
+        }
+        self.measure_for(&raised, core);
+        raised.into_iter().for_each(|alarm| core.report(Report::AlarmRaised(alarm)));
+        ended.into_iter().for_each(|alarm| core.report(Report::AlarmDisarmed(alarm)));
+    }
+
+    /// Reports once, when the member has caught up, the alarms that are still active since before the start.
+    pub(super) fn report_old(&mut self, core: &mut Core) {
+        let old = std::mem::take(&mut self.old);
+        self.measure_for(&old, core);
+        old.into_iter().for_each(|alarm| core.report(Report::AlarmActive(alarm)));
+    }
+
+    fn measure_for(&mut self, alarms: &[AlarmMember], core: &Core) {
+        if alarms.iter().any(|alarm| alarm.alarm == kind::NO_SPACE) {
+            self.largest
+                .get_or_insert_with(|| Box::new(SizeWalk::for_largest(core.applier.store().revision())));
+        }
+    }
+
+    /// True while the largest prefixes are searched for.
+    pub(super) fn is_measuring(&self) -> bool {
+        self.largest.is_some()
+    }
+
+    /// Continues that search for a slice, and reports its result.
+    pub(super) fn turn(&mut self, core: &mut Core) {
+        let Some(walk) = self.largest.as_mut().filter(|_| !core.applier.is_busy()) else { return };
+        let mut work = Work::new(limits::slice::CLEAN_UNITS);
+        if let Step::Done(sizes) = walk.step(&core.applier.store_mut().view(), &mut work) {
+            let largest = sizes.largest().into_iter().take(limits::usage::LARGEST_LOGGED);
+            core.report(Report::LargestPrefixes(
+                largest.map(|row| (row.prefix.clone(), row.bytes)).collect(),
+            ));
+            self.largest = None;
+        }
+    }
+}
+
+fn missing_from(these: &[AlarmMember], others: &[AlarmMember]) -> Vec<AlarmMember> {
+    others.iter().filter(|alarm| !these.contains(alarm)).copied().collect()
+}

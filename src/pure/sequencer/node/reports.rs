@@ -1,0 +1,161 @@
+//! Events that an operator may want to find in the log. The loop writes them, with etcd's texts if there are
+//! any.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use super::memory_use::MemoryUse;
+use super::settings::{AutoCompaction, SettingsChanged};
+use etchd_consensus::cluster::Member;
+use etchd_consensus::raft::MemberId;
+use etchd_state::api::responses::AlarmMember;
+use etchd_state::apply::ApplyError;
+use etchd_stdx::types::{LogIndex, Revision, Term};
+use etchd_store::mvcc::HistoryHash;
+
+/// An event that no client has requested.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Report {
+    /// A checkpoint is complete, and the next start will use it.
+    Checkpointed {
+        /// The last entry whose effect it has.
+        applied: LogIndex,
+    },
+    /// An operator has changed settings of this member.
+    SettingsChanged(Box<SettingsChanged>),
+    /// The member begins to compact by itself.
+    AutoCompactionBegins {
+        /// The amount of history that is kept.
+        kept: AutoCompaction,
+        /// The revision that it compacts to.
+        revision: Revision,
+    },
+    /// A compaction that the member made by itself has ended.
+    AutoCompactionEnds {
+        /// The amount of history that is kept.
+        kept: AutoCompaction,
+        /// The revision to which it had to compact.
+        revision: Revision,
+        /// The duration of the compaction.
+        took: Duration,
+        /// The reason if the compaction has failed. It is tried again.
+        error: Option<ApplyError>,
+    },
+    /// A cluster of several members has found or lost its leader.
+    LeaderChanged {
+        /// The new leader, or `None` if the last one is not heard any more.
+        leader: Option<MemberId>,
+        /// The present term.
+        term: Term,
+    },
+    /// A member joined the cluster.
+    MemberAdded(Member),
+    /// A member was removed. These are its last attributes.
+    MemberRemoved(Member),
+    /// The peer URLs of a member have changed to these.
+    MemberUpdated(Member),
+    /// A learner got its vote.
+    MemberPromoted(MemberId),
+    /// The cluster has another version.
+    ClusterVersion {
+        /// The former version, or `None` if this is the first one.
+        from: Option<Arc<str>>,
+        /// The version that the cluster has now.
+        to: Arc<str>,
+    },
+    /// All members have the version to which the cluster goes down.
+    Downgraded(String),
+    /// The data was compared with that of other members.
+    DataCompared {
+        /// The part of the data that was compared.
+        what: Compared,
+        /// The number of members that have answered.
+        members: usize,
+        /// The number of compactions that were compared.
+        compactions: usize,
+    },
+    /// Another member has other data.
+    DataDiffers {
+        /// The part of the data that differs.
+        what: Compared,
+        /// The hash of this member.
+        own: HistoryHash,
+        /// The other member.
+        member: MemberId,
+        /// The hash of the other member.
+        theirs: HistoryHash,
+    },
+    /// An alarm was raised.
+    AlarmRaised(AlarmMember),
+    /// An alarm that was raised before this process began is still active.
+    AlarmActive(AlarmMember),
+    /// The prefixes with the most bytes, and these bytes, after the alarm NOSPACE was reported.
+    LargestPrefixes(Vec<(Vec<u8>, u64)>),
+    /// An alarm was ended.
+    AlarmDisarmed(AlarmMember),
+    /// A disk has no room left, so that nothing is added to the data.
+    DiskFull {
+        /// The disk that lacks room.
+        disk: Disk,
+        /// True if there is no other member that could serve instead.
+        is_alone: bool,
+    },
+    /// There is room on the disk again.
+    DiskHasRoom,
+    /// The memory is so short that nothing is added to the data.
+    MemoryFull(MemoryUse),
+    /// A delete was refused, because its tombstones do not fit into the memory.
+    DeleteRefused {
+        /// The bytes that they would take.
+        needed: u64,
+        /// The bytes that are left for them.
+        left: u64,
+    },
+    /// There is enough memory again.
+    MemoryHasRoom,
+    /// The data is larger than the quota of this member, which has no vote and goes on.
+    LearnerOverQuota {
+        /// Bytes of all records.
+        bytes: u64,
+        /// The quota in bytes.
+        quota: u64,
+    },
+    /// An entry took too long to be applied.
+    SlowApply {
+        /// The operation's name, such as `Txn`.
+        operation: &'static str,
+        /// The duration.
+        took: Duration,
+    },
+    /// The space that a compaction has freed is available again.
+    Compacted {
+        /// Below this revision, only versions that are still needed by readers are left.
+        revision: Revision,
+        /// The hash of the history up to it, if one was taken.
+        hash: Option<HistoryHash>,
+        /// Bytes of all records.
+        bytes: u64,
+        /// Bytes of the records that are retained.
+        bytes_in_use: u64,
+    },
+}
+
+/// The disk that lacks room. The log and the data may be on the same one.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Disk {
+    /// The one with the log.
+    Log,
+    /// The one with the checkpoints.
+    Data,
+}
+
+/// A part of the data that members compare.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Compared {
+    /// The data with which this member starts.
+    Start,
+    /// The present data of the leader.
+    Present,
+    /// The compactions since the last one that was the same everywhere. Their hashes are known, so that this costs little.
+    Compactions,
+}

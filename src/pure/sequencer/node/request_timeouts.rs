@@ -1,0 +1,68 @@
+//! Decides when requests are given up that wait for their entries.
+//!
+//! Requests can get lost between members, so in a cluster each has a timeout. A member that is alone needs no
+//! timeouts, and therefore has no timer.
+
+use std::collections::VecDeque;
+use std::time::Duration;
+
+use etchd_stdx::time::Monotonic;
+
+/// The timeouts of waiting requests.
+#[derive(Default)]
+pub(super) struct RequestTimeouts {
+    /// The beginning of the last turn, from which timeouts are counted.
+    turn_began: Monotonic,
+    /// The ids of requests in the order of the times at which they are given up.
+    queue: VecDeque<(Monotonic, u64)>,
+    /// The time at which a leader was last lost. Requests that were sent before may be lost, too.
+    leader_lost: Option<Monotonic>,
+    /// The time at which the current leader was found. It is `None` once all earlier requests are known to be
+    /// applied or lost.
+    unsettled_since: Option<Monotonic>,
+}
+
+impl RequestTimeouts {
+    pub(super) fn begin_turn(&mut self, now: Monotonic) {
+        self.turn_began = now;
+    }
+
+    pub(super) fn add(&mut self, id: u64, timeout: Duration) {
+        self.queue.push_back((self.turn_began + timeout, id));
+    }
+
+    /// The next request whose time ends at `until` or earlier. It may have been applied meanwhile.
+    pub(super) fn take_late(&mut self, until: Monotonic) -> Option<u64> {
+        self.queue.front().filter(|(at, _)| *at <= until)?;
+        self.queue.pop_front().map(|(_, id)| id)
+    }
+
+    pub(super) fn next_timeout(&self) -> Option<Monotonic> {
+        self.queue.front().map(|(until, _)| *until)
+    }
+
+    /// Notes that another member leads, or that there is no leader.
+    pub(super) fn leader_changed(&mut self, has_leader: bool, now: Monotonic) {
+        self.unsettled_since = has_leader.then_some(now);
+        if !has_leader {
+            self.leader_lost = Some(now);
+        }
+    }
+
+    /// Returns once for each leader the time at which it was found. Requests from before that time are lost
+    /// unless they are applied by now. `is_settled` is true if this member has applied all entries of earlier
+    /// terms. A request may still be on its way to the current leader for the time `transit`.
+    pub(super) fn take_settled(
+        &mut self,
+        is_settled: bool,
+        transit: Duration,
+        now: Monotonic,
+    ) -> Option<Monotonic> {
+        self.unsettled_since.take_if(|since| is_settled && *since + transit <= now)
+    }
+
+    /// True if a leader was lost within this time before the present turn.
+    pub(super) fn lost_leader_within(&self, time: Duration) -> bool {
+        self.leader_lost.is_some_and(|lost| self.turn_began.since(lost) < time)
+    }
+}

@@ -1,0 +1,180 @@
+//! Requests on their way into the log, and the waiter of each.
+
+use std::collections::{BTreeSet, VecDeque};
+use std::hash::{BuildHasherDefault, Hasher};
+use std::time::Duration;
+
+use bytes::Bytes;
+use hashbrown::HashMap;
+
+use super::messages::{Recipient, Ticket};
+use super::request_timeouts::RequestTimeouts;
+use etchd_consensus::peers::PeerRequest;
+use etchd_consensus::raft::Raft;
+use etchd_state::api::log_payload::RequestIds;
+use etchd_stdx::time::Monotonic;
+use etchd_stdx::types::{LeaseId, Revision};
+
+/// What has to be done when the entry of a request was applied, or when its time is over.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Waiter {
+    /// Answer the client.
+    Client(Ticket),
+    /// Answer the client when the space that its compaction frees is available.
+    ClientAfterCleaning(Ticket),
+    /// Answer the member that has sent this request.
+    Member(PeerRequest),
+    /// Continue the start, because this member's attributes or the cluster version are in the log.
+    Published,
+    /// Answer a keepalive, because the lease has its full TTL again. The number is this TTL in seconds.
+    KeepAlive(Recipient, LeaseId, i64),
+    /// Continue the start, because one of the members without which this one continues was removed.
+    FormerMemberRemoved,
+    /// Do nothing. Another member has requested the removal of this leader, and waits for the entry itself.
+    OwnRemoval,
+    /// Note the end of an automatic compaction to this revision that began at this time.
+    AutoCompaction(Revision, Monotonic),
+    /// Refuse the requests for which the quota has no room, because the alarm was raised.
+    NoSpaceAlarm,
+    /// Try again later if this learner has not got its vote.
+    Vote,
+}
+
+/// Hashes the id of a request so that successive ids lie side by side in a table, where the processor foresees them. Only this
+/// member makes the ids that are inserted.
+#[derive(Default)]
+struct IdHasher(u64);
+
+impl Hasher for IdHasher {
+    fn write(&mut self, _: &[u8]) {
+        unreachable!("an id is a u64")
+    }
+
+    fn write_u64(&mut self, id: u64) {
+        // The table takes the place from the lowest bits, and a tag from the highest seven.
+        self.0 = id ^ id << 57;
+    }
+
+    fn finish(&self) -> u64 {
+        self.0
+    }
+}
+
+/// Requests that are not in the log yet, and the waiters of all requests that are not applied. A request is
+/// found by the id in its header when its entry is applied.
+pub(super) struct Requests {
+    ids: RequestIds,
+    /// Encoded requests that Raft has not taken yet, with their ids.
+    queue: VecDeque<(u64, Bytes)>,
+    /// True if Raft has accepted nothing the last time, for lack of a leader or of room.
+    is_raft_full: bool,
+    waiters: HashMap<u64, Waiter, BuildHasherDefault<IdHasher>>,
+    pub(super) timeouts: RequestTimeouts,
+}
+
+impl Requests {
+    pub(super) fn new(ids: RequestIds) -> Requests {
+        Requests {
+            ids,
+            queue: VecDeque::new(),
+            is_raft_full: false,
+            waiters: HashMap::default(),
+            timeouts: RequestTimeouts::default(),
+        }
+    }
+
+    pub(super) fn next_id(&mut self) -> u64 {
+        self.ids.next()
+    }
+
+    /// Proposes an encoded request in the next turn.
+    pub(super) fn push(&mut self, id: u64, payload: Bytes) {
+        self.queue.push_back((id, payload));
+    }
+
+    /// Registers the waiter of a request. `timeout` is `None` for a request that can't get lost: if a member
+    /// is alone, everything in its log is applied in the end.
+    ///
+    /// # Panics
+    /// Panics if another request with this id has a waiter.
+    pub(super) fn wait(&mut self, id: u64, waiter: Waiter, timeout: Option<Duration>) {
+        let earlier = self.waiters.insert(id, waiter);
+        assert!(earlier.is_none(), "the id {id:x} of a request was given twice");
+        if let Some(timeout) = timeout {
+            self.timeouts.add(id, timeout);
+        }
+    }
+
+    pub(super) fn waiter(&self, id: u64) -> Option<&Waiter> {
+        self.waiters.get(&id)
+    }
+
+    pub(super) fn take_waiter(&mut self, id: u64) -> Option<Waiter> {
+        self.waiters.remove(&id)
+    }
+
+    /// Removes the waiters for the entries with which this member publishes itself, because these are
+    /// proposed again.
+    pub(super) fn forget_published(&mut self) {
+        self.waiters.retain(|_, waiter| !matches!(waiter, Waiter::Published));
+    }
+
+    /// The next waiter whose time ends at `until` or earlier. The flag is true if there was no leader to whom
+    /// the request could be sent. It was then withdrawn, and its client may repeat it.
+    pub(super) fn take_late(&mut self, until: Monotonic) -> Option<(Waiter, bool)> {
+        while let Some(id) = self.timeouts.take_late(until) {
+            if let Some(waiter) = self.waiters.remove(&id) {
+                let place = self.queue.iter().position(|(of, _)| *of == id);
+                return Some((waiter, place.and_then(|place| self.queue.remove(place)).is_some()));
+            }
+        }
+        None
+    }
+
+    /// Removes the requests with these tickets that Raft has not taken yet, and returns their tickets.
+    pub(super) fn withdraw(&mut self, tickets: &BTreeSet<Ticket>) -> Vec<Ticket> {
+        let mut withdrawn = Vec::new();
+        self.queue.retain(|(id, _)| match self.waiters.get(id) {
+            Some(Waiter::Client(ticket) | Waiter::ClientAfterCleaning(ticket))
+                if tickets.contains(ticket) =>
+            {
+                withdrawn.push(*ticket);
+                self.waiters.remove(id);
+                false
+            }
+            _ => true,
+        });
+        withdrawn
+    }
+
+    /// Passes the requests of this turn to Raft. Those that Raft can't accept now wait for a later turn.
+    pub(super) fn propose(&mut self, raft: &mut Raft) {
+        if self.queue.is_empty() {
+            return;
+        }
+        // Refused requests stay in the queue. Cloning them instead would cost an allocation each.
+        let taken = raft.propose(std::iter::from_fn(|| Some(self.queue.pop_front()?.1)));
+        self.is_raft_full = taken.is_err();
+    }
+
+    /// True if the next turn has something to propose that Raft may accept.
+    pub(super) fn may_propose(&self) -> bool {
+        !self.queue.is_empty() && !self.is_raft_full
+    }
+
+    /// True if Raft has refused the requests that wait.
+    pub(super) fn are_held(&self) -> bool {
+        !self.queue.is_empty() && self.is_raft_full
+    }
+
+    /// True if nothing waits to be proposed or to be applied.
+    pub(super) fn is_empty(&self) -> bool {
+        self.waiters.is_empty() && self.queue.is_empty()
+    }
+
+    /// The number of requests that wait for their entries.
+    #[cfg(any(test, feature = "testing"))]
+    pub(super) fn waiting(&self) -> usize {
+        self.waiters.len()
+    }
+}

@@ -1,0 +1,223 @@
+//! Decides when a checkpoint is made, and releases the log before it when it is complete.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use super::log::Log;
+use crate::node::core::Core;
+use crate::node::messages::{Refusal, Reply, Ticket};
+use crate::node::reports::Report;
+use etchd_consensus::wal::Lsn;
+use etchd_state::checkpoint::{Checkpointer, Done, Snapshot};
+use etchd_stdx::time::Monotonic;
+use etchd_stdx::types::LogIndex;
+use etchd_store::files::{FileJob, FileName, JobToken, NoSpace};
+
+/// If there was no room for a checkpoint, it is tried again after this time.
+const RETRY: Duration = Duration::from_secs(5);
+/// After this time without a write of the log, fewer new records are enough for a checkpoint. It disturbs nobody then, and a
+/// start loads a record several times as quickly as it replays its entry.
+const PAUSE: Duration = Duration::from_millis(100);
+/// Those records have this part of the bytes by which the log has to grow otherwise.
+const PART_IN_PAUSE: u64 = 8;
+
+/// The checkpoints of a member. They are made one after the other. Each begins when the log has grown enough
+/// since the last one began, when a burst of writes has ended, or when files have become useless. Without requests there
+/// are none, so that an idle member does not use its disk.
+pub struct Checkpoints {
+    writer: Checkpointer,
+    /// The end of the log when the last checkpoint began.
+    begun_at: Lsn,
+    /// The last entry whose effect is in the last checkpoint.
+    applied: LogIndex,
+    /// The bytes of all records when the last checkpoint began, which are the bytes in its files.
+    records_bytes: u64,
+    /// Set if there was no room for the last checkpoint. The next one does not begin before this time.
+    retry_at: Option<Monotonic>,
+    /// The time at which a checkpoint becomes due if the log is not written until then.
+    pause_at: Option<Monotonic>,
+    /// True if there was no room for the last checkpoint that has ended, or for all that it could have written.
+    lacks_room: bool,
+    /// True if a checkpoint has to be made even if the log has not grown.
+    is_wanted: bool,
+    /// Clients that wait for the next checkpoint.
+    waiting: Vec<Ticket>,
+    /// Clients that wait until the current checkpoint is valid and the files before it are removed.
+    served: Vec<Ticket>,
+    /// True while a segment of the log is being removed. The next removal waits for that.
+    is_removing: bool,
+}
+
+impl Checkpoints {
+    /// Continues after a start that has read the log from `begun_at` on. `records_bytes` is the size of the
+    /// last checkpoint's records.
+    pub(super) fn new(
+        writer: Checkpointer,
+        begun_at: Lsn,
+        applied: LogIndex,
+        records_bytes: u64,
+    ) -> Checkpoints {
+        Checkpoints {
+            writer,
+            begun_at,
+            applied,
+            records_bytes,
+            retry_at: None,
+            pause_at: None,
+            lacks_room: false,
+            is_wanted: false,
+            waiting: Vec::new(),
+            served: Vec::new(),
+            is_removing: false,
+        }
+    }
+
+    /// Requests a checkpoint of the current state or a later one. The client gets its reply when the
+    /// checkpoint has ended.
+    pub(super) fn wait(&mut self, ticket: Ticket) {
+        self.waiting.push(ticket);
+    }
+
+    /// Requests a checkpoint soon.
+    pub fn want(&mut self) {
+        self.is_wanted = true;
+    }
+
+    /// The files of the last valid checkpoint.
+    pub(super) fn files(&self) -> &BTreeSet<FileName> {
+        self.writer.durable()
+    }
+
+    /// True if there was no room for the last checkpoint that has ended.
+    pub(super) fn lacks_room(&self) -> bool {
+        self.lacks_room
+    }
+
+    /// The bytes that a new segment of the log has to leave free. A log that took the room for the records which only it holds could
+    /// never shrink. If the checkpoint does not fit anyway, the log comes first, because deletes need it.
+    pub(super) fn owed_bytes(&self, core: &Core, log: &Log) -> u64 {
+        if self.lacks_room || !log.writer.would_release(log.writer.start_after(core.applied)) {
+            return 0;
+        }
+        core.applier.store().unwritten_bytes(|file| self.writer.has_file(file))
+    }
+
+    /// Tries again at once to make a checkpoint that had no room, because there may be room now.
+    pub(super) fn retry_now(&mut self, now: Monotonic) {
+        self.retry_at = self.retry_at.map(|_| now);
+    }
+
+    pub(super) fn log_segment_removed(&mut self) {
+        self.is_removing = false;
+    }
+
+    pub(super) fn next_timeout(&self) -> Option<Monotonic> {
+        self.retry_at.or(self.pause_at)
+    }
+
+    /// Begins a checkpoint if one is due, and continues the current one.
+    pub(super) fn turn(&mut self, core: &mut Core, log: &mut Log, is_disk_full: bool) {
+        let bytes = core.applier.store().bytes().total;
+        let has_many = bytes >= self.records_bytes + core.config.checkpoint_log_bytes / PART_IN_PAUSE;
+        let pause_at = log.resting_since().filter(|_| has_many).map(|since| since + PAUSE);
+        self.pause_at = pause_at.filter(|at| *at > core.now);
+        let is_due = log.writer.bytes_since(self.begun_at) >= core.config.checkpoint_log_bytes
+            || core.applied.0 - self.applied.0 >= core.config.checkpoint_entries
+            // Cleaning has made this much of the files useless.
+            || bytes + core.config.checkpoint_log_bytes <= self.records_bytes
+            || pause_at.is_some_and(|at| at <= core.now)
+            || is_disk_full && self.would_make_room(core, log)
+            || self.is_wanted
+            || !self.waiting.is_empty();
+        // The files that the last checkpoint has made useless are removed first. Under steady load the next
+        // checkpoint is due at once, and these files would pile up.
+        let may_begin = self.retry_at.is_none_or(|at| at <= core.now) && self.writer.is_tidy();
+        if is_due && may_begin && !core.applier.is_busy() {
+            self.begin(core, log);
+        }
+        if let Some(job) = self.writer.poll_job() {
+            core.start_job(JobToken::Checkpoint, job);
+        }
+        if !self.is_removing
+            && let Some(number) = log.writer.poll_surplus()
+        {
+            self.is_removing = true;
+            core.start_job(JobToken::LogRemoval, FileJob::RemoveLogSegment { number });
+        }
+        if self.writer.is_tidy() && !self.is_removing {
+            self.served.drain(..).for_each(|ticket| core.reply(ticket, Reply::Done));
+        }
+    }
+
+    /// True if a checkpoint that begins now would make files useless, because records were cleaned or because
+    /// segments of the log are no longer needed.
+    fn would_make_room(&self, core: &Core, log: &Log) -> bool {
+        core.applier.store().bytes().total < self.records_bytes
+            || log.writer.would_release(log.writer.start_after(core.applied))
+    }
+
+    fn begin(&mut self, core: &mut Core, log: &Log) {
+        self.begun_at = log.writer.end();
+        self.applied = core.applied;
+        self.records_bytes = core.applier.store().bytes().total;
+        (self.retry_at, self.pause_at) = (None, None);
+        self.is_wanted = false;
+        self.served.append(&mut self.waiting);
+        let applied = LogIndex(core.applied.0 - u64::from(core.bugs().applied_lags));
+        self.writer.begin(Snapshot {
+            identity: log.writer.identity(),
+            applied: (core.applied_term, applied),
+            kv: core.applier.store_mut().cut(),
+            replicated: core.applier.replicated(),
+            log: log.writer.start_after(applied),
+        });
+    }
+
+    /// Lets the next checkpoint follow at once, and the clients of this one wait for it.
+    fn go_on(&mut self) {
+        self.waiting.append(&mut self.served);
+        self.want();
+    }
+
+    /// Handles the end of a step of the current checkpoint.
+    ///
+    /// # Errors
+    /// Returns an error if there was no room for the checkpoint, which is then tried again later.
+    pub(super) fn step_done(
+        &mut self,
+        core: &mut Core,
+        log: &mut Log,
+        result: Result<(), NoSpace>,
+    ) -> Result<(), NoSpace> {
+        match self.writer.handle_done(result) {
+            Done::Step => Ok(()),
+            Done::Durable(start) => {
+                core.applier.store_mut().keep_originals(|file| self.writer.has_file(file));
+                self.lacks_room = self.writer.is_stepping();
+                log.writer.release(start);
+                // The next segment may be one of those that were released.
+                log.retry_segment_now(core.now);
+                if !self.served.is_empty() || self.lacks_room {
+                    log.writer.give_back_spares();
+                }
+                if self.lacks_room {
+                    self.go_on();
+                }
+                core.report(Report::Checkpointed { applied: self.applied });
+                Ok(())
+            }
+            Done::TooLarge => {
+                self.lacks_room = true;
+                self.go_on();
+                Err(NoSpace)
+            }
+            Done::NoSpace => {
+                self.lacks_room = true;
+                self.served.drain(..).for_each(|ticket| core.refuse(ticket, Refusal::NoSpace));
+                self.want();
+                self.retry_at = Some(core.now + RETRY);
+                Err(NoSpace)
+            }
+        }
+    }
+}

@@ -1,0 +1,118 @@
+//! The progress of cleaning after compactions, and the clients that wait for the space.
+
+use crate::node::messages::{Reply, Ticket};
+use etchd_state::apply::Outcome;
+use etchd_stdx::types::Revision;
+use etchd_stdx::work::{Step, Work};
+use etchd_store::mvcc::Store;
+
+/// The cleaning of the key space.
+///
+/// Always true: `cleaned_to` never decreases and is at most the compact revision.
+pub struct Cleaner {
+    /// Everything that no reader from this revision on needs was removed.
+    cleaned_to: Revision,
+    /// The pass that has begun.
+    pass: Option<Pass>,
+    /// The clients that wait for physical compactions, with the revisions and the outcomes.
+    compactions: Vec<(Revision, Ticket, Outcome)>,
+    defragments: Vec<Ticket>,
+    /// True while the quota waits for room.
+    room_demanded: bool,
+    /// True when a pass has made the room for which the quota has waited.
+    room_made: bool,
+}
+
+#[derive(Clone, Copy)]
+struct Pass {
+    floor: Revision,
+    /// The compact revision when the pass began. The pass serves clients that wait for this revision or an
+    /// earlier one. Versions that a reader still needs are kept, and no client waits for a reader, which may
+    /// have stopped.
+    compacted: Revision,
+    forced: bool,
+}
+
+impl Cleaner {
+    pub(super) fn new(cleaned_to: Revision) -> Cleaner {
+        Cleaner {
+            cleaned_to,
+            pass: None,
+            compactions: Vec::new(),
+            defragments: Vec::new(),
+            room_demanded: false,
+            room_made: false,
+        }
+    }
+
+    /// Lets the client of a physical compaction wait until everything below `revision` is removed that no
+    /// reader needs.
+    pub(super) fn wait(&mut self, ticket: Ticket, outcome: Outcome, revision: Revision) {
+        self.compactions.push((revision, ticket, outcome));
+    }
+
+    /// Lets the client wait until all dead records are removed.
+    pub fn defragment(&mut self, ticket: Ticket) {
+        self.defragments.push(ticket);
+    }
+
+    /// The revision for which everything was removed that no reader from there on needs.
+    pub(super) fn cleaned_to(&self) -> Revision {
+        self.cleaned_to
+    }
+
+    /// Requests that everything dead is removed. [`Cleaner::take_room_made`] reports when this was done.
+    pub(super) fn demand_room(&mut self) {
+        self.room_demanded = true;
+    }
+
+    /// Returns true once after a requested pass has ended.
+    pub(super) fn take_room_made(&mut self) -> bool {
+        std::mem::take(&mut self.room_made)
+    }
+
+    /// True if everything dead has to be removed because a client or the quota waits for it.
+    pub fn is_forced(&self) -> bool {
+        self.room_demanded || !self.defragments.is_empty()
+    }
+
+    /// True if a slice would find work.
+    pub(super) fn wants(&self, compact_revision: Revision, floor: Option<Revision>) -> bool {
+        let floor = compact_revision.min(floor.unwrap_or(Revision::MAX));
+        let is_awaited = self.is_forced() || !self.compactions.is_empty();
+        self.pass.is_some() || is_awaited || self.cleaned_to < floor
+    }
+
+    /// Cleans for a slice, and returns the replies to clients that have waited for it.
+    pub(super) fn clean(
+        &mut self,
+        store: &mut Store,
+        floor: Option<Revision>,
+        work: &mut Work,
+    ) -> Vec<(Ticket, Reply)> {
+        let compacted = store.compact_revision();
+        let now = compacted.min(floor.unwrap_or(Revision::MAX)).max(self.cleaned_to);
+        let forced = self.is_forced();
+        let pass = *self.pass.get_or_insert(Pass { floor: now, compacted, forced });
+        match store.clean(pass.floor, pass.forced, work) {
+            Step::More | Step::Pending => Vec::new(),
+            Step::Done(()) => self.finish(pass),
+        }
+    }
+
+    fn finish(&mut self, pass: Pass) -> Vec<(Ticket, Reply)> {
+        self.pass = None;
+        self.cleaned_to = self.cleaned_to.max(pass.floor);
+        let mut done = Vec::new();
+        let (ready, waiting) =
+            self.compactions.drain(..).partition(|(revision, ..)| *revision <= pass.compacted);
+        self.compactions = waiting;
+        let ready: Vec<(Revision, Ticket, Outcome)> = ready;
+        done.extend(ready.into_iter().map(|(_, ticket, outcome)| (ticket, Reply::Applied(outcome))));
+        if pass.forced {
+            self.room_made = std::mem::take(&mut self.room_demanded);
+            done.extend(self.defragments.drain(..).map(|ticket| (ticket, Reply::Done)));
+        }
+        done
+    }
+}

@@ -1,0 +1,148 @@
+//! The log on the disk: its writes, its segments, and the proof of its end.
+
+use std::time::Duration;
+
+use super::group_commit::GroupCommit;
+use crate::node::core::Core;
+use etchd_consensus::raft::{Persist, Persisted};
+use etchd_consensus::wal::{BatchBuffer, NeedSegment, Poisoned, WriteBatch, Writer};
+use etchd_stdx::time::Monotonic;
+use etchd_store::files::{FileJob, JobToken, NoSpace};
+
+/// After this time without a write, the log writes an empty batch. It proves that everything before it was
+/// durable.
+pub(super) const IDLE_BATCH_AFTER: Duration = Duration::from_secs(1);
+/// If there was no room for a segment, it is requested again after this time.
+const SEGMENT_RETRY: Duration = Duration::from_secs(1);
+
+/// The writer of the log, with its timers.
+pub struct Log {
+    pub(super) writer: Writer,
+    pub(super) group_commit: GroupCommit,
+    /// The time at which the write began that is under way.
+    writing_since: Option<Monotonic>,
+    /// The time at which the last write ended, if there was one.
+    written_at: Option<Monotonic>,
+    /// The time from which the wait for an empty batch counts.
+    idle_since: Option<Monotonic>,
+    /// The time at which a segment that had no room is requested again.
+    retry_segment_at: Option<Monotonic>,
+}
+
+impl Log {
+    pub(super) fn new(writer: Writer) -> Log {
+        Log {
+            writer,
+            group_commit: GroupCommit::default(),
+            writing_since: None,
+            written_at: None,
+            idle_since: None,
+            retry_segment_at: None,
+        }
+    }
+
+    /// Does what is due.
+    pub fn turn(&mut self, core: &Core) {
+        if self.retry_segment_at.take_if(|at| *at <= core.now).is_some() {
+            self.writer.retry_segment();
+        }
+        if self.idle_since.take_if(|since| core.now.since(*since) >= IDLE_BATCH_AFTER).is_some() {
+            self.writer.idle_batch();
+        }
+    }
+
+    pub(super) fn next_timeout(&self) -> Option<Monotonic> {
+        let idle_since = self.idle_since.filter(|_| self.writer.needs_idle_batch());
+        let idle_batch = idle_since.map(|since| since + IDLE_BATCH_AFTER);
+        [idle_batch, self.retry_segment_at, self.group_commit.next_timeout()].into_iter().flatten().min()
+    }
+
+    /// Adds what Raft wants to have on the disk.
+    pub fn append(&mut self, persist: Persist) {
+        self.writer.append(persist.ticket, Some(persist.hard_state), persist.entries);
+    }
+
+    /// Requests the segments that the log is going to need. `owed` gives the bytes that a new one has to leave free.
+    pub(super) fn request_segments(&mut self, core: &mut Core, owed: impl Fn(&Core, &Log) -> u64) {
+        while let Some(need) = self.writer.poll_segment() {
+            let NeedSegment { number, bytes, recycled } = need;
+            let leaves = if recycled.is_none() { owed(core, self) } else { 0 };
+            core.start_job(
+                JobToken::LogSegment(number),
+                FileJob::MakeLogSegment { number, bytes, recycled, leaves },
+            );
+        }
+        if self.idle_since.is_none() && self.writer.needs_idle_batch() {
+            self.idle_since = Some(core.now);
+        }
+    }
+
+    /// Handles the result of creating a segment. If there was no room, proposals that don't fit are refused
+    /// until it can be created.
+    pub(super) fn segment_done(&mut self, number: u64, result: Result<(), NoSpace>, now: Monotonic) {
+        match result {
+            Ok(()) => {
+                self.writer.handle_segment_ready(number);
+                self.retry_segment_at = None;
+            }
+            Err(NoSpace) => {
+                self.writer.handle_segment_failed(number);
+                self.retry_segment_at = Some(now + SEGMENT_RETRY);
+            }
+        }
+    }
+
+    /// Requests a segment again at once that had no room, because there may be room now.
+    pub(super) fn retry_segment_now(&mut self, now: Monotonic) {
+        self.retry_segment_at = self.retry_segment_at.map(|_| now);
+    }
+
+    /// The next write. Returns `None` if there is nothing to write, if another write has not ended, or if it
+    /// is better to wait for more entries.
+    pub fn poll_write(&mut self, buffer: &mut impl BatchBuffer, now: Monotonic) -> Option<WriteBatch> {
+        if self.writer.write_token().is_none() {
+            let (entries, fills_block) = self.writer.next_entries();
+            if self.group_commit.waits(entries, fills_block, now) {
+                return None;
+            }
+        }
+        let write = self.writer.poll_write(buffer)?;
+        self.writing_since = Some(now);
+        Some(write)
+    }
+
+    /// The time at which the write began that is under way.
+    pub fn writing_since(&self) -> Option<Monotonic> {
+        self.writing_since
+    }
+
+    /// The time at which the last write ended, unless another one is under way.
+    pub(super) fn resting_since(&self) -> Option<Monotonic> {
+        self.written_at.filter(|_| self.writing_since.is_none())
+    }
+
+    /// Handles the completion of a write, which is durable now.
+    ///
+    /// # Panics
+    /// Panics if the write was short. That has to be reported as a failure.
+    pub fn written(&mut self, token: u64, bytes: usize, now: Monotonic) -> Persisted {
+        (self.writing_since, self.written_at, self.idle_since) = (None, Some(now), Some(now));
+        self.writer.handle_written(token, bytes).expect("a short write was reported as written")
+    }
+
+    /// Handles the failure of a write.
+    ///
+    /// # Errors
+    /// Always returns an error, unless a test has injected a bug.
+    pub fn write_failed(&mut self, token: u64) -> Result<Persisted, Poisoned> {
+        self.writer.handle_write_failed(token)
+    }
+
+    /// Makes the next write prove that all writes before it were durable, if none does yet. Returns true
+    /// until this write is on disk.
+    pub fn prove_end(&mut self) -> bool {
+        let is_due = self.writer.needs_idle_batch();
+        self.writer.idle_batch();
+        is_due || self.writer.write_token().is_some()
+    }
+}

@@ -1,0 +1,123 @@
+//! The quota (`--quota-backend-bytes`). Each member applies its own quota before a request is in the log.
+//!
+//! A request that does not fit waits while the cleaner frees all dead bytes, and is then checked again. Only
+//! if it still does not fit is the NOSPACE alarm raised, for all members. Clients that are refused get their
+//! answers when the alarm was raised.
+//!
+//! A member without a vote raises no alarm. It is often on trial in a cluster that must not depend on it.
+
+use super::cleaner::Cleaner;
+use crate::node::core::Core;
+use crate::node::messages::{Proposal, Refusal, Ticket};
+use crate::node::reports::Report;
+use crate::node::requests::Waiter;
+use etchd_state::api::requests::{AlarmRequest, Operation};
+use etchd_state::apply::alarms::{action, kind};
+
+/// The requests that wait for room. Each uses one of a shard's credits, which limits their number.
+#[derive(Default)]
+pub struct Quota {
+    /// Requests that wait for the cleaner.
+    pub(super) waiting: Vec<(Ticket, Proposal)>,
+    /// Clients that are refused when the alarm was raised.
+    refused: Vec<Ticket>,
+    /// True while the alarm is being raised.
+    pub(super) is_raising: bool,
+    /// True if other members have written more than the quota allows. The cleaner has to find out whether
+    /// that is still so when everything dead is removed.
+    is_exceeded: bool,
+    /// The number of applied puts at the last check.
+    puts: u64,
+    /// True if the operator was told that this member, which has no vote, is over its quota.
+    has_warned: bool,
+}
+
+impl Quota {
+    /// True if this many bytes may be added to the data.
+    pub(super) fn has_room(core: &Core, bytes: u64) -> bool {
+        let total = core.applier.store().bytes().total;
+        core.config.settings.quota_bytes.is_none_or(|quota| total + bytes < quota)
+    }
+
+    /// True if the cleaner may find dead bytes. Those of a compaction may not be counted yet.
+    pub(super) fn has_dead_bytes(core: &Core, cleaner: &Cleaner) -> bool {
+        let bytes = core.applier.store().bytes();
+        bytes.retained < bytes.total || cleaner.wants(core.applier.store().compact_revision(), None)
+    }
+
+    /// Refuses the client when the alarm was raised.
+    pub(super) fn refuse(&mut self, core: &mut Core, ticket: Ticket) {
+        self.refused.push(ticket);
+        if !self.is_raising {
+            self.raise_alarm(core);
+        }
+    }
+
+    /// Checks whether the data has become larger than the quota. Other members may have a higher quota than
+    /// this one, and accept writes that do not fit here. As in etcd, this member then raises the alarm. This
+    /// is only checked after a write, so that an operator can end the alarm and free space.
+    pub(super) fn turn(&mut self, core: &mut Core, cleaner: &mut Cleaner) {
+        let puts = std::mem::replace(&mut self.puts, core.counters.puts);
+        let is_known = self.is_raising || self.is_exceeded || !self.waiting.is_empty();
+        if puts == core.counters.puts || core.is_alone || is_known {
+            return;
+        }
+        if Quota::has_room(core, 0) {
+            self.has_warned = false;
+            return;
+        }
+        // A member that joins is no learner yet while it applies what came before its addition.
+        if !core.raft.conf_state().voters.contains(&core.own_id()) {
+            if let Some(quota) = core.config.settings.quota_bytes.filter(|_| !self.has_warned) {
+                core.report(Report::LearnerOverQuota { bytes: core.applier.store().bytes().total, quota });
+            }
+            self.has_warned = true;
+            return;
+        }
+        if core.applier.alarms().refuse_more().is_some() {
+            return;
+        }
+        if Quota::has_dead_bytes(core, cleaner) {
+            self.is_exceeded = true;
+            cleaner.demand_room();
+        } else {
+            self.raise_alarm(core);
+        }
+    }
+
+    /// Returns the requests that fit now, when only those dead bytes are left that readers need. The others
+    /// have to be refused.
+    pub(super) fn take_fitting(&mut self, core: &Core) -> Vec<(Ticket, Proposal)> {
+        let (mut added, mut fitting) = (0, Vec::new());
+        for (ticket, proposal) in std::mem::take(&mut self.waiting) {
+            if Quota::has_room(core, added + proposal.cost) {
+                added += proposal.cost;
+                fitting.push((ticket, proposal));
+            } else {
+                self.refused.push(ticket);
+            }
+        }
+        fitting
+    }
+
+    /// Raises the alarm if the cleaner has not freed enough.
+    pub(super) fn judge_cleaning(&mut self, core: &mut Core) {
+        let is_exceeded = std::mem::take(&mut self.is_exceeded) && !Quota::has_room(core, 0);
+        if is_exceeded || !self.refused.is_empty() {
+            self.raise_alarm(core);
+        }
+    }
+
+    fn raise_alarm(&mut self, core: &mut Core) {
+        self.is_raising = true;
+        let member_id = core.config.member_id;
+        let alarm = AlarmRequest { action: action::ACTIVATE, member_id, alarm: kind::NO_SPACE };
+        core.propose(Operation::Alarm(alarm), Some(Waiter::NoSpaceAlarm));
+    }
+
+    /// Refuses the clients that wait for the alarm. It was raised, or no leader has accepted it in time.
+    pub fn alarm_raised(&mut self, core: &mut Core) {
+        self.is_raising = false;
+        self.refused.drain(..).for_each(|ticket| core.refuse(ticket, Refusal::NoSpace));
+    }
+}

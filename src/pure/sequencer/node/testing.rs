@@ -1,0 +1,96 @@
+//! The methods with which tests change and observe a member, besides those for the loop.
+
+use super::core::Core;
+use super::injected_bugs::InjectedBugs;
+use super::startup::Startup;
+use etchd_consensus::raft::{Message, Raft};
+
+/// A member that is controlled by a test.
+pub struct Testing<'a> {
+    pub(super) core: &'a mut Core,
+    /// True if a leader's snapshot has replaced the state of the member.
+    pub(super) is_replaced: bool,
+    /// True while this member keeps the deadlines of leases.
+    pub(super) expires_leases: bool,
+    pub(super) queues: Queues,
+}
+
+/// The lengths of the sequencer's queues.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Queues {
+    /// Entries that are committed and not applied.
+    pub committed: usize,
+    /// Requests that wait for their entries.
+    pub waiting: usize,
+    /// Keepalives that wait for a revoke.
+    pub expiring: usize,
+}
+
+impl<'a> Testing<'a> {
+    /// Injects bugs.
+    pub fn inject(self, bugs: InjectedBugs) {
+        self.core.raft.inject(bugs.raft);
+        self.core.applier.inject_skips_nested(bugs.skips_nested);
+        self.core.bugs = bugs;
+    }
+
+    /// Records messages from now on, for [`Testing::take_sent`] and [`Testing::repeat_message`].
+    pub fn log_messages(self) {
+        self.core.message_log.is_on = true;
+    }
+
+    /// The messages that this member has sent since the last call, and that depend on what it has on disk.
+    pub fn take_sent(self) -> Vec<Message> {
+        std::mem::take(&mut self.core.message_log.sent)
+    }
+
+    /// Delivers one of the last messages a second time.
+    pub fn repeat_message(self, nth: usize) {
+        let received = &self.core.message_log.received;
+        if !received.is_empty() && !self.is_replaced {
+            let message = received[nth % received.len()].clone();
+            // By now the message may be refused.
+            self.core.raft.handle_message(message.from, message).unwrap_or_default();
+        }
+    }
+
+    /// The member's part in Raft.
+    pub fn raft(self) -> &'a Raft {
+        &self.core.raft
+    }
+
+    /// True while this member leads and can expire leases. It begins with the first entry of its term, and so with a
+    /// quorum.
+    pub fn expires_leases(self) -> bool {
+        self.expires_leases
+    }
+
+    /// How full the queues are.
+    pub fn queues(self) -> Queues {
+        self.queues
+    }
+
+    /// Reduces the part of the log that is kept in memory for members that lag a little.
+    pub fn keep_log_bytes(self, bytes: usize) {
+        self.core.raft.keep_log_bytes(bytes);
+    }
+
+    /// Reduces what the leader sends a member before it has to answer; see [`Raft::set_window`].
+    pub fn set_window(self, bytes: usize, message_bytes: usize) {
+        self.core.raft.set_window(bytes, message_bytes);
+    }
+
+    /// Sets the size of record segments. This has to be called before the first record.
+    pub fn set_record_segment_bytes(self, bytes: usize) {
+        self.core.applier.store_mut().set_segment_bytes(bytes);
+    }
+}
+
+impl Core {
+    /// Applies the injected bug M25.
+    pub(super) fn forget_revision_by_bug(&mut self) {
+        if self.bugs.revision_of_newest_key && self.startup == Startup::Replaying {
+            self.applier.store_mut().forget_revision();
+        }
+    }
+}

@@ -1,0 +1,992 @@
+//! Tests of the sequencer with a disk that writes when the test tells it to.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+
+use super::*;
+use etchd_consensus::cluster::{Member, context};
+use etchd_consensus::peers::{self, LeaseLeft};
+use etchd_consensus::raft::{self, ConfChange, ConfChangeKind, Entry, EntryKind, MessageKind};
+use etchd_consensus::wal::{self, Identity, Outcome as WalOutcome, Recovery, RecoveryStart};
+use etchd_state::api::log_payload;
+use etchd_state::api::requests::{AuthOperation, AuthRoleAddRequest, Secret};
+use etchd_state::api::requests::{
+    CompactionRequest, DeleteRangeRequest, InternalRequest, LeaseGrantRequest, PutRequest,
+};
+use etchd_state::api::responses::AuthAnswer;
+use etchd_state::api::rpcs::Priority;
+use etchd_stdx::append::PageSource;
+use etchd_store::files::{FileJob, FileName};
+
+mod policies;
+mod room;
+mod told;
+
+const PEER_REQUEST: PeerRequest = PeerRequest { connection: peers::ConnectionId(1), number: 0 };
+const MEMBER: u64 = 7;
+
+/// A node with its environment.
+struct Desk {
+    node: Node,
+    now: Monotonic,
+    buffer: Vec<u8>,
+    in_flight: Option<(u64, usize)>,
+    jobs: Vec<(JobToken, FileJob)>,
+    /// The file jobs that were carried out.
+    files: Vec<Job>,
+    /// Views and replies in their order.
+    seen: Vec<Seen>,
+    reports: Vec<Report>,
+    /// The answers to other members.
+    answers: Vec<Answer>,
+    /// Messages to other members, which are recorded once another member has led.
+    sent: Vec<MessageKind>,
+    ids: RequestIds,
+    busy: bool,
+}
+
+/// What a file job did.
+#[derive(Debug, PartialEq, Eq)]
+enum Job {
+    Written(FileName),
+    Removed(FileName),
+    Checked(FileName),
+}
+
+enum Seen {
+    View(Box<View>),
+    Reply(u64, Reply),
+}
+
+fn desk_with(config: wal::Config) -> Desk {
+    desk_as(config, |_| {})
+}
+
+fn desk_as(config: wal::Config, configure: impl FnOnce(&mut Config)) -> Desk {
+    desk_among(&[MEMBER], config, configure)
+}
+
+/// The node of the first of these members.
+fn desk_among(members: &[u64], config: wal::Config, configure: impl FnOnce(&mut Config)) -> Desk {
+    let recovery =
+        Recovery::new(config, RecoveryStart::WHOLE, Vec::new()).expect("an empty directory is fine");
+    let Ok(WalOutcome::NoLog(none)) = recovery.finish() else { panic!("there is no log yet") };
+    let identity = Identity { cluster_id: 9, member_id: MEMBER };
+    let (_, resume) = none.create(&config, 1, identity);
+    let member = |id: u64| Member {
+        id,
+        name: "default".into(),
+        peer_urls: vec![format!("http://localhost:{id}")],
+        client_urls: vec![],
+        is_learner: false,
+    };
+    let raft_config =
+        raft::Config { uncommitted_bytes_max: 64 << 20, ..raft::Config::standard(MemberId(MEMBER), 1) };
+    let members = members.iter().map(|id| (MemberId(*id), context::encode(&member(*id)).into()));
+    let raft = Raft::bootstrap(raft_config, members.collect());
+    let mut node_config = Config {
+        member_id: MEMBER,
+        name: "default".into(),
+        client_urls: vec!["http://localhost:2379".into()],
+        cluster_version: "3.7.0".into(),
+        election_timeout: Duration::from_secs(1),
+        heartbeat: Duration::from_millis(100),
+        can_be_joined: false,
+        settings: Settings::STANDARD,
+        ttl_seconds_min: 2,
+        token_ttl: Duration::from_secs(300),
+        checkpoint_log_bytes: 1 << 20,
+        reserve_bytes: 1 << 20,
+        checkpoint_entries: u64::MAX,
+        delete_order_seed: None,
+    };
+    configure(&mut node_config);
+    let ids = RequestIds::new(MEMBER, 1);
+    let restored = Restored::empty(1, PageSource::HEAP, &[]);
+    let node = Node::new(node_config, raft, Writer::resume(config, resume), ids.share(0, 2), restored);
+    Desk {
+        node,
+        now: Monotonic(1),
+        buffer: Vec::new(),
+        in_flight: None,
+        jobs: Vec::new(),
+        files: Vec::new(),
+        seen: Vec::new(),
+        reports: Vec::new(),
+        answers: Vec::new(),
+        sent: Vec::new(),
+        ids: ids.share(1, 2),
+        busy: true,
+    }
+}
+
+fn desk() -> Desk {
+    let mut desk = desk_with(wal::Config::standard());
+    desk.settle();
+    assert!(desk.node.status().is_ready());
+    desk.seen.clear();
+    desk
+}
+
+impl Desk {
+    /// Runs one turn without completing the current write.
+    fn turn(&mut self) {
+        self.busy = self.node.turn(self.now);
+        while let Some(effect) = self.node.poll_effect() {
+            match effect {
+                Effect::File(token, job) => self.jobs.push((token, job)),
+                Effect::Publish(view) => self.seen.push(Seen::View(view)),
+                Effect::Retire(garbage) => drop(garbage),
+                Effect::Send(message) => self.sent.push(message.kind),
+                Effect::SendSnapshot(_) | Effect::Restore(_) => unreachable!("nobody lacks so much"),
+                // The other members do not answer.
+                Effect::Ask { .. } | Effect::WithdrawQuestions => {}
+                Effect::Answer(_, answer) => self.answers.push(answer),
+                Effect::Report(report) => self.reports.push(report),
+                Effect::Replies(replies) => {
+                    self.seen.extend(
+                        replies.into_iter().map(|reply| Seen::Reply(reply.ticket.request, reply.reply)),
+                    );
+                }
+            }
+        }
+        // A write that waits for more entries is polled again when the wait is over.
+        let later = self.now + Duration::from_millis(2);
+        let write = self.node.poll_log_write(&mut self.buffer, self.now);
+        if let Some(write) = write.or_else(|| self.node.poll_log_write(&mut self.buffer, later)) {
+            assert!(self.in_flight.replace((write.token, write.bytes)).is_none(), "one write in flight");
+        }
+    }
+
+    fn complete_write(&mut self) -> bool {
+        let Some((token, bytes)) = self.in_flight.take() else { return false };
+        self.node.handle_log_written(token, bytes, self.now);
+        true
+    }
+
+    /// Runs turns and writes until nothing changes any more. Requested segments are created at once.
+    fn settle(&mut self) {
+        loop {
+            self.turn();
+            for (token, job) in std::mem::take(&mut self.jobs) {
+                self.files.extend(match job {
+                    FileJob::Write { name, .. } => Some(Job::Written(name)),
+                    FileJob::Remove { name } => Some(Job::Removed(name)),
+                    FileJob::Check { name } => Some(Job::Checked(name)),
+                    _ => None,
+                });
+                self.node.handle_file_done(token, Ok(()), self.now);
+                self.busy = true;
+            }
+            if !self.complete_write() && !self.busy {
+                return;
+            }
+        }
+    }
+
+    fn ask(&mut self, request: u64, ask: Ask) {
+        self.node.handle_ask(ToSequencer { ticket: Ticket { shard: 0, request }, ask }, self.now);
+    }
+
+    fn proposal(&mut self, operation: Operation) -> Proposal {
+        let id = self.ids.next();
+        let request = InternalRequest { id, username: String::new(), auth_revision: 0, operation };
+        let payload = log_payload::encode(&request).into();
+        Proposal { id, payload, priority: Priority::Normal, cost: 0, until_clean: false, is_hurried: false }
+    }
+
+    fn propose(&mut self, request: u64, operation: Operation) {
+        let proposal = self.proposal(operation);
+        self.ask(request, Ask::Propose(proposal));
+    }
+
+    fn put(&mut self, request: u64, key: &str) {
+        let put = PutRequest { key: key.to_owned().into(), value: "v".into(), ..PutRequest::default() };
+        self.propose(request, Operation::Put(put));
+    }
+
+    /// Makes another member the leader, and commits its first entry.
+    fn is_led_by(&mut self, leader: u64) {
+        let raft = &self.node.core.raft;
+        // Every term so far has had a leader with an entry.
+        let (index, log_term) = (raft.last_index(), raft.term());
+        let entry = Entry { index: index.next(), term: Term(log_term.0 + 1), ..Entry::default() };
+        let append = Message {
+            kind: MessageKind::Append,
+            from: MemberId(leader),
+            to: MemberId(MEMBER),
+            term: entry.term,
+            log_term,
+            index,
+            commit: entry.index,
+            entries: vec![entry],
+            ..Message::default()
+        };
+        self.node.handle_message(append).expect("any member may lead");
+        self.settle();
+    }
+
+    /// Delivers a message of member 8 in the current term. Member 8 has the whole log.
+    fn hear(&mut self, kind: MessageKind) {
+        let raft = &self.node.core.raft;
+        // A pre-vote is for the next term.
+        let term = Term(raft.term().0 + u64::from(kind == MessageKind::PreVoteResponse));
+        let index = if kind == MessageKind::AppendResponse { raft.last_index() } else { LogIndex(0) };
+        let (from, to) = (MemberId(8), MemberId(MEMBER));
+        let message = Message { kind, from, to, term, index, ..Message::default() };
+        self.node.handle_message(message).expect("it is a member");
+        self.settle();
+    }
+
+    /// Makes this member the leader with the vote of member 8.
+    fn is_elected(&mut self) {
+        use MessageKind::{AppendResponse, PreVote, PreVoteResponse, Vote, VoteResponse};
+        for (asked, answer) in [(PreVote, PreVoteResponse), (Vote, VoteResponse)] {
+            while !self.sent.contains(&asked) {
+                self.now = self.now + Duration::from_millis(100);
+                self.settle();
+            }
+            self.hear(answer);
+        }
+        // The new leader proposes entries about itself.
+        while self.node.core.raft.match_index(MemberId(8)) != Some(self.node.core.raft.last_index()) {
+            self.hear(AppendResponse);
+        }
+        assert!(self.node.status().leads());
+        self.sent.clear();
+    }
+
+    fn view(&self) -> &View {
+        let mut views = self.seen.iter().rev().filter_map(|seen| match seen {
+            Seen::View(view) => Some(&**view),
+            Seen::Reply(..) => None,
+        });
+        views.next().expect("something was published")
+    }
+
+    /// The tickets that were answered, in order.
+    fn replies(&self) -> Vec<u64> {
+        let tickets = self.seen.iter().filter_map(|seen| match seen {
+            Seen::Reply(ticket, _) => Some(*ticket),
+            Seen::View(_) => None,
+        });
+        tickets.collect()
+    }
+
+    fn reply(&self, ticket: u64) -> &Reply {
+        let reply = self.seen.iter().find_map(|seen| match seen {
+            Seen::Reply(to, reply) if *to == ticket => Some(reply),
+            Seen::Reply(..) | Seen::View(_) => None,
+        });
+        reply.expect("the ticket was answered")
+    }
+}
+
+#[test]
+fn a_write_that_is_given_up_never_reaches_a_later_leader() {
+    let mut desk = desk_among(&[MEMBER, 8, 9], wal::Config::standard(), |_| {});
+    desk.settle();
+    desk.put(1, "gone");
+    desk.put(2, "waits");
+    desk.settle();
+    desk.ask(3, Ask::GiveUp(vec![Ticket { shard: 0, request: 1 }, Ticket { shard: 1, request: 2 }]));
+    desk.settle();
+    assert_eq!(desk.replies(), [1, 3]);
+    assert!(matches!(desk.reply(1), Reply::Refused(Refusal::NotProposed)));
+    desk.is_elected();
+    assert!(matches!(desk.reply(2), Reply::Applied(_)));
+    assert_eq!(desk.view().kv.revision(), 2);
+}
+
+#[test]
+fn the_first_start_has_etcds_entries_term_and_version() {
+    let mut desk = desk_with(wal::Config::standard());
+    desk.settle();
+    assert!(desk.node.status().is_ready());
+    let view = desk.view();
+    assert_eq!((view.applied.0, view.committed.0, view.term.0, view.leader), (4, 4, 2, MEMBER));
+    assert_eq!((view.kv.revision(), view.cluster_version.as_deref()), (1, Some("3.7.0")));
+    assert_eq!((view.members[0].name.as_str(), view.members[0].client_urls.len()), ("default", 1));
+    assert!(view.local_read_ok);
+}
+
+#[test]
+fn nothing_is_answered_before_it_is_on_disk_and_published() {
+    let mut desk = desk();
+    desk.put(1, "a");
+    desk.put(2, "b");
+    for _ in 0..5 {
+        desk.turn();
+    }
+    assert!(desk.seen.is_empty(), "the write is in flight");
+    assert!(desk.complete_write());
+    desk.turn();
+    assert!(matches!(&desk.seen[0], Seen::View(view) if view.kv.revision() == 3), "the view comes first");
+    assert_eq!(desk.replies(), [1, 2]);
+    assert_eq!(desk.seen.len(), 3, "one view for the batch");
+}
+
+#[test]
+fn a_large_delete_is_applied_in_counted_slices_and_published_once() {
+    let mut desk = desk();
+    for n in 0..5_000 {
+        desk.put(n, &format!("k{n:05}"));
+    }
+    desk.settle();
+    desk.seen.clear();
+    let delete = DeleteRangeRequest { key: "k".into(), range_end: "l".into(), prev_kv: false };
+    desk.propose(9_001, Operation::DeleteRange(delete));
+    desk.put(9_002, "after");
+    desk.turn();
+    desk.complete_write();
+    let mut turns = 0;
+    while !desk.replies().contains(&9_002) {
+        desk.turn();
+        turns += 1;
+        for seen in &desk.seen {
+            if let Seen::View(view) = seen {
+                assert!([5_001, 5_002, 5_003].contains(&view.kv.revision()));
+                assert!(
+                    view.kv.revision() > 5_001 || view.kv.live_keys() == 5_000,
+                    "nothing half done is seen"
+                );
+            }
+        }
+        assert!(turns < 1_000, "it ends");
+    }
+    let units = 5_000 * 2;
+    assert!(turns >= units / limits::slice::APPLY_UNITS, "{turns} turns for about {units} units");
+    assert_eq!(desk.replies(), [9_001, 9_002]);
+    assert_eq!(desk.view().kv.live_keys(), 1);
+}
+
+#[test]
+fn a_physical_compaction_is_answered_when_its_space_is_back() {
+    let mut desk = desk();
+    for n in 0..200 {
+        desk.put(n, "a");
+    }
+    desk.settle();
+    let before = desk.node.view().db_bytes_in_use;
+    let compaction = Operation::Compaction(CompactionRequest { revision: 201, physical: true });
+    let proposal = Proposal { until_clean: true, ..desk.proposal(compaction) };
+    desk.ask(300, Ask::Propose(proposal));
+    desk.ask(301, Ask::Defragment);
+    desk.settle();
+    assert!(!desk.replies().contains(&300));
+    assert_eq!(desk.view().kv.compact_revision(), 201, "reads below fail at once");
+    while desk.node.wants_cleaning(None) {
+        desk.node.clean(None);
+    }
+    desk.settle();
+    assert!(matches!(desk.reply(300), Reply::Applied(Outcome::Compaction { revision: 201, .. })));
+    assert!(matches!(desk.reply(301), Reply::Done));
+    assert!(desk.view().db_bytes_in_use < before / 50, "one version of two hundred is left");
+}
+
+#[test]
+fn a_floor_holds_cleaning_back() {
+    let mut desk = desk();
+    for n in 0..50 {
+        desk.put(n, "a");
+    }
+    desk.settle();
+    let reader = desk.node.view();
+    desk.propose(100, Operation::Compaction(CompactionRequest { revision: 51, physical: false }));
+    desk.settle();
+    while desk.node.wants_cleaning(Some(20)) {
+        desk.node.clean(Some(20));
+    }
+    let version = reader.kv.get(b"a", 20).expect("the version that the reader needs");
+    assert_eq!(version.main, 20);
+    assert!(desk.node.wants_cleaning(None), "the rest waits for the floor to rise");
+}
+
+/// A client that no longer reads its snapshot must not block clients that compact.
+#[test]
+fn a_physical_compaction_does_not_wait_for_readers() {
+    let mut desk = desk();
+    for n in 0..50 {
+        desk.put(n, "a");
+    }
+    desk.settle();
+    let compaction = Operation::Compaction(CompactionRequest { revision: 51, physical: true });
+    let proposal = Proposal { until_clean: true, ..desk.proposal(compaction) };
+    desk.ask(300, Ask::Propose(proposal));
+    desk.settle();
+    while desk.node.wants_cleaning(Some(20)) {
+        desk.node.clean(Some(20));
+    }
+    desk.settle();
+    assert!(matches!(desk.reply(300), Reply::Applied(Outcome::Compaction { revision: 51, .. })));
+    assert!(desk.node.wants_cleaning(None), "what is read stays until then");
+}
+
+#[test]
+fn without_room_proposals_are_refused_until_there_is() {
+    let config =
+        wal::Config { segment_bytes_first: 64 * 1024, segment_bytes: 64 * 1024, ..wal::Config::standard() };
+    let mut desk = desk_with(config);
+    let mut refused = 0;
+    for n in 0..100 {
+        let put = PutRequest {
+            key: format!("k{n}").into(),
+            value: vec![b'x'; 1_000].into(),
+            ..PutRequest::default()
+        };
+        desk.propose(n, Operation::Put(put));
+        loop {
+            desk.turn();
+            for (token, _) in std::mem::take(&mut desk.jobs) {
+                desk.node.handle_file_done(token, Err(NoSpace), desk.now);
+            }
+            if !desk.complete_write() && !desk.busy {
+                break;
+            }
+        }
+        if let Some(Seen::Reply(ticket, Reply::Refused(Refusal::NoSpace))) = desk.seen.last() {
+            assert_eq!(*ticket, n);
+            refused += 1;
+        }
+    }
+    assert!(refused > 30, "a segment of 64 KiB holds few batches of a block each");
+    let accepted = 100 - refused;
+    assert_eq!(desk.node.view().kv.live_keys(), accepted, "what was accepted is there, reads go on");
+    desk.now = desk.now + Duration::from_secs(2);
+    desk.settle();
+    desk.put(200, "again");
+    desk.settle();
+    assert!(matches!(desk.reply(200), Reply::Applied(Outcome::Put { .. })), "it goes on by itself");
+}
+
+#[test]
+fn an_expired_lease_is_revoked_and_its_keepalive_waits_for_that() {
+    let mut desk = desk();
+    desk.propose(1, Operation::LeaseGrant(LeaseGrantRequest { ttl: 2, id: 5 }));
+    desk.settle();
+    let put = PutRequest { key: "a".into(), value: "v".into(), lease: 5, ..PutRequest::default() };
+    desk.propose(2, Operation::Put(put));
+    desk.settle();
+    desk.now = desk.now + Duration::from_millis(1_900);
+    desk.ask(3, Ask::KeepAlive(5));
+    desk.ask(4, Ask::TimeToLive { lease: 5, with_keys: true });
+    desk.settle();
+    assert!(matches!(desk.reply(3), Reply::Renewed(2)));
+    let left = LeaseLeft { ttl_seconds: 2, granted_ttl_seconds: 2, keys: vec!["a".into()] };
+    assert!(matches!(desk.reply(4), Reply::Remaining(Some(of)) if *of == left));
+    desk.now = desk.now + Duration::from_millis(2_100);
+    desk.ask(5, Ask::KeepAlive(5));
+    assert!(desk.seen.iter().all(|seen| !matches!(seen, Seen::Reply(5, _))));
+    desk.settle();
+    assert!(matches!(desk.reply(5), Reply::Renewed(0)));
+    assert_eq!((desk.view().kv.live_keys(), desk.view().kv.revision()), (0, 3));
+    desk.ask(6, Ask::KeepAlive(5));
+    desk.settle();
+    assert!(matches!(desk.reply(6), Reply::Renewed(0)));
+}
+
+#[test]
+fn a_turn_makes_few_long_lists_about_leases_and_a_keepalive_passes_the_others() {
+    let mut desk = desk();
+    for id in 1..=i64::from(etchd_stdx::limits::slice::LEASE_LIST_UNITS) {
+        desk.propose(0, Operation::LeaseGrant(LeaseGrantRequest { ttl: 60, id }));
+        let put = PutRequest { key: id.to_string().into(), lease: 1, ..PutRequest::default() };
+        desk.propose(0, Operation::Put(put));
+        desk.settle();
+    }
+    for (list, in_a_turn) in
+        [((|| Ask::Leases) as fn() -> Ask, 1), (|| Ask::TimeToLive { lease: 1, with_keys: true }, 2)]
+    {
+        desk.seen.clear();
+        (1..=9).for_each(|ticket| desk.ask(ticket, list()));
+        desk.ask(0, Ask::KeepAlive(1));
+        desk.turn();
+        assert_eq!(desk.replies(), (0..=in_a_turn).collect::<Vec<_>>());
+        desk.settle();
+        assert_eq!(desk.replies(), (0..=9).collect::<Vec<_>>());
+    }
+}
+
+/// Otherwise a leader that is elected before that could end the lease too early.
+#[test]
+fn a_keepalive_waits_until_the_noted_time_is_void() {
+    let mut desk = desk();
+    let notes_lease_times = Some(Duration::from_secs(1));
+    desk.node.set_policy(ClusterPolicy { notes_lease_times, ..ClusterPolicy::default() });
+    desk.node.leases.begin_term(&desk.node.core);
+    desk.propose(1, Operation::LeaseGrant(LeaseGrantRequest { ttl: 9, id: 5 }));
+    desk.settle();
+    desk.now = desk.now + Duration::from_secs(4);
+    desk.settle();
+    let left = |desk: &Desk| desk.view().leases.get(5).expect("it lives").remaining_ttl;
+    assert_eq!(left(&desk), 6);
+    desk.ask(2, Ask::KeepAlive(5));
+    desk.turn();
+    assert!(desk.seen.iter().all(|seen| !matches!(seen, Seen::Reply(2, _))), "it is not in the log yet");
+    desk.settle();
+    assert!(matches!(desk.reply(2), Reply::Renewed(9)));
+    assert_eq!(left(&desk), 0);
+}
+
+/// The simulator has found this case: Raft already knew the next leader, but the leases did not.
+#[test]
+fn who_leads_no_more_sends_other_members_away() {
+    let mut desk = desk();
+    desk.put(1, "a");
+    desk.turn();
+    assert!(desk.complete_write(), "it is committed and not applied");
+    let waits = desk.node.answer_member(PEER_REQUEST, &Question::RenewLease(5), None, desk.now);
+    assert_eq!(waits, None);
+    let heartbeat = Message {
+        kind: MessageKind::Heartbeat,
+        from: MemberId(8),
+        to: MemberId(MEMBER),
+        term: Term(desk.node.core.raft.term().0 + 1),
+        ..Message::default()
+    };
+    desk.node.handle_message(heartbeat).expect("any sender may lead");
+    desk.node.turn(desk.now);
+    let mut effects = std::iter::from_fn(|| desk.node.poll_effect());
+    assert!(effects.any(|effect| matches!(effect, Effect::Answer(_, Answer::Failed { status: 400, .. }))));
+}
+
+/// A follower may not have applied the grant yet, or know other keys than the leader.
+#[test]
+fn a_follower_passes_on_what_the_leader_knows_of_a_lease() {
+    let mut desk = desk_among(&[MEMBER, 8, 9], wal::Config::standard(), |_| {});
+    desk.settle();
+    desk.is_led_by(8);
+    desk.ask(1, Ask::TimeToLive { lease: 5, with_keys: true });
+    desk.node.turn(desk.now);
+    let asked = std::iter::from_fn(|| desk.node.poll_effect()).find_map(|effect| match effect {
+        Effect::Ask { member, asker, question } => Some((member, asker, question)),
+        _ => None,
+    });
+    let (member, asker, question) = asked.expect("the leader is asked");
+    assert_eq!((member, question), (MemberId(8), Question::LeaseTimeToLive { lease: 5, with_keys: true }));
+    // This is a LeaseInternalResponse of etcd with an empty header, the id, the TTL, the granted TTL and two
+    // keys.
+    let body = b"\x0a\x0e\x0a\x00\x10\x05\x18\x2a\x20\x3c\x2a\x01a\x2a\x01b";
+    let answer = Ok(peers::Reply { status: 200, cluster: None, body: Bytes::from_static(body) });
+    desk.node.handle_event(Event::Answered { asker, member, answer }, desk.now);
+    desk.settle();
+    let left = LeaseLeft { ttl_seconds: 42, granted_ttl_seconds: 60, keys: vec!["a".into(), "b".into()] };
+    assert!(matches!(desk.reply(1), Reply::Remaining(Some(of)) if *of == left));
+}
+
+#[test]
+fn questions_to_a_former_leader_are_withdrawn_and_put_to_the_next_one() {
+    let mut desk = desk_among(&[MEMBER, 8, 9], wal::Config::standard(), |_| {});
+    desk.settle();
+    desk.is_led_by(8);
+    desk.ask(1, Ask::KeepAlive(5));
+    let turn = |desk: &mut Desk| {
+        desk.node.turn(desk.now);
+        std::iter::from_fn(|| desk.node.poll_effect()).collect::<Vec<_>>()
+    };
+    let asked = |effects: Vec<Effect>| {
+        effects.into_iter().find_map(|effect| match effect {
+            Effect::Ask { member, asker, .. } => Some((member, asker)),
+            _ => None,
+        })
+    };
+    let (member, asker) = asked(turn(&mut desk)).expect("the leader is asked");
+    let term = Term(desk.node.core.raft.term().0 + 1);
+    let (kind, from, to) = (MessageKind::Heartbeat, MemberId(9), MemberId(MEMBER));
+    desk.node.handle_message(Message { kind, from, to, term, ..Message::default() }).expect("it may lead");
+    assert!(turn(&mut desk).iter().any(|effect| matches!(effect, Effect::WithdrawQuestions)));
+    desk.node.handle_event(Event::Answered { asker, member, answer: Err(peers::CallFailed::Lost) }, desk.now);
+    desk.now = desk.now + Duration::from_millis(50);
+    assert_eq!(asked(turn(&mut desk)), Some((MemberId(9), asker)));
+}
+
+/// A client that waits for the full timeout of a request learns nothing more.
+#[test]
+fn what_was_lost_with_a_leader_is_given_up_when_the_next_one_has_settled() {
+    let mut desk = desk_among(&[MEMBER, 8, 9], wal::Config::standard(), |_| {});
+    desk.settle();
+    desk.is_led_by(8);
+    desk.put(1, "a");
+    desk.settle();
+    assert!(desk.sent.contains(&MessageKind::Propose), "it is on its way to the leader, which dies");
+    desk.is_led_by(9);
+    desk.now = desk.now + Duration::from_millis(900);
+    desk.settle();
+    assert!(desk.replies().is_empty(), "it may still come from somewhere");
+    desk.now = desk.now + Duration::from_millis(200);
+    desk.settle();
+    assert!(matches!(desk.reply(1), Reply::Refused(_)));
+}
+
+/// Otherwise a member that becomes the leader just then would never serve clients.
+#[test]
+fn a_leader_publishes_itself_again_if_that_was_lost_with_the_last_leader() {
+    let mut desk = desk_among(&[MEMBER, 8, 9], wal::Config::standard(), |_| {});
+    desk.settle();
+    desk.is_led_by(9);
+    desk.settle();
+    assert!(
+        desk.sent.contains(&MessageKind::Propose),
+        "its addresses are on their way to the leader, which dies"
+    );
+    desk.is_elected();
+    assert!(!desk.node.status().is_ready());
+    for _ in 0..15 {
+        desk.now = desk.now + Duration::from_millis(100);
+        desk.hear(MessageKind::AppendResponse);
+    }
+    assert!(desk.node.status().is_ready());
+}
+
+/// Without this, members of etcd would have no leader until they notice that theirs has gone.
+#[test]
+fn a_leader_hands_over_before_it_is_removed() {
+    let change = |id| ConfChange {
+        id,
+        kind: ConfChangeKind::RemoveNode,
+        member: MemberId(MEMBER),
+        ..ConfChange::default()
+    };
+    let forwarded = |id| Message {
+        from: MemberId(8),
+        to: MemberId(MEMBER),
+        entries: vec![Entry {
+            kind: EntryKind::ConfChange,
+            payload: change(id).encode(),
+            ..Entry::default()
+        }],
+        ..Message::default()
+    };
+    for is_forwarded in [true, false] {
+        for finds_other in [true, false] {
+            let mut desk = desk_among(&[MEMBER, 8, 9], wal::Config::standard(), |_| {});
+            desk.node.core.policy.is_strict = false;
+            desk.settle();
+            desk.is_elected();
+            // Requests from before this leader are given up when its term has settled.
+            desk.now = desk.now + Duration::from_millis(10);
+            desk.settle();
+            let last = desk.node.core.raft.last_index();
+            if is_forwarded {
+                // The other member repeats its proposal.
+                (0..2).for_each(|_| desk.node.handle_message(forwarded(77)).expect("it is taken"));
+            } else {
+                desk.ask(1, Ask::ChangeMembers(change(77)));
+            }
+            desk.settle();
+            assert!(desk.sent.contains(&MessageKind::TimeoutNow), "{:?}", desk.sent);
+            assert_eq!(desk.node.core.raft.last_index(), last, "it is not proposed yet");
+            if finds_other {
+                desk.is_led_by(8);
+                assert!(desk.sent.contains(&MessageKind::Propose), "the next leader gets it");
+                continue;
+            }
+            for _ in 0..12 {
+                desk.now = desk.now + Duration::from_millis(100);
+                desk.hear(MessageKind::HeartbeatResponse);
+            }
+            assert_eq!(desk.node.core.raft.last_index(), last.next(), "there is no other way");
+        }
+    }
+}
+
+/// Alerts count the changes of the leader.
+#[test]
+fn the_time_without_a_leader_is_no_change_of_it() {
+    let mut desk = desk_among(&[MEMBER, 8, 9], wal::Config::standard(), |_| {});
+    for leader in [None, Some(MemberId(8)), None, Some(MemberId(9))] {
+        desk.node.leader_changed(Term(2), leader);
+    }
+    assert_eq!(desk.node.status().counters().leader_changes, 2);
+}
+
+#[test]
+fn a_keepalive_that_could_not_be_heard_in_time_counts() {
+    let mut desk = desk();
+    for id in [5, 6] {
+        desk.propose(id, Operation::LeaseGrant(LeaseGrantRequest { ttl: 2, id: id as i64 }));
+    }
+    desk.settle();
+    let blocked = Duration::from_millis(1_900);
+    desk.now = desk.now + Duration::from_secs(3);
+    desk.node.handle_event(Event::Blocked(blocked), desk.now);
+    desk.ask(1, Ask::KeepAlive(5));
+    desk.settle();
+    assert!(matches!(desk.reply(1), Reply::Renewed(2)));
+    // The other lease was not renewed, and has got the time of the pause.
+    for (ticket, milliseconds, left) in [(2, 800, 2), (3, 700, 1)] {
+        desk.now = desk.now + Duration::from_millis(milliseconds);
+        desk.settle();
+        desk.ask(ticket, Ask::Leases);
+        desk.settle();
+        assert!(matches!(desk.reply(ticket), Reply::Leases(ids) if ids.len() == left));
+    }
+}
+
+#[test]
+fn slow_writes_extend_leases_only_while_keepalives_wait_behind_them() {
+    for are_held in [false, true] {
+        let mut desk = desk();
+        desk.propose(1, Operation::LeaseGrant(LeaseGrantRequest { ttl: 2, id: 5 }));
+        desk.settle();
+        desk.node.handle_event(Event::KeepAlivesHeld(are_held), desk.now);
+        for ticket in 2..8 {
+            desk.now = desk.now + Duration::from_millis(200);
+            desk.put(ticket, "a");
+            desk.turn();
+            assert!(desk.in_flight.is_some());
+            desk.now = desk.now + Duration::from_millis(300);
+            desk.settle();
+        }
+        assert_eq!(desk.view().leases.len(), usize::from(are_held));
+    }
+}
+
+/// A client logs in at another member while this one is down, and then opens its watch here.
+#[test]
+fn a_member_that_catches_up_takes_the_tokens_that_are_new_to_it() {
+    let mut desk = desk_among(&[MEMBER, 8, 9], wal::Config::standard(), |_| {});
+    let Node { core, tokens, .. } = &mut desk.node;
+    assert!(!core.is_ready());
+    core.reported_to = LogIndex(5);
+    for index in [5, 6] {
+        let mut login = AuthAnswer::Authenticated { user: "anna".into(), token: Secret("t".to_owned()) };
+        tokens.auth_applied(core, LogIndex(index), &mut login);
+    }
+    assert_eq!(["t.4", "t.5"].map(|token| tokens.table().find(token).is_some()), [false, true]);
+}
+
+#[test]
+fn tokens_outlive_a_snapshot_of_the_leader_unless_users_have_changed() {
+    for have_changed in [false, true] {
+        let (mut old, mut new) = (desk(), desk());
+        let mut login = AuthAnswer::Authenticated { user: "anna".into(), token: Secret("t".to_owned()) };
+        old.node.tokens.auth_applied(&old.node.core, LogIndex(6), &mut login);
+        if have_changed {
+            new.propose(1, Operation::Auth(AuthOperation::RoleAdd(AuthRoleAddRequest { name: "r".into() })));
+            new.settle();
+        }
+        new.node.keep_tokens(old.node.take_tokens());
+        assert_eq!(new.node.view().tokens.find("t.5").is_none(), have_changed);
+    }
+}
+
+/// The answer waits for a round of heartbeats, which waits for the disks of the others.
+#[test]
+fn a_lease_does_not_end_while_its_keepalive_waits_for_the_others() {
+    let mut desk = desk_among(&[MEMBER, 8, 9], wal::Config::standard(), |config| {
+        config.election_timeout = Duration::from_secs(10);
+        config.heartbeat = Duration::from_secs(1);
+    });
+    desk.settle();
+    desk.is_elected();
+    desk.now = desk.now + Duration::from_millis(10);
+    desk.propose(1, Operation::LeaseGrant(LeaseGrantRequest { ttl: 2, id: 5 }));
+    desk.settle();
+    desk.hear(MessageKind::AppendResponse);
+    assert_eq!(desk.view().leases.len(), 1);
+    desk.now = desk.now + Duration::from_millis(1_800);
+    desk.ask(2, Ask::KeepAlive(5));
+    desk.settle();
+    desk.now = desk.now + Duration::from_millis(400);
+    desk.settle();
+    assert_eq!(desk.node.status().counters().leases_expired, 0);
+}
+
+#[test]
+fn an_idle_log_proves_its_end() {
+    let mut desk = desk();
+    desk.put(1, "a");
+    desk.settle();
+    let due = desk.node.next_timeout().expect("a proof is due");
+    assert_eq!(due.since(desk.now), Duration::from_secs(1));
+    desk.turn();
+    assert!(desk.in_flight.is_none());
+    desk.now = due;
+    desk.turn();
+    assert!(desk.in_flight.is_some(), "an empty batch");
+    desk.settle();
+    assert_eq!(desk.node.next_timeout(), None, "an idle server has nothing to do");
+}
+
+/// A file of the checkpoint that the disk has damaged is written again under another name, and the damaged
+/// file is removed.
+#[test]
+fn a_damaged_file_is_written_again() {
+    let mut desk = desk();
+    let put = PutRequest { key: "a".into(), value: "1".into(), ..PutRequest::default() };
+    desk.propose(1, Operation::Put(put));
+    desk.settle();
+    desk.ask(2, Ask::Defragment);
+    desk.files.clear();
+    while desk.node.wants_cleaning(None) {
+        desk.node.clean(None);
+    }
+    desk.settle();
+    let records = |desk: &Desk| -> Vec<FileName> {
+        let written = desk.files.iter().filter_map(|job| match job {
+            Job::Written(name @ FileName::Records(_)) => Some(*name),
+            _ => None,
+        });
+        written.collect()
+    };
+    let first = records(&desk);
+    assert_eq!(first.len(), 1, "{:?}", desk.files);
+    desk.now = desk.now + Duration::from_secs(24 * 3_600);
+    desk.settle();
+    assert!(
+        desk.files.iter().any(|job| matches!(job, Job::Checked(_))),
+        "files are looked at: {:?}",
+        desk.files
+    );
+    desk.files.clear();
+    desk.node.handle_event(Event::FileDamaged(first[0]), desk.now);
+    desk.settle();
+    let second = records(&desk);
+    assert_eq!(second.len(), 1, "{:?}", desk.files);
+    assert_ne!(first, second);
+    assert!(desk.files.contains(&Job::Removed(first[0])), "{:?}", desk.files);
+}
+
+/// Even if the next checkpoint is due before the last one has ended, the useless files of the last one are
+/// removed.
+#[test]
+fn files_do_not_pile_up_under_load() {
+    let mut desk = desk_as(wal::Config::standard(), |config| config.checkpoint_entries = 1);
+    desk.settle();
+    let (mut written, mut removed) = (0, 0);
+    for request in 0..1_000 {
+        desk.put(request, "a");
+        desk.turn();
+        desk.complete_write();
+        // The disk is slow.
+        if desk.jobs.is_empty() {
+            continue;
+        }
+        let (token, job) = desk.jobs.remove(0);
+        match job {
+            FileJob::Write { name: FileName::State(_), .. } => written += 1,
+            FileJob::Remove { name: FileName::State(_) } => removed += 1,
+            _ => {}
+        }
+        desk.node.handle_file_done(token, Ok(()), desk.now);
+    }
+    assert!(written > 20 && written <= removed + 2, "{written} written, {removed} removed");
+}
+
+/// A checkpoint that had no room is tried again. The loop can sleep until then, and the log does not have to
+/// grow.
+#[test]
+fn a_checkpoint_without_room_is_made_later() {
+    let mut desk = desk();
+    desk.put(1, "a");
+    desk.settle();
+    desk.ask(2, Ask::Defragment);
+    while desk.node.wants_cleaning(None) {
+        desk.node.clean(None);
+    }
+    desk.turn();
+    let (token, job) = desk.jobs.pop().expect("a checkpoint begins");
+    assert!(matches!(job, FileJob::Write { .. }), "{job:?}");
+    desk.node.handle_file_done(token, Err(NoSpace), desk.now);
+    desk.settle();
+    assert!(matches!(desk.reply(2), Reply::Refused(Refusal::NoSpace)));
+    desk.now = desk.now + Duration::from_secs(60);
+    desk.settle();
+    let is_manifest = |job: &Job| matches!(job, Job::Written(FileName::Unfinished(_)));
+    assert!(desk.files.iter().any(is_manifest), "{:?}", desk.files);
+    assert!(desk.node.next_timeout().is_none_or(|next| next > desk.now));
+}
+
+/// After a compaction on a full disk, a checkpoint frees the room without waiting for the log to grow,
+/// because the log can't grow there.
+#[test]
+fn a_compaction_makes_room_on_a_full_disk() {
+    let mut desk = desk();
+    desk.node.testing().set_record_segment_bytes(64 * 1024);
+    for request in 0..20 {
+        let value = vec![b'x'; 10_000].into();
+        desk.propose(request, Operation::Put(PutRequest { key: "a".into(), value, ..PutRequest::default() }));
+    }
+    desk.settle();
+    desk.node.storage.checkpoints.want();
+    desk.settle();
+    desk.node.storage.reserve.spend(&mut desk.node.core);
+    desk.settle();
+    assert!(desk.node.storage.is_disk_full());
+    desk.files.clear();
+    desk.settle();
+    assert_eq!(desk.files, [], "nothing could be won");
+    desk.propose(10, Operation::Compaction(CompactionRequest { revision: 21, physical: true }));
+    desk.settle();
+    while desk.node.wants_cleaning(None) {
+        desk.node.clean(None);
+    }
+    desk.settle();
+    let removed = desk.files.iter().any(|job| matches!(job, Job::Removed(FileName::Records(_))));
+    assert!(removed, "{:?}", desk.files);
+    desk.files.clear();
+    desk.settle();
+    assert_eq!(desk.files, [], "once");
+}
+
+/// A disk that contains only the log gets room when a checkpoint makes segments useless.
+#[test]
+fn a_full_disk_of_the_log_gets_room_by_a_checkpoint() {
+    let config =
+        wal::Config { segment_bytes_first: 64 * 1024, segment_bytes: 64 * 1024, ..wal::Config::standard() };
+    let mut desk = desk_with(config);
+    desk.settle();
+    // There are two segments, and no room for a third one.
+    let mut recycled = false;
+    for request in 0..200 {
+        desk.put(request, "a");
+        loop {
+            desk.turn();
+            for (token, job) in std::mem::take(&mut desk.jobs) {
+                let result = match job {
+                    FileJob::MakeLogSegment { number: 3.., recycled: None, .. } => Err(NoSpace),
+                    FileJob::MakeLogSegment { recycled: Some(_), .. } => {
+                        recycled = true;
+                        Ok(())
+                    }
+                    _ => Ok(()),
+                };
+                desk.node.handle_file_done(token, result, desk.now);
+                desk.busy = true;
+            }
+            if !desk.complete_write() && !desk.busy {
+                break;
+            }
+        }
+    }
+    assert!(recycled);
+    let told = |report: &Report| matches!(report, Report::DiskFull { disk: Disk::Log, .. });
+    assert!(desk.reports.iter().any(told), "{:?}", desk.reports);
+    desk.now = desk.now + Duration::from_secs(3);
+    desk.settle();
+    desk.put(900, "last");
+    desk.settle();
+    assert!(matches!(desk.reply(900), Reply::Applied(Outcome::Put { .. })));
+}
+
+/// Reading a file may take longer than the time until the next file is due.
+#[test]
+fn nobody_is_woken_while_a_file_is_looked_at() {
+    let mut desk = desk();
+    desk.put(1, "a");
+    desk.settle();
+    desk.ask(2, Ask::Defragment);
+    while desk.node.wants_cleaning(None) {
+        desk.node.clean(None);
+    }
+    desk.settle();
+    for _ in 0..2 {
+        desk.now = desk.now + Duration::from_secs(24 * 3_600);
+        desk.turn();
+    }
+    let checks = desk.jobs.iter().filter(|(_, job)| matches!(job, FileJob::Check { .. }));
+    assert_eq!(checks.count(), 1, "{:?}", desk.jobs);
+    assert!(desk.node.next_timeout().is_none_or(|next| next > desk.now));
+}

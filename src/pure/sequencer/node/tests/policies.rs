@@ -1,0 +1,310 @@
+//! Tests of what the member does by itself, and of requests that it refuses before they are in the log.
+
+use super::*;
+use etchd_state::api::requests::{AlarmRequest, DowngradeInfoSet};
+use etchd_state::apply::alarms::{action, kind};
+use etchd_stdx::work::Step;
+use etchd_store::mvcc::{HashWalk, HistoryHash};
+
+#[test]
+fn the_member_compacts_by_itself() {
+    let kept = AutoCompaction::Revisions(10);
+    let mut desk = desk_as(wal::Config::standard(), |config| config.settings.auto_compaction = kept);
+    desk.settle();
+    desk.reports.clear();
+    for n in 0..50 {
+        desk.put(n, "a");
+    }
+    desk.settle();
+    assert_eq!(desk.view().kv.compact_revision(), -1);
+    let due = Monotonic(1) + Duration::from_secs(300);
+    while desk.now < due {
+        desk.now = desk.node.next_timeout().expect("a compaction is due").min(due);
+        desk.settle();
+    }
+    assert_eq!(desk.view().kv.compact_revision(), 41);
+    let ended = Report::AutoCompactionEnds { kept, revision: 41, took: Duration::ZERO, error: None };
+    assert_eq!(desk.reports, [Report::AutoCompactionBegins { kept, revision: 41 }, ended]);
+}
+
+#[test]
+fn a_checkpoint_follows_a_burst_of_writes_in_the_next_pause() {
+    let mut desk = desk();
+    let segments = |desk: &Desk| {
+        desk.files.iter().filter(|job| matches!(job, Job::Written(FileName::Records(_)))).count()
+    };
+    let burst_and_wait = |desk: &mut Desk, puts: u64, time: Duration| {
+        (0..puts).for_each(|n| desk.put(n, &"k".repeat(1_000)));
+        desk.settle();
+        let end = desk.now + time;
+        while let Some(at) = desk.node.next_timeout().filter(|at| *at <= end) {
+            desk.now = at;
+            desk.settle();
+        }
+    };
+    burst_and_wait(&mut desk, 100, Duration::from_secs(10));
+    assert_eq!(segments(&desk), 0, "the records are too few");
+    burst_and_wait(&mut desk, 100, Duration::from_millis(99));
+    assert_eq!(segments(&desk), 0, "the pause is too short");
+    burst_and_wait(&mut desk, 0, Duration::from_millis(100));
+    assert_eq!(segments(&desk), 1);
+    burst_and_wait(&mut desk, 1, Duration::from_secs(10));
+    assert_eq!(segments(&desk), 1, "there are few records again");
+}
+
+/// A node with a quota of this many bytes.
+fn desk_of(quota: u64) -> Desk {
+    let mut desk = desk_as(wal::Config::standard(), |config| config.settings.quota_bytes = Some(quota));
+    desk.settle();
+    desk.seen.clear();
+    desk
+}
+
+impl Desk {
+    /// Requests a put of this many bytes, which needs room.
+    fn put_if_room(&mut self, request: u64, key: &str, bytes: usize) {
+        let value = vec![b'v'; bytes];
+        let put = PutRequest { key: key.to_owned().into(), value: value.into(), ..PutRequest::default() };
+        let proposal = Proposal { cost: 256 + bytes as u64, ..self.proposal(Operation::Put(put)) };
+        self.ask(request, Ask::Propose(proposal));
+        self.settle();
+    }
+
+    fn clean(&mut self) {
+        while self.node.wants_cleaning(None) {
+            self.node.clean(None);
+        }
+        self.settle();
+    }
+}
+
+#[test]
+fn a_full_quota_raises_the_alarm_and_an_operator_ends_it() {
+    let mut desk = desk_of(10_500);
+    for request in 0..9 {
+        desk.put_if_room(request, "a", 1_000);
+        assert!(matches!(desk.reply(request), Reply::Applied(Outcome::Put { .. })), "{request}");
+    }
+    assert!(!desk.view().alarms.has(kind::NO_SPACE));
+    desk.put_if_room(100, "a", 1_000);
+    desk.put_if_room(101, "a", 1);
+    assert!(matches!(desk.reply(100), Reply::Refused(Refusal::NoSpace)));
+    assert!(matches!(desk.reply(101), Reply::Refused(Refusal::NoSpace)), "whatever its size");
+    let raised = desk.view().alarms.list(kind::NONE);
+    assert_eq!(raised.iter().map(|alarm| (alarm.member_id, alarm.alarm)).collect::<Vec<_>>(), [(MEMBER, 1)]);
+    let told = desk.seen.iter().position(|seen| matches!(seen, Seen::Reply(100, _))).expect("was told");
+    let shown = desk.seen[..told].iter().any(|seen| matches!(seen, Seen::View(view) if view.alarms.has(1)));
+    assert!(shown, "who is refused finds the alarm");
+
+    // This is etcd's procedure: compact, defragment, disarm.
+    let compaction = Operation::Compaction(CompactionRequest { revision: 10, physical: false });
+    desk.propose(102, compaction);
+    desk.settle();
+    desk.ask(103, Ask::Defragment);
+    desk.clean();
+    assert!(desk.view().db_bytes < 1_200);
+    let disarm = AlarmRequest { action: action::DEACTIVATE, member_id: MEMBER, alarm: kind::NO_SPACE };
+    desk.propose(104, Operation::Alarm(disarm));
+    desk.settle();
+    desk.put_if_room(105, "b", 1_000);
+    assert!(matches!(desk.reply(105), Reply::Applied(Outcome::Put { .. })));
+    let told = desk
+        .reports
+        .iter()
+        .filter(|report| matches!(report, Report::AlarmRaised(_) | Report::AlarmDisarmed(_)));
+    let expected = [Report::AlarmRaised(raised[0]), Report::AlarmDisarmed(raised[0])];
+    assert!(told.eq(&expected), "{:?}", desk.reports);
+}
+
+#[test]
+fn dead_bytes_are_given_back_before_anybody_is_refused() {
+    let mut desk = desk_of(10_500);
+    for request in 0..9 {
+        desk.put_if_room(request, "a", 1_000);
+    }
+    // There are so few dead bytes that the cleaner would not remove them without a request.
+    desk.propose(99, Operation::Compaction(CompactionRequest { revision: 4, physical: false }));
+    desk.settle();
+    for request in 100..104 {
+        desk.put_if_room(request, "a", 1_000);
+    }
+    assert!(desk.replies().iter().all(|request| *request < 100), "they wait");
+    desk.clean();
+    for request in 100..102 {
+        assert!(matches!(desk.reply(request), Reply::Applied(Outcome::Put { .. })), "there is room for two");
+    }
+    for request in 102..104 {
+        assert!(matches!(desk.reply(request), Reply::Refused(Refusal::NoSpace)));
+    }
+    assert!(desk.view().alarms.has(kind::NO_SPACE));
+}
+
+#[test]
+fn a_member_whose_log_was_lost_knows_it_by_the_next_heartbeat() {
+    let mut desk = desk();
+    let last = desk.node.core.raft.last_index();
+    let heartbeat = |commit| Message {
+        kind: MessageKind::Heartbeat,
+        from: MemberId(8),
+        to: MemberId(MEMBER),
+        term: Term(9),
+        commit,
+        ..Message::default()
+    };
+    desk.node.handle_message(heartbeat(last)).expect("it has that much");
+    assert_eq!(desk.node.status().fatal_error(), None);
+    desk.node.handle_message(heartbeat(last.next())).expect_err("it has less");
+    assert_eq!(
+        desk.node.status().fatal_error(),
+        Some(&FatalError::LogLost { acknowledged: last.next(), last })
+    );
+}
+
+#[test]
+fn a_member_older_than_its_cluster_ends_unless_that_has_come_down_since() {
+    let version = |version: &str| Operation::ClusterVersionSet(version.to_owned());
+    let mut desk = desk_with(wal::Config::standard());
+    // This version is in the log before the member is ready, as after a downgrade.
+    desk.propose(1, version("3.8.0"));
+    desk.propose(2, version("3.7.0"));
+    desk.settle();
+    assert!(desk.node.status().is_ready());
+    assert_eq!(desk.node.status().fatal_error(), None);
+    desk.propose(3, version("3.6.0"));
+    desk.settle();
+    assert_eq!(desk.node.status().fatal_error(), None, "a cluster may be older than its members");
+    desk.propose(4, version("3.8.0"));
+    desk.settle();
+    assert_eq!(desk.node.status().fatal_error(), Some(&FatalError::TooOld("3.8.0".to_owned())));
+}
+
+#[test]
+fn a_downgrade_is_over_when_the_last_member_has_come_down() {
+    let set = |enabled, ver: &str| Operation::DowngradeInfoSet(DowngradeInfoSet { enabled, ver: ver.into() });
+    let mut desk = desk();
+    desk.propose(1, set(true, "3.6.0"));
+    desk.settle();
+    let view = desk.view();
+    let found = (view.cluster_version.as_deref(), view.downgrade_target.as_deref());
+    assert_eq!(found, (Some("3.6.0"), Some("3.6.0")), "older members may come");
+
+    let mut desk = desk_with(wal::Config::standard());
+    // A newer member has left this version in the log.
+    desk.propose(1, Operation::ClusterVersionSet("3.8.0".to_owned()));
+    desk.propose(2, set(true, "3.7.0"));
+    desk.propose(3, Operation::ClusterVersionSet("3.7.0".to_owned()));
+    desk.settle();
+    let newer = [(MemberId(8), (3, 8))];
+    assert_eq!(versions::decide(&mut desk.node.core, &newer), None, "one is still to come down");
+    versions::decide(&mut desk.node.core, &[]).into_iter().for_each(|decision| desk.propose(4, decision));
+    desk.settle();
+    let view = desk.view();
+    let found = (view.cluster_version.as_deref(), view.downgrade_target.as_deref());
+    assert_eq!(found, (Some("3.7.0"), None));
+    assert!(desk.reports.contains(&Report::Downgraded("3.7.0".to_owned())));
+}
+
+#[test]
+fn other_members_are_told_hashes_as_etcd_tells_them() {
+    let mut desk = desk();
+    for n in 0..9 {
+        desk.put(n, &format!("k{}", n % 3));
+    }
+    desk.settle();
+    let mut ask = |revision| {
+        let waits = desk.node.answer_member(PEER_REQUEST, &Question::HashKv { revision }, None, desk.now);
+        assert_eq!(waits, None);
+        desk.clean();
+        desk.answers.pop().expect("it is told")
+    };
+    let hash = |answer| match answer {
+        Answer::HashKv { present: 10, hash } => hash,
+        other => panic!("{other:?}"),
+    };
+    let (past, present) = (hash(ask(5)), hash(ask(0)));
+    assert_eq!((past.revision, past.compact_revision, present.revision), (5, -1, 10));
+    assert_ne!(past.hash, present.hash);
+    let refused = |text: &str| Answer::Failed { status: 400, text: text.to_owned() };
+    assert_eq!(ask(11), refused("mvcc: required revision is a future revision"));
+    desk.propose(100, Operation::Compaction(CompactionRequest { revision: 5, physical: false }));
+    desk.settle();
+    let mut ask = |revision| {
+        desk.node.answer_member(PEER_REQUEST, &Question::HashKv { revision }, None, desk.now);
+        desk.clean();
+        desk.answers.pop().expect("it is told")
+    };
+    assert_eq!(hash(ask(5)), past, "the same after a compaction as before");
+    assert_eq!(ask(4), refused("mvcc: required revision has been compacted"));
+}
+
+#[test]
+fn hashes_of_compactions_are_taken_before_anything_goes_and_ten_are_remembered() {
+    let mut desk = desk();
+    for n in 0..40 {
+        desk.put(n, &format!("k{}", n % 3));
+    }
+    desk.settle();
+    let hash_at = |desk: &mut Desk, revision| {
+        let view = desk.node.view().kv;
+        let mut walk = HashWalk::new(&view, revision);
+        match walk.step(&view, &mut Work::new(u32::MAX)) {
+            Step::Done(hash) => HistoryHash { revision, compact_revision: walk.compact_revision(), hash },
+            Step::More | Step::Pending => panic!("it has all the time"),
+        }
+    };
+    let mut before = Vec::new();
+    for revision in 20..32 {
+        before.push(hash_at(&mut desk, revision));
+        let compaction = Operation::Compaction(CompactionRequest { revision, physical: false });
+        desk.propose(100 + revision.unsigned_abs(), compaction);
+        desk.settle();
+        desk.clean();
+    }
+    assert_eq!(*desk.view().hashes, before[2..]);
+    assert_eq!((before[2].revision, before[2].compact_revision), (22, 21));
+    let report = desk.reports.last().expect("what was done is said");
+    assert!(
+        matches!(report, Report::Compacted { revision: 31, hash: Some(hash), .. } if *hash == before[11])
+    );
+
+    // A compaction that comes while the first hash is being computed gets no hash, and nothing is cleaned too
+    // early.
+    for revision in [33, 35] {
+        desk.propose(200, Operation::Compaction(CompactionRequest { revision, physical: false }));
+    }
+    let first = hash_at(&mut desk, 33);
+    desk.settle();
+    desk.clean();
+    let newest = desk.view().hashes.last().copied();
+    assert_eq!(newest, Some(first));
+}
+
+#[test]
+fn a_slow_apply_is_told() {
+    let mut desk =
+        desk_as(wal::Config::standard(), |config| config.settings.slow_apply = Duration::from_millis(100));
+    desk.settle();
+    for n in 0..5_000 {
+        desk.put(n, &format!("k{n:05}"));
+    }
+    desk.settle();
+    let delete = || {
+        let all = DeleteRangeRequest { key: "k".into(), range_end: "l".into(), prev_kv: false };
+        Operation::DeleteRange(all)
+    };
+    desk.propose(9_001, delete());
+    desk.turn();
+    desk.complete_write();
+    while !desk.replies().contains(&9_001) {
+        desk.turn();
+        desk.now = desk.now + Duration::from_millis(10);
+    }
+    let told = desk
+        .reports
+        .iter()
+        .filter(|report| matches!(report, Report::SlowApply { operation: "DeleteRange", .. }));
+    assert_eq!((told.count(), desk.node.status().counters().slow_applies), (1, 1));
+    desk.propose(9_002, delete());
+    desk.settle();
+    assert_eq!(desk.node.status().counters().slow_applies, 1, "nothing was there to delete");
+}

@@ -1,0 +1,83 @@
+//! The simple tokens of users who have logged in, and their expiry.
+
+use std::sync::Arc;
+
+use super::core::Core;
+use etchd_state::api::responses::AuthAnswer;
+use etchd_state::auth::{Caller, rules};
+use etchd_state::credentials::{SimpleTokens, TokenTable};
+use etchd_stdx::time::Monotonic;
+use etchd_stdx::types::LogIndex;
+
+/// The tokens that are valid on this member.
+pub(super) struct Tokens(SimpleTokens);
+
+/// The tokens of a member that restarts within its process from the state of another one.
+pub struct KeptTokens {
+    tokens: SimpleTokens,
+    /// The revision of users and roles for which they are valid.
+    auth_revision: u64,
+}
+
+impl Tokens {
+    pub(super) fn new(tokens: SimpleTokens) -> Tokens {
+        Tokens(tokens)
+    }
+
+    /// Gives all tokens away, for the next run of this member.
+    pub(super) fn take(&mut self, core: &Core) -> KeptTokens {
+        let tokens = std::mem::replace(&mut self.0, SimpleTokens::new(core.config.token_ttl));
+        KeptTokens { tokens, auth_revision: core.applier.auth().revision() }
+    }
+
+    /// Takes over the tokens of the last run, unless the entries that this member has skipped have changed users or roles.
+    /// Such a change may have ended some of them.
+    pub(super) fn keep(&mut self, core: &Core, kept: KeptTokens) {
+        if kept.auth_revision == core.applier.auth().revision() {
+            self.0 = kept.tokens;
+        }
+    }
+
+    pub(super) fn next_timeout(&self) -> Option<Monotonic> {
+        self.0.next_timeout()
+    }
+
+    /// Ends tokens that were not used for too long.
+    pub(super) fn turn(&mut self, core: &mut Core) {
+        core.is_view_outdated |= self.0.end_unused(core.now);
+    }
+
+    pub(super) fn table(&self) -> &TokenTable {
+        self.0.table()
+    }
+
+    pub(super) fn used(&mut self, tokens: &[Arc<str>], now: Monotonic) {
+        tokens.iter().for_each(|token| self.0.used(token, now));
+    }
+
+    /// Updates the tokens after an operation on users. As in etcd, tokens of an earlier process are void, but
+    /// those of logins at other members are valid, even if this member was down or starting then. `index` is that of the
+    /// operation's entry.
+    pub(super) fn auth_applied(&mut self, core: &Core, index: LogIndex, answer: &mut AuthAnswer) {
+        let is_new = core.is_ready() || index > core.reported_to;
+        match answer {
+            AuthAnswer::TokensVoid(user) => self.0.end_all_of(user),
+            AuthAnswer::Disabled => self.0.end_all(),
+            // The token is empty here if the server signs tokens instead. As in etcd since 3.5.3, its second
+            // part is the index that was applied before the entry.
+            AuthAnswer::Authenticated { user, token } if !token.0.is_empty() && is_new => {
+                token.0 = format!("{}.{}", token.0, index.0 - 1);
+                self.0.assign(token.0.as_str().into(), Arc::clone(user), core.now);
+            }
+            _ => {}
+        }
+    }
+
+    /// True if the user of a token may change the cluster. `signed_for` is the user of a signed token.
+    pub(super) fn is_admin(&self, core: &Core, signed_for: Option<&str>, token: &str) -> bool {
+        let auth = core.applier.auth();
+        let user = signed_for.or_else(|| self.table().find(token).map(|(_, user)| &**user));
+        let may_change = |name| rules::check_admin(auth, Caller { name, revision: auth.revision() }).is_ok();
+        !auth.is_enabled() || user.is_some_and(may_change)
+    }
+}

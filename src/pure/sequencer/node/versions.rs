@@ -1,0 +1,122 @@
+//! The cluster's version, which is the lowest version of its members. The leader decides it.
+//!
+//! A member that is older than the cluster's version ends. The version is therefore raised only when every
+//! member has reported its own, and not with `--keep-cluster-version`. A requested downgrade lowers it by one
+//! minor version, so that older members can replace newer ones. The downgrade is over when all members have
+//! been replaced.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use super::core::Core;
+use super::fatal_error::FatalError;
+use super::messages::Asker;
+use super::reports::Report;
+use etchd_consensus::cluster::{major_minor, version_text};
+use etchd_consensus::peers::Question;
+use etchd_consensus::raft::MemberId;
+use etchd_state::api::requests::{DowngradeInfoSet, Operation};
+use etchd_stdx::time::Monotonic;
+use etchd_stdx::types::LogIndex;
+
+/// The leader asks the other members for their versions at this interval, as in etcd.
+const INTERVAL: Duration = Duration::from_secs(4);
+/// The interval while the cluster has no version yet.
+const FIRST_INTERVAL: Duration = Duration::from_millis(100);
+
+/// The major and the minor number of a version.
+type MajorMinor = (u64, u64);
+
+/// The versions of the other members, as far as the leader knows them.
+#[derive(Default)]
+pub(super) struct Versions {
+    /// The answers of members since they were last asked.
+    known: Vec<(MemberId, MajorMinor)>,
+    ask_at: Option<Monotonic>,
+}
+
+impl Versions {
+    pub(super) fn next_timeout(&self) -> Option<Monotonic> {
+        self.ask_at
+    }
+
+    /// Asks the other members, if there are any and this member leads.
+    pub(super) fn turn(&mut self, core: &mut Core) {
+        if core.is_alone || !core.leads() {
+            self.ask_at = None;
+            return;
+        }
+        if self.ask_at.is_some_and(|at| at > core.now) {
+            return;
+        }
+        let interval = if core.applier.cluster_version().is_some() { INTERVAL } else { FIRST_INTERVAL };
+        *self = Versions { known: Vec::new(), ask_at: Some(core.now + interval) };
+        core.ask_others(Asker::Version, &Question::Versions);
+    }
+
+    /// Handles the version of another member, such as `3.5.1`.
+    pub(super) fn handle_version(&mut self, core: &mut Core, member: MemberId, version: &str) {
+        let Some(version) = major_minor(version) else { return };
+        self.known.retain(|(known, _)| *known != member);
+        self.known.push((member, version));
+        let is_known = |id| id == core.own_id() || self.known.iter().any(|(known, _)| *known == id);
+        if !core.leads() || !core.members().iter().all(|member| is_known(MemberId(member.id))) {
+            return;
+        }
+        if let Some(decision) = decide(core, &self.known) {
+            self.known.clear();
+            core.propose(decision, None);
+        }
+    }
+}
+
+/// The entry that is due when the other members have these versions: the next version of the cluster, or the
+/// end of a downgrade.
+pub(super) fn decide(core: &mut Core, others: &[(MemberId, MajorMinor)]) -> Option<Operation> {
+    let own = major_minor(&core.config.cluster_version).expect("it is a version");
+    let least = others.iter().map(|(_, version)| *version).fold(own, std::cmp::Ord::min);
+    let decided = core.applier.cluster_version().and_then(|version| major_minor(version));
+    let target = core.applier.downgrade_target().and_then(|version| major_minor(version));
+    let next = match target {
+        Some(target @ (major, minor)) => {
+            let have_all = own == target && others.iter().all(|(_, version)| *version == target);
+            if have_all && decided == Some(target) {
+                core.report(Report::Downgraded(version_text(target)));
+                return Some(Operation::DowngradeInfoSet(DowngradeInfoSet::default()));
+            }
+            let above = (major, minor + 1);
+            (decided == Some(above) && (have_all || least == above)).then_some(target)
+        }
+        None => decided.is_none_or(|decided| decided < least && !core.policy.keeps_version).then_some(least),
+    };
+    next.map(|version| Operation::ClusterVersionSet(version_text(version)))
+}
+
+/// Handles the beginning or the end of a downgrade. A member that is alone decides the next version at once.
+/// Otherwise the other members are first asked for their versions.
+pub(super) fn downgrade_applied(core: &mut Core) {
+    if core.is_ready()
+        && core.is_alone
+        && let Some(decision) = decide(core, &[])
+    {
+        core.propose(decision, None);
+    }
+}
+
+/// Handles a new version of the cluster, which the entry `index` has set. `from` is the former one.
+pub(super) fn changed(core: &mut Core, index: LogIndex, from: Option<Arc<str>>) {
+    if let Some(to) = core.applier.cluster_version().cloned().filter(|to| from.as_ref() != Some(to)) {
+        core.report_effect(index, Report::ClusterVersion { from, to });
+    }
+    check_own(core);
+}
+
+/// Compares the cluster's version with that of this member, once it is ready. Before that, the log may still
+/// contain the downgrade that has allowed this member to replace a newer one.
+pub(super) fn check_own(core: &mut Core) {
+    let own = major_minor(&core.config.cluster_version);
+    let cluster = core.applier.cluster_version().filter(|_| core.is_ready());
+    if let Some(cluster) = cluster.filter(|cluster| own < major_minor(cluster)) {
+        core.fatal_error = Some(FatalError::TooOld(cluster.to_string()));
+    }
+}

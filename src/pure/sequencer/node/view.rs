@@ -1,0 +1,125 @@
+//! The state of everything that is replicated at one instant. The sequencer publishes it once for each batch.
+
+use std::sync::Arc;
+
+use super::memory_use::MemoryUse;
+use super::reports::Disk;
+use super::settings::Settings;
+use etchd_consensus::cluster::{Member, RemovedMembers};
+use etchd_state::api::responses::AlarmMember;
+use etchd_state::apply::alarms::kind;
+use etchd_state::apply::{Alarms, Applier, Marks};
+use etchd_state::auth::Auth;
+use etchd_state::credentials::TokenTable;
+use etchd_state::lease::LeaseTable;
+use etchd_stdx::time::Monotonic;
+use etchd_stdx::types::{LogIndex, Term};
+use etchd_store::mvcc::{HistoryHash, KvView};
+
+/// The state after the entry `applied`, from which all shards read. It is immutable and can be shared.
+#[derive(Clone)]
+pub struct View {
+    /// The key space.
+    pub kv: KvView,
+    /// The leases.
+    pub leases: LeaseTable,
+    /// The members, sorted by id.
+    pub members: Arc<Vec<Member>>,
+    /// The cluster's version as `major.minor.patch`, once it is decided.
+    pub cluster_version: Option<Arc<str>>,
+    /// The version that the cluster goes down to, while a downgrade is under way.
+    pub downgrade_target: Option<Arc<str>>,
+    /// Users and roles, and whether authentication is enabled.
+    pub auth: Auth,
+    /// The data about former members that is kept.
+    pub removed_members: Arc<RemovedMembers>,
+    /// The last entry that was applied. `applied <= committed`.
+    pub applied: LogIndex,
+    /// The last entry that is committed.
+    pub committed: LogIndex,
+    /// The current term.
+    pub term: Term,
+    /// Id of the leader, 0 if none is known.
+    pub leader: u64,
+    /// True if this member has no vote. It serves few requests then.
+    pub is_learner: bool,
+    /// True if the disk of this member is full, so that the other members continue without it.
+    pub is_left_behind: bool,
+    /// The disk of this member that has no room, if there is one.
+    pub full_disk: Option<Disk>,
+    /// The memory of this member, if it has no room.
+    pub full_memory: Option<MemoryUse>,
+    /// True if a read of this view is linearizable without a round of messages. That is so if this member is
+    /// the only voter, leads, and has applied an entry of its own term. Before that entry, the view may lack
+    /// something that clients were told.
+    pub local_read_ok: bool,
+    /// The tokens of users who have logged in.
+    pub tokens: TokenTable,
+    /// The alarms.
+    pub alarms: Alarms,
+    /// Hashes of the newest compactions.
+    pub hashes: Arc<Vec<HistoryHash>>,
+    /// Bytes of all records. Dead ones count until they are cleaned away.
+    pub db_bytes: u64,
+    /// Bytes of the records that are retained.
+    pub db_bytes_in_use: u64,
+    /// The settings of this member that apply now.
+    pub settings: Settings,
+    /// The time at which a write of another member's client was last applied here.
+    pub others_wrote_at: Option<Monotonic>,
+    /// The newest revisions that have only marked the key of a lock.
+    pub marks: Marks,
+    /// True if all other voters are known to mark the key of a lock for a repeated call.
+    pub others_mark_locks: bool,
+}
+
+impl View {
+    /// The state of a member that does not run, after the entry `applied`.
+    pub fn at_rest(state: &mut Applier, applied: (Term, LogIndex)) -> View {
+        let bytes = state.store().bytes();
+        View {
+            kv: state.store_mut().view(),
+            leases: state.leases().clone(),
+            members: state.members().clone(),
+            cluster_version: state.cluster_version().cloned(),
+            downgrade_target: state.downgrade_target().cloned(),
+            auth: state.auth().clone(),
+            removed_members: state.removed_members().clone(),
+            applied: applied.1,
+            committed: applied.1,
+            term: applied.0,
+            leader: 0,
+            is_learner: false,
+            is_left_behind: false,
+            full_disk: None,
+            full_memory: None,
+            local_read_ok: false,
+            tokens: TokenTable::default(),
+            alarms: state.alarms().clone(),
+            hashes: Arc::default(),
+            db_bytes: bytes.total,
+            db_bytes_in_use: bytes.retained,
+            settings: Settings::STANDARD,
+            others_wrote_at: None,
+            marks: Marks::default(),
+            others_mark_locks: false,
+        }
+    }
+
+    /// True if a disk or the memory of this member has no room.
+    pub fn is_full(&self) -> bool {
+        self.full_disk.is_some() || self.full_memory.is_some()
+    }
+
+    /// The alarms of one kind, or all of them, as the member `own` shows them. Its full disk or memory is shown like the alarm that etcd
+    /// raises when there is no space, because operators and their tools look for that one. It refuses nothing in other
+    /// members, and ends by itself.
+    pub fn shown_alarms(&self, own: u64, of_kind: i32) -> Vec<AlarmMember> {
+        let mut alarms = self.alarms.list(of_kind);
+        let full = AlarmMember { member_id: own, alarm: kind::NO_SPACE };
+        if self.is_full() && [kind::NONE, kind::NO_SPACE].contains(&of_kind) && !alarms.contains(&full) {
+            alarms.push(full);
+        }
+        alarms
+    }
+}

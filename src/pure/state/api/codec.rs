@@ -1,0 +1,897 @@
+//! Decodes requests from protobuf and encodes them.
+//!
+//! Owns: nothing. The byte fields of a decoded request share the message's buffer.
+//! Always true: `decode(encode(x)) == x`. Requests are encoded as Go does it, with ascending field numbers
+//! and without fields that are zero. A field that comes more than once is merged as Go merges it: the last
+//! scalar counts, messages are merged field by field, repeated fields are appended to. In a union, a further
+//! message of the same member is merged as well, while another member replaces the first one.
+//! Not here: whether a request makes sense (`validate`).
+
+use bytes::Bytes;
+
+use super::canonical;
+use super::requests::*;
+use super::status::Status;
+use super::validate;
+use etchd_protocol::wire::protobuf::{self as pb, DecodeError, Depth, Field, Reader, Value};
+
+/// A message that can be decoded.
+pub trait Decode: Default {
+    /// Reads the fields of a message into `self`, on top of the fields that are set already.
+    fn merge(&mut self, from: Source<'_>) -> Result<(), DecodeError>;
+}
+
+/// A message that can be encoded.
+pub trait Encode {
+    /// Bytes that `encode` appends.
+    fn encoded_len(&self) -> usize;
+    /// Appends the encoded message.
+    fn encode(&self, out: &mut Vec<u8>);
+}
+
+/// The bytes of a message, with the buffer that contains them and the levels of nesting that the message may
+/// still have.
+#[derive(Clone, Copy)]
+pub struct Source<'a> {
+    buffer: &'a Bytes,
+    message: &'a [u8],
+    depth: Depth,
+    /// Operations that a transaction may still have. `UNBOUNDED` if their number is not checked afterwards.
+    ops_left: usize,
+}
+
+const UNBOUNDED: usize = usize::MAX;
+
+impl<'a> Source<'a> {
+    /// The whole of `message`, at the outermost level.
+    pub fn whole(message: &'a Bytes, depth: Depth) -> Source<'a> {
+        Source { buffer: message, message, depth, ops_left: UNBOUNDED }
+    }
+
+    /// A message that is nested in this one.
+    pub(super) fn nested(self, message: &'a [u8]) -> Result<Source<'a>, DecodeError> {
+        Ok(Source { message, depth: self.depth.inside()?, ..self })
+    }
+
+    /// Number of messages around a message that is nested in this one.
+    fn levels(self) -> usize {
+        Depth::REQUEST.levels() - self.depth.levels() + 1
+    }
+
+    /// True for an operation of a bounded transaction that is nested so deeply that a transaction inside of
+    /// it would have no room for a further one.
+    fn is_deepest_txn(self) -> bool {
+        self.ops_left != UNBOUNDED && self.depth.levels() <= 3
+    }
+
+    pub(super) fn reader(self) -> Reader<'a> {
+        Reader::new(self.message)
+    }
+}
+
+/// Decodes a request.
+pub fn decode<M: Decode>(message: &Bytes) -> Result<M, DecodeError> {
+    decode_from(Source::whole(message, Depth::REQUEST))
+}
+
+/// Decodes a transaction that [`super::validate::validate_txn`] is going to check with `ops_max`.
+///
+/// Of a transaction that the check will refuse, the result keeps little more than what the check needs to
+/// give the same status: a list that is too long is kept as far as necessary to show that, and what follows a
+/// fault is only counted. So a message with a million empty operations takes no memory, and one with
+/// transactions nested thousands of levels deep takes no stack.
+pub fn decode_txn(message: &Bytes, ops_max: usize) -> Result<TxnRequest, Status> {
+    let source = Source { ops_left: ops_max.min(UNBOUNDED - 1), ..Source::whole(message, Depth::REQUEST) };
+    decode_from(source).map_err(Status::undecodable_request)
+}
+
+/// Decodes a request as [`decode`] does, and gives the status that etcd answers on a unary call. For messages
+/// on streams see [`Status::undecodable_message`].
+pub fn decode_request<M: Decode>(message: &Bytes) -> Result<M, Status> {
+    decode(message).map_err(Status::undecodable_request)
+}
+
+/// Decodes a message inside of a buffer.
+pub(super) fn decode_from<M: Decode>(from: Source<'_>) -> Result<M, DecodeError> {
+    let mut message = M::default();
+    message.merge(from)?;
+    Ok(message)
+}
+
+/// Encodes a message on its own.
+pub fn encode<M: Encode>(message: &M) -> Vec<u8> {
+    let mut out = Vec::with_capacity(message.encoded_len());
+    message.encode(&mut out);
+    out
+}
+
+/// The type of a field that can be read. A value of another wire type is ignored as if the field
+/// were unknown.
+pub(super) trait ReadField {
+    fn read(&mut self, value: Value<'_>, from: Source<'_>) -> Result<(), DecodeError>;
+}
+
+/// The type of a field that can be written.
+pub(super) trait WriteField {
+    /// Bytes of the field with its key; 0 if the field is not written.
+    fn field_len(&self, number: u32) -> usize;
+    /// Appends the field.
+    fn write(&self, number: u32, out: &mut Vec<u8>);
+}
+
+impl ReadField for Bytes {
+    #[inline]
+    fn read(&mut self, value: Value<'_>, from: Source<'_>) -> Result<(), DecodeError> {
+        if let Value::Bytes(bytes) = value {
+            *self = from.buffer.slice_ref(bytes);
+        }
+        Ok(())
+    }
+}
+
+impl WriteField for Bytes {
+    #[inline]
+    fn field_len(&self, number: u32) -> usize {
+        pb::bytes_field_len(number, Bytes::len(self))
+    }
+    #[inline]
+    fn write(&self, number: u32, out: &mut Vec<u8>) {
+        pb::put_bytes_field(out, number, self);
+    }
+}
+
+impl ReadField for String {
+    fn read(&mut self, value: Value<'_>, _: Source<'_>) -> Result<(), DecodeError> {
+        if let Value::Bytes(bytes) = value {
+            *self = pb::text(bytes)?.to_owned();
+        }
+        Ok(())
+    }
+}
+
+impl WriteField for String {
+    fn field_len(&self, number: u32) -> usize {
+        pb::bytes_field_len(number, String::len(self))
+    }
+    fn write(&self, number: u32, out: &mut Vec<u8>) {
+        pb::put_bytes_field(out, number, self.as_bytes());
+    }
+}
+
+/// Types whose only purpose is to keep their one field from being printed are encoded like that field.
+macro_rules! hidden {
+    ($($type:ty)*) => {$(
+        impl ReadField for $type {
+            fn read(&mut self, value: Value<'_>, from: Source<'_>) -> Result<(), DecodeError> {
+                self.0.read(value, from)
+            }
+        }
+
+        impl WriteField for $type {
+            fn field_len(&self, number: u32) -> usize {
+                self.0.field_len(number)
+            }
+            fn write(&self, number: u32, out: &mut Vec<u8>) {
+                self.0.write(number, out);
+            }
+        }
+    )*};
+}
+
+hidden! { Secret PasswordHash }
+
+/// Nested messages that may be absent. If they are present, they are written even when they are empty.
+macro_rules! optional_messages {
+    ($($type:ty)*) => {$(
+        impl ReadField for Option<$type> {
+            fn read(&mut self, value: Value<'_>, from: Source<'_>) -> Result<(), DecodeError> {
+                if let Value::Bytes(message) = value {
+                    self.get_or_insert_default().merge(from.nested(message)?)?;
+                }
+                Ok(())
+            }
+        }
+
+        impl WriteField for Option<$type> {
+            fn field_len(&self, number: u32) -> usize {
+                self.as_ref().map_or(0, |message| pb::message_field_len(number, message.encoded_len()))
+            }
+            fn write(&self, number: u32, out: &mut Vec<u8>) {
+                if let Some(message) = self {
+                    put_message(out, number, message);
+                }
+            }
+        }
+    )*};
+}
+
+optional_messages! { UserAddOptions Permission LeaderKey }
+
+impl ReadField for Vec<Permission> {
+    fn read(&mut self, value: Value<'_>, from: Source<'_>) -> Result<(), DecodeError> {
+        if let Value::Bytes(message) = value {
+            self.push(decode_from(from.nested(message)?)?);
+        }
+        Ok(())
+    }
+}
+
+impl WriteField for Vec<Permission> {
+    fn field_len(&self, number: u32) -> usize {
+        self.iter().map(|one| pb::message_field_len(number, one.encoded_len())).sum()
+    }
+    fn write(&self, number: u32, out: &mut Vec<u8>) {
+        self.iter().for_each(|one| put_message(out, number, one));
+    }
+}
+
+impl ReadField for Vec<String> {
+    fn read(&mut self, value: Value<'_>, _: Source<'_>) -> Result<(), DecodeError> {
+        if let Value::Bytes(bytes) = value {
+            self.push(pb::text(bytes)?.to_owned());
+        }
+        Ok(())
+    }
+}
+
+impl WriteField for Vec<String> {
+    fn field_len(&self, number: u32) -> usize {
+        self.iter().map(|text| pb::message_field_len(number, text.len())).sum()
+    }
+    fn write(&self, number: u32, out: &mut Vec<u8>) {
+        for text in self {
+            pb::put_message_head(out, number, text.len());
+            out.extend_from_slice(text.as_bytes());
+        }
+    }
+}
+
+/// Integers of all widths. Reading cuts off the bits that are too many, and writing extends the sign.
+macro_rules! integer_scalar {
+    ($($type:ty, $from:expr, $to:expr;)*) => {$(
+        impl ReadField for $type {
+            #[inline]
+            fn read(&mut self, value: Value<'_>, _: Source<'_>) -> Result<(), DecodeError> {
+                if let Value::Varint(number) = value {
+                    *self = $from(number);
+                }
+                Ok(())
+            }
+        }
+
+        impl WriteField for $type {
+            #[inline]
+            fn field_len(&self, number: u32) -> usize {
+                pb::uint_field_len(number, $to(*self))
+            }
+            #[inline]
+            fn write(&self, number: u32, out: &mut Vec<u8>) {
+                pb::put_uint_field(out, number, $to(*self));
+            }
+        }
+    )*};
+}
+
+integer_scalar! {
+    i64, u64::cast_signed, pb::sign_extended;
+    u64, std::convert::identity, std::convert::identity;
+    i32, |number: u64| number as i32, |value: i32| pb::sign_extended(i64::from(value));
+    bool, |number: u64| number != 0, u64::from;
+}
+
+/// Implements `Decode` and `Encode` for messages with simple fields, from their numbers and names in
+/// ascending order.
+macro_rules! flat_messages {
+    ($($type:ident { $($number:literal $field:ident)* })*) => {$(
+        impl Decode for $type {
+            #[allow(clippy::allow_attributes, unused_variables, clippy::match_single_binding, reason = "empty messages")]
+            fn merge(&mut self, from: Source<'_>) -> Result<(), DecodeError> {
+                let mut reader = from.reader();
+                while let Some(Field { number, value }) = reader.next()? {
+                    match number {
+                        $($number => ReadField::read(&mut self.$field, value, from)?,)*
+                        _ => {}
+                    }
+                }
+                Ok(())
+            }
+        }
+        impl Encode for $type {
+            fn encoded_len(&self) -> usize {
+                0 $(+ WriteField::field_len(&self.$field, $number))*
+            }
+            #[allow(clippy::allow_attributes, unused_variables, reason = "empty messages")]
+            fn encode(&self, out: &mut Vec<u8>) {
+                $(WriteField::write(&self.$field, $number, out);)*
+            }
+        }
+    )*};
+}
+
+pub(super) use flat_messages;
+
+impl ReadField for WatchFilters {
+    fn read(&mut self, value: Value<'_>, _: Source<'_>) -> Result<(), DecodeError> {
+        let mut add = |number: u64| match number as i32 {
+            0 => self.no_put = true,
+            1 => self.no_delete = true,
+            _ => {}
+        };
+        match value {
+            Value::Varint(number) => add(number),
+            Value::Bytes(packed) => pb::packed_varints(packed, add)?,
+            _ => {}
+        }
+        Ok(())
+    }
+}
+
+impl WriteField for WatchFilters {
+    fn field_len(&self, number: u32) -> usize {
+        pb::bytes_field_len(number, usize::from(self.no_put) + usize::from(self.no_delete))
+    }
+    fn write(&self, number: u32, out: &mut Vec<u8>) {
+        let (both, put, delete): (&[u8], &[u8], &[u8]) = (&[0, 1], &[0], &[1]);
+        pb::put_bytes_field(
+            out,
+            number,
+            match (self.no_put, self.no_delete) {
+                (true, true) => both,
+                (true, false) => put,
+                (false, true) => delete,
+                (false, false) => &[],
+            },
+        );
+    }
+}
+
+impl<'a> GetView<'a> {
+    /// Decodes a range without allocation. Returns `None` if it has other fields or no key, or cannot be decoded.
+    pub fn decode(message: &'a [u8]) -> Option<GetView<'a>> {
+        let mut get = GetView::default();
+        let mut reader = Reader::new(message);
+        while let Some(Field { number, value }) = reader.next().ok()? {
+            match (number, value) {
+                (1, Value::Bytes(key)) => get.key = key,
+                (7, Value::Varint(flag)) => get.serializable = flag != 0,
+                _ => return None,
+            }
+        }
+        (!get.key.is_empty()).then_some(get)
+    }
+}
+
+impl<'a> PutView<'a> {
+    /// Decodes a put without allocation. The view refers to the bytes of the message.
+    pub fn decode(message: &'a [u8]) -> Result<PutView<'a>, DecodeError> {
+        let mut put = PutView::default();
+        let mut reader = Reader::new(message);
+        while let Some(Field { number, value }) = reader.next()? {
+            match (number, value) {
+                (1, Value::Bytes(key)) => put.key = key,
+                (2, Value::Bytes(value)) => put.value = value,
+                (3, Value::Varint(lease)) => put.lease = lease.cast_signed(),
+                (4, Value::Varint(flag)) => put.prev_kv = flag != 0,
+                (5, Value::Varint(flag)) => put.ignore_value = flag != 0,
+                (6, Value::Varint(flag)) => put.ignore_lease = flag != 0,
+                _ => {}
+            }
+        }
+        Ok(put)
+    }
+
+    /// Makes a request that shares the buffer to which this view refers.
+    #[cfg(any(test, feature = "internals"))]
+    pub fn to_request(self, buffer: &Bytes) -> PutRequest {
+        PutRequest {
+            key: buffer.slice_ref(self.key),
+            value: buffer.slice_ref(self.value),
+            lease: self.lease,
+            prev_kv: self.prev_kv,
+            ignore_value: self.ignore_value,
+            ignore_lease: self.ignore_lease,
+        }
+    }
+}
+
+impl<'a> From<&'a PutRequest> for PutView<'a> {
+    fn from(put: &'a PutRequest) -> PutView<'a> {
+        PutView {
+            key: &put.key,
+            value: &put.value,
+            lease: put.lease,
+            prev_kv: put.prev_kv,
+            ignore_value: put.ignore_value,
+            ignore_lease: put.ignore_lease,
+        }
+    }
+}
+
+impl Encode for PutView<'_> {
+    #[inline]
+    fn encoded_len(&self) -> usize {
+        pb::bytes_field_len(1, self.key.len())
+            + pb::bytes_field_len(2, self.value.len())
+            + pb::int_field_len(3, self.lease)
+            + 2 * (usize::from(self.prev_kv)
+                + usize::from(self.ignore_value)
+                + usize::from(self.ignore_lease))
+    }
+
+    #[inline]
+    fn encode(&self, out: &mut Vec<u8>) {
+        pb::put_bytes_field(out, 1, self.key);
+        pb::put_bytes_field(out, 2, self.value);
+        pb::put_int_field(out, 3, self.lease);
+        pb::put_uint_field(out, 4, u64::from(self.prev_kv));
+        pb::put_uint_field(out, 5, u64::from(self.ignore_value));
+        pb::put_uint_field(out, 6, u64::from(self.ignore_lease));
+    }
+}
+
+impl Decode for WatchRequest {
+    fn merge(&mut self, from: Source<'_>) -> Result<(), DecodeError> {
+        let mut reader = from.reader();
+        while let Some(Field { number, value }) = reader.next()? {
+            let Value::Bytes(message) = value else { continue };
+            *self = match number {
+                1 => {
+                    let mut create = match std::mem::take(self) {
+                        WatchRequest::Create(create) => create,
+                        _ => WatchCreateRequest::default(),
+                    };
+                    create.merge(from.nested(message)?)?;
+                    WatchRequest::Create(create)
+                }
+                2 => {
+                    let mut cancel = match std::mem::take(self) {
+                        WatchRequest::Cancel(cancel) => cancel,
+                        _ => WatchCancelRequest::default(),
+                    };
+                    cancel.merge(from.nested(message)?)?;
+                    WatchRequest::Cancel(cancel)
+                }
+                3 => {
+                    EmptyRequest.merge(from.nested(message)?)?;
+                    WatchRequest::Progress
+                }
+                _ => continue,
+            };
+        }
+        Ok(())
+    }
+}
+
+impl Encode for WatchRequest {
+    fn encoded_len(&self) -> usize {
+        match self {
+            WatchRequest::None => 0,
+            WatchRequest::Create(create) => pb::message_field_len(1, create.encoded_len()),
+            WatchRequest::Cancel(cancel) => pb::message_field_len(2, cancel.encoded_len()),
+            WatchRequest::Progress => pb::message_field_len(3, 0),
+        }
+    }
+
+    fn encode(&self, out: &mut Vec<u8>) {
+        match self {
+            WatchRequest::None => {}
+            WatchRequest::Create(create) => put_message(out, 1, create),
+            WatchRequest::Cancel(cancel) => put_message(out, 2, cancel),
+            WatchRequest::Progress => pb::put_message_head(out, 3, 0),
+        }
+    }
+}
+
+/// Appends a nested message with its key and length.
+pub(super) fn put_message<M: Encode>(out: &mut Vec<u8>, number: u32, message: &M) {
+    pb::put_message_head(out, number, message.encoded_len());
+    message.encode(out);
+}
+
+impl Decode for Compare {
+    fn merge(&mut self, from: Source<'_>) -> Result<(), DecodeError> {
+        let mut reader = from.reader();
+        while let Some(Field { number, value }) = reader.next()? {
+            match (number, value) {
+                (1, Value::Varint(result)) => self.result = result as i32,
+                (2, Value::Varint(target)) => self.target = target as i32,
+                (3, value) => self.key.read(value, from)?,
+                (4, Value::Varint(operand)) => {
+                    self.operand = CompareOperand::Version(operand.cast_signed());
+                }
+                (5, Value::Varint(operand)) => {
+                    self.operand = CompareOperand::CreateRevision(operand.cast_signed());
+                }
+                (6, Value::Varint(operand)) => {
+                    self.operand = CompareOperand::ModRevision(operand.cast_signed());
+                }
+                (7, Value::Bytes(operand)) => {
+                    self.operand = CompareOperand::Value(from.buffer.slice_ref(operand));
+                }
+                (8, Value::Varint(operand)) => self.operand = CompareOperand::Lease(operand.cast_signed()),
+                (64, value) => self.range_end.read(value, from)?,
+                _ => {}
+            }
+        }
+        Ok(())
+    }
+}
+
+impl Encode for Compare {
+    fn encoded_len(&self) -> usize {
+        // The member of a union is on the wire even when it is zero.
+        let operand = match &self.operand {
+            CompareOperand::None => 0,
+            CompareOperand::Version(operand)
+            | CompareOperand::CreateRevision(operand)
+            | CompareOperand::ModRevision(operand)
+            | CompareOperand::Lease(operand) => 1 + pb::varint_len(operand.cast_unsigned()),
+            CompareOperand::Value(operand) => pb::message_field_len(7, operand.len()),
+        };
+        self.result.field_len(1)
+            + self.target.field_len(2)
+            + self.key.field_len(3)
+            + operand
+            + self.range_end.field_len(64)
+    }
+
+    fn encode(&self, out: &mut Vec<u8>) {
+        self.result.write(1, out);
+        self.target.write(2, out);
+        self.key.write(3, out);
+        let (number, operand) = match &self.operand {
+            CompareOperand::None => (0, 0),
+            CompareOperand::Version(operand) => (4, *operand),
+            CompareOperand::CreateRevision(operand) => (5, *operand),
+            CompareOperand::ModRevision(operand) => (6, *operand),
+            CompareOperand::Lease(operand) => (8, *operand),
+            CompareOperand::Value(operand) => {
+                pb::put_message_head(out, 7, operand.len());
+                out.extend_from_slice(operand);
+                (0, 0)
+            }
+        };
+        if number != 0 {
+            pb::put_key(out, number, pb::VARINT);
+            pb::put_varint(out, operand.cast_unsigned());
+        }
+        self.range_end.write(64, out);
+    }
+}
+
+// RequestOp and TxnRequest call each other recursively, and `Depth` bounds how often. Everything but the
+// recursion itself is in functions that are not inlined, so each level needs little of the stack
+// (test `the_deepest_txn_fits_a_small_stack`).
+
+impl Decode for RequestOp {
+    fn merge(&mut self, from: Source<'_>) -> Result<(), DecodeError> {
+        merge_op(self, from).map(|_| ())
+    }
+}
+
+/// Reads an operation. For a bounded transaction, the result tells whether the operation will be refused.
+fn merge_op(op: &mut RequestOp, from: Source<'_>) -> Result<bool, DecodeError> {
+    let mut reader = from.reader();
+    // Whether the transaction that the operation consists of so far will be refused.
+    let mut is_refused = false;
+    while let Some(Field { number, value }) = reader.next()? {
+        let Value::Bytes(message) = value else { continue };
+        match number {
+            1..=3 => merge_leaf(op, number, from.nested(message)?)?,
+            4 if from.is_deepest_txn() => {
+                skim_txn(op, message, from.levels())?;
+                is_refused = true;
+            }
+            4 => {
+                is_refused &= matches!(op, RequestOp::Txn(_));
+                is_refused |= merge_txn(become_txn(op), from.nested(message)?)?;
+            }
+            _ => {}
+        }
+    }
+    Ok(match op {
+        _ if from.ops_left == UNBOUNDED => false,
+        RequestOp::Txn(_) => is_refused,
+        leaf => is_leaf_refused(leaf),
+    })
+}
+
+#[inline(never)]
+fn is_leaf_refused(op: &RequestOp) -> bool {
+    validate::check_leaf(op).is_err()
+}
+
+#[inline(never)]
+fn merge_leaf(op: &mut RequestOp, number: u32, from: Source<'_>) -> Result<(), DecodeError> {
+    match (number, &*op) {
+        (1, RequestOp::Range(_)) | (2, RequestOp::Put(_)) | (3, RequestOp::DeleteRange(_)) => {}
+        (1, _) => *op = RequestOp::Range(RangeRequest::default()),
+        (2, _) => *op = RequestOp::Put(PutRequest::default()),
+        _ => *op = RequestOp::DeleteRange(DeleteRangeRequest::default()),
+    }
+    match op {
+        RequestOp::Range(range) => range.merge(from),
+        RequestOp::Put(put) => put.merge(from),
+        RequestOp::DeleteRange(delete) => delete.merge(from),
+        RequestOp::None | RequestOp::Txn(_) => unreachable!("set above"),
+    }
+}
+
+/// Checks only that a transaction which is nested too deep can be decoded. An empty one takes its place,
+/// because its presence is enough for the request to be refused.
+#[inline(never)]
+fn skim_txn(op: &mut RequestOp, message: &[u8], levels: usize) -> Result<(), DecodeError> {
+    *op = RequestOp::Txn(TxnRequest::default());
+    canonical::check_decodable(&canonical::TXN, message, levels)
+}
+
+/// Gives the transaction that `op` is, or turns `op` into an empty one.
+#[inline(never)]
+fn become_txn(op: &mut RequestOp) -> &mut TxnRequest {
+    if !matches!(op, RequestOp::Txn(_)) {
+        *op = RequestOp::Txn(TxnRequest::default());
+    }
+    let RequestOp::Txn(txn) = op else { unreachable!("set above") };
+    txn
+}
+
+impl Decode for TxnRequest {
+    fn merge(&mut self, from: Source<'_>) -> Result<(), DecodeError> {
+        merge_txn(self, from).map(|_| ())
+    }
+}
+
+/// The place of a bounded transaction's first fault, in the order in which validation checks the places. What
+/// comes after the first fault is not checked.
+#[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
+enum Fault {
+    /// A list has too many elements.
+    Count,
+    Compare,
+    Success,
+    Failure,
+    #[default]
+    None,
+}
+
+/// Reads a transaction. For a bounded one, the result tells whether it will be refused.
+fn merge_txn(txn: &mut TxnRequest, from: Source<'_>) -> Result<bool, DecodeError> {
+    let mut reader = from.reader();
+    let mut first = Fault::None;
+    while let Some(Field { number, value }) = reader.next()? {
+        let Value::Bytes(message) = value else { continue };
+        let from = from.nested(message)?;
+        let fault = match number {
+            1 => push_compare(&mut txn.compare, from)?,
+            2 | 3 => {
+                let place = if number == 2 { Fault::Success } else { Fault::Failure };
+                let (op, inside, too_many) = push_op(txn, place, first, from, reader.left());
+                let is_refused = merge_op(op, inside)?;
+                forget_after(op, first <= place);
+                match (too_many, is_refused) {
+                    (true, _) => Fault::Count,
+                    (false, true) => place,
+                    (false, false) => Fault::None,
+                }
+            }
+            _ => Fault::None,
+        };
+        first = first.min(fault);
+    }
+    Ok(first != Fault::None)
+}
+
+#[inline(never)]
+fn push_compare(compares: &mut Vec<Compare>, from: Source<'_>) -> Result<Fault, DecodeError> {
+    let compare: Compare = decode_from(from)?;
+    if from.ops_left == UNBOUNDED {
+        compares.push(compare);
+        return Ok(Fault::None);
+    }
+    let is_refused = compare.key.is_empty();
+    if compares.len() <= from.ops_left {
+        compares.push(compare);
+    }
+    Ok(match compares.len() > from.ops_left {
+        true => Fault::Count,
+        false if is_refused => Fault::Compare,
+        false => Fault::None,
+    })
+}
+
+/// A list that has this many operations gets room for the rest at once, but for at most [`OPS_RESERVED_MAX`].
+const OPS_OF_LONG_LIST: usize = 16;
+const OPS_RESERVED_MAX: usize = 112;
+
+/// Adds an operation to a list. Gives the operation, the source for its contents, and whether the list is now
+/// too long. `first` is the transaction's first fault so far, and `bytes_left` is the length of the rest of its message.
+#[inline(never)]
+fn push_op<'t, 's>(
+    txn: &'t mut TxnRequest,
+    place: Fault,
+    first: Fault,
+    from: Source<'s>,
+    bytes_left: usize,
+) -> (&'t mut RequestOp, Source<'s>, bool) {
+    let others = txn.compare.len();
+    let (ops, others) = match place {
+        Fault::Success => (&mut txn.success, others.max(txn.failure.len())),
+        _ => (&mut txn.failure, others.max(txn.success.len())),
+    };
+    if ops.len() > from.ops_left {
+        // The list is too long already, so this operation replaces the last one. It only has to
+        // be decodable.
+        ops.pop();
+    }
+    if ops.len() == OPS_OF_LONG_LIST {
+        // Growing step by step would copy a long list several times. The operations that follow are probably like this one.
+        let expected = 1 + bytes_left / from.message.len().max(1);
+        ops.reserve(expected.min(OPS_RESERVED_MAX));
+    }
+    ops.push(RequestOp::None);
+    let count = ops.len();
+    let ops_left = match from.ops_left {
+        UNBOUNDED => UNBOUNDED,
+        // Validation will not look at this operation, because a fault comes before it.
+        _ if first <= place => 0,
+        // The lists may still grow, which would leave even fewer operations.
+        left => left.saturating_sub(count.max(others)),
+    };
+    (ops.last_mut().expect("just pushed"), Source { ops_left, ..from }, count > from.ops_left)
+}
+
+#[inline(never)]
+fn forget_after(op: &mut RequestOp, is_after_fault: bool) {
+    if is_after_fault {
+        *op = RequestOp::None;
+    }
+}
+
+impl Encode for TxnRequest {
+    fn encoded_len(&self) -> usize {
+        measure_txn(self, &mut Vec::new())
+    }
+
+    fn encode(&self, out: &mut Vec<u8>) {
+        let mut lengths = Vec::new();
+        out.reserve(measure_txn(self, &mut lengths));
+        write_txn(self, &mut lengths.into_iter().skip(1), out);
+    }
+}
+
+// The length of a nested transaction is written before the transaction, so it has to be measured first.
+// Measuring again at every level would cost the number of operations times the depth. Therefore one pass
+// notes the lengths of all transactions and operations, in the order in which the pass that writes them
+// needs them.
+
+/// Measures a transaction and notes its length and those of its contents in the order of `write_txn`.
+fn measure_txn(txn: &TxnRequest, lengths: &mut Vec<usize>) -> usize {
+    let slot = lengths.len();
+    lengths.push(0);
+    let mut total = 0;
+    for compare in &txn.compare {
+        total += pb::message_field_len(1, compare.encoded_len());
+    }
+    for op in txn.success.iter().chain(&txn.failure) {
+        let op_slot = lengths.len();
+        lengths.push(0);
+        lengths[op_slot] = match op {
+            RequestOp::None => 0,
+            RequestOp::Range(range) => pb::message_field_len(1, range.encoded_len()),
+            RequestOp::Put(put) => pb::message_field_len(2, put.encoded_len()),
+            RequestOp::DeleteRange(delete) => pb::message_field_len(3, delete.encoded_len()),
+            RequestOp::Txn(txn) => pb::message_field_len(4, measure_txn(txn, lengths)),
+        };
+        total += pb::message_field_len(2, lengths[op_slot]);
+    }
+    lengths[slot] = total;
+    total
+}
+
+fn write_txn(txn: &TxnRequest, lengths: &mut impl Iterator<Item = usize>, out: &mut Vec<u8>) {
+    for compare in &txn.compare {
+        put_message(out, 1, compare);
+    }
+    let success = txn.success.iter().map(|op| (2, op));
+    let failure = txn.failure.iter().map(|op| (3, op));
+    for (branch, op) in success.chain(failure) {
+        pb::put_message_head(out, branch, lengths.next().expect("measured"));
+        match op {
+            RequestOp::None => {}
+            RequestOp::Range(range) => put_message(out, 1, range),
+            RequestOp::Put(put) => put_message(out, 2, put),
+            RequestOp::DeleteRange(delete) => put_message(out, 3, delete),
+            RequestOp::Txn(txn) => {
+                pb::put_message_head(out, 4, lengths.next().expect("measured"));
+                write_txn(txn, lengths, out);
+            }
+        }
+    }
+}
+
+/// etcd's LeaseCheckpointRequest, a list of checkpoints.
+#[derive(Default)]
+pub(super) struct LeaseCheckpoints(pub Vec<LeaseCheckpoint>);
+
+impl Decode for LeaseCheckpoints {
+    fn merge(&mut self, from: Source<'_>) -> Result<(), DecodeError> {
+        let mut reader = from.reader();
+        while let Some(field) = reader.next()? {
+            if let Field { number: 1, value: Value::Bytes(message) } = field {
+                self.0.push(decode_from(from.nested(message)?)?);
+            }
+        }
+        Ok(())
+    }
+}
+
+/// etcd's ClusterVersionSetRequest.
+#[derive(Default)]
+pub(super) struct ClusterVersionSet {
+    pub ver: String,
+}
+
+/// etcd's membershippb.Attributes.
+#[derive(Default)]
+struct Attributes {
+    name: String,
+    client_urls: Vec<String>,
+}
+
+flat_messages! {
+    ClusterVersionSet { 1 ver }
+    Attributes { 1 name 2 client_urls }
+}
+
+impl Decode for MemberAttributes {
+    fn merge(&mut self, from: Source<'_>) -> Result<(), DecodeError> {
+        let mut reader = from.reader();
+        while let Some(Field { number, value }) = reader.next()? {
+            match (number, value) {
+                (1, Value::Varint(id)) => self.member_id = id,
+                (2, Value::Bytes(message)) => {
+                    let mut attributes = Attributes {
+                        name: std::mem::take(&mut self.name),
+                        client_urls: std::mem::take(&mut self.client_urls),
+                    };
+                    attributes.merge(from.nested(message)?)?;
+                    (self.name, self.client_urls) = (attributes.name, attributes.client_urls);
+                }
+                _ => {}
+            }
+        }
+        Ok(())
+    }
+}
+
+impl Encode for MemberAttributes {
+    fn encoded_len(&self) -> usize {
+        let attributes = self.name.field_len(1) + self.client_urls.field_len(2);
+        self.member_id.field_len(1) + pb::message_field_len(2, attributes)
+    }
+
+    fn encode(&self, out: &mut Vec<u8>) {
+        self.member_id.write(1, out);
+        pb::put_message_head(out, 2, self.name.field_len(1) + self.client_urls.field_len(2));
+        self.name.write(1, out);
+        self.client_urls.write(2, out);
+    }
+}
+
+/// Encodes borrowed checkpoints as [`LeaseCheckpoints`] would be encoded.
+pub(super) struct LeaseCheckpointsRef<'a>(pub &'a [LeaseCheckpoint]);
+
+impl Encode for LeaseCheckpointsRef<'_> {
+    fn encoded_len(&self) -> usize {
+        self.0.iter().map(|one| pb::message_field_len(1, one.encoded_len())).sum()
+    }
+
+    fn encode(&self, out: &mut Vec<u8>) {
+        for one in self.0 {
+            put_message(out, 1, one);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests;

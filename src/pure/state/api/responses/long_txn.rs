@@ -1,0 +1,277 @@
+//! The answer to a transaction that lists many records. It is made part by part.
+//!
+//! A single transaction may list the whole key space many times. The length of a message comes before its
+//! first byte, so the answer is first measured in slices. Then it is written as fast as the client reads it.
+
+use std::collections::VecDeque;
+
+use super::txn::{RangeResponse, ResponseOp, TxnResponse, Values, measure, write_op_head};
+use super::{Body, Piece, StoredKv};
+use crate::api::codec::WriteField;
+use etchd_stdx::limits::response::BYTES_PER_UNIT;
+use etchd_stdx::prefetch;
+use etchd_stdx::work::Work;
+use etchd_store::mvcc::RecordRef;
+
+/// Records lie in the order of revisions, so those of a list lie far apart. The one this far ahead is prefetched.
+const PREFETCH_DISTANCE: usize = 8;
+/// Bytes of a record that are prefetched. The processor itself foresees the rest of a longer one.
+const PREFETCH_BYTES_MAX: usize = 512;
+/// Records whose lengths can be added up for one unit of work.
+const MEASURED_PER_UNIT: usize = 32;
+
+/// A long answer to a transaction. [`LongTxn::measure`] has to be called until it returns the length, and
+/// then [`LongTxn::fill`] until it returns true.
+pub struct LongTxn<R = RecordRef> {
+    /// The response. The records of its ranges were moved to `lists`.
+    response: TxnResponse<R>,
+    /// The records of each range, in the order in which the message contains them.
+    lists: VecDeque<LongList<R>>,
+    /// The number of lists that were measured.
+    measured: usize,
+    /// The parts of the message between the lists. It is empty until everything was measured.
+    between: VecDeque<Body<R>>,
+}
+
+/// The records of a long range, which are measured first and then written part by part.
+pub struct LongList<R = RecordRef> {
+    /// The response to the range, without its records.
+    pub range: RangeResponse<R>,
+    records: std::vec::IntoIter<R>,
+    /// The number of records that were measured.
+    measured: usize,
+    /// The bytes of the measured records in the message.
+    pub bytes: usize,
+}
+
+impl<R: StoredKv> LongList<R> {
+    /// Moves the records out of a response.
+    pub fn new(range: &mut RangeResponse<R>) -> LongList<R> {
+        let records = std::mem::take(&mut range.records).into_iter();
+        LongList { range: range.clone(), records, measured: 0, bytes: 0 }
+    }
+
+    /// Continues to measure. Returns false if the work was spent before the end.
+    pub fn measure(&mut self, work: &mut Work) -> bool {
+        // The reference to a record knows its length, but not that of its value.
+        let per_unit = if self.range.values == Values::Included { MEASURED_PER_UNIT } else { 1 };
+        for records in self.records.as_slice()[self.measured..].chunks(per_unit) {
+            if work.is_spent() {
+                return false;
+            }
+            work.charge(1);
+            self.bytes += records.iter().map(|record| self.range.record_field_len(record)).sum::<usize>();
+            self.measured += records.len();
+        }
+        true
+    }
+
+    /// Appends records until the message has about `bytes_max` bytes. Returns true if no record is left.
+    pub fn fill(&mut self, body: &mut Body<R>, bytes_max: usize, work: &mut Work) -> bool {
+        let (records, mut done) = (self.records.as_slice(), 0);
+        let mut before = body.message_len();
+        let is_over = loop {
+            if before >= bytes_max || work.is_spent() {
+                break false;
+            }
+            let Some(record) = records.get(done) else { break true };
+            done += 1;
+            if let Some(later) = records.get(done + PREFETCH_DISTANCE).map(R::kv_bytes) {
+                prefetch::far_lines(later.as_ptr(), later.len().min(PREFETCH_BYTES_MAX));
+            }
+            self.range.encode_record(record, body);
+            let bytes = std::mem::replace(&mut before, body.message_len());
+            work.charge(1 + ((before - bytes) / BYTES_PER_UNIT) as u32);
+        };
+        // Dropping a record is an atomic operation, which would wait for the copy before it.
+        self.records.by_ref().take(done).for_each(drop);
+        is_over
+    }
+}
+
+impl<R: StoredKv> LongTxn<R> {
+    /// Moves the records out of a response.
+    pub fn new(mut response: TxnResponse<R>) -> LongTxn<R> {
+        let mut lists = VecDeque::new();
+        take_lists(&mut response, &mut lists);
+        LongTxn { response, lists, measured: 0, between: VecDeque::new() }
+    }
+
+    /// The number of records that were not written yet.
+    pub fn records(&self) -> usize {
+        self.lists.iter().map(|list| list.records.len()).sum()
+    }
+
+    /// Continues to measure. Returns the length of the message when everything was measured.
+    pub fn measure(&mut self, work: &mut Work) -> Option<usize> {
+        while let Some(list) = self.lists.get_mut(self.measured) {
+            if !list.measure(work) {
+                return None;
+            }
+            self.measured += 1;
+        }
+        let mut lists = self.lists.iter().map(|list| list.bytes);
+        let mut lengths = Vec::new();
+        let length =
+            measure(&self.response, &mut lengths, &mut || lists.next().expect("each range has its list"));
+        self.between = write_between(&self.response, &mut lengths.into_iter());
+        Some(length)
+    }
+
+    /// Appends about `bytes_max` bytes of the message. Returns true if they are the last ones.
+    pub fn fill(&mut self, body: &mut Body<R>, bytes_max: usize, work: &mut Work) -> bool {
+        loop {
+            if let Some(between) = self.between.front_mut() {
+                append(body, std::mem::replace(between, Body::new(0)));
+            }
+            let Some(list) = self.lists.front_mut() else { return true };
+            if !list.fill(body, bytes_max, work) {
+                return false;
+            }
+            self.lists.pop_front();
+            self.between.pop_front();
+        }
+    }
+}
+
+fn take_lists<R: StoredKv>(txn: &mut TxnResponse<R>, lists: &mut VecDeque<LongList<R>>) {
+    for op in &mut txn.responses {
+        match op {
+            ResponseOp::Range(range) => lists.push_back(LongList::new(range)),
+            ResponseOp::Txn(txn) => take_lists(txn, lists),
+            ResponseOp::Put(_) | ResponseOp::DeleteRange(_) => {}
+        }
+    }
+}
+
+/// Writes a response without the records of its ranges. The result has one part before each of the lists, and
+/// one for the end.
+fn write_between<R: StoredKv>(
+    txn: &TxnResponse<R>,
+    lengths: &mut dyn Iterator<Item = usize>,
+) -> VecDeque<Body<R>> {
+    let (mut done, mut body) = (VecDeque::new(), Body::new(0));
+    txn.header.write(1, body.out());
+    txn.succeeded.write(2, body.out());
+    for op in &txn.responses {
+        write_op_head(op, lengths.next().expect("measured"), &mut body);
+        match op {
+            ResponseOp::Range(range) => {
+                range.encode_head(&mut body);
+                done.push_back(std::mem::replace(&mut body, Body::new(0)));
+                range.encode_tail(&mut body);
+            }
+            ResponseOp::Put(put) => put.encode(&mut body),
+            ResponseOp::DeleteRange(delete) => delete.encode(&mut body),
+            ResponseOp::Txn(txn) => {
+                let mut inner = write_between(txn, lengths);
+                append(&mut body, inner.pop_front().expect("there is an end"));
+                if let Some(last) = inner.pop_back() {
+                    done.push_back(std::mem::replace(&mut body, last));
+                    done.append(&mut inner);
+                }
+            }
+        }
+    }
+    done.push_back(body);
+    done
+}
+
+fn append<R: StoredKv>(body: &mut Body<R>, more: Body<R>) {
+    for piece in more.finish().0 {
+        match piece {
+            Piece::Bytes(bytes) => body.out().extend_from_slice(&bytes),
+            Piece::Record(record) => body.push_record(&record),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::{DeleteRangeResponse, PutResponse, ResponseHeader, Values};
+    use super::*;
+    use etchd_stdx::work::Step;
+    use etchd_store::mvcc::{KeyRange, RangeQuery, RangeWalk, Store};
+
+    fn records(count: usize) -> Vec<RecordRef> {
+        let mut store = Store::new(1);
+        for key in 0..count {
+            let value = vec![b'v'; if key % 50 == 7 { 9_000 } else { key % 300 }];
+            store.put(format!("k{key:06}").as_bytes(), &value, key as i64 % 3);
+        }
+        let revision = store.end_txn();
+        let mut walk = RangeWalk::new(RangeQuery::plain(KeyRange::From("k".into()), revision));
+        let Step::Done(found) = walk.step(&store.view(), &mut Work::new(u32::MAX)) else {
+            panic!("there is work for all")
+        };
+        found.records
+    }
+
+    fn bytes(body: Body) -> Vec<u8> {
+        body.finish().0.iter().flat_map(|piece| piece.as_bytes().to_vec()).collect()
+    }
+
+    /// The message does not depend on the size of its parts, and is the same as when it is written at once.
+    #[test]
+    fn parts_make_the_same_message() {
+        let range = |count, values| {
+            let records = records(count);
+            let header = Some(ResponseHeader::nested(7));
+            ResponseOp::Range(RangeResponse {
+                header,
+                count: count as i64,
+                records,
+                values,
+                more: count > 300,
+            })
+        };
+        let header = ResponseHeader { cluster_id: 1, member_id: 2, revision: 7, raft_term: 3 };
+        let put = PutResponse { header: ResponseHeader::nested(7), prev_kv: records(8).pop() };
+        let delete =
+            DeleteRangeResponse { header: ResponseHeader::nested(7), deleted: 3, prev_kvs: records(3) };
+        let nested = TxnResponse {
+            header: ResponseHeader::default(),
+            succeeded: true,
+            responses: vec![range(0, Values::Included), range(400, Values::Omitted)],
+        };
+        for responses in [
+            vec![],
+            vec![range(500, Values::Included)],
+            vec![
+                range(20, Values::Included),
+                ResponseOp::Put(put),
+                ResponseOp::Txn(nested),
+                ResponseOp::DeleteRange(delete),
+            ],
+        ] {
+            let response = TxnResponse { header, succeeded: true, responses };
+            let mut whole = Body::new(0);
+            response.encode(&mut whole);
+            let expected = bytes(whole);
+            for (units, part) in [(1, 1), (7, 1_000), (u32::MAX, usize::MAX)] {
+                let mut long = LongTxn::new(response.clone());
+                let length = loop {
+                    if let Some(length) = long.measure(&mut Work::new(units)) {
+                        break length;
+                    }
+                };
+                let mut written = Vec::new();
+                loop {
+                    let mut body = Body::new(0);
+                    let is_over = long.fill(&mut body, part, &mut Work::new(units));
+                    assert!(
+                        part > 1_000 || body.message_len() < part + 20_000,
+                        "{} at once",
+                        body.message_len()
+                    );
+                    written.extend(bytes(body));
+                    if is_over {
+                        break;
+                    }
+                }
+                assert_eq!((length, written.len()), (expected.len(), expected.len()));
+                assert!(written == expected, "in parts of {part}");
+            }
+        }
+    }
+}

@@ -1,0 +1,93 @@
+//! A message as a list of pieces: short contents are copied together, and large stored records
+//! are referenced.
+
+use super::StoredKv;
+use etchd_stdx::limits::response::RECORD_COPIED_BYTES_MAX;
+use etchd_store::mvcc::RecordRef;
+
+/// A run of a message's bytes.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Piece<R = RecordRef> {
+    /// Bytes that the piece owns.
+    Bytes(Vec<u8>),
+    /// The `kv_bytes` of a record, which are sent from where they are stored. The piece keeps the record
+    /// alive until then.
+    Record(R),
+}
+
+/// A message that is being written.
+#[derive(Clone, Debug)]
+pub struct Body<R = RecordRef> {
+    pieces: Vec<Piece<R>>,
+    /// Bytes after the last record that is referenced.
+    tail: Vec<u8>,
+    /// Number of bytes in `pieces`.
+    closed: usize,
+    head: usize,
+}
+
+impl<R: StoredKv> Body<R> {
+    /// An empty message. Its first piece begins with `head` zero bytes that are not part of the message. The
+    /// caller puts the message's frame there when it knows the length.
+    pub fn new(head: usize) -> Body<R> {
+        Body { pieces: Vec::new(), tail: vec![0; head], closed: 0, head }
+    }
+
+    /// An empty message as by [`Body::new`], with capacity for `capacity` bytes.
+    pub fn with_capacity(head: usize, capacity: usize) -> Body<R> {
+        let mut tail = Vec::with_capacity(head + capacity);
+        tail.resize(head, 0);
+        Body { pieces: Vec::new(), tail, closed: 0, head }
+    }
+
+    /// Bytes of the message so far, without the head.
+    pub fn message_len(&self) -> usize {
+        self.closed + self.tail.len() - self.head
+    }
+
+    /// The buffer to which bytes of the message can be appended.
+    #[inline]
+    pub fn out(&mut self) -> &mut Vec<u8> {
+        &mut self.tail
+    }
+
+    /// Appends a record's `KeyValue`. A long one is referenced, a short one is copied.
+    #[inline]
+    pub fn push_record(&mut self, record: &R) {
+        let bytes = record.kv_bytes();
+        if bytes.len() <= RECORD_COPIED_BYTES_MAX {
+            self.tail.extend_from_slice(bytes);
+            return;
+        }
+        self.closed += self.tail.len() + bytes.len();
+        if !self.tail.is_empty() {
+            self.pieces.push(Piece::Bytes(std::mem::take(&mut self.tail)));
+        }
+        self.pieces.push(Piece::Record(record.clone()));
+    }
+
+    /// All bytes, if no record is referenced.
+    pub fn contiguous(&self) -> Option<&[u8]> {
+        self.pieces.is_empty().then_some(&self.tail)
+    }
+
+    /// Gives the pieces in order, and the number of bytes of the message without the head.
+    pub fn finish(mut self) -> (Vec<Piece<R>>, usize) {
+        let length = self.message_len();
+        if !self.tail.is_empty() {
+            self.pieces.push(Piece::Bytes(self.tail));
+        }
+        (self.pieces, length)
+    }
+}
+
+impl<R: StoredKv> Piece<R> {
+    /// The piece's bytes.
+    #[cfg(any(test, feature = "internals"))]
+    pub fn as_bytes(&self) -> &[u8] {
+        match self {
+            Piece::Bytes(bytes) => bytes,
+            Piece::Record(record) => record.kv_bytes(),
+        }
+    }
+}

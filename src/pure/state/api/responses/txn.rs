@@ -1,0 +1,244 @@
+//! Responses of the service KV, alone and nested in the response to a transaction.
+
+use super::{Body, ResponseHeader, StoredKv};
+use crate::api::codec::{Encode, WriteField};
+use etchd_protocol::wire::protobuf as pb;
+use etchd_store::mvcc::RecordRef;
+
+/// Whether the records of a range are sent with their values.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Values {
+    /// The records are sent with all fields.
+    Included,
+    /// The request has `keys_only`, so all fields but the value are sent. etcd 3.7 also leaves out the lease.
+    /// As etcd 3.5 and 3.6, etchd sends it, because some clients look there to see whether a lock is held.
+    Omitted,
+}
+
+impl Values {
+    /// The fields that are sent for a request with this value of `keys_only`.
+    pub fn of(keys_only: bool) -> Values {
+        if keys_only { Values::Omitted } else { Values::Included }
+    }
+}
+
+/// The response to Range.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[allow(missing_docs, reason = "the fields are etcd's own")]
+pub struct RangeResponse<R = RecordRef> {
+    /// `None` only in the chunks of a RangeStream that are not the last one.
+    pub header: Option<ResponseHeader>,
+    /// The field `kvs`.
+    pub records: Vec<R>,
+    pub values: Values,
+    pub more: bool,
+    pub count: i64,
+}
+
+/// The response to Put.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[allow(missing_docs, reason = "the fields are etcd's own")]
+pub struct PutResponse<R = RecordRef> {
+    pub header: ResponseHeader,
+    pub prev_kv: Option<R>,
+}
+
+/// The response to DeleteRange.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[allow(missing_docs, reason = "the fields are etcd's own")]
+pub struct DeleteRangeResponse<R = RecordRef> {
+    pub header: ResponseHeader,
+    pub deleted: i64,
+    pub prev_kvs: Vec<R>,
+}
+
+/// The response to Txn.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[allow(missing_docs, reason = "the fields are etcd's own")]
+pub struct TxnResponse<R = RecordRef> {
+    /// The header; that of a nested transaction is empty ([`ResponseHeader::default`]).
+    pub header: ResponseHeader,
+    pub succeeded: bool,
+    pub responses: Vec<ResponseOp<R>>,
+}
+
+/// One response inside of a transaction's. The first three kinds have the header [`ResponseHeader::nested`].
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[allow(missing_docs, reason = "the names are etcd's own")]
+pub enum ResponseOp<R = RecordRef> {
+    Range(RangeResponse<R>),
+    Put(PutResponse<R>),
+    DeleteRange(DeleteRangeResponse<R>),
+    Txn(TxnResponse<R>),
+}
+
+impl<R: StoredKv> RangeResponse<R> {
+    /// Bytes of the encoded message.
+    pub fn encoded_len(&self) -> usize {
+        let header = self.header.map_or(0, |header| header.field_len(1));
+        let records = self.records.iter().map(|record| self.record_field_len(record));
+        header + records.sum::<usize>() + self.more.field_len(3) + self.count.field_len(4)
+    }
+
+    /// Appends the encoded message.
+    pub fn encode(&self, body: &mut Body<R>) {
+        self.encode_with(&self.records, body);
+    }
+
+    /// Appends the encoded message as if these were its records.
+    #[inline]
+    pub fn encode_with(&self, records: &[R], body: &mut Body<R>) {
+        self.encode_head(body);
+        for record in records {
+            self.encode_record(record, body);
+        }
+        self.encode_tail(body);
+    }
+
+    /// Appends what the message has before the records.
+    pub fn encode_head(&self, body: &mut Body<R>) {
+        if let Some(header) = self.header {
+            header.write(1, body.out());
+        }
+    }
+
+    /// Appends one record as if it were among `records`.
+    #[inline]
+    pub fn encode_record(&self, record: &R, body: &mut Body<R>) {
+        pb::put_message_head(body.out(), 2, self.record_len(record));
+        match self.values {
+            Values::Included => body.push_record(record),
+            Values::Omitted => record.without_value().encode(body.out()),
+        }
+    }
+
+    /// Appends what the message has after the records.
+    pub fn encode_tail(&self, body: &mut Body<R>) {
+        self.more.write(3, body.out());
+        self.count.write(4, body.out());
+    }
+
+    /// Bytes that [`RangeResponse::encode_record`] appends.
+    #[inline]
+    pub fn record_field_len(&self, record: &R) -> usize {
+        pb::message_field_len(2, self.record_len(record))
+    }
+
+    #[inline]
+    fn record_len(&self, record: &R) -> usize {
+        match self.values {
+            Values::Included => record.kv_bytes().len(),
+            Values::Omitted => record.without_value().encoded_len(),
+        }
+    }
+}
+
+/// Appends a RangeStreamResponse that contains the response to a range.
+pub fn range_stream_chunk<R: StoredKv>(chunk: &RangeResponse<R>, body: &mut Body<R>) {
+    pb::put_message_head(body.out(), 1, chunk.encoded_len());
+    chunk.encode(body);
+}
+
+impl<R: StoredKv> PutResponse<R> {
+    /// Bytes of the encoded message.
+    pub fn encoded_len(&self) -> usize {
+        let prev =
+            self.prev_kv.as_ref().map_or(0, |record| pb::message_field_len(2, record.kv_bytes().len()));
+        self.header.field_len(1) + prev
+    }
+
+    /// Appends the encoded message.
+    pub fn encode(&self, body: &mut Body<R>) {
+        self.header.write(1, body.out());
+        if let Some(record) = &self.prev_kv {
+            pb::put_message_head(body.out(), 2, record.kv_bytes().len());
+            body.push_record(record);
+        }
+    }
+}
+
+impl<R: StoredKv> DeleteRangeResponse<R> {
+    /// Bytes of the encoded message.
+    pub fn encoded_len(&self) -> usize {
+        let prev = self.prev_kvs.iter().map(|record| pb::message_field_len(3, record.kv_bytes().len()));
+        self.header.field_len(1) + self.deleted.field_len(2) + prev.sum::<usize>()
+    }
+
+    /// Appends the encoded message.
+    pub fn encode(&self, body: &mut Body<R>) {
+        self.header.write(1, body.out());
+        self.deleted.write(2, body.out());
+        for record in &self.prev_kvs {
+            pb::put_message_head(body.out(), 3, record.kv_bytes().len());
+            body.push_record(record);
+        }
+    }
+}
+
+impl<R: StoredKv> TxnResponse<R> {
+    /// Bytes of the encoded message.
+    #[cfg(any(test, feature = "internals"))]
+    pub fn encoded_len(&self) -> usize {
+        measure(self, &mut Vec::new(), &mut || 0)
+    }
+
+    /// Appends the encoded message.
+    pub fn encode(&self, body: &mut Body<R>) {
+        let mut lengths = Vec::new();
+        measure(self, &mut lengths, &mut || 0);
+        write(self, &mut lengths.into_iter(), body);
+    }
+}
+
+// As for requests (`codec`), one pass notes the lengths in the order in which the other pass needs them, so
+// that the work does not grow with the depth. Each response in a transaction notes its own length before
+// those of the responses inside of it.
+
+/// Notes the lengths of all messages in a response, and returns its own. `elsewhere` returns for one range
+/// after the other the bytes of the records that are not in it.
+pub(super) fn measure<R: StoredKv>(
+    txn: &TxnResponse<R>,
+    lengths: &mut Vec<usize>,
+    elsewhere: &mut dyn FnMut() -> usize,
+) -> usize {
+    let mut total = txn.header.field_len(1) + txn.succeeded.field_len(2);
+    for op in &txn.responses {
+        let slot = lengths.len();
+        lengths.push(0);
+        let (number, length) = match op {
+            ResponseOp::Range(range) => (1, range.encoded_len() + elsewhere()),
+            ResponseOp::Put(put) => (2, put.encoded_len()),
+            ResponseOp::DeleteRange(delete) => (3, delete.encoded_len()),
+            ResponseOp::Txn(txn) => (4, measure(txn, lengths, elsewhere)),
+        };
+        lengths[slot] = length;
+        total += pb::message_field_len(3, pb::message_field_len(number, length));
+    }
+    total
+}
+
+fn write<R: StoredKv>(txn: &TxnResponse<R>, lengths: &mut impl Iterator<Item = usize>, body: &mut Body<R>) {
+    txn.header.write(1, body.out());
+    txn.succeeded.write(2, body.out());
+    for op in &txn.responses {
+        write_op_head(op, lengths.next().expect("measured"), body);
+        match op {
+            ResponseOp::Range(range) => range.encode(body),
+            ResponseOp::Put(put) => put.encode(body),
+            ResponseOp::DeleteRange(delete) => delete.encode(body),
+            ResponseOp::Txn(txn) => write(txn, lengths, body),
+        }
+    }
+}
+
+/// Appends the bytes before the response of an operation. `length` is the length of that response.
+pub(super) fn write_op_head<R: StoredKv>(op: &ResponseOp<R>, length: usize, body: &mut Body<R>) {
+    let number = match op {
+        ResponseOp::Range(_) => 1,
+        ResponseOp::Put(_) => 2,
+        ResponseOp::DeleteRange(_) => 3,
+        ResponseOp::Txn(_) => 4,
+    };
+    pb::put_message_head(body.out(), 3, pb::message_field_len(number, length));
+    pb::put_message_head(body.out(), number, length);
+}

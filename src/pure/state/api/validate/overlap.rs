@@ -1,0 +1,193 @@
+//! Finds out whether a branch of a transaction puts a key twice, or both puts and deletes it.
+//!
+//! The rules are those of etcd's `checkIntervals` with all their quirks. The deletes of a transaction count
+//! before those of its nested transactions, and the deletes of a nested transaction count only after its
+//! puts. The two branches of one nested transaction never conflict with each other. The ends of ranges are
+//! compared as plain strings, so a range end of one zero byte gives an empty interval here, although
+//! such a request deletes everything up to the end of the key space.
+//!
+//! etcd keeps an interval tree and copies sets upwards. Here the deletes are a map of disjoint intervals.
+//! Small sets are merged into large ones, and to compare two sets the smaller one is walked. So the cost
+//! stays at n log² n for any nesting.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::hash::BuildHasher;
+use std::ops::Bound;
+
+use foldhash::fast::FixedState;
+
+use crate::api::requests::{DeleteRangeRequest, RequestOp};
+use crate::api::status::{self, Status};
+
+/// Checks one branch with everything that is nested in it.
+pub(super) fn check(ops: &[RequestOp]) -> Result<(), Status> {
+    // Nearly all transactions consist of a few plain operations, which need no sets.
+    let nested = ops.iter().any(|op| matches!(op, RequestOp::Txn(_)));
+    let clash = match ops.len() {
+        _ if nested => touched(ops).is_none(),
+        ..=PAIRWISE_OPS_MAX => clash_in_pairs(ops),
+        _ => clash_in_flat(ops),
+    };
+    if clash { Err(status::DUPLICATE_KEY) } else { Ok(()) }
+}
+
+/// Operations up to which comparing every put with every operation is faster than building sets.
+const PAIRWISE_OPS_MAX: usize = 16;
+
+fn clash_in_pairs(ops: &[RequestOp]) -> bool {
+    ops.iter().enumerate().any(|(index, op)| {
+        let RequestOp::Put(put) = op else { return false };
+        let put_twice = |other: &RequestOp| matches!(other, RequestOp::Put(other) if other.key == put.key);
+        let deleted = |other: &RequestOp| {
+            matches!(other, RequestOp::DeleteRange(delete) if {
+                let (start, end) = interval(delete);
+                start <= &put.key[..] && (&put.key[..], false) < end
+            })
+        };
+        ops[..index].iter().any(put_twice) || ops.iter().any(deleted)
+    })
+}
+
+/// Checks many operations without nested transactions. Keys often share a long front, so they are sorted by their hashes. If
+/// a client makes the hashes collide, the keys decide, which costs no more than a set of them.
+fn clash_in_flat(ops: &[RequestOp]) -> bool {
+    let mut deletes = Touched::default();
+    deletes.add_deletes(ops);
+    let hasher = FixedState::default();
+    let mut puts = Vec::with_capacity(ops.len());
+    for op in ops {
+        if let RequestOp::Put(put) = op {
+            puts.push((hasher.hash_one(&put.key[..]), &put.key[..]));
+        }
+    }
+    puts.sort_unstable();
+    puts.windows(2).any(|pair| pair[0] == pair[1]) || puts.iter().any(|(_, key)| deletes.deletes.cover(key))
+}
+
+/// Collects what a branch touches; `None` if the branch conflicts with itself. The recursion is as deep as
+/// that of `check_structure`. Everything else is in separate functions, which keeps the stack frames small.
+fn touched(ops: &[RequestOp]) -> Option<Touched<'_>> {
+    let mut all = Touched::default();
+    all.add_deletes(ops);
+    for op in ops {
+        if let RequestOp::Txn(txn) = op {
+            let success = touched(&txn.success)?;
+            let failure = touched(&txn.failure)?;
+            all.add_nested(success, failure)?;
+        }
+    }
+    all.add_puts(ops)?;
+    Some(all)
+}
+
+#[derive(Default)]
+struct Touched<'a> {
+    puts: BTreeSet<&'a [u8]>,
+    deletes: Intervals<'a>,
+}
+
+impl<'a> Touched<'a> {
+    fn add_deletes(&mut self, ops: &'a [RequestOp]) {
+        for op in ops {
+            if let RequestOp::DeleteRange(delete) = op {
+                let (start, end) = interval(delete);
+                self.deletes.insert(start, end);
+            }
+        }
+    }
+
+    /// Adds what the branches of a nested transaction touch; `None` if a put of theirs conflicts with what
+    /// was collected before. The two branches never conflict with each other, because only one of them runs.
+    fn add_nested(&mut self, success: Touched<'a>, failure: Touched<'a>) -> Option<()> {
+        for branch in [&success, &failure] {
+            if !disjoint(&self.puts, &branch.puts) || self.deletes.cover_any(&branch.puts) {
+                return None;
+            }
+        }
+        for branch in [success, failure] {
+            self.puts = union(std::mem::take(&mut self.puts), branch.puts);
+            self.deletes = std::mem::take(&mut self.deletes).union(branch.deletes);
+        }
+        Some(())
+    }
+
+    /// Adds the puts of a branch; `None` if one of them conflicts with what was collected before.
+    fn add_puts(&mut self, ops: &'a [RequestOp]) -> Option<()> {
+        for op in ops {
+            if let RequestOp::Put(put) = op
+                && (self.deletes.cover(&put.key) || !self.puts.insert(&put.key))
+            {
+                return None;
+            }
+        }
+        Some(())
+    }
+}
+
+/// The exclusive end of an interval: a key, or with `true` the first string after that key. `(k, false)`
+/// sorts before `(k, true)`, and no other key lies between them.
+type End<'a> = (&'a [u8], bool);
+
+fn interval(delete: &DeleteRangeRequest) -> (&[u8], End<'_>) {
+    let end =
+        if delete.range_end.is_empty() { (&delete.key[..], true) } else { (&delete.range_end[..], false) };
+    (&delete.key, end)
+}
+
+/// Disjoint intervals that are not empty, each from its start to its end.
+#[derive(Default)]
+struct Intervals<'a>(BTreeMap<&'a [u8], End<'a>>);
+
+impl<'a> Intervals<'a> {
+    fn insert(&mut self, mut start: &'a [u8], mut end: End<'a>) {
+        if end <= (start, false) {
+            return;
+        }
+        // Absorb every interval that this one meets: the one that begins before the start, and those that
+        // begin inside.
+        while let Some((&other, &other_end)) = self.0.range(..=end.0).next_back() {
+            if other_end < (start, false) {
+                break;
+            }
+            self.0.remove(other);
+            start = start.min(other);
+            end = end.max(other_end);
+        }
+        self.0.insert(start, end);
+    }
+
+    fn cover(&self, key: &[u8]) -> bool {
+        let before = self.0.range::<[u8], _>((Bound::Unbounded, Bound::Included(key))).next_back();
+        before.is_some_and(|(_, &end)| (key, false) < end)
+    }
+
+    fn cover_any(&self, keys: &BTreeSet<&[u8]>) -> bool {
+        if keys.len() <= self.0.len() {
+            keys.iter().any(|key| self.cover(key))
+        } else {
+            self.0.iter().any(|(&start, &end)| {
+                let from = keys.range::<[u8], _>((Bound::Included(start), Bound::Unbounded)).next();
+                from.is_some_and(|&key| (key, false) < end)
+            })
+        }
+    }
+
+    fn union(self, other: Intervals<'a>) -> Intervals<'a> {
+        let (mut large, small) = if self.0.len() < other.0.len() { (other, self) } else { (self, other) };
+        for (start, end) in small.0 {
+            large.insert(start, end);
+        }
+        large
+    }
+}
+
+fn disjoint(a: &BTreeSet<&[u8]>, b: &BTreeSet<&[u8]>) -> bool {
+    let (small, large) = if a.len() < b.len() { (a, b) } else { (b, a) };
+    small.iter().all(|key| !large.contains(key))
+}
+
+fn union<'a>(a: BTreeSet<&'a [u8]>, b: BTreeSet<&'a [u8]>) -> BTreeSet<&'a [u8]> {
+    let (mut large, small) = if a.len() < b.len() { (b, a) } else { (a, b) };
+    large.extend(small);
+    large
+}

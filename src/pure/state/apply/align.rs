@@ -1,0 +1,200 @@
+//! Finds out which entries of a log a state already has, by what they have written. Normally the manifest of the checkpoint says
+//! so; this is for the case that it is lost.
+
+use std::collections::{BTreeMap, VecDeque};
+
+use super::entries::{self, Content};
+use super::key_range;
+use crate::api::requests::{DeleteRangeRequest, Operation, PutRequest, RequestOp};
+use etchd_consensus::raft::Entry;
+use etchd_stdx::types::{LogIndex, Revision};
+use etchd_store::mvcc::{Access, KeyRange, KvView, LogCursor, RecordRef};
+
+/// The number of revisions that are compared with the log, from the newest one back.
+const COMPARED_MAX: Revision = 200;
+
+/// Returns the last entry whose effect is in the state. Entries after it that have written nothing may be there, too: they do no
+/// harm when they are applied again. If no entry has written the newest revision, the log begins after the state.
+pub fn last_applied(view: &KvView, entries: &BTreeMap<LogIndex, Entry>) -> LogIndex {
+    let transactions = last_transactions(view);
+    let before = entries.first_key_value().map_or(LogIndex(0), |(first, _)| LogIndex(first.0 - 1));
+    let Some(newest) = transactions.front().and_then(Option::as_ref) else { return before };
+    // The entries that are still to be compared begin with the newest one. Each is decoded once.
+    let operations: Vec<(LogIndex, Option<Operation>)> =
+        entries.iter().rev().map(|(index, entry)| (*index, operation(entry))).collect();
+    let agreement = |at: usize| {
+        let (index, operation) = &operations[at];
+        let wrote = operation.as_ref().is_some_and(|operation| fits(operation, newest));
+        wrote.then(|| agree(&operations[at..], &transactions)).flatten().map(|count| (count, *index))
+    };
+    let candidates = (0..operations.len()).filter_map(agreement);
+    // Among equal ones, the first entry is safest: what is applied twice in the same order gives the same values.
+    let best = candidates.reduce(|best, next| if next.0 >= best.0 { next } else { best });
+    best.map_or(before, |(_, index)| index)
+}
+
+/// The records of the newest revisions, the newest one first. `None` stands for a revision of which a compaction has left
+/// nothing.
+fn last_transactions(view: &KvView) -> VecDeque<Option<Vec<RecordRef>>> {
+    let first = (view.revision() - COMPARED_MAX).max(1) + 1;
+    let mut cursor = LogCursor::at(first);
+    let (mut transactions, mut next) = (VecDeque::new(), first);
+    while let Access::Ready(Some(record)) = view.next_record(&mut cursor) {
+        while next <= record.main() {
+            transactions.push_front(None);
+            next += 1;
+        }
+        let newest: &mut Option<Vec<RecordRef>> = transactions.front_mut().expect("it was added");
+        newest.get_or_insert_default().push(record);
+    }
+    transactions
+}
+
+fn operation(entry: &Entry) -> Option<Operation> {
+    match entries::decode(entry) {
+        Ok(Content::Operation(operation)) => Some(operation),
+        Ok(Content::Nothing | Content::Members(_)) | Err(_) => None,
+    }
+}
+
+/// Compares entries with transactions, both from the newest one back. Returns how many agree, or `None` if one contradicts.
+fn agree(
+    operations: &[(LogIndex, Option<Operation>)],
+    transactions: &VecDeque<Option<Vec<RecordRef>>>,
+) -> Option<usize> {
+    let mut left = transactions.iter();
+    let (mut expected, mut count) = (left.next(), 0);
+    for operation in operations.iter().filter_map(|(_, operation)| operation.as_ref()) {
+        let Some(transaction) = expected else { break };
+        match transaction {
+            Some(records) if fits(operation, records) => count += 1,
+            Some(_) if always_writes(operation) => return None,
+            // It has changed nothing.
+            Some(_) => continue,
+            None if always_writes(operation) => {}
+            // Nobody can tell whether this one has written the revision that is gone.
+            None => break,
+        }
+        expected = left.next();
+    }
+    Some(count)
+}
+
+fn always_writes(operation: &Operation) -> bool {
+    matches!(operation, Operation::Put(PutRequest { lease: 0, ignore_value: false, ignore_lease: false, .. }))
+}
+
+/// True if the operation can have written these records.
+fn fits(operation: &Operation, records: &[RecordRef]) -> bool {
+    match operation {
+        Operation::Put(put) => matches!(records, [record] if puts(put, record)),
+        Operation::DeleteRange(delete) => records.iter().all(|record| deletes(delete, record)),
+        Operation::LeaseRevoke(_) => records.iter().all(RecordRef::is_tombstone),
+        Operation::Txn(txn) => {
+            let branches = || txn.success.iter().chain(&txn.failure);
+            records.iter().all(|record| branches().any(|part| may_write(part, record)))
+        }
+        _ => false,
+    }
+}
+
+fn may_write(part: &RequestOp, record: &RecordRef) -> bool {
+    match part {
+        RequestOp::Put(put) => puts(put, record),
+        RequestOp::DeleteRange(delete) => deletes(delete, record),
+        RequestOp::Txn(txn) => txn.success.iter().chain(&txn.failure).any(|part| may_write(part, record)),
+        RequestOp::Range(_) | RequestOp::None => false,
+    }
+}
+
+fn puts(put: &PutRequest, record: &RecordRef) -> bool {
+    !record.is_tombstone()
+        && record.key() == put.key
+        && (put.ignore_value || record.value() == put.value)
+        && (put.ignore_lease || record.lease() == put.lease)
+}
+
+fn deletes(delete: &DeleteRangeRequest, record: &RecordRef) -> bool {
+    let key = record.key();
+    record.is_tombstone()
+        && match key_range(&delete.key, &delete.range_end) {
+            KeyRange::Point(only) => key == only,
+            KeyRange::From(first) => key >= &first[..],
+            KeyRange::Between(first, end) => (&first[..]..&end[..]).contains(&key),
+        }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::api::log_payload::{Header, encode_typed};
+    use crate::api::requests::{PutView, TxnRequest};
+    use crate::apply::Applier;
+    use crate::apply::replay::replay;
+    use crate::checkpoint::Replicated;
+    use etchd_stdx::prng::Prng;
+    use etchd_stdx::types::Term;
+    use etchd_store::mvcc::Store;
+
+    fn entry(index: u64, random: &mut Prng) -> Entry {
+        let header = Header { id: index, ..Header::default() };
+        let key = format!("k{}", random.below(5));
+        // Some values come again and again.
+        let value = format!("v{}", if random.chance(1, 2) { 0 } else { index });
+        let put =
+            PutRequest { key: key.clone().into(), value: value.clone().into(), ..PutRequest::default() };
+        let delete = DeleteRangeRequest { key: key.clone().into(), ..DeleteRangeRequest::default() };
+        let payload = match random.below(5) {
+            0 => encode_typed(&header, &delete),
+            1 => {
+                let success = vec![RequestOp::DeleteRange(delete), RequestOp::Put(put)];
+                encode_typed(&header, &TxnRequest { success, ..TxnRequest::default() })
+            }
+            2 => Vec::new(),
+            _ => encode_typed(
+                &header,
+                &PutView { key: key.as_bytes(), value: value.as_bytes(), ..PutView::default() },
+            ),
+        };
+        Entry { term: Term(1), index: LogIndex(index), payload: payload.into(), ..Entry::default() }
+    }
+
+    /// The keys with their values.
+    fn pairs(state: &mut Applier) -> Vec<(String, Vec<u8>)> {
+        let keys = (0..5).map(|key| format!("k{key}"));
+        let pair = |key: String| {
+            let version = state.store().live(key.as_bytes())?;
+            let Access::Ready(record) = state.store().record(version.addr) else { return None };
+            Some((key, record.value().to_vec()))
+        };
+        keys.filter_map(pair).collect()
+    }
+
+    #[test]
+    fn the_log_goes_on_where_the_state_ends() {
+        for seed in 0..200 {
+            let mut random = Prng::new(seed);
+            let mut log: BTreeMap<LogIndex, Entry> =
+                (1..=60).map(|index| (LogIndex(index), entry(index, &mut random))).collect();
+            let end = LogIndex(20 + random.below(41));
+            let mut whole = Applier::new(Store::new(1), Replicated::default(), 2);
+            let mut state = Applier::new(Store::new(1), Replicated::default(), 2);
+            for (index, entry) in &log {
+                replay(&mut whole, entry, None).expect("it can be read");
+                if *index <= end {
+                    replay(&mut state, entry, None).expect("it can be read");
+                }
+            }
+            // Only a part of the log is left. With very few entries before the end, others could look like them.
+            let first = LogIndex(1 + random.below(end.0 - 10));
+            log = log.split_off(&first);
+            let view = state.store_mut().view();
+            let applied = last_applied(&view, &log);
+            assert!(applied <= end, "seed {seed}: {applied:?} of {end:?}");
+            for (_, entry) in log.range(applied.next()..) {
+                replay(&mut state, entry, None).expect("it can be read");
+            }
+            assert_eq!(pairs(&mut state), pairs(&mut whole), "seed {seed}: {applied:?} of {end:?}");
+        }
+    }
+}

@@ -1,0 +1,161 @@
+//! Decodes the entries of etcd's log.
+//!
+//! Owns: nothing.
+//! Always true: entries of every release from 3.4 on become what etchd's own log would contain in their
+//! place. An entry with a change that etchd does not know is an error that names it, and is never skipped.
+//! Not here: what an operation does (`apply`).
+
+use std::fmt;
+
+use crate::api::log_payload::{self, PayloadError};
+use crate::api::requests::{AuthOperation, MemberAttributes, Operation};
+use etchd_consensus::raft::{ConfChange, Entry, EntryKind};
+use etchd_protocol::wire::protobuf::{Reader, Value};
+use etchd_stdx::types::LogIndex;
+
+use etchd_consensus::cluster::context::decode_member;
+
+/// The request in an entry.
+#[derive(Clone, Debug, PartialEq)]
+pub enum Content {
+    /// The entry changes nothing.
+    Nothing,
+    /// The entry changes the members of the cluster.
+    Members(ConfChange),
+    /// The entry changes the replicated state.
+    Operation(Operation),
+}
+
+/// An entry that cannot be applied.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Error {
+    /// The index of the entry.
+    pub index: LogIndex,
+    /// The reason why it cannot be applied.
+    pub reason: Reason,
+}
+
+/// Why an entry cannot be applied.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Reason {
+    /// It contains nothing that etcd would write.
+    Undecodable,
+    /// It contains a password in plain text, as etcd wrote it before 3.5. The hash that etcd made of it is
+    /// not in the log.
+    Password,
+    /// It holds a request that etchd does not know. The number is that of its field in `InternalRaftRequest`.
+    Unsupported(u32),
+}
+
+impl fmt::Display for Error {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "log entry {} ", self.index.0)?;
+        match self.reason {
+            Reason::Undecodable => write!(f, "cannot be decoded"),
+            Reason::Password => {
+                write!(
+                    f,
+                    "sets a password in the form of etcd 3.4: start etcd once more, which puts it into the database"
+                )
+            }
+            Reason::Unsupported(field) => {
+                write!(
+                    f,
+                    "holds a request that etchd does not support (field {field} of InternalRaftRequest)"
+                )
+            }
+        }
+    }
+}
+
+impl std::error::Error for Error {}
+
+/// A request that etcd's own tests write to the log. It changes nothing.
+const VERSION_TEST: u32 = 9900;
+
+/// True if the operation contains a password that still has to be hashed.
+fn has_password(operation: &Operation) -> bool {
+    let (password, hash) = match operation {
+        // A user without a password needs no hash.
+        Operation::Auth(AuthOperation::UserAdd(request))
+            if !request.options.is_some_and(|options| options.no_password) =>
+        {
+            (&request.password, &request.hashed_password)
+        }
+        Operation::Auth(AuthOperation::UserChangePassword(request)) => {
+            (&request.password, &request.hashed_password)
+        }
+        _ => return false,
+    };
+    !password.0.is_empty() && hash.0.is_empty()
+}
+
+/// Decodes the request in an entry.
+///
+/// # Errors
+/// Returns an error if the entry cannot be applied.
+pub fn decode(entry: &Entry) -> Result<Content, Error> {
+    let error = |reason| Error { index: entry.index, reason };
+    match entry.kind {
+        EntryKind::Normal if entry.payload.is_empty() => return Ok(Content::Nothing),
+        EntryKind::Normal => {}
+        EntryKind::ConfChange => {
+            let change = ConfChange::decode(&entry.payload).ok_or(error(Reason::Undecodable))?;
+            return Ok(Content::Members(change));
+        }
+        EntryKind::ConfChangeV2 => return Err(error(Reason::Undecodable)),
+    }
+    if let Some(content) = decode_v2(&entry.payload) {
+        return content.ok_or(error(Reason::Undecodable));
+    }
+    match log_payload::decode(&entry.payload) {
+        Ok(request) if has_password(&request.operation) => Err(error(Reason::Password)),
+        Ok(request) => Ok(Content::Operation(request.operation)),
+        Err(PayloadError::Unsupported(VERSION_TEST)) => Ok(Content::Nothing),
+        Err(PayloadError::Unsupported(field)) => Err(error(Reason::Unsupported(field))),
+        Err(_) => Err(error(Reason::Undecodable)),
+    }
+}
+
+/// Decodes a request of the former v2 API, with which releases up to 3.5 publish the attributes of members
+/// and the cluster version. Returns `None` if the payload is no such request.
+fn decode_v2(payload: &[u8]) -> Option<Option<Content>> {
+    let [method, path, value] = match v2_fields(payload) {
+        [b"", ..] => return None,
+        fields @ [b"PUT" | b"POST" | b"DELETE" | b"QGET" | b"SYNC" | b"GET", ..] => fields,
+        // In current requests, the field with this number contains a whole request of the v2 API.
+        [wrapped, ..] => v2_fields(wrapped),
+    };
+    Some(if method == b"PUT" { decode_v2_put(path, value) } else { Some(Content::Nothing) })
+}
+
+/// The method, the path and the value of a v2 request.
+fn v2_fields(message: &[u8]) -> [&[u8]; 3] {
+    let mut fields: [&[u8]; 3] = [b""; 3];
+    let mut reader = Reader::new(message);
+    while let Ok(Some(field)) = reader.next() {
+        if let (2..=4, Value::Bytes(bytes)) = (field.number, field.value) {
+            fields[field.number as usize - 2] = bytes;
+        }
+    }
+    fields
+}
+
+/// Of the v2 key space, only the members' attributes and the cluster version still have a meaning. Other
+/// writes change nothing.
+fn decode_v2_put(path: &[u8], value: &[u8]) -> Option<Content> {
+    if path == b"/0/version" {
+        return Some(Content::Operation(Operation::ClusterVersionSet(
+            String::from_utf8(value.to_vec()).ok()?,
+        )));
+    }
+    let id = path.strip_prefix(b"/0/members/").and_then(|rest| rest.strip_suffix(b"/attributes"));
+    let Some(id) = id else { return Some(Content::Nothing) };
+    let id = u64::from_str_radix(std::str::from_utf8(id).ok()?, 16).ok()?;
+    let member = decode_member(id, &[&serde_json::from_slice(value).ok()?])?;
+    Some(Content::Operation(Operation::ClusterMemberAttrSet(MemberAttributes {
+        member_id: id,
+        name: member.name,
+        client_urls: member.client_urls,
+    })))
+}

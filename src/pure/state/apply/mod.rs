@@ -1,0 +1,621 @@
+//! Applies committed entries. All changes of replicated state happen here.
+//!
+//! Owns: all replicated state: the key space, the leases, the members, the alarms, the users and the roles.
+//! Always true: entries are applied one at a time, in log order, and the result depends only on the
+//! replicated state and the entry. Everything that can fail is checked before the first write. A long entry
+//! is applied in slices, and nothing is published between them.
+//! Not here: Raft, the log, clocks and clients.
+
+pub mod alarms;
+pub mod align;
+pub mod entries;
+mod marks;
+mod outcome;
+pub mod replay;
+mod statuses;
+#[cfg(test)]
+mod tests;
+mod txn;
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+
+pub use alarms::Alarms;
+pub use marks::Marks;
+pub use outcome::{ApplyError, Outcome};
+pub use statuses::status_of;
+pub use txn::{ReadState, TxnRun, TxnState};
+
+use crate::api::cost;
+use crate::api::requests::{
+    CompactionRequest, DeleteRangeRequest, LeaseGrantRequest, MemberAttributes, Operation, PutView, RangeEnd,
+    RangeRequest,
+};
+use crate::auth::{AccessKind, Auth, AuthError, Caller, rules};
+use crate::checkpoint::Replicated;
+use crate::lease::LeaseTable;
+use etchd_consensus::cluster::change::{MembershipError, apply_change, publish};
+use etchd_consensus::cluster::{Member, RemovedMembers};
+use etchd_consensus::raft::ConfChange;
+use etchd_stdx::limits;
+use etchd_stdx::types::{LeaseId, Revision};
+use etchd_stdx::work::{Step, Work};
+use etchd_store::mvcc::{
+    Access, KeyRange, LOOK_AHEAD, RangeQuery, RangeWalk, RecordRef, SortOrder, SortTarget, Store,
+};
+
+/// All replicated state of a member, and the entry that is being applied to it.
+pub struct Applier {
+    store: Store,
+    leases: LeaseTable,
+    members: Arc<Vec<Member>>,
+    cluster_version: Option<Arc<str>>,
+    downgrade_target: Option<Arc<str>>,
+    alarms: Alarms,
+    auth: Auth,
+    removed_members: Arc<RemovedMembers>,
+    ttl_seconds_min: i64,
+    running: Option<Running>,
+    marks: Marks,
+    /// Injected bug M19: the seed of the order in which deletes walk their keys.
+    #[cfg(any(test, feature = "testing"))]
+    delete_order_seed: Option<u64>,
+}
+
+/// An operation that can need more than one slice.
+enum Running {
+    Delete(DeleteRun),
+    Txn(Box<TxnRun>),
+    Revoke(RevokeRun),
+}
+
+impl Applier {
+    /// Continues from a state. Leases with a TTL below `ttl_seconds_min` get this TTL instead.
+    pub fn new(store: Store, replicated: Replicated, ttl_seconds_min: i64) -> Applier {
+        let Replicated { leases, members, cluster_version, downgrade_target, alarms, auth, removed_members } =
+            replicated;
+        Applier {
+            store,
+            leases,
+            members,
+            cluster_version,
+            downgrade_target,
+            alarms: Alarms::new(alarms),
+            auth,
+            removed_members,
+            ttl_seconds_min,
+            running: None,
+            marks: Marks::default(),
+            #[cfg(any(test, feature = "testing"))]
+            delete_order_seed: None,
+        }
+    }
+
+    /// Injected bug M19: a delete walks its keys in the order of a hash with this seed.
+    #[cfg(any(test, feature = "testing"))]
+    #[must_use]
+    pub fn with_delete_order(mut self, seed: Option<u64>) -> Applier {
+        self.delete_order_seed = seed;
+        self
+    }
+
+    /// Puts records into the order in which a delete takes them. Without the injected bug, the order stays as
+    /// it is.
+    fn delete_order(&self, records: Vec<RecordRef>) -> Vec<RecordRef> {
+        #[cfg(any(test, feature = "testing"))]
+        if let Some(seed) = self.delete_order_seed {
+            let hasher = foldhash::fast::FixedState::with_seed(seed);
+            let mut records = records;
+            records.sort_by_cached_key(|record| std::hash::BuildHasher::hash_one(&hasher, record.key()));
+            return records;
+        }
+        records
+    }
+
+    /// True while an entry is partly applied. Nothing may be published then.
+    pub fn is_busy(&self) -> bool {
+        self.running.is_some()
+    }
+
+    /// The key space, for cleaning and counting. Only entries may change what it contains.
+    pub fn store_mut(&mut self) -> &mut Store {
+        &mut self.store
+    }
+
+    /// The key space, for reading.
+    pub fn store(&self) -> &Store {
+        &self.store
+    }
+
+    /// The current leases.
+    pub fn leases(&self) -> &LeaseTable {
+        &self.leases
+    }
+
+    /// The newest revisions that have only marked the key of a lock.
+    pub fn marks(&self) -> &Marks {
+        &self.marks
+    }
+
+    /// The current members.
+    pub fn members(&self) -> &Arc<Vec<Member>> {
+        &self.members
+    }
+
+    /// All replicated state except the keys, at this moment.
+    pub fn replicated(&self) -> Replicated {
+        Replicated {
+            leases: self.leases.clone(),
+            members: Arc::clone(&self.members),
+            cluster_version: self.cluster_version.clone(),
+            downgrade_target: self.downgrade_target.clone(),
+            alarms: self.alarms.list(alarms::kind::NONE),
+            auth: self.auth.clone(),
+            removed_members: Arc::clone(&self.removed_members),
+        }
+    }
+
+    /// What remains of former members.
+    pub fn removed_members(&self) -> &Arc<RemovedMembers> {
+        &self.removed_members
+    }
+
+    /// The cluster version, once it was decided.
+    pub fn cluster_version(&self) -> Option<&Arc<str>> {
+        self.cluster_version.as_ref()
+    }
+
+    /// The version to which the cluster is being downgraded, if a downgrade is in progress.
+    pub fn downgrade_target(&self) -> Option<&Arc<str>> {
+        self.downgrade_target.as_ref()
+    }
+
+    /// The active alarms.
+    pub fn alarms(&self) -> &Alarms {
+        &self.alarms
+    }
+
+    /// The users and roles, and whether authentication is enabled.
+    pub fn auth(&self) -> &Auth {
+        &self.auth
+    }
+
+    /// Injected bug; see [`Auth::skips_nested`].
+    #[cfg(any(test, feature = "testing"))]
+    pub fn inject_skips_nested(&mut self, skips: bool) {
+        self.auth.skips_nested = skips;
+    }
+
+    /// Applies a change of members.
+    ///
+    /// # Errors
+    /// Returns the reason if nothing was changed.
+    pub fn change_members(
+        &mut self,
+        change: &ConfChange,
+        learners_max: usize,
+    ) -> Result<(), MembershipError> {
+        let removed = &mut Arc::make_mut(&mut self.removed_members).ids;
+        apply_change(Arc::make_mut(&mut self.members), removed, change, learners_max)
+    }
+
+    /// Looks up keys that will probably be put next, so that these puts are faster. Changes nothing.
+    pub fn prefetch<'a>(&mut self, keys: impl Iterator<Item = &'a [u8]>) {
+        self.store.prefetch(keys);
+    }
+
+    /// Applies a put without copying its request. Most writes are puts, and one always fits into a slice.
+    pub fn put(&mut self, caller: Caller<'_>, put: &PutView<'_>) -> Outcome {
+        assert!(self.running.is_none(), "an entry began inside another");
+        if let Some(error) = self.alarms.refuse_more() {
+            return Outcome::Failed(error);
+        }
+        if let Err(error) = rules::check_put(&self.auth, &self.leases, caller, put) {
+            return Outcome::Failed(error.into());
+        }
+        match self.check_put(put.key, put.lease, put.ignore_value, put.ignore_lease) {
+            Err(error) => Outcome::Failed(error),
+            Ok(()) => {
+                let previous = self.write_put(put);
+                Outcome::Put { revision: self.store.end_txn(), previous }
+            }
+        }
+    }
+
+    /// Begins an operation. Returns its outcome if it is done at once; otherwise [`Applier::step`] continues
+    /// it.
+    pub fn begin(&mut self, caller: Caller<'_>, operation: Operation) -> Option<Outcome> {
+        assert!(self.running.is_none(), "an entry began inside another");
+        if let Some(error) = self.check_alarms(&operation) {
+            return Some(Outcome::Failed(error));
+        }
+        if let Err(error) = self.check_caller(caller, &operation) {
+            return Some(Outcome::Failed(error.into()));
+        }
+        match operation {
+            Operation::Put(put) => Some(self.put(caller, &PutView::from(&put))),
+            Operation::DeleteRange(request) => {
+                self.run(Running::Delete(DeleteRun::new(&request, &self.store)))
+            }
+            Operation::Txn(request) => self.run(Running::Txn(Box::new(TxnRun::new(request)))),
+            Operation::LeaseRevoke(request) => self.begin_revoke(request.id),
+            Operation::LeaseGrant(request) => Some(self.grant(request)),
+            Operation::Compaction(request) => Some(self.compact(request)),
+            Operation::LeaseCheckpoint(leases) => {
+                for lease in leases {
+                    self.leases.checkpoint(lease.id, lease.remaining_ttl);
+                }
+                Some(Outcome::Nothing)
+            }
+            Operation::ClusterMemberAttrSet(attributes) => Some(self.publish(&attributes)),
+            Operation::ClusterVersionSet(version) => {
+                let from = self.cluster_version.replace(version.into());
+                Some(Outcome::ClusterVersion { from })
+            }
+            Operation::DowngradeInfoSet(request) => {
+                self.downgrade_target = request.enabled.then(|| request.ver.into());
+                Some(Outcome::Downgrade)
+            }
+            Operation::DowngradeVersionTest => Some(Outcome::Nothing),
+            Operation::Alarm(request) => Some(Outcome::Alarms(self.alarms.apply(&request))),
+            // Reads change nothing. Only logs that etcd wrote contain them.
+            Operation::Range(_) => Some(Outcome::Nothing),
+            Operation::Auth(operation) => Some(match self.auth.apply(caller, operation) {
+                Ok(answer) => Outcome::Auth { revision: self.store.revision(), answer },
+                Err(error) => Outcome::Failed(error.into()),
+            }),
+        }
+    }
+
+    /// The error of the alarm that refuses an operation, if there is one.
+    fn check_alarms(&self, operation: &Operation) -> Option<ApplyError> {
+        self.alarms.refuse_more()?;
+        match operation {
+            Operation::Put(_) | Operation::LeaseGrant(_) => self.alarms.refuse_more(),
+            Operation::Txn(txn) if cost::of_txn(txn) > 0 => self.alarms.refuse_more(),
+            Operation::Txn(_)
+            | Operation::DeleteRange(_)
+            | Operation::Compaction(_)
+            | Operation::LeaseRevoke(_) => self.alarms.refuse_change(),
+            Operation::Range(_)
+            | Operation::Alarm(_)
+            | Operation::LeaseCheckpoint(_)
+            | Operation::ClusterVersionSet(_)
+            | Operation::ClusterMemberAttrSet(_)
+            | Operation::DowngradeInfoSet(_)
+            | Operation::DowngradeVersionTest
+            | Operation::Auth(_) => None,
+        }
+    }
+
+    /// Checks if the caller may do an operation. Operations on users and roles check that themselves, and
+    /// operations of the members need no permission.
+    fn check_caller(&self, caller: Caller<'_>, operation: &Operation) -> Result<(), AuthError> {
+        let (auth, leases) = (&self.auth, &self.leases);
+        match operation {
+            Operation::DeleteRange(delete) => rules::check_delete_range(auth, caller, delete),
+            Operation::Txn(txn) => rules::check_txn(auth, leases, caller, txn),
+            Operation::LeaseRevoke(revoke) => {
+                rules::check_lease_keys(auth, leases, caller, revoke.id, AccessKind::Write)
+            }
+            // The put itself checks this.
+            Operation::Put(_) => Ok(()),
+            Operation::Range(_)
+            | Operation::Compaction(_)
+            | Operation::LeaseGrant(_)
+            | Operation::LeaseCheckpoint(_)
+            | Operation::Alarm(_)
+            | Operation::ClusterVersionSet(_)
+            | Operation::ClusterMemberAttrSet(_)
+            | Operation::DowngradeInfoSet(_)
+            | Operation::DowngradeVersionTest
+            | Operation::Auth(_) => Ok(()),
+        }
+    }
+
+    fn run(&mut self, running: Running) -> Option<Outcome> {
+        self.running = Some(running);
+        None
+    }
+
+    /// Continues the current operation for a slice.
+    pub fn step(&mut self, work: &mut Work) -> Step<Outcome> {
+        let mut running = self.running.take().expect("step follows begin");
+        let step = match &mut running {
+            Running::Delete(run) => match run.step(self, work) {
+                Step::More => Step::More,
+                Step::Pending => Step::Pending,
+                Step::Done(deleted) => {
+                    let revision = self.store.end_txn();
+                    Step::Done(Outcome::DeleteRange {
+                        revision,
+                        deleted: deleted.count,
+                        previous: deleted.previous,
+                    })
+                }
+            },
+            Running::Txn(run) => match run.step(self, work) {
+                Step::More => Step::More,
+                Step::Pending => Step::Pending,
+                Step::Done(Ok(outcome)) => Step::Done(Outcome::Txn(outcome)),
+                Step::Done(Err(error)) => Step::Done(Outcome::Failed(error)),
+            },
+            Running::Revoke(run) => run.step(self, work),
+        };
+        if !matches!(step, Step::Done(_)) {
+            self.running = Some(running);
+        }
+        step
+    }
+
+    fn check_put(
+        &self,
+        key: &[u8],
+        lease: LeaseId,
+        ignore_value: bool,
+        ignore_lease: bool,
+    ) -> Result<(), ApplyError> {
+        if lease != 0 && self.leases.get(lease).is_none() {
+            return Err(ApplyError::LeaseNotFound);
+        }
+        if (ignore_value || ignore_lease) && self.store.live(key).is_none() {
+            return Err(ApplyError::KeyNotFound);
+        }
+        Ok(())
+    }
+
+    /// Writes a put that was checked. Returns the record that it replaces if the request asks for it.
+    fn write_put(&mut self, put: &PutView<'_>) -> Option<RecordRef> {
+        if !put.ignore_value && !put.ignore_lease && !put.prev_kv {
+            let previous = self.store.put(put.key, put.value, put.lease);
+            self.move_lease(put.key, previous.map_or(0, |v| v.lease), put.lease);
+            return None;
+        }
+        let before = self.store.live(put.key);
+        let lease = if put.ignore_lease { before.map_or(0, |v| v.lease) } else { put.lease };
+        let record = before.map(|v| self.record(v.addr));
+        let value = match &record {
+            Some(record) if put.ignore_value => record.value(),
+            _ => put.value,
+        };
+        self.store.put(put.key, value, lease);
+        self.move_lease(put.key, before.map_or(0, |v| v.lease), lease);
+        record.filter(|_| put.prev_kv)
+    }
+
+    /// The record at an address. All records are in memory in this version, so this never has to wait. When
+    /// records can leave memory, the operations of the callers have to be suspended instead.
+    fn record(&self, addr: etchd_store::mvcc::Addr) -> RecordRef {
+        match self.store.record(addr) {
+            Access::Ready(record) => record,
+            Access::Pending => unreachable!("records live in memory"),
+        }
+    }
+
+    fn move_lease(&mut self, key: &[u8], before: LeaseId, after: LeaseId) {
+        if before == after {
+            return;
+        }
+        if before != 0 {
+            self.leases.detach(before, key);
+        }
+        if after != 0 {
+            self.leases.attach(after, key);
+        }
+    }
+
+    fn delete(&mut self, key: &[u8]) -> bool {
+        let Some(before) = self.store.delete(key) else { return false };
+        self.move_lease(key, before.lease, 0);
+        true
+    }
+
+    fn grant(&mut self, request: LeaseGrantRequest) -> Outcome {
+        if request.id == 0 {
+            return Outcome::Failed(ApplyError::LeaseNotFound);
+        }
+        if request.ttl > limits::request::LEASE_TTL_SECONDS_MAX {
+            return Outcome::Failed(ApplyError::LeaseTtlTooLarge);
+        }
+        if self.leases.get(request.id).is_some() {
+            return Outcome::Failed(ApplyError::LeaseExists);
+        }
+        let ttl = request.ttl.max(self.ttl_seconds_min);
+        self.leases.grant(request.id, ttl);
+        Outcome::LeaseGrant { revision: self.store.revision(), id: request.id, ttl }
+    }
+
+    fn begin_revoke(&mut self, id: LeaseId) -> Option<Outcome> {
+        let Some(lease) = self.leases.get(id) else {
+            return Some(Outcome::Failed(ApplyError::LeaseNotFound));
+        };
+        let lease = Arc::clone(lease);
+        self.run(Running::Revoke(RevokeRun { lease, after: None }))
+    }
+
+    fn compact(&mut self, request: CompactionRequest) -> Outcome {
+        if request.revision <= self.store.compact_revision() {
+            return Outcome::Failed(ApplyError::Compacted);
+        }
+        if request.revision > self.store.revision() {
+            return Outcome::Failed(ApplyError::FutureRevision);
+        }
+        let previous = self.store.compact_revision();
+        self.store.compact(request.revision);
+        Outcome::Compaction { previous, revision: self.store.revision() }
+    }
+
+    fn publish(&mut self, attributes: &MemberAttributes) -> Outcome {
+        let members: &mut Vec<Member> = Arc::make_mut(&mut self.members);
+        let MemberAttributes { member_id, name, client_urls } = attributes;
+        publish(members, *member_id, name, client_urls);
+        Outcome::Nothing
+    }
+}
+
+/// The interval that a request's key and range_end stand for. As in etcd, an empty end means a single key,
+/// and an end of `\0` means all keys from this one on.
+pub fn key_range(key: &Bytes, range_end: &Bytes) -> KeyRange {
+    match RangeEnd::of(range_end) {
+        RangeEnd::OneKey => KeyRange::Point(key.clone()),
+        RangeEnd::Never => KeyRange::From(key.clone()),
+        RangeEnd::Before(_) => KeyRange::Between(key.clone(), range_end.clone()),
+    }
+}
+
+/// Makes the query for a validated range request, at a revision that was resolved.
+pub fn range_query(request: &RangeRequest, revision: Revision) -> RangeQuery {
+    RangeQuery {
+        keys: key_range(&request.key, &request.range_end),
+        revision,
+        limit: request.limit,
+        count_only: request.count_only,
+        sort_order: match request.sort_order {
+            1 => SortOrder::Ascend,
+            2 => SortOrder::Descend,
+            _ => SortOrder::None,
+        },
+        sort_target: match request.sort_target {
+            1 => SortTarget::Version,
+            2 => SortTarget::Create,
+            3 => SortTarget::Mod,
+            4 => SortTarget::Value,
+            _ => SortTarget::Key,
+        },
+        min_mod_revision: request.min_mod_revision,
+        max_mod_revision: request.max_mod_revision,
+        min_create_revision: request.min_create_revision,
+        max_create_revision: request.max_create_revision,
+    }
+}
+
+/// Units of work for each key that is deleted.
+const DELETE_UNITS: u32 = 3;
+
+/// The result of a delete.
+pub struct Deleted {
+    /// The number of deleted keys.
+    pub count: i64,
+    /// The records of the deleted keys, if the request asked for them.
+    pub previous: Vec<RecordRef>,
+}
+
+/// Deletes an interval in slices. If the request asks for the deleted records, all of them are found first.
+pub struct DeleteRun {
+    wants_previous: bool,
+    phase: DeletePhase,
+}
+
+enum DeletePhase {
+    /// Deletes keys as it finds them. `after` is the last one that was deleted.
+    Sweep {
+        keys: KeyRange,
+        after: Option<Bytes>,
+        count: i64,
+    },
+    Find(Box<RangeWalk>),
+    Delete {
+        records: Vec<RecordRef>,
+        done: usize,
+    },
+}
+
+impl DeleteRun {
+    pub(crate) fn new(request: &DeleteRangeRequest, store: &Store) -> DeleteRun {
+        let keys = key_range(&request.key, &request.range_end);
+        let phase = match keys {
+            KeyRange::From(_) | KeyRange::Between(..) if !request.prev_kv => {
+                DeletePhase::Sweep { keys, after: None, count: 0 }
+            }
+            keys => {
+                let query = RangeQuery::plain(keys, store.working_revision());
+                DeletePhase::Find(Box::new(RangeWalk::new(query)))
+            }
+        };
+        DeleteRun { wants_previous: request.prev_kv, phase }
+    }
+
+    pub(crate) fn step(&mut self, applier: &mut Applier, work: &mut Work) -> Step<Deleted> {
+        loop {
+            match &mut self.phase {
+                #[cfg(any(test, feature = "testing"))]
+                DeletePhase::Sweep { keys, .. } if applier.delete_order_seed.is_some() => {
+                    let query = RangeQuery::plain(keys.clone(), applier.store.working_revision());
+                    self.phase = DeletePhase::Find(Box::new(RangeWalk::new(query)));
+                }
+                DeletePhase::Sweep { keys, after, count } => {
+                    if work.is_spent() {
+                        return Step::More;
+                    }
+                    let (store, leases) = (&mut applier.store, &mut applier.leases);
+                    let before = *count;
+                    let last = store.delete_some(keys, after.as_deref(), |key, deleted| {
+                        *count += 1;
+                        if deleted.lease != 0 {
+                            leases.detach(deleted.lease, key);
+                        }
+                    });
+                    work.charge(1 + DELETE_UNITS * (*count - before) as u32);
+                    if last.is_none() {
+                        return Step::Done(Deleted { count: *count, previous: Vec::new() });
+                    }
+                    *after = last;
+                }
+                DeletePhase::Find(walk) => match walk.step(&applier.store.view(), work) {
+                    Step::More => return Step::More,
+                    Step::Pending => return Step::Pending,
+                    Step::Done(found) => {
+                        let records = applier.delete_order(found.records);
+                        self.phase = DeletePhase::Delete { records, done: 0 };
+                    }
+                },
+                DeletePhase::Delete { records, done } => {
+                    while *done < records.len() {
+                        if work.is_spent() {
+                            return Step::More;
+                        }
+                        let deleted = applier.delete(records[*done].key());
+                        assert!(deleted, "a key found live was not there to delete");
+                        *done += 1;
+                        work.charge(DELETE_UNITS);
+                    }
+                    let count = i64::try_from(records.len()).expect("fewer than 2^63 keys");
+                    let previous = if self.wants_previous { std::mem::take(records) } else { Vec::new() };
+                    return Step::Done(Deleted { count, previous });
+                }
+            }
+        }
+    }
+}
+
+/// Revokes a lease: its keys are deleted in key order, in one revision.
+struct RevokeRun {
+    /// The lease as it was at the beginning. Its set of keys is walked while the one in the table shrinks.
+    lease: Arc<crate::lease::Lease>,
+    after: Option<Bytes>,
+}
+
+impl RevokeRun {
+    fn step(&mut self, applier: &mut Applier, work: &mut Work) -> Step<Outcome> {
+        loop {
+            let after = self.after.as_ref();
+            let next = self.lease.keys.iter_from(|key| after.is_some_and(|after| key <= after));
+            let next: Vec<Bytes> = next.take(LOOK_AHEAD).map(|(key, _)| key.clone()).collect();
+            if next.is_empty() {
+                break;
+            }
+            applier.store.prefetch(next.iter().map(|key| &key[..]));
+            for key in next {
+                if work.is_spent() {
+                    return Step::More;
+                }
+                assert!(applier.delete(&key), "a key attached to a lease was not there to delete");
+                self.after = Some(key);
+                work.charge(DELETE_UNITS);
+            }
+        }
+        applier.leases.revoke(self.lease.id);
+        Step::Done(Outcome::LeaseRevoke { revision: applier.store.end_txn(), id: self.lease.id })
+    }
+}

@@ -1,0 +1,75 @@
+//! Applies the entries of a log of which no server runs, such as that of a damaged data directory.
+
+use super::entries::{self, Content, Error};
+use super::{Applier, Outcome};
+use crate::api::log_payload;
+use crate::api::requests::{LeaseGrantRequest, Operation, RequestOp};
+use crate::auth::{Caller, ROOT};
+use etchd_consensus::raft::{Entry, EntryKind};
+use etchd_stdx::types::LeaseId;
+use etchd_stdx::work::{Step, Work};
+
+/// Applies an entry as the members of the cluster have done. If leases are lost, `lost_ttl` is the TTL in seconds of those that
+/// the entry needs.
+///
+/// # Errors
+/// The entry can't be understood, and nothing was changed.
+pub fn replay(state: &mut Applier, entry: &Entry, lost_ttl: Option<i64>) -> Result<(), Error> {
+    if entry.kind == EntryKind::Normal
+        && !entry.payload.is_empty()
+        && let Ok(request) = log_payload::decode(&entry.payload)
+    {
+        if let Some(ttl) = lost_ttl {
+            let mut leases = Vec::new();
+            leases_of(&request.operation, &mut leases);
+            leases.retain(|id| state.leases().get(*id).is_none());
+            for id in leases {
+                run(state, Caller::default(), Operation::LeaseGrant(LeaseGrantRequest { ttl, id }));
+            }
+        }
+        let caller = Caller { name: &request.username, revision: request.auth_revision };
+        run(state, caller, request.operation);
+        return Ok(());
+    }
+    match entries::decode(entry)? {
+        Content::Nothing => {}
+        // Whether there were too many learners is known only to the cluster. A change that it refused adds one too many here.
+        Content::Members(change) => state.change_members(&change, usize::MAX).unwrap_or_default(),
+        Content::Operation(operation) => {
+            let caller = Caller { name: ROOT, revision: state.auth().revision() };
+            run(state, caller, operation);
+        }
+    }
+    Ok(())
+}
+
+fn run(state: &mut Applier, caller: Caller<'_>, operation: Operation) -> Outcome {
+    if let Some(outcome) = state.begin(caller, operation) {
+        return outcome;
+    }
+    loop {
+        if let Step::Done(outcome) = state.step(&mut Work::new(u32::MAX)) {
+            return outcome;
+        }
+    }
+}
+
+/// Adds the leases to which an operation attaches keys.
+fn leases_of(operation: &Operation, leases: &mut Vec<LeaseId>) {
+    match operation {
+        Operation::Put(put) => leases.extend(Some(put.lease).filter(|id| *id != 0)),
+        Operation::Txn(txn) => {
+            let mut waiting: Vec<&RequestOp> = txn.success.iter().chain(&txn.failure).collect();
+            while let Some(part) = waiting.pop() {
+                match part {
+                    RequestOp::Put(put) if put.lease != 0 && !leases.contains(&put.lease) => {
+                        leases.push(put.lease)
+                    }
+                    RequestOp::Txn(txn) => waiting.extend(txn.success.iter().chain(&txn.failure)),
+                    _ => {}
+                }
+            }
+        }
+        _ => {}
+    }
+}

@@ -1,0 +1,535 @@
+//! Applies a transaction. This is an interpreter that can stop between any two keys.
+//!
+//! As in etcd, there are three passes. The first evaluates all compares, including those of nested
+//! transactions, against the state before the transaction, which determines the path of operations. The
+//! second does every check that can fail, against that same state. The third executes the operations in
+//! order, and ranges see the writes before them.
+//!
+//! A read-only transaction runs the same code on a view, on the shard that received it.
+
+use super::outcome::ApplyError;
+use super::{Applier, DeleteRun, Deleted, key_range, range_query};
+use crate::api::requests::{
+    Compare, CompareOperand, DeleteRangeRequest, PutRequest, PutView, RangeRequest, RequestOp, TxnRequest,
+};
+use crate::api::responses::{
+    DeleteRangeResponse, PutResponse, RangeResponse, ResponseHeader, ResponseOp, TxnResponse, Values,
+};
+use etchd_stdx::types::Revision;
+use etchd_stdx::work::{Step, Work};
+use etchd_store::mvcc::{Access, KvView, LOOK_AHEAD, RangeQuery, RangeWalk, RecordRef};
+
+/// The state on which a transaction runs.
+pub trait TxnState {
+    /// The newest record of a live key, including writes of the transaction.
+    fn live_record(&self, key: &[u8]) -> Access<Option<RecordRef>>;
+    /// Looks up keys that will be put next, so that these puts are faster. Changes nothing.
+    fn prefetch<'a>(&self, _keys: impl Iterator<Item = &'a [u8]>) {}
+    /// A view of the current state, including writes of the transaction.
+    fn view(&mut self) -> KvView;
+    /// The revision and the compact revision before the transaction.
+    fn revisions(&self) -> (Revision, Revision);
+    /// Checks everything about a put that can fail.
+    ///
+    /// # Errors
+    /// Returns the same errors as etcd. The lease is checked first, then the key that ignore_value and
+    /// ignore_lease need.
+    fn check_put(&self, put: &PutRequest) -> Result<(), ApplyError>;
+    /// Writes a put that was checked. Returns the replaced record if the request asks for it.
+    fn put(&mut self, put: &PutRequest) -> Option<RecordRef>;
+    /// Begins a delete.
+    fn begin_delete(&mut self, request: &DeleteRangeRequest) -> DeleteRun;
+    /// Continues a delete for a slice.
+    fn step_delete(&mut self, run: &mut DeleteRun, work: &mut Work) -> Step<Deleted>;
+    /// The revision in the header of a nested response at this point.
+    fn working_revision(&self) -> Revision;
+    /// Ends the transaction, and returns the revision after it.
+    fn end(&mut self) -> Revision;
+}
+
+impl TxnState for Applier {
+    fn live_record(&self, key: &[u8]) -> Access<Option<RecordRef>> {
+        match self.store.live(key) {
+            None => Access::Ready(None),
+            Some(version) => match self.store.record(version.addr) {
+                Access::Ready(record) => Access::Ready(Some(record)),
+                Access::Pending => Access::Pending,
+            },
+        }
+    }
+
+    fn prefetch<'a>(&self, keys: impl Iterator<Item = &'a [u8]>) {
+        self.store.prefetch(keys);
+    }
+
+    fn view(&mut self) -> KvView {
+        self.store.view()
+    }
+
+    fn revisions(&self) -> (Revision, Revision) {
+        (self.store.revision(), self.store.compact_revision())
+    }
+
+    fn check_put(&self, put: &PutRequest) -> Result<(), ApplyError> {
+        Applier::check_put(self, &put.key, put.lease, put.ignore_value, put.ignore_lease)
+    }
+
+    fn put(&mut self, put: &PutRequest) -> Option<RecordRef> {
+        let is_new = || self.store.live(&put.key).is_some_and(|version| version.version == 1);
+        if put.ignore_value && put.ignore_lease && is_new() {
+            self.marks.add(self.store.revision() + 1);
+        }
+        self.write_put(&PutView::from(put))
+    }
+
+    fn begin_delete(&mut self, request: &DeleteRangeRequest) -> DeleteRun {
+        DeleteRun::new(request, &self.store)
+    }
+
+    fn step_delete(&mut self, run: &mut DeleteRun, work: &mut Work) -> Step<Deleted> {
+        run.step(self, work)
+    }
+
+    fn working_revision(&self) -> Revision {
+        self.store.working_revision()
+    }
+
+    fn end(&mut self) -> Revision {
+        self.store.end_txn()
+    }
+}
+
+/// The state of a read-only transaction (`api::validate::is_read_only`). It reads one revision, through the
+/// newest view in each slice. No view is held from one turn to the next, because that would keep all memory
+/// that is cut off in the meantime.
+pub struct ReadState<'a> {
+    /// The newest view.
+    pub view: &'a KvView,
+    /// The revision that the whole transaction reads. It is kept as a floor until the transaction is done.
+    pub revision: Revision,
+    /// The compact revision when the transaction began.
+    pub compact_revision: Revision,
+}
+
+const READ_ONLY: &str = "a read-only transaction only ranges";
+
+impl TxnState for ReadState<'_> {
+    fn live_record(&self, key: &[u8]) -> Access<Option<RecordRef>> {
+        match self.view.get(key, self.revision) {
+            None => Access::Ready(None),
+            Some(version) => match self.view.record(version.addr) {
+                Access::Ready(record) => Access::Ready(Some(record)),
+                Access::Pending => Access::Pending,
+            },
+        }
+    }
+
+    fn view(&mut self) -> KvView {
+        self.view.clone()
+    }
+
+    fn revisions(&self) -> (Revision, Revision) {
+        (self.revision, self.compact_revision)
+    }
+
+    fn check_put(&self, _: &PutRequest) -> Result<(), ApplyError> {
+        unreachable!("{READ_ONLY}")
+    }
+
+    fn put(&mut self, _: &PutRequest) -> Option<RecordRef> {
+        unreachable!("{READ_ONLY}")
+    }
+
+    fn begin_delete(&mut self, _: &DeleteRangeRequest) -> DeleteRun {
+        unreachable!("{READ_ONLY}")
+    }
+
+    fn step_delete(&mut self, _: &mut DeleteRun, _: &mut Work) -> Step<Deleted> {
+        unreachable!("{READ_ONLY}")
+    }
+
+    fn working_revision(&self) -> Revision {
+        self.revision
+    }
+
+    fn end(&mut self) -> Revision {
+        self.revision
+    }
+}
+
+/// One step of the path of operations.
+enum PathStep {
+    /// A transaction begins, and the branch that was chosen is known.
+    Begin { succeeded: bool },
+    /// An operation that is not a transaction.
+    Op(RequestOp),
+    /// The transaction of the matching `Begin` ends.
+    End,
+}
+
+/// What the first pass still has to do. The last element comes next.
+enum Todo {
+    Txn(TxnRequest),
+    Step(PathStep),
+}
+
+enum Pass {
+    Compare {
+        todo: Vec<Todo>,
+        current: Option<CompareRun>,
+    },
+    Check {
+        next: usize,
+    },
+    Execute {
+        next: usize,
+        /// The keys of all steps before this one were looked up.
+        ahead: usize,
+        op: Option<OpRun>,
+        open: Vec<TxnResponse>,
+    },
+}
+
+/// Evaluates the compares of one transaction.
+struct CompareRun {
+    txn: TxnRequest,
+    next: usize,
+    walk: Option<Box<RangeWalk>>,
+}
+
+/// An operation that can need more than one slice.
+enum OpRun {
+    Range { walk: Box<RangeWalk>, values: Values, revision: Revision },
+    Delete(DeleteRun),
+}
+
+/// A transaction that is being applied.
+pub struct TxnRun {
+    path: Vec<PathStep>,
+    pass: Pass,
+}
+
+impl TxnRun {
+    /// Begins a transaction that was validated.
+    pub fn new(txn: TxnRequest) -> TxnRun {
+        let todo = vec![Todo::Txn(txn)];
+        TxnRun { path: Vec::new(), pass: Pass::Compare { todo, current: None } }
+    }
+
+    /// The approximate number of bytes of the references to records in the answer so far.
+    pub fn kept_bytes(&self) -> usize {
+        match &self.pass {
+            Pass::Compare { current, .. } => {
+                let walk = current.as_ref().and_then(|run| run.walk.as_ref());
+                walk.map_or(0, |walk| walk.kept_bytes())
+            }
+            Pass::Check { .. } => 0,
+            Pass::Execute { op, open, .. } => {
+                let walk = match op {
+                    Some(OpRun::Range { walk, .. }) => walk.kept_bytes(),
+                    Some(OpRun::Delete(_)) | None => 0,
+                };
+                let responses = open.iter().flat_map(|txn| &txn.responses);
+                let records = responses.map(|response| match response {
+                    ResponseOp::Range(range) => range.records.capacity(),
+                    ResponseOp::Put(_) | ResponseOp::DeleteRange(_) | ResponseOp::Txn(_) => 0,
+                });
+                walk + records.sum::<usize>() * size_of::<RecordRef>()
+            }
+        }
+    }
+
+    /// Continues for a slice. If the transaction is refused, the state is unchanged.
+    pub fn step(
+        &mut self,
+        state: &mut impl TxnState,
+        work: &mut Work,
+    ) -> Step<Result<TxnResponse, ApplyError>> {
+        loop {
+            if work.is_spent() {
+                return Step::More;
+            }
+            work.charge(1);
+            let path = &mut self.path;
+            let step = match &mut self.pass {
+                Pass::Compare { todo, current } => compare_some(todo, current, path, state, work),
+                Pass::Check { next } => match check_one(path, next, state) {
+                    Ok(step) => step,
+                    Err(error) => return Step::Done(Err(error)),
+                },
+                Pass::Execute { next, ahead, op, open } => {
+                    if *next == *ahead {
+                        *ahead += LOOK_AHEAD;
+                        prefetch(&path[*next..path.len().min(*ahead)], state);
+                    }
+                    execute_one(path, next, op, open, state, work)
+                }
+            };
+            match step {
+                Step::More => {}
+                Step::Pending => return Step::Pending,
+                Step::Done(()) => match &mut self.pass {
+                    Pass::Compare { .. } => self.pass = Pass::Check { next: 0 },
+                    Pass::Check { .. } => {
+                        self.pass = Pass::Execute { next: 0, ahead: 0, op: None, open: Vec::new() };
+                    }
+                    Pass::Execute { open, .. } => {
+                        let mut outcome = open.pop().expect("the outermost transaction stays open");
+                        assert!(open.is_empty(), "a nested transaction was not ended");
+                        outcome.header.revision = state.end();
+                        return Step::Done(Ok(outcome));
+                    }
+                },
+            }
+        }
+    }
+}
+
+/// Evaluates one compare, or takes the next element of `todo`. Done when nothing is left.
+fn compare_some(
+    todo: &mut Vec<Todo>,
+    current: &mut Option<CompareRun>,
+    path: &mut Vec<PathStep>,
+    state: &mut impl TxnState,
+    work: &mut Work,
+) -> Step<()> {
+    let Some(run) = current else {
+        match todo.pop() {
+            None => return Step::Done(()),
+            Some(Todo::Step(step)) => path.push(step),
+            Some(Todo::Txn(txn)) => *current = Some(CompareRun { txn, next: 0, walk: None }),
+        }
+        return Step::More;
+    };
+    let succeeded = match run.step(state, work) {
+        Step::More => return Step::More,
+        Step::Pending => return Step::Pending,
+        Step::Done(holds) => {
+            run.next += 1;
+            if holds && run.next < run.txn.compare.len() {
+                return Step::More;
+            }
+            holds
+        }
+    };
+    let txn = current.take().expect("it was just stepped").txn;
+    path.push(PathStep::Begin { succeeded });
+    todo.push(Todo::Step(PathStep::End));
+    let branch = if succeeded { txn.success } else { txn.failure };
+    // The operations before the first nested transaction, which are usually all, wait for no compare.
+    let flat = branch.iter().take_while(|op| !matches!(op, RequestOp::Txn(_))).count();
+    let mut branch = branch.into_iter();
+    path.reserve(flat + 1);
+    path.extend(branch.by_ref().take(flat).map(PathStep::Op));
+    todo.extend(branch.rev().map(|op| match op {
+        RequestOp::Txn(nested) => Todo::Txn(nested),
+        other @ (RequestOp::None | RequestOp::Range(_) | RequestOp::Put(_) | RequestOp::DeleteRange(_)) => {
+            Todo::Step(PathStep::Op(other))
+        }
+    }));
+    Step::More
+}
+
+impl CompareRun {
+    /// Evaluates the compare at `next`. A transaction without compares succeeds.
+    fn step(&mut self, state: &mut impl TxnState, work: &mut Work) -> Step<bool> {
+        let Some(compare) = self.txn.compare.get(self.next) else { return Step::Done(true) };
+        if compare.range_end.is_empty() {
+            return match state.live_record(&compare.key) {
+                Access::Pending => Step::Pending,
+                Access::Ready(None) => Step::Done(holds_for_missing(compare)),
+                Access::Ready(Some(record)) => Step::Done(holds(compare, &record)),
+            };
+        }
+        let walk = self.walk.get_or_insert_with(|| {
+            let keys = key_range(&compare.key, &compare.range_end);
+            Box::new(RangeWalk::new(RangeQuery::plain(keys, state.working_revision())))
+        });
+        match walk.step(&state.view(), work) {
+            Step::More => Step::More,
+            Step::Pending => Step::Pending,
+            Step::Done(found) => {
+                self.walk = None;
+                work.charge(u32::try_from(found.records.len() / 4).unwrap_or(u32::MAX));
+                Step::Done(match found.records.is_empty() {
+                    true => holds_for_missing(compare),
+                    false => found.records.iter().all(|record| holds(compare, record)),
+                })
+            }
+        }
+    }
+}
+
+/// Compares a key that does not exist. It counts as one whose numbers are all 0, but a VALUE compare is
+/// always false for it.
+fn holds_for_missing(compare: &Compare) -> bool {
+    const VALUE: i32 = 3;
+    compare.target != VALUE && decide(compare.result, number_of(compare, 0, 0, 0, 0))
+}
+
+fn holds(compare: &Compare, record: &RecordRef) -> bool {
+    const VALUE: i32 = 3;
+    if compare.target == VALUE {
+        let operand: &[u8] = match &compare.operand {
+            CompareOperand::Value(value) => value,
+            _ => &[],
+        };
+        return decide(compare.result, record.value().cmp(operand));
+    }
+    decide(
+        compare.result,
+        number_of(compare, record.version(), record.create(), record.main(), record.lease()),
+    )
+}
+
+/// Compares the target's number with the operand. An operand that is missing or belongs to another target is
+/// 0. An unknown target counts as equal.
+fn number_of(compare: &Compare, version: i64, create: i64, modified: i64, lease: i64) -> std::cmp::Ordering {
+    let operand = |matching: Option<i64>| matching.unwrap_or(0);
+    match (compare.target, &compare.operand) {
+        (0, o) => version.cmp(&operand(if let CompareOperand::Version(n) = o { Some(*n) } else { None })),
+        (1, o) => {
+            create.cmp(&operand(if let CompareOperand::CreateRevision(n) = o { Some(*n) } else { None }))
+        }
+        (2, o) => {
+            modified.cmp(&operand(if let CompareOperand::ModRevision(n) = o { Some(*n) } else { None }))
+        }
+        (4, o) => lease.cmp(&operand(if let CompareOperand::Lease(n) = o { Some(*n) } else { None })),
+        _ => std::cmp::Ordering::Equal,
+    }
+}
+
+/// The operators are EQUAL 0, GREATER 1, LESS 2 and NOT_EQUAL 3. An unknown operator is always true.
+fn decide(result: i32, ordering: std::cmp::Ordering) -> bool {
+    match result {
+        0 => ordering.is_eq(),
+        1 => ordering.is_gt(),
+        2 => ordering.is_lt(),
+        3 => ordering.is_ne(),
+        _ => true,
+    }
+}
+
+/// Checks one operation of the path against the state before the transaction.
+fn check_one(path: &[PathStep], next: &mut usize, state: &impl TxnState) -> Result<Step<()>, ApplyError> {
+    let Some(step) = path.get(*next) else { return Ok(Step::Done(())) };
+    *next += 1;
+    match step {
+        PathStep::Begin { .. } | PathStep::End => {}
+        PathStep::Op(RequestOp::Range(range)) => check_revision(range, state)?,
+        PathStep::Op(RequestOp::Put(put)) => state.check_put(put)?,
+        PathStep::Op(RequestOp::DeleteRange(_)) => {}
+        PathStep::Op(RequestOp::None | RequestOp::Txn(_)) => unreachable!("refused before it was proposed"),
+    }
+    Ok(Step::More)
+}
+
+/// Unlike in a plain range request, a negative revision counts as compacted here (as in `checkRange` of
+/// etcd's txn.go).
+fn check_revision(range: &RangeRequest, state: &impl TxnState) -> Result<(), ApplyError> {
+    let (current, compacted) = state.revisions();
+    if range.revision > current {
+        return Err(ApplyError::FutureRevision);
+    }
+    if range.revision != 0 && range.revision < compacted {
+        return Err(ApplyError::Compacted);
+    }
+    Ok(())
+}
+
+/// Looks up the keys that the next steps put, if there are enough of them that this saves time.
+fn prefetch(steps: &[PathStep], state: &impl TxnState) {
+    const STEPS_MIN: usize = 6;
+    if steps.len() >= STEPS_MIN {
+        state.prefetch(steps.iter().filter_map(|step| match step {
+            PathStep::Op(RequestOp::Put(put)) => Some(&put.key[..]),
+            PathStep::Op(_) | PathStep::Begin { .. } | PathStep::End => None,
+        }));
+    }
+}
+
+/// Executes one step of the path, or continues the current operation. Done at the end of the path.
+fn execute_one(
+    path: &[PathStep],
+    next: &mut usize,
+    op: &mut Option<OpRun>,
+    open: &mut Vec<TxnResponse>,
+    state: &mut impl TxnState,
+    work: &mut Work,
+) -> Step<()> {
+    if let Some(run) = op {
+        return match run.step(state, work) {
+            Step::More => Step::More,
+            Step::Pending => Step::Pending,
+            Step::Done(outcome) => {
+                *op = None;
+                respond(open, outcome);
+                Step::More
+            }
+        };
+    }
+    let Some(step) = path.get(*next) else { return Step::Done(()) };
+    *next += 1;
+    match step {
+        PathStep::Begin { succeeded } => {
+            let header = ResponseHeader::default();
+            let responses = Vec::with_capacity(if open.is_empty() { path.len() - 2 } else { 0 });
+            open.push(TxnResponse { header, succeeded: *succeeded, responses });
+        }
+        PathStep::End => {
+            // The outermost transaction stays in `open` for the caller.
+            if open.len() > 1 {
+                let nested = open.pop().expect("its Begin was executed");
+                respond(open, ResponseOp::Txn(nested));
+            }
+        }
+        PathStep::Op(RequestOp::Put(put)) => respond(open, execute_put(put, state)),
+        PathStep::Op(RequestOp::Range(range)) => *op = Some(OpRun::range(range, state)),
+        PathStep::Op(RequestOp::DeleteRange(delete)) => *op = Some(OpRun::Delete(state.begin_delete(delete))),
+        PathStep::Op(RequestOp::None | RequestOp::Txn(_)) => unreachable!("refused before it was proposed"),
+    }
+    Step::More
+}
+
+fn respond(open: &mut [TxnResponse], outcome: ResponseOp) {
+    open.last_mut().expect("operations run inside a transaction").responses.push(outcome);
+}
+
+fn execute_put(put: &PutRequest, state: &mut impl TxnState) -> ResponseOp {
+    let prev_kv = state.put(put);
+    ResponseOp::Put(PutResponse { header: ResponseHeader::nested(state.working_revision()), prev_kv })
+}
+
+impl OpRun {
+    fn range(range: &RangeRequest, state: &mut impl TxnState) -> OpRun {
+        let working = state.working_revision();
+        let revision = if range.revision <= 0 { working } else { range.revision };
+        let walk = Box::new(RangeWalk::new(range_query(range, revision)));
+        OpRun::Range { walk, revision: working, values: Values::of(range.keys_only) }
+    }
+
+    fn step(&mut self, state: &mut impl TxnState, work: &mut Work) -> Step<ResponseOp> {
+        match self {
+            OpRun::Range { walk, values, revision } => match walk.step(&state.view(), work) {
+                Step::More => Step::More,
+                Step::Pending => Step::Pending,
+                Step::Done(found) => Step::Done(ResponseOp::Range(RangeResponse {
+                    header: Some(ResponseHeader::nested(*revision)),
+                    records: found.records,
+                    values: *values,
+                    more: found.more,
+                    count: found.count,
+                })),
+            },
+            OpRun::Delete(run) => match state.step_delete(run, work) {
+                Step::More => Step::More,
+                Step::Pending => Step::Pending,
+                Step::Done(deleted) => Step::Done(ResponseOp::DeleteRange(DeleteRangeResponse {
+                    header: ResponseHeader::nested(state.working_revision()),
+                    deleted: deleted.count,
+                    prev_kvs: deleted.previous,
+                })),
+            },
+        }
+    }
+}

@@ -1,0 +1,138 @@
+//! The keys that all roles of a user allow together, as merged intervals, so that a check is a binary search.
+
+use bytes::Bytes;
+
+use super::Role;
+use crate::api::requests::{Permission, RangeEnd};
+use crate::lease::Attached;
+use etchd_stdx::cow::Map;
+
+/// The kind of access to keys.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum AccessKind {
+    /// Reading, which the permissions READ and READWRITE allow.
+    Read,
+    /// Writing, which the permissions WRITE and READWRITE allow.
+    Write,
+}
+
+/// The end of an interval: before a key, or never.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum End {
+    Before(Bytes),
+    Never,
+}
+
+/// Half-open intervals in ascending order, with a gap between each two.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+struct Intervals(Vec<(Bytes, End)>);
+
+/// The intervals that may be read, and those that may be written.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Grants {
+    read: Intervals,
+    write: Intervals,
+}
+
+impl Grants {
+    /// The permissions of all these roles together.
+    pub fn of<'a>(roles: impl Iterator<Item = &'a Role>) -> Grants {
+        let (mut read, mut write) = (Vec::new(), Vec::new());
+        for permission in roles.flat_map(|role| &role.permissions) {
+            let Some(interval) = interval(permission) else { continue };
+            if matches!(permission.perm_type, Permission::READ | Permission::READWRITE) {
+                read.push(interval.clone());
+            }
+            if matches!(permission.perm_type, Permission::WRITE | Permission::READWRITE) {
+                write.push(interval);
+            }
+        }
+        Grants { read: Intervals::merge(read), write: Intervals::merge(write) }
+    }
+
+    /// True if all keys that a request names may be read or written.
+    #[inline]
+    pub fn allow(&self, access: AccessKind, key: &[u8], range_end: &[u8]) -> bool {
+        match access {
+            AccessKind::Read => self.read.cover(key, range_end),
+            AccessKind::Write => self.write.cover(key, range_end),
+        }
+    }
+}
+
+impl Grants {
+    /// True if each of these keys may be read or written. The work grows with the number of intervals, not of
+    /// keys.
+    pub fn allow_all(&self, access: AccessKind, keys: &Map<Bytes, Attached>) -> bool {
+        let intervals = match access {
+            AccessKind::Read => &self.read,
+            AccessKind::Write => &self.write,
+        };
+        let mut next = keys.iter().next();
+        while let Some((key, _)) = next {
+            match intervals.end_around(key) {
+                None => return false,
+                Some(End::Never) => return true,
+                Some(End::Before(end)) => next = keys.iter_from(|key| key < end).next(),
+            }
+        }
+        true
+    }
+}
+
+/// The keys of a permission; `None` if it has none. Members of old releases accepted such permissions.
+fn interval(permission: &Permission) -> Option<(Bytes, End)> {
+    let key = permission.key.clone();
+    if key.is_empty() {
+        return None;
+    }
+    let end = match RangeEnd::of(&permission.range_end) {
+        RangeEnd::OneKey => End::Before([&key[..], &[0]].concat().into()),
+        RangeEnd::Never => End::Never,
+        RangeEnd::Before(end) if end <= &key[..] => return None,
+        RangeEnd::Before(_) => End::Before(permission.range_end.clone()),
+    };
+    Some((key, end))
+}
+
+impl Intervals {
+    fn merge(mut all: Vec<(Bytes, End)>) -> Intervals {
+        all.sort_unstable();
+        let mut merged: Vec<(Bytes, End)> = Vec::with_capacity(all.len());
+        for (begin, end) in all {
+            match merged.last_mut() {
+                Some((_, last)) if *last >= End::Before(begin.clone()) => {
+                    if end > *last {
+                        *last = end;
+                    }
+                }
+                _ => merged.push((begin, end)),
+            }
+        }
+        merged.shrink_to_fit();
+        Intervals(merged)
+    }
+
+    /// True if all keys of the interval are covered. For an interval without keys (`range_end` is not after
+    /// `key`) the first key has to be covered, as in etcd.
+    #[inline]
+    fn cover(&self, key: &[u8], range_end: &[u8]) -> bool {
+        match (self.end_around(key), RangeEnd::of(range_end)) {
+            (None, _) => false,
+            (Some(End::Never), _) | (Some(End::Before(_)), RangeEnd::OneKey) => true,
+            (Some(End::Before(_)), RangeEnd::Never) => false,
+            (Some(End::Before(end)), RangeEnd::Before(wanted)) => wanted <= &end[..],
+        }
+    }
+
+    /// The end of the interval that contains `key`.
+    #[inline]
+    fn end_around(&self, key: &[u8]) -> Option<&End> {
+        let after = self.0.partition_point(|(begin, _)| &begin[..] <= key);
+        let (_, end) = &self.0[after.checked_sub(1)?];
+        match end {
+            End::Before(end) if &end[..] <= key => None,
+            end => Some(end),
+        }
+    }
+}

@@ -1,0 +1,183 @@
+//! Users, roles and their permissions.
+//!
+//! Owns: the replicated state of authentication, which is a part of the view, and the rules for permissions.
+//! Always true: a clone costs O(1) and never changes. The same operations give the same state on every
+//! member. Admission and apply use the same functions ([`rules`]).
+//! Not here: tokens, the hashing and comparing of passwords, and certificates.
+
+mod change;
+mod error;
+mod grants;
+mod order;
+pub mod rules;
+mod stored;
+#[cfg(test)]
+mod tests;
+
+use std::sync::{Arc, OnceLock};
+
+pub use change::encode_hash;
+pub use error::AuthError;
+pub use grants::AccessKind;
+pub use stored::Named;
+
+pub use crate::api::requests::PasswordHash;
+
+use crate::api::log_payload::Header;
+use crate::api::requests::Permission;
+use etchd_stdx::cow::Map;
+use grants::Grants;
+
+/// The name of the user that can't be deleted while authentication is on, and of the role that may do
+/// everything.
+pub const ROOT: &str = "root";
+
+/// The user who makes a request, as the header of the log entry names it.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Caller<'a> {
+    /// The name of the user; empty if there is none.
+    pub name: &'a str,
+    /// The revision of users and roles for which the user's token was issued; 0 if there is no user.
+    pub revision: u64,
+}
+
+impl<'a> From<&Header<'a>> for Caller<'a> {
+    fn from(header: &Header<'a>) -> Caller<'a> {
+        Caller { name: header.username, revision: header.auth_revision }
+    }
+}
+
+/// A user, as it is stored.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct User {
+    /// The name, which is never empty.
+    pub name: Arc<str>,
+    /// The bcrypt hash, such as `$2a$10$...`. If it is empty, no password matches.
+    pub password: PasswordHash,
+    /// The names of the user's roles, in ascending order.
+    pub roles: Vec<Arc<str>>,
+    /// True if the user can log in only with a certificate.
+    pub no_password: bool,
+}
+
+/// A role, as it is stored.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Role {
+    /// The name, which is never empty.
+    pub name: Arc<str>,
+    /// The permissions, sorted by key. Those for the same key have etcd's order.
+    pub permissions: Vec<Permission>,
+}
+
+/// A user, and the permissions that follow from the roles.
+#[derive(Clone, Debug)]
+struct Account {
+    user: User,
+    roles: Vec<Arc<Role>>,
+    /// The merged permissions of all roles. They are computed when the user first needs them, because a
+    /// change of a role concerns all of its users, and a new role often gets many permissions, one at a time,
+    /// before anybody uses it.
+    grants: OnceLock<Grants>,
+}
+
+impl Account {
+    #[inline]
+    fn grants(&self) -> &Grants {
+        self.grants.get_or_init(|| Grants::of(self.roles.iter().map(|role| &**role)))
+    }
+}
+
+/// The state of authentication at one moment. A clone costs O(1).
+#[derive(Clone, Debug)]
+pub struct Auth {
+    enabled: bool,
+    revision: u64,
+    users: Map<Arc<str>, Arc<Account>>,
+    roles: Map<Arc<str>, Arc<Role>>,
+    /// Injected bug M20: operations in nested transactions need no permission.
+    #[cfg(any(test, feature = "testing"))]
+    pub skips_nested: bool,
+}
+
+impl Default for Auth {
+    /// The state of a new cluster: authentication is off, there are no users, and the revision is 1.
+    fn default() -> Auth {
+        Auth {
+            enabled: false,
+            revision: 1,
+            users: Map::default(),
+            roles: Map::default(),
+            #[cfg(any(test, feature = "testing"))]
+            skips_nested: false,
+        }
+    }
+}
+
+impl Auth {
+    /// Restores a state from its parts, which may come in any order.
+    pub fn restore(enabled: bool, revision: u64, users: Vec<User>, roles: Vec<Role>) -> Auth {
+        let mut auth = Auth { enabled, revision: revision.max(1), ..Auth::default() };
+        roles.into_iter().for_each(|role| auth.put_role(role));
+        for user in users {
+            auth.put_user(user);
+        }
+        auth
+    }
+
+    /// True if requests need a user. While it is false, nothing is checked.
+    #[inline]
+    pub fn is_enabled(&self) -> bool {
+        self.enabled
+    }
+
+    /// The revision of users and roles. It is 1 at first and increases with each change.
+    #[inline]
+    pub fn revision(&self) -> u64 {
+        self.revision
+    }
+
+    /// The user with this name.
+    pub fn user(&self, name: &str) -> Option<&User> {
+        self.account(name).map(|account| &account.user)
+    }
+
+    /// The role with this name. Users can have the role [`ROOT`] although it does not exist here, unless it
+    /// was added.
+    pub fn role(&self, name: &str) -> Option<&Role> {
+        self.roles.find(|key| (**key).cmp(name)).map(|(_, role)| &**role)
+    }
+
+    /// All users, in the order of their names.
+    pub fn users(&self) -> impl Iterator<Item = &User> {
+        self.users.iter().map(|(_, account)| &account.user)
+    }
+
+    /// All roles, in the order of their names.
+    pub fn roles(&self) -> impl Iterator<Item = &Role> {
+        self.roles.iter().map(|(_, role)| &**role)
+    }
+
+    #[inline]
+    fn account(&self, name: &str) -> Option<&Account> {
+        self.users.find(|key| (**key).cmp(name)).map(|(_, account)| &**account)
+    }
+
+    /// Adds or replaces a role. The permissions of its users change only when the users are stored again.
+    fn put_role(&mut self, role: Role) {
+        self.roles.insert(Arc::clone(&role.name), Arc::new(role));
+    }
+
+    /// Adds or replaces a user, and derives the permissions from the roles.
+    fn put_user(&mut self, user: User) {
+        let roles = user.roles.iter().filter_map(|name| self.roles.get(name)).cloned().collect();
+        let account = Account { user, roles, grants: OnceLock::new() };
+        self.users.insert(Arc::clone(&account.user.name), Arc::new(account));
+    }
+}
+
+impl User {
+    /// True if the user has the role `name`.
+    pub fn has_role(&self, name: &str) -> bool {
+        self.roles.binary_search_by(|role| (**role).cmp(name)).is_ok()
+    }
+}

@@ -1,0 +1,197 @@
+//! The permission rules, with one function for each kind of request. Admission uses them for reads and to
+//! refuse other requests early, and apply uses them for every entry.
+//!
+//! While authentication is off, they allow everything. The errors are etcd's, in etcd's order.
+
+use super::{AccessKind, Account, Auth, AuthError, Caller, ROOT};
+use crate::api::requests::{DeleteRangeRequest, PutView, RequestOp, TxnRequest};
+use crate::lease::LeaseTable;
+use etchd_stdx::types::LeaseId;
+
+type Allowed = Result<(), AuthError>;
+
+/// True for a user who has the role root.
+fn is_root(auth: &Auth, name: &str) -> bool {
+    auth.user(name).is_some_and(|user| user.has_role(ROOT))
+}
+
+/// The account of a caller who wants to access keys. A missing user, an old token and an unknown user are
+/// refused, whatever the keys are.
+#[inline]
+fn account<'a>(auth: &'a Auth, caller: Caller<'_>) -> Result<&'a Account, AuthError> {
+    if caller.revision == 0 {
+        return Err(AuthError::UserEmpty);
+    }
+    if caller.revision < auth.revision() {
+        return Err(AuthError::AuthOldRevision);
+    }
+    auth.account(caller.name).ok_or(AuthError::PermissionDenied)
+}
+
+#[inline]
+fn check_keys(auth: &Auth, caller: Caller<'_>, access: AccessKind, key: &[u8], range_end: &[u8]) -> Allowed {
+    if !auth.is_enabled() {
+        return Ok(());
+    }
+    let account = account(auth, caller)?;
+    match account.user.has_role(ROOT) || account.grants().allow(access, key, range_end) {
+        true => Ok(()),
+        false => Err(AuthError::PermissionDenied),
+    }
+}
+
+/// Checks a read of an interval.
+///
+/// # Errors
+/// UserEmpty, AuthOldRevision, PermissionDenied.
+#[inline]
+pub fn check_range(auth: &Auth, caller: Caller<'_>, key: &[u8], range_end: &[u8]) -> Allowed {
+    check_keys(auth, caller, AccessKind::Read, key, range_end)
+}
+
+/// Checks a read of this member's present state. If the token belongs to a newer revision of users and roles,
+/// some permissions here may already be revoked.
+///
+/// # Errors
+/// AuthOldRevision.
+pub fn check_current(auth: &Auth, caller: Caller<'_>) -> Allowed {
+    match !auth.is_enabled() || caller.revision == 0 || caller.revision == auth.revision() {
+        true => Ok(()),
+        false => Err(AuthError::AuthOldRevision),
+    }
+}
+
+/// Checks a put. The caller has to be allowed to write the key and all keys that are already attached to its
+/// lease. With `prev_kv` the caller also has to be allowed to read the key.
+///
+/// # Errors
+/// UserEmpty, AuthOldRevision, PermissionDenied.
+#[inline]
+pub fn check_put(auth: &Auth, leases: &LeaseTable, caller: Caller<'_>, put: &PutView<'_>) -> Allowed {
+    if !auth.is_enabled() {
+        return Ok(());
+    }
+    check_keys(auth, caller, AccessKind::Write, put.key, &[])?;
+    if put.lease != 0 {
+        check_lease_keys(auth, leases, caller, put.lease, AccessKind::Write)?;
+    }
+    if put.prev_kv { check_keys(auth, caller, AccessKind::Read, put.key, &[]) } else { Ok(()) }
+}
+
+/// Checks a delete. The caller has to be allowed to write the interval, and with `prev_kv` also to read it.
+///
+/// # Errors
+/// UserEmpty, AuthOldRevision, PermissionDenied.
+pub fn check_delete_range(auth: &Auth, caller: Caller<'_>, delete: &DeleteRangeRequest) -> Allowed {
+    check_keys(auth, caller, AccessKind::Write, &delete.key, &delete.range_end)?;
+    match delete.prev_kv {
+        true => check_keys(auth, caller, AccessKind::Read, &delete.key, &delete.range_end),
+        false => Ok(()),
+    }
+}
+
+/// Checks a transaction. The caller has to be allowed to read the compared keys, and to do every operation of
+/// both branches, including nested ones. A transaction without comparisons and operations is allowed for
+/// everybody.
+///
+/// # Errors
+/// UserEmpty, AuthOldRevision, PermissionDenied.
+pub fn check_txn(auth: &Auth, leases: &LeaseTable, caller: Caller<'_>, txn: &TxnRequest) -> Allowed {
+    if !auth.is_enabled() {
+        return Ok(());
+    }
+    let mut open = vec![txn];
+    while let Some(txn) = open.pop() {
+        for compare in &txn.compare {
+            check_range(auth, caller, &compare.key, &compare.range_end)?;
+        }
+        for operation in txn.success.iter().chain(&txn.failure) {
+            match operation {
+                RequestOp::None => {}
+                RequestOp::Range(range) => check_range(auth, caller, &range.key, &range.range_end)?,
+                RequestOp::Put(put) => check_put(auth, leases, caller, &PutView::from(put))?,
+                RequestOp::DeleteRange(delete) => check_delete_range(auth, caller, delete)?,
+                #[cfg(any(test, feature = "testing"))]
+                RequestOp::Txn(_) if auth.skips_nested => {}
+                RequestOp::Txn(nested) => open.push(nested),
+            }
+        }
+    }
+    Ok(())
+}
+
+/// Checks a watch of an interval, as the client names it. An empty key stands for the first possible key.
+///
+/// # Errors
+/// UserEmpty, AuthOldRevision, PermissionDenied.
+pub fn check_watch(auth: &Auth, caller: Caller<'_>, key: &[u8], range_end: &[u8]) -> Allowed {
+    let key = if key.is_empty() { &[0] } else { key };
+    check_range(auth, caller, key, range_end)
+}
+
+/// Checks a read or write of every key that is attached to a lease. A lease without keys, or one that does
+/// not exist, is allowed for everybody.
+///
+/// # Errors
+/// UserEmpty, AuthOldRevision, PermissionDenied.
+pub fn check_lease_keys(
+    auth: &Auth,
+    leases: &LeaseTable,
+    caller: Caller<'_>,
+    lease: LeaseId,
+    access: AccessKind,
+) -> Allowed {
+    if !auth.is_enabled() || is_root(auth, caller.name) {
+        return Ok(());
+    }
+    let Some(lease) = leases.get(lease).filter(|lease| !lease.keys.is_empty()) else { return Ok(()) };
+    match account(auth, caller)?.grants().allow_all(access, &lease.keys) {
+        true => Ok(()),
+        false => Err(AuthError::PermissionDenied),
+    }
+}
+
+/// Checks a request of an administrator. The revision of the token does not matter.
+///
+/// # Errors
+/// UserEmpty, UserNotFound, PermissionDenied.
+pub fn check_admin(auth: &Auth, caller: Caller<'_>) -> Allowed {
+    if !auth.is_enabled() {
+        return Ok(());
+    }
+    if caller.name.is_empty() {
+        return Err(AuthError::UserEmpty);
+    }
+    match auth.user(caller.name) {
+        None => Err(AuthError::UserNotFound),
+        Some(user) if user.has_role(ROOT) => Ok(()),
+        Some(_) => Err(AuthError::PermissionDenied),
+    }
+}
+
+/// Checks a request for the roles of a user, which administrators and that user may make. A caller without a
+/// name may ask for the empty name.
+///
+/// # Errors
+/// As for [`check_admin`].
+pub fn check_user_get(auth: &Auth, caller: Caller<'_>, user: &str) -> Allowed {
+    check_admin(auth, caller).or_else(|error| if user == caller.name { Ok(()) } else { Err(error) })
+}
+
+/// Checks a request for the permissions of a role, which administrators and users with that role may make.
+///
+/// # Errors
+/// As for [`check_admin`].
+pub fn check_role_get(auth: &Auth, caller: Caller<'_>, role: &str) -> Allowed {
+    let has_it = || auth.user(caller.name).is_some_and(|user| user.has_role(role));
+    check_admin(auth, caller).or_else(|error| if has_it() { Ok(()) } else { Err(error) })
+}
+
+/// Checks that the caller is authenticated. A trusted certificate is enough, even if it names no user.
+/// Whether the user still exists does not matter.
+///
+/// # Errors
+/// UserEmpty.
+pub fn check_user(auth: &Auth, caller: Caller<'_>) -> Allowed {
+    if auth.is_enabled() && caller == Caller::default() { Err(AuthError::UserEmpty) } else { Ok(()) }
+}

@@ -1,0 +1,33 @@
+//! Checkpoints store the whole replicated state on disk, so that the log before them can be removed.
+//!
+//! Owns: the names of the files in the durable manifest, and the steps of the checkpoint under way.
+//! Takes: the state at a moment between two entries, the results of file jobs, and at a start the files
+//! themselves.
+//! Gives: file jobs, the position from which the log is still needed, and the restored state.
+//! Always true: a manifest gets its final name only when all files that it names are durable. Files that the
+//! durable manifest names are neither changed nor removed. The state of a manifest is that after its
+//! `applied` entry, without any later effect. One checkpoint is under way at a time, and one job of it.
+//! Not here: files, when a checkpoint is due (`sequencer::node`), and the format of the log (`consensus::wal`).
+//!
+//! `schema/disk/checkpoint.md` describes the files.
+
+mod format;
+#[allow(
+    clippy::all,
+    clippy::undocumented_unsafe_blocks,
+    missing_docs,
+    unsafe_code,
+    unused_imports,
+    reason = "made by the compiler of flatbuffers"
+)]
+mod generated;
+mod restore;
+mod salvage;
+#[cfg(test)]
+mod tests;
+mod writer;
+
+pub use format::{FormatError, Manifest, Replicated, SegmentEntry, mend};
+pub use restore::{Damage, DamageKind, Restore, Restored, Scan, check_file, check_segment};
+pub use salvage::{LEASE_TTL_UNKNOWN, in_order, rebuild};
+pub use writer::{Checkpointer, Done, Snapshot};

@@ -1,0 +1,266 @@
+//! Reads the files of a checkpoint and restores the state.
+
+use std::collections::BTreeSet;
+use std::fmt;
+use std::sync::Arc;
+
+use super::format::{FormatError, Manifest, Replicated, SegmentEntry};
+use super::writer::Checkpointer;
+use etchd_consensus::wal::{Identity, RecoveryStart};
+use etchd_stdx::append::{AppendBuf, PageSource};
+use etchd_stdx::types::{LogIndex, Term};
+use etchd_stdx::workers::Workers;
+use etchd_store::files::FileName;
+use etchd_store::mvcc::{CheckedImage, Loader, ScannedSegment, SegmentDamage, SegmentScan, Store};
+use etchd_store::revfile::HeaderError;
+
+/// The reason why a checkpoint can't be used. The member must not start without it, because the log before it
+/// no longer exists.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Damage {
+    /// The damaged file.
+    pub file: FileName,
+    /// The kind of damage.
+    pub kind: DamageKind,
+}
+
+/// A kind of damage to a file.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum DamageKind {
+    /// The manifest, or the state without the keys, can't be read.
+    Format(FormatError),
+    /// The file is shorter or longer than the manifest says.
+    Size {
+        /// The size in the manifest, in bytes.
+        expected: u64,
+        /// The actual size, in bytes.
+        found: u64,
+    },
+    /// A segment of records is damaged.
+    Records(SegmentDamage),
+}
+
+impl fmt::Display for DamageKind {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        use SegmentDamage::{Header, Order, Record};
+        match self {
+            DamageKind::Format(FormatError::Damaged) => write!(f, "its content is damaged"),
+            DamageKind::Format(FormatError::OtherVersion(version))
+            | DamageKind::Records(Header(HeaderError::OtherVersion(version))) => {
+                write!(f, "it has format {version}, which this version does not read")
+            }
+            DamageKind::Size { expected, found } => write!(f, "it has {found} bytes instead of {expected}"),
+            DamageKind::Records(Header(HeaderError::Damaged)) => write!(f, "its first page is damaged"),
+            DamageKind::Records(Header(HeaderError::OtherFile(number))) => {
+                write!(f, "it holds what belongs to {}", FileName::Records(*number))
+            }
+            DamageKind::Records(Record { offset }) => write!(f, "the record at byte {offset} is damaged"),
+            DamageKind::Records(Order { offset }) => write!(f, "the record at byte {offset} is out of order"),
+        }
+    }
+}
+
+/// The state with which a member starts.
+pub struct Restored {
+    /// The key space.
+    pub store: Store,
+    /// The replicated state without the keys.
+    pub replicated: Replicated,
+    /// The term and the index of the last entry whose effect is in the state; (0, 0) for a new member.
+    pub applied: (Term, LogIndex),
+    /// The position from which the log has to be applied.
+    pub log: RecoveryStart,
+    /// The cluster and the member to which the data belongs; `None` for the empty checkpoint.
+    pub identity: Option<Identity>,
+    /// Writes the next checkpoint.
+    pub checkpointer: Checkpointer,
+}
+
+impl Restored {
+    /// The empty checkpoint, which stands for a directory without one.
+    pub fn empty(hash_seed: u64, pages: PageSource, names: &[FileName]) -> Restored {
+        let (records, checkpoints) = last_numbers(names);
+        let mut store = Store::in_pages(hash_seed, pages);
+        store.skip_files(records);
+        Restored {
+            store,
+            replicated: Replicated::default(),
+            applied: Default::default(),
+            log: RecoveryStart::WHOLE,
+            identity: None,
+            checkpointer: Checkpointer::resume(checkpoints, BTreeSet::new(), names.iter().copied().collect()),
+        }
+    }
+}
+
+/// Checks every byte of a segment's file, which should have the length `bytes`. Any thread may do this.
+///
+/// # Errors
+/// The damage that was found.
+pub fn check_segment(name: FileName, bytes: u64, image: Arc<AppendBuf>) -> Result<CheckedImage, DamageKind> {
+    check_size(bytes, &image)?;
+    CheckedImage::new(name.number(), image).map_err(DamageKind::Records)
+}
+
+fn check_size(expected: u64, image: &AppendBuf) -> Result<(), DamageKind> {
+    let found = image.len() as u64;
+    if found == expected { Ok(()) } else { Err(DamageKind::Size { expected, found }) }
+}
+
+/// A segment of a checkpoint that is being read.
+pub struct Scan<'a> {
+    /// The size that the file should have.
+    bytes: u64,
+    records: SegmentScan<'a>,
+}
+
+impl Scan<'_> {
+    /// Goes on as far as the file was read. See [`SegmentScan::advance`].
+    pub fn advance(&mut self, front: &[u8]) {
+        self.records.advance(front);
+    }
+
+    /// Checks and scans the rest. `image` is the whole file.
+    ///
+    /// # Errors
+    /// The damage that was found.
+    pub fn finish(self, image: Arc<AppendBuf>) -> Result<ScannedSegment, DamageKind> {
+        check_size(self.bytes, &image)?;
+        self.records.finish(image).map_err(DamageKind::Records)
+    }
+}
+
+/// Checks every byte of any file of a checkpoint. Any thread may do this.
+///
+/// # Errors
+/// The damage that was found.
+pub fn check_file(name: FileName, content: Arc<AppendBuf>) -> Result<(), DamageKind> {
+    match name {
+        FileName::Records(_) => {
+            let bytes = content.len() as u64;
+            check_segment(name, bytes, content).map(drop)
+        }
+        FileName::State(_) => Replicated::decode(content.bytes()).map(drop).map_err(DamageKind::Format),
+        FileName::Manifest(_) | FileName::Unfinished(_) => {
+            Manifest::decode(content.bytes()).map(drop).map_err(DamageKind::Format)
+        }
+    }
+}
+
+/// The greatest numbers of record files and of checkpoints. New files need greater ones: the files of an
+/// unfinished checkpoint are removed later, and a new file with the same number would be removed too.
+fn last_numbers(names: &[FileName]) -> (u64, u64) {
+    let last = |of_records: bool| {
+        let numbers = names.iter().filter(|name| matches!(name, FileName::Records(_)) == of_records);
+        numbers.map(|name| name.number()).max().unwrap_or(0)
+    };
+    (last(true), last(false))
+}
+
+/// A checkpoint that is being read:
+///
+/// ```text
+/// let Some(newest) = Restore::newest(&names) else { Restored::empty(..) };
+/// let mut restore = Restore::new(newest, manifest's bytes, ..)?;
+/// restore.add_state(bytes of the state with the same number)?;
+/// for (nth, (file, bytes)) in restore.segments().enumerate() {
+///     let scanned = restore.scan(nth).finish(image of the file);      on any thread, in any order
+///     restore.add_segment(scanned)?;
+/// }
+/// restore.finish(&names, workers)
+/// ```
+pub struct Restore {
+    number: u64,
+    manifest: Manifest,
+    replicated: Replicated,
+    loader: Loader,
+    /// The number of segments that were added.
+    added: usize,
+}
+
+impl Restore {
+    /// The valid manifest among the files of a directory, which is the newest one.
+    pub fn newest(names: &[FileName]) -> Option<FileName> {
+        names.iter().copied().filter(|name| matches!(name, FileName::Manifest(_))).max()
+    }
+
+    /// Begins with the content of the manifest.
+    ///
+    /// # Errors
+    /// The damage of the manifest.
+    pub fn new(name: FileName, bytes: &[u8], hash_seed: u64, pages: PageSource) -> Result<Restore, Damage> {
+        let FileName::Manifest(number) = name else { panic!("{name} is no manifest") };
+        let manifest = Manifest::decode(bytes)
+            .map_err(|error| Damage { file: name, kind: DamageKind::Format(error) })?;
+        let loader = Loader::new(hash_seed, pages, manifest.marks);
+        Ok(Restore { number, manifest, replicated: Replicated::default(), loader, added: 0 })
+    }
+
+    /// All files that belong to the checkpoint.
+    pub fn files(&self) -> Vec<FileName> {
+        self.manifest.files(self.number).into_iter().collect()
+    }
+
+    /// Adds the state without the keys.
+    ///
+    /// # Errors
+    /// The damage of the state file.
+    pub fn add_state(&mut self, bytes: &[u8]) -> Result<(), Damage> {
+        let damage = |error| Damage { file: FileName::State(self.number), kind: DamageKind::Format(error) };
+        self.replicated = Replicated::decode(bytes).map_err(damage)?;
+        Ok(())
+    }
+
+    /// The position from which the log has to be applied.
+    pub fn log(&self) -> RecoveryStart {
+        self.manifest.log
+    }
+
+    /// The files of all segments with their sizes in bytes, in the order in which they have to be added.
+    pub fn segments(&self) -> Vec<(FileName, u64)> {
+        self.manifest.segments.iter().map(|s| (FileName::Records(s.file), s.bytes)).collect()
+    }
+
+    /// Bytes of the files of all segments.
+    pub fn bytes(&self) -> u64 {
+        self.manifest.segments.iter().fold(0, |sum, segment| sum.saturating_add(segment.bytes))
+    }
+
+    /// Begins to read the `nth` of [`Restore::segments`].
+    pub fn scan(&self, nth: usize) -> Scan<'_> {
+        let SegmentEntry { file, bytes, dead } = &self.manifest.segments[nth];
+        Scan { bytes: *bytes, records: self.loader.scan(nth, *file, dead.clone()) }
+    }
+
+    /// Adds the next segment, as [`Scan::finish`] returned it.
+    ///
+    /// # Errors
+    /// The damage of the segment.
+    pub fn add_segment(&mut self, segment: Result<ScannedSegment, DamageKind>) -> Result<(), Damage> {
+        let SegmentEntry { file, .. } = &self.manifest.segments[self.added];
+        let added = segment.and_then(|segment| self.loader.add(segment).map_err(DamageKind::Records));
+        added.map_err(|kind| Damage { file: FileName::Records(*file), kind })?;
+        self.added += 1;
+        Ok(())
+    }
+
+    /// Returns the state when everything was added. `names` are all files of the directory.
+    pub fn finish(self, names: &[FileName], workers: Workers) -> Restored {
+        assert_eq!(self.added, self.manifest.segments.len(), "all segments were added");
+        let Restore { number, manifest, mut replicated, loader, .. } = self;
+        let leases = &mut replicated.leases;
+        let mut store = loader.finish(workers, |lease, key| leases.attach(lease, key));
+        let (records, checkpoints) = last_numbers(names);
+        store.skip_files(records);
+        let durable = manifest.files(number);
+        let unnamed = names.iter().copied().filter(|name| !durable.contains(name)).collect();
+        Restored {
+            store,
+            replicated,
+            applied: manifest.applied,
+            log: manifest.log,
+            identity: Some(manifest.identity),
+            checkpointer: Checkpointer::resume(checkpoints, durable, unnamed),
+        }
+    }
+}

@@ -1,0 +1,60 @@
+//! Makes a state of what is left of a damaged checkpoint.
+
+use super::Replicated;
+use etchd_stdx::append::PageSource;
+use etchd_stdx::limits::request::LEASE_TTL_SECONDS_MAX;
+use etchd_stdx::workers::Workers;
+use etchd_store::mvcc::{CheckedImage, Loader, Marks, Store};
+use etchd_store::revfile::DeadRecords;
+
+/// The TTL in seconds of a lease that is known only by its keys. It is the longest one, so that no key vanishes.
+pub const LEASE_TTL_UNKNOWN: i64 = LEASE_TTL_SECONDS_MAX;
+
+/// The readable records of a segment, and the marks of the dead ones among them.
+type Segment = (CheckedImage, DeadRecords);
+
+/// Chooses among the segments of a directory without a manifest those that belong together, and returns them in revision
+/// order. Each comes with the number of its file. Where two have the same revisions, the newer file has replaced the older one.
+pub fn in_order(mut segments: Vec<(u64, Segment)>) -> Vec<Segment> {
+    segments.sort_unstable_by_key(|(file, _)| std::cmp::Reverse(*file));
+    let mut chosen: Vec<Segment> = Vec::new();
+    for (_, segment) in segments {
+        let [first, last] = segment.0.span();
+        let is_apart = |other: &Segment| {
+            let [other_first, other_last] = other.0.span();
+            last < other_first || other_last < first
+        };
+        if chosen.iter().all(is_apart) {
+            chosen.push(segment);
+        }
+    }
+    chosen.sort_unstable_by_key(|segment| segment.0.span());
+    chosen
+}
+
+/// Makes the state out of segments in revision order. Without a `state`, the leases are those that keys name.
+///
+/// # Panics
+/// Panics if the segments are not in order, or newer than `marks`.
+pub fn rebuild(
+    marks: Marks,
+    segments: Vec<Segment>,
+    state: Option<Replicated>,
+    hash_seed: u64,
+    pages: PageSource,
+) -> (Store, Replicated) {
+    let mut loader = Loader::new(hash_seed, pages, marks);
+    for (image, dead) in segments {
+        loader.add_checked(image, dead).expect("the segments are in order");
+    }
+    let is_lost = state.is_none();
+    let mut replicated = state.unwrap_or_default();
+    let leases = &mut replicated.leases;
+    let store = loader.finish(Workers::ALONE, |lease, key| {
+        if is_lost && leases.get(lease).is_none() {
+            leases.grant(lease, LEASE_TTL_UNKNOWN);
+        }
+        leases.attach(lease, key);
+    });
+    (store, replicated)
+}

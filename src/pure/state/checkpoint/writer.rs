@@ -1,0 +1,241 @@
+//! Writes a checkpoint in steps, one file job after the other.
+
+use std::collections::{BTreeSet, VecDeque};
+use std::sync::Arc;
+
+use super::format::{Manifest, Replicated, SegmentEntry};
+use etchd_consensus::wal::{Identity, RecoveryStart};
+use etchd_stdx::types::{LogIndex, Term};
+use etchd_store::files::{Content, FileJob, FileName, NoSpace};
+use etchd_store::mvcc::{Cut, Original, SealedSegment};
+use etchd_store::revfile::{self, HEADER_BYTES};
+
+/// The whole replicated state at a moment between two entries.
+pub struct Snapshot {
+    /// The cluster and the member to which the data belongs.
+    pub identity: Identity,
+    /// The term and the index of the last applied entry.
+    pub applied: (Term, LogIndex),
+    /// The key space.
+    pub kv: Cut,
+    /// The replicated state without the keys.
+    pub replicated: Replicated,
+    /// The position from which the log is needed in addition.
+    pub log: RecoveryStart,
+}
+
+/// The result of a finished job.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[must_use]
+pub enum Done {
+    /// The caller has nothing to do.
+    Step,
+    /// The checkpoint is valid. The log before this position is no longer needed.
+    Durable(RecoveryStart),
+    /// The disk was full. The previous checkpoint remains valid, and the caller has to try again later.
+    NoSpace,
+    /// The disk was full, and the caller should try again at once, because the next checkpoint will write less.
+    TooLarge,
+}
+
+/// Writes checkpoints. When one is due and [`Checkpointer::is_tidy`] is true, call [`Checkpointer::begin`].
+/// Then carry out each job of [`Checkpointer::poll_job`] and report its result to
+/// [`Checkpointer::handle_done`].
+///
+/// ```text
+/// write new segments, state, manifest (under another name) -> sync names -> rename -> sync names: durable
+///                                                           -> remove what only the former one named
+/// ```
+///
+/// Segments that cleaning has rewritten need room before their originals give any back. If the disk lacks it, a checkpoint writes only
+/// some of them, and names the originals of the others. The next checkpoint goes on in the room that this one has won.
+#[derive(Debug, Default)]
+pub struct Checkpointer {
+    /// The number of the newest checkpoint that was begun.
+    number: u64,
+    /// The durable manifest and all files that it names.
+    durable: BTreeSet<FileName>,
+    running: Option<Running>,
+    /// Files that no durable manifest names. They are to be removed.
+    unnamed: VecDeque<FileName>,
+    /// True while a job is under way.
+    is_waiting: bool,
+    /// The bytes of rewritten segments that the next checkpoint may write. There is no bound until one has had no room.
+    step_bytes: Option<u64>,
+}
+
+#[derive(Debug)]
+struct Running {
+    steps: VecDeque<FileJob>,
+    files: BTreeSet<FileName>,
+    written: Vec<FileName>,
+    /// How many of these files are complete.
+    complete: usize,
+    /// The rewritten segments among them, and their bytes.
+    step: Vec<(FileName, u64)>,
+    /// The bytes of the smallest rewritten segment that was put off.
+    put_off: Option<u64>,
+    log: RecoveryStart,
+}
+
+impl Running {
+    fn has_completed(&self, name: FileName) -> bool {
+        self.written[..self.complete].contains(&name)
+    }
+}
+
+impl Checkpointer {
+    /// Continues after a restart. `durable` are the files of the valid checkpoint, `unnamed` are all others
+    /// that were found, and `number` is the greatest number of a checkpoint among them.
+    pub fn resume(number: u64, durable: BTreeSet<FileName>, unnamed: VecDeque<FileName>) -> Checkpointer {
+        Checkpointer { number, durable, running: None, unnamed, is_waiting: false, step_bytes: None }
+    }
+
+    /// The files of the last valid checkpoint.
+    pub fn durable(&self) -> &BTreeSet<FileName> {
+        &self.durable
+    }
+
+    /// True if a segment of records has a file, which may belong to the checkpoint that is under way.
+    pub fn has_file(&self, file: u64) -> bool {
+        let name = FileName::Records(file);
+        self.durable.contains(&name)
+            || self.running.as_ref().is_some_and(|running| running.has_completed(name))
+    }
+
+    /// True if rewritten segments wait for further checkpoints.
+    pub fn is_stepping(&self) -> bool {
+        self.step_bytes.is_some()
+    }
+
+    /// Divides the rewritten segments whose originals can stand in for them into those that are written now and those that are put off.
+    /// The smallest come first.
+    fn plan_step<'a>(
+        &self,
+        segments: &'a [SealedSegment],
+    ) -> (Vec<&'a SealedSegment>, Vec<&'a SealedSegment>) {
+        let may_wait = |segment: &&SealedSegment| {
+            let originals = &segment.originals;
+            !self.has_file(segment.file)
+                && !originals.is_empty()
+                && originals.iter().all(|original| self.has_file(original.file))
+        };
+        let mut step: Vec<&SealedSegment> = segments.iter().filter(may_wait).collect();
+        step.sort_by_key(|segment| segment.image.len());
+        let mut bytes = 0;
+        let fitting = step.iter().take_while(|segment| {
+            bytes += segment.image.len() as u64;
+            self.step_bytes.is_none_or(|most| bytes <= most)
+        });
+        let put_off = step.split_off(fitting.count());
+        (step, put_off)
+    }
+
+    /// True if nothing is left to be written or removed.
+    pub fn is_tidy(&self) -> bool {
+        self.running.is_none() && self.unnamed.is_empty() && !self.is_waiting
+    }
+
+    /// Begins a checkpoint. [`Checkpointer::is_tidy`] has to be true.
+    pub fn begin(&mut self, snapshot: Snapshot) {
+        assert!(self.is_tidy(), "one checkpoint is under way at a time, and files do not pile up");
+        self.number += 1;
+        let (state, unfinished) = (FileName::State(self.number), FileName::Unfinished(self.number));
+        let Snapshot { identity, applied, kv, replicated, log } = snapshot;
+        let mut files = BTreeSet::from([state, FileName::Manifest(self.number)]);
+        let (mut steps, mut written, mut segments) = (VecDeque::new(), Vec::new(), Vec::new());
+        let mut write = |name, content| {
+            written.push(name);
+            steps.push_back(FileJob::Write { name, content });
+        };
+        let (step, put_off) = self.plan_step(&kv.segments);
+        let numbers = |segments: &[&SealedSegment]| segments.iter().map(|segment| segment.file).collect();
+        let (in_step, are_put_off): (BTreeSet<u64>, BTreeSet<u64>) = (numbers(&step), numbers(&put_off));
+        for segment in &kv.segments {
+            if are_put_off.contains(&segment.file) {
+                let originals = segment.originals.iter().cloned();
+                segments.extend(originals.map(|Original { file, bytes, dead }| SegmentEntry {
+                    file,
+                    bytes,
+                    dead,
+                }));
+                continue;
+            }
+            let (file, bytes) = (segment.file, segment.image.len() as u64);
+            segments.push(SegmentEntry { file, bytes, dead: segment.dead.clone() });
+            if !self.has_file(file) && !in_step.contains(&file) {
+                write(FileName::Records(file), content(segment));
+            }
+        }
+        files.extend(segments.iter().map(|segment| FileName::Records(segment.file)));
+        write(state, Content::Encoded(Box::new(move || replicated.encode())));
+        // These come last, so that a failure shows how many of them fit.
+        step.iter().for_each(|segment| write(FileName::Records(segment.file), content(segment)));
+        let step = step
+            .iter()
+            .map(|segment| (FileName::Records(segment.file), segment.image.len() as u64))
+            .collect();
+        let put_off = put_off.first().map(|segment| segment.image.len() as u64);
+        let manifest = Manifest { identity, applied, marks: kv.marks, segments, log };
+        write(unfinished, Content::Encoded(Box::new(move || manifest.encode())));
+        steps.push_back(FileJob::SyncNames);
+        steps.push_back(FileJob::Rename { source: unfinished, target: FileName::Manifest(self.number) });
+        steps.push_back(FileJob::SyncNames);
+        self.running = Some(Running { steps, files, written, complete: 0, step, put_off, log });
+    }
+
+    /// The next job, or `None` if one is under way or none is left.
+    pub fn poll_job(&mut self) -> Option<FileJob> {
+        if self.is_waiting {
+            return None;
+        }
+        let job = match &mut self.running {
+            Some(running) => running.steps.pop_front(),
+            None => self.unnamed.pop_front().map(|name| FileJob::Remove { name }),
+        };
+        self.is_waiting = job.is_some();
+        job
+    }
+
+    /// Handles the result of the job that is under way.
+    pub fn handle_done(&mut self, result: Result<(), NoSpace>) -> Done {
+        assert!(std::mem::take(&mut self.is_waiting), "a job was given out");
+        let Some(running) = self.running.take_if(|running| result.is_err() || running.steps.is_empty())
+        else {
+            if let Some(running) = &mut self.running {
+                running.complete = running.written.len().min(running.complete + 1);
+            }
+            return Done::Step;
+        };
+        if result.is_err() {
+            // The manifest might be valid already, and its files must not be removed then.
+            assert!(!running.steps.is_empty(), "names that can't be synced stop the process");
+            // Some of these files may not exist yet, but removing them does no harm.
+            self.unnamed.extend(&running.written);
+            // A single segment that does not fit needs room from elsewhere, which takes time.
+            let is_least = running.step.len() <= usize::from(self.is_stepping());
+            if !running.step.is_empty() {
+                let fitting = running.step.iter().filter(|(name, _)| running.has_completed(*name));
+                self.step_bytes = Some(fitting.map(|(_, bytes)| bytes).sum::<u64>() / 2);
+            }
+            return if is_least { Done::NoSpace } else { Done::TooLarge };
+        }
+        let stepped: u64 = running.step.iter().map(|(_, bytes)| bytes).sum();
+        self.step_bytes = running.put_off.map(|smallest| smallest.max(2 * stepped));
+        let before = std::mem::replace(&mut self.durable, running.files);
+        self.unnamed.extend(before.difference(&self.durable));
+        Done::Durable(running.log)
+    }
+}
+
+/// The content of a segment's file.
+fn content(segment: &SealedSegment) -> Content {
+    let (file, image) = (segment.file, Arc::clone(&segment.image));
+    if revfile::check_header(&image.bytes()[..HEADER_BYTES], file).is_err() {
+        // The segment's first file was damaged. Its memory still has the number of that file, which a start would refuse.
+        let encode =
+            move || [&revfile::header(file)[..HEADER_BYTES], &image.bytes()[HEADER_BYTES..]].concat();
+        return Content::Encoded(Box::new(encode));
+    }
+    if segment.is_short_lived { Content::ShortLived(image) } else { Content::Image(image) }
+}

@@ -1,0 +1,18 @@
+//! Passwords and tokens, with which clients prove who they are.
+//!
+//! Owns: the simple tokens of this member, and the order of jobs that take too long for a thread that serves
+//! clients (hashing a password takes 50 ms).
+//! Always true: a password or token is never shown, and never written to the log.
+//! Not here: the users and their permissions (`pure/state/auth`), and the threads that do the jobs
+//! (`edge/platform/reactor/credentials`).
+
+mod jobs;
+pub mod jwt;
+pub mod password;
+pub mod pem;
+mod queue;
+mod simple;
+
+pub use jobs::{CredentialJob, CredentialResult, TOO_MANY_JOBS};
+pub use queue::JobQueue;
+pub use simple::{SimpleTokens, TokenTable, USE_TOLD_AFTER};

@@ -1,0 +1,226 @@
+//! The jobs of one shard that wait for the threads that do them.
+//!
+//! Comparing a password takes 50 ms of processor time. A client that tries wrong passwords must not delay the
+//! logins of others, so users take turns, and so do the clients that log in as the same user. Jobs are
+//! dropped if their clients have given up. Logins with equal passwords share one comparison, because many
+//! clients that return after a restart, or that have a wrong password, ask for the same comparison thousands
+//! of times.
+
+use std::collections::VecDeque;
+
+use bytes::Bytes;
+
+use super::jobs::{CredentialJob, CredentialResult, TOO_MANY_JOBS};
+use crate::api::status::Status;
+use etchd_stdx::limits::credentials::{JOBS_AT_ONCE, JOBS_WAITING_MAX};
+use etchd_stdx::turns::{Queue, Turns};
+
+/// The jobs that wait or are being done. The owner chooses a token for each job, which identifies it.
+#[derive(Debug, Default)]
+pub struct JobQueue {
+    /// Jobs of logins whose password was already compared. They take less than 1 ms.
+    short: VecDeque<Asked>,
+    /// All other jobs, first by the hash of the user's password, which differs even between users with equal
+    /// passwords, and then by client.
+    long: Turns<Bytes, Turns<u64, VecDeque<Asked>>>,
+    /// Jobs that were handed out and have no result yet.
+    under_way: Vec<Asked>,
+    /// The number of jobs in both queues. Nobody may be waiting for some of them any more.
+    waiting: usize,
+    /// The number of jobs that were added since abandoned ones were last searched for.
+    added: usize,
+}
+
+#[derive(Clone, Debug)]
+struct Asked {
+    token: u64,
+    job: CredentialJob,
+}
+
+impl JobQueue {
+    /// Adds a job of a client. `is_wanted` tells if somebody still waits for the job with a token.
+    ///
+    /// # Errors
+    /// Returns ResourceExhausted if [`JOBS_WAITING_MAX`] other jobs wait.
+    pub fn push(
+        &mut self,
+        client: u64,
+        token: u64,
+        job: CredentialJob,
+        is_wanted: impl Fn(u64) -> bool,
+    ) -> Result<(), Status> {
+        self.added += 1;
+        // A search takes as much time as adding the jobs since the last one.
+        if self.added > JOBS_AT_ONCE + self.waiting / 2 {
+            self.retain(|asked| is_wanted(asked.token));
+            self.added = 0;
+        }
+        if self.waiting >= JOBS_WAITING_MAX {
+            return Err(TOO_MANY_JOBS);
+        }
+        self.waiting += 1;
+        let user = match &job {
+            CredentialJob::CheckPassword { hash, .. } => hash.0.clone(),
+            // New passwords are set by administrators. All of these jobs share one turn.
+            CredentialJob::HashPassword { .. } => Bytes::new(),
+            CredentialJob::SignToken { .. } | CredentialJob::DrawToken { .. } => {
+                self.short.push_back(Asked { token, job });
+                return Ok(());
+            }
+        };
+        self.long.of(user).of(client).push_back(Asked { token, job });
+        Ok(())
+    }
+
+    /// The next job to do, with its token. The caller has to report its end with [`JobQueue::done`]. Returns
+    /// `None` also while [`JOBS_AT_ONCE`] jobs are being done.
+    pub fn pop(&mut self, is_wanted: impl Fn(u64) -> bool) -> Option<(u64, CredentialJob)> {
+        while self.under_way.len() < JOBS_AT_ONCE {
+            let next = self.short.pop().or_else(|| self.long.pop())?;
+            self.waiting -= 1;
+            if is_wanted(next.token) {
+                self.under_way.push(next.clone());
+                return Some((next.token, next.job));
+            }
+        }
+        None
+    }
+
+    /// Handles the result of a job. Other logins as the same user with the same password need no comparison
+    /// of their own then.
+    pub fn done(&mut self, token: u64, result: &CredentialResult) {
+        let Some(place) = self.under_way.iter().position(|asked| asked.token == token) else { return };
+        let ended = self.under_way.swap_remove(place);
+        let (CredentialJob::CheckPassword { password, hash }, CredentialResult::Checked { fits, .. }) =
+            (ended.job, result)
+        else {
+            return;
+        };
+        let short = &mut self.short;
+        let Some(of_user) = self.long.get_mut(&hash.0) else { return };
+        of_user.retain(&mut |asked| {
+            let is_equal = matches!(&asked.job, CredentialJob::CheckPassword { password: other, .. } if *other == password);
+            if is_equal {
+                let job = CredentialJob::DrawToken { fits: *fits };
+                short.push_back(Asked { token: asked.token, job });
+            }
+            !is_equal
+        });
+    }
+
+    fn retain(&mut self, is_kept: impl Fn(&Asked) -> bool) {
+        let mut kept = 0;
+        let mut count = |asked: &Asked| {
+            let is_kept = is_kept(asked);
+            kept += usize::from(is_kept);
+            is_kept
+        };
+        Queue::retain(&mut self.short, &mut count);
+        self.long.retain(&mut count);
+        self.waiting = kept;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeSet;
+
+    use super::*;
+    use crate::api::requests::Secret;
+    use crate::auth::PasswordHash;
+
+    fn check(user: &'static str, password: &str) -> CredentialJob {
+        let hash = PasswordHash(Bytes::from_static(user.as_bytes()));
+        CredentialJob::CheckPassword { password: Secret(password.to_owned()), hash }
+    }
+
+    fn checked(fits: bool) -> CredentialResult {
+        CredentialResult::Checked { fits, token: Secret::default() }
+    }
+
+    /// Does all jobs one after the other, with the result that every password is wrong. Returns the tokens in
+    /// this order.
+    fn carry_out(queue: &mut JobQueue, gone: &BTreeSet<u64>) -> Vec<u64> {
+        let mut order = Vec::new();
+        while let Some((token, _)) = queue.pop(|token| !gone.contains(&token)) {
+            queue.done(token, &checked(false));
+            order.push(token);
+        }
+        order
+    }
+
+    #[test]
+    fn a_login_does_not_wait_for_those_that_were_given_up() {
+        let mut queue = JobQueue::default();
+        for token in 0..300 {
+            queue
+                .push(token, token, check("root", &format!("wrong {token}")), |_| true)
+                .expect("there is room");
+        }
+        let gone = (0..300).collect();
+        queue.push(300, 300, check("root", "right"), |token| token >= 300).expect("there is room");
+        assert_eq!(carry_out(&mut queue, &gone), [300]);
+        assert_eq!((queue.waiting, queue.under_way.len()), (0, 0));
+    }
+
+    #[test]
+    fn clients_and_users_take_turns() {
+        let mut queue = JobQueue::default();
+        for token in 0..100 {
+            queue.push(1, token, check("anna", &format!("wrong {token}")), |_| true).expect("there is room");
+        }
+        queue.push(2, 100, check("anna", "right"), |_| true).expect("there is room");
+        queue.push(1, 101, check("berta", "right"), |_| true).expect("there is room");
+        let order = carry_out(&mut queue, &BTreeSet::new());
+        assert_eq!(order[..5], [0, 101, 100, 1, 2]);
+        assert_eq!(order.len(), 102);
+    }
+
+    #[test]
+    fn equal_passwords_are_compared_once() {
+        let mut queue = JobQueue::default();
+        for token in 0..1_000 {
+            let password = if token % 2 == 0 { "right" } else { "wrong" };
+            queue.push(token, token, check("anna", password), |_| true).expect("there is room");
+        }
+        queue.push(0, 1_000, check("berta", "right"), |_| true).expect("there is room");
+        let (mut comparisons, mut answers) = (Vec::new(), BTreeSet::new());
+        while let Some((token, job)) = queue.pop(|_| true) {
+            let fits = match job {
+                CredentialJob::DrawToken { fits } => fits,
+                _ => {
+                    comparisons.push(token);
+                    token % 2 == 0
+                }
+            };
+            assert_eq!(fits, token % 2 == 0, "{token}");
+            queue.done(token, &checked(fits));
+            assert!(answers.insert(token), "{token} is answered twice");
+        }
+        assert_eq!(comparisons, [0, 1_000, 1]);
+        assert_eq!(answers.len(), 1_001);
+    }
+
+    #[test]
+    fn only_as_many_are_under_way_as_threads_may_need_and_the_rest_has_a_bound() {
+        let mut queue = JobQueue::default();
+        for token in 0..JOBS_WAITING_MAX as u64 {
+            queue.push(token, token, check("anna", &token.to_string()), |_| true).expect("there is room");
+        }
+        let push = |queue: &mut JobQueue, first_wanted| {
+            queue.push(0, 77_777, check("anna", "late"), |token| token >= first_wanted)
+        };
+        assert_eq!(push(&mut queue, 0), Err(TOO_MANY_JOBS));
+        let given: Vec<u64> = std::iter::from_fn(|| queue.pop(|_| true)).map(|(token, _)| token).collect();
+        assert_eq!(given, (0..JOBS_AT_ONCE as u64).collect::<Vec<_>>());
+        queue.done(2, &checked(false));
+        assert_eq!(queue.pop(|_| true).map(|(token, _)| token), Some(JOBS_AT_ONCE as u64));
+        // Clients that have given up make room, but not at every attempt.
+        for _ in 0..JOBS_WAITING_MAX {
+            if push(&mut queue, 9_000).is_ok() && queue.waiting < 2_000 {
+                return;
+            }
+        }
+        panic!("{} still wait", queue.waiting);
+    }
+}

@@ -1,0 +1,178 @@
+//! Simple tokens: random texts that a member keeps in memory, together with the users that they belong to.
+//!
+//! Every member learns of each token through the log, so a client can use any member. A token ends some time
+//! after its last use (`--auth-token-ttl`), when the password or the roles of its user change, and when the
+//! process ends.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use hashbrown::HashMap;
+
+use etchd_stdx::cow::Map;
+use etchd_stdx::time::Monotonic;
+
+/// Uses of a token are reported with at most this delay. Tokens last longer by the same time.
+pub const USE_TOLD_AFTER: Duration = Duration::from_secs(1);
+
+/// The tokens at one moment, as a view contains them. Cloning takes O(1).
+#[derive(Clone, Default)]
+pub struct TokenTable {
+    users: Map<Arc<str>, Arc<str>>,
+    ended: u64,
+}
+
+impl TokenTable {
+    /// The stored token, and the user that it belongs to.
+    pub fn find(&self, token: &str) -> Option<(&Arc<str>, &Arc<str>)> {
+        self.users.find(|key| (**key).cmp(token))
+    }
+
+    /// The number of tokens that have ended. While it does not change, every token that was found is still
+    /// valid.
+    pub fn ended(&self) -> u64 {
+        self.ended
+    }
+}
+
+/// The tokens with their end times, for the thread that maintains them.
+pub struct SimpleTokens {
+    ttl: Duration,
+    table: TokenTable,
+    ends: HashMap<Arc<str>, Monotonic, foldhash::fast::FixedState>,
+    by_end: BTreeSet<(Monotonic, Arc<str>)>,
+    /// The tokens ordered by user, as pairs of user and token.
+    by_user: BTreeSet<(Arc<str>, Arc<str>)>,
+}
+
+impl SimpleTokens {
+    /// An empty set of tokens. Each token lasts for `ttl` after its last use.
+    pub fn new(ttl: Duration) -> SimpleTokens {
+        SimpleTokens {
+            ttl: ttl + USE_TOLD_AFTER,
+            table: TokenTable::default(),
+            ends: HashMap::default(),
+            by_end: BTreeSet::new(),
+            by_user: BTreeSet::new(),
+        }
+    }
+
+    /// The tokens for a view.
+    pub fn table(&self) -> &TokenTable {
+        &self.table
+    }
+
+    /// Adds the token of a user who has logged in.
+    ///
+    /// # Panics
+    /// Panics if the token already exists, because it would then belong to two users.
+    pub fn assign(&mut self, token: Arc<str>, user: Arc<str>, now: Monotonic) {
+        self.by_user.insert((Arc::clone(&user), Arc::clone(&token)));
+        let earlier = self.table.users.insert(Arc::clone(&token), user);
+        assert!(earlier.is_none(), "a token was given twice");
+        self.set_end(token, now + self.ttl);
+    }
+
+    /// Extends the life of a token that was used.
+    pub fn used(&mut self, token: &Arc<str>, now: Monotonic) {
+        if let Some(end) = self.ends.get(token) {
+            self.by_end.remove(&(*end, Arc::clone(token)));
+            self.set_end(Arc::clone(token), now + self.ttl);
+        }
+    }
+
+    /// Ends all tokens of a user who was changed or deleted.
+    pub fn end_all_of(&mut self, user: &str) {
+        let first: (Arc<str>, Arc<str>) = (user.into(), "".into());
+        while let Some((_, token)) =
+            self.by_user.range(&first..).next().filter(|(name, _)| **name == *user).cloned()
+        {
+            self.end(&token);
+        }
+    }
+
+    /// Ends all tokens, because authentication was disabled.
+    pub fn end_all(&mut self) {
+        let ended = self.table.ended + self.ends.len() as u64;
+        self.table = TokenTable { users: Map::default(), ended };
+        self.ends.clear();
+        self.by_end.clear();
+        self.by_user.clear();
+    }
+
+    /// Ends tokens whose last use is too long ago. Returns true if there were any.
+    pub fn end_unused(&mut self, now: Monotonic) -> bool {
+        let before = self.table.ended;
+        while let Some((_, token)) = self.by_end.first().filter(|(end, _)| *end <= now).cloned() {
+            self.end(&token);
+        }
+        self.table.ended != before
+    }
+
+    /// The time at which [`SimpleTokens::end_unused`] will end the next token.
+    pub fn next_timeout(&self) -> Option<Monotonic> {
+        self.by_end.first().map(|(end, _)| *end)
+    }
+
+    fn set_end(&mut self, token: Arc<str>, end: Monotonic) {
+        self.by_end.insert((end, Arc::clone(&token)));
+        self.ends.insert(token, end);
+    }
+
+    fn end(&mut self, token: &Arc<str>) {
+        let end = self.ends.remove(token).expect("every token has its end");
+        self.by_end.remove(&(end, Arc::clone(token)));
+        let user = self.table.users.remove(token).expect("every token has its user");
+        self.by_user.remove(&(user, Arc::clone(token)));
+        self.table.ended += 1;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const TTL: Duration = Duration::from_secs(10);
+
+    fn at(seconds: u64) -> Monotonic {
+        Monotonic(0) + Duration::from_secs(seconds)
+    }
+
+    fn names(tokens: &SimpleTokens, token: &str) -> Option<String> {
+        tokens.table().find(token).map(|(_, user)| user.to_string())
+    }
+
+    #[test]
+    fn a_token_lasts_from_its_last_use() {
+        let mut tokens = SimpleTokens::new(TTL);
+        tokens.assign("a.7".into(), "ann".into(), at(0));
+        tokens.assign("b.8".into(), "bob".into(), at(1));
+        assert_eq!(names(&tokens, "a.7").as_deref(), Some("ann"));
+        assert_eq!(names(&tokens, "a"), None);
+        tokens.used(&"a.7".into(), at(9));
+        assert_eq!(tokens.next_timeout(), Some(at(12)), "one second more than it has: uses are told late");
+        assert!(!tokens.end_unused(at(11)));
+        assert!(tokens.end_unused(at(12)));
+        assert_eq!((names(&tokens, "b.8"), tokens.table().ended()), (None, 1));
+        assert_eq!(names(&tokens, "a.7").as_deref(), Some("ann"));
+        tokens.used(&"b.8".into(), at(12));
+        assert_eq!(names(&tokens, "b.8"), None, "what has ended does not come back");
+    }
+
+    #[test]
+    fn a_changed_user_loses_his_tokens_and_others_keep_theirs() {
+        let mut tokens = SimpleTokens::new(TTL);
+        for (token, user) in [("a.1", "ann"), ("b.2", "bob"), ("c.3", "ann")] {
+            tokens.assign(token.into(), user.into(), at(0));
+        }
+        let seen = tokens.table().clone();
+        tokens.end_all_of("ann");
+        assert_eq!((names(&tokens, "a.1"), names(&tokens, "c.3")), (None, None));
+        assert_eq!((names(&tokens, "b.2").as_deref(), tokens.table().ended()), (Some("bob"), 2));
+        assert!(seen.find("a.1").is_some(), "a view does not change");
+        tokens.end_all();
+        assert_eq!((names(&tokens, "b.2"), tokens.table().ended()), (None, 3));
+        assert_eq!(tokens.next_timeout(), None);
+    }
+}

@@ -1,0 +1,129 @@
+//! The replicated table of leases. It is a persistent data structure, so that a view of it costs O(1).
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+
+use etchd_stdx::cow::{Map, Weigh};
+use etchd_stdx::types::LeaseId;
+
+/// A lease, as every member knows it.
+#[derive(Clone, Debug)]
+pub struct Lease {
+    /// The id, which is never 0.
+    pub id: LeaseId,
+    /// The granted TTL in seconds, after it was raised to the minimum.
+    pub ttl: i64,
+    /// The remaining TTL in seconds when it was last recorded in the log. 0 means that the lease has its full
+    /// TTL.
+    pub remaining_ttl: i64,
+    /// The attached keys, in key order.
+    pub keys: Map<Bytes, Attached>,
+}
+
+/// The value for an attached key. The key itself is the key of the map.
+#[derive(Clone, Debug)]
+pub struct Attached;
+
+impl Weigh for Attached {}
+
+/// All leases by id. A clone costs O(1) and never changes.
+#[derive(Clone, Debug, Default)]
+pub struct LeaseTable {
+    leases: Map<LeaseId, Arc<Lease>>,
+}
+
+impl LeaseTable {
+    /// The lease with this id.
+    pub fn get(&self, id: LeaseId) -> Option<&Arc<Lease>> {
+        self.leases.get(&id)
+    }
+
+    /// The number of leases.
+    pub fn len(&self) -> usize {
+        self.leases.len()
+    }
+
+    /// True if there are no leases.
+    #[cfg(any(test, feature = "internals"))]
+    pub fn is_empty(&self) -> bool {
+        self.len() == 0
+    }
+
+    /// All leases in the order of their ids.
+    pub fn iter(&self) -> impl Iterator<Item = &Arc<Lease>> {
+        self.leases.iter().map(|(_, lease)| lease)
+    }
+
+    /// The lease with the smallest id that is at least `id`.
+    pub fn first_from(&self, id: LeaseId) -> Option<&Arc<Lease>> {
+        self.leases.iter_from(|other| *other < id).next().map(|(_, lease)| lease)
+    }
+
+    /// Adds a lease. The caller has checked that the id is free.
+    pub fn grant(&mut self, id: LeaseId, ttl: i64) {
+        assert!(id != 0, "id 0 means no lease");
+        let lease = Lease { id, ttl, remaining_ttl: 0, keys: Map::default() };
+        let earlier = self.leases.insert(id, Arc::new(lease));
+        assert!(earlier.is_none(), "lease {id} was granted twice");
+    }
+
+    /// Removes a lease, whether keys are attached to it or not.
+    pub fn revoke(&mut self, id: LeaseId) {
+        let lease = self.leases.remove(&id);
+        assert!(lease.is_some(), "lease {id} was revoked but is not there");
+    }
+
+    /// Sets the recorded remaining TTL in seconds. An unknown id is ignored, as in etcd.
+    pub fn checkpoint(&mut self, id: LeaseId, remaining_ttl: i64) {
+        self.change(id, |lease| lease.remaining_ttl = remaining_ttl);
+    }
+
+    /// Attaches a key to an existing lease.
+    pub fn attach(&mut self, id: LeaseId, key: &[u8]) {
+        self.change(id, |lease| {
+            lease.keys.insert(Bytes::copy_from_slice(key), Attached);
+        });
+    }
+
+    /// Detaches a key. A lease that no longer exists is ignored, because its keys are being deleted at this
+    /// moment.
+    pub fn detach(&mut self, id: LeaseId, key: &[u8]) {
+        self.change(id, |lease| {
+            lease.keys.remove(&Bytes::copy_from_slice(key));
+        });
+    }
+
+    fn change(&mut self, id: LeaseId, edit: impl FnOnce(&mut Lease)) {
+        if let Some(lease) = self.leases.get(&id) {
+            let mut lease = Lease::clone(lease);
+            edit(&mut lease);
+            self.leases.insert(id, Arc::new(lease));
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_view_of_the_table_does_not_change() {
+        let mut table = LeaseTable::default();
+        table.grant(7, 60);
+        table.attach(7, b"b");
+        table.attach(7, b"a");
+        let before = table.clone();
+        table.detach(7, b"a");
+        table.checkpoint(7, 12);
+        table.checkpoint(8, 12);
+        table.grant(-3, 5);
+        assert_eq!(before.get(7).unwrap().keys.iter().map(|(k, _)| &k[..]).collect::<Vec<_>>(), [b"a", b"b"]);
+        assert_eq!(before.get(7).unwrap().remaining_ttl, 0);
+        assert_eq!(table.get(7).unwrap().keys.len(), 1);
+        assert_eq!(table.get(7).unwrap().remaining_ttl, 12);
+        assert_eq!(table.iter().map(|l| l.id).collect::<Vec<_>>(), [-3, 7]);
+        table.revoke(7);
+        assert!(table.get(7).is_none() && before.get(7).is_some());
+    }
+}

@@ -1,0 +1,362 @@
+//! The figures that all cores of a member write to, and from which reports are made.
+
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, VecDeque};
+use std::fmt;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use super::messages::{Latency, TopResponse, UsageRow};
+use super::{ClientTotals, Crowding, Held, Latencies, Measure, Sketch, Usage, add};
+use etchd_stdx::limits::usage::{COMPETITION_SECONDS, NAMES_KEPT, UNIT_NANOSECONDS_MAX};
+use etchd_stdx::time::Monotonic;
+
+/// The time that a report covers.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Window {
+    /// The last two to three seconds.
+    Now,
+    /// The last 60 to 70 seconds.
+    Minute,
+    /// The last 60 to 65 minutes.
+    Hour,
+}
+
+impl Window {
+    /// All windows, shortest first, with their names.
+    pub const ALL: [(Window, &'static str); 3] =
+        [(Window::Now, "now"), (Window::Minute, "minute"), (Window::Hour, "hour")];
+}
+
+/// For each window, the nanoseconds of its periods, and how many complete ones it has. Each length divides the next one.
+const PERIODS: [(u64, u64); 3] = [(1_000_000_000, 2), (10_000_000_000, 6), (300_000_000_000, 12)];
+
+/// What the disk of the log has done.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct LogLoad {
+    /// The time during which a write was under way.
+    pub nanoseconds: u64,
+    /// The number of writes.
+    pub writes: u64,
+    /// The bytes of these writes.
+    pub bytes: u64,
+}
+
+/// What was counted in a period of time.
+#[derive(Clone, Debug)]
+pub struct Period {
+    /// The heaviest clients.
+    pub clients: Sketch<5>,
+    /// The heaviest prefixes.
+    pub prefixes: Sketch<5>,
+    /// The sum over all clients.
+    pub total: Usage,
+    /// The durations of ranges.
+    pub reads: Latencies,
+    /// The durations of puts, deletes and transactions.
+    pub writes: Latencies,
+    /// What the log has done.
+    pub log: LogLoad,
+    /// The nanoseconds of CPU time of each core.
+    cores: Vec<u64>,
+}
+
+impl Default for Period {
+    fn default() -> Period {
+        Period {
+            clients: Sketch::new(NAMES_KEPT),
+            prefixes: Sketch::new(NAMES_KEPT),
+            total: Usage::default(),
+            reads: Latencies::default(),
+            writes: Latencies::default(),
+            log: LogLoad::default(),
+            cores: Vec::new(),
+        }
+    }
+}
+
+impl Period {
+    /// The period of a core without clients.
+    pub fn of_log(log: LogLoad) -> Period {
+        Period { log, ..Period::default() }
+    }
+
+    fn merge(&mut self, other: &Period, convert: impl Fn(Usage) -> Usage) {
+        self.clients.merge(&other.clients, &convert);
+        self.prefixes.merge(&other.prefixes, &convert);
+        add(&mut self.total, &convert(other.total));
+        self.reads.merge(&other.reads);
+        self.writes.merge(&other.writes);
+        self.log.nanoseconds += other.log.nanoseconds;
+        self.log.writes += other.log.writes;
+        self.log.bytes += other.log.bytes;
+        self.cores.resize(self.cores.len().max(other.cores.len()), 0);
+        add(&mut self.cores, &other.cores);
+    }
+}
+
+/// The periods of one window.
+#[derive(Default)]
+struct Periods {
+    /// The number of the period that has not ended, and what the periods of the next shorter window had in it.
+    open: (u64, Period),
+    ended: VecDeque<(u64, Period)>,
+}
+
+/// Until when more than one client counts as active.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Competition {
+    /// Several clients send requests.
+    pub for_cores: Monotonic,
+    /// Several clients write.
+    pub for_log: Monotonic,
+}
+
+/// The client that was seen last, and the time until which it counts as active.
+#[derive(Default)]
+struct LastSeen(Vec<u8>, Monotonic);
+
+impl LastSeen {
+    /// Notes a client, and extends `competition` to the time until which another one counts as active.
+    fn note(&mut self, name: &[u8], now: Monotonic, competition: &mut Monotonic) {
+        if self.0 != name {
+            *competition = self.1.max(*competition);
+            name.clone_into(&mut self.0);
+        }
+        self.1 = now + Duration::from_secs(COMPETITION_SECONDS);
+    }
+}
+
+#[derive(Default)]
+struct Figures {
+    windows: [Periods; PERIODS.len()],
+    /// The time of the first figures.
+    begun: Option<Monotonic>,
+    competition: Competition,
+    last_client: LastSeen,
+    last_writer: LastSeen,
+    clients: BTreeMap<Arc<[u8]>, Arc<ClientTotals>>,
+    /// The number of clients at which those are forgotten that have gone.
+    clients_max: usize,
+}
+
+impl Figures {
+    fn end_periods(&mut self, now: Monotonic) {
+        self.begun.get_or_insert(now);
+        for (window, (length, count)) in PERIODS.into_iter().enumerate() {
+            let (number, (shorter, longer)) = (now.0 / length, self.windows.split_at_mut(window + 1));
+            let periods = &mut shorter[window];
+            // Cores read the clock at different moments.
+            if number <= periods.open.0 {
+                return;
+            }
+            let ended = std::mem::replace(&mut periods.open, (number, Period::default()));
+            if let Some(longer) = longer.first_mut() {
+                longer.open.1.merge(&ended.1, |usage| usage);
+            }
+            periods.ended.push_back(ended);
+            periods.ended.retain(|(earlier, _)| earlier + count >= number);
+        }
+    }
+}
+
+/// The figures of a member.
+#[derive(Default)]
+pub struct Board {
+    figures: Mutex<Figures>,
+    /// What decides whether greedy clients pause. It needs no lock.
+    pub crowding: Arc<Crowding>,
+    /// Each connection that renews leases has a clone of this while its requests wait.
+    pub held_keepalives: Arc<()>,
+}
+
+impl fmt::Debug for Board {
+    /// Leaves out the figures, which have names of keys and users.
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        formatter.debug_struct("Board").finish_non_exhaustive()
+    }
+}
+
+impl Board {
+    fn figures(&self) -> MutexGuard<'_, Figures> {
+        self.figures.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// True if a keepalive may be waiting behind other requests of its connection, on any shard.
+    pub fn holds_keepalives(&self) -> bool {
+        Arc::strong_count(&self.held_keepalives) > 1
+    }
+
+    /// The totals of the client with this name, which all shards share.
+    pub fn client(&self, name: &[u8], now: Monotonic) -> Arc<ClientTotals> {
+        let figures = &mut *self.figures();
+        if let Some(client) = figures.clients.get(name) {
+            return Arc::clone(client);
+        }
+        if figures.clients.len() >= figures.clients_max {
+            figures.clients.retain(|_, client| Arc::strong_count(client) > 1 || client.has_debts(now));
+            figures.clients_max = 2 * figures.clients.len();
+        }
+        let client = Arc::new(ClientTotals::new(name.into()));
+        figures.clients.insert(Arc::clone(client.name()), Arc::clone(&client));
+        client
+    }
+
+    /// Adds what a core has counted since its last call, in which it has used `cpu`. That time is divided by the units of
+    /// work in `period`. `writers` are some of the clients that have written, and two if there were several.
+    pub fn add(
+        &self,
+        core: usize,
+        cpu: Duration,
+        mut period: Period,
+        writers: &[Arc<[u8]>],
+        now: Monotonic,
+    ) -> Competition {
+        let cpu = u64::try_from(cpu.as_nanos()).unwrap_or(u64::MAX);
+        period.cores = std::iter::repeat_n(0, core).chain([cpu]).collect();
+        // A core also works for other members, and a client that asks for little has not caused that.
+        let unit = (cpu / period.total[Measure::Time as usize].max(1)).min(UNIT_NANOSECONDS_MAX);
+        let in_nanoseconds = |mut usage: Usage| {
+            usage[Measure::Time as usize] *= unit;
+            usage
+        };
+        let figures = &mut *self.figures();
+        figures.end_periods(now);
+        figures.windows[0].open.1.merge(&period, in_nanoseconds);
+        let active = period.clients.iter().filter(|(_, usage)| usage[Measure::Requests as usize] > 0);
+        for (name, _) in active.take(2) {
+            figures.last_client.note(name, now, &mut figures.competition.for_cores);
+        }
+        for name in writers {
+            figures.last_writer.note(name, now, &mut figures.competition.for_log);
+        }
+        figures.competition
+    }
+
+    /// The figures of a window, with the `rows` heaviest clients and prefixes by each measure, and as many clients with the most
+    /// open watches.
+    pub fn report(&self, window: Window, rows: usize, now: Monotonic) -> TopResponse {
+        let figures = &mut *self.figures();
+        figures.end_periods(now);
+        let (windows, mut sum) = (&figures.windows[..=window as usize], Period::default());
+        let own = &windows[window as usize];
+        for (_, period) in own.ended.iter().chain(windows.iter().map(|periods| &periods.open)) {
+            sum.merge(period, |usage| usage);
+        }
+        let (length, count) = PERIODS[window as usize];
+        let begun = Monotonic(own.open.0.saturating_sub(count) * length).max(figures.begun.unwrap_or(now));
+        let open_watches =
+            |name: &[u8]| figures.clients.get(name).map_or(0, |client| client.held(Held::Watches));
+        let client =
+            |(name, usage)| UsageRow { open_watches: open_watches(name), ..UsageRow::new(name, usage) };
+        let mut clients = sum.clients.heaviest(rows);
+        // A client that only keeps its watches open has done nothing in the window.
+        let holders =
+            figures.clients.iter().map(|(name, client)| (Reverse(client.held(Held::Watches)), &name[..]));
+        let mut holders: Vec<_> = holders.filter(|(watches, _)| watches.0 > 0).collect();
+        holders.sort_unstable();
+        for (_, name) in holders.into_iter().take(rows) {
+            if clients.iter().all(|(listed, _)| *listed != name) {
+                clients.push((name, Usage::default()));
+            }
+        }
+        TopResponse {
+            nanoseconds: now.0.saturating_sub(begun.0).max(PERIODS[0].0),
+            total: Some(UsageRow::new(b"", sum.total)),
+            clients: clients.into_iter().map(client).collect(),
+            prefixes: sum
+                .prefixes
+                .heaviest(rows)
+                .into_iter()
+                .map(|(name, usage)| UsageRow::new(name, usage))
+                .collect(),
+            reads: Latency::of(&sum.reads),
+            writes: Latency::of(&sum.writes),
+            log_nanoseconds: sum.log.nanoseconds,
+            log_writes: sum.log.writes,
+            log_bytes: sum.log.bytes,
+            core_nanoseconds: sum.cores,
+            ..TopResponse::default()
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::usage::{ClientLimits, Holding};
+
+    fn at(seconds: u64) -> Monotonic {
+        Monotonic(seconds * 1_000_000_000)
+    }
+
+    /// Adds a request of ten units of each of these clients.
+    fn add(board: &Board, clients: &[&str], cpu: Duration, now: Monotonic) -> Competition {
+        let mut period = Period::default();
+        for name in clients {
+            period.clients.add(name.as_bytes(), &[1, 0, 10, 0, 0]);
+            super::add(&mut period.total, &[1, 0, 10, 0, 0]);
+        }
+        board.add(1, cpu, period, &[], now)
+    }
+
+    #[test]
+    fn each_window_has_what_happened_in_it() {
+        let board = Board::default();
+        (1_000..5_000).for_each(|second| _ = add(&board, &["a"], Duration::ZERO, at(second)));
+        let counted = |now| {
+            Window::ALL
+                .map(|(window, _)| board.report(window, 1, now).clients.first().map_or(0, |row| row.requests))
+        };
+        assert_eq!(counted(at(5_000)), [2, 60, 3_800]);
+        assert_eq!(board.report(Window::Hour, 1, at(5_000)).nanoseconds, at(3_800).0);
+        assert_eq!(counted(at(5_035)), [0, 30, 3_800]);
+        assert_eq!(counted(at(9_000)), [0, 0, 0]);
+    }
+
+    #[test]
+    fn the_clients_with_the_most_open_watches_are_reported_also_if_they_do_nothing() {
+        let board = Board::default();
+        let _held = [("a", 2), ("b", 9), ("c", 5), ("d", 0)].map(|(name, watches)| {
+            let mut holding = Holding::new(board.client(name.as_bytes(), at(1)), Held::Watches);
+            holding.set(watches);
+            holding
+        });
+        add(&board, &["c"], Duration::ZERO, at(1));
+        let clients = board.report(Window::Now, 2, at(1)).clients;
+        let shown: Vec<_> = clients.iter().map(|row| (row.name[0], row.requests, row.open_watches)).collect();
+        assert_eq!(shown, [(b'c', 1, 5), (b'b', 0, 9)]);
+    }
+
+    #[test]
+    fn the_time_of_a_core_is_divided_by_the_work() {
+        let board = Board::default();
+        add(&board, &["a", "a", "b"], Duration::from_micros(3), at(1));
+        add(&board, &["c"], Duration::from_secs(1), at(1));
+        let report = board.report(Window::Now, 9, at(1));
+        let times: Vec<u64> = report.clients.iter().map(|row| row.nanoseconds).collect();
+        assert_eq!(times, [2_000, 1_000, 10 * UNIT_NANOSECONDS_MAX]);
+        assert_eq!(report.core_nanoseconds, [0, 1_000_003_000]);
+    }
+
+    #[test]
+    fn clients_compete_for_as_long_as_the_other_one_counts_as_active() {
+        let board = Board::default();
+        let until = |clients: &[&str], second| add(&board, clients, Duration::ZERO, at(second)).for_cores;
+        assert_eq!([until(&["a"], 1), until(&["a"], 2)], [at(0); 2]);
+        assert_eq!([until(&["b"], 3), until(&["b"], 50)], [at(2 + COMPETITION_SECONDS); 2]);
+        assert_eq!(until(&["a", "b"], 100), at(100 + COMPETITION_SECONDS));
+    }
+
+    #[test]
+    fn a_client_is_forgotten_only_when_it_is_gone_and_its_requests_count_no_more() {
+        let (board, limits) =
+            (Board::default(), ClientLimits { requests_per_second: Some(1), ..ClientLimits::NONE });
+        let connected = board.client(b"connected", at(1));
+        assert!(board.client(b"again", at(1)).admit_request(&limits, at(1)).is_ok());
+        (0..100_u8).for_each(|other| drop(board.client(&[other], at(1))));
+        assert!(board.figures().clients.len() <= 4);
+        assert!(Arc::ptr_eq(&connected, &board.client(b"connected", at(1))));
+        assert!(board.client(b"again", at(1)).admit_request(&limits, at(1)).is_err());
+    }
+}

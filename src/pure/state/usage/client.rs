@@ -1,0 +1,199 @@
+//! What one client has on all shards of a member together, and the optional limits for it.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
+
+use super::crowding::Lasting;
+use crate::api::status::{Code, Status};
+use etchd_stdx::time::Monotonic;
+
+const SECOND_NANOSECONDS: u64 = 1_000_000_000;
+
+/// The limits for each client of a member. `None` sets no limit, and no limit is zero.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct ClientLimits {
+    /// `--client-max-requests-per-second`. A client that was quiet may send as many at once.
+    pub requests_per_second: Option<u64>,
+    /// `--client-max-watches`: the watches that are open at the same time.
+    pub watches: Option<u64>,
+    /// `--client-max-bytes`: the memory that requests in progress and unread answers take.
+    pub bytes: Option<u64>,
+}
+
+impl ClientLimits {
+    /// Nothing is limited.
+    pub const NONE: ClientLimits = ClientLimits { requests_per_second: None, watches: None, bytes: None };
+}
+
+/// What a client keeps until it gives it back.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Held {
+    /// Open watches.
+    Watches,
+    /// Bytes of memory.
+    Bytes,
+}
+
+/// One client of a member. Shards that count at the same time may together exceed a limit by one each.
+#[derive(Debug)]
+pub struct ClientTotals {
+    name: Arc<[u8]>,
+    /// The time at which the client's requests so far would have been served at the limit's rate, in nanoseconds. This is the
+    /// generic cell rate algorithm.
+    paid_until: AtomicU64,
+    held: [AtomicU64; 2],
+    writing_shards: AtomicUsize,
+    /// The client uses more of some core than its part.
+    pub greedy: Lasting,
+}
+
+impl ClientTotals {
+    pub(super) fn new(name: Arc<[u8]>) -> ClientTotals {
+        ClientTotals {
+            name,
+            paid_until: AtomicU64::new(0),
+            held: Default::default(),
+            writing_shards: AtomicUsize::new(0),
+            greedy: Lasting::default(),
+        }
+    }
+
+    /// The name by which the client is known.
+    pub fn name(&self) -> &Arc<[u8]> {
+        &self.name
+    }
+
+    /// How much the client holds.
+    pub fn held(&self, what: Held) -> u64 {
+        self.held[what as usize].load(Ordering::Relaxed)
+    }
+
+    /// The number of shards on which the client has proposals under way.
+    pub fn writing_shards(&self) -> usize {
+        self.writing_shards.load(Ordering::Relaxed)
+    }
+
+    /// Notes that the client's first proposal on a shard is under way, or that its last one is no more.
+    pub fn note_writing(&self, is_writing: bool) {
+        if is_writing {
+            self.writing_shards.fetch_add(1, Ordering::Relaxed);
+        } else {
+            self.writing_shards.fetch_sub(1, Ordering::Relaxed);
+        }
+    }
+
+    /// True if recent requests still count for the client's rate, so that it must not be forgotten.
+    pub(super) fn has_debts(&self, now: Monotonic) -> bool {
+        self.paid_until.load(Ordering::Relaxed) > now.0
+    }
+
+    /// Counts a request, unless a limit refuses it.
+    ///
+    /// # Errors
+    /// Returns a status that names the limit.
+    pub fn admit_request(&self, limits: &ClientLimits, now: Monotonic) -> Result<(), Status> {
+        if let Some(most) = limits.bytes.filter(|most| self.held(Held::Bytes) > *most) {
+            return Err(refusal("the member keeps too many bytes for this client", "bytes", most));
+        }
+        let Some(rate) = limits.requests_per_second else { return Ok(()) };
+        let pay = |paid_until: u64| {
+            let until = paid_until.max(now.0) + SECOND_NANOSECONDS / rate;
+            (until <= now.0 + SECOND_NANOSECONDS).then_some(until)
+        };
+        match self.paid_until.fetch_update(Ordering::Relaxed, Ordering::Relaxed, pay) {
+            Ok(_) => Ok(()),
+            Err(_) => Err(refusal("this client sends too many requests", "requests-per-second", rate)),
+        }
+    }
+
+    /// Counts the request for a watch, unless a limit refuses it.
+    ///
+    /// # Errors
+    /// Returns a status that names the limit.
+    pub fn admit_watch(&self, limits: &ClientLimits, now: Monotonic) -> Result<(), Status> {
+        match limits.watches.filter(|most| self.held(Held::Watches) >= *most) {
+            Some(most) => Err(refusal("this client has too many watches", "watches", most)),
+            None => self.admit_request(limits, now),
+        }
+    }
+}
+
+fn refusal(reason: &str, limit: &str, value: u64) -> Status {
+    Status::with(Code::ResourceExhausted, format!("etchd: {reason} (--client-max-{limit}={value})"))
+}
+
+/// The part of a client's total that one connection or stream holds. Dropping it gives that part back.
+#[derive(Debug)]
+pub struct Holding {
+    client: Arc<ClientTotals>,
+    what: Held,
+    amount: u64,
+}
+
+impl Holding {
+    /// Begins to hold nothing.
+    pub fn new(client: Arc<ClientTotals>, what: Held) -> Holding {
+        Holding { client, what, amount: 0 }
+    }
+
+    /// The client that holds it.
+    pub fn client(&self) -> &Arc<ClientTotals> {
+        &self.client
+    }
+
+    /// Changes how much is held.
+    #[inline]
+    pub fn set(&mut self, amount: u64) {
+        if amount != self.amount {
+            let change = amount.wrapping_sub(std::mem::replace(&mut self.amount, amount));
+            self.client.held[self.what as usize].fetch_add(change, Ordering::Relaxed);
+        }
+    }
+}
+
+impl Drop for Holding {
+    fn drop(&mut self) {
+        self.set(0);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn client() -> Arc<ClientTotals> {
+        Arc::new(ClientTotals::new(b"a"[..].into()))
+    }
+
+    #[test]
+    fn a_second_of_requests_may_come_at_once_and_then_they_come_at_the_rate() {
+        let (client, limits) =
+            (client(), ClientLimits { requests_per_second: Some(10), ..ClientLimits::NONE });
+        let admitted = |milliseconds: u64| {
+            let now = Monotonic(milliseconds * 1_000_000);
+            (0..50).filter(|_| client.admit_request(&limits, now).is_ok()).count()
+        };
+        assert_eq!([0, 99, 100, 450, 60_000].map(admitted), [10, 0, 1, 3, 10]);
+        let status =
+            client.admit_request(&limits, Monotonic(60 * SECOND_NANOSECONDS)).expect_err("it is over");
+        assert_eq!(status.code, Code::ResourceExhausted);
+        assert!(status.message.ends_with("(--client-max-requests-per-second=10)"), "{status}");
+    }
+
+    #[test]
+    fn holdings_add_up_and_end_with_their_owners() {
+        let (client, now) = (client(), Monotonic(0));
+        let limits = ClientLimits { watches: Some(3), bytes: Some(100), ..ClientLimits::NONE };
+        let [mut first, mut second, mut bytes] =
+            [Held::Watches, Held::Watches, Held::Bytes].map(|what| Holding::new(Arc::clone(&client), what));
+        first.set(2);
+        bytes.set(100);
+        assert_eq!(client.admit_watch(&limits, now), Ok(()));
+        second.set(1);
+        assert!(client.admit_watch(&limits, now).is_err() && client.admit_request(&limits, now).is_ok());
+        drop(first);
+        assert_eq!((client.held(Held::Watches), client.admit_watch(&limits, now)), (1, Ok(())));
+        bytes.set(101);
+        assert!(client.admit_request(&limits, now).is_err());
+    }
+}

@@ -1,0 +1,174 @@
+//! Finds out how much lies under each prefix, a slice at a time.
+//!
+//! The walk reads all records in the order of their revisions, and counts their bytes as the quota does. It leaves out
+//! compacted records that still lie in their segments. It needs no floor and holds back no compaction. If one passes its
+//! revision, it misses the keys that were changed in between.
+
+use super::messages::{SizeRequest, SizeResponse, SizeRow};
+use super::{Sketch, add, prefixes};
+use etchd_stdx::limits::usage::{LEVELS_MAX, SIZE_ROWS_MAX};
+use etchd_stdx::types::Revision;
+use etchd_stdx::work::{Step, Work};
+use etchd_store::mvcc::{Access, KvView, LogCursor, RecordRef};
+
+/// Units of work for a look into the index, whose nodes are mostly not in the processor's cache.
+const LOOK_UP_UNITS: u32 = 4;
+
+/// A walk over all records up to a revision. It may continue on a newer view.
+pub struct SizeWalk {
+    request: SizeRequest,
+    revision: Revision,
+    cursor: LogCursor,
+    /// Bytes, versions, live bytes and keys.
+    total: [u64; 4],
+    prefixes: Sketch<4>,
+}
+
+impl SizeWalk {
+    /// The most bytes of memory that a walk takes, apart from the prefix of its request.
+    pub const KEPT_BYTES: usize = 8 * SIZE_ROWS_MAX * 384;
+
+    /// Begins a walk up to a revision that the view of its first step has.
+    pub fn new(mut request: SizeRequest, revision: Revision) -> SizeWalk {
+        request.levels = request.levels.clamp(1, LEVELS_MAX as u32);
+        SizeWalk {
+            request,
+            revision,
+            cursor: LogCursor::at(0),
+            total: [0; 4],
+            prefixes: Sketch::new(SIZE_ROWS_MAX),
+        }
+    }
+
+    /// Begins a walk that finds only the bytes, for all levels of all keys.
+    pub fn for_largest(revision: Revision) -> SizeWalk {
+        SizeWalk::new(SizeRequest::for_largest(), revision)
+    }
+
+    /// Walks for a slice. Returns the answer when the walk is complete.
+    pub fn step(&mut self, view: &KvView, work: &mut Work) -> Step<SizeResponse> {
+        while !work.is_spent() {
+            match view.next_record(&mut self.cursor) {
+                Access::Ready(Some(record)) if record.main() <= self.revision => {
+                    self.count(view, &record, work)
+                }
+                Access::Ready(_) => return Step::Done(self.response()),
+                Access::Pending => return Step::Pending,
+            }
+        }
+        Step::More
+    }
+
+    fn count(&mut self, view: &KvView, record: &RecordRef, work: &mut Work) {
+        work.charge(1);
+        let (key, prefix) = (record.key(), &self.request.prefix);
+        if !key.starts_with(prefix) {
+            return;
+        }
+        let mut is_seen_at = |revision| {
+            work.charge(LOOK_UP_UNITS);
+            view.get(key, revision).is_some_and(|version| version.main == record.main())
+        };
+        let compacted = view.compact_revision();
+        if record.main() <= compacted && !is_seen_at(compacted) {
+            return;
+        }
+        let is_live = self.request.counts_keys && is_seen_at(self.revision.max(compacted));
+        let bytes = record.stored_bytes() as u64;
+        let counts = [bytes, 1, if is_live { bytes } else { 0 }, u64::from(is_live)];
+        add(&mut self.total, &counts);
+        // The sketch has only what follows the prefix of the request, which may be long.
+        for longer in prefixes::of_key(key, prefix.len(), self.request.levels as usize) {
+            work.charge(1);
+            self.prefixes.add(&longer[prefix.len()..], &counts);
+        }
+    }
+
+    fn response(&self) -> SizeResponse {
+        let row = |(rest, [bytes, versions, live_bytes, keys]): (&[u8], [u64; 4])| SizeRow {
+            prefix: rest.to_vec(),
+            bytes,
+            versions,
+            live_bytes,
+            keys,
+        };
+        let prefixes: Vec<SizeRow> = self.prefixes.heaviest(SIZE_ROWS_MAX).into_iter().map(row).collect();
+        SizeResponse {
+            revision: self.revision,
+            total: Some(row((b"", self.total))),
+            is_complete: self.prefixes.is_exact() && prefixes.len() == self.prefixes.iter().count(),
+            prefixes,
+        }
+    }
+}
+
+impl SizeRequest {
+    /// The request whose answer has what [`SizeResponse::largest`] needs, at the least cost.
+    pub fn for_largest() -> SizeRequest {
+        SizeRequest { prefix: Vec::new(), levels: LEVELS_MAX as u32, counts_keys: false }
+    }
+}
+
+impl SizeResponse {
+    /// The prefixes that tell best where the bytes are, largest first.
+    pub fn largest(&self) -> Vec<&SizeRow> {
+        prefixes::most_telling(&self.prefixes, |row| &row.prefix, |row| row.bytes as f64)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use etchd_store::mvcc::Store;
+
+    fn change(store: &mut Store, key: &str, value: Option<&[u8]>) {
+        match value {
+            Some(value) => store.put(key.as_bytes(), value, 0),
+            None => store.delete(key.as_bytes()),
+        };
+        store.end_txn();
+    }
+
+    #[test]
+    fn a_compaction_shows_before_the_memory_is_back() {
+        let mut store = Store::new(1);
+        for (key, value) in
+            [("a/1", Some(&b"v"[..])), ("a/1", None), ("b/1", Some(b"v")), ("b/1", Some(b"w"))]
+        {
+            change(&mut store, key, value);
+        }
+        store.compact(store.revision());
+        let found = SizeWalk::for_largest(store.revision()).step(&store.view(), &mut Work::new(u32::MAX));
+        let Step::Done(found) = found else { panic!("the work suffices") };
+        let rows: Vec<_> = found.prefixes.iter().map(|row| (&row.prefix[..], row.versions)).collect();
+        assert_eq!(rows, [(&b"b/"[..], 1)]);
+    }
+
+    #[test]
+    fn history_counts_for_the_bytes_and_later_changes_do_not_count() {
+        let mut store = Store::new(1);
+        for key in ["/r/a/1", "/r/a/1", "/r/a/2", "/r/b/1", "/r/c", "other"] {
+            change(&mut store, key, Some(&[0; 1_000]));
+        }
+        change(&mut store, "/r/b/1", None);
+        let request = SizeRequest { prefix: b"/r/".to_vec(), levels: 1, counts_keys: true };
+        let mut walk = SizeWalk::new(request, store.revision());
+        let all = SizeWalk::for_largest(store.revision()).step(&store.view(), &mut Work::new(u32::MAX));
+        let Step::Done(all) = all else { panic!("the work suffices") };
+        assert_eq!(all.total.as_ref().map(|total| total.bytes), Some(store.bytes().total));
+        assert_eq!(all.largest()[0].prefix, b"/r/a/");
+        let found = loop {
+            change(&mut store, "/r/a/2", Some(b"later"));
+            if let Step::Done(found) = walk.step(&store.view(), &mut Work::new(1)) {
+                break found;
+            }
+        };
+        let shown = |row: &SizeRow| {
+            (row.prefix.clone(), row.keys, row.versions, row.live_bytes / 1_000, row.bytes / 1_000)
+        };
+        let expected =
+            [(b"".to_vec(), 1, 1, 1, 1), (b"a/".to_vec(), 2, 3, 2, 3), (b"b/".to_vec(), 0, 2, 0, 1)];
+        assert_eq!(found.prefixes.iter().map(shown).collect::<Vec<_>>(), expected);
+        assert_eq!((found.total.map(|total| total.keys), found.is_complete), (Some(3), true));
+    }
+}

@@ -1,0 +1,215 @@
+//! The names of the files in a data directory, and the jobs on files that are done outside of the loop.
+//!
+//! A thread or the simulator's disk carries out each job. When the end of a job is reported, its work is
+//! durable or has failed. Callers are responsible for the order: they request a job that depends on another
+//! one only when that one is done.
+
+use std::fmt;
+use std::sync::Arc;
+
+use bytes::Bytes;
+
+use etchd_stdx::append::AppendBuf;
+
+/// Name of the file that reserves space on the disk.
+pub const RESERVE: &str = "reserve";
+
+/// The name of a file that belongs to a checkpoint. Numbers are never reused.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub enum FileName {
+    /// A segment of records.
+    Records(u64),
+    /// The replicated state other than the keys, as of the checkpoint with this number.
+    State(u64),
+    /// The manifest of the checkpoint with this number.
+    Manifest(u64),
+    /// A manifest that is not valid yet.
+    Unfinished(u64),
+}
+
+impl FileName {
+    /// Returns the number in the name.
+    pub fn number(self) -> u64 {
+        self.parts().0
+    }
+
+    fn parts(self) -> (u64, &'static str) {
+        match self {
+            FileName::Records(number) => (number, "records"),
+            FileName::State(number) => (number, "state"),
+            FileName::Manifest(number) => (number, "checkpoint"),
+            FileName::Unfinished(number) => (number, "tmp"),
+        }
+    }
+
+    /// Parses a name. Returns `None` if it is not the name of such a file.
+    pub fn parse(name: &str) -> Option<FileName> {
+        let (digits, extension) = name.split_once('.')?;
+        let number = u64::from_str_radix(digits, 16).ok()?;
+        let of_extension = match extension {
+            "records" => FileName::Records(number),
+            "state" => FileName::State(number),
+            "checkpoint" => FileName::Manifest(number),
+            "tmp" => FileName::Unfinished(number),
+            _ => return None,
+        };
+        // Only the form in which the name would be written is accepted.
+        (of_extension.to_string() == name).then_some(of_extension)
+    }
+}
+
+impl fmt::Display for FileName {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let (number, extension) = self.parts();
+        write!(formatter, "{number:016x}.{extension}")
+    }
+}
+
+/// A function that makes the content of a file. It runs on the thread that writes the file.
+pub type Encode = Box<dyn FnOnce() -> Vec<u8> + Send>;
+
+/// The content of a file that is to be written.
+pub enum Content {
+    /// The memory of a segment, as it is now.
+    Image(Arc<AppendBuf>),
+    /// The memory of a segment that will probably not outlive the next compaction. Its file is not worth a place in the page cache.
+    ShortLived(Arc<AppendBuf>),
+    /// Bytes that are made only when the file is written.
+    Encoded(Encode),
+}
+
+impl Content {
+    /// Passes the bytes to `write`.
+    pub fn with_bytes<T>(self, write: impl FnOnce(&[u8]) -> T) -> T {
+        match self {
+            Content::Image(image) | Content::ShortLived(image) => write(image.bytes()),
+            Content::Encoded(encode) => write(&encode()),
+        }
+    }
+}
+
+impl fmt::Debug for Content {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Content::Image(image) | Content::ShortLived(image) => write!(formatter, "{} bytes", image.len()),
+            Content::Encoded(_) => formatter.write_str("bytes to be made"),
+        }
+    }
+}
+
+/// The purpose of a job. It is returned with the job's result.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum JobToken {
+    /// The log needs a segment with this number.
+    LogSegment(u64),
+    /// The log does not need a segment any more.
+    LogRemoval,
+    /// The job is a step of a checkpoint.
+    Checkpoint,
+    /// Space on the disk is reserved or released.
+    Reserve,
+    /// A file of the last checkpoint is checked.
+    Check(FileName),
+    /// The state that another member sends is stored.
+    Received,
+}
+
+/// A job on a file.
+#[derive(Debug)]
+pub enum FileJob {
+    /// Makes a segment of the log with this size. It holds zeros or old data, so that writing to it allocates
+    /// no blocks. When the job is done, the segment has its name, durably.
+    MakeLogSegment {
+        /// The segment's number.
+        number: u64,
+        /// The segment's size in bytes.
+        bytes: u64,
+        /// The number of a segment of this size that is not needed any more, and that is renamed to the new
+        /// one.
+        recycled: Option<u64>,
+        /// Bytes that have to stay free for a checkpoint if that is on the same disk. Otherwise there is no space.
+        leaves: u64,
+    },
+    /// Removes a segment of the log.
+    RemoveLogSegment {
+        /// The segment's number.
+        number: u64,
+    },
+    /// Makes sure that there is a file of this size whose only purpose is to reserve space.
+    MakeReserve {
+        /// The file's size in bytes.
+        bytes: u64,
+    },
+    /// Removes the file that reserves space.
+    FreeReserve,
+    /// Makes a file and writes it, and replaces any file that had the name before. When the job is done, the
+    /// content is durable, but the name may not be.
+    Write {
+        /// The file's name.
+        name: FileName,
+        /// The file's content.
+        content: Content,
+    },
+    /// Reads a file from the disk and checks that it holds what was written. A missing file is no error,
+    /// because it is not needed any more.
+    Check {
+        /// The file's name.
+        name: FileName,
+    },
+    /// Renames a file.
+    Rename {
+        /// The present name.
+        source: FileName,
+        /// The new name.
+        target: FileName,
+    },
+    /// Makes all names durable.
+    SyncNames,
+    /// Removes a file.
+    Remove {
+        /// The file's name.
+        name: FileName,
+    },
+    /// Carries out a step in storing the state that another member sends.
+    Receive(ReceiveJob),
+}
+
+/// A step in storing the state of another member. The state has a folder of its own, which is ignored until
+/// it has the mark.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum ReceiveJob {
+    /// Begins an empty file. Everything that was received before is removed. The job fails for lack of space if a
+    /// database of this many bytes could not be taken.
+    Begin(u64),
+    /// Appends these parts to the file. They are durable only after [`ReceiveJob::Sync`].
+    Add(Vec<Bytes>),
+    /// Makes the file and its name durable.
+    Sync,
+    /// Marks the file as complete, so that the next start uses it. The text is stored in the mark.
+    Mark(String),
+}
+
+/// There is no space on the disk, and nothing of the job's file is left. Any other error stops the process.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct NoSpace;
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn names_are_read_as_they_are_written() {
+        for name in [
+            FileName::Records(0xA1),
+            FileName::State(2),
+            FileName::Manifest(u64::MAX),
+            FileName::Unfinished(0),
+        ] {
+            assert_eq!(FileName::parse(&name.to_string()), Some(name));
+        }
+        for stranger in ["1.records", "00000000000000A1.records", "0000000000000001.log", "0000000000000001"]
+        {
+            assert_eq!(FileName::parse(stranger), None, "{stranger}");
+        }
+    }
+}

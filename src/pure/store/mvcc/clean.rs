@@ -1,0 +1,300 @@
+//! Gives memory back after a compaction, a slice at a time.
+//!
+//! Owns: the progress of cleaning.
+//! Always true: cleaning touches nothing that a read at or above the floor needs, and no record at or above
+//! the floor dies. Each dead record is counted once. A check and the removal that it allows happen in the
+//! same slice.
+//! Not here: which reads hold the floor back, and when garbage is freed (`holds`).
+//!
+//! All views share the version lists. Holding a view therefore keeps memory, but not the versions that a read
+//! at an old revision needs. A read that takes more than one turn announces its revision, and cleaning keeps
+//! every version that a read at or above the lowest announced revision can see. A compaction is cleaned only
+//! after every shard has seen a view that includes it, because until then a shard may still begin a read
+//! below the compact revision.
+//!
+//! A pass raises the floor from its former revision P to F. A record is dead if it is below F and is a
+//! tombstone or has a successor at or below F. The pass looks once at every record from P to F. A record that
+//! was kept below P can die only through a successor, and is found at the end of its key's list. After a
+//! pass, sealed segments that are mostly dead are rewritten together with their neighbours.
+
+use std::sync::Arc;
+
+use foldhash::fast::FixedState;
+use hashbrown::HashSet;
+
+use crate::revfile::HEADER_BYTES;
+use etchd_stdx::append::Appender;
+use etchd_stdx::limits;
+use etchd_stdx::types::Revision;
+use etchd_stdx::work::{Step, Work};
+
+use super::origin::Origin;
+use super::records::RecordRef;
+use super::segments::{LogCursor, Position, Segment};
+use super::store::Store;
+use super::versions::{Chain, EntryRef, Garbage};
+use super::{Addr, Version};
+
+/// How far cleaning has come, and the work that is under way.
+#[derive(Default)]
+pub(super) struct Cleaner {
+    /// The floor of the last pass that was completed.
+    cleaned: Revision,
+    pass: Option<Pass>,
+    /// Where the search for sparse segments goes on.
+    scan: Option<Scan>,
+    rewrite: Option<Rewrite>,
+    /// Lists that were cut off and still have to be taken apart.
+    detached: Vec<Chain>,
+}
+
+struct Pass {
+    floor: Revision,
+    cursor: LogCursor,
+    /// Number of records from the cursor on whose keys were already looked up together.
+    ahead: usize,
+    /// Keys whose lists were cut in this pass and have so many newer versions that looking through them again
+    /// would cost too much.
+    long: HashSet<EntryRef, FixedState>,
+}
+
+/// A list is long if a cut has to look through at least this many chunks.
+const LONG_CHUNKS: u32 = 8;
+
+#[derive(Clone, Copy)]
+struct Scan {
+    from: Position,
+    forced: bool,
+}
+
+/// Neighbouring segments that are being copied into one.
+struct Rewrite {
+    inputs: Vec<(Position, Segment)>,
+    /// The next record to look at: the index of its segment in `inputs`, and its offset there.
+    input: usize,
+    offset: usize,
+    output: Appender,
+    /// The position of the output's first record, and the number of the output's segment.
+    first: Option<(Position, u32)>,
+    /// The number of the output's file.
+    file: u64,
+    /// Where the output's records come from. It is `None` if one of these files may be damaged.
+    origin: Option<Origin>,
+    /// Where the scan goes on afterwards.
+    scan: Scan,
+}
+
+impl Cleaner {
+    /// Continues at the floor up to which a checkpoint was cleaned.
+    pub fn resume(&mut self, cleaned: Revision) {
+        self.cleaned = cleaned;
+    }
+
+    /// The floor of the last pass that was completed.
+    pub fn cleaned(&self) -> Revision {
+        self.cleaned
+    }
+
+    /// Makes sure that no file stands in for the segment that is being written.
+    pub fn distrust_originals(&mut self) {
+        self.rewrite.iter_mut().for_each(|rewrite| rewrite.origin = None);
+    }
+
+    pub fn take_detached(&mut self) -> Vec<Chain> {
+        std::mem::take(&mut self.detached)
+    }
+}
+
+impl Store {
+    /// Does a slice of cleaning: reclaims what compactions up to `floor` have made unnecessary, and joins
+    /// sparse segments. Reads at or above `floor` lose nothing. If `forced` is set, every segment with a dead
+    /// byte is rewritten.
+    pub fn clean(&mut self, floor: Revision, forced: bool, work: &mut Work) -> Step<()> {
+        let target = floor.min(self.compact_revision);
+        loop {
+            if work.is_spent() {
+                return Step::More;
+            }
+            if let Some(chain) = self.cleaner.detached.last_mut() {
+                work.charge(16);
+                match chain.peel() {
+                    Some(piece) => self.holds.discard(Garbage::Chunks { _chain: piece }),
+                    None => drop(self.cleaner.detached.pop()),
+                }
+            } else if self.cleaner.pass.is_some() {
+                self.pass_one(work);
+            } else if self.cleaner.rewrite.is_some() {
+                self.rewrite_one(work);
+            } else if let Some(scan) = self.cleaner.scan {
+                self.scan_one(scan, work);
+            } else if target > self.cleaner.cleaned {
+                let cursor = LogCursor::at(self.cleaner.cleaned);
+                self.cleaner.pass = Some(Pass { floor: target, cursor, ahead: 0, long: HashSet::default() });
+            } else if forced && self.log.bytes().retained < self.log.bytes().total {
+                self.log.seal_if_dead();
+                self.cleaner.scan = Some(Scan { from: Position::default(), forced: true });
+            } else {
+                return Step::Done(());
+            }
+        }
+    }
+
+    /// Looks at the next record of the pass.
+    fn pass_one(&mut self, work: &mut Work) {
+        work.charge(1);
+        let pass = self.cleaner.pass.as_ref().expect("the caller looked");
+        let ahead = if pass.ahead > 0 { pass.ahead } else { self.look_up_records(&pass.cursor, pass.floor) };
+        let pass = self.cleaner.pass.as_mut().expect("the caller looked");
+        pass.ahead = ahead.saturating_sub(1);
+        let floor = pass.floor;
+        let Some((addr, record)) = pass.cursor.next(&self.log.table, self.log.end, floor) else {
+            self.cleaner.pass = None;
+            self.cleaner.cleaned = floor;
+            self.cleaner.scan = Some(Scan { from: Position::default(), forced: false });
+            return;
+        };
+        // The record may have been marked as dead by a pass that a restart interrupted.
+        if !self.log.is_dead(addr) && self.is_dead(&record, addr, floor, work) {
+            self.log.kill(addr, record.bytes().len());
+        }
+    }
+
+    /// Returns true if the record is dead. Cuts the list of its key first, unless this pass has already done
+    /// so.
+    fn is_dead(&mut self, record: &RecordRef, addr: Addr, floor: Revision, work: &mut Work) -> bool {
+        let below = record.main() < floor;
+        let Some(entry) = self.keys.find(record.key()) else { return below };
+        let pass = self.cleaner.pass.as_mut().expect("records are looked at in a pass");
+        if !pass.long.contains(&entry) {
+            let cut =
+                entry.entry().cut(floor, self.cleaner.cleaned, &mut self.cleaner.detached, self.keys.pool());
+            work.charge(cut.chunks / 8);
+            if cut.kept && cut.chunks >= LONG_CHUNKS {
+                pass.long.insert(entry);
+            }
+            if let Some(Version { addr, .. }) = cut.dead {
+                let length = self.log.record(addr).bytes().len();
+                self.log.kill(addr, length);
+            }
+            if !cut.kept {
+                self.remove_entry(entry);
+                return below;
+            }
+        }
+        let oldest = entry.entry().oldest();
+        // The addresses differ if a later change of the same transaction took the slot.
+        below && (oldest.main > record.main() || (oldest.main == record.main() && oldest.addr != addr))
+    }
+
+    /// Looks at the next segments, and begins to rewrite them if that saves enough memory.
+    fn scan_one(&mut self, scan: Scan, work: &mut Work) {
+        work.charge(1);
+        let (inputs, next) = self.neighbours(scan, work);
+        self.cleaner.scan = next.map(|from| Scan { from, ..scan });
+        let Some(from) = next.or(inputs.last().map(|(first, _)| *first)) else { return };
+        let retained: u64 = inputs.iter().map(|(_, s)| s.record_bytes() - self.log.dead(s)).sum();
+        let sparse = inputs.iter().any(|(_, s)| self.is_sparse(s, scan.forced));
+        if !sparse && inputs.len() < 2 {
+            return;
+        }
+        let (output, file) = self.log.begin_segment(retained as usize, false);
+        let scan = Scan { from, ..scan };
+        self.cleaner.scan = None;
+        self.cleaner.rewrite = Some(Rewrite {
+            inputs,
+            input: 0,
+            offset: HEADER_BYTES,
+            output,
+            first: None,
+            file,
+            origin: Some(Origin::default()),
+            scan,
+        });
+    }
+
+    /// The neighbouring segments at the scan's place that fit into one segment, and where the scan goes on.
+    fn neighbours(&self, scan: Scan, work: &mut Work) -> (Vec<(Position, Segment)>, Option<Position>) {
+        let (mut run, mut retained) = (Vec::new(), 0);
+        let segment_size = self.log.segment_size() as u64;
+        let mut segments = self.log.table.iter_from(|first| *first < scan.from).peekable();
+        while let Some((first, segment)) = segments.next() {
+            work.charge(1);
+            // All records above the floor are retained. Their segments wait, so that the slot of each record
+            // that is moved lies at the end of its list, where it is found quickly.
+            let settled = segments.peek().is_some_and(|(next, _)| next.main <= self.cleaner.cleaned);
+            let live = segment.record_bytes() - self.log.dead(segment);
+            let eligible = !self.log.is_active(segment)
+                && (settled || scan.forced)
+                && (self.is_sparse(segment, scan.forced) || live * 4 <= segment_size);
+            let fits = run.is_empty() || retained + live <= segment_size;
+            if eligible && fits {
+                run.push((*first, segment.clone()));
+                retained += live;
+            } else if !run.is_empty() {
+                return (run, Some(*first));
+            } else {
+                return (run, segments.next().map(|(next, _)| *next));
+            }
+        }
+        (run, None)
+    }
+
+    fn is_sparse(&self, segment: &Segment, forced: bool) -> bool {
+        let dead = self.log.dead(segment);
+        let share = if forced { 0 } else { segment.record_bytes() * limits::mvcc::SEGMENT_DEAD_PERCENT };
+        dead * 100 > share
+    }
+
+    /// Copies the next record of the rewrite if it is retained, and makes its slot point to the copy.
+    fn rewrite_one(&mut self, work: &mut Work) {
+        let rewrite = self.cleaner.rewrite.as_mut().expect("the caller looked");
+        let Some((_, segment)) = rewrite.inputs.get(rewrite.input) else {
+            self.rewrite_end();
+            return;
+        };
+        if rewrite.offset == segment.buffer.len() {
+            (rewrite.input, rewrite.offset) = (rewrite.input + 1, HEADER_BYTES);
+            return;
+        }
+        let record = RecordRef::open(Arc::clone(&segment.buffer), rewrite.offset);
+        let from = Addr::new(segment.number, rewrite.offset);
+        rewrite.offset += record.bytes().len();
+        work.charge(1 + (record.bytes().len() / 1024) as u32);
+
+        if self.log.is_dead(from) {
+            return;
+        }
+        let entry = self.keys.find(record.key());
+        let number = match rewrite.first {
+            Some((_, number)) => number,
+            None => {
+                let number = self.log.place(rewrite.output.buffer());
+                rewrite.first = Some((record.position(), number));
+                number
+            }
+        };
+        let to = Addr::new(number, rewrite.output.append(&[record.bytes()]));
+        if let Some(origin) = &mut rewrite.origin {
+            self.log.note_copy(segment, from.offset(), to.offset(), origin);
+        }
+        // A retained record has no slot if a later change of the same transaction took the slot.
+        if let Some(entry) = entry {
+            let (_, chunks) = entry.entry().swing(record.main(), from, to);
+            work.charge(chunks / 8);
+        }
+    }
+
+    /// Replaces the inputs by their copy.
+    fn rewrite_end(&mut self) {
+        let rewrite = self.cleaner.rewrite.take().expect("the caller looked");
+        assert_eq!(rewrite.output.room(), 0, "what was counted as retained was retained");
+        let buffer = Arc::clone(rewrite.output.buffer());
+        let origin = rewrite.origin.unwrap_or_default();
+        let output = rewrite
+            .first
+            .map(|(first, number)| (first, Segment { buffer, number, file: rewrite.file }, origin));
+        let garbage = self.log.replace(&rewrite.inputs, output);
+        garbage.into_iter().for_each(|g| self.holds.discard(g));
+        self.cleaner.scan = Some(rewrite.scan);
+    }
+}

@@ -1,0 +1,227 @@
+//! HashKV: the hash of the history, which members compare with each other.
+//!
+//! Owns: the progress of a hash through the log.
+//! Always true: the result is exactly the number that etcd computes. It depends only on the revision and the
+//! logical compact revision at the start, not on how far cleaning has come.
+//! Not here: which hashes are remembered, and that the compact revision is kept as a floor in the meantime.
+
+use etchd_stdx::types::Revision;
+use etchd_stdx::work::{Step, Work};
+
+use super::Version;
+use super::index::From;
+use super::records::RecordRef;
+use super::segments::LogCursor;
+use super::store::Store;
+use super::view::{KvView, OutOfReach};
+
+/// A hash, and the revisions that it covers.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct HistoryHash {
+    /// The last revision that was hashed.
+    pub revision: Revision,
+    /// The compact revision at that time.
+    pub compact_revision: Revision,
+    /// The CRC-32C of the history.
+    pub hash: u32,
+}
+
+/// The hash for a HashKV request, or a walk that computes it.
+pub enum HashKv {
+    /// The hash is known already.
+    Known(HistoryHash),
+    /// The hash has to be computed by this walk.
+    Walk(Box<HashWalk>),
+}
+
+impl HashKv {
+    /// Begins to hash the history up to the revision `asked`; 0 stands for the current one. `taken` are the
+    /// hashes that compactions have stored.
+    ///
+    /// # Errors
+    /// Returns an error if that revision cannot be read.
+    pub fn begin(view: &KvView, taken: &[HistoryHash], asked: Revision) -> Result<HashKv, OutOfReach> {
+        // Like etcd, which looks for a stored hash before it checks the revision itself.
+        if let Some(taken) = taken.iter().find(|taken| taken.revision == asked) {
+            return Ok(HashKv::Known(*taken));
+        }
+        if asked < 0 {
+            // etcd accepts a negative revision, and finds nothing to hash below it but the bucket's name.
+            let (compact_revision, hash) = (view.compact_revision(), crc32c::crc32c(b"key"));
+            return Ok(HashKv::Known(HistoryHash { revision: asked, compact_revision, hash }));
+        }
+        Ok(HashKv::Walk(Box::new(HashWalk::new(view, view.resolve(asked)?))))
+    }
+}
+
+/// Computes HashKV, a slice at a time. Its compact revision has to stay a floor of cleaning while it runs.
+pub struct HashWalk {
+    revision: Revision,
+    compact_revision: Revision,
+    crc: u32,
+    stage: Stage,
+}
+
+enum Stage {
+    /// Looks for a live key at `revision`. There was none up to the key `visited`.
+    Search { visited: Option<Vec<u8>> },
+    /// Hashes the records.
+    Hash { cursor: LogCursor, keep_is_empty: bool },
+}
+
+impl HashWalk {
+    /// Hashes the history up to `revision`, which must lie in `compact..=revision` of the view. The logical
+    /// compact revision is that of `view`.
+    pub fn new(view: &KvView, revision: Revision) -> HashWalk {
+        assert!(revision <= view.revision(), "the caller refuses future revisions");
+        HashWalk {
+            revision,
+            compact_revision: view.compact_revision(),
+            crc: crc32c::crc32c(b"key"),
+            stage: Stage::Search { visited: None },
+        }
+    }
+
+    /// The last revision that is hashed.
+    pub fn revision(&self) -> Revision {
+        self.revision
+    }
+
+    /// The compact revision that the hash depends on.
+    pub fn compact_revision(&self) -> Revision {
+        self.compact_revision
+    }
+
+    /// Hashes for a slice. Returns the hash when the walk is complete.
+    pub fn step(&mut self, view: &KvView, work: &mut Work) -> Step<u32> {
+        assert!(self.revision <= view.revision(), "a walk goes on with newer views only");
+        if let Stage::Search { visited } = &mut self.stage {
+            let Some(keep_is_empty) = search(view, self.revision, visited, work) else { return Step::More };
+            self.stage = Stage::Hash { cursor: LogCursor::default(), keep_is_empty };
+        }
+        let Stage::Hash { cursor, keep_is_empty } = &mut self.stage else {
+            unreachable!("the search is over")
+        };
+        let keep_is_empty = *keep_is_empty;
+        loop {
+            if work.is_spent() {
+                return Step::More;
+            }
+            let Some(record) = view.next_until(cursor, self.revision) else { return Step::Done(self.crc) };
+            work.charge(1 + (record.kv_bytes().len() / 1024) as u32);
+            let kept_at = if keep_is_empty { self.compact_revision } else { self.revision };
+            if is_selected(view, &record, self.compact_revision, kept_at) {
+                self.crc = append(self.crc, &record);
+            }
+        }
+    }
+}
+
+/// Computes the hash that a compaction stores, a slice at a time. The writer does this, because it finds the
+/// versions of a key faster than a view does. Until the walk is over, nothing may be cleaned away that a read
+/// at the former compact revision needs.
+pub struct CompactionHashWalk {
+    hash: HistoryHash,
+    cursor: LogCursor,
+    /// Number of records from the cursor on whose keys were already looked up together.
+    ahead: usize,
+}
+
+impl CompactionHashWalk {
+    /// Hashes for a compaction to `revision`, where `previous` is the compact revision before it.
+    pub fn new(previous: Revision, revision: Revision) -> CompactionHashWalk {
+        let hash = HistoryHash { revision, compact_revision: previous, hash: crc32c::crc32c(b"key") };
+        CompactionHashWalk { hash, cursor: LogCursor::default(), ahead: 0 }
+    }
+
+    /// Hashes for a slice. Returns the hash when the walk is complete.
+    ///
+    /// etcd's compaction also keeps a deletion at exactly its revision, so its set of what to keep is never
+    /// empty. A record at or below the former compact revision counts if it is in that set, but a deletion
+    /// there does not.
+    pub fn step(&mut self, store: &Store, work: &mut Work) -> Step<HistoryHash> {
+        let HistoryHash { revision, compact_revision, .. } = self.hash;
+        while !work.is_spent() {
+            if self.ahead == 0 && self.cursor.is_below(compact_revision) {
+                self.ahead = store.look_up_records(&self.cursor, compact_revision);
+            }
+            self.ahead = self.ahead.saturating_sub(1);
+            let Some((addr, record)) = self.cursor.next(&store.log.table, store.log.end, revision) else {
+                return Step::Done(self.hash);
+            };
+            work.charge(1 + (record.kv_bytes().len() / 1024) as u32);
+            let is_newest = || {
+                let entry = store.keys.find(record.key());
+                let version = entry.and_then(|entry| entry.entry().at(revision)).filter(Version::is_live);
+                version.is_some_and(|version| version.addr == addr)
+            };
+            if record.main() > compact_revision || is_newest() {
+                self.hash.hash = append(self.hash.hash, &record);
+            }
+        }
+        Step::More
+    }
+}
+
+impl KvView {
+    /// True if there were live keys at `revision`, which must not be compacted. Stops at the first one.
+    pub fn has_keys_at(&self, revision: Revision) -> bool {
+        search(self, revision, &mut None, &mut Work::new(u32::MAX)) == Some(false)
+    }
+}
+
+/// Returns true if no key is live at `revision`, and `None` if the slice ended before that was known.
+fn search(view: &KvView, revision: Revision, visited: &mut Option<Vec<u8>>, work: &mut Work) -> Option<bool> {
+    if revision == view.revision() {
+        return Some(view.live_keys() == 0);
+    }
+    let mut last = None;
+    let from = From { key: visited.as_deref().unwrap_or_default(), is_after: visited.is_some() };
+    for entry in view.index.look().live_from(from, revision) {
+        if work.is_spent()
+            && let Some(last) = last
+        {
+            *visited = Some(last);
+            return None;
+        }
+        work.charge(1);
+        if entry.at(revision).is_some_and(|v| v.is_live()) {
+            return Some(false);
+        }
+        last = Some(entry.key().to_vec());
+    }
+    Some(true)
+}
+
+/// Decides by etcd's rules if a record is hashed. A record at or below the compact revision counts only if it
+/// is the newest version of its key at `kept_at`. That is normally the revision being hashed. But if nothing
+/// is live at that revision, etcd has no set of what to keep, and hashes what a finished compaction has left
+/// on disk: the newest versions at the compact revision.
+fn is_selected(view: &KvView, record: &RecordRef, compact_revision: Revision, kept_at: Revision) -> bool {
+    if record.main() > compact_revision {
+        return true;
+    }
+    // Tombstones are never hashed here. Some releases keep one at exactly the compact revision on disk, but
+    // none of them hashes it.
+    view.get(record.key(), kept_at).is_some_and(|version| is_that(view, &version, record))
+}
+
+/// True if `version` is the one that `record` holds. A transaction can change a key twice; the version is
+/// then the later change.
+pub(super) fn is_that(view: &KvView, version: &Version, record: &RecordRef) -> bool {
+    version.main == record.main()
+        && match view.record(version.addr) {
+            super::Access::Ready(kept) => kept.sub() == record.sub(),
+            super::Access::Pending => unreachable!("all records are in memory"),
+        }
+}
+
+/// Adds the revision key and the stored value to the hash, as they lie in etcd's `key` bucket.
+fn append(crc: u32, record: &RecordRef) -> u32 {
+    let mut key = [b'_'; 18];
+    key[..8].copy_from_slice(&record.main().to_be_bytes());
+    key[9..17].copy_from_slice(&record.sub().to_be_bytes());
+    key[17] = b't';
+    let key = if record.is_tombstone() { &key[..] } else { &key[..17] };
+    crc32c::crc32c_append(crc32c::crc32c_append(crc, key), record.stored_value())
+}

@@ -1,0 +1,87 @@
+//! Builds an index of sorted keys.
+
+use super::change::Fences;
+use super::inner::{CHILDREN_MAX, Child, Totals};
+use super::leaf::{Item, KEYS_MAX, Leaf, half_start};
+use super::{Index, Root};
+use crate::mvcc::Version;
+use crate::mvcc::versions::EntryRef;
+use etchd_stdx::workers::Workers;
+
+/// Leaves and nodes are not quite full, so that some keys can be added.
+const KEYS: usize = KEYS_MAX - KEYS_MAX / 8;
+const CHILDREN: usize = CHILDREN_MAX - CHILDREN_MAX / 8;
+
+/// Leaves that a thread fills at a time.
+const LEAVES_PER_PART: usize = if cfg!(test) { 3 } else { 512 };
+
+/// Fills a leaf with the keys that belong to the `nth` one, and returns their totals. Calls `each` with every
+/// entry and its newest version.
+fn fill(leaf: &Leaf, sorted: &[EntryRef], nth: usize, mut each: impl FnMut(EntryRef, &Version)) -> Totals {
+    let rest = &sorted[nth * KEYS..];
+    let fences = Fences { low: Some(rest[0]).filter(|_| nth > 0), high: rest.get(KEYS).copied() };
+    let (skipped, mut totals) = (fences.shared().unwrap_or(0), Totals::default());
+    let items = rest.iter().take(KEYS).enumerate().map(|(at, entry)| {
+        // The next leaf needs these, up to its upper fence.
+        if let Some(later) = rest.get(at + KEYS + 1) {
+            later.prefetch_for_pass(true);
+        }
+        let newest = entry.entry().newest();
+        each(*entry, &newest);
+        let is_live = newest.is_live();
+        let changed = if is_live { newest.create } else { newest.main };
+        totals = totals.and(Totals { live: u32::from(is_live), changed });
+        Item { start: half_start(entry.entry().key(), skipped), entry: *entry, is_live }
+    });
+    leaf.fill(skipped, items);
+    totals
+}
+
+impl Index {
+    /// Makes an index of entries whose keys ascend. Reading all entries is slow, so `pick` can use the occasion: it
+    /// gets each with its newest version, and what it picks is returned in key order.
+    pub fn from_sorted<T: Send>(
+        sorted: &[EntryRef],
+        workers: Workers,
+        pick: impl Fn(EntryRef, &Version) -> Option<T> + Sync,
+    ) -> (Index, Vec<T>) {
+        let mut index = Index { keys: sorted.len(), ..Index::default() };
+        let leaves = sorted.iter().step_by(KEYS).enumerate().map(|(nth, first)| {
+            // The first leaf is there already.
+            let node = if nth == 0 { index.root.node } else { index.leaves.make() };
+            Child { first: Some(*first).filter(|_| nth > 0), node, totals: Totals::default() }
+        });
+        let mut level: Vec<Child> = leaves.collect();
+        let picked = workers.map(level.chunks_mut(LEAVES_PER_PART).enumerate(), |(part, children)| {
+            let mut picked = Vec::new();
+            for (child, nth) in children.iter_mut().zip(part * LEAVES_PER_PART..) {
+                let each = |entry, newest: &Version| picked.extend(pick(entry, newest));
+                child.totals = fill(index.leaves.get(child.node), sorted, nth, each);
+            }
+            picked
+        });
+        while level.len() > 1 {
+            level = index.above(&level);
+            index.root.height += 1;
+        }
+        if let Some(root) = level.pop() {
+            index.root = Root { node: root.node, totals: root.totals, ..index.root };
+        }
+        (index, picked.into_iter().flatten().collect())
+    }
+
+    /// Makes the nodes above a level. Each gets about the same number of subtrees.
+    fn above(&mut self, level: &[Child]) -> Vec<Child> {
+        let nodes = level.len().div_ceil(CHILDREN);
+        let place = |nth: usize| level.len() * nth / nodes;
+        let above = (0..nodes).map(|nth| {
+            let children = &level[place(nth)..place(nth + 1)];
+            let (low, high) = (children[0].first, level.get(place(nth + 1)).and_then(|next| next.first));
+            let node = self.inners.make();
+            let inner = self.inners.get(node);
+            inner.fill(Fences { low, high }, children);
+            Child { first: low, node, totals: inner.sum() }
+        });
+        above.collect()
+    }
+}

@@ -1,0 +1,301 @@
+//! Adds, marks and removes keys.
+
+use super::inner::{CHILDREN_MAX, Child, Inner, Totals};
+use super::leaf::{KEYS_MAX, Leaf};
+use super::numbers::shared_length;
+use super::slab::Id;
+use super::{HEIGHT_MAX, Index, Root};
+use crate::mvcc::versions::EntryRef;
+use etchd_stdx::types::Revision;
+
+/// When keys are added in ascending order, nodes become full except for this part.
+const ROOM_PART: usize = 8;
+/// Two neighbouring leaves are joined if they hold at most this many keys together.
+const JOINED_KEYS: usize = KEYS_MAX * 3 / 4;
+/// An inner node with fewer subtrees is joined with its neighbour, or gets some of its subtrees.
+const CHILDREN_MIN: usize = CHILDREN_MAX / 4;
+
+/// The keys that separate a subtree from its neighbours. `None` means that there is no neighbour.
+#[derive(Clone, Copy, Default)]
+pub(super) struct Fences {
+    pub low: Option<EntryRef>,
+    pub high: Option<EntryRef>,
+}
+
+impl Fences {
+    /// The fences of a subtree, where `self` are those of its node.
+    pub fn of(self, inner: &Inner, at: usize) -> Fences {
+        let high = if at + 1 < inner.len() { inner.first(at + 1) } else { self.high };
+        Fences { low: inner.first(at).or(self.low), high }
+    }
+
+    /// The number of bytes that all keys between the fences have in common at the front. `None` if there is no
+    /// fence on one side, because any key can be there.
+    pub fn shared(self) -> Option<usize> {
+        Some(shared_length(self.low?.entry().key(), self.high?.entry().key()))
+    }
+}
+
+/// Where a change goes: a leaf, and the subtrees that lead to it.
+struct Path {
+    leaf: Id,
+    inners: [(Id, u32); HEIGHT_MAX],
+}
+
+impl Index {
+    #[inline]
+    fn leaf(&self, id: Id) -> &Leaf {
+        self.leaves.get(id)
+    }
+
+    #[inline]
+    fn inner(&self, id: Id) -> &Inner {
+        self.inners.get(id)
+    }
+
+    /// Makes sure that a node may be changed. Returns its number.
+    #[inline]
+    fn own(&mut self, node: Id, height: usize) -> Id {
+        if height == 0 { self.leaves.own(node) } else { self.inners.own(node) }
+    }
+
+    /// Makes sure that a subtree's node may be changed, and that the changed node contains it. Returns its
+    /// number.
+    #[inline]
+    fn own_child(&mut self, parent: Id, at: usize, height: usize) -> Id {
+        let node = self.inner(parent).node(at);
+        let own = self.own(node, height);
+        if own != node {
+            self.inner(parent).set_node(at, own);
+        }
+        own
+    }
+
+    fn own_root(&mut self) -> Id {
+        self.root.node = self.own(self.root.node, self.root.height);
+        self.root.node
+    }
+
+    #[inline]
+    fn is_full(&self, node: Id, height: usize) -> bool {
+        if height == 0 { self.leaf(node).is_full() } else { self.inner(node).is_full() }
+    }
+
+    /// Adds a live key that is not in the index yet, and was created at a revision.
+    pub fn insert(&mut self, entry: EntryRef, revision: Revision) {
+        let key = entry.entry().key();
+        let mut node = self.own_root();
+        if self.is_full(node, self.root.height) {
+            let Root { height, totals, .. } = self.root;
+            let top = self.inners.make();
+            self.inner(top).fill(Fences::default(), &[Child { first: None, node, totals }]);
+            self.split(top, 0, height, Fences::default(), key);
+            self.root = Root { node: top, height: height + 1, totals };
+            assert!(self.root.height <= HEIGHT_MAX, "each level has three times as many nodes");
+            node = top;
+        }
+        self.root.totals = self.root.totals.count(1, revision);
+        for height in (0..self.root.height).rev() {
+            let mut at = self.inner(node).search(key);
+            let mut child = self.own_child(node, at, height);
+            if self.is_full(child, height) {
+                self.split(node, at, height, self.fences(key, height), key);
+                at = self.inner(node).search(key);
+                child = self.inner(node).node(at);
+            }
+            let inner = self.inner(node);
+            inner.set_totals(at, inner.totals(at).count(1, revision));
+            node = child;
+        }
+        let leaf = self.leaf(node);
+        let at = leaf.search(key).expect_err("the key is new");
+        leaf.insert(at, entry, key);
+        self.keys += 1;
+    }
+
+    /// The fences of the subtree of this height that contains a key. Only a split needs them, and they lie in parts of the nodes
+    /// that a search does not read.
+    fn fences(&self, key: &[u8], height: usize) -> Fences {
+        let (mut node, mut fences) = (self.root.node, Fences::default());
+        for _ in height..self.root.height {
+            let inner = self.inner(node);
+            let at = inner.search(key);
+            (node, fences) = (inner.node(at), fences.of(inner, at));
+        }
+        fences
+    }
+
+    /// Splits a full subtree, because a key is added there. Its node and the parent may be changed, and the
+    /// parent has room.
+    fn split(&mut self, parent: Id, at: usize, height: usize, fences: Fences, key: &[u8]) {
+        let left = self.inner(parent).node(at);
+        let changed = self.inner(parent).totals(at).changed;
+        let right = if height == 0 { self.leaves.make() } else { self.inners.make() };
+        let (first, totals) = if height == 0 {
+            let (left, right) = (self.leaf(left), self.leaf(right));
+            let is_last = left.search(key) == Err(KEYS_MAX);
+            let middle = if is_last { KEYS_MAX - KEYS_MAX / ROOM_PART } else { KEYS_MAX / 2 };
+            left.split(middle, right);
+            let first = right.item(0).entry;
+            left.narrow(Fences { high: Some(first), ..fences });
+            right.narrow(Fences { low: Some(first), ..fences });
+            (first, [left, right].map(|leaf| Totals { live: leaf.live().count_ones(), changed }))
+        } else {
+            let (left, right) = (self.inner(left), self.inner(right));
+            let is_last = left.search(key) == CHILDREN_MAX - 1;
+            let middle = if is_last { CHILDREN_MAX - CHILDREN_MAX / ROOM_PART } else { CHILDREN_MAX / 2 };
+            (
+                share(left, right, &left.children().collect::<Vec<_>>(), middle, fences),
+                [left.sum(), right.sum()],
+            )
+        };
+        let parent = self.inner(parent);
+        parent.set_totals(at, totals[0]);
+        parent.insert(at + 1, Child { first: Some(first), node: right, totals: totals[1] });
+    }
+
+    /// Makes sure that the nodes on the way to a key may be changed.
+    fn own_path(&mut self, key: &[u8]) -> Path {
+        let mut path = Path { leaf: self.own_root(), inners: [(0, 0); HEIGHT_MAX] };
+        for height in (0..self.root.height).rev() {
+            let at = self.inner(path.leaf).search(key);
+            path.inners[height] = (path.leaf, at as u32);
+            path.leaf = self.own_child(path.leaf, at, height);
+        }
+        path
+    }
+
+    /// Marks keys as live or dead since a revision. They must have been the opposite, and successive: no other
+    /// key that was like them may lie between them. The index is searched once for each leaf, not once for
+    /// each key.
+    pub fn mark(&mut self, mut entries: &[EntryRef], is_live: bool, revision: Revision) {
+        while let Some(first) = entries.first() {
+            let path = self.own_path(first.entry().key());
+            let done = self.leaf(path.leaf).mark(entries, is_live);
+            entries = &entries[done..];
+            let keys = if is_live { done as i32 } else { -(done as i32) };
+            for (node, at) in &path.inners[..self.root.height] {
+                let (inner, at) = (self.inner(*node), *at as usize);
+                inner.set_totals(at, inner.totals(at).count(keys, revision));
+            }
+            self.root.totals = self.root.totals.count(keys, revision);
+        }
+    }
+
+    /// Removes a dead key. Calls `unused` with each entry that the index does not need any more. It may still
+    /// need the removed one, whose key can separate two subtrees.
+    pub fn remove(&mut self, entry: EntryRef, mut unused: impl FnMut(EntryRef)) {
+        let key = entry.entry().key();
+        let mut node = self.own_root();
+        let (mut fences, mut height, mut is_separating) = (Fences::default(), self.root.height, false);
+        // The parent of the leaf, and the leaf's place there.
+        let mut parent = None;
+        while height > 0 {
+            height -= 1;
+            let mut at = self.inner(node).search(key);
+            if height > 0 && self.inner(self.inner(node).node(at)).len() < CHILDREN_MIN {
+                self.refill(node, at, fences);
+                if self.inner(node).len() == 1 {
+                    node = self.drop_root();
+                    continue;
+                }
+                at = self.inner(node).search(key);
+            }
+            let child = self.own_child(node, at, height);
+            let inner = self.inner(node);
+            is_separating |= inner.first(at) == Some(entry);
+            parent = Some((node, at, fences));
+            fences = fences.of(inner, at);
+            node = child;
+        }
+        let leaf = self.leaf(node);
+        let at = leaf.search(key).expect("the index has the key");
+        assert!(!leaf.item(at).is_live, "only dead keys are removed");
+        leaf.remove(at);
+        self.keys -= 1;
+        if is_separating {
+            self.separating.insert(entry);
+        } else {
+            unused(entry);
+        }
+        if let Some((parent, at, fences)) = parent
+            && self.leaf(node).len() < JOINED_KEYS / 2
+        {
+            for left in [Some(at), at.checked_sub(1)].into_iter().flatten() {
+                if let Some(first) = self.join_leaves(parent, left, fences)
+                    && self.separating.remove(&first)
+                {
+                    unused(first);
+                }
+            }
+            if self.inner(parent).len() == 1 {
+                self.drop_root();
+            }
+        }
+    }
+
+    /// Replaces the root, which has only one subtree, by that one. Returns its node.
+    fn drop_root(&mut self) -> Id {
+        let former = self.root.node;
+        self.root.node = self.inner(former).node(0);
+        self.root.height -= 1;
+        self.inners.remove(former);
+        self.root.node
+    }
+
+    /// Joins a leaf with the next one of its parent, if both fit into one. Returns the key that has separated
+    /// them. `fences` are those of the parent.
+    fn join_leaves(&mut self, parent: Id, at: usize, fences: Fences) -> Option<EntryRef> {
+        let inner = self.inner(parent);
+        if at + 1 >= inner.len() {
+            return None;
+        }
+        let [left, right] = [at, at + 1].map(|at| self.leaf(inner.node(at)).len());
+        if left + right > JOINED_KEYS && left > 0 && right > 0 {
+            return None;
+        }
+        let left = self.own_child(parent, at, 0);
+        let (inner, next) = (self.inner(parent), self.inner(parent).node(at + 1));
+        let fences = Fences { high: fences.of(inner, at + 1).high, ..fences.of(inner, at) };
+        let joined = self.leaf(left);
+        joined.fill(fences.shared().unwrap_or(0), joined.items().chain(self.leaf(next).items()));
+        joined.restart();
+        inner.set_totals(at, inner.totals(at).and(inner.totals(at + 1)));
+        let first = inner.first(at + 1);
+        inner.remove(at + 1);
+        self.leaves.remove(next);
+        first
+    }
+
+    /// Joins an inner node, which has few subtrees, with a neighbour, or gives both the same number of
+    /// subtrees. `fences` are those of the parent.
+    fn refill(&mut self, parent: Id, at: usize, fences: Fences) {
+        let at = at.min(self.inner(parent).len() - 2);
+        let [left, right] = [at, at + 1].map(|at| self.own_child(parent, at, 1));
+        let inner = self.inner(parent);
+        let [a, b] = [left, right].map(|id| self.inner(id));
+        let mut children: Vec<Child> = a.children().chain(b.children()).collect();
+        children[a.len()].first = inner.first(at + 1);
+        let fences = Fences { high: fences.of(inner, at + 1).high, ..fences.of(inner, at) };
+        if children.len() > CHILDREN_MAX {
+            let first = share(a, b, &children, children.len() / 2, fences);
+            inner.separate(at + 1, first);
+            inner.set_totals(at, a.sum());
+            inner.set_totals(at + 1, b.sum());
+        } else {
+            a.fill(fences, &children);
+            inner.set_totals(at, a.sum());
+            inner.remove(at + 1);
+            self.inners.remove(right);
+        }
+    }
+}
+
+/// Fills two neighbouring nodes with subtrees. `middle` of them go to the first node. Returns the key that
+/// separates the nodes.
+fn share(left: &Inner, right: &Inner, children: &[Child], middle: usize, fences: Fences) -> EntryRef {
+    let first = children[middle].first;
+    left.fill(Fences { high: first, ..fences }, &children[..middle]);
+    right.fill(Fences { low: first, ..fences }, &children[middle..]);
+    first.expect("only the first subtree has no key before it")
+}

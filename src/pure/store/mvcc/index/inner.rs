@@ -1,0 +1,248 @@
+//! An inner node: successive subtrees, which are separated by keys.
+//!
+//! Like in a leaf, the bytes that all keys below the node have in common are skipped. The node has the
+//! sixteen bytes of each separating key that follow.
+//!
+//! The first and the last node of a level have a fence on one side only, and the root has none. Such a node is
+//! open: any key can get there. It skips what its separating keys have in common, and compares these bytes
+//! first.
+
+use std::mem::offset_of;
+
+use super::change::Fences;
+use super::numbers::{Half, Word, copy_all, move_down, move_up, search, shared_length, start_at};
+use super::slab::{Id, Node};
+use crate::mvcc::versions::{EntryCell, EntryRef};
+use etchd_stdx::prefetch;
+use etchd_stdx::types::Revision;
+
+/// The most subtrees of an inner node. The node has exactly twenty cache lines.
+pub(super) const CHILDREN_MAX: usize = 31;
+
+/// What is known about the keys of a subtree.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) struct Totals {
+    /// The number of live keys.
+    pub live: u32,
+    /// No key was created or deleted after this revision.
+    pub changed: Revision,
+}
+
+impl Totals {
+    pub fn and(self, other: Totals) -> Totals {
+        Totals { live: self.live + other.live, changed: self.changed.max(other.changed) }
+    }
+
+    /// Counts keys that were created (positive) or deleted (negative) at a revision.
+    pub fn count(self, keys: i32, revision: Revision) -> Totals {
+        let live = self.live.checked_add_signed(keys).expect("fewer than 2^32 keys, and no fewer than none");
+        Totals { live, changed: self.changed.max(revision) }
+    }
+}
+
+/// A subtree.
+#[derive(Clone, Copy)]
+pub(super) struct Child {
+    /// The key that separates this subtree from the one before it: it is greater than all keys there, and
+    /// not greater than any key here. `None` for the first subtree of a node.
+    pub first: Option<EntryRef>,
+    pub node: Id,
+    pub totals: Totals,
+}
+
+/// An inner node.
+#[derive(Default)]
+#[repr(C, align(64))]
+pub(super) struct Inner {
+    born: Word,
+    len: Half,
+    /// The number of bytes that all separating keys have in common at the front.
+    skipped: Half,
+    /// 1 if keys without these bytes can get here.
+    is_open: Half,
+    starts: [Word; CHILDREN_MAX],
+    /// The eight bytes after those in `starts`.
+    rests: [Word; CHILDREN_MAX],
+    firsts: [EntryCell; CHILDREN_MAX],
+    nodes: [Half; CHILDREN_MAX],
+    live: [Half; CHILDREN_MAX],
+    changed: [Word; CHILDREN_MAX],
+}
+
+// The atomics of the model checker are larger.
+#[cfg(not(etchd_loom))]
+const _: () = assert!(size_of::<Inner>() == 20 * 64);
+
+impl Node for Inner {
+    #[inline]
+    fn born(&self) -> u64 {
+        self.born.get()
+    }
+
+    fn copy(&self, from: &Inner, born: u64) {
+        let len = from.len();
+        self.born.set(born);
+        self.len.set(len as u32);
+        self.skipped.set(from.skipped.get());
+        self.is_open.set(from.is_open.get());
+        copy_all(&self.starts[..len], &from.starts[..len]);
+        copy_all(&self.rests[..len], &from.rests[..len]);
+        copy_all(&self.firsts[..len], &from.firsts[..len]);
+        copy_all(&self.nodes[..len], &from.nodes[..len]);
+        copy_all(&self.live[..len], &from.live[..len]);
+        copy_all(&self.changed[..len], &from.changed[..len]);
+    }
+
+    fn clear(&self, born: u64) {
+        self.born.set(born);
+        self.fill(Fences::default(), &[]);
+    }
+}
+
+impl Inner {
+    #[inline]
+    pub fn len(&self) -> usize {
+        self.len.get() as usize
+    }
+
+    #[inline]
+    pub fn is_full(&self) -> bool {
+        self.len() == CHILDREN_MAX
+    }
+
+    /// The place of the subtree that contains the key or would contain it.
+    #[inline]
+    pub fn search(&self, key: &[u8]) -> usize {
+        let skipped = self.skipped.get() as usize;
+        if self.is_open.get() == 1 && skipped > 0 {
+            let front = &self.first_key(1)[..skipped];
+            if shared_length(key, front) < skipped {
+                return if key < front { 0 } else { self.len() - 1 };
+            }
+        }
+        let found = search(&self.starts[1..self.len()], start_at(key, skipped), |at| {
+            let order = self.rests[at + 1].get().cmp(&start_at(key, skipped + 8));
+            order.then_with(|| self.first_key(at + 1).cmp(key))
+        });
+        found.map_or_else(|at| at, |at| at + 1)
+    }
+
+    /// Begins to load what [`Inner::search`] and [`Inner::node`] usually read into the processor's cache.
+    #[inline]
+    pub fn prefetch_for_search(&self) {
+        prefetch::lines(self, offset_of!(Inner, firsts));
+        prefetch::lines(&self.nodes, size_of_val(&self.nodes) + 8);
+    }
+
+    fn first_key(&self, at: usize) -> &[u8] {
+        self.firsts[at].entry().expect("a key separates two subtrees").key()
+    }
+
+    #[inline]
+    pub fn node(&self, at: usize) -> Id {
+        self.nodes[at].get()
+    }
+
+    pub fn set_node(&self, at: usize, node: Id) {
+        self.nodes[at].set(node);
+    }
+
+    /// The key that separates a subtree from the one before it.
+    pub fn first(&self, at: usize) -> Option<EntryRef> {
+        self.firsts[at].get()
+    }
+
+    /// Replaces the key that separates a subtree from the one before it.
+    pub fn separate(&self, at: usize, first: EntryRef) {
+        self.set_first(at, Some(first));
+        self.skip_if_open();
+    }
+
+    fn set_first(&self, at: usize, first: Option<EntryRef>) {
+        self.firsts[at].set(first);
+        let key = first.as_ref().map_or(&[][..], |first| first.entry().key());
+        let skipped = self.skipped.get() as usize;
+        self.starts[at].set(start_at(key, skipped));
+        self.rests[at].set(start_at(key, skipped + 8));
+    }
+
+    #[inline]
+    pub fn totals(&self, at: usize) -> Totals {
+        Totals { live: self.live[at].get(), changed: self.changed[at].get().cast_signed() }
+    }
+
+    pub fn set_totals(&self, at: usize, totals: Totals) {
+        self.live[at].set(totals.live);
+        self.changed[at].set(totals.changed.cast_unsigned());
+    }
+
+    /// The totals of all subtrees together.
+    pub fn sum(&self) -> Totals {
+        (0..self.len()).fold(Totals::default(), |sum, at| sum.and(self.totals(at)))
+    }
+
+    fn set(&self, at: usize, child: Child) {
+        self.set_first(at, child.first);
+        self.set_node(at, child.node);
+        self.set_totals(at, child.totals);
+    }
+
+    pub fn children(&self) -> impl Iterator<Item = Child> {
+        (0..self.len()).map(|at| Child {
+            first: self.first(at),
+            node: self.node(at),
+            totals: self.totals(at),
+        })
+    }
+
+    /// Replaces all subtrees.
+    pub fn fill(&self, fences: Fences, children: &[Child]) {
+        self.skipped.set(fences.shared().unwrap_or(0) as u32);
+        self.is_open.set(u32::from(fences.shared().is_none()));
+        self.len.set(children.len() as u32);
+        for (at, child) in children.iter().enumerate() {
+            self.set(at, Child { first: child.first.filter(|_| at > 0), ..*child });
+        }
+        self.skip_if_open();
+    }
+
+    /// Inserts a subtree after the first one. The node must not be full.
+    pub fn insert(&self, at: usize, child: Child) {
+        let len = self.len();
+        move_up(&self.starts[at..=len]);
+        move_up(&self.rests[at..=len]);
+        move_up(&self.firsts[at..=len]);
+        move_up(&self.nodes[at..=len]);
+        move_up(&self.live[at..=len]);
+        move_up(&self.changed[at..=len]);
+        self.set(at, child);
+        self.len.set(len as u32 + 1);
+        if at == 1 || at == len {
+            self.skip_if_open();
+        }
+    }
+
+    /// Skips what the separating keys have in common, if the node is open.
+    fn skip_if_open(&self) {
+        let len = self.len();
+        if self.is_open.get() == 0 || len < 2 {
+            return;
+        }
+        let shared = shared_length(self.first_key(1), self.first_key(len - 1)) as u32;
+        if shared != self.skipped.get() {
+            self.skipped.set(shared);
+            (1..len).for_each(|at| self.set_first(at, self.first(at)));
+        }
+    }
+
+    pub fn remove(&self, at: usize) {
+        let len = self.len();
+        move_down(&self.starts[at..len]);
+        move_down(&self.rests[at..len]);
+        move_down(&self.firsts[at..len]);
+        move_down(&self.nodes[at..len]);
+        move_down(&self.live[at..len]);
+        move_down(&self.changed[at..len]);
+        self.len.set(len as u32 - 1);
+    }
+}

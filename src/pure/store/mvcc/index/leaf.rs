@@ -1,0 +1,210 @@
+//! A leaf: successive keys, each with its entry.
+//!
+//! All keys that can ever be in a leaf lie between two fences, so they have some bytes in common at the
+//! front. These are skipped when keys are compared. For each key the leaf has the four bytes that follow, and
+//! they decide nearly all comparisons without access to the entries, most of which are not in the processor's
+//! cache.
+
+use std::cmp::Ordering;
+use std::iter;
+
+use super::change::Fences;
+use super::numbers::{Half, Word, copy_all, move_down, move_up, search, start_at};
+use super::slab::Node;
+use crate::mvcc::versions::{Entry, EntryCell, EntryRef};
+use etchd_stdx::types::Revision;
+
+/// The most keys in a leaf. The leaf has exactly six cache lines.
+pub(super) const KEYS_MAX: usize = 30;
+
+/// A leaf.
+#[derive(Default)]
+#[repr(C, align(64))]
+pub(super) struct Leaf {
+    born: Word,
+    /// One bit for each key in order, beginning with the lowest: set if the key is live.
+    live: Half,
+    len: Half,
+    /// The number of bytes that all keys have in common at the front.
+    skipped: Half,
+    starts: [Half; KEYS_MAX],
+    entries: [EntryCell; KEYS_MAX],
+}
+
+// The atomics of the model checker are larger.
+#[cfg(not(etchd_loom))]
+const _: () = assert!(size_of::<Leaf>() == 6 * 64);
+
+/// A key with what a leaf knows about it.
+#[derive(Clone, Copy)]
+pub(super) struct Item {
+    pub start: u32,
+    pub entry: EntryRef,
+    pub is_live: bool,
+}
+
+/// A word with the lowest `count` bits set, of at most [`KEYS_MAX`].
+pub(super) fn low_bits(count: usize) -> u32 {
+    (1 << count) - 1
+}
+
+/// The four bytes of a key after those that are skipped.
+#[inline]
+pub(super) fn half_start(key: &[u8], skipped: usize) -> u32 {
+    (start_at(key, skipped) >> 32) as u32
+}
+
+impl Node for Leaf {
+    #[inline]
+    fn born(&self) -> u64 {
+        self.born.get()
+    }
+
+    fn copy(&self, from: &Leaf, born: u64) {
+        let len = from.len();
+        self.born.set(born);
+        self.live.set(from.live.get());
+        self.len.set(len as u32);
+        self.skipped.set(from.skipped.get());
+        copy_all(&self.starts[..len], &from.starts[..len]);
+        copy_all(&self.entries[..len], &from.entries[..len]);
+    }
+
+    fn clear(&self, born: u64) {
+        self.born.set(born);
+        self.fill(0, iter::empty());
+    }
+}
+
+impl Leaf {
+    #[inline]
+    pub fn len(&self) -> usize {
+        self.len.get() as usize
+    }
+
+    #[inline]
+    pub fn is_full(&self) -> bool {
+        self.len() == KEYS_MAX
+    }
+
+    pub fn skipped(&self) -> usize {
+        self.skipped.get() as usize
+    }
+
+    /// One bit for each key: set if it is live.
+    pub fn live(&self) -> u32 {
+        self.live.get()
+    }
+
+    /// The entry at a place below [`Leaf::len`].
+    #[inline]
+    pub fn entry(&self, at: usize) -> Entry<'_> {
+        self.entries[at].entry().expect("each key has an entry")
+    }
+
+    /// The place of the key, or the place where it would be inserted.
+    #[inline]
+    pub fn search(&self, key: &[u8]) -> Result<usize, usize> {
+        let start = half_start(key, self.skipped());
+        search(&self.starts[..self.len()], u64::from(start), |at| self.entry(at).key().cmp(key))
+    }
+
+    /// The entry that probably has this key, without a look at any entry.
+    pub fn guess(&self, key: &[u8]) -> Option<Entry<'_>> {
+        let start = u64::from(half_start(key, self.skipped()));
+        search(&self.starts[..self.len()], start, |_| Ordering::Equal).ok().map(|at| self.entry(at))
+    }
+
+    pub fn item(&self, at: usize) -> Item {
+        let entry = self.entries[at].get().expect("each key has an entry");
+        Item { start: self.starts[at].get(), entry, is_live: self.live() >> at & 1 == 1 }
+    }
+
+    pub fn items(&self) -> impl Iterator<Item = Item> {
+        (0..self.len()).map(|at| self.item(at))
+    }
+
+    fn set(&self, at: usize, item: Item) {
+        self.starts[at].set(item.start);
+        self.entries[at].set(Some(item.entry));
+    }
+
+    /// Replaces all keys. They may come from this leaf itself.
+    pub fn fill(&self, skipped: usize, items: impl Iterator<Item = Item>) {
+        let (mut live, mut len) = (0, 0);
+        for item in items {
+            self.set(len, item);
+            live |= u32::from(item.is_live) << len;
+            len += 1;
+        }
+        self.live.set(live);
+        self.len.set(len as u32);
+        self.skipped.set(skipped as u32);
+    }
+
+    /// Moves the keys from a place on to an empty leaf.
+    pub fn split(&self, middle: usize, right: &Leaf) {
+        right.fill(self.skipped(), (middle..self.len()).map(|at| self.item(at)));
+        self.live.set(self.live() & low_bits(middle));
+        self.len.set(middle as u32);
+    }
+
+    /// Skips more bytes, if the fences have more in common and it is worth reading all keys.
+    pub fn narrow(&self, fences: Fences) {
+        let (first, last) = (self.starts[0].get(), self.starts[self.len() - 1].get());
+        if (first ^ last).leading_zeros() < u32::BITS / 2 {
+            return;
+        }
+        let skipped = fences.shared().unwrap_or(0);
+        if skipped > self.skipped() {
+            self.skipped.set(skipped as u32);
+            self.restart();
+        }
+    }
+
+    /// Computes the starts of all keys from the bytes after those that are skipped.
+    pub fn restart(&self) {
+        let skipped = self.skipped();
+        (0..self.len()).for_each(|at| self.starts[at].set(half_start(self.entry(at).key(), skipped)));
+    }
+
+    /// Adds a live key at the place that [`Leaf::search`] has returned. The leaf must not be full.
+    pub fn insert(&self, at: usize, entry: EntryRef, key: &[u8]) {
+        let len = self.len();
+        move_up(&self.starts[at..=len]);
+        move_up(&self.entries[at..=len]);
+        self.set(at, Item { start: half_start(key, self.skipped()), entry, is_live: true });
+        let (live, below) = (self.live(), low_bits(at));
+        self.live.set(live & below | (live & !below) << 1 | 1 << at);
+        self.len.set(len as u32 + 1);
+    }
+
+    pub fn remove(&self, at: usize) {
+        let len = self.len();
+        move_down(&self.starts[at..len]);
+        move_down(&self.entries[at..len]);
+        let (live, below) = (self.live(), low_bits(at));
+        self.live.set(live & below | live >> 1 & !below);
+        self.len.set(len as u32 - 1);
+    }
+
+    /// Marks as many of these keys as live or dead as this leaf contains, beginning with the first. Returns
+    /// their number.
+    pub fn mark(&self, entries: &[EntryRef], is_live: bool) -> usize {
+        let first = self.search(entries[0].entry().key()).expect("the index has the key");
+        let mut done = 0;
+        for at in first..self.len() {
+            if done < entries.len() && self.entries[at].get() == Some(entries[done]) {
+                self.live.set(self.live() & !(1 << at) | u32::from(is_live) << at);
+                done += 1;
+            }
+        }
+        done
+    }
+
+    /// One bit for each key that was live at a revision, of the places from `from` up to `to`.
+    pub fn live_at(&self, revision: Revision, from: usize, to: usize) -> u32 {
+        let is_live = |at: usize| self.entry(at).at(revision).is_some_and(|version| version.is_live());
+        (from..to).fold(0, |live, at| live | u32::from(is_live(at)) << at)
+    }
+}

@@ -1,0 +1,237 @@
+//! Finds, counts and lists keys.
+
+use std::sync::Arc;
+
+use super::inner::{Inner, Totals};
+use super::leaf::{KEYS_MAX, Leaf, low_bits};
+use super::slab::{Id, node_at};
+use super::{HEIGHT_MAX, Root};
+use crate::mvcc::LOOK_AHEAD;
+use crate::mvcc::versions::Entry;
+use etchd_stdx::prefetch;
+use etchd_stdx::types::Revision;
+use etchd_stdx::work::Work;
+
+/// The index at one moment, borrowed from its owner.
+#[derive(Clone, Copy)]
+pub(in super::super) struct Look<'a> {
+    leaves: &'a [Arc<[Leaf]>],
+    inners: &'a [Arc<[Inner]>],
+    root: Root,
+}
+
+/// The first key of an interval, or the key before the first one.
+#[derive(Clone, Copy, Debug)]
+pub(in super::super) struct From<'a> {
+    pub key: &'a [u8],
+    pub is_after: bool,
+}
+
+impl From<'_> {
+    fn place(self, leaf: &Leaf) -> usize {
+        match leaf.search(self.key) {
+            Ok(at) => at + usize::from(self.is_after),
+            Err(at) => at,
+        }
+    }
+}
+
+/// A count that is under way.
+struct Count<'w> {
+    revision: Revision,
+    keys: u64,
+    work: &'w mut Work,
+}
+
+impl<'a> Look<'a> {
+    pub(super) fn new(leaves: &'a [Arc<[Leaf]>], inners: &'a [Arc<[Inner]>], root: Root) -> Look<'a> {
+        Look { leaves, inners, root }
+    }
+
+    fn leaf(self, id: Id) -> &'a Leaf {
+        node_at(self.leaves, id)
+    }
+
+    fn inner(self, id: Id) -> &'a Inner {
+        node_at(self.inners, id)
+    }
+
+    /// The number of live keys.
+    pub fn live(self) -> u64 {
+        u64::from(self.root.totals.live)
+    }
+
+    pub fn find(self, key: &[u8]) -> Option<Entry<'a>> {
+        let mut node = self.root.node;
+        for _ in 0..self.root.height {
+            let inner = self.inner(node);
+            node = inner.node(inner.search(key));
+        }
+        let leaf = self.leaf(node);
+        leaf.search(key).ok().map(|at| leaf.entry(at))
+    }
+
+    /// Begins to load the nodes that a search for each of these keys reads into the processor's cache, for at most
+    /// [`LOOK_AHEAD`] keys. They go down level by level, so that the processor waits for the memory of all at once.
+    /// Returns for each key the entry that is probably its own. A change copies the nodes, and therefore needs more of them.
+    pub fn prefetch(self, keys: &[&[u8]], is_for_change: bool) -> impl Iterator<Item = Option<Entry<'a>>> {
+        let mut nodes = [self.root.node; LOOK_AHEAD];
+        for height in (0..self.root.height).rev() {
+            for (node, key) in nodes.iter_mut().zip(keys) {
+                let inner = self.inner(*node);
+                *node = inner.node(inner.search(key));
+                // The few nodes further up are in the cache anyway.
+                match height {
+                    0 => prefetch::whole(self.leaf(*node)),
+                    1 if is_for_change => prefetch::whole(self.inner(*node)),
+                    1 => self.inner(*node).prefetch_for_search(),
+                    2 if is_for_change => self.inner(*node).prefetch_for_search(),
+                    _ => {}
+                }
+            }
+        }
+        keys.iter().zip(nodes).map(move |(key, node)| self.leaf(node).guess(key))
+    }
+
+    /// Counts the keys of an interval that were live at a revision, for a slice. Returns their number, and the
+    /// last key up to which they were counted if the slice ended before the interval.
+    ///
+    /// Only leaves with keys that were created or deleted after the revision are looked at. All others are
+    /// counted in O(log n).
+    pub fn count(
+        self,
+        from: From<'_>,
+        end: Option<&[u8]>,
+        revision: Revision,
+        work: &mut Work,
+    ) -> (u64, Option<&'a [u8]>) {
+        work.charge(1);
+        let mut count = Count { revision, keys: 0, work };
+        let Root { node, height, totals } = self.root;
+        let is_over = self.count_below(node, height, totals, Some(from), end, &mut count);
+        (count.keys, is_over.err())
+    }
+
+    /// Counts below a node. `from` and `end` are the bounds that lie inside. Returns the last key that was
+    /// counted as an error when the slice is over.
+    fn count_below(
+        self,
+        node: Id,
+        height: usize,
+        totals: Totals,
+        from: Option<From<'_>>,
+        end: Option<&[u8]>,
+        count: &mut Count<'_>,
+    ) -> Result<(), &'a [u8]> {
+        let is_unchanged = totals.changed <= count.revision;
+        if is_unchanged && from.is_none() && end.is_none() {
+            count.keys += u64::from(totals.live);
+            return Ok(());
+        }
+        if height > 0 {
+            let inner = self.inner(node);
+            let first = from.map_or(0, |from| inner.search(from.key));
+            let last = end.map_or(inner.len() - 1, |end| inner.search(end));
+            for at in first..=last {
+                let (from, end) = (from.filter(|_| at == first), end.filter(|_| at == last));
+                self.count_below(inner.node(at), height - 1, inner.totals(at), from, end, count)?;
+            }
+            return Ok(());
+        }
+        let leaf = self.leaf(node);
+        let first = from.map_or(0, |from| from.place(leaf));
+        let last = end.map_or(leaf.len(), |end| leaf.search(end).unwrap_or_else(|at| at));
+        if first >= last {
+            return Ok(());
+        }
+        if is_unchanged {
+            count.keys += u64::from((leaf.live() & low_bits(last) & !low_bits(first)).count_ones());
+            return Ok(());
+        }
+        count.keys += u64::from(leaf.live_at(count.revision, first, last).count_ones());
+        count.work.charge((last - first) as u32);
+        if count.work.is_spent() { Err(leaf.entry(last - 1).key()) } else { Ok(()) }
+    }
+
+    /// The keys from a bound on that may have been live at a revision, in order. Keys that certainly were not
+    /// are left out, mostly without looking at them. At the newest revision, exactly the live keys are
+    /// returned.
+    pub fn live_from(self, from: From<'_>, revision: Revision) -> Live<'a> {
+        let Root { mut node, height, mut totals } = self.root;
+        let mut path = [(0, 0); HEIGHT_MAX];
+        for place in path[..height].iter_mut().rev() {
+            let inner = self.inner(node);
+            let at = inner.search(from.key);
+            *place = (node, at as u32 + 1);
+            (node, totals) = (inner.node(at), inner.totals(at));
+        }
+        let mut live = Live { look: self, revision, path, leaf: self.leaf(node), left: 0 };
+        live.enter(node, totals);
+        live.left &= !low_bits(from.place(live.leaf));
+        live
+    }
+}
+
+/// An iterator over keys in order; see [`Look::live_from`].
+pub(in super::super) struct Live<'a> {
+    look: Look<'a>,
+    revision: Revision,
+    /// For each level above the leaves, beginning with the lowest: a node, and the place of its next subtree.
+    path: [(Id, u32); HEIGHT_MAX],
+    leaf: &'a Leaf,
+    /// One bit for each key of the leaf that is still to be returned.
+    left: u32,
+}
+
+impl Live<'_> {
+    fn enter(&mut self, leaf: Id, totals: Totals) {
+        self.leaf = self.look.leaf(leaf);
+        let all = low_bits(self.leaf.len());
+        self.left = if totals.changed <= self.revision { self.leaf.live() } else { all };
+    }
+
+    /// Goes on to the next leaf that may have live keys. Returns false if there is none.
+    fn next_leaf(&mut self) -> bool {
+        let mut level = 0;
+        while level < self.look.root.height {
+            let (node, next) = &mut self.path[level];
+            let inner = self.look.inner(*node);
+            let may_be_live = |at: &usize| {
+                let totals = inner.totals(*at);
+                totals.live > 0 || totals.changed > self.revision
+            };
+            let Some(at) = (*next as usize..inner.len()).find(may_be_live) else {
+                level += 1;
+                continue;
+            };
+            *next = at as u32 + 1;
+            if level == 0 {
+                if at + 1 < inner.len() {
+                    prefetch::whole(self.look.leaf(inner.node(at + 1)));
+                }
+                self.enter(inner.node(at), inner.totals(at));
+                return true;
+            }
+            level -= 1;
+            self.path[level] = (inner.node(at), 0);
+        }
+        false
+    }
+}
+
+impl<'a> Iterator for Live<'a> {
+    type Item = Entry<'a>;
+
+    fn next(&mut self) -> Option<Entry<'a>> {
+        while self.left == 0 {
+            if !self.next_leaf() {
+                return None;
+            }
+        }
+        let at = self.left.trailing_zeros() as usize;
+        self.left &= self.left - 1;
+        Some(self.leaf.entry(at))
+    }
+}
+
+const _: () = assert!(KEYS_MAX < u32::BITS as usize, "each key of a leaf has a bit");

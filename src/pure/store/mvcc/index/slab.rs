@@ -1,0 +1,162 @@
+//! Memory for nodes of one kind.
+//!
+//! Owns: the blocks that nodes lie in, and the list of free nodes.
+//! Always true: a node that a view can reach is neither changed nor given out again. A block stays in memory
+//! as long as a view was taken while the slab had it.
+//! Not here: which nodes views can reach (`mvcc::holds`), and what a node contains.
+
+use std::sync::Arc;
+
+use etchd_stdx::prefetch;
+
+/// The number of a node: its block (the higher bits), and its place there.
+pub(super) type Id = u32;
+
+const PLACE_BITS: u32 = 10;
+/// The most nodes in a block.
+const BLOCK_NODES: usize = 1 << PLACE_BITS;
+/// The number of nodes in the first block. The next ones are larger, so that a small store needs little.
+const FIRST_NODES: usize = 16;
+/// An empty block is given back if at least this many nodes are free.
+const FREE_NODES_MIN: usize = 2 * BLOCK_NODES;
+
+/// All blocks. The place of a block that was given back is empty.
+pub(super) type Blocks<N> = Arc<[Arc<[N]>]>;
+
+/// A node that can be copied into another one.
+pub(super) trait Node: Default {
+    /// The generation in which the node was made.
+    fn born(&self) -> u64;
+    /// Makes this node a copy of another one that was made in the given generation.
+    fn copy(&self, from: &Self, born: u64);
+    /// Makes this an empty node of the given generation.
+    fn clear(&self, born: u64);
+}
+
+/// The memory for nodes of one kind.
+pub(super) struct Slab<N> {
+    blocks: Blocks<N>,
+    free: Vec<Id>,
+    /// The number of nodes in use, for each block.
+    used: Vec<u32>,
+    /// The generation to which new nodes belong.
+    generation: u64,
+    /// Nodes of earlier generations that are no longer a part of the index.
+    pub replaced: Vec<Id>,
+}
+
+impl<N> Default for Slab<N> {
+    fn default() -> Slab<N> {
+        Slab {
+            blocks: Arc::from([]),
+            free: Vec::new(),
+            used: Vec::new(),
+            generation: 1,
+            replaced: Vec::new(),
+        }
+    }
+}
+
+/// The node with a number.
+#[inline]
+pub(super) fn node_at<N>(blocks: &[Arc<[N]>], id: Id) -> &N {
+    &blocks[(id >> PLACE_BITS) as usize][id as usize % BLOCK_NODES]
+}
+
+impl<N: Node> Slab<N> {
+    #[inline]
+    pub fn get(&self, id: Id) -> &N {
+        node_at(&self.blocks, id)
+    }
+
+    #[inline]
+    pub fn blocks(&self) -> &Blocks<N> {
+        &self.blocks
+    }
+
+    /// Begins a generation, because a view was taken. It can reach all nodes, so none is changed any more.
+    pub fn begin_generation(&mut self) {
+        self.generation += 1;
+    }
+
+    fn take(&mut self) -> Id {
+        let id = match self.free.pop() {
+            Some(id) => id,
+            None => self.begin_block(),
+        };
+        self.used[(id >> PLACE_BITS) as usize] += 1;
+        id
+    }
+
+    /// Makes an empty node.
+    pub fn make(&mut self) -> Id {
+        let id = self.take();
+        self.get(id).clear(self.generation);
+        id
+    }
+
+    /// Returns a node that may be changed: the node itself, or its copy if a view may reach it.
+    #[inline]
+    pub fn own(&mut self, id: Id) -> Id {
+        if self.get(id).born() == self.generation { id } else { self.copy(id) }
+    }
+
+    #[inline(never)]
+    fn copy(&mut self, id: Id) -> Id {
+        let copy = self.take();
+        if let Some(next) = self.free.last() {
+            prefetch::whole(self.get(*next));
+        }
+        self.get(copy).copy(self.get(id), self.generation);
+        self.replaced.push(id);
+        copy
+    }
+
+    /// Takes a node out of the index.
+    pub fn remove(&mut self, id: Id) {
+        if self.get(id).born() == self.generation {
+            self.give_back(id);
+        } else {
+            self.replaced.push(id);
+        }
+    }
+
+    /// Takes back a node that no view can reach any more.
+    pub fn give_back(&mut self, id: Id) {
+        self.free.push(id);
+        let block = (id >> PLACE_BITS) as usize;
+        self.used[block] -= 1;
+        if self.used[block] == 0 && self.free.len() >= FREE_NODES_MIN {
+            self.free.retain(|free| (free >> PLACE_BITS) as usize != block);
+            self.set_block(block, Arc::from([]));
+        }
+    }
+
+    #[cold]
+    fn begin_block(&mut self) -> Id {
+        let number = self.blocks.iter().position(|block| block.is_empty()).unwrap_or(self.blocks.len());
+        let nodes = (FIRST_NODES << number.min(PLACE_BITS as usize)).min(BLOCK_NODES);
+        self.set_block(number, (0..nodes).map(|_| N::default()).collect());
+        let first = Id::try_from(number << PLACE_BITS).expect("fewer than 2^32 nodes");
+        self.free.extend((first..first + nodes as Id).rev());
+        self.free.pop().expect("a block has nodes")
+    }
+
+    /// Replaces a block. Views keep the blocks that they were taken with.
+    fn set_block(&mut self, number: usize, block: Arc<[N]>) {
+        let mut blocks = self.blocks.to_vec();
+        if number == blocks.len() {
+            blocks.push(block);
+            self.used.push(0);
+        } else {
+            blocks[number] = block;
+        }
+        self.blocks = blocks.into();
+    }
+
+    /// The number of nodes that are neither free nor waiting for views.
+    #[cfg(test)]
+    pub fn len(&self) -> usize {
+        self.used.iter().map(|used| *used as usize).sum::<usize>() - self.replaced.len()
+    }
+}

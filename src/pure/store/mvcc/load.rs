@@ -1,0 +1,147 @@
+//! Rebuilds a store from the segments that a checkpoint names.
+//!
+//! Owns: the store while it is being filled.
+//! Always true: every byte of a segment is checked, and the result is the store as it was at the checkpoint.
+//! Records that were dead stay dead.
+//! Not here: files and the manifest (`state::checkpoint`).
+//!
+//! Random access to memory is slow, and a start waits for all of it. So there are four steps, each of which
+//! consists of independent parts that fit into a processor's cache or read memory in bulk:
+//! 1. `scan` checks each segment while it is read, hashes the keys, and makes most entries.
+//! 2. `gather` fills each hash table, and finds the further versions of each key there.
+//! 3. `sort` orders the entries.
+//! 4. The index is built from them, leaf by leaf.
+
+use std::sync::Arc;
+
+use crate::revfile::{DeadRecords, HEADER_BYTES};
+use etchd_stdx::append::{AppendBuf, PageSource};
+use etchd_stdx::types::{LeaseId, Revision};
+use etchd_stdx::workers::Workers;
+
+use super::index::Index;
+use super::segments::SealedSegment;
+use super::store::Store;
+
+mod check;
+mod foreign;
+mod gather;
+mod salvage;
+mod scan;
+mod sort;
+#[cfg(all(test, not(etchd_loom)))]
+mod tests;
+
+pub use check::{CheckedImage, SegmentDamage};
+pub use foreign::{ForeignLog, ForeignRecord, Unfit};
+pub use salvage::{LostRecords, SalvagedSegment, salvage_segment};
+pub use scan::{ScannedSegment, SegmentScan};
+
+use scan::NotesByTable;
+
+/// The state of a key space apart from its records.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Marks {
+    /// The current revision.
+    pub revision: Revision,
+    /// The compact revision, -1 if the store was never compacted.
+    pub compact_revision: Revision,
+    /// Cleaning is complete up to this revision: dead records below it are marked or gone.
+    pub cleaned_revision: Revision,
+    /// The number of the next segment's file.
+    pub next_file: u64,
+    /// The approximate number of known keys, including deleted ones.
+    pub keys: u64,
+}
+
+/// The key space at one moment, as a checkpoint stores it.
+#[derive(Clone, Debug)]
+pub struct Cut {
+    /// The revisions and numbers.
+    pub marks: Marks,
+    /// All segments in revision order. None of them grows any more.
+    pub segments: Vec<SealedSegment>,
+}
+
+/// Takes the segments of a checkpoint, and makes a store of them.
+pub struct Loader {
+    store: Store,
+    marks: Marks,
+    /// The memory of all segments, indexed by the number in their addresses.
+    images: Vec<Arc<AppendBuf>>,
+    /// The records of each segment that are not dead.
+    notes: Vec<NotesByTable>,
+}
+
+impl Loader {
+    /// Begins with an empty store. `hash_seed` is the seed of the private hash maps.
+    pub fn new(hash_seed: u64, pages: PageSource, marks: Marks) -> Loader {
+        let mut store = Store::in_pages(hash_seed, pages);
+        store.revision = marks.revision;
+        store.compact_revision = marks.compact_revision;
+        store.cleaner.resume(marks.cleaned_revision);
+        Loader { store, marks, images: Vec::new(), notes: Vec::new() }
+    }
+
+    /// Begins to scan the segment that will be added as the `nth`, counted from 0. `file` is the number of its file,
+    /// and `dead` marks those of its records that are dead. Segments can be scanned in any order, on any threads.
+    pub fn scan(&self, nth: usize, file: u64, dead: Option<Arc<DeadRecords>>) -> SegmentScan<'_> {
+        let number = u32::try_from(nth).expect("fewer than 2^32 segments");
+        SegmentScan::new(&self.store.keys, self.marks.cleaned_revision, number, file, dead)
+    }
+
+    /// Adds the next segment.
+    ///
+    /// # Errors
+    /// Returns an error if the segment does not follow the one before it. The loader cannot be used any more
+    /// then.
+    pub fn add(&mut self, segment: ScannedSegment) -> Result<(), SegmentDamage> {
+        let ScannedSegment { checked, number, dead, dead_bytes, notes } = segment;
+        let first = checked.first_record().position();
+        if first <= self.store.log.end {
+            return Err(SegmentDamage::Order { offset: HEADER_BYTES });
+        }
+        self.store.log.end = checked.last_record().position();
+        let CheckedImage { file, image, .. } = checked;
+        if self.store.log.end.main > self.marks.revision {
+            return Err(SegmentDamage::Order { offset: image.len() });
+        }
+        assert_eq!(
+            self.store.log.place(&image),
+            number,
+            "a segment is added at the place it was scanned for"
+        );
+        self.store.log.add_sealed(first, &image, number, file, dead, dead_bytes);
+        self.images.push(image);
+        self.notes.push(notes);
+        Ok(())
+    }
+
+    /// Scans the next segment on this thread, and adds it.
+    ///
+    /// # Errors
+    /// See [`Loader::add`].
+    pub fn add_checked(&mut self, segment: CheckedImage, dead: DeadRecords) -> Result<(), SegmentDamage> {
+        let scanned = self.scan(self.images.len(), segment.file, Some(dead.into())).finish(segment.image)?;
+        self.add(scanned)
+    }
+
+    /// Returns the store once all segments were added. Calls `attached` for each live key with a lease.
+    pub fn finish(self, workers: Workers, mut attached: impl FnMut(LeaseId, &[u8])) -> Store {
+        let Loader { mut store, marks, images, notes } = self;
+        let images: Vec<&[u8]> = images.iter().map(|image| image.bytes()).collect();
+        gather::gather(&mut store.keys, notes, &images, workers);
+        let sorted = sort::by_key(store.keys.iter(), store.keys.len(), workers);
+        let mut leased;
+        (store.index, leased) = Index::from_sorted(&sorted, workers, |entry, newest| {
+            (newest.is_live() && newest.lease != 0).then_some((newest.lease, entry))
+        });
+        // The keys of each lease stay in key order.
+        leased.sort_by_key(|(lease, _)| *lease);
+        for (lease, entry) in &leased {
+            attached(*lease, entry.entry().key());
+        }
+        store.log.resume(marks.next_file);
+        store
+    }
+}

@@ -1,0 +1,114 @@
+//! Checks the bytes of a segment that were read from its file.
+
+use std::sync::Arc;
+
+use crate::mvcc::records::{self, Checked, RecordRef};
+use crate::mvcc::segments::Position;
+use crate::revfile::{self, HEADER_BYTES, HeaderError};
+use etchd_stdx::append::AppendBuf;
+use etchd_stdx::types::Revision;
+
+/// Why a segment cannot be used.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum SegmentDamage {
+    /// The first page, which holds the header, is damaged.
+    Header(HeaderError),
+    /// A record is incomplete, or its checksum is wrong.
+    Record {
+        /// Bytes from the start of the file.
+        offset: usize,
+    },
+    /// A record does not follow the one before it in revision order.
+    Order {
+        /// Bytes from the start of the file.
+        offset: usize,
+    },
+}
+
+/// A segment whose file was read and checked completely.
+pub struct CheckedImage {
+    pub(super) file: u64,
+    pub(super) image: Arc<AppendBuf>,
+    /// The offset of the last record.
+    last: usize,
+}
+
+impl CheckedImage {
+    /// Checks every byte of a segment's file. This can run on any thread.
+    ///
+    /// # Errors
+    /// Returns what is damaged.
+    pub fn new(file: u64, image: Arc<AppendBuf>) -> Result<CheckedImage, SegmentDamage> {
+        Checker::new(file).finish(image, |_, _| ())
+    }
+
+    /// The positions of the first and the last record: the main revision and the sub-revision.
+    pub fn span(&self) -> [(Revision, i64); 2] {
+        [self.first_record(), self.last_record()].map(|record| (record.main(), record.sub()))
+    }
+
+    pub(super) fn first_record(&self) -> RecordRef {
+        RecordRef::open(Arc::clone(&self.image), HEADER_BYTES)
+    }
+
+    /// The last record of the segment.
+    pub fn last_record(&self) -> RecordRef {
+        RecordRef::open(Arc::clone(&self.image), self.last)
+    }
+}
+
+/// Checks the records of a segment one after the other, possibly while the rest of the file is still being read.
+pub(super) struct Checker {
+    file: u64,
+    /// The offset of the next record.
+    offset: usize,
+    /// The offset of the last record that was checked.
+    last: Option<usize>,
+    /// The position of that record.
+    end: Position,
+}
+
+impl Checker {
+    pub fn new(file: u64) -> Checker {
+        Checker { file, offset: HEADER_BYTES, last: None, end: Position::default() }
+    }
+
+    /// Calls `each` with the offset and the content of every further record in `front`, which is as much of the
+    /// file as was read so far. Returns why it has stopped before the end of `front`, if it has. That is no
+    /// verdict, because the rest of the record may still come.
+    pub fn advance(
+        &mut self,
+        front: &[u8],
+        mut each: impl FnMut(usize, &Checked<'_>),
+    ) -> Option<SegmentDamage> {
+        while self.offset < front.len() {
+            let offset = self.offset;
+            // An address has 32 bits for the offset.
+            let Some(record) = records::check(&front[offset..]).filter(|_| u32::try_from(offset).is_ok())
+            else {
+                return Some(SegmentDamage::Record { offset });
+            };
+            if record.position <= self.end {
+                return Some(SegmentDamage::Order { offset });
+            }
+            each(offset, &record);
+            (self.offset, self.last, self.end) = (offset + record.length, Some(offset), record.position);
+        }
+        None
+    }
+
+    /// Checks the header and the remaining records. `image` is the whole file.
+    pub fn finish(
+        mut self,
+        image: Arc<AppendBuf>,
+        each: impl FnMut(usize, &Checked<'_>),
+    ) -> Result<CheckedImage, SegmentDamage> {
+        revfile::check_header(image.bytes(), self.file).map_err(SegmentDamage::Header)?;
+        if let Some(damage) = self.advance(image.bytes(), each) {
+            return Err(damage);
+        }
+        assert_eq!(self.offset, image.len(), "what was checked before is the front of the image");
+        let last = self.last.ok_or(SegmentDamage::Record { offset: self.offset })?;
+        Ok(CheckedImage { file: self.file, image, last })
+    }
+}

@@ -1,0 +1,81 @@
+//! Fills the hash map of keys, and gives each key all its versions.
+//!
+//! All records of a key belong to the same hash table. The tables are therefore independent of each other, and
+//! the processor's cache has room for the one that a thread works on.
+
+use super::scan::{Note, NotesByTable};
+use crate::mvcc::keys::{KeyTable, Keys};
+use crate::mvcc::records::{self, Fields};
+use crate::mvcc::store::add_version;
+use crate::mvcc::versions::{EntryRef, Garbage};
+use crate::mvcc::{Addr, Version};
+use etchd_stdx::pool::Batch;
+use etchd_stdx::prefetch;
+use etchd_stdx::workers::Workers;
+
+/// Records whose memory is waited for together.
+const TOGETHER: usize = 32;
+/// Bytes at the front of a record that hold its header and a key of the usual length.
+const FRONT_BYTES: usize = 128;
+
+/// Puts the keys of all segments into an empty map. The segments are in revision order, and `images` are their
+/// bytes, indexed by the number in their addresses.
+pub(super) fn gather(keys: &mut Keys, mut segments: Vec<NotesByTable>, images: &[&[u8]], workers: Workers) {
+    // The tables take the entries over, so the notes must not free them, not even after a panic.
+    struct Disowned<'a>(&'a mut Vec<NotesByTable>);
+    impl Drop for Disowned<'_> {
+        fn drop(&mut self) {
+            self.0.drain(..).for_each(NotesByTable::disown);
+        }
+    }
+    let segments = Disowned(&mut segments);
+    let (tables, pool) = keys.tables();
+    workers.map(tables.enumerate(), |(number, mut table)| {
+        let batch = pool.batch();
+        table.reserve(segments.0.iter().map(|notes| notes.made(number)).sum());
+        for notes in segments.0.iter().flat_map(|notes| notes.of(number).chunks(TOGETHER)) {
+            prefetch_records(notes, images);
+            notes.iter().for_each(|note| add(&mut table, *note, images, &batch));
+        }
+        // Keys that were created more than once were counted more than once.
+        table.shrink();
+    });
+}
+
+fn bytes_at<'a>(images: &[&'a [u8]], addr: Addr) -> &'a [u8] {
+    &images[addr.number() as usize][addr.offset()..]
+}
+
+/// Loads both ends of the records that will be read into the processor's cache. The value lies between them.
+fn prefetch_records(notes: &[Note], images: &[&[u8]]) {
+    let records = notes.iter().filter_map(|note| match note {
+        Note::Made { .. } => None,
+        Note::Later { addr, .. } => Some(bytes_at(images, *addr)),
+    });
+    records.clone().for_each(|bytes| prefetch::lines(bytes.as_ptr(), FRONT_BYTES));
+    records.for_each(|bytes| prefetch::lines(&bytes[records::peek(bytes).1 - 1], 1));
+}
+
+fn add(table: &mut KeyTable<'_>, note: Note, images: &[&[u8]], batch: &Batch<'_>) {
+    let append = |to: EntryRef, version: Version| add_version(to, to.entry().newest(), version, batch);
+    match note {
+        // The entry is not in the processor's cache, so it is read only if the hash is already there.
+        Note::Made { hash, entry, .. } => match table.find(hash, |other| other == entry.entry().key()) {
+            None => table.insert(hash, entry),
+            Some(older) => {
+                append(older, entry.entry().newest());
+                drop(Garbage::Entry { entry });
+            }
+        },
+        Note::Later { hash, addr, .. } => {
+            let bytes = bytes_at(images, addr);
+            let (position, length) = records::peek(bytes);
+            let fields = Fields::of_record(&bytes[..length]);
+            let version = fields.version(position.main, addr);
+            match table.find(hash, |other| other == fields.key) {
+                None => table.insert(hash, EntryRef::alloc(fields.key, version, batch)),
+                Some(older) => append(older, version),
+            }
+        }
+    }
+}

@@ -1,0 +1,258 @@
+//! Reads what is left of a segment whose file is damaged.
+
+use std::sync::Arc;
+
+use crate::mvcc::records;
+use crate::mvcc::segments::Position;
+use crate::revfile::{self, DeadRecords, HEADER_BYTES};
+use etchd_stdx::append::{Appender, PageSource};
+use etchd_stdx::flipped;
+use etchd_stdx::types::Revision;
+
+use super::CheckedImage;
+
+/// The readable part of a segment.
+pub struct SalvagedSegment {
+    /// The records that are left, and the marks of the dead ones among them. `None` if no record is left.
+    pub segment: Option<(CheckedImage, DeadRecords)>,
+    /// What is lost, in the order of the file.
+    pub lost: Vec<LostRecords>,
+    /// The number of records in which a single flipped bit was put right.
+    pub mended: usize,
+}
+
+/// One or more records that can't be read.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct LostRecords {
+    /// Where they begin in the file.
+    pub offset: usize,
+    /// Their length in the file.
+    pub bytes: usize,
+    /// The revision of the last readable record before them; 0 if there is none.
+    pub after: Revision,
+    /// The revision of the next readable record of the segment; `None` if there is none.
+    pub before: Option<Revision>,
+    /// The key and the revision of a record, if a single one is lost and both can still be read. They may be damaged, too.
+    pub change: Option<(Vec<u8>, Revision)>,
+}
+
+/// Reads the records that are left in the file number `file`, which should have the length `expected`. `dead` marks those
+/// that are not needed. `before` is the segment before this one, and `newest` the revision of the whole state.
+pub fn salvage_segment(
+    file: u64,
+    content: &[u8],
+    expected: usize,
+    dead: Option<&DeadRecords>,
+    before: Option<&CheckedImage>,
+    newest: Revision,
+    pages: PageSource,
+) -> SalvagedSegment {
+    let content = &content[..content.len().min(expected)];
+    let mut salvage = Salvage {
+        content,
+        newest,
+        image: Appender::new(HEADER_BYTES + content.len(), pages),
+        end: before.map_or_else(Position::default, |before| before.last_record().position()),
+        dead: DeadRecords::default(),
+    };
+    salvage.image.append(&[&revfile::header(file)]);
+    let (mut lost, mut mended, mut offset) = (Vec::new(), 0, HEADER_BYTES);
+    while offset < expected {
+        let is_dead = dead.is_some_and(|dead| dead.is_marked(offset));
+        if let Some(length) = salvage.fits(offset) {
+            salvage.keep(&content[offset..offset + length], is_dead);
+            offset += length;
+            continue;
+        }
+        // If the length is right, the record ends there. Otherwise it ends where the next one begins.
+        let length = salvage.length_at(offset);
+        let record = length.and_then(|length| mend(&content[offset..offset + length]));
+        let (end, record) = match (record, length) {
+            (Some(record), Some(length)) => (offset + length, Some(record)),
+            _ => {
+                let end = salvage.next_after(offset, length).unwrap_or(expected);
+                (end, content.get(offset..end).and_then(mend))
+            }
+        };
+        match record.filter(|record| salvage.is_next(record)) {
+            Some(record) => {
+                salvage.keep(&record, is_dead);
+                mended += 1;
+            }
+            // A single dead record is no loss.
+            None if is_dead && length == Some(end - offset) => {}
+            None => lost.push(LostRecords {
+                offset,
+                bytes: end - offset,
+                after: salvage.end.main,
+                before: salvage.fits(end).map(|_| records::peek(&content[end..]).0.main),
+                change: content.get(offset..end).and_then(|record| salvage.change_in(record)),
+            }),
+        }
+        offset = end;
+    }
+    let Salvage { image, dead, .. } = salvage;
+    // An image without records is none of a segment.
+    let segment = CheckedImage::new(file, Arc::clone(image.buffer())).ok().map(|image| (image, dead));
+    SalvagedSegment { segment, lost, mended }
+}
+
+/// A segment that is being read.
+struct Salvage<'a> {
+    content: &'a [u8],
+    newest: Revision,
+    /// The records that are kept, behind a header.
+    image: Appender,
+    /// The position of the last one.
+    end: Position,
+    /// Marks the dead ones among them.
+    dead: DeadRecords,
+}
+
+impl Salvage<'_> {
+    /// Returns the length of the record at an offset if it is whole and can follow the last one that was kept.
+    fn fits(&self, offset: usize) -> Option<usize> {
+        let bytes = self.content.get(offset..)?;
+        // This comes before the checksum, which costs more.
+        let (position, _) = bytes.get(..records::HEADER_BYTES).map(records::peek)?;
+        (self.end < position && position.main <= self.newest).then_some(())?;
+        records::check(bytes).map(|record| record.length)
+    }
+
+    /// The length that the record at an offset claims to have, if there is room for that.
+    fn length_at(&self, offset: usize) -> Option<usize> {
+        let bytes = self.content.get(offset..)?;
+        let (_, length) = bytes.get(..records::HEADER_BYTES).map(records::peek)?;
+        (records::HEADER_BYTES < length && length <= bytes.len()).then_some(length)
+    }
+
+    /// Finds the next whole record after a damaged one, which claims to have this length. Where only a search finds it, it may
+    /// lie in the value of a lost record: nobody can tell then.
+    fn next_after(&self, offset: usize, length: Option<usize>) -> Option<usize> {
+        let claimed = length.map(|length| offset + length);
+        let claimed = claimed.filter(|end| *end == self.content.len() || self.fits(*end).is_some());
+        claimed.or_else(|| (offset + 1..self.content.len()).find(|at| self.fits(*at).is_some()))
+    }
+
+    fn is_next(&self, record: &[u8]) -> bool {
+        let position = records::peek(record).0;
+        self.end < position && position.main <= self.newest
+    }
+
+    fn keep(&mut self, record: &[u8], is_dead: bool) {
+        self.end = records::peek(record).0;
+        let offset = self.image.append(&[record]);
+        if is_dead {
+            self.dead.mark(offset);
+        }
+    }
+
+    /// The key and the revision of a damaged record, if they seem to be whole.
+    fn change_in(&self, record: &[u8]) -> Option<(Vec<u8>, Revision)> {
+        let (position, length) = record.get(..records::HEADER_BYTES).map(records::peek)?;
+        let is_possible = length == record.len() && self.end < position && position.main <= self.newest;
+        let key = records::damaged_key_at(record).filter(|key| is_possible && !key.is_empty())?;
+        Some((key.to_vec(), position.main))
+    }
+}
+
+/// Returns the record that these bytes were before a single bit was flipped.
+fn mend(bytes: &[u8]) -> Option<Vec<u8>> {
+    let mut record = bytes.to_vec();
+    // The checksum does not cover the length, which is known here.
+    record.get_mut(..4)?.copy_from_slice(&u32::try_from(bytes.len()).ok()?.to_le_bytes());
+    let stored = u32::from_le_bytes(*record.get(records::CRC_AT..)?.first_chunk()?);
+    let is_whole = flipped::mend(record.get_mut(records::SUB_AT..)?, stored, crc32c::crc32c)
+        || records::check(&record).is_some();
+    if is_whole {
+        // The flipped bit may have been in the checksum.
+        let checksum = crc32c::crc32c(&record[records::SUB_AT..]);
+        record[records::CRC_AT..records::SUB_AT].copy_from_slice(&checksum.to_le_bytes());
+    }
+    (is_whole && records::check(&record).is_some()).then_some(record)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::mvcc::Store;
+    use crate::mvcc::load::check::Checker;
+    use etchd_stdx::append::AppendBuf;
+
+    /// A segment with the keys `k1` to `k9` at the revisions 2 to 10, and where each record begins.
+    fn segment() -> (Arc<AppendBuf>, Vec<usize>) {
+        let mut store = Store::new(1);
+        for count in 1..10 {
+            store.put(format!("k{count}").as_bytes(), &[b'v'; 40], 0);
+            store.end_txn();
+        }
+        let image = Arc::clone(&store.cut().segments[0].image);
+        let mut offsets = Vec::new();
+        assert_eq!(Checker::new(1).advance(image.bytes(), |offset, _| offsets.push(offset)), None);
+        (image, offsets)
+    }
+
+    fn salvage(content: &[u8], expected: usize, dead: Option<&DeadRecords>) -> SalvagedSegment {
+        salvage_segment(1, content, expected, dead, None, 10, PageSource::HEAP)
+    }
+
+    fn kept(salvaged: &SalvagedSegment) -> Vec<Revision> {
+        let Some((image, _)) = &salvaged.segment else { return Vec::new() };
+        let mut kept = Vec::new();
+        let damage =
+            Checker::new(1).advance(image.image.bytes(), |_, record| kept.push(record.position.main));
+        assert_eq!(damage, None);
+        kept
+    }
+
+    #[test]
+    fn a_flipped_bit_costs_nothing() {
+        let (image, offsets) = segment();
+        for bit in 8 * offsets[4]..8 * offsets[5] {
+            let mut content = image.bytes().to_vec();
+            content[bit / 8] ^= 1 << (bit % 8);
+            let salvaged = salvage(&content, content.len(), None);
+            assert_eq!((kept(&salvaged), salvaged.mended), ((2..=10).collect(), 1), "bit {bit}");
+            let (mended, _) = salvaged.segment.expect("all records are there");
+            assert!(mended.image.bytes() == image.bytes(), "bit {bit}");
+        }
+        // The first page only says whose file it is.
+        let mut content = image.bytes().to_vec();
+        content[..HEADER_BYTES].fill(0);
+        assert_eq!(kept(&salvage(&content, content.len(), None)).len(), 9);
+    }
+
+    #[test]
+    fn greater_damage_is_named() {
+        let (image, offsets) = segment();
+        let lost = |change: &dyn Fn(&mut Vec<u8>), dead: Option<&DeadRecords>| {
+            let mut content = image.bytes().to_vec();
+            change(&mut content);
+            let salvaged = salvage(&content, image.len(), dead);
+            (kept(&salvaged), salvaged.lost)
+        };
+        let length = offsets[5] - offsets[4];
+        // A part of a value is overwritten: the key is known.
+        let value = |content: &mut Vec<u8>| content[offsets[5] - 20..offsets[5] - 4].fill(0);
+        let expected = LostRecords {
+            offset: offsets[4],
+            bytes: length,
+            after: 5,
+            before: Some(7),
+            change: Some((b"k5".to_vec(), 6)),
+        };
+        assert_eq!(lost(&value, None), (vec![2, 3, 4, 5, 7, 8, 9, 10], vec![expected.clone()]));
+        // It was not needed any more.
+        let mut dead = DeadRecords::default();
+        dead.mark(offsets[4]);
+        assert!(lost(&value, Some(&dead)).1.is_empty());
+        // The end of one record and the beginning of the next are gone.
+        let both = |content: &mut Vec<u8>| content[offsets[5] - 20..offsets[5] + 30].fill(0);
+        let two = LostRecords { bytes: 2 * length, before: Some(8), change: None, ..expected.clone() };
+        assert_eq!(lost(&both, None), (vec![2, 3, 4, 5, 8, 9, 10], vec![two]));
+        // The file was cut, or is empty.
+        let cut = LostRecords { bytes: image.len() - offsets[4], before: None, change: None, ..expected };
+        assert_eq!(lost(&|content| content.truncate(offsets[4] + 10), None), (vec![2, 3, 4, 5], vec![cut]));
+        assert!(lost(&Vec::clear, None).0.is_empty());
+    }
+}

@@ -1,0 +1,167 @@
+//! Takes from each record of a segment what the hash map of keys needs, while the record is in the processor's cache.
+
+use std::sync::Arc;
+
+use super::check::{CheckedImage, Checker, SegmentDamage};
+use crate::mvcc::Addr;
+use crate::mvcc::keys::{Keys, TABLES};
+use crate::mvcc::records::Checked;
+use crate::mvcc::versions::{EntryRef, Garbage};
+use crate::revfile::DeadRecords;
+use etchd_stdx::append::AppendBuf;
+use etchd_stdx::pool::Batch;
+use etchd_stdx::types::Revision;
+
+/// A record that is not dead, with the hash table that its key belongs to and the hash within that table.
+#[derive(Clone, Copy)]
+pub(super) enum Note {
+    /// The record is probably the oldest of its key, so it already has an entry.
+    Made { table: u8, hash: u32, entry: EntryRef },
+    /// The record is probably a further version of a key.
+    Later { table: u8, hash: u32, addr: Addr },
+}
+
+const _: () = assert!(TABLES <= 1 << u8::BITS);
+
+impl Note {
+    fn table(self) -> usize {
+        let (Note::Made { table, .. } | Note::Later { table, .. }) = self;
+        usize::from(table)
+    }
+}
+
+/// Notes that own their entries.
+#[derive(Default)]
+struct Notes(Vec<Note>);
+
+impl Drop for Notes {
+    fn drop(&mut self) {
+        for note in &self.0 {
+            if let Note::Made { entry, .. } = *note {
+                drop(Garbage::Entry { entry });
+            }
+        }
+    }
+}
+
+/// The notes of a segment, table by table, and for each table in revision order.
+pub(super) struct NotesByTable {
+    notes: Notes,
+    /// Where the notes of each table end.
+    ends: Vec<u32>,
+    /// The number of entries that were made for each table.
+    made: Vec<u32>,
+}
+
+impl NotesByTable {
+    fn new(mut notes: Notes) -> NotesByTable {
+        let (mut ends, mut made) = (vec![0; TABLES], vec![0; TABLES]);
+        for note in &notes.0 {
+            ends[note.table()] += 1;
+            made[note.table()] += u32::from(matches!(note, Note::Made { .. }));
+        }
+        // Each number says where the table's next note goes, and so in the end where its notes end.
+        let mut before = 0;
+        ends.iter_mut().for_each(|end| before += std::mem::replace(end, before));
+        let mut sorted = notes.0.clone();
+        for note in &notes.0 {
+            let end = &mut ends[note.table()];
+            sorted[*end as usize] = *note;
+            *end += 1;
+        }
+        notes.0 = sorted;
+        NotesByTable { notes, ends, made }
+    }
+
+    pub fn of(&self, table: usize) -> &[Note] {
+        let begin = table.checked_sub(1).map_or(0, |before| self.ends[before]);
+        &self.notes.0[begin as usize..self.ends[table] as usize]
+    }
+
+    /// The number of entries among the notes of a table.
+    pub fn made(&self, table: usize) -> usize {
+        self.made[table] as usize
+    }
+
+    /// Drops the notes without their entries, for which the caller is responsible.
+    pub fn disown(mut self) {
+        self.notes.0.clear();
+    }
+}
+
+/// A segment that was read, checked and scanned, and can be added to the loader that began the scan.
+pub struct ScannedSegment {
+    pub(super) checked: CheckedImage,
+    /// The number in the addresses of its records.
+    pub(super) number: u32,
+    pub(super) dead: Option<Arc<DeadRecords>>,
+    pub(super) dead_bytes: u64,
+    pub(super) notes: NotesByTable,
+}
+
+/// The scan of one segment. Several can run at the same time, each on its own thread.
+pub struct SegmentScan<'a> {
+    checker: Checker,
+    noter: Noter<'a>,
+}
+
+struct Noter<'a> {
+    keys: &'a Keys,
+    batch: Batch<'a>,
+    number: u32,
+    cleaned_revision: Revision,
+    dead: Option<Arc<DeadRecords>>,
+    dead_bytes: u64,
+    notes: Notes,
+}
+
+impl Noter<'_> {
+    #[inline]
+    fn note(&mut self, offset: usize, record: &Checked<'_>) {
+        if self.dead.as_ref().is_some_and(|dead| dead.is_marked(offset)) {
+            self.dead_bytes += record.length as u64;
+            return;
+        }
+        let (key, addr) = (record.fields.key, Addr::new(self.number, offset));
+        let version = record.fields.version(record.position.main, addr);
+        let hash = self.keys.hash(key);
+        let (table, hash) = (hash.table() as u8, hash.kept());
+        // Cleaning leaves one version of a key. A wrong guess only costs time.
+        let is_oldest = version.version == 1 || version.main <= self.cleaned_revision;
+        self.notes.0.push(match is_oldest {
+            true => Note::Made { table, hash, entry: EntryRef::alloc(key, version, &self.batch) },
+            false => Note::Later { table, hash, addr },
+        });
+    }
+}
+
+impl<'a> SegmentScan<'a> {
+    pub(super) fn new(
+        keys: &'a Keys,
+        cleaned_revision: Revision,
+        number: u32,
+        file: u64,
+        dead: Option<Arc<DeadRecords>>,
+    ) -> SegmentScan<'a> {
+        let (batch, notes) = (keys.pool().batch(), Notes::default());
+        let noter = Noter { keys, batch, number, cleaned_revision, dead, dead_bytes: 0, notes };
+        SegmentScan { checker: Checker::new(file), noter }
+    }
+
+    /// Goes on as far as the file was read. Calling this is optional, and saves time if the new bytes are still
+    /// in the processor's cache. Only [`SegmentScan::finish`] reports damage.
+    pub fn advance(&mut self, front: &[u8]) {
+        self.checker.advance(front, |offset, record| self.noter.note(offset, record));
+    }
+
+    /// Scans the rest. `image` is the whole file.
+    ///
+    /// # Errors
+    /// Returns what is damaged.
+    pub fn finish(self, image: Arc<AppendBuf>) -> Result<ScannedSegment, SegmentDamage> {
+        let SegmentScan { checker, mut noter } = self;
+        let checked = checker.finish(image, |offset, record| noter.note(offset, record))?;
+        let Noter { number, dead, dead_bytes, notes, .. } = noter;
+        Ok(ScannedSegment { checked, number, dead, dead_bytes, notes: NotesByTable::new(notes) })
+    }
+}

@@ -1,0 +1,157 @@
+//! Sorts entries by their keys.
+//!
+//! Reading a key costs a cache miss, so each key is read once in a round and turned into a number. Only keys
+//! with equal numbers need another round. The number describes a key relative to a pivot, which is one of the
+//! keys: how far the two agree, and the seven bytes that follow. A round therefore gets past what most keys have
+//! in common, even if a few keys are quite different.
+
+use std::cmp::Ordering;
+
+use crate::mvcc::index::{shared_length, start_at};
+use crate::mvcc::versions::EntryRef;
+use etchd_stdx::workers::Workers;
+
+/// An entry with the number that it is sorted by in the present round.
+#[derive(Clone, Copy)]
+struct Coded {
+    code: u64,
+    entry: EntryRef,
+}
+
+/// Bytes of a key in a code. The code's highest byte is the key's rank beside the pivot.
+const CODE_BYTES: usize = 7;
+/// The rank of keys that begin with the whole pivot, and the most bytes of a pivot. Smaller keys have the number of
+/// bytes that agree with the pivot as their rank, and greater keys count down from twice this rank.
+const MIDDLE: usize = 127;
+/// Fewer entries than this are sorted by their whole keys.
+const CODED_MIN: usize = 8;
+/// Entries that still have equal codes after this many rounds are sorted by their whole keys, too.
+const ROUNDS_MAX: u32 = 16;
+/// Fewer entries than this are not worth starting threads for.
+const SPREAD_MIN: usize = if cfg!(test) { 64 } else { 32 * 1024 };
+/// Parts for each thread. With several, a thread that is slow does not keep the others waiting for long.
+const PARTS_PER_THREAD: usize = 8;
+/// A key is prefetched this many keys before it is read.
+const AHEAD: usize = 32;
+
+/// Sorts `count` entries, whose keys must be different.
+pub(super) fn by_key(
+    entries: impl Iterator<Item = EntryRef>,
+    count: usize,
+    workers: Workers,
+) -> Vec<EntryRef> {
+    let mut coded = Vec::with_capacity(count);
+    entries.for_each(|entry| coded.push(Coded { code: 0, entry }));
+    sort(&mut coded, Round { skipped: 0, left: ROUNDS_MAX }, workers);
+    coded.into_iter().map(|coded| coded.entry).collect()
+}
+
+#[derive(Clone, Copy)]
+struct Round {
+    /// The number of bytes that all keys have in common at the front, if short keys are filled up with zeros.
+    skipped: usize,
+    /// The number of rounds that may still be made.
+    left: u32,
+}
+
+/// The part of a key that the others are compared with in a round.
+#[derive(Clone, Copy)]
+struct Pivot<'a> {
+    bytes: &'a [u8],
+    round: Round,
+}
+
+impl<'a> Pivot<'a> {
+    fn new(key: &'a [u8], round: Round) -> Pivot<'a> {
+        let rest = key.get(round.skipped..).unwrap_or_default();
+        Pivot { bytes: &rest[..rest.len().min(MIDDLE)], round }
+    }
+
+    /// A key with a smaller code is smaller.
+    fn code_of(self, key: &[u8]) -> u64 {
+        let rest = key.get(self.round.skipped..).unwrap_or_default();
+        let shared = shared_length(rest, self.bytes);
+        let rank = match self.bytes.get(shared) {
+            None => MIDDLE,
+            own if rest.get(shared) < own => shared,
+            _ => 2 * MIDDLE - shared,
+        };
+        (rank as u64) << (8 * CODE_BYTES) | start_at(key, self.round.skipped + shared) >> 8
+    }
+
+    fn encode(self, all: &mut [Coded]) {
+        all.iter().take(AHEAD).for_each(|coded| coded.entry.prefetch_for_pass(false));
+        for at in 0..all.len() {
+            if let Some(later) = all.get(at + AHEAD) {
+                later.entry.prefetch_for_pass(false);
+            }
+            all[at].code = self.code_of(all[at].entry.entry().key());
+        }
+    }
+
+    /// The round for the keys with this code.
+    fn next_round(self, code: u64) -> Round {
+        let rank = (code >> (8 * CODE_BYTES)) as usize;
+        let shared = match rank.cmp(&MIDDLE) {
+            Ordering::Less => rank,
+            Ordering::Equal => self.bytes.len(),
+            Ordering::Greater => 2 * MIDDLE - rank,
+        };
+        Round { skipped: self.round.skipped + shared + CODE_BYTES, left: self.round.left - 1 }
+    }
+
+    /// Sorts each run of equal codes.
+    fn break_ties(self, sorted: &mut [Coded]) {
+        for tie in sorted.chunk_by_mut(|a, b| a.code == b.code).filter(|tie| tie.len() > 1) {
+            sort(tie, self.next_round(tie[0].code), Workers::ALONE);
+        }
+    }
+}
+
+fn sort(all: &mut [Coded], round: Round, workers: Workers) {
+    if all.len() < CODED_MIN || round.left == 0 {
+        return all.sort_unstable_by(|a, b| a.entry.entry().key().cmp(b.entry.entry().key()));
+    }
+    let middle = all[all.len() / 2].entry;
+    let pivot = Pivot::new(middle.entry().key(), round);
+    if workers.threads() == 1 || all.len() < SPREAD_MIN {
+        pivot.encode(all);
+        all.sort_unstable_by_key(|coded| coded.code);
+        return pivot.break_ties(all);
+    }
+    let part = all.len().div_ceil(workers.threads() * PARTS_PER_THREAD);
+    workers.map(all.chunks_mut(part), |part| pivot.encode(part));
+    sort_by_code(all, workers);
+    // Parts end where the code changes. A tie that is larger than a part needs all threads itself.
+    let (mut parts, mut rest) = (Vec::new(), all);
+    while let Some(&Coded { code, .. }) = rest.get(part - 1) {
+        let (next, after) = rest.split_at_mut(rest.partition_point(|coded| coded.code <= code));
+        let tie_at = next.partition_point(|coded| coded.code < code);
+        if next.len() - tie_at > part {
+            let (before, tie) = next.split_at_mut(tie_at);
+            sort(tie, pivot.next_round(code), workers);
+            parts.push(before);
+        } else {
+            parts.push(next);
+        }
+        rest = after;
+    }
+    parts.push(rest);
+    workers.map(parts, |part| pivot.break_ties(part));
+}
+
+/// Halves the entries by their codes until each thread has a part, and sorts the parts.
+fn sort_by_code(all: &mut [Coded], workers: Workers) {
+    let mut parts = vec![all];
+    while parts.len() < workers.threads() {
+        let halves = workers.map(parts, |part| {
+            let middle = part.len() / 2;
+            if middle > 0 {
+                part.select_nth_unstable_by_key(middle, |coded| coded.code);
+            }
+            <[_; 2]>::from(part.split_at_mut(middle))
+        });
+        parts = halves.into_iter().flatten().collect();
+    }
+    workers.map(parts, |part| part.sort_unstable_by_key(|coded| coded.code));
+}

@@ -1,0 +1,81 @@
+//! The files from which cleaning has copied the records of a segment, until the segment has a file of its own.
+//!
+//! A checkpoint on a disk without room names these files in the place of the segment. It is then the checkpoint that would have been
+//! made without the rewrite.
+//!
+//! Always true: a record of an original is marked as dead unless its copy is in the segment and alive.
+
+use std::sync::Arc;
+
+use crate::revfile::DeadRecords;
+
+/// A segment that cleaning has replaced.
+#[derive(Clone, Debug)]
+pub struct Original {
+    /// The number of its file.
+    pub file: u64,
+    /// The size of that file in bytes.
+    pub bytes: u64,
+    /// Marks the records in it that are dead.
+    pub dead: Option<Arc<DeadRecords>>,
+}
+
+/// Records that lie side by side in an original, and in the copy.
+#[derive(Clone, Copy)]
+struct Run {
+    /// The offsets of the first one.
+    in_copy: u32,
+    in_original: u32,
+    /// The place in [`Origin::originals`].
+    original: u32,
+}
+
+/// Where each record of a segment was copied from. A segment that cleaning has not made has no originals.
+#[derive(Clone, Default)]
+pub(super) struct Origin {
+    /// In revision order.
+    pub originals: Vec<Original>,
+    runs: Vec<Run>,
+}
+
+impl Origin {
+    /// Notes the next record of the copy.
+    pub fn add(&mut self, in_copy: usize, original: &Original, in_original: usize) {
+        if self.originals.last().is_none_or(|last| last.file != original.file) {
+            self.originals.push(original.clone());
+        }
+        let place = self.originals.len() - 1;
+        if self.runs.last().is_none_or(|last| last.follow(in_copy) != (place, in_original)) {
+            let small = |number: usize| u32::try_from(number).expect("addresses have offsets of 32 bits");
+            self.runs.push(Run {
+                in_copy: small(in_copy),
+                in_original: small(in_original),
+                original: small(place),
+            });
+        }
+    }
+
+    /// The original of the record at this offset of the copy, and the record's offset there.
+    pub fn find(&self, in_copy: usize) -> Option<(&Original, usize)> {
+        self.locate(in_copy).map(|(place, offset)| (&self.originals[place], offset))
+    }
+
+    /// Marks the original of the record at this offset of the copy as dead.
+    pub fn kill(&mut self, in_copy: usize) {
+        if let Some((place, offset)) = self.locate(in_copy) {
+            Arc::make_mut(self.originals[place].dead.get_or_insert_default()).mark(offset);
+        }
+    }
+
+    fn locate(&self, in_copy: usize) -> Option<(usize, usize)> {
+        let after = self.runs.partition_point(|run| run.in_copy as usize <= in_copy);
+        Some(self.runs[after.checked_sub(1)?].follow(in_copy))
+    }
+}
+
+impl Run {
+    /// The place of the original and the offset there, if the run reaches to this offset of the copy.
+    fn follow(self, in_copy: usize) -> (usize, usize) {
+        (self.original as usize, self.in_original as usize + (in_copy - self.in_copy as usize))
+    }
+}

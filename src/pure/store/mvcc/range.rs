@@ -1,0 +1,346 @@
+//! Evaluates ranges as etcd does, a slice at a time.
+//!
+//! Owns: the place of a walk, and what it has found.
+//! Always true: the answer is that of one moment, the query's revision, however many views the walk has used.
+//! Not here: leaving values out (`keys_only`), and whether the revision may be read.
+//!
+//! The answer to a page contains the number of all keys in the interval. The index counts them first, and then
+//! the walk stops at its limit. At an older revision, the index looks at all keys near those that were created
+//! or deleted since. But the keys of successive pages are counted only once (`pages`).
+
+use std::cmp::Ordering;
+use std::collections::BTreeSet;
+
+use bytes::Bytes;
+
+use etchd_stdx::types::Revision;
+use etchd_stdx::work::{Step, Work};
+
+use super::index::From;
+use super::records::RecordRef;
+use super::versions::Entry;
+use super::view::KvView;
+use super::{Access, KeyRange, LOOK_AHEAD, RangeQuery, RangeResult, SortOrder, SortTarget, Version};
+
+/// A walk over a range, a slice at a time. It keeps its revision, and may continue on a newer view of the
+/// same store, but never on an older one.
+pub struct RangeWalk {
+    query: RangeQuery,
+    /// The last key that was visited.
+    visited: Option<Bytes>,
+    /// The number of keys that were counted so far.
+    count: i64,
+    /// True if the index counts the keys before the walk, which then does not visit all of them.
+    counts_first: bool,
+    /// The last key that the index has counted, if its slice has ended before the interval.
+    counted: Option<Bytes>,
+    /// True if all keys are counted.
+    count_known: bool,
+    /// How many versions are fetched before they are sorted and filtered, if etcd bounds that.
+    fetch_max: Option<usize>,
+    /// True if the limit cuts off the keys that follow in key order, and nothing else is left out.
+    is_page: bool,
+    fetched: usize,
+    found: Found,
+    /// True if the walk is over, and sorted records are being moved to the answer.
+    walked: bool,
+    answer: Vec<RecordRef>,
+}
+
+enum Found {
+    InKeyOrder(Vec<RecordRef>),
+    /// The records in their order. If there is a limit, only the first `limit + 1` are kept.
+    Sorted(BTreeSet<Ranked>),
+}
+
+/// A record that is ordered as the query asks. Equal records stay in key order.
+struct Ranked {
+    record: RecordRef,
+    target: SortTarget,
+    descend: bool,
+    ordinal: usize,
+}
+
+impl RangeWalk {
+    /// Prepares a walk for a query.
+    pub fn new(query: RangeQuery) -> RangeWalk {
+        let filtered = [
+            query.min_mod_revision,
+            query.max_mod_revision,
+            query.min_create_revision,
+            query.max_create_revision,
+        ]
+        .iter()
+        .any(|bound| *bound != 0);
+        let in_key_order = query.sort_target == SortTarget::Key && query.sort_order != SortOrder::Descend;
+        // Without an order, etcd limits what it fetches before it sorts, even if it then sorts by another
+        // target than the key. Clients can see that, so etchd does it, too.
+        let bounded = query.limit > 0 && !filtered && (in_key_order || query.sort_order == SortOrder::None);
+        let limit = usize::try_from(query.limit).unwrap_or(usize::MAX);
+        let found = if in_key_order || query.count_only {
+            Found::InKeyOrder(Vec::new())
+        } else {
+            Found::Sorted(BTreeSet::new())
+        };
+        let is_page = bounded && in_key_order && !query.count_only;
+        let counts_first = bounded || query.count_only;
+        RangeWalk {
+            query,
+            visited: None,
+            count: 0,
+            counts_first,
+            counted: None,
+            count_known: false,
+            fetch_max: bounded.then(|| limit.saturating_add(1)),
+            is_page,
+            fetched: 0,
+            found,
+            walked: false,
+            answer: Vec::new(),
+        }
+    }
+
+    /// Walks for a slice. Returns the answer when the walk is complete.
+    pub fn step(&mut self, view: &KvView, work: &mut Work) -> Step<RangeResult> {
+        assert!(self.query.revision <= view.revision(), "a walk goes on with newer views only");
+        if let KeyRange::Point(key) = &self.query.keys {
+            let key = key.clone();
+            return self.point(view, &key, work);
+        }
+        if !self.walked {
+            match self.walk(view, work) {
+                Step::Done(()) => self.walked = true,
+                Step::More => return Step::More,
+                Step::Pending => return Step::Pending,
+            }
+        }
+        self.finish(view, work)
+    }
+
+    /// The revision that the walk reads. It has to stay a floor of cleaning while the walk runs.
+    pub fn revision(&self) -> Revision {
+        self.query.revision
+    }
+
+    /// The approximate number of bytes of the references to the records that were found.
+    pub fn kept_bytes(&self) -> usize {
+        let found = match &self.found {
+            Found::InKeyOrder(records) => records.capacity() * size_of::<RecordRef>(),
+            // Nodes of the tree are about two thirds full.
+            Found::Sorted(set) => set.len() * size_of::<Ranked>() * 3 / 2,
+        };
+        found + self.answer.capacity() * size_of::<RecordRef>()
+    }
+
+    fn point(&mut self, view: &KvView, key: &[u8], work: &mut Work) -> Step<RangeResult> {
+        work.charge(1);
+        let Some(version) = view.get(key, self.query.revision) else {
+            return Step::Done(RangeResult { records: Vec::new(), count: 0, more: false });
+        };
+        let mut records = Vec::new();
+        if !self.query.count_only && self.passes(&version) {
+            match view.record(version.addr) {
+                Access::Ready(record) => records.push(record),
+                Access::Pending => return Step::Pending,
+            }
+        }
+        Step::Done(RangeResult { records, count: 1, more: false })
+    }
+
+    /// Visits keys until the interval or the slice ends, or enough records were fetched.
+    fn walk(&mut self, view: &KvView, work: &mut Work) -> Step<()> {
+        if self.counts_first && !self.count_known {
+            self.count_first(view, work);
+            if !self.count_known {
+                return Step::More;
+            }
+        }
+        if self.is_enough() {
+            return Step::Done(());
+        }
+        let from = self.visited.clone();
+        let keys = self.query.keys.clone();
+        let end = end(&keys);
+        let mut last = None;
+        let entries = view.index.look().live_from(bound(&keys, from.as_ref()), self.query.revision);
+        for entry in prefetched(view, entries, self.query.revision, from.is_some()) {
+            if end.is_some_and(|end| entry.key() >= end) || self.is_enough() {
+                return Step::Done(());
+            }
+            if work.is_spent()
+                && let Some(last) = last
+            {
+                self.visited = Some(Bytes::copy_from_slice(last));
+                return Step::More;
+            }
+            work.charge(1);
+            match self.visit(view, entry) {
+                Access::Ready(()) => last = Some(entry.key()),
+                Access::Pending => {
+                    self.visited = last.map(Bytes::copy_from_slice).or(self.visited.take());
+                    return Step::Pending;
+                }
+            }
+        }
+        Step::Done(())
+    }
+
+    /// Lets the index count the keys of the interval, for a slice.
+    fn count_first(&mut self, view: &KvView, work: &mut Work) {
+        let RangeQuery { keys, revision, .. } = &self.query;
+        let is_new = self.counted.is_none() && *revision < view.revision();
+        if let Some(count) = is_new.then(|| view.pages.count(*revision, keys)).flatten() {
+            (self.count, self.count_known) = (count, true);
+            return;
+        }
+        let from = bound(keys, self.counted.as_ref());
+        let (count, last) = view.index.look().count(from, end(keys), *revision, work);
+        self.count += i64::try_from(count).expect("fewer keys than 2^63");
+        self.counted = last.map(Bytes::copy_from_slice);
+        self.count_known = last.is_none();
+    }
+
+    /// True if no further record is wanted, and no further key has to be counted.
+    fn is_enough(&self) -> bool {
+        let full = self.query.count_only || self.fetch_max.is_some_and(|max| self.fetched >= max);
+        self.count_known && full
+    }
+
+    fn visit(&mut self, view: &KvView, entry: Entry<'_>) -> Access<()> {
+        let Some(version) = entry.at(self.query.revision).filter(Version::is_live) else {
+            return Access::Ready(());
+        };
+        let full = self.query.count_only || self.fetch_max.is_some_and(|max| self.fetched >= max);
+        if !full && self.passes(&version) {
+            match view.record(version.addr) {
+                Access::Ready(record) => self.take(record),
+                Access::Pending => return Access::Pending,
+            }
+        }
+        if !self.count_known {
+            self.count += 1;
+        }
+        Access::Ready(())
+    }
+
+    /// Applies etcd's filters. A bound of 0 means that there is none.
+    fn passes(&self, version: &Version) -> bool {
+        let q = &self.query;
+        let inside =
+            |value: i64, min: i64, max: i64| (min == 0 || value >= min) && (max == 0 || value <= max);
+        inside(version.main, q.min_mod_revision, q.max_mod_revision)
+            && inside(version.create, q.min_create_revision, q.max_create_revision)
+    }
+
+    fn take(&mut self, record: RecordRef) {
+        let ordinal = self.fetched;
+        self.fetched += 1;
+        let kept_max = usize::try_from(self.query.limit).ok().filter(|limit| *limit > 0);
+        let kept_max = kept_max.map_or(usize::MAX, |limit| limit.saturating_add(1));
+        match &mut self.found {
+            // One record beyond the limit is enough to know that there are more.
+            Found::InKeyOrder(records) if records.len() >= kept_max => {}
+            Found::InKeyOrder(records) => records.push(record),
+            Found::Sorted(set) => {
+                let descend = self.query.sort_order == SortOrder::Descend;
+                set.insert(Ranked { record, target: self.query.sort_target, descend, ordinal });
+                if set.len() > kept_max {
+                    set.pop_last();
+                }
+            }
+        }
+    }
+
+    /// Moves the found records to the answer, and cuts it at the limit.
+    fn finish(&mut self, view: &KvView, work: &mut Work) -> Step<RangeResult> {
+        match &mut self.found {
+            Found::InKeyOrder(records) => self.answer = std::mem::take(records),
+            Found::Sorted(set) => {
+                while let Some(ranked) = set.pop_first() {
+                    self.answer.push(ranked.record);
+                    work.charge(1);
+                    if work.is_spent() && !set.is_empty() {
+                        return Step::More;
+                    }
+                }
+            }
+        }
+        let mut records = std::mem::take(&mut self.answer);
+        let limit = usize::try_from(self.query.limit).ok().filter(|limit| *limit > 0);
+        let more = limit.is_some_and(|limit| records.len() > limit);
+        records.truncate(limit.unwrap_or(usize::MAX));
+        if let Some(last) = records.last().filter(|_| more && self.is_page) {
+            let left = self.count - i64::try_from(records.len()).expect("fewer keys than 2^63");
+            view.pages.remember(self.query.revision, &self.query.keys, last.key(), left);
+        }
+        Step::Done(RangeResult { records, count: self.count, more })
+    }
+}
+
+/// The entries of a walk, which are prefetched in groups together with their records. Most intervals are short, so the first
+/// groups are small unless the walk is known to be long.
+fn prefetched<'a>(
+    view: &KvView,
+    mut entries: impl Iterator<Item = Entry<'a>>,
+    revision: Revision,
+    is_long: bool,
+) -> impl Iterator<Item = Entry<'a>> {
+    let (mut group, mut next, mut count) = ([None; LOOK_AHEAD], 0, 0);
+    std::iter::from_fn(move || {
+        if next == count {
+            let wanted = if is_long { LOOK_AHEAD } else { (2 * count).clamp(2, LOOK_AHEAD) };
+            (next, count) = (0, view.prefetch_entries(entries.by_ref(), revision, &mut group[..wanted]));
+        }
+        let entry = *group[..count].get(next)?;
+        next += 1;
+        entry
+    })
+}
+
+pub(super) fn start(keys: &KeyRange) -> &[u8] {
+    match keys {
+        KeyRange::Point(key) | KeyRange::From(key) | KeyRange::Between(key, _) => key,
+    }
+}
+
+pub(super) fn end(keys: &KeyRange) -> Option<&[u8]> {
+    match keys {
+        KeyRange::Between(_, end) => Some(end),
+        KeyRange::Point(_) | KeyRange::From(_) => None,
+    }
+}
+
+/// The place where a walk over an interval goes on after its last key, or begins.
+fn bound<'a>(keys: &'a KeyRange, last: Option<&'a Bytes>) -> From<'a> {
+    From { key: last.map_or(start(keys), |last| last), is_after: last.is_some() }
+}
+
+impl Ord for Ranked {
+    fn cmp(&self, other: &Ranked) -> Ordering {
+        let (a, b) = (&self.record, &other.record);
+        let order = match self.target {
+            // Records are found in key order, so their ordinals give that order.
+            SortTarget::Key => self.ordinal.cmp(&other.ordinal),
+            SortTarget::Version => a.version().cmp(&b.version()),
+            SortTarget::Create => a.create().cmp(&b.create()),
+            SortTarget::Mod => a.main().cmp(&b.main()),
+            SortTarget::Value => a.value().cmp(b.value()),
+        };
+        let order = if self.descend { order.reverse() } else { order };
+        order.then(self.ordinal.cmp(&other.ordinal))
+    }
+}
+
+impl PartialOrd for Ranked {
+    fn partial_cmp(&self, other: &Ranked) -> Option<Ordering> {
+        Some(self.cmp(other))
+    }
+}
+
+impl PartialEq for Ranked {
+    fn eq(&self, other: &Ranked) -> bool {
+        self.cmp(other).is_eq()
+    }
+}
+
+impl Eq for Ranked {}

@@ -1,0 +1,334 @@
+//! A record: one change of one key, as it lies in a segment.
+//!
+//! Owns: the layout of records.
+//! Always true: a record never changes, and its `KeyValue` message is the one that etcd would store and send.
+//! Not here: where records lie (`segments`).
+//!
+//! The layout, in little-endian order: the length of the whole record (u32), the CRC-32C of all that follows
+//! (u32), the sub-revision with the highest bit set for a delete (u32), the main revision (i64), and the
+//! message. The header holds only what has to be known without reading the message, because there is one for
+//! each change, in memory and on disk.
+
+use std::sync::Arc;
+
+use etchd_stdx::append::{AppendBuf, Appender};
+use etchd_stdx::types::{LeaseId, Revision};
+use etchd_stdx::{crc, varint};
+
+use super::segments::Position;
+use super::{Addr, Version};
+
+/// Bytes of a record before its message.
+pub(super) const HEADER_BYTES: usize = 20;
+
+/// The bit of the sub-revision that marks a delete.
+const TOMBSTONE: u32 = 1 << 31;
+
+/// The offset of the checksum, which covers everything from [`SUB_AT`] on.
+pub(super) const CRC_AT: usize = 4;
+/// The offset of the sub-revision.
+pub(super) const SUB_AT: usize = 8;
+const MAIN_AT: usize = 12;
+
+/// The parts that a record is made of.
+#[derive(Clone, Copy)]
+pub(super) struct Change<'a> {
+    pub sub: i64,
+    /// Its `addr` is not valid yet.
+    pub version: Version,
+    pub key: &'a [u8],
+    pub value: &'a [u8],
+}
+
+/// A few bytes on the stack, for what comes before, between and after key and value.
+struct Small {
+    bytes: [u8; Small::MAX],
+    len: usize,
+}
+
+impl Small {
+    /// Room for four tags and four numbers, or for the header and one of each.
+    const MAX: usize = 4 * 11;
+
+    fn new() -> Small {
+        Small { bytes: [0; Small::MAX], len: 0 }
+    }
+
+    /// Adds the tag of a field and a number.
+    #[inline]
+    fn field(&mut self, tag: u8, mut value: u64) {
+        let [first, number @ ..] = self.bytes[self.len..].first_chunk_mut::<11>().expect("a field has room");
+        *first = tag;
+        for (at, byte) in number.iter_mut().enumerate() {
+            if value < 0x80 {
+                (*byte, self.len) = (value as u8, self.len + at + 2);
+                return;
+            }
+            (*byte, value) = (value as u8 | 0x80, value >> 7);
+        }
+    }
+
+    /// Adds a field unless its number is zero, as every proto3 encoder does.
+    #[inline]
+    fn number(&mut self, tag: u8, value: u64) {
+        if value != 0 {
+            self.field(tag, value);
+        }
+    }
+
+    fn as_slice(&self) -> &[u8] {
+        &self.bytes[..self.len]
+    }
+}
+
+impl Change<'_> {
+    /// An upper bound of the record's length in bytes.
+    pub fn bytes_max(&self) -> usize {
+        HEADER_BYTES + self.key.len() + self.value.len() + 3 * Small::MAX
+    }
+
+    /// Appends the record, which must fit, and returns its offset and length.
+    pub fn append(&self, target: &mut Appender) -> (usize, usize) {
+        let Version { main, create, version, lease, .. } = self.version;
+        let (mut head, mut middle, mut tail) = (Small::new(), Small::new(), Small::new());
+        // The header is filled in below.
+        head.len = HEADER_BYTES;
+        // An empty key is written, too. It occurs only in imported data: see `stored_value`.
+        head.field(0x0a, self.key.len() as u64);
+        middle.number(0x10, create.cast_unsigned());
+        middle.number(0x18, main.cast_unsigned());
+        middle.number(0x20, version.cast_unsigned());
+        middle.number(0x2a, self.value.len() as u64);
+        tail.number(0x30, lease.cast_unsigned());
+
+        let length = head.len + self.key.len() + middle.len + self.value.len() + tail.len;
+        let length32 = u32::try_from(length).expect("a record is smaller than 4 GiB");
+        let sub = u32::try_from(self.sub).ok().filter(|sub| *sub < TOMBSTONE);
+        let sub =
+            sub.expect("a transaction has fewer than 2^31 changes") | if create == 0 { TOMBSTONE } else { 0 };
+
+        head.bytes[..CRC_AT].copy_from_slice(&length32.to_le_bytes());
+        head.bytes[SUB_AT..MAIN_AT].copy_from_slice(&sub.to_le_bytes());
+        head.bytes[MAIN_AT..HEADER_BYTES].copy_from_slice(&main.to_le_bytes());
+
+        let (key, middle, value, tail) = (self.key, middle.as_slice(), self.value, tail.as_slice());
+        let crc = crc::append(0, &[&head.as_slice()[SUB_AT..], key, middle, value, tail]);
+        head.bytes[CRC_AT..SUB_AT].copy_from_slice(&crc.to_le_bytes());
+        let offset = target.append(&[head.as_slice(), key, middle, value, tail]);
+        (offset, length)
+    }
+}
+
+/// A reference to a record, which keeps the record's segment in memory. It holds the `KeyValue` message
+/// exactly as it is sent. Cloning it only increments a reference count, and it may be sent to any thread.
+#[derive(Clone)]
+pub struct RecordRef {
+    segment: Arc<AppendBuf>,
+    start: u32,
+    length: u32,
+}
+
+impl RecordRef {
+    /// Refers to the record at `offset`.
+    pub(super) fn open(segment: Arc<AppendBuf>, offset: usize) -> RecordRef {
+        let bytes = &segment.bytes()[offset..];
+        let length = u32_at(bytes, 0);
+        let bytes = &bytes[..length as usize];
+        debug_assert_eq!(crc32c::crc32c(&bytes[SUB_AT..]), u32_at(bytes, CRC_AT), "a record is whole");
+        assert!(bytes.len() >= HEADER_BYTES, "a record begins at the offset");
+        RecordRef { segment, start: offset as u32, length }
+    }
+
+    /// The whole record including its header, as it is copied from segment to segment.
+    pub(super) fn bytes(&self) -> &[u8] {
+        &self.segment.bytes()[self.start as usize..][..self.length as usize]
+    }
+
+    /// The bytes that the record takes in memory and on disk.
+    pub fn stored_bytes(&self) -> usize {
+        self.length as usize
+    }
+
+    pub(super) fn position(&self) -> Position {
+        Position { main: self.main(), sub: self.sub() }
+    }
+
+    /// The message as etcd stores and hashes it. For a tombstone that is only the key. With
+    /// `--bump-revision`, etcdutl makes a record without a message, whose key is empty here.
+    pub fn stored_value(&self) -> &[u8] {
+        let message = self.kv_bytes();
+        match key_of(message).expect(WHOLE) {
+            ([], _) => &[],
+            (_, rest) if self.is_tombstone() => &message[..message.len() - rest.len()],
+            _ => message,
+        }
+    }
+
+    /// The encoded `mvccpb.KeyValue`. That of a tombstone holds the key and the mod_revision, as events show
+    /// it.
+    pub fn kv_bytes(&self) -> &[u8] {
+        &self.bytes()[HEADER_BYTES..]
+    }
+
+    /// The main revision.
+    pub fn main(&self) -> Revision {
+        i64_at(self.bytes(), MAIN_AT)
+    }
+
+    /// The sub-revision: the ordinal of the change in its transaction.
+    pub fn sub(&self) -> i64 {
+        i64::from(u32_at(self.bytes(), SUB_AT) & !TOMBSTONE)
+    }
+
+    /// True if the record is a delete.
+    pub fn is_tombstone(&self) -> bool {
+        u32_at(self.bytes(), SUB_AT) & TOMBSTONE != 0
+    }
+
+    /// The key of the change.
+    pub fn key(&self) -> &[u8] {
+        key_of(self.kv_bytes()).expect(WHOLE).0
+    }
+
+    fn fields(&self) -> Fields<'_> {
+        Fields::read(self.kv_bytes()).expect(WHOLE)
+    }
+
+    /// The value, which is empty for a tombstone.
+    pub fn value(&self) -> &[u8] {
+        self.fields().value
+    }
+
+    /// The create revision: 0 for a tombstone, and equal to `main()` for a create.
+    pub fn create(&self) -> Revision {
+        self.fields().create
+    }
+
+    /// The version counter, 0 for a tombstone.
+    pub fn version(&self) -> i64 {
+        self.fields().version
+    }
+
+    /// The attached lease, or 0.
+    pub fn lease(&self) -> LeaseId {
+        self.fields().lease
+    }
+}
+
+/// The reason why records in memory can always be decoded.
+const WHOLE: &str = "a record holds the message that it was made with";
+
+/// The decoded fields of a `KeyValue` message.
+#[derive(Clone, Copy, Default)]
+pub(super) struct Fields<'a> {
+    pub key: &'a [u8],
+    pub value: &'a [u8],
+    pub create: Revision,
+    pub version: i64,
+    pub lease: LeaseId,
+}
+
+impl<'a> Fields<'a> {
+    /// Reads the fields of a complete record that was checked before.
+    pub fn of_record(record: &'a [u8]) -> Fields<'a> {
+        Fields::read(&record[HEADER_BYTES..]).expect(WHOLE)
+    }
+
+    /// The version that a record with these fields stands for.
+    pub fn version(&self, main: Revision, addr: Addr) -> Version {
+        Version { main, create: self.create, version: self.version, lease: self.lease, addr }
+    }
+
+    /// Returns `None` if the message is not in the form that [`Change::append`] writes.
+    #[inline]
+    fn read(message: &'a [u8]) -> Option<Fields<'a>> {
+        let (key, mut rest) = key_of(message)?;
+        let mut fields = Fields { key, ..Fields::default() };
+        while let Some((tag, after)) = rest.split_first() {
+            let number;
+            (number, rest) = varint(after)?;
+            match tag {
+                0x10 => fields.create = number.cast_signed(),
+                // This is the main revision, which is also in the header.
+                0x18 => {}
+                0x20 => fields.version = number.cast_signed(),
+                0x2a => (fields.value, rest) = rest.split_at_checked(usize::try_from(number).ok()?)?,
+                0x30 => fields.lease = number.cast_signed(),
+                _ => return None,
+            }
+        }
+        Some(fields)
+    }
+}
+
+/// Returns the key at the front of a message, and what follows it.
+#[inline]
+fn key_of(message: &[u8]) -> Option<(&[u8], &[u8])> {
+    let (length, rest) = varint(message.strip_prefix(&[0x0a])?)?;
+    rest.split_at_checked(usize::try_from(length).ok()?)
+}
+
+/// Returns the number at the front of `bytes`, and what follows it.
+#[inline]
+fn varint(bytes: &[u8]) -> Option<(u64, &[u8])> {
+    if let Some(found) = varint::short(bytes) {
+        return Some(found);
+    }
+    let mut number = 0;
+    for (at, byte) in bytes.iter().enumerate().take(10) {
+        number |= u64::from(byte & 0x7f) << (7 * at);
+        if byte & 0x80 == 0 {
+            return Some((number, &bytes[at + 1..]));
+        }
+    }
+    None
+}
+
+/// The position and length of the record at the front of `bytes`.
+pub(super) fn peek(bytes: &[u8]) -> (Position, usize) {
+    let sub = i64::from(u32_at(bytes, SUB_AT) & !TOMBSTONE);
+    (Position { main: i64_at(bytes, MAIN_AT), sub }, u32_at(bytes, 0) as usize)
+}
+
+/// The key of the record at the front of `bytes`, which may be damaged. `None` if its length is impossible.
+pub(super) fn damaged_key_at(bytes: &[u8]) -> Option<&[u8]> {
+    key_of(bytes.get(HEADER_BYTES..)?).map(|(key, _)| key)
+}
+
+/// A record that was read from disk and found to be whole.
+pub(super) struct Checked<'a> {
+    pub position: Position,
+    /// Bytes of the whole record.
+    pub length: usize,
+    pub fields: Fields<'a>,
+}
+
+/// Checks bytes that were read from disk. Returns the record at their front, or `None` if there is no complete one.
+#[inline]
+pub(super) fn check(bytes: &[u8]) -> Option<Checked<'_>> {
+    let (position, length) = peek(bytes.get(..HEADER_BYTES)?);
+    let record = bytes.get(..length).filter(|record| record.len() > HEADER_BYTES)?;
+    if crc::append(0, &[&record[SUB_AT..]]) != u32_at(record, CRC_AT) {
+        return None;
+    }
+    let fields = Fields::read(&record[HEADER_BYTES..])?;
+    let is_tombstone = u32_at(record, SUB_AT) & TOMBSTONE != 0;
+    // The checksum is correct here, so only a bug of the program that wrote the record can make this fail.
+    (is_tombstone == (fields.create == 0)).then_some(Checked { position, length, fields })
+}
+
+impl std::fmt::Debug for RecordRef {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        let kind = if self.is_tombstone() { "delete" } else { "put" };
+        let (key, value) = (self.key().escape_ascii(), self.value().escape_ascii());
+        write!(f, "{}.{} {kind} {key}={value}", self.main(), self.sub())
+    }
+}
+
+fn u32_at(bytes: &[u8], at: usize) -> u32 {
+    u32::from_le_bytes(*bytes[at..].first_chunk().expect("a record has a whole header"))
+}
+
+fn i64_at(bytes: &[u8], at: usize) -> i64 {
+    i64::from_le_bytes(*bytes[at..].first_chunk().expect("a record has a whole header"))
+}

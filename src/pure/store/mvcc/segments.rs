@@ -1,0 +1,481 @@
+//! The log of revisions: segments of records in memory, in revision order.
+//!
+//! Owns: the segments, their table, and the number of dead bytes in each.
+//! Always true: the positions of segments are disjoint and ascend, and only the last segment may grow. An
+//! address leads to the same record until its segment becomes garbage.
+//! Not here: which records are dead (`clean`).
+
+use std::collections::VecDeque;
+use std::sync::{Arc, Weak};
+
+use crate::revfile::{self, DeadRecords, HEADER_BYTES};
+use etchd_stdx::append::{AppendBuf, Appender, Directory, PageSource};
+use etchd_stdx::cow::{Map, Weigh};
+use etchd_stdx::types::Revision;
+
+use super::origin::{Origin, Original};
+use super::records::{self, Change, RecordRef};
+use super::versions::Garbage;
+use super::{Addr, Bytes};
+
+/// The place of a record in the history.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct Position {
+    pub main: Revision,
+    pub sub: i64,
+}
+
+/// A segment as tables hold it, under the position of its first record.
+#[derive(Clone)]
+pub(super) struct Segment {
+    pub buffer: Arc<AppendBuf>,
+    /// The number in the addresses of its records. Numbers are used again.
+    pub number: u32,
+    /// The number of its file, which is never used again.
+    pub file: u64,
+}
+
+impl Segment {
+    /// Bytes of its records, without the file's header.
+    pub fn record_bytes(&self) -> u64 {
+        (self.buffer.len() - HEADER_BYTES) as u64
+    }
+}
+
+impl Weigh for Segment {}
+
+/// The segments by the position of their first record.
+pub(super) type Table = Map<Position, Segment>;
+
+impl Addr {
+    pub(super) fn new(number: u32, offset: usize) -> Addr {
+        Addr(u64::from(number) << 32 | offset as u64)
+    }
+
+    pub(super) fn number(self) -> u32 {
+        (self.0 >> 32) as u32
+    }
+
+    pub(super) fn offset(self) -> usize {
+        self.0 as u32 as usize
+    }
+}
+
+/// The record at an address.
+pub(super) fn record_at(directory: &Directory<AppendBuf>, addr: Addr) -> RecordRef {
+    let segment = directory.get(addr.number()).expect("addresses lead to segments that are still there");
+    RecordRef::open(segment, addr.offset())
+}
+
+/// The number of segments that a store aims at until they reach their largest size.
+const SEGMENTS_WANTED: u64 = 64;
+/// The largest size of a segment, as a multiple of the smallest.
+const SEGMENT_GROWTH_MAX: usize = 8;
+
+/// A position in the log of revisions.
+#[derive(Clone, Debug, Default)]
+pub struct LogCursor {
+    after: Position,
+    hint: Option<Hint>,
+}
+
+/// Where the record after `after` begins. The hint is valid as long as the segment is in memory, and does not
+/// keep it there.
+#[derive(Clone, Debug)]
+struct Hint {
+    buffer: Weak<AppendBuf>,
+    number: u32,
+    offset: usize,
+}
+
+impl LogCursor {
+    /// A cursor whose next record is the first with `main >= revision`.
+    pub fn at(revision: Revision) -> LogCursor {
+        LogCursor { after: Position { main: revision.saturating_sub(1), sub: i64::MAX }, hint: None }
+    }
+
+    /// True if the next record may be below the revision.
+    pub fn is_below(&self, revision: Revision) -> bool {
+        self.after.main < revision
+    }
+
+    /// Moves forward or back to the first record with `main >= revision`. Moving forward keeps the hint, so
+    /// that many short walks along the log cost no more than one long walk.
+    pub fn seek(&mut self, revision: Revision) {
+        let target = LogCursor::at(revision);
+        if target.after < self.after {
+            *self = target;
+        } else {
+            self.after = target.after;
+        }
+    }
+
+    /// Returns the first record after the cursor, with its address, if its main revision is at most
+    /// `revision`, and moves the cursor past it. `end` is the position of the table's last record.
+    pub(super) fn next(
+        &mut self,
+        table: &Table,
+        end: Position,
+        revision: Revision,
+    ) -> Option<(Addr, RecordRef)> {
+        if self.after >= end {
+            return None;
+        }
+        let (buffer, offset) = self.locate(table)?;
+        let hint = self.hint.as_mut().expect("locate leaves a hint");
+        let addr = Addr::new(hint.number, offset);
+        let record = RecordRef::open(buffer, offset);
+        let position = record.position();
+        assert!(position > self.after, "positions ascend along the log");
+        if position.main > revision {
+            return None;
+        }
+        hint.offset = offset + record.bytes().len();
+        self.after = position;
+        Some((addr, record))
+    }
+
+    /// Finds the segment and offset of the first record after the cursor, and stores them in the hint.
+    fn locate(&mut self, table: &Table) -> Option<(Arc<AppendBuf>, usize)> {
+        let hinted = self.hint.as_ref().and_then(|hint| Some((hint.buffer.upgrade()?, hint.offset)));
+        let after = self.after;
+        if let Some((buffer, offset)) = &hinted
+            && *offset < buffer.len()
+            && records::peek(&buffer.bytes()[*offset..]).0 > after
+        {
+            return hinted;
+        }
+        // Look in the segment that contains `after`, unless it was just read to its end.
+        if let Some((_, segment)) = table.last_while(|first| *first <= after) {
+            let begin = hinted
+                .filter(|(buffer, _)| Arc::ptr_eq(buffer, &segment.buffer))
+                .map_or(HEADER_BYTES, |hinted| hinted.1);
+            if let Some(offset) = offset_after(&segment.buffer, begin, after) {
+                return Some(self.set_hint(segment, offset));
+            }
+        }
+        let (_, segment) = table.iter_from(|first| *first <= after).next()?;
+        Some(self.set_hint(segment, HEADER_BYTES))
+    }
+
+    fn set_hint(&mut self, segment: &Segment, offset: usize) -> (Arc<AppendBuf>, usize) {
+        let buffer = Arc::downgrade(&segment.buffer);
+        self.hint = Some(Hint { buffer, number: segment.number, offset });
+        (Arc::clone(&segment.buffer), offset)
+    }
+}
+
+/// The offset of the first record after a position, searched from the record at `begin` on. This reads one
+/// record header after the other, but is needed only for a cursor that starts or jumps, or whose segment was
+/// cleaned away.
+fn offset_after(buffer: &Arc<AppendBuf>, begin: usize, after: Position) -> Option<usize> {
+    let (mut offset, len) = (begin, buffer.len());
+    while offset < len {
+        let (position, length) = records::peek(&buffer.bytes()[offset..]);
+        if position > after {
+            return Some(offset);
+        }
+        offset += length;
+    }
+    None
+}
+
+/// The segment that is growing.
+struct Active {
+    appender: Appender,
+    number: u32,
+}
+
+/// The dead records of a segment.
+#[derive(Clone, Default)]
+struct Dead {
+    bytes: u64,
+    /// A checkpoint that is being written may share this.
+    records: Option<Arc<DeadRecords>>,
+    /// The number of records in the segment that a put wrote over a live key, less the number of its other records. Cleaning
+    /// and loading leave it at 0.
+    update_surplus: i64,
+    /// The files in which its records have to die, too.
+    origin: Origin,
+}
+
+/// A segment as a checkpoint names it. It does not grow any more.
+#[derive(Clone, Debug)]
+pub struct SealedSegment {
+    /// The number of its file.
+    pub file: u64,
+    /// The content of the file.
+    pub image: Arc<AppendBuf>,
+    /// Marks the records in it that are dead.
+    pub dead: Option<Arc<DeadRecords>>,
+    /// True if most of its records are updates. A key that was changed once is usually changed again, and cleaning moves the
+    /// records that stay to another segment.
+    pub is_short_lived: bool,
+    /// The segments that cleaning has made it of, if any. Their files can stand in for its own.
+    pub originals: Vec<Original>,
+}
+
+/// All segments, and the end of the log.
+pub(super) struct Log {
+    pub directory: Arc<Directory<AppendBuf>>,
+    pub table: Table,
+    /// The position of the last record.
+    pub end: Position,
+    active: Option<Active>,
+    /// What is dead in each segment, indexed by the segment's number.
+    dead: Vec<Dead>,
+    /// The numbers of segments that are garbage but may not be freed yet.
+    retiring: VecDeque<u32>,
+    bytes_total: u64,
+    bytes_dead: u64,
+    /// The smallest size of a segment in bytes. Tests use smaller ones.
+    pub segment_bytes: usize,
+    /// The number of the next segment's file.
+    next_file: u64,
+    pages: PageSource,
+}
+
+impl Log {
+    pub fn new(segment_bytes: usize, pages: PageSource) -> Log {
+        Log {
+            segment_bytes,
+            next_file: 1,
+            pages,
+            directory: Arc::new(Directory::default()),
+            table: Table::default(),
+            end: Position::default(),
+            active: None,
+            dead: Vec::new(),
+            retiring: VecDeque::new(),
+            bytes_total: 0,
+            bytes_dead: 0,
+        }
+    }
+
+    pub fn bytes(&self) -> Bytes {
+        Bytes { retained: self.bytes_total - self.bytes_dead, total: self.bytes_total }
+    }
+
+    pub fn record(&self, addr: Addr) -> RecordRef {
+        record_at(&self.directory, addr)
+    }
+
+    /// Appends a change, and returns the address of its record.
+    pub fn append(&mut self, change: Change<'_>) -> Addr {
+        let position = Position { main: change.version.main, sub: change.sub };
+        assert!(position > self.end, "positions ascend along the log");
+        let is_update = change.version.version > 1;
+        if self.active.is_none() || self.is_full(&change) {
+            // The first record stands for those that will follow.
+            let (appender, file) = self.begin_segment(change.bytes_max().max(self.segment_size()), is_update);
+            let number = self.place(appender.buffer());
+            self.table.insert(position, Segment { buffer: Arc::clone(appender.buffer()), number, file });
+            self.active = Some(Active { appender, number });
+        }
+        let active = self.active.as_mut().expect("made above if there was none");
+        let (offset, length) = change.append(&mut active.appender);
+        self.bytes_total += length as u64;
+        self.end = position;
+        self.dead[active.number as usize].update_surplus += if is_update { 1 } else { -1 };
+        Addr::new(active.number, offset)
+    }
+
+    /// True if there is a growing segment and the change does not fit into it.
+    pub fn is_full(&self, change: &Change<'_>) -> bool {
+        self.active.as_ref().is_some_and(|active| active.appender.room() < change.bytes_max())
+    }
+
+    /// The size of the next segment in bytes. Segments become larger with the store, so that there are at
+    /// most some hundred until they reach their largest size, and none takes long to free.
+    pub fn segment_size(&self) -> usize {
+        let part = usize::try_from(self.bytes_total / SEGMENTS_WANTED).expect("records are in memory");
+        part.next_power_of_two().clamp(self.segment_bytes, self.segment_bytes * SEGMENT_GROWTH_MAX)
+    }
+
+    /// Allocates a segment for `record_bytes` bytes of records, and chooses the number of its file.
+    pub fn begin_segment(&mut self, record_bytes: usize, is_short_lived: bool) -> (Appender, u64) {
+        let file = self.next_file;
+        self.next_file += 1;
+        let new = if is_short_lived { Appender::short_lived } else { Appender::new };
+        let mut appender = new(HEADER_BYTES + record_bytes, self.pages);
+        appender.append(&[&revfile::header(file)[..HEADER_BYTES]]);
+        (appender, file)
+    }
+
+    /// Gives a buffer the number under which addresses find it.
+    pub fn place(&mut self, buffer: &Arc<AppendBuf>) -> u32 {
+        let number = match self.retiring.front() {
+            Some(number) if !self.directory.is_taken(*number) => {
+                self.retiring.pop_front().expect("it has a front")
+            }
+            Some(_) | None => {
+                self.dead.push(Dead::default());
+                u32::try_from(self.dead.len() - 1).expect("fewer than 2^32 segments")
+            }
+        };
+        self.directory.set(number, Arc::clone(buffer));
+        number
+    }
+
+    /// Counts a record as dead. The caller does this once for each record.
+    pub fn kill(&mut self, addr: Addr, length: usize) {
+        let dead = &mut self.dead[addr.number() as usize];
+        dead.bytes += length as u64;
+        Arc::make_mut(dead.records.get_or_insert_default()).mark(addr.offset());
+        dead.origin.kill(addr.offset());
+        self.bytes_dead += length as u64;
+        assert!(self.bytes_dead <= self.bytes_total, "records die once");
+    }
+
+    /// True if the record at an address is dead.
+    pub fn is_dead(&self, addr: Addr) -> bool {
+        let records = &self.dead[addr.number() as usize].records;
+        records.as_ref().is_some_and(|records| records.is_marked(addr.offset()))
+    }
+
+    /// The number of dead bytes in a segment.
+    pub fn dead(&self, segment: &Segment) -> u64 {
+        self.dead[segment.number as usize].bytes
+    }
+
+    /// True if the segment may still grow.
+    pub fn is_active(&self, segment: &Segment) -> bool {
+        self.active.as_ref().is_some_and(|active| active.number == segment.number)
+    }
+
+    /// Ends the growing segment if it contains dead bytes.
+    pub fn seal_if_dead(&mut self) {
+        self.active.take_if(|active| self.dead[active.number as usize].bytes > 0);
+    }
+
+    /// Ends the growing segment, so that the next record begins a new one. Returns all segments in order.
+    pub fn seal(&mut self) -> Vec<SealedSegment> {
+        self.active = None;
+        let seal = |segment: &Segment| SealedSegment {
+            file: segment.file,
+            image: Arc::clone(&segment.buffer),
+            dead: self.dead[segment.number as usize].records.clone(),
+            is_short_lived: self.dead[segment.number as usize].update_surplus > 0,
+            originals: self.dead[segment.number as usize].origin.originals.clone(),
+        };
+        self.table.iter().map(|(_, segment)| seal(segment)).collect()
+    }
+
+    /// Adds a segment of a checkpoint, under the number that [`Log::place`] gave it.
+    pub fn add_sealed(
+        &mut self,
+        first: Position,
+        buffer: &Arc<AppendBuf>,
+        number: u32,
+        file: u64,
+        dead: Option<Arc<DeadRecords>>,
+        dead_bytes: u64,
+    ) {
+        let segment = Segment { buffer: Arc::clone(buffer), number, file };
+        self.bytes_total += segment.record_bytes();
+        self.bytes_dead += dead_bytes;
+        self.dead[number as usize] = Dead { bytes: dead_bytes, records: dead, ..Dead::default() };
+        assert!(self.table.insert(first, segment).is_none(), "positions are disjoint");
+    }
+
+    /// Continues after a checkpoint. `next_file` is the number of the next segment's file.
+    pub fn resume(&mut self, next_file: u64) {
+        assert!(
+            self.table.iter().all(|(_, segment)| segment.file < next_file),
+            "file numbers are not used again"
+        );
+        self.next_file = next_file;
+    }
+
+    /// Ends the growing segment, and hands all segments over to the caller. The log is empty then, and
+    /// continues at its former end.
+    pub fn hand_over(&mut self) -> Vec<SealedSegment> {
+        let segments = self.seal();
+        let next =
+            Log::new(self.segment_bytes, self.pages).behind(self.end, self.next_file, self.bytes_total);
+        *self = next;
+        segments
+    }
+
+    /// Makes an empty log continue after `end`, where `bytes_total` bytes of records are held elsewhere.
+    pub fn behind(self, end: Position, next_file: u64, bytes_total: u64) -> Log {
+        Log { end, next_file, bytes_total, ..self }
+    }
+
+    /// Notes in `origin` that the record at `offset` of a segment was copied to `in_copy`.
+    pub fn note_copy(&self, segment: &Segment, offset: usize, in_copy: usize, origin: &mut Origin) {
+        let dead = &self.dead[segment.number as usize];
+        match dead.origin.find(offset) {
+            Some((original, offset)) => origin.add(in_copy, original, offset),
+            None => {
+                let (file, bytes) = (segment.file, segment.buffer.len() as u64);
+                origin.add(in_copy, &Original { file, bytes, dead: dead.records.clone() }, offset);
+            }
+        }
+    }
+
+    /// Forgets the originals of each segment for which the file of one of them can't be used.
+    pub fn keep_originals(&mut self, is_usable: impl Fn(u64) -> bool) {
+        let is_lost =
+            |dead: &&mut Dead| !dead.origin.originals.iter().all(|original| is_usable(original.file));
+        self.dead.iter_mut().filter(is_lost).for_each(|dead| dead.origin = Origin::default());
+    }
+
+    /// The bytes of the segments that have no file, and no originals with files.
+    pub fn unwritten_bytes(&self, has_file: impl Fn(u64) -> bool) -> u64 {
+        let is_written = |segment: &Segment| {
+            let originals = &self.dead[segment.number as usize].origin.originals;
+            has_file(segment.file)
+                || !originals.is_empty() && originals.iter().all(|original| has_file(original.file))
+        };
+        let unwritten = self.table.iter().filter(|(_, segment)| !is_written(segment));
+        unwritten.map(|(_, segment)| segment.buffer.len() as u64).sum()
+    }
+
+    /// Assigns a new file to the segment with this file, if the segment still exists.
+    pub fn replace_file(&mut self, file: u64) {
+        self.keep_originals(|original| original != file);
+        let Some((first, segment)) = self.table.iter().find(|(_, segment)| segment.file == file) else {
+            return;
+        };
+        let (first, segment) = (*first, Segment { file: self.next_file, ..segment.clone() });
+        self.next_file += 1;
+        self.table.insert(first, segment);
+    }
+
+    /// The number of the next segment's file.
+    pub fn next_file(&self) -> u64 {
+        self.next_file
+    }
+
+    /// Replaces neighbouring segments by `output`, which holds their retained records.
+    pub fn replace(
+        &mut self,
+        inputs: &[(Position, Segment)],
+        output: Option<(Position, Segment, Origin)>,
+    ) -> Vec<Garbage> {
+        let mut garbage = Vec::with_capacity(inputs.len());
+        for (first, segment) in inputs {
+            assert!(!self.is_active(segment), "only sealed segments are replaced");
+            let removed = self.table.remove(first).expect("inputs stay in the table until they are replaced");
+            assert_eq!(removed.number, segment.number);
+            let dead = std::mem::take(&mut self.dead[segment.number as usize]);
+            self.bytes_dead -= dead.bytes;
+            self.bytes_total -= segment.record_bytes();
+            self.retiring.push_back(segment.number);
+            garbage.push(Garbage::Segment { directory: Arc::clone(&self.directory), number: segment.number });
+        }
+        if let Some((first, segment, origin)) = output {
+            self.dead[segment.number as usize].origin = origin;
+            self.bytes_total += segment.record_bytes();
+            assert!(self.table.insert(first, segment).is_none(), "positions are disjoint");
+        }
+        garbage
+    }
+
+    /// How many different numbers segments have had.
+    #[cfg(test)]
+    pub fn numbers(&self) -> usize {
+        self.dead.len()
+    }
+}

@@ -1,0 +1,398 @@
+//! The writer of the key space, and its private index.
+//!
+//! Owns: the index, the hash map of keys, the open transaction, the log, and the holds.
+//! Always true: the hash map and the index contain the same entries. A key of the index is live exactly if its
+//! newest version is not a tombstone.
+//! Not here: reading (`view`, `range`) and reclaiming memory (`clean`).
+
+use std::sync::Arc;
+
+use etchd_stdx::append::PageSource;
+use etchd_stdx::limits;
+use etchd_stdx::pool::Allocate;
+use etchd_stdx::prefetch;
+use etchd_stdx::types::{LeaseId, Revision};
+use etchd_stdx::work::Work;
+
+use super::clean::Cleaner;
+use super::holds::Holds;
+use super::index::{From, Index};
+use super::keys::{KeyHash, Keys};
+use super::load::{Cut, Marks};
+use super::pages::Pages;
+use super::records::{Change, RecordRef};
+use super::segments::{Log, LogCursor};
+use super::versions::{EntryRef, Garbage};
+use super::view::KvView;
+use super::{Access, Addr, Bytes, KeyRange, Version, range};
+
+/// The writer of the key space, owned by the sequencer.
+pub struct Store {
+    pub(super) revision: Revision,
+    pub(super) compact_revision: Revision,
+    /// Number of changes in the open transaction.
+    changes: i64,
+    pub(super) keys: Keys,
+    pub(super) index: Index,
+    pub(super) log: Log,
+    pub(super) holds: Holds,
+    pub(super) cleaner: Cleaner,
+    pages: Arc<Pages>,
+}
+
+/// How many keys or records are looked up together.
+pub const LOOK_AHEAD: usize = 32;
+/// With fewer keys than this, the index is in the processor's cache anyway.
+pub(super) const PREFETCH_KEYS_MIN: usize = 16 * 1024;
+/// Bytes of memory that a deleted key takes beside a copy of the key: its record, its version, and its part of the copied index.
+const TOMBSTONE_BYTES: u64 = 128;
+
+impl Store {
+    /// An empty key space at revision 1 that was never compacted (-1). `hash_seed` is the seed of the private
+    /// hash map, and has no visible effect.
+    #[cfg(any(test, feature = "internals"))]
+    pub fn new(hash_seed: u64) -> Store {
+        Store::in_pages(hash_seed, PageSource::HEAP)
+    }
+
+    /// An empty key space whose records lie in memory from `pages`.
+    pub fn in_pages(hash_seed: u64, pages: PageSource) -> Store {
+        Store::with_segments(hash_seed, limits::mvcc::SEGMENT_BYTES, pages)
+    }
+
+    /// An empty key space whose segments have at least the given size in bytes.
+    pub(super) fn with_segments(hash_seed: u64, segment_bytes: usize, pages: PageSource) -> Store {
+        Store {
+            revision: 1,
+            compact_revision: -1,
+            changes: 0,
+            keys: Keys::new(hash_seed, pages),
+            index: Index::default(),
+            log: Log::new(segment_bytes, pages),
+            holds: Holds::new(),
+            cleaner: Cleaner::default(),
+            pages: Arc::default(),
+        }
+    }
+
+    /// Changes the smallest size of a segment in bytes. Only allowed before the first record.
+    #[cfg(any(test, feature = "testing"))]
+    pub fn set_segment_bytes(&mut self, bytes: usize) {
+        self.log.segment_bytes = bytes;
+    }
+
+    /// Injected bug M25: after a compaction, the revision goes back to that of the newest live key.
+    #[cfg(any(test, feature = "testing"))]
+    pub fn forget_revision(&mut self) {
+        let newest = self.keys.iter().map(|entry| entry.entry().newest()).filter(Version::is_live);
+        let newest = newest.map(|version| version.main).max().unwrap_or(1);
+        if self.compact_revision > 0 {
+            self.revision = newest.max(self.compact_revision);
+        }
+    }
+
+    /// The current revision: that of the last transaction that ended.
+    pub fn revision(&self) -> Revision {
+        self.revision
+    }
+
+    /// The compact revision, -1 if the store was never compacted.
+    pub fn compact_revision(&self) -> Revision {
+        self.compact_revision
+    }
+
+    /// The newest version of a live key, including changes of the open transaction. `None` if the key does
+    /// not exist or is deleted.
+    pub fn live(&self, key: &[u8]) -> Option<Version> {
+        self.keys.find(key).map(|entry| entry.entry().newest()).filter(Version::is_live)
+    }
+
+    /// The record at an address that this store has returned since the last `clean`.
+    pub fn record(&self, addr: Addr) -> Access<RecordRef> {
+        Access::Ready(self.log.record(addr))
+    }
+
+    /// Looks up the keys that will be changed next, and changes nothing. A change waits for memory several
+    /// times, each time for one cache line. If many keys are looked up together, the processor waits for all
+    /// of them at once.
+    pub fn prefetch<'a>(&self, keys: impl Iterator<Item = &'a [u8]>) {
+        if self.index.len() >= PREFETCH_KEYS_MIN {
+            self.look_up(keys, true);
+        }
+    }
+
+    /// Loads the entries of keys into the processor's cache, whatever the size of the index. `adds` is true if
+    /// keys without an entry will be added, so that their places in the index are needed, too.
+    pub(super) fn look_up<'a>(&self, mut keys: impl Iterator<Item = &'a [u8]>, adds: bool) {
+        let (mut found, mut new) = ([None; LOOK_AHEAD], [&[][..]; LOOK_AHEAD]);
+        let mut hashes = [KeyHash::default(); LOOK_AHEAD];
+        loop {
+            // Each step is a short loop of its own, in which the processor waits for the memory of many keys at once.
+            let group = new.iter_mut().zip(keys.by_ref());
+            let count = group.map(|(place, key)| *place = key).count();
+            new[..count].iter().for_each(|key| prefetch::lines(key.as_ptr(), 1));
+            hashes.iter_mut().zip(&new[..count]).for_each(|(hash, key)| *hash = self.keys.hash(key));
+            hashes[..count].iter().for_each(|hash| self.keys.prefetch(*hash));
+            let mut new_count = 0;
+            for at in 0..count {
+                found[at] = self.keys.guess(hashes[at]);
+                match found[at] {
+                    Some(entry) => entry.prefetch_whole(),
+                    None if adds => (new[new_count], new_count) = (new[at], new_count + 1),
+                    None => {}
+                }
+            }
+            if new_count > 0 {
+                self.index
+                    .look()
+                    .prefetch(&new[..new_count], true)
+                    .flatten()
+                    .for_each(|entry| entry.reference().prefetch_key());
+            }
+            let entries = || found[..count].iter().flatten().map(EntryRef::entry);
+            std::hint::black_box(entries().map(|entry| entry.newest().main).fold(0, Revision::wrapping_add));
+            if count < LOOK_AHEAD {
+                return;
+            }
+        }
+    }
+
+    /// Looks up the keys of the next records of a walk, up to a revision. Returns the number of these
+    /// records.
+    pub(super) fn look_up_records(&self, cursor: &LogCursor, revision: Revision) -> usize {
+        let mut cursor = cursor.clone();
+        let next = || cursor.next(&self.log.table, self.log.end, revision).map(|(_, record)| record);
+        let records: Vec<RecordRef> = std::iter::from_fn(next).take(LOOK_AHEAD).collect();
+        self.look_up(records.iter().map(RecordRef::key), false);
+        records.len()
+    }
+
+    /// Writes a version in the open transaction, which the first change opens at `revision() + 1`. Returns
+    /// the live version that it replaces.
+    pub fn put(&mut self, key: &[u8], value: &[u8], lease: LeaseId) -> Option<Version> {
+        let main = self.revision + 1;
+        let hash = self.keys.hash(key);
+        let found = self.keys.find_hashed(hash, key);
+        let newest = found.map(|entry| entry.entry().newest());
+        let replaced = newest.filter(Version::is_live);
+        let (create, version) = replaced.map_or((main, 1), |r| (r.create, r.version + 1));
+        let version = self.write(key, value, Version { main, create, version, lease, addr: Addr(0) });
+        match (found, newest) {
+            (Some(entry), Some(newest)) => {
+                add_version(entry, newest, version, self.keys.pool());
+                if replaced.is_none() {
+                    // The index counts live keys, so a key that is created again changes the count, though no
+                    // entry is added.
+                    self.index.mark(&[entry], true, main);
+                }
+            }
+            (_, _) => {
+                let entry = self.keys.make(key, version);
+                self.keys.insert(hash, entry);
+                self.index.insert(entry, main);
+            }
+        }
+        replaced
+    }
+
+    /// Writes a tombstone, and returns the version that was deleted. If the key is not live, returns `None`
+    /// and changes nothing.
+    pub fn delete(&mut self, key: &[u8]) -> Option<Version> {
+        let entry = self.keys.find(key)?;
+        let deleted = Some(entry.entry().newest()).filter(Version::is_live)?;
+        self.write_tombstone(entry, deleted);
+        self.index.mark(&[entry], false, self.revision + 1);
+        Some(deleted)
+    }
+
+    /// Writes a tombstone. The caller has to mark the key as dead in the index.
+    fn write_tombstone(&mut self, entry: EntryRef, newest: Version) {
+        let main = self.revision + 1;
+        let tombstone = Version { main, create: 0, version: 0, lease: 0, addr: Addr(0) };
+        let version = self.write(entry.entry().key(), &[], tombstone);
+        add_version(entry, newest, version, self.keys.pool());
+    }
+
+    /// Writes tombstones for the next live keys of an interval after the key `after`, at most [`LOOK_AHEAD`],
+    /// in key order. Calls `each` with every key and its deleted version. Returns the last key, or `None` if
+    /// no key was left.
+    ///
+    /// This costs less for each key than [`Store::delete`], because keys are not looked up one by one, and
+    /// the processor waits for the memory of many keys at once.
+    pub fn delete_some(
+        &mut self,
+        keys: &KeyRange,
+        after: Option<&[u8]>,
+        mut each: impl FnMut(&[u8], Version),
+    ) -> Option<bytes::Bytes> {
+        let from = From { key: after.unwrap_or(range::start(keys)), is_after: after.is_some() };
+        let end = range::end(keys);
+        let live = self.index.look().live_from(from, Revision::MAX);
+        let live = live.take_while(|entry| end.is_none_or(|end| entry.key() < end));
+        let found: Vec<(EntryRef, Version)> =
+            live.take(LOOK_AHEAD).map(|entry| (entry.reference(), entry.newest())).collect();
+        for (entry, newest) in &found {
+            self.write_tombstone(*entry, *newest);
+            each(entry.entry().key(), *newest);
+        }
+        let entries: Vec<EntryRef> = found.iter().map(|(entry, _)| *entry).collect();
+        self.index.mark(&entries, false, self.revision + 1);
+        let last = found.last().map(|(entry, _)| entry);
+        last.map(|entry| bytes::Bytes::copy_from_slice(entry.entry().key()))
+    }
+
+    /// About the bytes of memory that deleting these keys would take until the next compaction, in O(log n). The first key stands
+    /// for the length of all.
+    pub fn tombstones_bytes(&self, keys: &KeyRange) -> u64 {
+        let (look, from) = (self.index.look(), From { key: range::start(keys), is_after: false });
+        let count = match keys {
+            KeyRange::Point(key) => u64::from(self.live(key).is_some()),
+            KeyRange::Between(start, end) if start >= end => 0,
+            KeyRange::From(_) | KeyRange::Between(..) => {
+                look.count(from, range::end(keys), Revision::MAX, &mut Work::new(u32::MAX)).0
+            }
+        };
+        let key_bytes = look.live_from(from, Revision::MAX).next().map_or(0, |entry| entry.key().len());
+        count * (TOMBSTONE_BYTES + key_bytes as u64)
+    }
+
+    /// Appends the record of a change, and returns the version with its address.
+    fn write(&mut self, key: &[u8], value: &[u8], version: Version) -> Version {
+        let addr = self.log.append(Change { sub: self.changes, version, key, value });
+        self.changes += 1;
+        Version { addr, ..version }
+    }
+
+    /// The number of changes in the open transaction, which is also the next sub-revision.
+    #[cfg(any(test, feature = "internals"))]
+    pub fn changes(&self) -> i64 {
+        self.changes
+    }
+
+    /// The revision that a read inside the open transaction reports: `revision()`, or one more if the
+    /// transaction has changes.
+    pub fn working_revision(&self) -> Revision {
+        self.revision + i64::from(self.changes > 0)
+    }
+
+    /// Ends the transaction. Its changes become the current revision, which is returned.
+    pub fn end_txn(&mut self) -> Revision {
+        self.revision = self.working_revision();
+        self.changes = 0;
+        self.revision
+    }
+
+    /// A view of the current state, including changes of the open transaction, in O(1). A view that is taken
+    /// inside a transaction serves only that transaction's own reads, because later changes of the same keys
+    /// may become visible in it.
+    pub fn view(&mut self) -> KvView {
+        self.index.take_old(self.holds.old_nodes());
+        let hold = self.holds.hold();
+        self.index.give_back(self.holds.unreachable_nodes());
+        KvView {
+            revision: self.working_revision(),
+            compact_revision: self.compact_revision,
+            index: self.index.view(),
+            table: self.log.table.clone(),
+            end: self.log.end,
+            directory: Arc::clone(&self.log.directory),
+            // Later changes of the open transaction may change what its revision shows, so its reads must not leave counts
+            // for others.
+            pages: if self.changes == 0 { Arc::clone(&self.pages) } else { Arc::default() },
+            _hold: hold,
+        }
+    }
+
+    /// Moves the compact revision. The caller has checked that `compact_revision() < revision <= revision()`.
+    /// A store that was never compacted can be compacted to 0 once.
+    pub fn compact(&mut self, revision: Revision) {
+        assert!(self.compact_revision < revision, "the caller refuses what is already compacted");
+        assert!(revision <= self.revision, "the caller refuses future revisions");
+        self.compact_revision = revision;
+    }
+
+    /// The current key space for a checkpoint, taken between two transactions. Ends the growing segment.
+    pub fn cut(&mut self) -> Cut {
+        assert_eq!(self.changes, 0, "a checkpoint lies between two transactions");
+        let segments = self.log.seal();
+        let marks = Marks {
+            revision: self.revision,
+            compact_revision: self.compact_revision,
+            cleaned_revision: self.cleaner.cleaned(),
+            next_file: self.log.next_file(),
+            keys: self.index.len() as u64,
+        };
+        Cut { marks, segments }
+    }
+
+    /// Notes that files of segments with numbers up to `last` already exist, so that new segments get higher
+    /// ones.
+    pub fn skip_files(&mut self, last: u64) {
+        let next = self.log.next_file().max(last + 1);
+        self.log.resume(next);
+    }
+
+    /// Assigns a new file to the segment whose file is damaged. The next checkpoint writes it.
+    pub fn replace_file(&mut self, file: u64) {
+        self.log.replace_file(file);
+        self.cleaner.distrust_originals();
+    }
+
+    /// Forgets where cleaning has copied records from, unless these files still exist.
+    pub fn keep_originals(&mut self, has_file: impl Fn(u64) -> bool) {
+        self.log.keep_originals(has_file);
+    }
+
+    /// The bytes of records that a checkpoint has to write at least.
+    pub fn unwritten_bytes(&self, has_file: impl Fn(u64) -> bool) -> u64 {
+        self.log.unwritten_bytes(has_file)
+    }
+
+    /// The floor up to which cleaning is complete, -1 if there was no compaction.
+    pub fn cleaned_to(&self) -> Revision {
+        if self.compact_revision < 0 { -1 } else { self.cleaner.cleaned() }
+    }
+
+    /// The bytes of retained records, and those of all segments.
+    pub fn bytes(&self) -> Bytes {
+        self.log.bytes()
+    }
+
+    /// Takes the memory that was cut off and that no view can reach any more. Dropping it frees it. Readers
+    /// that borrow a view under an epoch are not counted, so the owner of that view has to keep it as long as
+    /// they use it.
+    pub fn take_retired(&mut self) -> Vec<Retired> {
+        self.holds.take_unreachable().into_iter().map(|garbage| Retired { _garbage: garbage }).collect()
+    }
+
+    /// Removes an entry from the index and the hash map.
+    pub(super) fn remove_entry(&mut self, entry: EntryRef) {
+        assert!(!entry.entry().newest().is_live(), "only dead entries are removed");
+        self.index.remove(entry, |entry| self.holds.discard(Garbage::Entry { entry }));
+        self.keys.remove(entry.entry().key());
+    }
+}
+
+/// Adds a version to an entry. If the open transaction has already changed the key, the version replaces that
+/// change.
+pub(super) fn add_version(entry: EntryRef, newest: Version, version: Version, pool: &impl Allocate) {
+    if newest.main == version.main {
+        let former = entry.entry().replace_newest(version);
+        assert_eq!(former, newest);
+    } else {
+        entry.entry().append(version, pool);
+    }
+}
+
+impl Drop for Store {
+    fn drop(&mut self) {
+        let entries = self.keys.drain().chain(self.index.take_separating());
+        let garbage = entries.map(|entry| Garbage::Entry { entry }).collect();
+        self.holds.leave(garbage, self.cleaner.take_detached());
+    }
+}
+
+/// Memory that was cut off. Dropping it frees it.
+pub struct Retired {
+    _garbage: Garbage,
+}

@@ -1,0 +1,641 @@
+//! Version lists. Each key has a slot for its first version, and a list of chunks for later ones, which grows
+//! only at its head.
+//!
+//! Owns: [`Entry`] (a key and its list), the pointers between chunks, and what was cut off ([`Garbage`]).
+//! Always true: the main revisions of a list strictly ascend towards the head. A slot below `len` never
+//! changes, except for its address. While its revision is not published yet, everything but its main revision
+//! may change.
+//! Not here: which keys exist, where records lie, and when the last reader of garbage is gone (`holds`).
+//!
+//! This is the only file of `pure` with `unsafe` code. All of its blocks rely on three facts:
+//! 1. There is one writer. `append`, `replace_newest`, `cut`, `swing` and the functions that make and free
+//!    entries are called only by the one `Store` that owns the entries (`&mut Store`), never by readers.
+//!    While a store is loaded it has no readers, and each entry belongs to one thread at a time.
+//! 2. Readers come through a `KvView`. Whatever is cut off becomes [`Garbage`]. The store frees garbage only
+//!    after every view is gone that existed when it was cut off (`holds.rs`), or leaves it to the last view.
+//! 3. Slots consist of atomics, and are published by `len` or by the head pointer (Release, Acquire).
+#![expect(unsafe_code, reason = "readers follow pointers that the one writer appends and cuts")]
+
+use std::alloc::Layout;
+use std::mem::offset_of;
+use std::ptr::{self, NonNull};
+use std::slice;
+use std::sync::Arc;
+
+use super::{Addr, Version};
+use etchd_stdx::append::{AppendBuf, Directory};
+use etchd_stdx::pool::{Allocate, Place, Pool};
+use etchd_stdx::prefetch;
+use etchd_stdx::sync::{AtomicI64, AtomicPtr, AtomicU16, AtomicU64, Life, Ordering, owned};
+use etchd_stdx::types::Revision;
+
+/// The possible numbers of slots in a chunk. A growing list begins with the second size, and takes the next
+/// larger one for each new chunk. The first size serves lists that only get a tombstone, and what a cut
+/// leaves. A read at an old revision looks at one chunk after the other, so there must be few of them,
+/// however many versions a key has.
+const CAPACITIES: [u16; 10] = [1, 4, 16, 64, 128, 256, 512, 1_024, 2_048, 4_096];
+/// The most chunks that one piece of garbage frees, so that freeing a long list can be spread over time.
+const CHUNKS_PER_PIECE: usize = 4;
+
+#[derive(Default)]
+struct Slot {
+    main: AtomicI64,
+    create: AtomicI64,
+    version: AtomicI64,
+    lease: AtomicI64,
+    addr: AtomicU64,
+}
+
+impl Slot {
+    fn fill(&self, version: Version) {
+        self.main.store(version.main, Ordering::Relaxed);
+        self.fill_rest(version);
+    }
+
+    fn fill_rest(&self, version: Version) {
+        self.create.store(version.create, Ordering::Relaxed);
+        self.version.store(version.version, Ordering::Relaxed);
+        self.lease.store(version.lease, Ordering::Relaxed);
+        self.addr.store(version.addr.0, Ordering::Release);
+    }
+
+    fn main(&self) -> Revision {
+        self.main.load(Ordering::Relaxed)
+    }
+
+    fn read(&self) -> Version {
+        // Acquire: a reader that sees a new address also sees the record that was copied there.
+        let addr = Addr(self.addr.load(Ordering::Acquire));
+        Version {
+            main: self.main(),
+            create: self.create.load(Ordering::Relaxed),
+            version: self.version.load(Ordering::Relaxed),
+            lease: self.lease.load(Ordering::Relaxed),
+            addr,
+        }
+    }
+}
+
+/// The header of a chunk. Its slots follow in the same allocation, oldest first.
+#[repr(C)]
+struct Chunk {
+    older: AtomicPtr<Chunk>,
+    /// The oldest chunk of the list. Only the writer uses it, and only in the newest chunk.
+    tail: AtomicPtr<Chunk>,
+    /// The number of slots in use.
+    len: AtomicU16,
+    /// The oldest slot that still belongs to the list.
+    first: AtomicU16,
+    capacity: u16,
+    place: Place,
+    life: Life,
+    slots: [Slot; 0],
+}
+
+impl Chunk {
+    fn layout(capacity: u16) -> Layout {
+        let slots = Layout::array::<Slot>(usize::from(capacity)).expect("some thousand slots");
+        Layout::new::<Chunk>().extend(slots).expect("some thousand slots").0.pad_to_align()
+    }
+
+    /// Allocates a chunk without used slots. The caller owns it.
+    fn alloc(capacity: u16, older: *mut Chunk, pool: &impl Allocate) -> *mut Chunk {
+        let layout = Chunk::layout(capacity);
+        let (memory, place) = pool.alloc(layout);
+        let chunk = memory.as_ptr().cast::<Chunk>();
+        let header = Chunk {
+            older: AtomicPtr::new(older),
+            tail: AtomicPtr::new(chunk),
+            len: AtomicU16::new(0),
+            first: AtomicU16::new(0),
+            capacity,
+            place,
+            life: Life::new(),
+            slots: [],
+        };
+        // SAFETY: the allocation has room for a header, is aligned for it, and is used by nobody else yet.
+        // The slots behind it are valid as zeros, because they consist of atomic integers.
+        unsafe { chunk.write(header) };
+        #[cfg(etchd_loom)]
+        (0..usize::from(capacity)).for_each(|at| {
+            // SAFETY: the allocation has room for the slots. They are written because the checker's atomics
+            // are not valid as zeros.
+            unsafe { (&raw mut (*chunk).slots).cast::<Slot>().add(at).write(Slot::default()) };
+        });
+        chunk
+    }
+
+    /// # Safety
+    /// `chunk` came from `alloc`, nobody else can reach it, and it is not used again.
+    unsafe fn free(chunk: *mut Chunk) {
+        // SAFETY: the caller promises that the header is alive.
+        let header = unsafe { &*chunk };
+        let layout = Chunk::layout(header.capacity);
+        if header.life.end() {
+            return;
+        }
+        let (memory, place) = (NonNull::new(chunk.cast()).expect("promised by the caller"), header.place);
+        // SAFETY: the caller promises that nobody uses the chunk; place and layout are those of `alloc`.
+        // Atomics need no drop.
+        unsafe { Pool::free(memory, place, layout) };
+    }
+}
+
+/// A reference to a chunk that is alive for `'a`.
+#[derive(Clone, Copy)]
+struct ChunkRef<'a> {
+    chunk: *mut Chunk,
+    header: &'a Chunk,
+}
+
+impl<'a> ChunkRef<'a> {
+    /// # Safety
+    /// `chunk` is null, or it came from `Chunk::alloc` and is not freed during `'a`.
+    unsafe fn new(chunk: *mut Chunk) -> Option<ChunkRef<'a>> {
+        // SAFETY: promised by the caller.
+        let header = unsafe { chunk.as_ref() }?;
+        header.life.look();
+        Some(ChunkRef { chunk, header })
+    }
+
+    fn older(self) -> Option<ChunkRef<'a>> {
+        // SAFETY: the chunk that a living chunk links to stays alive at least as long as a reader may follow
+        // the link (fact 2), because it is cut off together with this chunk or later, never before.
+        unsafe { ChunkRef::new(self.header.older.load(Ordering::Acquire)) }
+    }
+
+    fn len(self) -> usize {
+        usize::from(self.header.len.load(Ordering::Acquire))
+    }
+
+    fn first(self) -> usize {
+        usize::from(self.header.first.load(Ordering::Acquire))
+    }
+
+    fn slot(self, at: usize) -> &'a Slot {
+        self.header.life.look();
+        assert!(at < usize::from(self.header.capacity), "slots are asked for below the capacity");
+        // SAFETY: `slots` lies in the allocation that `self.chunk` points to.
+        let slots = unsafe { &raw const (*self.chunk).slots }.cast::<Slot>();
+        // SAFETY: the assertion checks the bounds. `chunk` has the provenance of the whole allocation, which
+        // lives as long as the header.
+        let slot = unsafe { slots.add(at) };
+        // SAFETY: slots are valid from the allocation on (as zeros), and live for `'a`. All their fields are
+        // atomic, so sharing them with the writer is no data race.
+        unsafe { &*slot }
+    }
+
+    /// The newest slot of this chunk that belongs to the list and whose main revision is at most `revision`.
+    fn newest_at(self, revision: Revision) -> Option<usize> {
+        let (first, len) = (self.first(), self.len());
+        if first >= len || self.slot(first).main() > revision {
+            return None;
+        }
+        // Most reads want the newest version. For the others, a binary search follows.
+        if self.slot(len - 1).main() <= revision {
+            return Some(len - 1);
+        }
+        let (mut low, mut high) = (first, len - 1);
+        while high - low > 1 {
+            let middle = low.midpoint(high);
+            if self.slot(middle).main() <= revision {
+                low = middle;
+            } else {
+                high = middle;
+            }
+        }
+        Some(low)
+    }
+}
+
+/// The front of an entry's memory. The bytes of the key follow in the same allocation.
+#[repr(C)]
+struct Front {
+    /// The newest chunk. It is null as long as the first version is the only one.
+    head: AtomicPtr<Chunk>,
+    /// The first version, which is older than all chunks. Most keys have no other version, and need no chunk.
+    first: Slot,
+    life: Life,
+    key_length: u32,
+    place: Place,
+    key: [u8; 0],
+}
+
+/// The main revision of a first slot that was cut off. No read sees it.
+const CUT: Revision = Revision::MAX;
+
+impl Front {
+    fn layout(key_length: usize) -> Layout {
+        let size = offset_of!(Front, key) + key_length;
+        let size = size.max(size_of::<Front>());
+        Layout::from_size_align(size, align_of::<Front>()).expect("a key is smaller than 4 GiB")
+    }
+}
+
+/// A key and the list of its versions, alive for `'a`.
+#[derive(Clone, Copy)]
+pub(super) struct Entry<'a> {
+    whole: NonNull<Front>,
+    front: &'a Front,
+}
+
+/// The result of a cut.
+pub(super) struct Cut {
+    /// A version that earlier cuts had kept and that is dead now, if it is older than the former floor.
+    pub dead: Option<Version>,
+    /// False if the whole list is dead. The entry has to be removed then.
+    pub kept: bool,
+    /// The number of chunks that were looked through, as a measure of the work.
+    pub chunks: u32,
+}
+
+impl<'a> Entry<'a> {
+    pub fn reference(self) -> EntryRef {
+        EntryRef(self.whole)
+    }
+
+    pub fn key(self) -> &'a [u8] {
+        let length = self.front.key_length as usize;
+        // SAFETY: `whole` has the provenance of the whole allocation. This many bytes of the key were written
+        // behind the front before anybody else could see them. They never change, and live as long as the
+        // front.
+        unsafe { slice::from_raw_parts((&raw const (*self.whole.as_ptr()).key).cast(), length) }
+    }
+
+    fn head(self) -> Option<ChunkRef<'a>> {
+        self.front.life.look();
+        // SAFETY: like every chunk of the list, the head lives at least as long as a reader may look at it
+        // (fact 2).
+        unsafe { ChunkRef::new(self.front.head.load(Ordering::Acquire)) }
+    }
+
+    fn tail(self) -> Option<ChunkRef<'a>> {
+        let tail = self.head()?.header.tail.load(Ordering::Relaxed);
+        // SAFETY: the tail is as alive as the head. Only the writer asks for it, and it moves the tail before
+        // it cuts.
+        unsafe { ChunkRef::new(tail) }
+    }
+
+    fn set_tail(self, tail: *mut Chunk) {
+        let head = self.head().expect("a list with a tail has a head");
+        head.header.tail.store(tail, Ordering::Relaxed);
+    }
+
+    /// The version that a read at `revision` sees. It may be a tombstone.
+    pub fn at(self, revision: Revision) -> Option<Version> {
+        let mut chunk = self.head();
+        while let Some(here) = chunk {
+            if let Some(at) = here.newest_at(revision) {
+                return Some(here.slot(at).read());
+            }
+            chunk = here.older();
+        }
+        let first = &self.front.first;
+        (first.main() <= revision).then(|| first.read())
+    }
+
+    fn newest_slot(self) -> &'a Slot {
+        self.head().map_or(&self.front.first, |head| head.slot(head.len() - 1))
+    }
+
+    /// The newest version, which may be a tombstone or not published yet. Only for the writer.
+    pub fn newest(self) -> Version {
+        self.newest_slot().read()
+    }
+
+    /// The oldest version that is left. Only for the writer.
+    pub fn oldest(self) -> Version {
+        let first = &self.front.first;
+        match self.tail() {
+            Some(tail) if first.main() == CUT => tail.slot(tail.first()).read(),
+            _ => first.read(),
+        }
+    }
+
+    /// Adds a version that is newer than all others. Chunks are allocated from `pool`. Only for the writer.
+    pub fn append(self, version: Version, pool: &impl Allocate) {
+        let head = self.head();
+        assert!(version.main > self.newest_slot().main(), "mains of a list strictly ascend");
+        let capacity = match head {
+            Some(head) if head.len() < usize::from(head.header.capacity) => {
+                let len = head.len();
+                head.slot(len).fill(version);
+                head.header.len.store(len as u16 + 1, Ordering::Release);
+                return;
+            }
+            Some(head) => CAPACITIES.into_iter().find(|c| *c > head.header.capacity),
+            // A key that was put once and then deleted rarely gets another version.
+            None => Some(CAPACITIES[usize::from(version.is_live())]),
+        };
+        let older = head.map_or(ptr::null_mut(), |head| head.chunk);
+        let fresh = Chunk::alloc(capacity.unwrap_or(CAPACITIES[CAPACITIES.len() - 1]), older, pool);
+        // SAFETY: the chunk was just allocated, and belongs to this list from now on.
+        let chunk = unsafe { ChunkRef::new(fresh) }.expect("allocated");
+        chunk.slot(0).fill(version);
+        chunk.header.len.store(1, Ordering::Release);
+        if let Some(head) = head {
+            chunk.header.tail.store(head.header.tail.load(Ordering::Relaxed), Ordering::Relaxed);
+        }
+        self.front.head.store(fresh, Ordering::Release);
+    }
+
+    /// Replaces the newest version by one with the same main revision, which must not be published yet.
+    /// Returns the replaced version. Only for the writer.
+    pub fn replace_newest(self, version: Version) -> Version {
+        let slot = self.newest_slot();
+        let former = slot.read();
+        assert_eq!(former.main, version.main, "only the open transaction's slot is replaced");
+        // The main revision stays untouched, because it is the only field of this slot that readers of older
+        // revisions look at.
+        slot.fill_rest(version);
+        former
+    }
+
+    /// Cuts off everything that no read at or above `floor` needs. These are the versions older than the
+    /// newest one at the floor, and that one, too, if it is a tombstone (its record may stay). A second cut
+    /// at the same floor changes nothing. `former` is the floor of the store's previous cut. Only for the
+    /// writer.
+    pub fn cut(self, floor: Revision, former: Revision, garbage: &mut Vec<Chain>, pool: &Pool) -> Cut {
+        let (mut newer, mut next, mut chunks) = (None, self.head(), 1);
+        let (here, at) = loop {
+            let Some(here) = next else {
+                return Cut { dead: None, kept: self.cut_first(floor, newer.is_some()), chunks };
+            };
+            if let Some(at) = here.newest_at(floor) {
+                break (here, at);
+            }
+            (newer, next, chunks) = (Some(here), here.older(), chunks + 1);
+        };
+        let kept = here.slot(at).read();
+        let oldest = self.oldest();
+        let dead = (oldest.main < former && oldest.main < kept.main).then_some(oldest);
+        // The first slot is marked before newer versions are cut off, because a reader that no longer finds
+        // those must not find this one.
+        self.front.first.main.store(CUT, Ordering::Relaxed);
+        let rest = here.header.older.swap(ptr::null_mut(), Ordering::AcqRel);
+        if !rest.is_null() {
+            garbage.push(Chain(rest));
+        }
+        let from = if kept.is_live() { at } else { at + 1 };
+        if from < here.len() {
+            self.cut_inside(newer, here, from, garbage, pool);
+        } else if let Some(newer) = newer {
+            newer.header.older.store(ptr::null_mut(), Ordering::Release);
+            self.set_tail(newer.chunk);
+            garbage.push(Chain(here.chunk));
+        } else {
+            return Cut { dead, kept: false, chunks };
+        }
+        Cut { dead, kept: true, chunks }
+    }
+
+    /// Cuts off the first version if it is a tombstone at the floor. Returns false if nothing is left then.
+    fn cut_first(self, floor: Revision, has_newer: bool) -> bool {
+        let first = &self.front.first;
+        if first.main() > floor || first.read().is_live() {
+            return true;
+        }
+        if has_newer {
+            first.main.store(CUT, Ordering::Release);
+        }
+        has_newer
+    }
+
+    /// Makes slot `from` of the chunk `here` the oldest of the list. All older chunks were cut off before.
+    fn cut_inside(
+        self,
+        newer: Option<ChunkRef<'_>>,
+        here: ChunkRef<'_>,
+        from: usize,
+        garbage: &mut Vec<Chain>,
+        pool: &Pool,
+    ) {
+        let live = here.len() - from;
+        if live * 2 > usize::from(here.header.capacity) {
+            here.header.first.store(from as u16, Ordering::Release);
+            self.set_tail(here.chunk);
+            return;
+        }
+        // Most of the slots are dead, so the others move to a chunk of a fitting size.
+        let capacity = CAPACITIES.into_iter().find(|c| usize::from(*c) >= live).expect("fewer than before");
+        let fresh = Chunk::alloc(capacity, ptr::null_mut(), pool);
+        // SAFETY: the chunk was just allocated, and belongs to this list from now on.
+        let chunk = unsafe { ChunkRef::new(fresh) }.expect("allocated");
+        (0..live).for_each(|at| chunk.slot(at).fill(here.slot(from + at).read()));
+        chunk.header.len.store(live as u16, Ordering::Release);
+        let link = newer.map_or(&self.front.head, |newer| &newer.header.older);
+        link.store(fresh, Ordering::Release);
+        self.set_tail(fresh);
+        garbage.push(Chain(here.chunk));
+    }
+
+    /// Changes the address of the version of `main` to `to` if it is `from`. Returns true if it was, and the
+    /// number of chunks that were looked through. Only for the writer.
+    pub fn swing(self, main: Revision, from: Addr, to: Addr) -> (bool, u32) {
+        let swing = |slot: &Slot| {
+            let found = slot.main() == main && slot.addr.load(Ordering::Relaxed) == from.0;
+            if found {
+                slot.addr.store(to.0, Ordering::Release);
+            }
+            found
+        };
+        let find = |chunk: ChunkRef<'_>| chunk.newest_at(main).is_some_and(|at| swing(chunk.slot(at)));
+        // The records that cleaning moves nearly always belong to the oldest version.
+        if swing(&self.front.first) || self.tail().is_some_and(find) {
+            return (true, 1);
+        }
+        let (mut chunk, mut chunks) = (self.head(), 1);
+        while let Some(here) = chunk {
+            if here.newest_at(main).is_some() {
+                return (find(here), chunks);
+            }
+            (chunk, chunks) = (here.older(), chunks + 1);
+        }
+        (false, chunks)
+    }
+}
+
+#[cfg(test)]
+impl Entry<'_> {
+    /// The number of chunks that a read at the oldest revision looks at.
+    pub fn chunks(self) -> usize {
+        std::iter::successors(self.head(), |chunk| chunk.older()).count()
+    }
+
+    /// The number of slots that the list occupies in memory, without the one in the entry.
+    pub fn slots(self) -> usize {
+        let chunks = std::iter::successors(self.head(), |chunk| chunk.older());
+        chunks.map(|chunk| usize::from(chunk.header.capacity)).sum()
+    }
+}
+
+/// Chunks that belong to no list any more, linked by `older`. Dropping the chain frees them.
+pub(super) struct Chain(*mut Chunk);
+
+// SAFETY: the chain owns its chunks, and they are not bound to a thread.
+unsafe impl Send for Chain {}
+// SAFETY: a shared reference to a chain gives access to nothing.
+unsafe impl Sync for Chain {}
+
+impl Chain {
+    /// Takes off a piece at the front that is small enough to be freed at once.
+    pub fn peel(&mut self) -> Option<Chain> {
+        let piece = self.0;
+        // SAFETY: the chain owns its chunks.
+        let mut last = unsafe { ChunkRef::new(piece) }?;
+        for _ in 1..CHUNKS_PER_PIECE {
+            let Some(next) = last.older() else { break };
+            last = next;
+        }
+        self.0 = last.header.older.swap(ptr::null_mut(), Ordering::AcqRel);
+        Some(Chain(piece))
+    }
+}
+
+impl Drop for Chain {
+    fn drop(&mut self) {
+        let mut chunk = self.0;
+        while !chunk.is_null() {
+            // SAFETY: the chain owns its chunks, and nobody looks at them any more (fact 2).
+            let older = unsafe { (*chunk).older.load(Ordering::Relaxed) };
+            // SAFETY: the chain owns the chunk, and its link was read before.
+            unsafe { Chunk::free(chunk) };
+            chunk = older;
+        }
+    }
+}
+
+/// A reference to an entry that the store owns, as the index and the hash map hold it. It is a plain pointer
+/// without a reference count, so that a node of the index can be copied without access to its entries.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub(super) struct EntryRef(NonNull<Front>);
+
+// SAFETY: an entry consists of atomics and of bytes that never change, so any thread may use it.
+unsafe impl Send for EntryRef {}
+// SAFETY: the reason is the same as for `Send`.
+unsafe impl Sync for EntryRef {}
+
+impl EntryRef {
+    /// Makes an entry with its first version. The store owns it until it becomes garbage.
+    pub fn alloc(key: &[u8], version: Version, pool: &impl Allocate) -> EntryRef {
+        let (whole, place) = pool.alloc(Front::layout(key.len()));
+        let whole = whole.cast::<Front>();
+        let memory = whole.as_ptr();
+        let front = Front {
+            head: AtomicPtr::new(ptr::null_mut()),
+            first: Slot::default(),
+            life: Life::new(),
+            key_length: u32::try_from(key.len()).expect("a key is smaller than 4 GiB"),
+            place,
+            key: [],
+        };
+        front.first.fill(version);
+        // SAFETY: the allocation is used by nobody else yet, has room for a front and is aligned for it.
+        unsafe { memory.write(front) };
+        // SAFETY: the layout has room for the key behind the front, in memory that nobody else uses yet.
+        unsafe { (&raw mut (*memory).key).cast::<u8>().copy_from_nonoverlapping(key.as_ptr(), key.len()) };
+        EntryRef(whole)
+    }
+
+    /// Begins to load the key into the processor's cache. Its length is not known yet, so the end of a long one is
+    /// left out.
+    #[inline]
+    pub fn prefetch_key(self) {
+        prefetch::lines(self.0.as_ptr().wrapping_byte_add(offset_of!(Front, key_length)), 128);
+    }
+
+    /// Begins to load the key and the first version into the processor's cache.
+    #[inline]
+    pub fn prefetch_whole(self) {
+        prefetch::lines(self.0.as_ptr(), 1);
+        self.prefetch_key();
+    }
+
+    /// Begins to load the bytes of a usual key, with `is_whole` also the first version, for a pass over very many entries. It
+    /// is limited by the number of lines that the processor can wait for.
+    #[inline]
+    pub fn prefetch_for_pass(self, is_whole: bool) {
+        const KEY_BYTES_USUAL: usize = 40;
+        let (start, end) = (self.0.as_ptr(), offset_of!(Front, key) + KEY_BYTES_USUAL);
+        let first = if is_whole { 0 } else { offset_of!(Front, key_length) };
+        prefetch::far_lines(start.wrapping_byte_add(first), end - first);
+        prefetch::far_lines(start.wrapping_byte_add(end - 1), 1);
+    }
+
+    /// The entry itself. Its lifetime is that of the index or map in which the reference was found.
+    pub fn entry(&self) -> Entry<'_> {
+        // SAFETY: an entry is freed only as garbage (fact 2), after all views are gone whose index contains
+        // it.
+        let front = unsafe { self.0.as_ref() };
+        front.life.look();
+        Entry { whole: self.0, front }
+    }
+
+    /// # Safety
+    /// The entry was removed from the index and the map, exactly once, and nobody can reach it any more.
+    unsafe fn free(mut self) {
+        // SAFETY: the caller promises that the entry is alive and that nobody else uses it.
+        let front = unsafe { self.0.as_mut() };
+        drop(Chain(owned(&mut front.head)));
+        let (place, layout) = (front.place, Front::layout(front.key_length as usize));
+        if front.life.end() {
+            return;
+        }
+        // SAFETY: the caller promises that nobody uses the entry; place and layout are those of `alloc`.
+        // Atomics need no drop.
+        unsafe { Pool::free(self.0.cast(), place, layout) };
+    }
+}
+
+/// A place for a reference to an entry in memory that readers and the writer share. It is empty at first.
+#[derive(Default)]
+pub(super) struct EntryCell(AtomicPtr<Front>);
+
+impl EntryCell {
+    #[inline]
+    pub fn get(&self) -> Option<EntryRef> {
+        NonNull::new(self.0.load(Ordering::Relaxed)).map(EntryRef)
+    }
+
+    #[inline]
+    pub fn set(&self, entry: Option<EntryRef>) {
+        self.0.store(entry.map_or(ptr::null_mut(), |entry| entry.0.as_ptr()), Ordering::Relaxed);
+    }
+
+    /// The entry itself. Its lifetime is that of the view in which the place was found.
+    #[inline]
+    pub fn entry(&self) -> Option<Entry<'_>> {
+        let whole = NonNull::new(self.0.load(Ordering::Relaxed))?;
+        // SAFETY: an entry is freed only as garbage (fact 2), after all views are gone that can reach it. What
+        // publishes a view also publishes the entries that it can reach.
+        let front = unsafe { whole.as_ref() };
+        front.life.look();
+        Some(Entry { whole, front })
+    }
+}
+
+/// Memory that was cut off, but may still be used by views that existed then. Dropping it frees it.
+pub(super) enum Garbage {
+    Chunks { _chain: Chain },
+    Entry { entry: EntryRef },
+    Segment { directory: Arc<Directory<AppendBuf>>, number: u32 },
+}
+
+impl Drop for Garbage {
+    fn drop(&mut self) {
+        match self {
+            Garbage::Chunks { .. } => {}
+            Garbage::Entry { entry } => {
+                // SAFETY: the entry left the index and the map when it became garbage, exactly once. Garbage
+                // is dropped when no view can reach it any more (fact 2).
+                unsafe { entry.free() };
+            }
+            Garbage::Segment { directory, number } => {
+                // SAFETY: all slots got other addresses before the segment became garbage, and no view is
+                // left that existed before (fact 2). So no address of this segment is looked up any more. The
+                // store uses the number again only after it finds the place free.
+                drop(unsafe { directory.take(*number) });
+            }
+        }
+    }
+}

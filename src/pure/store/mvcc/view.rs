@@ -1,0 +1,173 @@
+//! A view: the key space at one moment, for readers on any thread.
+//!
+//! Owns: a view of the index, a table of segments, and a hold.
+//! Always true: a view shows only what its revision shows, whatever the writer does in the meantime.
+//! Not here: ranges (`range`) and hashes (`hash`).
+
+use std::sync::Arc;
+
+use etchd_stdx::append::{AppendBuf, Directory};
+use etchd_stdx::prefetch;
+use etchd_stdx::types::Revision;
+
+use super::holds::Hold;
+use super::index::IndexView;
+use super::pages::Pages;
+use super::records::RecordRef;
+use super::segments::{self, LogCursor, Position, Table};
+use super::store::{LOOK_AHEAD, PREFETCH_KEYS_MIN};
+use super::versions::Entry;
+use super::{Access, Addr, Version};
+
+/// Bytes of a record that are prefetched for a get. Its length is not known before it has arrived.
+const RECORD_BYTES_USUAL: usize = 384;
+
+/// Why a revision cannot be read.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum OutOfReach {
+    /// The revision is below the compact revision.
+    Compacted,
+    /// The revision is above the current one.
+    Future,
+}
+
+/// The key space at one moment. A view never changes, is `Send + Sync`, and is cheap to clone. While it is
+/// held, everything that was cut off since it was taken stays in memory. It should therefore be held for one
+/// turn only; a long walk continues with a newer view in each turn.
+#[derive(Clone)]
+pub struct KvView {
+    pub(super) revision: Revision,
+    pub(super) compact_revision: Revision,
+    pub(super) index: IndexView,
+    pub(super) table: Table,
+    /// The position of the last record.
+    pub(super) end: Position,
+    pub(super) directory: Arc<Directory<AppendBuf>>,
+    pub(super) pages: Arc<Pages>,
+    pub(super) _hold: Arc<Hold>,
+}
+
+impl KvView {
+    /// The revision of this view.
+    pub fn revision(&self) -> Revision {
+        self.revision
+    }
+
+    /// The compact revision of this view, -1 if the store was never compacted.
+    pub fn compact_revision(&self) -> Revision {
+        self.compact_revision
+    }
+
+    /// The revision that a request's number stands for: 0 and negative numbers mean the current one.
+    ///
+    /// # Errors
+    /// Returns an error if the revision cannot be read.
+    pub fn resolve(&self, asked: Revision) -> Result<Revision, OutOfReach> {
+        match asked {
+            ..=0 => Ok(self.revision),
+            _ if asked > self.revision => Err(OutOfReach::Future),
+            _ if asked < self.compact_revision => Err(OutOfReach::Compacted),
+            _ => Ok(asked),
+        }
+    }
+
+    fn entry(&self, key: &[u8]) -> Option<Entry<'_>> {
+        self.index.look().find(key)
+    }
+
+    /// The version of `key` that a read at `revision` sees, or `None` if the key does not exist then.
+    /// `revision` must lie in `compact..=self.revision()`.
+    pub fn get(&self, key: &[u8], revision: Revision) -> Option<Version> {
+        assert!(revision <= self.revision, "the caller refuses future revisions");
+        self.entry(key)?.at(revision).filter(Version::is_live)
+    }
+
+    /// Looks up at most [`LOOK_AHEAD`] keys together, so that the processor waits for the memory of all of them at once, and
+    /// begins to load their records. Calls `found` with the tag of a key and with what [`KvView::get`] returns for it at the
+    /// newest revision. Any key may be left out, and all are while the index is small.
+    pub fn get_ahead<'a, T: Copy>(
+        &self,
+        keys: impl Iterator<Item = (T, &'a [u8])>,
+        mut found: impl FnMut(T, Version),
+    ) {
+        if self.live_keys() < PREFETCH_KEYS_MIN as u64 {
+            return;
+        }
+        let (mut tags, mut first, mut count) = ([None; LOOK_AHEAD], [&[][..]; LOOK_AHEAD], 0);
+        for (tag, key) in keys.take(LOOK_AHEAD) {
+            (tags[count], first[count], count) = (Some(tag), key, count + 1);
+        }
+        if count < 2 {
+            return;
+        }
+        let mut entries = [None; LOOK_AHEAD];
+        for (place, guess) in entries.iter_mut().zip(self.index.look().prefetch(&first[..count], false)) {
+            *place = guess.inspect(|entry| entry.reference().prefetch_whole());
+        }
+        for ((tag, key), guess) in tags.into_iter().flatten().zip(first).zip(entries) {
+            let entry = guess.filter(|entry| entry.key() == key);
+            if let Some(version) =
+                entry.and_then(|entry| self.prefetch_record(entry, self.revision, RECORD_BYTES_USUAL))
+            {
+                found(tag, version);
+            }
+        }
+    }
+
+    /// Moves entries to `places` until these are full, and returns their number. Begins to load the entries into the
+    /// processor's cache, and then the headers of the records that they have at a revision.
+    pub(super) fn prefetch_entries<'a>(
+        &self,
+        entries: impl Iterator<Item = Entry<'a>>,
+        revision: Revision,
+        places: &mut [Option<Entry<'a>>],
+    ) -> usize {
+        let count = places
+            .iter_mut()
+            .zip(entries)
+            .map(|(place, entry)| place.insert(entry).reference().prefetch_whole())
+            .count();
+        for entry in places[..count].iter().flatten() {
+            self.prefetch_record(*entry, revision, 1);
+        }
+        count
+    }
+
+    /// Returns the live version that an entry has at a revision, and begins to load the first bytes of its record.
+    #[inline]
+    fn prefetch_record(&self, entry: Entry<'_>, revision: Revision, bytes: usize) -> Option<Version> {
+        let version = entry.at(revision).filter(Version::is_live)?;
+        self.directory.look(version.addr.number(), |segment| {
+            prefetch::far_lines(segment.bytes().as_ptr().wrapping_add(version.addr.offset()), bytes);
+        });
+        Some(version)
+    }
+
+    /// The record at an address that came from this view, or from another one while this one was held.
+    pub fn record(&self, addr: Addr) -> Access<RecordRef> {
+        Access::Ready(segments::record_at(&self.directory, addr))
+    }
+
+    /// The next record after the cursor, in revision order, up to `self.revision()`. The cursor holds a
+    /// position in the order of revisions, not an address, so cleaning may go on in the meantime. It also
+    /// remembers where the record lies, so that the next call takes O(1).
+    pub fn next_record(&self, cursor: &mut LogCursor) -> Access<Option<RecordRef>> {
+        Access::Ready(self.next_until(cursor, self.revision))
+    }
+
+    /// The next record after the cursor, if its main revision is at most `revision`.
+    pub(super) fn next_until(&self, cursor: &mut LogCursor, revision: Revision) -> Option<RecordRef> {
+        cursor.next(&self.table, self.end, revision).map(|(_, record)| record)
+    }
+
+    /// The newest version of `key` before the revision `main`. `None` if the key did not exist or was deleted
+    /// then, or if that version was compacted.
+    pub fn previous(&self, key: &[u8], main: Revision) -> Option<Version> {
+        self.get(key, (main - 1).min(self.revision))
+    }
+
+    /// The number of live keys.
+    pub fn live_keys(&self) -> u64 {
+        self.index.look().live()
+    }
+}

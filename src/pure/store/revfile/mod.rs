@@ -1,0 +1,145 @@
+//! The revision file: segments of records in the order of their revisions, with the same layout in memory and
+//! on disk.
+//!
+//! Owns: the first page of a segment, and the marks of the dead records in it.
+//! Takes: file numbers, and bytes that were read.
+//! Gives: pages and verdicts.
+//! Always true: each byte of a segment has the same offset in memory and in its file. A file never changes
+//! once a checkpoint names it, so dead records are marked outside of it.
+//! Not here: the records themselves (`store::mvcc`), and which files belong together (`state::checkpoint`).
+//!
+//! `schema/disk/records.md` describes the layout.
+
+/// Bytes of the page with the header, at the start of a segment.
+pub const PAGE_BYTES: usize = 4_096;
+
+/// Offset of the first record. The model checker counts each byte of memory, so it runs without the header's
+/// page.
+pub const HEADER_BYTES: usize = if cfg!(etchd_loom) { 0 } else { PAGE_BYTES };
+
+/// The format version that this code writes, and the only one that it reads.
+pub const FORMAT_VERSION: u32 = 1;
+
+/// The minimum size of a record in bytes. At most one record begins in each piece of this size.
+pub const RECORD_BYTES_MIN: usize = 24;
+
+const MAGIC: [u8; 8] = *b"etchdREV";
+
+/// Why the first page of a file is not the header of the expected segment.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum HeaderError {
+    /// There is no header, or it is damaged.
+    Damaged,
+    /// The file was written in another version of the format.
+    OtherVersion(u32),
+    /// The file is a segment with another number.
+    OtherFile(u64),
+}
+
+/// Returns the first page of the segment with this file number.
+pub fn header(file: u64) -> [u8; PAGE_BYTES] {
+    let mut page = [0; PAGE_BYTES];
+    page[..8].copy_from_slice(&MAGIC);
+    page[8..12].copy_from_slice(&FORMAT_VERSION.to_le_bytes());
+    page[16..24].copy_from_slice(&file.to_le_bytes());
+    let crc = crc_of(&page);
+    page[12..16].copy_from_slice(&crc.to_le_bytes());
+    page
+}
+
+/// Checks whether `page` is the first page of the segment with this file number.
+///
+/// # Errors
+/// The reason why it is not.
+pub fn check_header(page: &[u8], file: u64) -> Result<(), HeaderError> {
+    let page = page.get(..PAGE_BYTES).ok_or(HeaderError::Damaged)?;
+    let number = |at: usize| u32::from_le_bytes(page[at..at + 4].try_into().expect("4 bytes"));
+    if page[..8] != MAGIC || number(12) != crc_of(page) {
+        return Err(HeaderError::Damaged);
+    }
+    if number(8) != FORMAT_VERSION {
+        return Err(HeaderError::OtherVersion(number(8)));
+    }
+    match u64::from_le_bytes(page[16..24].try_into().expect("8 bytes")) {
+        found if found == file => Ok(()),
+        found => Err(HeaderError::OtherFile(found)),
+    }
+}
+
+fn crc_of(page: &[u8]) -> u32 {
+    crc32c::crc32c_append(crc32c::crc32c(&page[..12]), &page[16..])
+}
+
+/// The dead records of a segment. There is one bit for each piece of [`RECORD_BYTES_MIN`] bytes, which is set
+/// if a dead record begins in that piece.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct DeadRecords {
+    bits: Vec<u8>,
+}
+
+impl DeadRecords {
+    /// Reads the marks that [`DeadRecords::as_bytes`] returned.
+    pub fn from_bytes(bytes: &[u8]) -> DeadRecords {
+        DeadRecords { bits: bytes.to_vec() }
+    }
+
+    /// Returns the bits, beginning with the lowest one of each byte.
+    pub fn as_bytes(&self) -> &[u8] {
+        &self.bits
+    }
+
+    /// Marks the record that begins at `offset`.
+    pub fn mark(&mut self, offset: usize) {
+        let (byte, bit) = DeadRecords::place(offset);
+        if self.bits.len() <= byte {
+            self.bits.resize(byte + 1, 0);
+        }
+        self.bits[byte] |= 1 << bit;
+    }
+
+    /// Returns true if the record that begins at `offset` is marked.
+    pub fn is_marked(&self, offset: usize) -> bool {
+        let (byte, bit) = DeadRecords::place(offset);
+        self.bits.get(byte).is_some_and(|bits| bits >> bit & 1 == 1)
+    }
+
+    fn place(offset: usize) -> (usize, usize) {
+        let piece = (offset - HEADER_BYTES) / RECORD_BYTES_MIN;
+        (piece / 8, piece % 8)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_header_is_known_by_its_number() {
+        let page = header(7);
+        assert_eq!(check_header(&page, 7), Ok(()));
+        assert_eq!(check_header(&page, 8), Err(HeaderError::OtherFile(7)));
+        assert_eq!(check_header(&page[1..], 7), Err(HeaderError::Damaged));
+        for (byte, bit) in [(0, 1), (8, 1), (12, 7), (16, 0), (4_095, 3)] {
+            let mut damaged = page;
+            damaged[byte] ^= 1 << bit;
+            assert_eq!(check_header(&damaged, 7), Err(HeaderError::Damaged), "byte {byte}");
+        }
+        let mut newer = page;
+        newer[8] = 2;
+        let crc = crc_of(&newer);
+        newer[12..16].copy_from_slice(&crc.to_le_bytes());
+        assert_eq!(check_header(&newer, 7), Err(HeaderError::OtherVersion(2)));
+    }
+
+    #[test]
+    fn the_dead_are_told_apart() {
+        let mut dead = DeadRecords::default();
+        let offsets = [0, 25, 50, 24 * 9 + 23].map(|offset| HEADER_BYTES + offset);
+        for offset in [offsets[1], offsets[3]] {
+            assert!(!dead.is_marked(offset));
+            dead.mark(offset);
+        }
+        let read = DeadRecords::from_bytes(dead.as_bytes());
+        assert_eq!(offsets.map(|offset| read.is_marked(offset)), [false, true, false, true]);
+    }
+}

@@ -1,0 +1,44 @@
+//! What all other crates build on: tools that the standard library lacks, the bounds, and the number types.
+//!
+//! Owns: generic containers, the seeded random generator, and the ways in which threads share data.
+//! Always true: the code is deterministic, and uses no clock and no entropy.
+//! Not here: any behaviour of etcd.
+//!
+//! | room | what it does | what is elsewhere |
+//! |---|---|---|
+//! | `limits.rs` | has every bound, with its unit, its reason, and what happens beyond it | |
+//! | `slab.rs`, `cow.rs`, `turns.rs`, `histogram.rs` | containers: values by key, a copy-on-write map, queues that take turns, a histogram | |
+//! | `append.rs`, `pool.rs` | memory: buffers that are read while they grow, and a pool for small values | where the pages come from |
+//! | `crc.rs`, `flipped.rs`, `varint.rs`, `prefetch.rs` | checksums of short inputs, the search for a flipped bit, short varints, and hints for the processor's cache | |
+//! | `time.rs`, `work.rs`, `prng.rs` | types for time and for slices of work, and a seeded random generator | the clock |
+//! | `workers.rs`, `sync.rs` | work that is spread over threads, and atomics that the model checker can replace | |
+//! | `simulated_disk.rs` | a disk that loses power, for tests | |
+//! | `types.rs` | the number types: revision, term, log index, lease id | |
+//! | `mesh/` | the mailboxes, the published view, and the epochs that say when old memory can go | what is sent |
+//!
+//! # Where is it?
+//!
+//! | question | place |
+//! |---|---|
+//! | How large may something be? | `limits.rs` |
+
+pub mod append;
+pub mod cow;
+pub mod crc;
+pub mod flipped;
+pub mod histogram;
+pub mod limits;
+pub mod mesh;
+pub mod pool;
+pub mod prefetch;
+pub mod prng;
+#[cfg(any(test, feature = "testing"))]
+pub mod simulated_disk;
+pub mod slab;
+pub mod sync;
+pub mod time;
+pub mod turns;
+pub mod types;
+pub mod varint;
+pub mod work;
+pub mod workers;

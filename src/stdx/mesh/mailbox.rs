@@ -1,0 +1,183 @@
+//! A bounded ring buffer with one sender and one receiver.
+
+use std::mem::MaybeUninit;
+use std::sync::Arc;
+
+use crate::prefetch;
+use crate::sync::{AtomicUsize, Cell, Ordering, owned_number};
+
+/// Slots by which the prefetch of each end is ahead.
+const PREFETCH_DISTANCE: usize = 8;
+
+/// The shared part of a mailbox. Positions count up for ever, and the slot of a position is
+/// `position % capacity`.
+///
+/// Always true: `head <= tail <= head + capacity`. The slots `head..tail` are initialised and belong to the
+/// receiver, and the others belong to the sender.
+struct Ring<T> {
+    slots: Box<[Cell<MaybeUninit<T>>]>,
+    /// The next position to receive, which the receiver writes.
+    head: Padded,
+    /// The next position to send, which the sender writes.
+    tail: Padded,
+}
+
+/// Keeps the two positions on different cache lines.
+#[repr(align(128))]
+struct Padded(AtomicUsize);
+
+// SAFETY: only one side uses a slot at a time, by the invariant of `Ring`. Values move between threads, so
+// they have to be `Send`.
+unsafe impl<T: Send> Sync for Ring<T> {}
+// SAFETY: the ring owns its values, which are `Send`.
+unsafe impl<T: Send> Send for Ring<T> {}
+
+/// The sending end of a mailbox.
+pub struct Sender<T> {
+    ring: Arc<Ring<T>>,
+    /// The slot of the ring's `tail`. A division would cost more than all else that a value needs.
+    slot: usize,
+}
+
+/// The receiving end of a mailbox.
+pub struct Receiver<T> {
+    ring: Arc<Ring<T>>,
+    /// The slot of the ring's `head`.
+    slot: usize,
+}
+
+/// Creates a mailbox for at most `capacity` values at a time.
+pub fn mailbox<T>(capacity: usize) -> (Sender<T>, Receiver<T>) {
+    assert!(capacity > 0, "a mailbox holds something");
+    let slots = (0..capacity).map(|_| Cell::new(MaybeUninit::uninit())).collect();
+    let ring = Ring { slots, head: Padded(AtomicUsize::new(0)), tail: Padded(AtomicUsize::new(0)) };
+    let ring = Arc::new(ring);
+    (Sender { ring: Arc::clone(&ring), slot: 0 }, Receiver { ring, slot: 0 })
+}
+
+impl<T> Ring<T> {
+    /// Returns the slot with this number, and sets the number to that of the next position.
+    fn advance(&self, number: &mut usize) -> &Cell<MaybeUninit<T>> {
+        let slot = &self.slots[*number];
+        // A large ring has left the processor's cache when its turn comes again.
+        prefetch::lines(std::ptr::from_ref(slot).wrapping_add(PREFETCH_DISTANCE), size_of::<T>());
+        *number = if *number + 1 == self.slots.len() { 0 } else { *number + 1 };
+        slot
+    }
+}
+
+impl<T> Sender<T> {
+    /// The number of values that can be sent now. The receiver can only increase it.
+    pub fn room(&self) -> usize {
+        let tail = self.ring.tail.0.load(Ordering::Relaxed);
+        let head = self.ring.head.0.load(Ordering::Acquire);
+        self.ring.slots.len() - (tail - head)
+    }
+
+    /// Sends a value.
+    ///
+    /// # Errors
+    /// Returns the value if the mailbox is full.
+    pub fn send(&mut self, value: T) -> Result<(), T> {
+        if self.room() == 0 {
+            return Err(value);
+        }
+        let tail = self.ring.tail.0.load(Ordering::Relaxed);
+        let slot = self.ring.advance(&mut self.slot);
+        // SAFETY: because `room() > 0`, our own position `tail` is outside of `head..tail`, so the slot
+        // belongs to the sender. The receiver reads it only after the store below. `&mut self` makes this the
+        // only sender.
+        slot.with_mut(|slot| unsafe { (*slot).write(value) });
+        self.ring.tail.0.store(tail + 1, Ordering::Release);
+        Ok(())
+    }
+}
+
+impl<T> Receiver<T> {
+    /// Takes the oldest value, if there is one.
+    pub fn receive(&mut self) -> Option<T> {
+        let head = self.ring.head.0.load(Ordering::Relaxed);
+        if head == self.ring.tail.0.load(Ordering::Acquire) {
+            return None;
+        }
+        let slot = self.ring.advance(&mut self.slot);
+        // SAFETY: because `head < tail`, the slot was initialised before the sender's Release store, which
+        // the Acquire load above has seen. It is read only once, because `head` moves past it. `&mut self`
+        // makes this the only receiver.
+        let value = slot.with_mut(|slot| unsafe { (*slot).assume_init_read() });
+        self.ring.head.0.store(head + 1, Ordering::Release);
+        Some(value)
+    }
+
+    /// True if no value waits.
+    pub fn is_empty(&self) -> bool {
+        self.ring.head.0.load(Ordering::Relaxed) == self.ring.tail.0.load(Ordering::Acquire)
+    }
+}
+
+impl<T> Drop for Ring<T> {
+    fn drop(&mut self) {
+        let (head, tail) = (owned_number(&mut self.head.0), owned_number(&mut self.tail.0));
+        for position in head..tail {
+            let slot = position % self.slots.len();
+            // SAFETY: both ends are gone, so nothing else uses the ring. The slots `head..tail` are
+            // initialised and were not read yet.
+            self.slots[slot].with_mut(|slot| unsafe { (*slot).assume_init_drop() });
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn full_and_empty_are_told() {
+        let (mut sender, mut receiver) = mailbox(2);
+        assert!(receiver.is_empty() && receiver.receive().is_none());
+        assert_eq!((sender.send("a"), sender.send("b"), sender.send("c")), (Ok(()), Ok(()), Err("c")));
+        assert_eq!(receiver.receive(), Some("a"));
+        assert_eq!(sender.room(), 1);
+        assert_eq!(sender.send("d"), Ok(()));
+        assert_eq!(
+            (receiver.receive(), receiver.receive(), receiver.receive()),
+            (Some("b"), Some("d"), None)
+        );
+    }
+
+    #[test]
+    fn values_left_behind_are_dropped() {
+        let value = Arc::new(());
+        let (mut sender, receiver) = mailbox(4);
+        assert!(sender.send(Arc::clone(&value)).is_ok());
+        assert!(sender.send(Arc::clone(&value)).is_ok());
+        drop((sender, receiver));
+        assert_eq!(Arc::strong_count(&value), 1);
+    }
+
+    #[test]
+    fn two_threads_see_every_value_in_order() {
+        const COUNT: u64 = 200_000;
+        let (mut sender, mut receiver) = mailbox(64);
+        let thread = std::thread::spawn(move || {
+            for n in 0..COUNT {
+                let mut value = Box::new(n);
+                while let Err(back) = sender.send(value) {
+                    value = back;
+                    std::thread::yield_now();
+                }
+            }
+        });
+        let mut expected = 0;
+        while expected < COUNT {
+            match receiver.receive() {
+                Some(value) => {
+                    assert_eq!(*value, expected);
+                    expected += 1;
+                }
+                None => std::thread::yield_now(),
+            }
+        }
+        thread.join().expect("the sender ends");
+    }
+}

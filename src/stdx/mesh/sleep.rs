@@ -1,0 +1,50 @@
+//! The sleep state of an event loop, for the threads that have to wake it.
+
+use crate::sync::{AtomicU8, Ordering};
+
+/// The bit for a sleeping loop, besides the bits of the notices. 0 means that the loop is awake and has no
+/// notice.
+const SLEEPING: u8 = 1;
+
+/// The notices that a loop can get, one bit each.
+pub mod notice {
+    /// Another thread has left something for the loop.
+    pub const CALLED: u8 = 2;
+    /// A helper thread of the loop's own I/O has results.
+    pub const NUDGED: u8 = 4;
+}
+
+/// The sleep state of one loop.
+///
+/// Always true: a notice is never lost. If it comes before the loop's change from awake to sleeping, this
+/// change fails. If it comes after, the sender sees that the loop sleeps, and has to wake it. Both are
+/// read-modify-write operations on one atomic number, so there is no third order. Acquire and release also
+/// make the content of the mailboxes visible.
+#[derive(Debug)]
+pub struct Sleep(AtomicU8);
+
+impl Sleep {
+    /// The state of a loop that is awake.
+    #[allow(clippy::new_without_default, reason = "a loop has one")]
+    pub fn new() -> Sleep {
+        Sleep(AtomicU8::new(0))
+    }
+
+    /// Marks the loop as sleeping, as the last step before it sleeps. False if there was a notice, in which
+    /// case it must not sleep.
+    pub fn try_sleep(&self) -> bool {
+        self.0.compare_exchange(0, SLEEPING, Ordering::AcqRel, Ordering::Acquire).is_ok()
+    }
+
+    /// Marks the loop as awake, and returns the notices since the last call. Everything that was left for the
+    /// loop before these notices is visible from now on.
+    pub fn awake(&self) -> u8 {
+        self.0.swap(0, Ordering::AcqRel) & !SLEEPING
+    }
+
+    /// Gives the loop a notice. True if the loop sleeps and the caller has to wake it.
+    #[must_use]
+    pub fn notify(&self, notice: u8) -> bool {
+        self.0.fetch_or(notice, Ordering::AcqRel) == SLEEPING
+    }
+}

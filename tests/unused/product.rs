@@ -1,0 +1,56 @@
+//! Finds what the product exports and never uses.
+//!
+//! The compiler takes every export of a library for used. Here all crates are modules of one program, so it reports what
+//! `main` does not reach. The names of the crates stand for this one.
+#![allow(unused_imports, reason = "the crates themselves report those, and may export names for tests")]
+
+extern crate self as etchd_cli;
+extern crate self as etchd_clients;
+extern crate self as etchd_consensus;
+extern crate self as etchd_member;
+extern crate self as etchd_platform;
+extern crate self as etchd_protocol;
+extern crate self as etchd_sequencer;
+extern crate self as etchd_state;
+extern crate self as etchd_stdx;
+extern crate self as etchd_store;
+
+#[path = "../../src/edge/cli/lib.rs"]
+mod cli;
+#[path = "../../src/pure/clients/lib.rs"]
+mod clients;
+#[path = "../../src/pure/consensus/lib.rs"]
+mod consensus;
+#[path = "../../src/edge/member/lib.rs"]
+mod member;
+#[path = "../../src/edge/platform/lib.rs"]
+mod platform;
+#[path = "../../src/pure/protocol/lib.rs"]
+mod protocol;
+#[path = "../../src/pure/sequencer/lib.rs"]
+mod sequencer;
+#[path = "../../src/pure/state/lib.rs"]
+mod state;
+#[allow(dead_code, reason = "containers are complete, whoever uses them")]
+#[path = "../../src/stdx/lib.rs"]
+mod stdx;
+#[path = "../../src/pure/store/lib.rs"]
+mod store;
+
+use crate::cli::*;
+use crate::clients::*;
+use crate::consensus::*;
+use crate::member::*;
+use crate::platform::*;
+use crate::protocol::*;
+use crate::sequencer::*;
+use crate::state::*;
+use crate::stdx::*;
+use crate::store::*;
+
+#[path = "../../src/main.rs"]
+mod program;
+
+fn main() {
+    program::main();
+}
