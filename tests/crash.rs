@@ -8,7 +8,7 @@
 //! forbids io_uring. The values `uring` and `epoll` are passed on as `--io`.
 //!
 //! Some tests need root and a loop device, because they make a file system of their own. Without these they
-//! print the reason and do nothing.
+//! report that they were skipped.
 
 #![allow(clippy::disallowed_methods, reason = "a test outside of the server has a clock of its own")]
 

@@ -12,7 +12,7 @@
 //! | `crc.rs`, `flipped.rs`, `varint.rs`, `prefetch.rs` | checksums of short inputs, the search for a flipped bit, short varints, and hints for the processor's cache | |
 //! | `time.rs`, `work.rs`, `prng.rs` | types for time and for slices of work, and a seeded random generator | the clock |
 //! | `workers.rs`, `sync.rs` | work that is spread over threads, and atomics that the model checker can replace | |
-//! | `simulated_disk.rs` | a disk that loses power, for tests | |
+//! | `simulated_disk.rs`, `skip.rs` | for tests: a disk that loses power, and the report that a test can't run | |
 //! | `types.rs` | the number types: revision, term, log index, lease id | |
 //! | `mesh/` | the mailboxes, the published view, and the epochs that say when old memory can go | what is sent |
 //!
@@ -34,6 +34,8 @@ pub mod prefetch;
 pub mod prng;
 #[cfg(any(test, feature = "testing"))]
 pub mod simulated_disk;
+#[cfg(any(test, feature = "testing"))]
+pub mod skip;
 pub mod slab;
 pub mod sync;
 pub mod time;

@@ -174,7 +174,7 @@ def check_programs(server):
 def check_page(server):
     """Yields the complaints of groff about the manual page."""
     if not shutil.which("groff"):
-        print("not run: no groff is here to read the manual page")
+        servers.skip("no groff is here to read the manual page")
         return
     page = subprocess.run([server, "man"], capture_output=True, timeout=60, check=True).stdout
     command = ["groff", "-man", "-ww", "-z", "-Tutf8", "-rLL=78n", "-k"]

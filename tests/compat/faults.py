@@ -179,18 +179,14 @@ def parse():
     add("--silence", type=int, default=24, metavar="SECONDS", help="the longest silence (24)")
     add("--keep", metavar="DIR", help="where logs and histories are kept; without it only those of failures are")
     add("--try-checkers", action="store_true", help="only show that each checker can fail")
-    add("--obstacle", action="store_true", help="only print why this can't run on this machine, if it can't")
     options = parser.parse_args()
-    if not options.server and not options.obstacle:
+    if not options.server:
         parser.error("--server is missing")
     return options
 
 
 def main():
     options = parse()
-    if options.obstacle:
-        print(hosts.obstacle(NEEDS))
-        return 0
     hosts.confine(NEEDS)
     hosts.run("mount", "-t", "tmpfs", "none", MEMORY)
     tempfile.tempdir = MEMORY

@@ -17,6 +17,8 @@ import sys
 import tempfile
 import time
 
+import servers
+
 # From linux/sched.h and linux/prctl.h.
 NEW_MOUNTS, NEW_NETWORK, NEW_PIDS, SET_PARENT_DEATH_SIGNAL = 0x20000, 0x40000000, 0x20000000, 1
 # The signals that end a test, and how long it may take to clean up after one.
@@ -57,7 +59,7 @@ def confine(needs="true"):
     The original process stays outside and passes signals on. When it is killed, the one inside gets SIGTERM.
     """
     if why := obstacle(needs):
-        print(f"skipped: {why}")
+        servers.skip(why)
         sys.exit(0)
     libc = ctypes.CDLL(None, use_errno=True)
     if libc.unshare(NEW_MOUNTS | NEW_NETWORK | NEW_PIDS):

@@ -140,7 +140,7 @@ def check_unit(name, root, prefix):
         if complaints:
             raise RuntimeError(f"{name}: systemd-analyze complains about the unit:\n{complaints}")
     else:
-        print("not run: no systemd-analyze is here to verify the unit")
+        servers.skip("no systemd-analyze is here to verify the unit")
 
 
 def check_help(name, share, zsh):
@@ -154,7 +154,7 @@ def check_help(name, share, zsh):
         if page != f"{share}/man/man8/etchd.8.gz":
             raise RuntimeError(f"{name}: man finds {page}")
     else:
-        print("not run: no man is here to find the manual page")
+        servers.skip("no man is here to find the manual page")
 
 
 def anchors(page):
@@ -329,7 +329,7 @@ def check_profile(unpacked, folder):
     """Starts the server with io_uring under the seccomp profile."""
     enter = load_filter(json.loads(read(unpacked, "share/etchd/seccomp.json")))
     if not enter:
-        print("not run: no libseccomp is here to try the seccomp profile")
+        servers.skip("no libseccomp is here to try the seccomp profile")
         return
     client, peer = servers.free_port(), servers.free_port()
     command = [os.path.join(unpacked, "bin", "etcd"), "--io=uring", f"--data-dir={folder}/data"]

@@ -7,6 +7,7 @@ import shutil
 import signal
 import socket
 import subprocess
+import sys
 import tempfile
 import time
 import urllib.error
@@ -25,6 +26,14 @@ ARGUMENTS = (
     "--listen-peer-urls={peer} --initial-advertise-peer-urls={advertise} --initial-cluster=default={advertise}"
 )
 ADVERTISED = "http://127.0.0.1:2380"
+
+
+def skip(reason):
+    """Says that this machine can't run a test. scripts/test lists the file that ETCHD_SKIPS names at its end."""
+    print(f"skipped: {reason}")
+    if path := os.environ.get("ETCHD_SKIPS"):
+        with open(path, "a", encoding="utf-8") as skips:
+            print(f"{os.path.basename(sys.argv[0])}: {reason}", file=skips)
 
 
 def template(binary):

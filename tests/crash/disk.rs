@@ -9,6 +9,7 @@ use etchd_member::start::Stop;
 use etchd_state::api::requests::{
     AlarmRequest, DeleteRangeRequest, EmptyRequest, LeaseGrantRequest, LeaseRevokeRequest,
 };
+use etchd_stdx::skip::skip;
 
 use super::client::{
     Client, Failure, PATIENCE, RESOURCE_EXHAUSTED, ask, compaction, get, grant, integer, keys, nested, path,
@@ -84,7 +85,7 @@ fn check(client: &mut Client, expected: &[(usize, i64)], value: &[u8]) {
 fn a_log_on_a_full_btrfs_has_the_room_that_was_reserved() {
     let disk = match FileSystem::btrfs("btrfs", 512 << 20) {
         Ok(disk) => disk,
-        Err(reason) => return println!("skipped: no btrfs can be made here: {reason}"),
+        Err(reason) => return skip(&format!("no btrfs can be made here: {reason}")),
     };
     let (data, port) = (disk.path.join("data"), free_port());
     let server = Server::start(&data, port);
@@ -122,7 +123,7 @@ fn told_of(client: &mut Client, port: u16) -> [bool; 4] {
 fn a_full_disk_refuses_writes_until_there_is_room() {
     let mut disk = match FileSystem::new("full", DISK_BYTES) {
         Ok(disk) => disk,
-        Err(reason) => return println!("skipped: a file system of its own can't be made here: {reason}"),
+        Err(reason) => return skip(&format!("a file system of its own can't be made here: {reason}")),
     };
     let (data, port) = (disk.path.join("data"), free_port());
     let mut server = Server::start(&data, port);
@@ -196,7 +197,7 @@ fn a_full_disk_refuses_writes_until_there_is_room() {
 fn a_failed_log_write_ends_the_process() {
     let mut disk = match FileSystem::new("cut", 192 << 20) {
         Ok(disk) => disk,
-        Err(reason) => return println!("skipped: a file system of its own can't be made here: {reason}"),
+        Err(reason) => return skip(&format!("a file system of its own can't be made here: {reason}")),
     };
     let (data, port) = (disk.path.join("data"), free_port());
     let mut expected = Expected::default();

@@ -6,6 +6,8 @@ use std::os::unix::fs::chown;
 use std::path::Path;
 use std::process::Command;
 
+use etchd_stdx::skip::skip;
+
 use super::client::{get, keys, path, put};
 use super::server::{Server, bare_program, directed, refused};
 use super::system::{
@@ -115,7 +117,7 @@ fn a_hardened_unit_serves() {
 #[test]
 fn without_locked_memory_it_serves() {
     if !is_root() {
-        return println!("skipped: only root can become another user");
+        return skip("only root can become another user");
     }
     // These limits suffice for nothing, for one ring, for some of the rings, or for all of them.
     let mut kinds = Vec::new();
@@ -178,7 +180,7 @@ fn the_fast_paths_are_named_at_the_start() {
 fn a_file_system_without_direct_writes_is_served() {
     let mut disk = match FileSystem::without_direct("ramfs") {
         Ok(disk) => disk,
-        Err(reason) => return println!("skipped: a file system of its own can't be made here: {reason}"),
+        Err(reason) => return skip(&format!("a file system of its own can't be made here: {reason}")),
     };
     for kind in ["uring", "epoll"] {
         let port = free_port();

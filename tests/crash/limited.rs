@@ -6,6 +6,7 @@ use std::process::Command;
 use std::time::{Duration, Instant};
 
 use etchd_state::api::requests::{DeleteRangeRequest, EmptyRequest};
+use etchd_stdx::skip::skip;
 
 use super::client::{
     Failure, PATIENCE, RESOURCE_EXHAUSTED, compaction, get, keys, nested, path, put, revision,
@@ -57,7 +58,7 @@ impl Drop for Group {
 fn writes_are_refused_before_the_memory_ends() {
     let group = match Group::new().and_then(|group| group.limit(128 << 20).map(|()| group)) {
         Ok(group) => group,
-        Err(error) => return println!("skipped: no control group can be made here: {error}"),
+        Err(error) => return skip(&format!("no control group can be made here: {error}")),
     };
     let (scratch, port) = (Scratch::new("limited"), free_port());
     let data = scratch.0.join("data");

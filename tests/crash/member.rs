@@ -5,6 +5,8 @@ use std::os::unix::fs::symlink;
 use std::path::Path;
 use std::process::Command;
 
+use etchd_stdx::skip::skip;
+
 use super::client::{get, keys, path, put};
 use super::server::{Server, on};
 use super::system::{FileSystem, Scratch, free_port};
@@ -80,7 +82,7 @@ fn a_wal_dir_in_member_is_the_usual_place() {
 fn data_is_copied_to_another_file_system_if_that_has_room() {
     let mut disk = match FileSystem::new("member", 112 << 20) {
         Ok(disk) => disk,
-        Err(reason) => return println!("skipped: a file system of its own can't be made here: {reason}"),
+        Err(reason) => return skip(&format!("a file system of its own can't be made here: {reason}")),
     };
     let scratch = Scratch::new("member");
     let (data, volume, other) = (scratch.0.join("data"), disk.path.join("member"), disk.path.join("other"));

@@ -8,6 +8,7 @@ use std::path::Path;
 use std::process::Command;
 
 use etchd_state::api::requests::EmptyRequest;
+use etchd_stdx::skip::skip;
 
 use super::client::{Client, Endpoint, get, header, keys, path, put, raft_position};
 use super::server::{Server, bare_program, directed, on, program, refused};
@@ -66,7 +67,7 @@ fn a_start_with_defaults_is_like_that_of_etcd() {
 fn a_start_without_flags() {
     for address in ["127.0.0.1:2379", "127.0.0.1:2380"] {
         if let Err(error) = TcpListener::bind(address) {
-            return println!("skipped: {address} can't be had: {error}");
+            return skip(&format!("{address} can't be had: {error}"));
         }
     }
     let scratch = Scratch::new("bare");

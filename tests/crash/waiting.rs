@@ -4,6 +4,8 @@ use std::path::Path;
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
+use etchd_stdx::skip::skip;
+
 use super::client::{Endpoint, PATIENCE, ask};
 use super::server::{Init, Server, on};
 use super::system::{Scratch, free_port};
@@ -105,7 +107,7 @@ fn a_signal_ends_a_start_as_process_1() {
     unsafe { libc::signal(libc::SIGINT, libc::SIG_DFL) };
     for signal in [libc::SIGTERM, libc::SIGINT] {
         let Some(child) = spawn_as_process_1(first_of_three(&scratch.0.join("data"), port)) else {
-            return println!("skipped: a namespace of processes needs root");
+            return skip("a namespace of processes needs root");
         };
         let mut server = Server::control(child, Endpoint::Tcp(port));
         server.wait_line("waiting for a quorum");

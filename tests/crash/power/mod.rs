@@ -23,6 +23,7 @@ use std::process::Command;
 use std::time::{Duration, Instant};
 
 use etchd_stdx::prng::Prng;
+use etchd_stdx::skip::skip;
 
 use self::disk::{Disk, Medium, Record};
 use self::history::{History, Shown};
@@ -48,15 +49,14 @@ fn cuts(usually: u64) -> impl Iterator<Item = u64> {
     (0..asked.unwrap_or(usually)).take_while(move |_| asked.is_some() || Instant::now() < end)
 }
 
-/// Runs a test with mounts of its own, or prints why this is not possible. Only the preparations return an
+/// Runs a test with mounts of its own, or reports why this is not possible. Only the preparations return an
 /// error.
 fn run(name: &str, test: impl FnOnce(&Path) -> Result<(), String> + Send) {
-    let ran = match is_contained() {
-        true => Err("the servers live under a filter of system calls".to_owned()),
-        false => in_own_room(test),
-    };
-    if let Err(reason) = ran {
-        println!("skipped: {name} are not looked at here: {reason}");
+    // These tests are part of the run without a filter of system calls.
+    if !is_contained()
+        && let Err(reason) = in_own_room(test)
+    {
+        skip(&format!("{name} are not looked at here: {reason}"));
     }
 }
 

@@ -422,6 +422,8 @@ mod tests {
     use std::sync::Arc;
     use std::time::Duration;
 
+    use etchd_stdx::skip::skip;
+
     use super::*;
     use crate::disk::Scratch;
     use crate::io::Wake;
@@ -475,7 +477,7 @@ mod tests {
     fn direct_writes_overlap_up_to_the_depth_once_the_flag_is_known_to_work() {
         let scratch = Scratch::new("overlap");
         if !has_direct(&scratch) {
-            return println!("skipped: no O_DIRECT here");
+            return skip("no O_DIRECT here");
         }
         let mut writes = writes(&scratch, 2, true);
         push(&mut writes, 1..=4);
@@ -548,7 +550,7 @@ mod tests {
     fn an_interrupted_write_is_made_again_alone() {
         let scratch = Scratch::new("interrupted");
         if !has_direct(&scratch) {
-            return println!("skipped: no O_DIRECT here");
+            return skip("no O_DIRECT here");
         }
         let interrupted = |number| Err(io::Error::from_raw_os_error(number));
         let mut writes = writes(&scratch, 2, true);
@@ -575,7 +577,7 @@ mod tests {
     fn a_write_with_a_sync_is_alone_whatever_comes_after_it() {
         let scratch = Scratch::new("pause");
         if !has_direct(&scratch) {
-            return println!("skipped: no O_DIRECT here");
+            return skip("no O_DIRECT here");
         }
         let mut writes = writes(&scratch, usize::MAX, true);
         push(&mut writes, 1..=6);

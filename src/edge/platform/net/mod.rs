@@ -265,6 +265,8 @@ fn ignore_absent_file(_result: io::Result<()>) {}
 
 #[cfg(test)]
 mod tests {
+    use etchd_stdx::skip::skip;
+
     use super::*;
     use crate::disk::Scratch;
 
@@ -282,7 +284,7 @@ mod tests {
     #[test]
     fn the_address_of_everybody_has_both_kinds() {
         if let Err(error) = TcpListener::bind("[::1]:0") {
-            return println!("skipped: no IPv6 here: {error}");
+            return skip(&format!("no IPv6 here: {error}"));
         }
         for any in ["0.0.0.0:0", "[::]:0"] {
             let listener =

@@ -3,6 +3,8 @@
 use std::os::unix::fs::symlink;
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 
+use etchd_stdx::skip::skip;
+
 use super::*;
 use crate::disk::layout::{RECEIVED_MARK, is_own_link, own_folder};
 use crate::disk::{DataDirectory, DiskOptions, Scratch, Syncs, keep_etcd_out};
@@ -98,7 +100,7 @@ fn a_copy_survives_a_kill_at_each_step() {
     let (memory, temporary) = (Path::new("/dev/shm"), std::env::temp_dir());
     let free = File::open(memory).and_then(|folder| system::available_bytes(folder.as_fd())).unwrap_or(0);
     if free < 2 * ROOM_AGAIN_BYTES || device(memory).ok() == device(&temporary).ok() {
-        return println!("skipped: {memory:?} is no second file system with room");
+        return skip(&format!("{memory:?} is no second file system with room"));
     }
     let volume = Scratch::below(memory, "volume");
     let steps = kill_at_each_step(Some(&volume.0));
