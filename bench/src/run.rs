@@ -90,7 +90,7 @@ fn run_until(
     news: &Sender<News>,
     is_interrupted: fn() -> bool,
 ) -> Result<Report, String> {
-    // Nobody may look on.
+    // The receiver may be gone.
     drop(news.send(News::Connecting));
     // Each endpoint is tried, so that one which can't be reached is named.
     let (mut servers, mut token, mut members) = (Vec::new(), None, target.endpoints.clone());
@@ -433,7 +433,7 @@ fn add_ticks(ticks: impl Iterator<Item = Tick>, threads: usize, news: &Sender<Ne
             }
         };
         if count == threads {
-            // Nobody may look on.
+            // The receiver may be gone.
             drop(news.send(News::Tick(all)));
         } else {
             open.insert(interval, (count, all));

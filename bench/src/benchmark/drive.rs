@@ -121,7 +121,7 @@ impl Driver {
                     count += tick.latencies.iter().map(hdrhistogram::Histogram::len).sum::<u64>();
                     if is_shown {
                         eprint!("\r{count} / {}", load.total);
-                        // Nobody may look on.
+                        // A failed write of the progress does no harm.
                         drop(std::io::stderr().flush());
                     }
                 }

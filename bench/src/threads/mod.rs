@@ -372,7 +372,7 @@ async fn pace(
         shared.due.set(due);
         shared.flush();
         while window.begin + (shown as Nanos + 1) * interval <= now.min(window.end) {
-            // Nobody may look on.
+            // The receiver may be gone.
             drop(ticks.send(shared.worker(|worker| worker.tick(shown))));
             shown += 1;
         }

@@ -54,7 +54,7 @@ pub fn run(
 }
 
 /// Runs the program with a given environment. `serve` gets the configuration once the log is set up. When it
-/// is ready, it has to call [`announce::ready`], [`signals::Signals::install`] and [`announce_to_init`].
+/// is ready, it has to call `announce::ready`, [`signals::Signals::install`] and `announce_to_init`.
 pub fn run_with(
     arguments: Vec<OsString>,
     environment: Vec<(OsString, OsString)>,

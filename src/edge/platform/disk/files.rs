@@ -159,7 +159,7 @@ impl DataFiles {
         written.map_err(no_space)
     }
 
-    /// Writes a file like [`DataFiles::write`], but without pauses, because the caller waits for it. It syncs
+    /// Writes a file without pauses, because the caller waits for it. It syncs
     /// part by part; a single sync at the end would block other users of the disk for a long time.
     pub fn write_at_once(&self, name: FileName, bytes: &[u8]) -> io::Result<()> {
         let mut file = self.create(name)?;

@@ -26,8 +26,8 @@ use std::time::Duration;
 
 use crate::os::system;
 use etchd_stdx::limits::shard::{
-    BIND_RETRY_MILLISECONDS, CONNECTIONS_MAX, LISTEN_BACKLOG, RESERVED_DESCRIPTORS, TCP_KEEPALIVE_SECONDS,
-    TCP_PROBE_SECONDS, TCP_PROBES_MAX,
+    CONNECTIONS_MAX, LISTEN_BACKLOG, RESERVED_DESCRIPTORS, TCP_KEEPALIVE_SECONDS, TCP_PROBE_SECONDS,
+    TCP_PROBES_MAX,
 };
 
 pub(crate) use accept::Acceptors;
@@ -92,10 +92,11 @@ impl Listener {
     /// address for some milliseconds.
     #[cfg(any(test, feature = "internals"))]
     pub fn bind(address: &ListenAddress) -> Result<Listener, ListenError> {
-        Listener::bind_within(address, false, Duration::from_millis(BIND_RETRY_MILLISECONDS))
+        let patience = Duration::from_millis(etchd_stdx::limits::shard::BIND_RETRY_MILLISECONDS);
+        Listener::bind_within(address, false, patience)
     }
 
-    /// Does the work of [`Listener::bind`], but gives up after `patience`. With `shares_port`, other processes of
+    /// Listens at an address. While it is in use, this tries again, and gives up after `patience`. With `shares_port`, other processes of
     /// the same user may listen on the port, too, if all of them ask for it.
     pub fn bind_within(
         address: &ListenAddress,

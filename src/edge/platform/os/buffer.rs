@@ -239,7 +239,7 @@ impl AlignedBuffer {
         assert!(former.is_none(), "was lent");
     }
 
-    /// Returns the whole memory so that it can be written to. [`AlignedBuffer::set_length`] then says how
+    /// Returns the whole memory so that it can be written to. `set_length` then says how
     /// much was written.
     pub fn room(&mut self) -> &mut [u8] {
         self.block_mut()

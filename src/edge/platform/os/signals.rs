@@ -9,7 +9,7 @@
 use std::env;
 use std::ffi::{OsStr, OsString};
 use std::io::{self, Read as _};
-use std::os::fd::{AsRawFd, FromRawFd, OwnedFd, RawFd};
+use std::os::fd::{AsRawFd, FromRawFd, OwnedFd};
 use std::os::linux::net::SocketAddrExt;
 use std::os::unix::net::{SocketAddr, UnixDatagram};
 use std::sync::OnceLock;
@@ -107,7 +107,7 @@ impl Signals {
 
     /// Becomes readable, with 8 bytes, when a signal has arrived.
     #[cfg(any(test, feature = "internals"))]
-    pub fn descriptor(&self) -> RawFd {
+    pub fn descriptor(&self) -> std::os::fd::RawFd {
         self.event.as_raw_fd()
     }
 }

@@ -226,7 +226,7 @@ pub struct Recovered {
     pub identity: Identity,
     /// The last hard state. Its commit index is at most the last entry's index.
     pub hard_state: HardState,
-    /// The entries that [`Recovery::drain_committed`] has not handed out, ascending and without gaps.
+    /// The entries that `Recovery::drain_committed` has not handed out, ascending and without gaps.
     pub entries: Vec<Entry>,
     /// Term and index of the last entry, or (0, 0) if there is none.
     pub last: (Term, LogIndex),

@@ -15,7 +15,7 @@ use crate::wire::grpc::head::{Encoding, HeadReader, Meta, RpcKind};
 use crate::wire::grpc::message::{Assembler, Framed, PREFIX_BYTES, only_message};
 use crate::wire::grpc::status::{self, Code, Status};
 use crate::wire::h2::account::{Account, MemoryPurpose, Pressure};
-use crate::wire::h2::connection::{Connection, Counters, Received};
+use crate::wire::h2::connection::{Connection, Received};
 use crate::wire::h2::error::{Bound, Bounds, Code as ResetCode};
 use crate::wire::h2::streams::StreamId;
 use crate::wire::h2::transmit::Transmit;
@@ -553,7 +553,7 @@ impl Rpc {
     }
 
     #[cfg(any(test, feature = "internals"))]
-    pub(super) fn counters(&self) -> Counters {
+    pub(super) fn counters(&self) -> crate::wire::h2::connection::Counters {
         self.connection.counters
     }
 

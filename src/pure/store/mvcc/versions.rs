@@ -7,7 +7,7 @@
 //! may change.
 //! Not here: which keys exist, where records lie, and when the last reader of garbage is gone (`holds`).
 //!
-//! This is the only file of `pure` with `unsafe` code. All of its blocks rely on three facts:
+//! Besides generated code, only this file of `pure` has `unsafe` code. All of its blocks rely on three facts:
 //! 1. There is one writer. `append`, `replace_newest`, `cut`, `swing` and the functions that make and free
 //!    entries are called only by the one `Store` that owns the entries (`&mut Store`), never by readers.
 //!    While a store is loaded it has no readers, and each entry belongs to one thread at a time.

@@ -30,7 +30,7 @@ use crate::os::buffer::AlignedBuffer;
 use crate::os::clock::Clock;
 use crate::os::system::{self, Readiness};
 use crate::reactor::credentials::CredentialJobs;
-use crate::reactor::host::{Fault, FaultHook, HostIo, HostOptions};
+use crate::reactor::host::{Fault, HostIo, HostOptions};
 use crate::reactor::wake::LoopWake;
 use etchd_state::credentials::CredentialJob;
 use etchd_state::usage::ProcessorWaits;
@@ -125,7 +125,7 @@ impl HostIo for Epoll {
 
 #[cfg(any(test, feature = "internals"))]
 impl crate::reactor::host::Faults for Epoll {
-    fn set_fault_hook(&mut self, hook: Option<FaultHook>) {
+    fn set_fault_hook(&mut self, hook: Option<super::host::FaultHook>) {
         self.fault = Fault::new(hook);
     }
 }

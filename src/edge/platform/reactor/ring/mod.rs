@@ -46,7 +46,7 @@ use crate::os::buffer::{AlignedBuffer, Block};
 use crate::os::clock::Clock;
 use crate::os::system;
 use crate::reactor::credentials::CredentialJobs;
-use crate::reactor::host::{FaultHook, HostIo, HostOptions, Operation};
+use crate::reactor::host::{HostIo, HostOptions, Operation};
 use crate::reactor::wake::LoopWake;
 use etchd_state::credentials::CredentialJob;
 use etchd_state::usage::ProcessorWaits;
@@ -187,7 +187,7 @@ impl HostIo for Ring {
 
 #[cfg(any(test, feature = "internals"))]
 impl crate::reactor::host::Faults for Ring {
-    fn set_fault_hook(&mut self, hook: Option<FaultHook>) {
+    fn set_fault_hook(&mut self, hook: Option<super::host::FaultHook>) {
         self.queue.set_fault(hook);
     }
 }

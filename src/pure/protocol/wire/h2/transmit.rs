@@ -72,7 +72,7 @@ impl From<Vec<u8>> for Piece {
 /// One element of a [`Transmit`]. Parts are sent in order.
 #[derive(Debug)]
 pub enum Part {
-    /// A range of [`Transmit::copied`].
+    /// A range of the bytes that the transmit has copied.
     Copied(Range<usize>),
     /// A piece that is sent from where its bytes are stored.
     Piece(Piece),
