@@ -21,9 +21,7 @@ import tempfile
 import time
 import urllib.request
 
-import cluster
-import hosts
-import servers
+from harness import clusters, hosts, servers
 
 sys.path.insert(0, os.path.join(servers.ORACLES, "monitoring"))
 import _jsonnet
@@ -218,7 +216,7 @@ class Trouble:
             for answer in self._put(leader, 20, 10):
                 answer.result()
 
-        with cluster.repeated(hang), cluster.repeated(stop), cluster.repeated(write):
+        with clusters.repeated(hang), clusters.repeated(stop), clusters.repeated(write):
             scrapes.every(1, 40)
         return scrapes
 
@@ -312,9 +310,9 @@ def main():
         sys.exit(f"the rules have other alerts than this test: {sorted(known ^ (tested | NEVER))}")
     names = options.only.split(",") if options.only else list(CAUSES)
     binary, failed = os.path.abspath(options.server), 0
-    grpc = cluster.import_grpc()
+    grpc = clusters.import_grpc()
     with hosts.Hosts(3) as net, contextlib.ExitStack() as stack:
-        group = stack.enter_context(cluster.Cluster(binary, binary, binary, flags=FLAGS, hosts=net.all))
+        group = stack.enter_context(clusters.Cluster(binary, binary, binary, flags=FLAGS, hosts=net.all))
         channels = {}
 
         def channel(member):

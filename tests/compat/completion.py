@@ -18,7 +18,7 @@ import sys
 import tempfile
 import time
 
-import servers
+from harness import servers
 
 # What is typed after `etchd`, and the arguments after the key Tab.
 CASES = {

@@ -16,10 +16,9 @@ import subprocess
 import tempfile
 import threading
 
-import hosts
-import servers
-from certificates import Authority
-from cluster import PATIENCE, Cluster, Member
+from harness import hosts, servers
+from harness.certificates import Authority
+from harness.clusters import PATIENCE, Cluster, Member
 
 NAME_SERVER, DOMAIN = "127.0.0.53", "cluster.test"
 A, SRV = 1, 33

@@ -17,9 +17,8 @@ import sys
 import tempfile
 import threading
 
-
-import servers
-from snapshot import run
+from harness import servers
+from harness.client import run
 
 # An address of its own, so that no other program listens on its port 53.
 NAME_SERVER = "127.83.79.1"

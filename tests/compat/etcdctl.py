@@ -16,7 +16,7 @@ import subprocess
 import sys
 import threading
 
-import servers
+from harness import servers
 
 FORMATS = ["simple", "json", "fields", "table", "protobuf"]
 

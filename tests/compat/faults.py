@@ -19,11 +19,9 @@ import tempfile
 import threading
 import time
 
-import hosts
-import servers
-import troubles
-from testbed import NoProgress, testbed
-from witness import Witness
+from harness import hosts, servers, troubles
+from harness.testbed import NoProgress, testbed
+from harness.witness import Witness
 
 # What has to work on the machine, beside what all hosts need.
 NEEDS = (

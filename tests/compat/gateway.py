@@ -18,7 +18,7 @@ import os
 import tomllib
 import urllib.parse
 
-import servers
+from harness import servers
 
 # A stream counts as complete after this many seconds without another line.
 QUIET = 1.0

@@ -22,8 +22,8 @@ import subprocess
 import sys
 import tempfile
 
-import servers
 import suites
+from harness import servers
 
 PROGRAMS = os.path.join(servers.ORACLES, "bin")
 # The programs of each suite, and the folder below ORACLES in which each program has to run.

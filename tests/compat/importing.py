@@ -8,7 +8,6 @@ The source has to stay unchanged.
 """
 
 import argparse
-import hashlib
 import os
 import random
 import re
@@ -21,18 +20,8 @@ import time
 import urllib.error
 import urllib.request
 
-import servers
-from snapshot import VERSIONS, Client, fill, put_until, run, what_it_says
-
-
-def digest(folder):
-    """Returns a hash of the names, sizes and contents of all files in a folder."""
-    sum_of = hashlib.sha256()
-    for path, _, files in sorted(os.walk(folder)):
-        for name in sorted(files):
-            with open(os.path.join(path, name), "rb") as file:
-                sum_of.update(f"{os.path.relpath(path, folder)}/{name}\n".encode() + hashlib.file_digest(file, "sha256").digest())
-    return sum_of.hexdigest()
+from harness import servers
+from harness.client import VERSIONS, Client, digest, fill, put_until, run, what_it_says
 
 
 def ids(client):

@@ -20,8 +20,8 @@ import time
 import urllib.error
 import urllib.request
 
-import servers
-from snapshot import VERSIONS, run
+from harness import servers
+from harness.client import VERSIONS, run
 
 APISERVER = os.path.join(servers.ORACLES, "bin", "apiserver")
 NODE = "control-plane"

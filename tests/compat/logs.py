@@ -17,9 +17,9 @@ import tempfile
 import time
 import urllib.request
 
-import servers
-from certificates import SERVER, Authority
-from cluster import EVERYTHING, PATIENCE, Cluster
+from harness import servers
+from harness.certificates import SERVER, Authority
+from harness.clusters import EVERYTHING, PATIENCE, Cluster
 
 # etcd's lines about the members and the version of the cluster.
 CHANGES = {"added member", "removed member", "updated member", "promote member", "set initial cluster version"}

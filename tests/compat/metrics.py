@@ -17,8 +17,8 @@ import sys
 import time
 import urllib.request
 
-import servers
-from cluster import PATIENCE, Cluster
+from harness import servers
+from harness.clusters import PATIENCE, Cluster
 
 SAMPLE = re.compile(r"([a-zA-Z_:]+)(?:\{(.*)\})? (\S+)")
 LABEL = re.compile(r'(\w+)="((?:[^"\\]|\\.)*)"')

@@ -18,8 +18,8 @@ import tempfile
 import threading
 import time
 
-import servers
-from snapshot import Client, fill, what_it_says
+from harness import servers
+from harness.client import Client, fill, what_it_says
 
 
 def put_until_killed(client, life, acknowledged):

@@ -11,10 +11,9 @@ import random
 import statistics
 import time
 
-import hosts
-import servers
-from testbed import ELECTION_TIMEOUT, testbed
-from witness import Witness
+from harness import hosts, servers
+from harness.testbed import ELECTION_TIMEOUT, testbed
+from harness.witness import Witness
 
 # For how long writes may fail when the leader's disk hangs, in election timeouts, in the median.
 OUTAGE_MAX = 1.5

@@ -17,8 +17,7 @@ import time
 import urllib.error
 import urllib.request
 
-import cluster
-import servers
+from harness import clusters, servers
 
 FOLDER = os.path.join(servers.ORACLES, "patroni")
 PROGRAMS = os.path.join(FOLDER, "postgresql")
@@ -184,7 +183,7 @@ def protect(dcs):
 
 def story(server):
     """Yields the name of each step that has passed."""
-    with cluster.Cluster(server) as dcs:
+    with clusters.Cluster(server) as dcs:
         protect(dcs)
         with Shop(dcs) as shop:
             shop.until("both servers", shop.is_whole)

@@ -16,7 +16,7 @@ import sys
 import urllib.error
 import urllib.request
 
-import servers
+from harness import servers
 
 KEYS = ["a", "b", "c", "d", "e"]
 KINDS = ["READ", "WRITE", "READWRITE"]

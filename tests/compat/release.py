@@ -26,7 +26,7 @@ import tempfile
 import time
 import urllib.request
 
-import servers
+from harness import servers
 
 RELEASE = os.path.join(servers.ROOT, "scripts", "release")
 IS_ROOT = os.geteuid() == 0

@@ -21,11 +21,9 @@ import sys
 import tempfile
 import time
 
-import cluster
-import servers
-from importing import digest
-from snapshot import VERSIONS, Client
-from snapshot import run as succeed
+from harness import clusters, servers
+from harness.client import VERSIONS, Client, digest
+from harness.client import run as succeed
 
 EARLY, LATE = 300, 50
 MEMBER = ("--name=default", f"--initial-cluster=default={servers.ADVERTISED}", f"--initial-advertise-peer-urls={servers.ADVERTISED}")
@@ -206,8 +204,8 @@ def answer(text, *command):
 
 def quorum(server):
     """Two of three machines are lost, but the disk of one can still be copied. In each round another one is the newest."""
-    with cluster.Cluster(server, server, server) as three:
-        with cluster.Writers(three) as writers:
+    with clusters.Cluster(server, server, server) as three:
+        with clusters.Writers(three) as writers:
             time.sleep(2)
             three.members[2].kill()
             three.until("writes without it", lambda: len(writers.written) > 20)
@@ -255,7 +253,7 @@ def quorum(server):
 
 def logs(server):
     """Members have their logs in directories of their own. The copy of one must never be taken for the original."""
-    with cluster.Cluster(server, server, server) as three:
+    with clusters.Cluster(server, server, server) as three:
         for member in three.members:
             member.kill()
             shutil.move(f"{member.data}/member/etchd/log", f"{member.data}.wal")
@@ -288,7 +286,7 @@ def logs(server):
 
 def restored(server):
     """A restore keeps the ids. Data from before it is refused beside the current one, whether it has a higher revision or not."""
-    with cluster.Cluster(server, server, server) as three:
+    with clusters.Cluster(server, server, server) as three:
         snapshot = f"{three.folder}/snapshot.db"
         three.until("a write", lambda: three.ctl("put", "key", "saved", check=False))
         three.ctl("snapshot", "save", snapshot, endpoints=three.members[:1])

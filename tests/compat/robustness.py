@@ -16,9 +16,8 @@ import sys
 import tempfile
 import threading
 
-import certificates
-import servers
 import suites
+from harness import certificates, servers
 
 SUITE = os.path.join(servers.ORACLES, "bin", "robustness")
 # The kinds of traffic. Each runs with a cluster of one member, and with one of three.

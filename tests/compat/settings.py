@@ -20,7 +20,7 @@ import sys
 import tempfile
 from functools import partial
 
-import servers
+from harness import servers
 
 HERE = os.path.dirname(os.path.abspath(__file__))
 FOLDER = os.path.join(HERE, "settings")

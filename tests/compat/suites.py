@@ -21,7 +21,7 @@ import sys
 import tempfile
 import xml.etree.ElementTree
 
-import servers
+from harness import servers
 
 HERE = os.path.dirname(os.path.abspath(__file__))
 # The time limit for each test and each group of tests, in seconds. None of them takes nearly as long.

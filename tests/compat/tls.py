@@ -19,10 +19,10 @@ import time
 import traceback
 from concurrent.futures import ThreadPoolExecutor
 
-import servers
 import tls_load
-from certificates import CLIENT, SERVER, forms, join, openssl
-from secure import Files, Tls, client_context
+from harness import servers
+from harness.certificates import CLIENT, SERVER, forms, join, openssl
+from harness.secure import Files, Tls, client_context
 
 
 class Run:

@@ -9,9 +9,9 @@ import struct
 import subprocess
 import time
 
-import servers
-from certificates import openssl
-from secure import Tls, client_context
+from harness import servers
+from harness.certificates import openssl
+from harness.secure import Tls, client_context
 
 HERE = os.path.dirname(os.path.abspath(__file__))
 REQUEST = b"GET /version HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n"

@@ -10,8 +10,8 @@ import sys
 import tempfile
 from concurrent.futures import ThreadPoolExecutor
 
-import servers
-from snapshot import run
+from harness import servers
+from harness.client import run
 
 CALLERS = os.path.join(servers.ORACLES, "bin", "callers")
 TTL = 2

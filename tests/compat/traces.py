@@ -9,7 +9,7 @@ import os
 import subprocess
 import sys
 
-import servers
+from harness import servers
 
 TRACES = os.path.join(servers.ORACLES, "bin", "traces")
 

@@ -16,9 +16,9 @@ import shutil
 import subprocess
 import time
 
-import servers
-from cluster import Furnished, Writers
-from witness import Witness
+from harness import servers
+from harness.clusters import Furnished, Writers
+from harness.witness import Witness
 
 # The release from which clusters are upgraded.
 RELEASED = "aa04e7703a75"

@@ -23,7 +23,7 @@ import termios
 import threading
 import time
 
-import servers
+from harness import servers
 
 HOG = "127.0.0.2"
 # This prefix would clear a terminal.

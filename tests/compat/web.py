@@ -17,7 +17,7 @@ import socket
 import subprocess
 import tempfile
 
-import servers
+from harness import servers
 
 # A connection counts as silent after this many seconds.
 QUIET = 0.7

@@ -11,10 +11,9 @@ import shutil
 import signal
 import time
 
-import cluster
-import servers
-from stalls import Stalls
-from testbed import ELECTION_TIMEOUT, call, put
+from harness import clusters, servers
+from harness.stalls import Stalls
+from harness.testbed import ELECTION_TIMEOUT, call, put
 
 # Members that form a majority and reach each other have to take writes after so many seconds.
 PROGRESS = 10 * ELECTION_TIMEOUT
@@ -134,7 +133,7 @@ class Strike:
     def repeat(self, step):
         """Repeats a step in the background. It has dice of its own, as the number of its steps depends on the timing."""
         dice = random.Random(self.dice.random())
-        self.undo.enter_context(cluster.repeated(lambda: step(dice)))
+        self.undo.enter_context(clusters.repeated(lambda: step(dice)))
 
     def flood(self, megabytes, members):
         """Writes large values, for at most ten seconds. Some of them may fail."""

@@ -17,7 +17,7 @@ import sys
 import tempfile
 import time
 
-import servers
+from harness import servers
 
 # From linux/sched.h and linux/prctl.h.
 NEW_MOUNTS, NEW_NETWORK, NEW_PIDS, SET_PARENT_DEATH_SIGNAL = 0x20000, 0x40000000, 0x20000000, 1

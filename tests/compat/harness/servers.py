@@ -13,7 +13,7 @@ import time
 import urllib.error
 import urllib.request
 
-ROOT = os.path.dirname(os.path.dirname(os.path.dirname(os.path.abspath(__file__))))
+ROOT = os.path.abspath(os.path.join(os.path.dirname(__file__), "..", "..", ".."))
 ORACLES = os.environ.get("ETCHD_ORACLES") or os.path.join(ROOT, "build", "oracles")
 ETCD = os.path.join(ORACLES, "bin", "etcd")
 ETCDCTL = os.path.join(ORACLES, "bin", "etcdctl")

@@ -4,7 +4,7 @@ import json
 import os
 import subprocess
 
-import servers
+from harness import servers
 
 PROGRAM = os.path.join(servers.ORACLES, "bin", "witness")
 

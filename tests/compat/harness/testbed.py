@@ -14,10 +14,8 @@ import threading
 import time
 from concurrent.futures import ThreadPoolExecutor
 
-import cluster
-import hosts
-import servers
-from certificates import Authority
+from harness import clusters, hosts, servers
+from harness.certificates import Authority
 
 # The default election timeout of etcd and of the server under test, in seconds.
 ELECTION_TIMEOUT = 1
@@ -54,7 +52,7 @@ def at_once(ask, members):
         return list(pool.map(ask, members))
 
 
-class Testbed(cluster.Cluster):
+class Testbed(clusters.Cluster):
     """The members. `flags` is a function that gives the flags for a program."""
 
     def __init__(self, net, binaries, flags, has_peer_tls):
@@ -64,7 +62,7 @@ class Testbed(cluster.Cluster):
         for member in self.members:
             member.extra += flags(member.binary)
             if authority:
-                extensions = cluster.EVERYTHING.replace("127.0.0.1", member.host.address)
+                extensions = clusters.EVERYTHING.replace("127.0.0.1", member.host.address)
                 certificate, key = authority.issue(member.name, extensions)
                 member.peer = member.peer.replace("http:", "https:")
                 member.extra += [f"--peer-cert-file={certificate}", f"--peer-key-file={key}"]
@@ -99,14 +97,14 @@ class Testbed(cluster.Cluster):
                 if len(taken) >= count:
                     is_enough.set()
 
-        while time.monotonic() < began + cluster.PATIENCE:
+        while time.monotonic() < began + clusters.PATIENCE:
             for member in members:
                 if member.name not in taken:
                     threading.Thread(target=write, args=(member,), daemon=True).start()
             if is_enough.wait(PROBE_PAUSE):
                 return sorted(taken.copy().values())[count - 1]
         refusing = " ".join(member.name for member in members if member.name not in taken)
-        raise NoProgress(f"progress: no write for {cluster.PATIENCE} s at {refusing}")
+        raise NoProgress(f"progress: no write for {clusters.PATIENCE} s at {refusing}")
 
     def queued(self):
         """Returns for how many seconds each thread of the members has waited for a processor so far."""

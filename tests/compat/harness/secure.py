@@ -5,8 +5,8 @@ import socket
 import ssl
 import subprocess
 
-import servers
-from certificates import CLIENT, SERVER, Authority, join
+from harness import servers
+from harness.certificates import CLIENT, SERVER, Authority, join
 
 
 class Files:

@@ -1,0 +1,1 @@
+"""What the tests in tests/compat share: servers, clusters, hosts, certificates and clients."""

@@ -1,0 +1,286 @@
+"""Clusters of members that tests start, change and write to."""
+
+import concurrent.futures
+import contextlib
+import itertools
+import json
+import os
+import subprocess
+import sys
+import tempfile
+import threading
+import time
+
+from harness import servers
+from harness.certificates import Authority
+
+# The extensions of a certificate for a server, a client and a member at once. Its user may do everything.
+EVERYTHING = "basicConstraints=CA:FALSE\nextendedKeyUsage=serverAuth,clientAuth\nsubjectAltName=IP:127.0.0.1"
+
+# The time limit for each step in seconds. No step takes nearly as long.
+PATIENCE = 60
+
+
+def import_grpc():
+    """Imports gRPC for Python. It is used where starting etcdctl for each request would take longer than the request."""
+    sys.path.insert(0, os.path.join(servers.ORACLES, "python"))
+    # Members are forked while gRPC's threads run. They need nothing of it.
+    os.environ["GRPC_ENABLE_FORK_SUPPORT"] = "0"
+    import grpc  # pylint: disable=import-outside-toplevel
+
+    return grpc
+
+
+@contextlib.contextmanager
+def repeated(step):
+    """Repeats a step in the background, from `with` to its end."""
+    ended = threading.Event()
+
+    def steps():
+        while not ended.is_set():
+            step()
+
+    with concurrent.futures.ThreadPoolExecutor(1) as pool:
+        running = pool.submit(steps)
+        try:
+            yield
+        finally:
+            ended.set()
+            running.result()
+
+
+class Member:
+    """One member's process. It can be killed, and started again with the same command line. It runs on a host of hosts.py
+    if one is given.
+    """
+
+    def __init__(self, cluster, binary, name, extra=(), host=None):
+        self.cluster, self.binary, self.name, self.host = cluster, binary, name, host
+        address, folder = (host.address, host.disk) if host else ("127.0.0.1", cluster.folder)
+        scheme = "https" if cluster.certificate else "http"
+        self.client, self.peer = (f"{scheme}://{address}:{servers.free_port()}" for _ in range(2))
+        self.folder = folder
+        self.endpoint = self.client.removeprefix("http://")
+        self.extra, self.process = [*cluster.security, *extra], None
+
+    @property
+    def data(self):
+        return f"{self.folder}/{self.name}"
+
+    def start(self, state, members):
+        self.command = [
+            self.binary, f"--name={self.name}", f"--data-dir={self.data}",
+            f"--listen-client-urls={self.client}", f"--advertise-client-urls={self.client}",
+            f"--listen-peer-urls={self.peer}", f"--initial-advertise-peer-urls={self.peer}",
+            *self.cluster.naming(state, members), *self.extra,
+        ]  # fmt: skip
+        self.again()
+
+    def again(self):
+        with open(f"{self.cluster.folder}/{self.name}.log", "ab") as log:
+            command = [*(self.host.within if self.host else ()), *self.command]
+            self.process = servers.popen(command, stdout=log, stderr=log)
+
+    def kill(self):
+        was_running = self.process.poll() is None
+        self.process.kill()
+        self.process.wait()
+        if was_running and not self.host:
+            for url in (self.client, self.peer):
+                servers.await_release(int(url.rpartition(":")[2]))
+
+    def log(self):
+        with open(f"{self.cluster.folder}/{self.name}.log", encoding="utf-8", errors="replace") as log:
+            return log.read()
+
+    def number(self):
+        return self.cluster.until("its id", self.status)["header"]["member_id"]
+
+    def status(self):
+        done = self.cluster.ctl("endpoint", "status", "-w", "json", endpoints=[self], check=False)
+        return json.loads(done)[0]["Status"] if done else None
+
+
+class Cluster:
+    """Members in one folder, or each on a host of its own. With `secure`, all members and clients use certificates."""
+
+    def __init__(self, *binaries, flags=(), hosts=(), secure=False):
+        self.scratch = tempfile.TemporaryDirectory(prefix="etchd-cluster-")
+        self.folder = self.scratch.name
+        self.certificate, self.security = None, ()
+        if secure:
+            self.authority = Authority(self.folder, "ca")
+            self.certificate = [self.authority.certificate, *self.authority.issue("root", EVERYTHING)]
+            files = [
+                f"--{whose}{what}={file}"
+                for whose in ("", "peer-")
+                for what, file in zip(("trusted-ca-file", "cert-file", "key-file"), self.certificate)
+            ]
+            self.security = (*files, "--client-cert-auth", "--peer-client-cert-auth")
+        placed = enumerate(itertools.zip_longest(binaries, hosts))
+        self.members = [Member(self, binary, f"m{number}", flags, host) for number, (binary, host) in placed]
+
+    def naming(self, state, members):
+        """Returns the flags that tell a member who the members are."""
+        urls = ",".join(f"{member.name}={member.peer}" for member in members)
+        return f"--initial-cluster={urls}", f"--initial-cluster-state={state}"
+
+    def __enter__(self):
+        for member in self.members:
+            member.start("new", self.members)
+        self.await_members()
+        self.await_leader()
+        return self
+
+    def __exit__(self, kind, *_):
+        for member in self.members:
+            member.kill()
+        if kind:
+            for member in self.members:
+                print(f"== {member.name} ({member.binary})\n{member.log()[-3000:]}")
+        self.scratch.cleanup()
+
+    def ctl(self, *words, endpoints=None, check=True, timeout="10s", text=None):
+        members = ",".join(member.endpoint for member in endpoints or self.members)
+        shown = zip(("--cacert", "--cert", "--key"), self.certificate or ())
+        command = [servers.ETCDCTL, "--endpoints", members, "--command-timeout", timeout, *itertools.chain(*shown), *words]
+        done = subprocess.run(command, input=text, capture_output=True, text=True, check=False)
+        if done.returncode == 0:
+            return done.stdout
+        if check:
+            raise RuntimeError(f"{' '.join(words)}: {done.stderr[-600:]}")
+        return ""
+
+    def until(self, what, condition):
+        end = time.monotonic() + PATIENCE
+        while True:
+            found = condition()
+            if found:
+                return found
+            if time.monotonic() > end:
+                raise RuntimeError(f"waited {PATIENCE} s for {what}")
+            time.sleep(0.05)
+
+    def await_members(self):
+        """Waits until every member serves clients. By then each has published its name and its client URLs."""
+        for member in self.members:
+            self.until(f"the start of {member.name}", member.status)
+
+    def await_leader(self):
+        def leader():
+            found = [(member, member.status()) for member in self.members]
+            return next((m for m, s in found if s and s.get("leader") == s["header"]["member_id"]), None)
+
+        return self.until("a leader", leader)
+
+    def let_lead(self, member):
+        def leads():
+            leader = self.await_leader()
+            return leader is member or self.ctl("move-leader", f"{number:x}", endpoints=[leader], check=False)
+
+        number = member.number()
+        self.until("a change of the leader", leads)
+
+    def check_equal(self):
+        """Waits until all members have the same revision and the same hash."""
+
+        def equal():
+            found = self.ctl("endpoint", "hashkv", "-w", "json", check=False)
+            hashes = [entry["HashKV"] for entry in json.loads(found)] if found else []
+            seen = {(entry["hash"], entry["header"]["revision"]) for entry in hashes}
+            return len(hashes) == len(self.members) and len(seen) == 1
+
+        self.until("equal hashes", equal)
+
+    def join(self, binary, name, flags=(), promotes=True, by=(), at=None):
+        """Adds a member, first as a learner, as operators do it. `at` may name the member that is asked to promote it."""
+        member = Member(self, binary, name, flags)
+        words = ("member", "add", name, "--learner", f"--peer-urls={member.peer}", *by)
+        # Members that have only just connected do not count as healthy yet.
+        added = self.until(f"{name} to be added", lambda: self.ctl(*words, check=False))
+        # A member that does not know of the change yet would tell the new one that it is not a member. The linearizable
+        # list waits until it knows.
+        for other in self.members:
+            self.ctl("member", "list", endpoints=[other], check=False)
+        self.members.append(member)
+        member.start("existing", self.members)
+        number = added.split()[1]
+        if promotes:
+            # A member passes this request on to the leader, which does not see the client's certificate. etcd has the
+            # same limitation.
+            ask = lambda: self.ctl("member", "promote", number, *by, endpoints=[at or self.await_leader()], check=False)
+            self.until(f"the promotion of {name}", ask)
+        else:
+            # While members change, another member may report more members than the command line of the new one has.
+            self.until(f"the start of {name}", member.status)
+        return member
+
+    def leave(self, member):
+        number = member.number()
+        self.members.remove(member)
+        self.expel(number)
+        member.kill()
+
+    def expel(self, number):
+        """Removes a member. This may be refused until the members have been connected for five seconds."""
+        self.until("its removal", lambda: self.ctl("member", "remove", f"{number:x}", check=False))
+
+
+class Furnished(Cluster):
+    """A cluster like that of a control plane, with certificates, users and leases. In the end every member has to know
+    them.
+    """
+
+    def __init__(self, *binaries):
+        super().__init__(*binaries, secure=True)
+
+    def __enter__(self):
+        super().__enter__()
+        self.lease = self.ctl("lease", "grant", "1000").split()[1]
+        self.ctl("put", "--lease", self.lease, "leased", "x")
+        for words in (
+            "user add root --no-password", "user grant-role root root", "user add zoe:secret", "role add some",
+            "role grant-permission some readwrite key --prefix", "user grant-role zoe some", "auth enable",
+        ):  # fmt: skip
+            self.ctl(*words.split())
+        return self
+
+    def check_equal(self):
+        super().check_equal()
+        for member in self.members:
+            ask = lambda *words, of=member: self.ctl(*words, endpoints=[of])
+            assert "attached keys([leased])" in ask("lease", "timetolive", self.lease, "--keys")
+            assert ask("user", "list").split() == ["root", "zoe"]
+            assert ask("get", "key1", "--user", "zoe:secret")
+            assert not self.ctl("get", "leased", "--user", "zoe:secret", endpoints=[member], check=False)
+
+
+class Writers:
+    """Clients that write all the time. In the end everything that was acknowledged has to be there."""
+
+    def __init__(self, cluster):
+        self.cluster, self.written, self.stopped = cluster, [], threading.Event()
+        self.thread = threading.Thread(target=self.write)
+
+    def write(self):
+        number = 0
+        while not self.stopped.is_set():
+            number += 1
+            if self.cluster.ctl("put", f"key{number}", str(number), check=False, timeout="2s", endpoints=list(self.cluster.members)):
+                self.written.append(number)
+
+    def __enter__(self):
+        self.thread.start()
+        # The checks look for the first key, so it has to exist before anything is disturbed.
+        self.cluster.until("the first write", lambda: self.written)
+        return self
+
+    def __exit__(self, kind, *_):
+        self.stopped.set()
+        self.thread.join()
+        if kind:
+            return
+        kept = set(self.cluster.ctl("get", "key", "--prefix", "--print-value-only").split())
+        lost = [number for number in self.written if str(number) not in kept]
+        if lost or not self.written:
+            raise RuntimeError(f"of {len(self.written)} acknowledged writes these are lost: {lost[:20]}")
