@@ -337,6 +337,8 @@ struct State {
     handed_out_term: Term,
     /// The room that is left in the block into which payloads are copied.
     block: BytesMut,
+    /// The size of the next block, unless a payload is longer.
+    block_bytes: usize,
 }
 
 impl Recovery {
@@ -439,6 +441,7 @@ impl Recovery {
         let segment = &self.segments[self.at];
         let (header, end) = (segment.header, segment.end);
         self.segments[self.at].bytes = image.len() as u64;
+        self.state.block_bytes = image.len().min(REPLAY_BLOCK_BYTES);
         self.at += 1;
         let Some(header) = header else { return self.scan_without_header(number, &image) };
         let mut offset = SEGMENT_HEADER_BYTES as u64;
@@ -856,7 +859,7 @@ impl State {
     /// Copies a payload into a block that it shares with its neighbours (see `REPLAY_BLOCK_BYTES`).
     fn copy(&mut self, payload: &[u8]) -> Bytes {
         if self.block.capacity() < payload.len() {
-            self.block = BytesMut::with_capacity(payload.len().max(REPLAY_BLOCK_BYTES));
+            self.block = BytesMut::with_capacity(payload.len().max(self.block_bytes));
         }
         self.block.extend_from_slice(payload);
         self.block.split().freeze()
