@@ -61,6 +61,8 @@ impl Memory {
         self.last.is_none_or(|last| {
             last.written.abs_diff(written) > last.memory.margin() / MEASUREMENTS_IN_MARGIN
                 || self.next_timeout().is_some_and(|at| at <= now)
+                // A delete that was refused writes nothing, and the limit may have been raised for it.
+                || self.room_for_tombstones.is_some() && last.at + INTERVAL <= now
         })
     }
 
@@ -94,7 +96,8 @@ impl Memory {
 
     /// The bytes that the tombstones of a request would take and those that are left for them, if the latter are fewer.
     pub(super) fn lacks_room_to_delete(&self, payload: &Bytes, store: &Store) -> Option<(u64, u64)> {
-        let room = self.room_for_tombstones?;
+        // Other requests are not decoded a second time.
+        let room = self.room_for_tombstones.filter(|_| log_payload::peek_txn_or_delete(payload).is_some())?;
         let needed = match log_payload::decode(payload).ok()?.operation {
             Operation::DeleteRange(delete) => tombstones_bytes(&delete, store),
             Operation::Txn(txn) => tombstones_bytes_of_txn(&txn, store),

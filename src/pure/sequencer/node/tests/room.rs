@@ -134,6 +134,8 @@ fn a_delete_whose_tombstones_do_not_fit_is_refused() {
         assert_eq!(matches!(desk.reply(request), Reply::Refused(Refusal::NoSpace)), is_refused, "{request}");
     }
     assert!(desk.reports.contains(&Report::DeleteRefused { needed: 133_000, left: 65_000 }));
+    assert!(desk.has_memory(LIMIT * 7 / 10) && !desk.view().is_full());
+    assert!(desk.has_memory(LIMIT / 4), "the memory is measured again although nothing was written");
 }
 
 #[test]
