@@ -383,6 +383,11 @@ fn look_at_shard(world: &mut World, front: front::Queues, shared: &Shared) {
         ("bytes of a watch stream's events", front.watch_bytes, watch_bytes),
         ("committed entries", node.committed, limits::request::APPLY_BACKLOG_ENTRIES_MAX + all_credits + lag),
         ("requests that wait for entries", node.waiting, all_credits + 2),
+        (
+            "keepalives of others that wait for entries",
+            node.keepalives_of_others,
+            limits::peers::PIPELINED_MAX as u64,
+        ),
         ("keepalives that wait for a revoke", node.expiring, all_credits),
         ("file jobs", file_jobs, limits::files::JOBS_MAX as u64),
         ("own reads that wait for an index", own_reads, limits::raft::READS_WAITING_MAX as u64),

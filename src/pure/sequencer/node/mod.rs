@@ -632,6 +632,7 @@ impl Node {
         let queues = Queues {
             committed: self.core.committed.len(),
             waiting: self.core.requests.waiting(),
+            keepalives_of_others: self.core.requests.keepalives_of_others(),
             expiring: self.leases.keepalives(),
         };
         Testing {

@@ -172,9 +172,18 @@ impl Requests {
         self.waiters.is_empty() && self.queue.is_empty()
     }
 
-    /// The number of requests that wait for their entries.
+    /// The number of this member's own requests that wait for their entries.
     #[cfg(any(test, feature = "testing"))]
     pub(super) fn waiting(&self) -> usize {
-        self.waiters.len()
+        self.waiters.len() - self.keepalives_of_others()
+    }
+
+    /// The number of keepalives of other members that wait for entries.
+    #[cfg(any(test, feature = "testing"))]
+    pub(super) fn keepalives_of_others(&self) -> usize {
+        self.waiters
+            .values()
+            .filter(|waiter| matches!(waiter, Waiter::KeepAlive(Recipient::Member(_), ..)))
+            .count()
     }
 }

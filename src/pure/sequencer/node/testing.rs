@@ -22,6 +22,8 @@ pub struct Queues {
     pub committed: usize,
     /// Requests that wait for their entries.
     pub waiting: usize,
+    /// Keepalives of other members that wait for entries. This member's credits do not bound them.
+    pub keepalives_of_others: usize,
     /// Keepalives that wait for a revoke.
     pub expiring: usize,
 }
