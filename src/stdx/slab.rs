@@ -63,11 +63,13 @@ impl<T> Slab<T> {
     }
 
     /// The value of a valid handle.
+    #[inline]
     pub fn get(&self, key: Key) -> Option<&T> {
         self.slots.get(key.slot()).filter(|s| s.0 == key.generation).and_then(|s| s.1.as_ref())
     }
 
     /// A mutable reference to the value of a valid handle.
+    #[inline]
     pub fn get_mut(&mut self, key: Key) -> Option<&mut T> {
         self.slots.get_mut(key.slot()).filter(|s| s.0 == key.generation).and_then(|s| s.1.as_mut())
     }

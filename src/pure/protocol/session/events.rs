@@ -70,6 +70,7 @@ impl Pending {
 }
 
 /// Takes the first element of a queue. A queue that has grown long frees its memory when it becomes empty.
+#[inline]
 pub(super) fn pop<T>(queue: &mut VecDeque<T>) -> Option<T> {
     let first = queue.pop_front()?;
     if queue.is_empty() && queue.capacity() > KEPT_EVENTS {

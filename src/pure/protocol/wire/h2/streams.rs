@@ -222,6 +222,7 @@ impl<T> Streams<T> {
         key
     }
 
+    #[inline]
     pub(super) fn find(&mut self, id: u32) -> Option<Key> {
         if let Some((last, key)) = self.last
             && last == id
