@@ -626,7 +626,7 @@ pub(super) fn keep_room_for_writes(file: &File) -> io::Result<()> {
 }
 
 /// Parses the number in a name of the form `%016x.log`.
-fn segment_number(name: &str) -> Option<u64> {
+pub(super) fn segment_number(name: &str) -> Option<u64> {
     let digits = name.strip_suffix(".log")?;
     let is_canonical = digits.len() == 16 && digits.bytes().all(|b| matches!(b, b'0'..=b'9' | b'a'..=b'f'));
     is_canonical.then(|| u64::from_str_radix(digits, 16).ok())?

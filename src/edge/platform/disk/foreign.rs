@@ -19,7 +19,7 @@ use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use super::directory::{retry, sync_directory, sync_parent, write_note};
+use super::directory::{LOCK, retry, segment_number, sync_directory, sync_parent, write_note};
 use super::layout::MEMBER;
 use super::mirror::{MIRROR_NOTE, is_mirrored};
 use crate::os::system;
@@ -55,10 +55,13 @@ No data of etcd is in this folder: see snap/db. Releases of etchd that would tak
 ";
 
 /// Returns true if an etcd has left data there. An etcd that was stopped before it had any data leaves empty
-/// folders.
+/// folders. Earlier releases of etchd have put their own log into `member/wal` if `--wal-dir` named it.
 pub fn has_data_of_etcd(data_dir: &Path) -> bool {
+    let is_own_log = |name: &str| name == LOCK || segment_number(name).is_some();
+    let is_own =
+        |entry: &fs::DirEntry| entry.file_name().to_str().is_some_and(is_own_log) || is_note(&entry.path());
     ["snap", "wal"].iter().any(|name| match fs::read_dir(data_dir.join(MEMBER).join(name)) {
-        Ok(entries) => entries.flatten().any(|entry| !is_note(&entry.path())),
+        Ok(entries) => entries.flatten().any(|entry| !is_own(&entry)),
         Err(error) => !matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory),
     })
 }
@@ -213,6 +216,10 @@ mod tests {
         fs::remove_file(&member).expect("removes");
 
         keep_etcd_out(data_dir);
+        for own in ["wal/LOCK", "wal/0000000000000001.log"] {
+            fs::write(member.join(own), "etchd's").expect("writes");
+        }
+        assert!(!has_data_of_etcd(data_dir), "the log of an earlier release");
         fs::write(member.join("wal/0.wal"), "an etcd's").expect("writes");
         assert!(has_data_of_etcd(data_dir), "beside the note");
         fs::remove_file(member.join("wal/0.wal")).expect("removes");
