@@ -1,11 +1,12 @@
 //! Tests of a first and of a second start, observed from outside.
 
 use std::fs;
-use std::io::Read;
+use std::io::{BufRead, BufReader, Read, Write};
 use std::net::{TcpListener, TcpStream};
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 use std::process::Command;
+use std::time::Duration;
 
 use etchd_state::api::requests::EmptyRequest;
 use etchd_stdx::skip::skip;
@@ -241,4 +242,40 @@ fn a_unix_socket_is_served() {
     let answer = server.connect().unary(path::RANGE, &get(b"key")).expect("the server reads");
     assert_eq!(keys(&answer)[0].value, b"value");
     server.stop();
+}
+
+/// Answers the questions of a member that joins, each after a pause, until `count` of them were asked.
+fn answer_slowly(listener: &TcpListener, members: &str, count: usize) {
+    for stream in listener.incoming().take(count) {
+        let mut stream = stream.expect("a member connects");
+        let head = BufReader::new(&stream).lines().map_while(Result::ok).take_while(|line| !line.is_empty());
+        let body = match head.collect::<Vec<_>>()[0].split(' ').nth(1) {
+            Some("/members") => members,
+            Some("/version") => r#"{"etcdserver":"3.7.4","etcdcluster":"3.7.0"}"#,
+            _ => "true",
+        };
+        std::thread::sleep(Duration::from_millis(200));
+        let length = body.len();
+        _ = write!(
+            stream,
+            "HTTP/1.1 200 OK\r\nX-Etcd-Cluster-ID: 1\r\nContent-Length: {length}\r\n\r\n{body}"
+        );
+    }
+}
+
+/// The kernel interrupts the wait for an answer when it cleans up the ring with which the start has tried io_uring.
+#[test]
+fn a_new_member_waits_for_the_answers_of_a_distant_one() {
+    let scratch = Scratch::new("distant");
+    let listener = TcpListener::bind("127.0.0.1:0").expect("there is a port");
+    let other = format!("http://{}", listener.local_addr().expect("it is bound"));
+    let own = "http://127.0.0.1:1";
+    let members =
+        format!(r#"[{{"id":1,"name":"a","peerURLs":["{other}"]}},{{"id":2,"peerURLs":["{own}"]}}]"#);
+    std::thread::spawn(move || answer_slowly(&listener, &members, 3));
+    let mut command = on(&scratch.0.join("data"), free_port());
+    command.args(["--name=b", "--initial-cluster-state=existing", "--initial-advertise-peer-urls", own]);
+    let (_, log) = refused(command.arg(format!("--initial-cluster=a={other},b={own}")));
+    // Only the answer to its third question tells it this.
+    assert!(log.contains("it is being downgraded"), "{log}");
 }

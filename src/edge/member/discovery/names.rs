@@ -81,8 +81,8 @@ fn ask_by_datagram(
     let end = Deadline::after(timeout);
     let mut message = [0; DATAGRAM_BYTES_MAX as usize];
     loop {
-        socket.set_read_timeout(Some(end.rest()?))?;
-        let length = socket.recv(&mut message)?;
+        let length =
+            end.wait(|rest| socket.set_read_timeout(Some(rest)).and_then(|()| socket.recv(&mut message)))?;
         match read(&message[..length]) {
             // The message answers an earlier question or is forged.
             Answer::Foreign => {}

@@ -19,7 +19,8 @@ use etchd_consensus::cluster::context::decode_member;
 use etchd_consensus::cluster::joining::{Incompatible, Versions, check_versions};
 use etchd_consensus::cluster::{ETCD_CLUSTER_VERSION, Member, urls};
 use etchd_platform::log::progress::Waiting;
-use etchd_platform::net::dial;
+
+use etchd_platform::net::{Deadline, DeadlineStream, dial};
 use etchd_platform::os::clock::Clock;
 use etchd_platform::tls::Members;
 use etchd_protocol::wire::http1::{Response, take_response};
@@ -221,8 +222,8 @@ fn request(
     timeout: Duration,
 ) -> Option<(Response, Vec<u8>)> {
     // The functions that are called here work for Unix sockets, too.
-    let mut stream = TcpStream::from(dial(url, timeout).ok()?);
-    stream.set_read_timeout(Some(timeout)).ok()?;
+    let stream = TcpStream::from(dial(url, timeout).ok()?);
+    let mut stream = DeadlineStream { stream, end: Deadline::after(timeout) };
     let (host, is_secure) = (urls::authority(url), urls::is_secure(url));
     let request = format!("{method} {path} HTTP/1.1\r\nHost: {host}\r\nConnection: close\r\n\r\n");
     let mut tunnel = if is_secure { Some(secure?.connect(url).ok()?) } else { None };
@@ -233,6 +234,8 @@ fn request(
     let response = loop {
         let mut part = [0; 4_096];
         let length = stream.read(&mut part).ok().filter(|length| *length > 0)?;
+        // Only silence ends the wait, because TLS needs several round trips on a slow link.
+        stream.end = Deadline::after(timeout);
         match &mut tunnel {
             None => input.extend_from_slice(&part[..length]),
             Some(tunnel) => {

@@ -23,9 +23,25 @@ impl Deadline {
     ///
     /// # Errors
     /// TimedOut if no time is left.
-    pub fn rest(self) -> io::Result<Duration> {
+    fn rest(self) -> io::Result<Duration> {
         let rest = self.0.since(Clock.now());
         if rest.is_zero() { Err(io::ErrorKind::TimedOut.into()) } else { Ok(rest) }
+    }
+
+    /// Calls `attempt` with the time that is left, until it is not interrupted.
+    ///
+    /// The kernel never restarts a call on a socket that has a timeout. Signals interrupt such a call, and so does the
+    /// clean-up of an io_uring that the thread has closed some milliseconds before.
+    ///
+    /// # Errors
+    /// The error of `attempt`, or TimedOut if no time is left.
+    pub fn wait<T>(self, mut attempt: impl FnMut(Duration) -> io::Result<T>) -> io::Result<T> {
+        loop {
+            match attempt(self.rest()?) {
+                Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
+                result => return result,
+            }
+        }
     }
 }
 
@@ -39,15 +55,14 @@ pub struct DeadlineStream {
 
 impl Read for DeadlineStream {
     fn read(&mut self, bytes: &mut [u8]) -> io::Result<usize> {
-        self.stream.set_read_timeout(Some(self.end.rest()?))?;
-        self.stream.read(bytes)
+        self.end.wait(|rest| self.stream.set_read_timeout(Some(rest)).and_then(|()| self.stream.read(bytes)))
     }
 }
 
 impl Write for DeadlineStream {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        self.stream.set_write_timeout(Some(self.end.rest()?))?;
-        self.stream.write(bytes)
+        self.end
+            .wait(|rest| self.stream.set_write_timeout(Some(rest)).and_then(|()| self.stream.write(bytes)))
     }
 
     fn flush(&mut self) -> io::Result<()> {
@@ -68,11 +83,7 @@ pub fn finish_call(client: &mut Client, stream: &mut (impl Read + Write + ?Sized
     loop {
         stream.write_all(&client.take_output()).and_then(|()| stream.flush()).map_err(failed)?;
         let mut part = [0; 16 << 10];
-        let length = match stream.read(&mut part) {
-            // A signal has come, such as those of the profiler.
-            Err(error) if error.kind() == io::ErrorKind::Interrupted => continue,
-            read => read.map_err(failed)?,
-        };
+        let length = stream.read(&mut part).map_err(failed)?;
         if length == 0 {
             return Err("the server closed the connection".to_owned());
         }
