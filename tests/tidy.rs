@@ -115,11 +115,13 @@ fn crate_of(file: &str) -> Option<(&str, &str)> {
     file.match_indices('/').find(is_crate).map(|(end, _)| (&file[..end], &file[end + 1..]))
 }
 
-/// The room of a path in a crate: `mvcc`, `io` (a file beside the folders), or one in a group of rooms, such as `wire/h2`.
-fn room_of(path: &str) -> String {
-    let names: Vec<&str> = path.split(['/', ':']).filter(|name| !name.is_empty()).collect();
+/// The room of a file, after the folder of its crate: `mvcc`, `io` (a file beside the folders), or one in a group of rooms,
+/// such as `wire/h2`.
+fn room_of(file: &str) -> Option<String> {
+    let (folder, rest) = crate_of(file.trim_end_matches(".rs"))?;
+    let names: Vec<&str> = rest.split('/').collect();
     let depth = if ["wire", "os", "reactor"].contains(&names[0]) { 2 } else { 1 };
-    names[..depth.min(names.len())].join("/")
+    Some(format!("{folder}/{}", names[..depth.min(names.len())].join("/")))
 }
 
 /// What one room sees must not see it, not even by a third one: each can be read, and tested, without those that
@@ -127,22 +129,19 @@ fn room_of(path: &str) -> String {
 #[test]
 fn no_circle_between_the_rooms_of_a_crate() {
     let mut sees: BTreeMap<String, BTreeSet<String>> = BTreeMap::new();
-    for path in files("src", "rs") {
-        let name = path.to_str().expect("UTF-8").trim_end_matches(".rs");
-        let is_test = name.ends_with("tests") || name.contains("/tests/") || name.contains("/loom/");
-        let Some((folder, rest)) = crate_of(name).filter(|(folder, _)| !is_test && *folder != "src/testing")
-        else {
+    let all: BTreeSet<String> = files("src", "rs").iter().map(|path| path.display().to_string()).collect();
+    for file in &all {
+        let is_test = file.ends_with("tests.rs") || file.contains("/tests/") || file.contains("/loom/");
+        let Some(room) = room_of(file).filter(|_| !is_test && !file.starts_with("src/testing")) else {
             continue;
         };
-        let room = format!("{folder}/{}", room_of(rest));
-        let seen = paths(&read(&path));
-        let seen = seen
-            .iter()
-            .filter_map(|path| Some(format!("{folder}/{}", room_of(path.strip_prefix("crate::")?))));
+        let seen = paths(&read(Path::new(file)));
+        let seen = seen.iter().filter_map(|path| room_of(&target(file, path, &all)?));
         sees.entry(room.clone()).or_default().extend(seen.filter(|other| *other != room));
     }
     assert!(sees["src/pure/clients/front"].contains("src/pure/clients/watch"));
     assert!(sees["src/pure/protocol/session"].contains("src/pure/protocol/wire/grpc"));
+    assert!(sees["src/edge/platform/os/buffer"].contains("src/edge/platform/os/system"));
     // Rooms that see nobody who is left go, until only circles are left.
     loop {
         let left: BTreeSet<String> = sees.keys().cloned().collect();
@@ -392,6 +391,16 @@ fn the_map_names_every_crate_and_each_crate_its_rooms() {
         for room in code(&text).filter_map(|(_, line)| line.strip_suffix(';')?.rsplit_once("mod ")) {
             if !places(&text).any(|place| place.split(['/', '.']).next() == Some(room.1)) {
                 complaints.push(format!("{folder}/lib.rs: say in the header what {} is for", room.1));
+            }
+        }
+        // A folder in a room is named by its path, or in the row of the folder above it.
+        for file in files(&folder, "rs").iter().filter_map(|path| path.to_str()?.strip_suffix("/mod.rs")) {
+            let inner = &file[folder.len() + 1..];
+            let Some((above, name)) = inner.rsplit_once('/') else { continue };
+            let is_row =
+                |line: &str| line.contains(&format!("`{above}/`")) && line.contains(&format!("`{name}`"));
+            if !text.contains(&format!("`{inner}/")) && !text.lines().any(is_row) {
+                complaints.push(format!("{folder}/lib.rs: say in the header what {inner} is for"));
             }
         }
     }

@@ -27,7 +27,10 @@ pub mod cow;
 pub mod crc;
 pub mod flipped;
 pub mod histogram;
+// `tests/unused` lets the containers have what nobody uses, but not the modules that are marked like this.
+#[warn(dead_code)]
 pub mod limits;
+#[warn(dead_code)]
 pub mod mesh;
 pub mod pool;
 pub mod prefetch;
@@ -40,6 +43,7 @@ pub mod slab;
 pub mod sync;
 pub mod time;
 pub mod turns;
+#[warn(dead_code)]
 pub mod types;
 pub mod varint;
 pub mod work;
