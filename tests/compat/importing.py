@@ -92,15 +92,20 @@ def in_place(server, version, keys, folder):
         raise RuntimeError(f"a start without the data that was taken over: {done.stderr}")
 
 
+def killed_with_log(data, log, keys):
+    """Fills an etcd that has the flag `log`, and kills it. Returns its revision and what it said there."""
+    with servers.Server(VERSIONS["newest"][0], log, data=data) as member:
+        client = Client(member.endpoint)
+        fill(client, keys)
+        revision = client.revision()
+        return revision, what_it_says(client, revision)
+
+
 def log_elsewhere(server, keys, folder):
     """Starts etchd where a killed member with a separate log directory ran, and then goes back to the old etcd."""
     etcd, data = VERSIONS["newest"][0], os.path.join(folder, "elsewhere")
     log = f"--wal-dir={data}-log"
-    with servers.Server(etcd, log, data=data) as member:
-        client = Client(member.endpoint)
-        fill(client, keys)
-        revision = client.revision()
-        expected = what_it_says(client, revision)
+    revision, expected = killed_with_log(data, log, keys)
     before = digest(os.path.join(data, "member"))
     for round_ in range(2):
         with servers.Server(server, log, data=data) as ours:
@@ -122,11 +127,7 @@ def log_in_member(server, keys, folder):
     for name in "wal", "log":
         data = os.path.join(folder, f"in-member-{name}")
         log = f"--wal-dir={data}/member/{name}"
-        with servers.Server(VERSIONS["newest"][0], log, data=data) as member:
-            client = Client(member.endpoint)
-            fill(client, keys)
-            revision = client.revision()
-            expected = what_it_says(client, revision)
+        revision, expected = killed_with_log(data, log, keys)
         for round_ in range(2):
             with servers.Server(server, log, data=data) as ours:
                 equal(f"a log in member/{name}, start {round_}", expected, what_it_says(Client(ours.endpoint), revision))

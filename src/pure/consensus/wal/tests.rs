@@ -53,6 +53,12 @@ fn images(disk: &SimDisk) -> Images {
     disk.names().map(|name| (file_number(name), read(name))).collect()
 }
 
+/// The first block of each segment, with which a recovery begins.
+fn first_blocks(images: &Images) -> Vec<SegmentBlock> {
+    let block = |bytes: &Bytes| bytes[..bytes.len().min(SEGMENT_HEADER_BYTES)].to_vec();
+    images.iter().map(|(number, image)| SegmentBlock { number: *number, bytes: block(image) }).collect()
+}
+
 /// Reads a directory in the way in which `edge` does it.
 fn recover(config: Config, images: &Images, drain: bool) -> Result<(Outcome, Vec<Entry>), Refused> {
     recover_from(config, RecoveryStart::WHOLE, images, drain)
@@ -64,9 +70,7 @@ fn recover_from(
     images: &Images,
     drain: bool,
 ) -> Result<(Outcome, Vec<Entry>), Refused> {
-    let block = |bytes: &Bytes| bytes[..bytes.len().min(SEGMENT_HEADER_BYTES)].to_vec();
-    let blocks = images.iter().map(|(number, image)| SegmentBlock { number: *number, bytes: block(image) });
-    let mut recovery = Recovery::new(config, start, blocks.collect())?;
+    let mut recovery = Recovery::new(config, start, first_blocks(images))?;
     let mut committed = Vec::new();
     while let Some(number) = recovery.poll_segment() {
         let found = images.iter().find(|(n, _)| *n == number).expect("it was listed");
@@ -808,12 +812,7 @@ fn recovery_keeps_no_image_and_packs_the_payloads() {
     let mut world = World::new(1, small(), false);
     world.run(150).unwrap();
     let images = images(&world.disk);
-    let head = |(number, image): &(u64, Bytes)| SegmentBlock {
-        number: *number,
-        bytes: image[..image.len().min(SEGMENT_HEADER_BYTES)].to_vec(),
-    };
-    let mut recovery =
-        Recovery::new(small(), RecoveryStart::WHOLE, images.iter().map(head).collect()).unwrap();
+    let mut recovery = Recovery::new(small(), RecoveryStart::WHOLE, first_blocks(&images)).unwrap();
     while let Some(number) = recovery.poll_segment() {
         let (_, image) = images.iter().find(|(other, _)| *other == number).unwrap();
         recovery.handle_segment(number, image.clone()).unwrap();
@@ -834,11 +833,7 @@ fn segments_that_a_checkpoint_covers_need_not_be_read() {
         let (commit, images) = (world.hard_state.commit, images(&world.disk));
         for applied in [0, commit.0 / 2, commit.0] {
             let start = world.writer().start_after(LogIndex(applied));
-            let head = |(number, image): &(u64, Bytes)| SegmentBlock {
-                number: *number,
-                bytes: image[..image.len().min(SEGMENT_HEADER_BYTES)].to_vec(),
-            };
-            let mut recovery = Recovery::new(small(), start, images.iter().map(head).collect()).unwrap();
+            let mut recovery = Recovery::new(small(), start, first_blocks(&images)).unwrap();
             while let Some(number) = recovery.poll_segment() {
                 let (_, image) = images.iter().find(|(other, _)| *other == number).expect("it was listed");
                 match recovery.skip_segment(image.len() as u64) {

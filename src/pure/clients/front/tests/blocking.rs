@@ -105,13 +105,7 @@ fn without_a_leader_serializable_transactions_and_calls_that_require_one_pass_to
     let txn = |operation| encode(&TxnRequest { success: vec![operation], ..TxnRequest::default() });
     let get = RangeRequest { key: "k".into(), serializable: true, ..Default::default() };
     let put = PutRequest { key: "k".into(), ..Default::default() };
-    let fields = [
-        (":method", "POST"),
-        (":scheme", "http"),
-        (":path", PUT),
-        ("content-type", "application/grpc"),
-        ("hasleader", "true"),
-    ];
+    let fields = [&request::fields(PUT, "localhost")[..], &[("hasleader", "true")]].concat();
     let calls = [
         call(10_001, "/etcdserverpb.KV/Txn", &txn(RequestOp::Put(put))),
         call(10_003, "/etcdserverpb.KV/Txn", &txn(RequestOp::Range(get))),
