@@ -29,7 +29,7 @@ use crate::entrance::while_unready;
 use crate::recovery::data_error;
 use crate::start::StartError;
 use etchd_platform::disk::{
-    MEMBER, OWN, Relocated, Relocation, advice_on, keep_etcd_out, lock_for_take_over, outlives_member,
+    Relocated, Relocation, advice_on, keep_etcd_out, lock_for_take_over, outlives_member, outlives_snap,
 };
 use etchd_platform::log;
 use etchd_platform::os::system;
@@ -61,7 +61,7 @@ pub fn prepare_data_dir(config: &Config, is_listening: bool) -> Result<(), Start
             "there is no folder member, but data of an earlier release in the folder etchd: this server goes on with that data"
         );
     }
-    if data_dir.join(MEMBER).join(OWN).exists() && !data_dir.join(MEMBER).join("snap").exists() {
+    if outlives_snap(data_dir) {
         tracing::warn!(
             data_dir = %data_dir.display(),
             what_to_do = "if snap and wal were deleted to begin without data, stop this server and delete the whole folder member",

@@ -41,7 +41,7 @@ pub use layout::{
 pub use loading::load_workers;
 pub use mirror::{Mirror, is_mirrored};
 pub use received::ReceivedFiles;
-pub use relocate::{Relocated, Relocation, bytes_below, outlives_member, two_states};
+pub use relocate::{Relocated, Relocation, bytes_below, outlives_member, outlives_snap, two_states};
 #[cfg(any(test, feature = "testing"))]
 pub use scratch::Scratch;
 pub(crate) use writes::{Left, LogWrites};

@@ -233,6 +233,12 @@ pub fn outlives_member(data_dir: &Path) -> bool {
     has_former_layout(data_dir) && !has_note(data_dir) && !is_there(&data_dir.join(MEMBER))
 }
 
+/// Returns true if `member/snap` is gone although there is data. Deleting `snap` and `wal` deletes only the data of etcd.
+pub fn outlives_snap(data_dir: &Path) -> bool {
+    let member = data_dir.join(MEMBER);
+    member.join(OWN).exists() && !member.join("snap").exists()
+}
+
 /// Removes what a move or an earlier release has left beside `member`. The caller has the lock, and no received state waits there.
 pub(super) fn remove_leftovers(data_dir: &Path) -> io::Result<()> {
     [NEW_LINK, COPIED, RECEIVED, DISCARDED].iter().try_for_each(|name| remove_if_there(&data_dir.join(name)))

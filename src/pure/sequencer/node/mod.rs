@@ -629,10 +629,11 @@ impl Node {
     /// The methods with which tests change and observe the member.
     #[cfg(any(test, feature = "testing"))]
     pub fn testing(&mut self) -> Testing<'_> {
+        let (waiting, keepalives_of_others) = self.core.requests.waiting();
         let queues = Queues {
             committed: self.core.committed.len(),
-            waiting: self.core.requests.waiting(),
-            keepalives_of_others: self.core.requests.keepalives_of_others(),
+            waiting,
+            keepalives_of_others,
             expiring: self.leases.keepalives(),
         };
         Testing {

@@ -172,18 +172,11 @@ impl Requests {
         self.waiters.is_empty() && self.queue.is_empty()
     }
 
-    /// The number of this member's own requests that wait for their entries.
+    /// The numbers of requests that wait for entries: this member's own, and keepalives of other members.
     #[cfg(any(test, feature = "testing"))]
-    pub(super) fn waiting(&self) -> usize {
-        self.waiters.len() - self.keepalives_of_others()
-    }
-
-    /// The number of keepalives of other members that wait for entries.
-    #[cfg(any(test, feature = "testing"))]
-    pub(super) fn keepalives_of_others(&self) -> usize {
-        self.waiters
-            .values()
-            .filter(|waiter| matches!(waiter, Waiter::KeepAlive(Recipient::Member(_), ..)))
-            .count()
+    pub(super) fn waiting(&self) -> (usize, usize) {
+        let is_of_other = |waiter: &&Waiter| matches!(waiter, Waiter::KeepAlive(Recipient::Member(_), ..));
+        let of_others = self.waiters.values().filter(is_of_other).count();
+        (self.waiters.len() - of_others, of_others)
     }
 }

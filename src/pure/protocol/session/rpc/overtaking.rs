@@ -20,19 +20,9 @@ impl Rpc {
             return None;
         }
         loop {
-            let pending = match self.held_calls.get(self.held_in_order) {
-                Some(held)
-                    if held.what == What::Call
-                        && !held.is_compressed
-                        && self
-                            .connection
-                            .find(held.stream)
-                            .and_then(|key| self.connection.app(key))
-                            .is_some_and(|call| may_overtake(held.route, &call.meta, &held.message)) =>
-                {
-                    self.held_calls.remove(self.held_in_order)?
-                }
-                Some(_) => {
+            let pending = match self.next_held_overtakes(&may_overtake) {
+                Some(true) => self.held_calls.remove(self.held_in_order)?,
+                Some(false) => {
                     self.held_in_order += 1;
                     continue;
                 }
@@ -49,5 +39,15 @@ impl Rpc {
                 return Some(event);
             }
         }
+    }
+
+    /// Whether the first held call that was not looked at yet may overtake, or `None` if there is none.
+    fn next_held_overtakes(&mut self, may_overtake: impl Fn(u16, &Meta, &[u8]) -> bool) -> Option<bool> {
+        let held = self.held_calls.get(self.held_in_order)?;
+        if held.what != What::Call || held.is_compressed {
+            return Some(false);
+        }
+        let call = self.connection.find(held.stream).and_then(|key| self.connection.app(key));
+        Some(call.is_some_and(|call| may_overtake(held.route, &call.meta, &held.message)))
     }
 }
