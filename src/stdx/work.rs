@@ -2,7 +2,7 @@
 
 /// A budget of work units. One unit is about the work of visiting one key in memory, which takes some 100 ns.
 /// A long operation charges its work to the budget, stops when the budget is spent, and can be resumed later.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub struct Work {
     left: u32,
     granted: u32,

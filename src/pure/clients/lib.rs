@@ -14,7 +14,7 @@
 //!
 //! | question | place |
 //! |---|---|
-//! | Which RPCs does a learner refuse? | `front/events.rs`, `check` |
+//! | Which RPCs does a learner refuse? | the column `served_by` in `pure/state/api/rpcs.rs`; `front/events.rs`, `check`, refuses them |
 //! | Which requests run, and which wait, while no leader is known? | `front/run.rs`, `begin` |
 //! | What does an RPC do, and how is it answered? | `front/services/`, one file for each service |
 //! | Which user makes a request, and what may that user do? | `front/identity.rs` (token or certificate), `pure/state/auth/rules.rs` (permissions), `pure/state/auth/grants.rs` (keys of all roles together) |
@@ -26,9 +26,10 @@
 //! | When does a serializable read of a future revision wait? | `front/calls/early_reads.rs` |
 //! | When does a request wait behind other requests of its connection? | `front/connections/long_answers.rs` |
 //! | How is a slow request noticed? | `front/counters.rs`; `edge/member/shard/reports.rs` logs it |
-//! | Who counts as one client, and how much of a turn and of the log does it get? | `front/shares.rs` |
-//! | When does a greedy client pause, and for how long? | `front/pace.rs`; `pure/state/usage/crowding.rs` says when the machine is crowded |
-//! | Which requests go first when a client has no share left? | `front/events.rs`, `may_go_first` |
+//! | Whose request is handled next, and how much of a turn does a client get? | `front/schedule/mod.rs` |
+//! | Who counts as one client, and how many writes may it have under way? | `front/schedule/shares.rs` |
+//! | When does a greedy client pause, and for how long? | `front/schedule/pace.rs`; `pure/state/usage/crowding.rs` says when the machine is crowded |
+//! | Which requests go first when a client has no share left? | the column `class` in `pure/state/api/rpcs.rs`; `front/schedule/mod.rs`, `may_go_first`, reads it |
 //! | What becomes of a write that waits for a leader when its client gives up? | `front/abandoned.rs` |
 //! | Which requests overtake waiting calls while no leader is known? | `front/overtaking.rs` |
 //! | How are requests counted for clients and prefixes, and which of them are sampled? | `front/meter.rs`; `pure/state/usage/board.rs` keeps the last hour |

@@ -12,16 +12,15 @@ use super::calls::contender::Contender;
 use super::calls::early_reads::EarlyReads;
 use super::calls::waiting_lines::WaitingLines;
 use super::calls::withdrawal::{ToldKeys, Withdrawal};
-use super::calls::{Call, Calls, Origin, State, is_made_in_one_piece};
+use super::calls::{Call, Calls, Origin, State};
 use super::config::{Config, Serves};
 use super::connections::connection::Connection;
-use super::connections::input::Input;
 use super::counters::Counters;
 use super::identity::Authenticator;
 use super::leaderless::Leaderless;
 use super::meter::{self, Meter};
+use super::schedule::Scheduler;
 use super::sequencer::SequencerLink;
-use super::shares::Shares;
 use super::traces::Tracer;
 use super::watches::Watches;
 use etchd_protocol::session::{HttpRequest, Pressure, StreamId};
@@ -62,8 +61,7 @@ pub(super) struct Context {
     pub(super) early_reads: EarlyReads,
     pub(super) waiting_lines: WaitingLines,
     pub(super) told_keys: ToldKeys,
-    pub(super) input: Input,
-    pub(super) shares: Shares,
+    pub(super) scheduler: Scheduler,
     pub(super) counters: Counters,
     pub(super) meter: Meter,
     pub(super) access_log: AccessLog,
@@ -117,8 +115,7 @@ impl Context {
             early_reads: EarlyReads::default(),
             waiting_lines: WaitingLines::default(),
             told_keys: ToldKeys::default(),
-            input: Input::default(),
-            shares: Shares::new(&config.board),
+            scheduler: Scheduler::default(),
             counters: Counters::new(config.is_timed),
             meter: Meter::new(config.seed),
             access_log: AccessLog::new(config.seed),
@@ -151,7 +148,7 @@ impl Context {
             call.prefix = message.and_then(|message| meter::prefix_of(call.origin.rpc, message));
         }
         call.outstanding_bytes = self.sequencer.ask(key, ask);
-        self.shares.asked(call.origin.client, call.outstanding_bytes);
+        self.scheduler.asked(call.origin.client, call.outstanding_bytes);
     }
 
     /// Begins the ReadIndex that early reads wait for, if none is under way. It counts for the client of `origin`.
@@ -165,25 +162,20 @@ impl Context {
     /// True while the turn has work for requests of the current connection, and its client has credits.
     #[inline]
     pub(super) fn may_work(&self, connection: &Connection) -> bool {
-        !self.input.work.is_spent() && self.shares.has_room(connection.client, &self.sequencer)
-    }
-
-    /// The earliest time at which the pause of a client ends whose work waits.
-    pub(super) fn next_pause_end(&self) -> Option<Monotonic> {
-        if !self.shares.pace.is_on() {
-            return None;
-        }
-        let waiting = self.input.waiting_clients().chain(self.calls.listing_clients());
-        waiting.filter_map(|client| self.shares.pause_end(client)).min()
+        self.scheduler.may_work(connection.client, &self.sequencer)
     }
 
     /// Lets a connection belong to the user of its latest request, or with `None` to its address again.
     #[cold]
     pub(super) fn change_client(&mut self, connection: &mut Connection, user: Option<&Arc<str>>) {
         self.meter.collect(connection);
-        let (client, totals) =
-            self.shares.join(user.map(|user| &**user), &connection.peer, &self.config.board, self.now);
-        self.shares.leave(std::mem::replace(&mut connection.client, client));
+        let (client, totals) = self.scheduler.shares.join(
+            user.map(|user| &**user),
+            &connection.peer,
+            &self.config.board,
+            self.now,
+        );
+        self.scheduler.shares.leave(std::mem::replace(&mut connection.client, client));
         (connection.user, connection.memory) = (user.cloned(), Holding::new(totals, Held::Bytes));
     }
 
@@ -191,7 +183,7 @@ impl Context {
     pub(super) fn has_turn(&self, connection: &mut Connection) -> bool {
         let first = connection.long_answers.waiting.front();
         let Some(call) = first.and_then(|key| self.calls.get(*key)) else { return false };
-        let weight = if is_made_in_one_piece(call.origin.rpc) { LONG_ANSWERS_MAX } else { 1 };
+        let weight = if call.origin.rpc.row().class.is_made_in_one_piece() { LONG_ANSWERS_MAX } else { 1 };
         connection.may_make(weight)
     }
 
@@ -199,7 +191,7 @@ impl Context {
     /// `Connections::shared_bytes`.
     #[inline]
     pub(super) fn set_pressure(&self, connection: &mut Connection, shared: Option<usize>, view: &View) {
-        let share = shared.map(|bytes| bytes / self.shares.parts_of_memory(connection.client));
+        let share = shared.map(|bytes| bytes / self.scheduler.shares.parts_of_memory(connection.client));
         let excess = |most| connection.memory.client().held(Held::Bytes).saturating_sub(most) as usize;
         connection.session.set_pressure(Pressure {
             is_shard_full: share.is_some_and(|share| connection.held_bytes > share),
@@ -213,7 +205,7 @@ impl Context {
         connection.memory.set(if self.limits_memory { connection.session.held_bytes() as u64 } else { 0 });
         connection.session.drain_bounds(&mut self.counters.bounds_reached);
         if connection.session.has_calls() || self.has_turn(connection) {
-            self.input.wait(connection);
+            self.scheduler.wait(connection);
         }
         if connection.renews_leases && connection.is_in_input != connection.held_keepalives.is_some() {
             let held = &self.config.board.held_keepalives;

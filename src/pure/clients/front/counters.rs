@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use etchd_protocol::session::Bound;
-use etchd_state::api::rpcs::{Kind, Rpc};
+use etchd_state::api::rpcs::{Class, Kind, Rpc};
 use etchd_state::api::status::Code;
 use etchd_stdx::histogram::Histogram;
 use etchd_stdx::limits::request::CLIENT_VERSIONS_MAX;
@@ -210,7 +210,7 @@ impl Counters {
             seconds.observe_duration(took);
         }
         // Clients may wait for each other for as long as they like.
-        let waits = matches!(rpc, Rpc::Lock | Rpc::Campaign) || rpc.row().kind != Kind::Unary;
+        let waits = rpc.row().class == Class::Contest || rpc.row().kind != Kind::Unary;
         if took <= self.slow_after || waits {
             return;
         }

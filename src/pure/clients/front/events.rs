@@ -9,15 +9,15 @@ use super::admission;
 use super::calls::Origin;
 use super::config::Serves;
 use super::connections::connection::Connection;
-use super::context::HttpOrigin;
+use super::context::{Context, HttpOrigin};
 use super::leaderless::Leaderless;
 use super::overtaking;
 use super::request::{Client, Request, Responder};
 use super::run;
 use super::services::{self, Handler, lease};
-use etchd_protocol::session::{HttpRequest, Meta, SessionEvent, StreamId, Texts, Upcoming};
+use etchd_protocol::session::{HttpRequest, Meta, SessionEvent, StreamId, Texts};
 use etchd_sequencer::node::View;
-use etchd_state::api::rpcs::{Kind, Permission, Rpc};
+use etchd_state::api::rpcs::{Class, Kind, Rpc, ServedBy};
 use etchd_state::api::status::{self, Status};
 use etchd_state::usage::Measure;
 use etchd_stdx::limits;
@@ -26,21 +26,22 @@ use etchd_stdx::time::Monotonic;
 /// Handles all events that the share of the connection's client allows, and beyond that a few urgent ones.
 pub(super) fn take(client: &mut Client<'_>, now: Monotonic) {
     let owner = client.connection.client;
-    client.context.input.begin_part(client.context.shares.units_left(owner));
+    client.context.scheduler.begin_part(owner);
     let mut urgent_left = limits::shares::URGENT_EVENTS_MAX;
     loop {
         run::begin_with_leader(client);
         run::run_waiting(client);
         if !client.context.may_work(client.connection) {
-            if urgent_left == 0 || !may_go_first(client) {
-                client.context.input.wait(client.connection);
+            let Context { scheduler, sequencer, .. } = &*client.context;
+            if urgent_left == 0 || !scheduler.may_go_first(client.connection, client.view, sequencer) {
+                client.context.scheduler.wait(client.connection);
                 break;
             }
             urgent_left -= 1;
         }
         match client.connection.session.poll_event() {
             Some(event) => {
-                client.context.input.work.charge(cost_of(&event));
+                client.context.scheduler.work.charge(cost_of(&event));
                 handle(client, event);
             }
             None if client.connection.session.handle_unread(now) => {}
@@ -50,10 +51,7 @@ pub(super) fn take(client: &mut Client<'_>, now: Monotonic) {
     if client.view.leader == 0 {
         take_overtaking(client, now);
     }
-    let units = client.context.input.end_part();
-    client.context.shares.worked(owner, units);
-    // A request may have given the connection to another client.
-    client.context.shares.charge(client.connection.client, units);
+    let units = client.context.scheduler.end_part(owner, client.connection.client);
     client.connection.usage[Measure::Time as usize] += u64::from(units);
     let connection = &mut *client.connection;
     if connection.session.is_closed() && connection.linger_until.is_none() {
@@ -73,32 +71,9 @@ fn take_overtaking(client: &mut Client<'_>, now: Monotonic) {
             event,
             SessionEvent::Cancelled { .. } | SessionEvent::DeadlineExceeded { .. }
         ));
-        client.context.input.work.charge(cost_of(&event));
+        client.context.scheduler.work.charge(cost_of(&event));
         handle(client, event);
     }
-}
-
-/// True if the connection's next event does not have to wait for its client's share. That is also true if it has none, because
-/// a connection that waits is not read, and its next keepalive would wait, too.
-fn may_go_first(Client { context, connection, view }: &Client<'_>) -> bool {
-    let is_urgent = match connection.session.upcoming() {
-        Upcoming::NoRpc => !connection.session.has_unread() && connection.waiting_for_leader.is_empty(),
-        Upcoming::Rpc { route, bytes: ..=limits::shares::URGENT_BYTES_MAX } => {
-            match Rpc::ALL[usize::from(route)] {
-                Rpc::DeleteRange | Rpc::Compact | Rpc::Alarm => {
-                    view.is_full() || view.alarms.refuse_more().is_some()
-                }
-                rpc => is_sign_of_life(rpc),
-            }
-        }
-        Upcoming::Rpc { .. } | Upcoming::Unknown => false,
-    };
-    is_urgent && context.shares.has_room_for_urgent(connection.client, &context.sequencer)
-}
-
-/// True for keepalives and health checks, on which it depends whether a client or this member counts as alive.
-fn is_sign_of_life(rpc: Rpc) -> bool {
-    matches!(rpc, Rpc::LeaseKeepAlive | Rpc::HealthCheck | Rpc::HealthWatch | Rpc::HealthList)
 }
 
 /// The units of work that an event costs besides what its handler charges. Its message is examined, and may
@@ -227,15 +202,13 @@ fn begin(
     }
 }
 
-/// Counts a request for its client, and checks it against the limits. Operators have none, so that they can always lift them.
-/// That takes a login, too. Logins have their own queue, in which clients take turns.
+/// Counts a request for its client, and checks it against the limits.
 #[inline]
 fn count_request(to: &mut Responder<'_>) -> Result<(), Status> {
     to.connection.usage[Measure::Requests as usize] += 1;
     let (limits, rpc) = (&to.view.settings.client_limits, to.origin.rpc);
     let is_limited = limits.requests_per_second.is_some() || limits.bytes.is_some();
-    let is_for_operators = || rpc == Rpc::Authenticate || rpc.row().permission == Permission::Operator;
-    if !is_limited || is_sign_of_life(rpc) || is_for_operators() {
+    if !is_limited || matches!(rpc.row().class, Class::Liveness | Class::Unlimited) {
         return Ok(());
     }
     if limits.bytes.is_some() {
@@ -253,9 +226,7 @@ fn check(rpc: Rpc, meta: &Meta, view: &View, leaderless: Leaderless) -> Result<(
         return Err(status::INVALID_CLIENT_API_VERSION);
     }
     // A learner serves ranges only if they are serializable, which is checked later.
-    if view.is_learner
-        && !matches!(rpc, Rpc::Range | Rpc::Status | Rpc::Snapshot | Rpc::UsageTop | Rpc::UsageSize)
-    {
+    if view.is_learner && rpc.row().served_by == ServedBy::Voters {
         return Err(status::NOT_SUPPORTED_FOR_LEARNER);
     }
     if meta.require_leader && view.leader == 0 && leaderless.refuses() {

@@ -2,9 +2,9 @@
 //!
 //! Owns: its parts, each of which keeps its own promises:
 //!
-//! - `connections`: which there are, when each is woken, whose events are next, who sends next;
+//! - `connections`: which there are, when each is woken, who sends next;
 //! - `context`: what requests use, such as `calls`, `sequencer`, `watches` and `counters`;
-//! - `shares` and `pace`: who the clients are, how much each may do while others wait, and when greedy ones pause;
+//! - `schedule`: who the clients are, whose events are next, and how much each may do while others wait;
 //! - `meter`, `access_log` and `traces`: what is recorded about requests;
 //! - `request`: a request as a value, which is admitted (`identity`, `admission`) before it does anything;
 //! - `services`: the handlers of the RPCs, one file for each service.
@@ -31,13 +31,12 @@ mod identity;
 mod leaderless;
 mod meter;
 mod overtaking;
-mod pace;
 mod reads;
 mod request;
 mod run;
+mod schedule;
 mod sequencer;
 mod services;
-mod shares;
 #[cfg(test)]
 mod tests;
 mod traces;
@@ -53,6 +52,7 @@ use connections::output::Output;
 use connections::registry::Connections;
 use context::Context;
 use request::Client;
+use schedule::Scheduler;
 use sequencer::SequencerLink;
 
 use crate::watch;
@@ -86,8 +86,6 @@ pub struct Front {
     context: Context,
     connections: Connections,
     output: Output,
-    /// The number of turns in a row in which long reads have given way.
-    turns_without_reads: u32,
     /// The common names that the clients of some listeners have without certificates, for tests.
     #[cfg(any(test, feature = "testing"))]
     client_names: std::collections::BTreeMap<usize, std::sync::Arc<str>>,
@@ -140,7 +138,6 @@ impl Front {
             context: Context::new(config),
             connections,
             output: Output::default(),
-            turns_without_reads: 0,
             #[cfg(any(test, feature = "testing"))]
             client_names: Default::default(),
         }
@@ -149,7 +146,7 @@ impl Front {
     /// Sets the time for the replies that are handled next.
     pub fn set_time(&mut self, now: Monotonic) {
         self.context.now = now;
-        self.context.shares.pace.set_time(now);
+        self.context.scheduler.set_time(now);
     }
 
     /// Lets the shard read the wall clock's seconds since 1970, the CPU time of its thread, and the thread's waits for a
@@ -164,7 +161,7 @@ impl Front {
         if self.context.config.jwt.is_some() {
             self.context.authenticator.set_unix_seconds(unix_seconds());
         }
-        self.context.shares.pace.measure(cpu_time, waits, now);
+        self.context.scheduler.read_clocks(cpu_time, waits, now);
     }
 
     /// Does one turn: timers, the delivery of watch events, and input that waits. Returns true if more of it
@@ -173,8 +170,7 @@ impl Front {
         self.set_time(now);
         self.context.counters.slow_after = view.settings.slow_request;
         self.context.limits_memory = view.settings.client_limits.bytes.is_some();
-        self.context.input.begin_turn();
-        self.context.shares.begin_turn(view);
+        self.context.scheduler.begin_turn(view, &self.context.config.board, now);
         for key in self.connections.take_due(now) {
             let connection = self.connections.get_mut(key);
             if connection.is_some_and(|connection| connection.linger_until.is_some_and(|until| until <= now))
@@ -192,13 +188,13 @@ impl Front {
         while let Some(key) = self.connections.poll_silent(now) {
             self.close(key, Some(Bound::Descriptors));
         }
-        for key in self.connections.take_stalled(&self.context.shares, now) {
+        for key in self.connections.take_stalled(&self.context.scheduler.shares, now) {
             self.close(key, Some(Bound::Stalled));
         }
-        let Context { calls, config, leaderless, wants_leader, input, .. } = &mut self.context;
+        let Context { calls, config, leaderless, wants_leader, scheduler, .. } = &mut self.context;
         if view.leader != 0 && std::mem::take(wants_leader) {
             let waiting = self.connections.iter_mut().filter(|found| !found.waiting_for_leader.is_empty());
-            waiting.for_each(|connection| input.wait(connection));
+            waiting.for_each(|connection| scheduler.wait(connection));
         }
         if let Some((ending, status)) = leaderless.turn(calls, view, config.leaderless_max, now) {
             self.end_streams(ending, &status);
@@ -214,10 +210,8 @@ impl Front {
                 services::deliver(&mut Client { context, connection, view }, call);
             });
         }
-        for _ in 0..self.context.input.waiting() {
-            let Context { input, shares, sequencer, .. } = &mut self.context;
-            let may_go = |client| shares.has_room(client, sequencer) && shares.units_left(client) > 0;
-            let Some(key) = input.poll(may_go) else { break };
+        for _ in 0..self.context.scheduler.waiting() {
+            let Some(key) = self.context.scheduler.poll(&self.context.sequencer) else { break };
             let shared = self.connections.shared_bytes();
             self.visit(key, |context, connection| {
                 (connection.is_in_input, connection.is_read_ahead) = (false, false);
@@ -249,30 +243,20 @@ impl Front {
 
     /// True if [`Front::read`] has something to do.
     pub fn is_reading(&self) -> bool {
-        self.context.calls.is_reading(&self.context.shares)
+        self.context.calls.is_reading(&self.context.scheduler)
     }
 
-    /// Decides whether the rest of this turn belongs to long sends and to requests that wait, or to the long reads. It does
-    /// not do both, so that new requests do not wait for both. The reads have their turn at least now and then.
+    /// Decides whether the rest of this turn belongs to long sends and to requests that wait, or to the long reads.
     pub fn gives_way_to_bulk(&mut self) -> bool {
-        if !self.is_reading() {
-            self.context.input.take_units_used();
-            return self.has_bulk();
-        }
-        let gives_way = self.has_bulk() && self.turns_without_reads < limits::shares::TURNS_WITHOUT_READS_MAX;
-        self.turns_without_reads = if gives_way { self.turns_without_reads + 1 } else { 0 };
-        gives_way
+        let (is_reading, has_bulk) = (self.is_reading(), self.has_bulk());
+        self.context.scheduler.gives_way_to_bulk(is_reading, has_bulk)
     }
 
-    /// Does one turn of the long reads. Each gets a slice, one after the other, until the turn's work is used
-    /// up. That work grows with the work for requests since the last such turn, so that reads keep their least share.
+    /// Does one turn of the long reads. Each gets a slice, one after the other, until the turn's work is used up.
     pub fn read(&mut self, view: &View) {
-        let requests = self.context.input.take_units_used().min(limits::slice::EVENTS_UNITS_PER_TURN);
-        let mut left =
-            limits::slice::RANGE_UNITS.max(requests / limits::shares::REQUEST_UNITS_FOR_EACH_READ_UNIT);
-        left = left.min(self.context.shares.pace.slice_units().unwrap_or(left));
+        let mut left = self.context.scheduler.take_read_units();
         while left > 0 {
-            let Some(key) = self.context.calls.next_to_read(&self.context.shares) else { return };
+            let Some(key) = self.context.calls.next_to_read(&self.context.scheduler) else { return };
             let mut work = Work::new(left.min(limits::slice::RANGE_QUANTUM_UNITS));
             // The call is gone if it was cancelled.
             if let Some(call) = self.context.calls.remove(key) {
@@ -292,7 +276,7 @@ impl Front {
             self.context.leaderless.next_timeout(),
             self.context.early_reads.next_timeout(),
             self.context.meter.next_timeout(),
-            self.context.next_pause_end(),
+            self.context.scheduler.next_timeout(self.context.calls.listing_clients()),
         ];
         due.into_iter().flatten().min()
     }
@@ -338,7 +322,7 @@ impl Front {
         };
         let config = &self.context.config;
         let serves = config.listeners.get(listener).copied().unwrap_or_default();
-        let client = self.context.shares.join(None, &peer, &config.board, now);
+        let client = self.context.scheduler.shares.join(None, &peer, &config.board, now);
         let connection = Connection::new(key, serves, peer, client, config.session, config.seed, now);
         self.connections.insert(Box::new(connection));
         while let Some(late) = self.connections.poll_late_handshake(now) {
@@ -469,7 +453,7 @@ impl Front {
     /// the turn has for them (see [`Front::has_bulk`]).
     pub fn poll_outgoing(&mut self, transmit: &mut Transmit, budget: &mut usize) -> Option<Outgoing> {
         let Front { connections, context, output, .. } = self;
-        let outgoing = output.poll(connections, &mut context.input, transmit, budget);
+        let outgoing = output.poll(connections, &mut context.scheduler, transmit, budget);
         match outgoing {
             Some(Outgoing::Send(_)) => context.counters.sent_bytes += transmit.len() as u64,
             Some(Outgoing::Close(key)) => self.forget(key),
@@ -480,11 +464,10 @@ impl Front {
 
     /// True if the next turn has something to do for connections: they have much to send, or input or calls that wait.
     pub fn has_bulk(&self) -> bool {
-        let Context { input, shares, sequencer, steps, .. } = &self.context;
-        let may_go = |client| shares.has_room(client, sequencer) && shares.pause_end(client).is_none();
+        let Context { scheduler, sequencer, steps, .. } = &self.context;
         self.output.has_bulk()
             || !steps.is_empty() && sequencer.has_credit()
-            || input.waiting_clients().any(may_go)
+            || scheduler.has_input(sequencer)
     }
 
     /// The next HTTP request. The answer goes to [`Front::answer_http`].
@@ -570,7 +553,7 @@ impl Front {
             held_bytes: self.connections.held_bytes(),
             outstanding: self.context.sequencer.outstanding(),
             watch: self.context.watches.hub.counts(),
-            paused: self.context.shares.pace.paused(),
+            paused: self.context.scheduler.paused(),
         }
     }
 
@@ -587,7 +570,7 @@ impl Front {
     /// Adds what the shard has counted to the member's board, and adapts the shares to what the other shards and members see.
     /// `cpu` and `log` are what the core and the log have done since the last call, which should be [`REPORT_INTERVAL`] ago.
     pub fn report_usage(&mut self, core: usize, cpu: Duration, log: LogLoad, view: &View, now: Monotonic) {
-        let Context { meter, shares, config, .. } = &mut self.context;
+        let Context { meter, scheduler: Scheduler { shares, .. }, config, .. } = &mut self.context;
         for key in meter.take_counting() {
             if let Some(connection) = self.connections.get_mut(key) {
                 connection.is_counting = false;
@@ -644,7 +627,7 @@ impl Front {
         }
         self.context.access_log.complete(&mut connection, true, self.context.now);
         self.context.meter.collect(&mut connection);
-        self.context.shares.leave(connection.client);
+        self.context.scheduler.shares.leave(connection.client);
     }
 
     /// Gives the shard fewer credits than the server has, so that tests can use them up.

@@ -24,7 +24,7 @@ pub(super) fn poll(
     let may_overtake = |route, meta: &Meta, message: &[u8]| {
         meta.require_leader || needs_no_leader(Rpc::ALL[usize::from(route)], message, ops_max)
     };
-    while context.shares.has_room_for_urgent(connection.client, &context.sequencer) {
+    while context.scheduler.shares.has_room_for_urgent(connection.client, &context.sequencer) {
         let event = connection.session.poll_overtaking(may_overtake);
         if event.is_some() || !connection.session.handle_unread(now) {
             return event;

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 
-use super::calls::{Call, Slice, State, is_list};
+use super::calls::{Call, Slice, State};
 use super::meter::{self, Occasion};
 use super::request::{Client, Responder};
 use super::services;
@@ -25,7 +25,7 @@ pub(super) fn begin(to: &mut Responder<'_>, state: State, meta: Meta, message: &
     call.has_no_turn = !may_begin;
     let mut work = Work::new(limits::slice::READ_BEGIN_UNITS);
     let slice = services::read(to, &mut call, &mut work);
-    to.context.input.work.charge(work.used());
+    to.context.scheduler.work.charge(work.used());
     match slice {
         Slice::Done => {}
         // Nothing of the answer has been sent.
@@ -46,9 +46,7 @@ pub(super) fn go_on(client: &mut Client<'_>, mut call: Call, work: &mut Work) {
         client.context.meter.is_sample(Occasion::Slice).then(|| client.connection.session.unsent_bytes());
     let slice = services::read(&mut client.responder(call.origin), &mut call, work);
     client.connection.usage[Measure::Time as usize] += u64::from(work.used());
-    if is_list(call.origin.rpc) {
-        client.context.shares.charge(call.origin.client, work.used());
-    }
+    client.context.scheduler.has_read(call.origin.client, call.origin.rpc.row().class, work.used());
     if let Some(before) = unsent {
         let bytes = client.connection.session.unsent_bytes().saturating_sub(before);
         let usage = [0, bytes as u64, u64::from(work.used()), 0, 0];

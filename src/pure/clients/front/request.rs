@@ -11,7 +11,7 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use super::admission::{Admission, Wanted, admit};
-use super::calls::{Call, Origin, Slice, State, is_made_in_one_piece};
+use super::calls::{Call, Origin, Slice, State};
 use super::config::Config;
 use super::connections::connection::Connection;
 use super::context::Context;
@@ -242,7 +242,7 @@ impl Admitted<'_, '_> {
     /// its leader is answered late.
     pub(super) fn ask_alone(self, ask: Ask, state: impl FnOnce(Admission) -> State) -> Handled {
         let Responder { context, connection, origin, .. } = self.responder;
-        debug_assert!(is_made_in_one_piece(origin.rpc));
+        debug_assert!(origin.rpc.row().class.is_made_in_one_piece());
         if !connection.may_make(LONG_ANSWERS_MAX) {
             return Handled(Next::WaitForTurn);
         }
@@ -303,7 +303,7 @@ impl Admitted<'_, '_> {
         let has_priorities = self.responder.context.config.has_priorities;
         let priority =
             if has_priorities { self.responder.origin.rpc.row().priority } else { Priority::Normal };
-        let is_hurried = self.responder.context.shares.is_spared(self.responder.origin.client);
+        let is_hurried = self.responder.context.scheduler.is_spared(self.responder.origin.client);
         Proposal { id, payload: payload.into(), priority, cost, until_clean: false, is_hurried }
     }
 

@@ -93,13 +93,13 @@ fn run(request: &mut Request<'_>) {
         line.runs(key(), view.kv.revision(), context.now);
     }
     let before = (context.meter.is_sample(Occasion::Request)).then(|| {
-        (connection.session.unsent_bytes(), context.input.work.used(), context.sequencer.free().bytes)
+        (connection.session.unsent_bytes(), context.scheduler.work.used(), context.sequencer.free().bytes)
     });
     call_handler(request);
     let Some((unsent, worked, free)) = before else { return };
     let Responder { context, connection, .. } = request.without_admission();
     let bytes = message.len() + connection.session.unsent_bytes().saturating_sub(unsent);
-    let units = limits::slice::EVENT_UNITS + context.input.work.used().saturating_sub(worked);
+    let units = limits::slice::EVENT_UNITS + context.scheduler.work.used().saturating_sub(worked);
     let written = if context.sequencer.free().bytes < free { meter::write_units(message.len()) } else { 0 };
     context.meter.count_sample(Occasion::Request, key(), [1, bytes as u64, u64::from(units) + written, 0, 0]);
 }
@@ -158,7 +158,7 @@ fn go_on_with_message(client: &mut Client<'_>, stream: Key, message: &Bytes, rep
     }
     handle_message(&mut request, stream);
     if is_last && client.connection.session.release_messages(id) {
-        client.context.input.wait(client.connection);
+        client.context.scheduler.wait(client.connection);
     }
 }
 
@@ -198,7 +198,7 @@ pub(super) fn begin_with_leader(client: &mut Client<'_>) {
         let State::NoLeader { message, meta } = call.state else {
             unreachable!("only such calls are in the queue")
         };
-        client.context.input.work.charge(limits::slice::EVENT_UNITS);
+        client.context.scheduler.work.charge(limits::slice::EVENT_UNITS);
         begin(&mut Request::new(client.responder(call.origin), meta, &message));
     }
 }
@@ -241,7 +241,7 @@ pub(super) fn take_reply(
 ) {
     context.sequencer.answered(call.outstanding_bytes);
     let took = context.now.0.saturating_sub(call.origin.begun.0);
-    context.shares.answered(call.origin.client, call.outstanding_bytes, took, units);
+    context.scheduler.answered(call.origin.client, call.outstanding_bytes, took, units);
     if units >= limits::usage::LONG_APPLY_UNITS && context.meter.is_sample(Occasion::LongApply) {
         // The usual work for a write of this size was counted with the request.
         let beyond = u64::from(units).saturating_sub(meter::write_units(call.outstanding_bytes));

@@ -48,6 +48,51 @@ pub enum Priority {
     High,
 }
 
+/// How the requests of an RPC are scheduled among those of other clients and of their own connection.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Class {
+    /// It waits for its client's share, and counts for the client's limits.
+    Plain,
+    /// It decides whether a client or this member counts as alive. It goes first, and no limit refuses it.
+    Liveness,
+    /// It makes room, and goes first while there is none.
+    Relief,
+    /// It may list many keys, in slices that count for its client's pace.
+    List,
+    /// Like `List`, but a long answer is made in one piece.
+    Transaction,
+    /// The sequencer makes its answer in one piece, which may be long.
+    LeaseList,
+    /// Its client waits for other clients, so it never counts as slow.
+    Contest,
+    /// No limit refuses it, because operators need it to lift the limits. Logins have their own queue, in which clients take
+    /// turns.
+    Unlimited,
+}
+
+impl Class {
+    /// True if a long read of this class lists keys for a client. The others are snapshots, hashes and sizes.
+    #[inline]
+    pub fn lists_keys(self) -> bool {
+        matches!(self, Class::List | Class::Transaction)
+    }
+
+    /// True if no other long answer of its connection may be made beside a long answer of this class.
+    #[inline]
+    pub fn is_made_in_one_piece(self) -> bool {
+        matches!(self, Class::Transaction | Class::LeaseList)
+    }
+}
+
+/// Which members serve an RPC.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ServedBy {
+    /// A learner refuses it.
+    Voters,
+    /// A learner serves it, too, unless it is a linearizable read.
+    All,
+}
+
 /// What is known about an RPC: a row of the table.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Row {
@@ -63,6 +108,10 @@ pub struct Row {
     pub permission: Permission,
     /// How far apply may be behind.
     pub priority: Priority,
+    /// How its requests are scheduled.
+    pub class: Class,
+    /// Which members serve it.
+    pub served_by: ServedBy,
     /// The label `type` of its requests in `etcd_server_request_duration_seconds`; `None` if etcd does not
     /// count them there.
     pub duration_type: Option<&'static str>,
@@ -85,7 +134,7 @@ macro_rules! duration_type {
 
 macro_rules! rpcs {
     ($($name:ident: $service:literal, $method:literal, $kind:ident, $permission:ident, $priority:ident,
-       $duration_type:tt, [$($gateway_path:literal),*];)*) => {
+       $class:ident, $served_by:ident, $duration_type:tt, [$($gateway_path:literal),*];)*) => {
         /// An RPC.
         #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
         #[repr(u8)]
@@ -118,6 +167,8 @@ macro_rules! rpcs {
             kind: Kind::$kind,
             permission: Permission::$permission,
             priority: Priority::$priority,
+            class: Class::$class,
+            served_by: ServedBy::$served_by,
             duration_type: duration_type!($name, $duration_type),
             gateway_paths: &[$($gateway_path),*],
         }),*];
@@ -125,61 +176,61 @@ macro_rules! rpcs {
 }
 
 rpcs! {
-    Range: "etcdserverpb.KV", "Range", Unary, Keys, Normal, timed, ["kv/range"];
-    RangeStream: "etcdserverpb.KV", "RangeStream", ServerStream, Keys, Normal, untimed, [];
-    Put: "etcdserverpb.KV", "Put", Unary, AtApply, Normal, timed, ["kv/put"];
-    DeleteRange: "etcdserverpb.KV", "DeleteRange", Unary, AtApply, Normal, timed, ["kv/deleterange"];
-    Txn: "etcdserverpb.KV", "Txn", Unary, Keys, Normal, timed, ["kv/txn"];
-    Compact: "etcdserverpb.KV", "Compact", Unary, Admin, Normal, "Compaction", ["kv/compaction"];
-    Watch: "etcdserverpb.Watch", "Watch", Bidi, Keys, Normal, untimed, ["watch"];
-    LeaseGrant: "etcdserverpb.Lease", "LeaseGrant", Unary, User, Normal, timed, ["lease/grant"];
-    LeaseRevoke: "etcdserverpb.Lease", "LeaseRevoke", Unary, User, High, timed, ["lease/revoke", "kv/lease/revoke"];
-    LeaseKeepAlive: "etcdserverpb.Lease", "LeaseKeepAlive", Bidi, Keys, Normal, untimed, ["lease/keepalive"];
-    LeaseTimeToLive: "etcdserverpb.Lease", "LeaseTimeToLive", Unary, Keys, Normal, untimed, ["lease/timetolive", "kv/lease/timetolive"];
-    LeaseLeases: "etcdserverpb.Lease", "LeaseLeases", Unary, Keys, Normal, untimed, ["lease/leases", "kv/lease/leases"];
-    MemberAdd: "etcdserverpb.Cluster", "MemberAdd", Unary, Admin, Normal, untimed, ["cluster/member/add"];
-    MemberRemove: "etcdserverpb.Cluster", "MemberRemove", Unary, Admin, Normal, untimed, ["cluster/member/remove"];
-    MemberUpdate: "etcdserverpb.Cluster", "MemberUpdate", Unary, Admin, Normal, untimed, ["cluster/member/update"];
-    MemberList: "etcdserverpb.Cluster", "MemberList", Unary, User, Normal, untimed, ["cluster/member/list"];
-    MemberPromote: "etcdserverpb.Cluster", "MemberPromote", Unary, Admin, Normal, untimed, ["cluster/member/promote"];
-    Alarm: "etcdserverpb.Maintenance", "Alarm", Unary, AdminToChange, Normal, timed, ["maintenance/alarm"];
-    Status: "etcdserverpb.Maintenance", "Status", Unary, User, Normal, untimed, ["maintenance/status"];
-    Defragment: "etcdserverpb.Maintenance", "Defragment", Unary, Admin, Normal, untimed, ["maintenance/defragment"];
-    Hash: "etcdserverpb.Maintenance", "Hash", Unary, Admin, Normal, untimed, ["maintenance/hash"];
-    HashKV: "etcdserverpb.Maintenance", "HashKV", Unary, Admin, Normal, untimed, ["maintenance/hashkv"];
-    Snapshot: "etcdserverpb.Maintenance", "Snapshot", ServerStream, Admin, Normal, untimed, ["maintenance/snapshot"];
-    MoveLeader: "etcdserverpb.Maintenance", "MoveLeader", Unary, Admin, Normal, untimed, ["maintenance/transfer-leadership"];
-    Downgrade: "etcdserverpb.Maintenance", "Downgrade", Unary, Admin, Normal, untimed, ["maintenance/downgrade"];
-    AuthEnable: "etcdserverpb.Auth", "AuthEnable", Unary, Admin, Normal, timed, ["auth/enable"];
-    AuthDisable: "etcdserverpb.Auth", "AuthDisable", Unary, Admin, Normal, timed, ["auth/disable"];
-    AuthStatus: "etcdserverpb.Auth", "AuthStatus", Unary, AtApply, Normal, timed, ["auth/status"];
-    Authenticate: "etcdserverpb.Auth", "Authenticate", Unary, Open, Normal, timed, ["auth/authenticate"];
-    AuthUserAdd: "etcdserverpb.Auth", "UserAdd", Unary, Admin, Normal, timed, ["auth/user/add"];
-    AuthUserGet: "etcdserverpb.Auth", "UserGet", Unary, AtApply, Normal, timed, ["auth/user/get"];
-    AuthUserList: "etcdserverpb.Auth", "UserList", Unary, Admin, Normal, timed, ["auth/user/list"];
-    AuthUserDelete: "etcdserverpb.Auth", "UserDelete", Unary, Admin, Normal, timed, ["auth/user/delete"];
-    AuthUserChangePassword: "etcdserverpb.Auth", "UserChangePassword", Unary, Admin, Normal, timed, ["auth/user/changepw"];
-    AuthUserGrantRole: "etcdserverpb.Auth", "UserGrantRole", Unary, Admin, Normal, timed, ["auth/user/grant"];
-    AuthUserRevokeRole: "etcdserverpb.Auth", "UserRevokeRole", Unary, Admin, Normal, timed, ["auth/user/revoke"];
-    AuthRoleAdd: "etcdserverpb.Auth", "RoleAdd", Unary, Admin, Normal, timed, ["auth/role/add"];
-    AuthRoleGet: "etcdserverpb.Auth", "RoleGet", Unary, AtApply, Normal, timed, ["auth/role/get"];
-    AuthRoleList: "etcdserverpb.Auth", "RoleList", Unary, Admin, Normal, timed, ["auth/role/list"];
-    AuthRoleDelete: "etcdserverpb.Auth", "RoleDelete", Unary, Admin, Normal, timed, ["auth/role/delete"];
-    AuthRoleGrantPermission: "etcdserverpb.Auth", "RoleGrantPermission", Unary, Admin, Normal, timed, ["auth/role/grant"];
-    AuthRoleRevokePermission: "etcdserverpb.Auth", "RoleRevokePermission", Unary, Admin, Normal, timed, ["auth/role/revoke"];
-    Lock: "v3lockpb.Lock", "Lock", Unary, Keys, Normal, untimed, ["lock/lock"];
-    Unlock: "v3lockpb.Lock", "Unlock", Unary, Keys, Normal, untimed, ["lock/unlock"];
-    Campaign: "v3electionpb.Election", "Campaign", Unary, Keys, Normal, untimed, ["election/campaign"];
-    Proclaim: "v3electionpb.Election", "Proclaim", Unary, Keys, Normal, untimed, ["election/proclaim"];
-    ElectionLeader: "v3electionpb.Election", "Leader", Unary, Keys, Normal, untimed, ["election/leader"];
-    Observe: "v3electionpb.Election", "Observe", ServerStream, Keys, Normal, untimed, ["election/observe"];
-    Resign: "v3electionpb.Election", "Resign", Unary, Keys, Normal, untimed, ["election/resign"];
-    HealthCheck: "grpc.health.v1.Health", "Check", Unary, Open, Normal, untimed, [];
-    HealthWatch: "grpc.health.v1.Health", "Watch", ServerStream, Open, Normal, untimed, [];
-    HealthList: "grpc.health.v1.Health", "List", Unary, Open, Normal, untimed, [];
-    ChangeSettings: "etchdpb.Settings", "Change", Unary, Operator, Normal, untimed, [];
-    UsageTop: "etchdpb.Usage", "Top", Unary, Operator, Normal, untimed, [];
-    UsageSize: "etchdpb.Usage", "Size", Unary, Operator, Normal, untimed, [];
+    Range: "etcdserverpb.KV", "Range", Unary, Keys, Normal, List, All, timed, ["kv/range"];
+    RangeStream: "etcdserverpb.KV", "RangeStream", ServerStream, Keys, Normal, List, Voters, untimed, [];
+    Put: "etcdserverpb.KV", "Put", Unary, AtApply, Normal, Plain, Voters, timed, ["kv/put"];
+    DeleteRange: "etcdserverpb.KV", "DeleteRange", Unary, AtApply, Normal, Relief, Voters, timed, ["kv/deleterange"];
+    Txn: "etcdserverpb.KV", "Txn", Unary, Keys, Normal, Transaction, Voters, timed, ["kv/txn"];
+    Compact: "etcdserverpb.KV", "Compact", Unary, Admin, Normal, Relief, Voters, "Compaction", ["kv/compaction"];
+    Watch: "etcdserverpb.Watch", "Watch", Bidi, Keys, Normal, Plain, Voters, untimed, ["watch"];
+    LeaseGrant: "etcdserverpb.Lease", "LeaseGrant", Unary, User, Normal, Plain, Voters, timed, ["lease/grant"];
+    LeaseRevoke: "etcdserverpb.Lease", "LeaseRevoke", Unary, User, High, Plain, Voters, timed, ["lease/revoke", "kv/lease/revoke"];
+    LeaseKeepAlive: "etcdserverpb.Lease", "LeaseKeepAlive", Bidi, Keys, Normal, Liveness, Voters, untimed, ["lease/keepalive"];
+    LeaseTimeToLive: "etcdserverpb.Lease", "LeaseTimeToLive", Unary, Keys, Normal, LeaseList, Voters, untimed, ["lease/timetolive", "kv/lease/timetolive"];
+    LeaseLeases: "etcdserverpb.Lease", "LeaseLeases", Unary, Keys, Normal, LeaseList, Voters, untimed, ["lease/leases", "kv/lease/leases"];
+    MemberAdd: "etcdserverpb.Cluster", "MemberAdd", Unary, Admin, Normal, Plain, Voters, untimed, ["cluster/member/add"];
+    MemberRemove: "etcdserverpb.Cluster", "MemberRemove", Unary, Admin, Normal, Plain, Voters, untimed, ["cluster/member/remove"];
+    MemberUpdate: "etcdserverpb.Cluster", "MemberUpdate", Unary, Admin, Normal, Plain, Voters, untimed, ["cluster/member/update"];
+    MemberList: "etcdserverpb.Cluster", "MemberList", Unary, User, Normal, Plain, Voters, untimed, ["cluster/member/list"];
+    MemberPromote: "etcdserverpb.Cluster", "MemberPromote", Unary, Admin, Normal, Plain, Voters, untimed, ["cluster/member/promote"];
+    Alarm: "etcdserverpb.Maintenance", "Alarm", Unary, AdminToChange, Normal, Relief, Voters, timed, ["maintenance/alarm"];
+    Status: "etcdserverpb.Maintenance", "Status", Unary, User, Normal, Plain, All, untimed, ["maintenance/status"];
+    Defragment: "etcdserverpb.Maintenance", "Defragment", Unary, Admin, Normal, Plain, Voters, untimed, ["maintenance/defragment"];
+    Hash: "etcdserverpb.Maintenance", "Hash", Unary, Admin, Normal, Plain, Voters, untimed, ["maintenance/hash"];
+    HashKV: "etcdserverpb.Maintenance", "HashKV", Unary, Admin, Normal, Plain, Voters, untimed, ["maintenance/hashkv"];
+    Snapshot: "etcdserverpb.Maintenance", "Snapshot", ServerStream, Admin, Normal, Plain, All, untimed, ["maintenance/snapshot"];
+    MoveLeader: "etcdserverpb.Maintenance", "MoveLeader", Unary, Admin, Normal, Plain, Voters, untimed, ["maintenance/transfer-leadership"];
+    Downgrade: "etcdserverpb.Maintenance", "Downgrade", Unary, Admin, Normal, Plain, Voters, untimed, ["maintenance/downgrade"];
+    AuthEnable: "etcdserverpb.Auth", "AuthEnable", Unary, Admin, Normal, Plain, Voters, timed, ["auth/enable"];
+    AuthDisable: "etcdserverpb.Auth", "AuthDisable", Unary, Admin, Normal, Plain, Voters, timed, ["auth/disable"];
+    AuthStatus: "etcdserverpb.Auth", "AuthStatus", Unary, AtApply, Normal, Plain, Voters, timed, ["auth/status"];
+    Authenticate: "etcdserverpb.Auth", "Authenticate", Unary, Open, Normal, Unlimited, Voters, timed, ["auth/authenticate"];
+    AuthUserAdd: "etcdserverpb.Auth", "UserAdd", Unary, Admin, Normal, Plain, Voters, timed, ["auth/user/add"];
+    AuthUserGet: "etcdserverpb.Auth", "UserGet", Unary, AtApply, Normal, Plain, Voters, timed, ["auth/user/get"];
+    AuthUserList: "etcdserverpb.Auth", "UserList", Unary, Admin, Normal, Plain, Voters, timed, ["auth/user/list"];
+    AuthUserDelete: "etcdserverpb.Auth", "UserDelete", Unary, Admin, Normal, Plain, Voters, timed, ["auth/user/delete"];
+    AuthUserChangePassword: "etcdserverpb.Auth", "UserChangePassword", Unary, Admin, Normal, Plain, Voters, timed, ["auth/user/changepw"];
+    AuthUserGrantRole: "etcdserverpb.Auth", "UserGrantRole", Unary, Admin, Normal, Plain, Voters, timed, ["auth/user/grant"];
+    AuthUserRevokeRole: "etcdserverpb.Auth", "UserRevokeRole", Unary, Admin, Normal, Plain, Voters, timed, ["auth/user/revoke"];
+    AuthRoleAdd: "etcdserverpb.Auth", "RoleAdd", Unary, Admin, Normal, Plain, Voters, timed, ["auth/role/add"];
+    AuthRoleGet: "etcdserverpb.Auth", "RoleGet", Unary, AtApply, Normal, Plain, Voters, timed, ["auth/role/get"];
+    AuthRoleList: "etcdserverpb.Auth", "RoleList", Unary, Admin, Normal, Plain, Voters, timed, ["auth/role/list"];
+    AuthRoleDelete: "etcdserverpb.Auth", "RoleDelete", Unary, Admin, Normal, Plain, Voters, timed, ["auth/role/delete"];
+    AuthRoleGrantPermission: "etcdserverpb.Auth", "RoleGrantPermission", Unary, Admin, Normal, Plain, Voters, timed, ["auth/role/grant"];
+    AuthRoleRevokePermission: "etcdserverpb.Auth", "RoleRevokePermission", Unary, Admin, Normal, Plain, Voters, timed, ["auth/role/revoke"];
+    Lock: "v3lockpb.Lock", "Lock", Unary, Keys, Normal, Contest, Voters, untimed, ["lock/lock"];
+    Unlock: "v3lockpb.Lock", "Unlock", Unary, Keys, Normal, Plain, Voters, untimed, ["lock/unlock"];
+    Campaign: "v3electionpb.Election", "Campaign", Unary, Keys, Normal, Contest, Voters, untimed, ["election/campaign"];
+    Proclaim: "v3electionpb.Election", "Proclaim", Unary, Keys, Normal, Plain, Voters, untimed, ["election/proclaim"];
+    ElectionLeader: "v3electionpb.Election", "Leader", Unary, Keys, Normal, Plain, Voters, untimed, ["election/leader"];
+    Observe: "v3electionpb.Election", "Observe", ServerStream, Keys, Normal, Plain, Voters, untimed, ["election/observe"];
+    Resign: "v3electionpb.Election", "Resign", Unary, Keys, Normal, Plain, Voters, untimed, ["election/resign"];
+    HealthCheck: "grpc.health.v1.Health", "Check", Unary, Open, Normal, Liveness, Voters, untimed, [];
+    HealthWatch: "grpc.health.v1.Health", "Watch", ServerStream, Open, Normal, Liveness, Voters, untimed, [];
+    HealthList: "grpc.health.v1.Health", "List", Unary, Open, Normal, Liveness, Voters, untimed, [];
+    ChangeSettings: "etchdpb.Settings", "Change", Unary, Operator, Normal, Unlimited, Voters, untimed, [];
+    UsageTop: "etchdpb.Usage", "Top", Unary, Operator, Normal, Unlimited, All, untimed, [];
+    UsageSize: "etchdpb.Usage", "Size", Unary, Operator, Normal, Unlimited, All, untimed, [];
 }
 
 impl Rpc {

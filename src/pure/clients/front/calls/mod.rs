@@ -30,7 +30,8 @@ use withdrawal::Withdrawal;
 
 use crate::front::admission::Admission;
 use crate::front::connections::watch_holding::WatchHolding;
-use crate::front::shares::{ClientKey, Shares};
+use crate::front::schedule::Scheduler;
+use crate::front::schedule::shares::ClientKey;
 use crate::watch::StreamKey;
 use etchd_protocol::session::{MemoryPurpose, Meta, StreamId};
 use etchd_state::api::responses::ResponseHeader;
@@ -52,8 +53,7 @@ const CALL_BYTES: usize = 512;
 #[derive(Default)]
 pub struct Calls {
     all: Slab<Call>,
-    /// Long reads that wait for a slice. Clients take turns. Each has one turn for its lists ([`is_list`]), and one for the
-    /// rest.
+    /// Long reads that wait for a slice. Clients take turns. Each has one turn for its lists of keys, and one for the rest.
     reading: Turns<(ClientKey, bool), VecDeque<Key>>,
     /// The floors of snapshots, whether these are read or wait for their clients.
     pub snapshot_floors: Floors,
@@ -89,18 +89,18 @@ impl Calls {
     /// Puts a read at the end of the queue for slices.
     pub fn read_in_turn(&mut self, key: Key) {
         if let Some(Call { origin, .. }) = self.all.get(key) {
-            self.reading.of((origin.client, is_list(origin.rpc))).push_back(key);
+            self.reading.of((origin.client, origin.rpc.row().class.lists_keys())).push_back(key);
         }
     }
 
     /// The read that gets the next slice, without the lists of clients that pause. Its call may have ended.
-    pub fn next_to_read(&mut self, shares: &Shares) -> Option<Key> {
-        self.reading.pop_of(|reader| may_read(reader, shares))
+    pub fn next_to_read(&mut self, scheduler: &Scheduler) -> Option<Key> {
+        self.reading.pop_of(|(client, is_list)| scheduler.may_read(client, is_list))
     }
 
     /// True if [`Calls::next_to_read`] has a read.
-    pub fn is_reading(&self, shares: &Shares) -> bool {
-        self.reading.owners().any(|reader| may_read(reader, shares))
+    pub fn is_reading(&self, scheduler: &Scheduler) -> bool {
+        self.reading.owners().any(|(client, is_list)| scheduler.may_read(client, is_list))
     }
 
     /// The clients whose lists wait for a slice.
@@ -113,21 +113,6 @@ impl Calls {
         let reads = self.reading.values().filter_map(|key| self.get(*key)).filter_map(Call::floor);
         reads.chain(self.snapshot_floors.least()).min()
     }
-}
-
-/// True if a long read of this RPC reads keys for a client. The others are snapshots, hashes and sizes. Operators ask for these,
-/// and they never pause, so that a backup takes no longer beside modest clients.
-pub fn is_list(rpc: Rpc) -> bool {
-    matches!(rpc, Rpc::Range | Rpc::RangeStream | Rpc::Txn)
-}
-
-/// True if a long answer of this RPC is made in one piece, so that no other long answer of its connection may be beside it.
-pub fn is_made_in_one_piece(rpc: Rpc) -> bool {
-    matches!(rpc, Rpc::Txn | Rpc::LeaseTimeToLive | Rpc::LeaseLeases)
-}
-
-fn may_read((client, is_list): (ClientKey, bool), shares: &Shares) -> bool {
-    !is_list || shares.pause_end(client).is_none()
 }
 
 /// The request that a call answers.

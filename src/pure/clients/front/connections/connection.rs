@@ -10,7 +10,7 @@ use super::long_answers::LongAnswers;
 use crate::front::calls::Call;
 use crate::front::config::{Peer, Serves};
 use crate::front::identity::KnownToken;
-use crate::front::shares::ClientKey;
+use crate::front::schedule::shares::ClientKey;
 use etchd_protocol::session::{self, Account, MemoryPurpose, Session, StreamId};
 use etchd_state::usage::{ClientTotals, Held, Holding, Usage};
 use etchd_stdx::limits::request::UNREAD_ANSWERS_BYTES_MAX;

@@ -1,14 +1,13 @@
 //! The connections of the shard.
 //!
-//! Owns: the connections, their timers, and the queues of connections whose events wait or that have
-//! something to send.
+//! Owns: the connections, their timers, and the queues of connections that have something to send.
 //! Takes: connections that come, change and go. Gives: what the loop has to do for each of them.
 //! Always true: a connection is in each queue at most once, and the shard's sum includes the bytes that it
 //! holds.
-//! Not here: what requests do (`services`), and the bytes of HTTP (`pure/protocol/session`).
+//! Not here: whose events are next (`schedule`), what requests do (`services`),
+//! and the bytes of HTTP (`pure/protocol/session`).
 
 pub mod connection;
-pub mod input;
 pub mod long_answers;
 pub mod output;
 pub mod registry;

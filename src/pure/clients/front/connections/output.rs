@@ -6,9 +6,9 @@
 use std::collections::VecDeque;
 
 use super::connection::Connection;
-use super::input::Input;
 use super::registry::Connections;
-use crate::front::shares::ClientKey;
+use crate::front::schedule::Scheduler;
+use crate::front::schedule::shares::ClientKey;
 use etchd_protocol::session::Transmit;
 use etchd_stdx::limits;
 use etchd_stdx::slab::Key;
@@ -83,7 +83,7 @@ impl Output {
     pub fn poll(
         &mut self,
         connections: &mut Connections,
-        input: &mut Input,
+        scheduler: &mut Scheduler,
         transmit: &mut Transmit,
         budget: &mut usize,
     ) -> Option<Outgoing> {
@@ -97,7 +97,7 @@ impl Output {
                 continue;
             }
             transmit.set_bytes_max(limits::shard::SEND_BYTES_MAX);
-            let outgoing = fill(connection, input, transmit);
+            let outgoing = fill(connection, scheduler, transmit);
             if outgoing.is_some() {
                 return outgoing;
             }
@@ -110,7 +110,8 @@ impl Output {
             } else {
                 limits::shard::SEND_QUANTUM_BYTES
             });
-            let outgoing = connections.get_mut(key).and_then(|connection| fill(connection, input, transmit));
+            let outgoing =
+                connections.get_mut(key).and_then(|connection| fill(connection, scheduler, transmit));
             *budget = budget.saturating_sub(transmit.len());
             if outgoing.is_some() {
                 return outgoing;
@@ -121,7 +122,7 @@ impl Output {
 }
 
 /// Fills the transmit with the bytes that a connection has to send.
-fn fill(connection: &mut Connection, input: &mut Input, transmit: &mut Transmit) -> Option<Outgoing> {
+fn fill(connection: &mut Connection, scheduler: &mut Scheduler, transmit: &mut Transmit) -> Option<Outgoing> {
     connection.is_in_output = false;
     if connection.is_sending {
         return None;
@@ -138,7 +139,7 @@ fn fill(connection: &mut Connection, input: &mut Input, transmit: &mut Transmit)
     if connection.receive_paused && connection.session.wants_read() {
         // Everything was sent, so no completion of a send will continue the connection's input. The next turn
         // does it.
-        input.wait(connection);
+        scheduler.wait(connection);
     }
     None
 }

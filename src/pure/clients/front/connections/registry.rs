@@ -7,7 +7,7 @@ use std::collections::{BTreeSet, VecDeque};
 use std::time::Duration;
 
 use super::connection::Connection;
-use crate::front::shares::Shares;
+use crate::front::schedule::shares::Shares;
 use etchd_stdx::limits::shard::{
     HANDSHAKE_GRACE_MILLISECONDS, HANDSHAKES_MAX, SHARD_HELD_BYTES_MAX, SPARE_DESCRIPTORS_DIVISOR,
     STALLED_LOOK_SECONDS,

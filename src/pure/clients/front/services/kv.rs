@@ -62,7 +62,7 @@ fn get_key(request: &mut Request<'_>, key: &[u8]) -> HandlerResult {
         }
     };
     let (header, count) = (Some(admitted.newest_header()), i64::from(record.is_some()));
-    admitted.context.input.work.charge(1);
+    admitted.context.scheduler.work.charge(1);
     // The record stays outside of the response, whose list would need an allocation.
     let response =
         RangeResponse { header, records: Vec::new(), values: Values::Included, more: false, count };

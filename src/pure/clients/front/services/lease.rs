@@ -129,7 +129,7 @@ pub fn answer_keepalive(
         client.context.end_stream(client.connection, stream, &Status::OK);
     } else if pace(client, stream) {
         // The requests are taken in the next turn, even if nothing else comes from this client.
-        client.context.input.wait(client.connection);
+        client.context.scheduler.wait(client.connection);
     }
 }
 

@@ -20,7 +20,7 @@ pub fn top(request: &mut Request<'_>) -> HandlerResult {
     let mut admitted = request.admit(Wanted::Nothing)?;
     let (window, _) =
         *Window::ALL.get(window as usize).ok_or_else(|| invalid("the window has to be 0, 1 or 2"))?;
-    admitted.context.input.work.charge(REPORT_UNITS);
+    admitted.context.scheduler.work.charge(REPORT_UNITS);
     let (config, view) = (&admitted.context.config, admitted.view);
     let own = view.members.iter().find(|member| member.id == config.member_id);
     let response = TopResponse {

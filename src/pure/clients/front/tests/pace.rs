@@ -78,7 +78,7 @@ impl Scene {
         for _ in 0..milliseconds {
             let (end, stream) = (self.world.now + MILLISECOND, self.stream(1));
             self.world.send(self.modest, &open_stream(stream, "/etcdserverpb.Lease/LeaseKeepAlive", &[]));
-            while let Some(at) = self.world.front.context.next_pause_end().filter(|at| *at <= end) {
+            while let Some(at) = self.world.next_pause_end().filter(|at| *at <= end) {
                 self.world.report();
                 assert!(at > self.world.now && self.world.front.next_timeout() == Some(at));
                 self.world.now = at;
@@ -185,4 +185,10 @@ fn a_hash_of_a_paced_client_does_not_pause() {
     let head = headers(stream, false, &request::fields("/etcdserverpb.Maintenance/HashKV", "localhost"));
     scene.world.send(scene.greedy, &[head, data(stream, true, &framed(b""))].concat());
     assert_eq!(scene.world.handled(Rpc::HashKV, Code::Ok), 1);
+}
+
+impl World {
+    fn next_pause_end(&self) -> Option<Monotonic> {
+        self.front.context.scheduler.next_timeout(self.front.context.calls.listing_clients())
+    }
 }

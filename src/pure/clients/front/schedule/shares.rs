@@ -3,23 +3,27 @@
 //! A client is a user, or else a name in a certificate together with an address, or else an address. Its connections share
 //! what it gets.
 //! Always true: a client that is alone may use the whole core, and nearly all credits. No client can take the last credits.
-//! Not here: the queues in which clients take turns (`connections`, `calls`), and how long pauses are (`pace`).
-//! Decision 0019 has the reasons.
+//!
+//! The log has one queue, in the order of arrival, so a share bounds what a client may have in it:
+//!
+//! - **Credits.** A client may take seven for each one that is still free, which leaves some for a newcomer. Urgent requests may
+//!   take more, but never the last ones.
+//! - **A window of proposals**, while others write, too. It follows the time of the quickest recent write: a fixed one would cost
+//!   throughput on a slow disk, or add much to the wait on a fast one.
+//! - **Work for applying.** A small transaction can take long to apply. Each reply says how much work its entry was, and a
+//!   client with expensive ones has fewer under way.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use super::config::Peer;
-use super::pace::{Bucket, Pace};
-use super::sequencer::{Outstanding, SequencerLink};
-use etchd_sequencer::node::View;
+use super::pace::Bucket;
+use crate::front::config::Peer;
+use crate::front::sequencer::{Outstanding, SequencerLink};
 use etchd_state::usage::{Board, ClientTotals};
 use etchd_stdx::limits::shares::{
     APPLY_UNITS_MAX, BYTE_NANOSECONDS, CREDITS_FOR_EACH_FREE_ONE, PROPOSAL_NANOSECONDS,
-    SHARED_APPLY_UNITS_MAX, TURN_UNITS, URGENT_CREDITS_FOR_EACH_FREE_ONE, WINDOW_BYTES_MIN,
-    WINDOW_PROPOSALS_MIN,
+    SHARED_APPLY_UNITS_MAX, URGENT_CREDITS_FOR_EACH_FREE_ONE, WINDOW_BYTES_MIN, WINDOW_PROPOSALS_MIN,
 };
-use etchd_stdx::limits::slice::PROPOSAL_UNITS;
 use etchd_stdx::limits::usage::NAME_BYTES_MAX;
 use etchd_stdx::slab::{Key, Slab};
 use etchd_stdx::time::Monotonic;
@@ -38,45 +42,33 @@ fn name_of(user: Option<&str>, peer: &Peer) -> Vec<u8> {
     }
 }
 
-struct Share {
-    totals: Arc<ClientTotals>,
-    is_user: bool,
+pub(super) struct Share {
+    pub totals: Arc<ClientTotals>,
+    pub is_user: bool,
     connections: usize,
     /// All requests that the sequencer has not answered, and the number of proposals among them.
     outstanding: Outstanding,
     proposals: usize,
     /// The last turn in which the client's requests were handled, and their units of work in it.
     worked: (u64, u32),
-    bucket: Bucket,
+    pub bucket: Bucket,
     /// The units of work that applying one of the client's recent proposals has taken, on average.
     apply_units: usize,
 }
 
-impl Share {
-    /// Counts work for the client's pace. With authentication only users count, because a login or a new connection of a greedy
-    /// user would otherwise pass for a modest client.
-    #[inline]
-    fn charge(&mut self, pace: &mut Pace, has_users: bool, units: u32) {
-        if !has_users || self.is_user {
-            pace.charge(&mut self.bucket, &self.totals, units);
-        }
-    }
-}
-
 /// The shares of all clients.
+#[derive(Default)]
 pub struct Shares {
-    pub pace: Pace,
     clients: Slab<Share>,
     by_name: BTreeMap<Arc<[u8]>, ClientKey>,
     turn: u64,
-    /// True while authentication is on.
-    has_users: bool,
     /// True while several clients send requests to the member.
-    is_core_shared: bool,
+    pub(super) is_core_shared: bool,
     /// While several clients write: the proposals that each may have under way. Its shards get equal parts of them.
     window: Option<Outstanding>,
-    /// The units of work for applying that the proposals of a client may be expected to take together.
-    apply_units_max: usize,
+    /// The units of work for applying that the proposals of a client may be expected to take together, if that has a
+    /// bound.
+    apply_units_max: Option<usize>,
     /// The shortest time that a proposal took since the shares were last adapted, in nanoseconds.
     quickest: Option<u64>,
     /// The first two clients that have proposed since then.
@@ -84,20 +76,14 @@ pub struct Shares {
 }
 
 impl Shares {
-    /// The shares of a shard without clients.
-    pub fn new(board: &Board) -> Shares {
-        Shares {
-            pace: Pace::new(Arc::clone(&board.crowding)),
-            clients: Slab::default(),
-            by_name: BTreeMap::new(),
-            turn: 0,
-            has_users: false,
-            is_core_shared: false,
-            window: None,
-            apply_units_max: usize::MAX,
-            quickest: None,
-            writers: Vec::new(),
-        }
+    #[inline]
+    pub(super) fn get(&self, client: ClientKey) -> Option<&Share> {
+        self.clients.get(client)
+    }
+
+    #[inline]
+    pub(super) fn get_mut(&mut self, client: ClientKey) -> Option<&mut Share> {
+        self.clients.get_mut(client)
     }
 
     /// Adds a connection to its client, which is `user` if there is one.
@@ -147,11 +133,10 @@ impl Shares {
 
     /// Notes a request to the sequencer. Only proposals have `bytes`.
     #[inline]
-    pub fn asked(&mut self, client: ClientKey, bytes: usize) {
+    pub(super) fn asked(&mut self, client: ClientKey, bytes: usize) {
         let Some(share) = self.clients.get_mut(client) else { return };
         share.outstanding.add(bytes);
         if bytes > 0 {
-            share.charge(&mut self.pace, self.has_users, PROPOSAL_UNITS);
             share.proposals += 1;
             if share.proposals == 1 {
                 share.totals.note_writing(true);
@@ -165,12 +150,9 @@ impl Shares {
 
     /// Notes the reply to such a request, which came after so many nanoseconds. The sequencer has done `units` of work for it.
     #[inline]
-    pub fn answered(&mut self, client: ClientKey, bytes: usize, nanoseconds: u64, units: u32) {
+    pub(super) fn answered(&mut self, client: ClientKey, bytes: usize, nanoseconds: u64, units: u32) {
         let Some(share) = self.clients.get_mut(client) else { return };
         share.outstanding.remove(bytes);
-        if units > PROPOSAL_UNITS {
-            share.charge(&mut self.pace, self.has_users, units - PROPOSAL_UNITS);
-        }
         if bytes > 0 {
             share.apply_units = (share.apply_units + units as usize) / 2;
             share.proposals -= 1;
@@ -186,10 +168,10 @@ impl Shares {
 
     /// True if the client may send another request to the sequencer.
     #[inline]
-    pub fn has_room(&self, client: ClientKey, link: &SequencerLink) -> bool {
+    pub(super) fn has_room(&self, client: ClientKey, link: &SequencerLink) -> bool {
         let Some(share) = self.clients.get(client) else { return link.has_credit() };
         self.has_credit(share, link, CREDITS_FOR_EACH_FREE_ONE)
-            && share.proposals * share.apply_units < self.apply_units_max
+            && self.apply_units_max.is_none_or(|most| share.proposals * share.apply_units < most)
             && self.window.is_none_or(|window| {
                 let parts = share.totals.writing_shards();
                 share.proposals * parts < window.requests && share.outstanding.bytes * parts < window.bytes
@@ -211,54 +193,21 @@ impl Shares {
             && share.outstanding.bytes < for_each_free_one * free.bytes
     }
 
-    /// Begins a turn.
-    pub fn begin_turn(&mut self, view: &View) {
+    pub(super) fn begin_turn(&mut self) {
         self.turn += 1;
-        self.has_users = view.auth.is_enabled();
-        self.pace.begin_turn(view.settings.greedy_percent);
     }
 
-    /// The end of the client's pause, if it makes one. A pause begins with a turn, so that the client's requests can't keep
-    /// its long reads from their part of the turn before.
+    /// The units of work that the client's requests have taken in this turn.
     #[inline]
-    pub fn pause_end(&self, client: ClientKey) -> Option<Monotonic> {
-        let share = self.clients.get(client).filter(|share| share.worked.0 != self.turn)?;
-        self.pace.pause_end(&share.bucket)
-    }
-
-    /// True if greedy clients pause in this turn, and this client is not one of them.
-    #[inline]
-    pub fn is_spared(&self, client: ClientKey) -> bool {
-        self.clients.get(client).is_some_and(|share| self.pace.spares(&share.totals))
-    }
-
-    /// The units of work that the client's requests may still take in this turn.
-    #[inline]
-    pub fn units_left(&self, client: ClientKey) -> u32 {
-        let share = match self.pace.slice_units() {
-            Some(_) if self.pause_end(client).is_some() => return 0,
-            Some(slice) => slice.min(TURN_UNITS),
-            None if self.is_core_shared => TURN_UNITS,
-            None => return u32::MAX,
-        };
-        let worked =
-            self.clients.get(client).map(|share| share.worked).filter(|(turn, _)| *turn == self.turn);
-        share.saturating_sub(worked.map_or(0, |(_, units)| units))
+    pub(super) fn units_in_turn(&self, client: ClientKey) -> u32 {
+        self.clients.get(client).filter(|share| share.worked.0 == self.turn).map_or(0, |share| share.worked.1)
     }
 
     /// Notes work for the client's requests in this turn.
     #[inline]
-    pub fn worked(&mut self, client: ClientKey, units: u32) {
+    pub(super) fn worked(&mut self, client: ClientKey, units: u32) {
         if let Some(Share { worked, .. }) = self.clients.get_mut(client).filter(|_| units > 0) {
             *worked = (self.turn, units.saturating_add(if worked.0 == self.turn { worked.1 } else { 0 }));
-        }
-    }
-
-    /// Counts work for the client's pace.
-    #[inline]
-    pub fn charge(&mut self, client: ClientKey, units: u32) {
-        if let Some(share) = self.clients.get_mut(client).filter(|_| units > 0) {
-            share.charge(&mut self.pace, self.has_users, units);
         }
     }
 
@@ -272,8 +221,7 @@ impl Shares {
         std::mem::take(&mut self.writers)
     }
 
-    /// Decides what is shared until the next call. The window grows with the time that a write takes anyway, so that it
-    /// costs no throughput on a slow disk or network, and a writer adds only a part of that time to the writes of others.
+    /// Decides what is shared until the next call.
     pub fn adapt(&mut self, is_core_shared: bool, is_log_shared: bool) {
         self.is_core_shared = is_core_shared;
         let window = self.quickest.take().map(|quickest| Outstanding {
@@ -281,11 +229,8 @@ impl Shares {
             bytes: WINDOW_BYTES_MIN.max((quickest / BYTE_NANOSECONDS) as usize),
         });
         // While no write ends, a window helps nobody and would hold back the client's reads.
-        self.apply_units_max = match window {
-            Some(_) if is_log_shared => SHARED_APPLY_UNITS_MAX,
-            Some(_) => APPLY_UNITS_MAX,
-            None => usize::MAX,
-        };
+        self.apply_units_max =
+            window.map(|_| if is_log_shared { SHARED_APPLY_UNITS_MAX } else { APPLY_UNITS_MAX });
         self.window = window.filter(|_| is_log_shared);
     }
 }
@@ -307,7 +252,7 @@ mod tests {
     #[test]
     fn a_client_that_has_gone_keeps_its_share_until_its_requests_are_answered() {
         let (board, now) = (Board::default(), Monotonic(0));
-        let mut shares = Shares::new(&board);
+        let mut shares = Shares::default();
         let (first, _) = shares.join(None, &Peer::default(), &board, now);
         shares.asked(first, 10);
         shares.leave(first);
@@ -320,7 +265,7 @@ mod tests {
     #[test]
     fn connections_on_more_shards_give_no_larger_window() {
         let (board, link) = (Board::default(), SequencerLink::new(0));
-        let mut shards = [Shares::new(&board), Shares::new(&board)];
+        let mut shards = [Shares::default(), Shares::default()];
         let clients = shards.each_mut().map(|shares| {
             shares.quickest = Some(0);
             shares.adapt(false, true);
@@ -336,7 +281,7 @@ mod tests {
     #[test]
     fn the_window_grows_with_the_time_of_the_quickest_write() {
         let board = Board::default();
-        let mut shares = Shares::new(&board);
+        let mut shares = Shares::default();
         let (client, _) = shares.join(None, &Peer::default(), &board, Monotonic(0));
         let mut window_after = |times: &[u64], is_shared| {
             for nanoseconds in times {

@@ -2,10 +2,11 @@
 //!
 //! The pace is off unless `--greedy-client-percent` turns it on.
 //! Each client has a leaky bucket of work on each shard. It drains at the rate that corresponds to that part of
-//! the core, and the client is greedy while it overflows.
+//! the core, and the client is greedy while it overflows. The rate is a part of the thread's CPU time and not a number of requests,
+//! because a unit of work takes between 50 ns and more than a microsecond.
 //! Always true: a client is paced only while it is greedy, another one is modest, and a thread of the member waits for a
 //! processor. Even then it gets its part of the core.
-//! Not here: the queues that leave out a client during its pause (`shares`). Decision 0019 has the reasons.
+//! Not here: the queues that leave out a client during its pause (`Scheduler`). Decision 0019 has the reasons.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -37,13 +38,13 @@ pub struct Pace {
     drained_at: Monotonic,
     now: Monotonic,
     /// True if greedy clients pause in this turn.
-    is_on: bool,
+    pub is_on: bool,
     /// The sum of all pauses.
-    paused: Duration,
+    pub paused: Duration,
 }
 
 impl Pace {
-    pub fn new(crowding: Arc<Crowding>) -> Pace {
+    pub fn new(crowding: Arc<Crowding>, now: Monotonic) -> Pace {
         Pace {
             crowding,
             waits: WaitJudge::default(),
@@ -52,8 +53,8 @@ impl Pace {
             measured: Default::default(),
             units: 0,
             drained: 0,
-            drained_at: Monotonic(0),
-            now: Monotonic(0),
+            drained_at: Monotonic(now.0 - now.0 % UNIT_NANOSECONDS_MIN),
+            now,
             is_on: false,
             paused: Duration::ZERO,
         }
@@ -97,27 +98,21 @@ impl Pace {
             && self.crowding.waiting.holds(self.now);
     }
 
-    /// True if greedy clients pause in this turn.
-    #[inline]
-    pub fn is_on(&self) -> bool {
-        self.is_on
-    }
-
     /// The time in which one unit drains from a bucket.
     fn drain_nanoseconds(&self) -> u64 {
         self.unit_nanoseconds * 100 / self.percent.unwrap_or(100)
     }
 
-    /// The units that a client may use at a time, if greedy clients pause in this turn.
+    /// The units that a client may use at a time while greedy clients pause.
     #[inline]
-    pub fn slice_units(&self) -> Option<u32> {
-        self.is_on.then(|| (SLICE_NANOSECONDS / self.unit_nanoseconds) as u32)
+    pub fn slice_units(&self) -> u32 {
+        (SLICE_NANOSECONDS / self.unit_nanoseconds) as u32
     }
 
-    /// True if greedy clients pause in this turn, and this client is greedy on no shard.
+    /// True if this client is greedy on no shard.
     #[inline]
     pub fn spares(&self, client: &ClientTotals) -> bool {
-        self.is_on && !client.greedy.holds(self.now)
+        !client.greedy.holds(self.now)
     }
 
     /// Adds work to a client's bucket, and tells the other shards what kind of client it is.
@@ -154,16 +149,10 @@ impl Pace {
         bucket.0.saturating_sub(self.drained + BURST_UNITS)
     }
 
-    /// The end of a client's pause, if it has to make one.
+    /// The end of a client's pause, if it has to make one while greedy clients pause.
     #[inline]
     pub fn pause_end(&self, bucket: &Bucket) -> Option<Monotonic> {
         let overflow = self.overflow(bucket);
-        (self.is_on && overflow > 0)
-            .then(|| Monotonic(self.drained_at.0 + overflow * self.drain_nanoseconds()))
-    }
-
-    /// The sum of the pauses of all clients since the start.
-    pub fn paused(&self) -> Duration {
-        self.paused
+        (overflow > 0).then(|| Monotonic(self.drained_at.0 + overflow * self.drain_nanoseconds()))
     }
 }

@@ -1,0 +1,275 @@
+//! The scheduler decides whose work a shard does next.
+//!
+//! A shard is one thread, and the log is one queue. If both served requests in the order of their arrival, a client with
+//! thousands of calls under way would put all of them in front of another client's single get, or of the keepalive on which a
+//! lock depends. Refusing such a client would need a limit, and nobody knows the right one. So the scheduler refuses nothing. It
+//! hears what requests have cost, and answers whether a client may begin another one. The others stay in their connections, where
+//! flow control slows the client down.
+//!
+//! Suppose that A has sent 10,000 puts, and B sends a get:
+//!
+//! 1. A's connection gets a part of the turn. It ends after about 100 µs, because another client is active, or earlier if A has
+//!    filled its window of proposals ([`shares`]). The connection then waits in the scheduler's queue and is not read.
+//! 2. B's connection gets its own part, and the get is answered in the same turn.
+//! 3. A sends a keepalive on a second connection. Its [`Class`] lets it go first, although A has no share left.
+//! 4. The sequencer answers some of the puts. A has room again, and a later turn takes its connection out of the queue.
+//!
+//! Long reads get slices at the end of a turn. With `--greedy-client-percent`, A would also pause between its parts while B's
+//! thread waits for a processor ([`pace`]).
+//!
+//! Owns: the share of each client, the queue of connections whose events wait, and the work that is left in a turn.
+//! Always true: a client that is alone may use the whole core. A connection is in the queue at most once, and clients take turns
+//! there.
+//! Not here: the order of sends (`connections::output`), and the limits that operators set (`state::usage`). Decision 0019 has
+//! the reasons.
+
+mod pace;
+pub mod shares;
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+use std::time::Duration;
+
+use super::connections::connection::Connection;
+use super::sequencer::SequencerLink;
+use etchd_protocol::session::Upcoming;
+use etchd_sequencer::node::View;
+use etchd_state::api::rpcs::{Class, Rpc};
+use etchd_state::usage::{Board, ProcessorWaits};
+use etchd_stdx::limits::shares::{
+    REQUEST_UNITS_FOR_EACH_READ_UNIT, TURN_UNITS, TURNS_WITHOUT_READS_MAX, URGENT_BYTES_MAX,
+};
+use etchd_stdx::limits::slice::{EVENTS_UNITS, EVENTS_UNITS_PER_TURN, PROPOSAL_UNITS, RANGE_UNITS};
+use etchd_stdx::slab::Key;
+use etchd_stdx::time::Monotonic;
+use etchd_stdx::turns::Turns;
+use etchd_stdx::work::Work;
+use pace::Pace;
+use shares::{ClientKey, Shares};
+
+/// The scheduler of one shard.
+#[derive(Default)]
+pub struct Scheduler {
+    pub shares: Shares,
+    /// The part of the turn's work for the current connection. Handlers charge it with what they do.
+    pub work: Work,
+    /// `None` until `--greedy-client-percent` is set for the first time.
+    pace: Option<Pace>,
+    /// True while authentication is on.
+    has_users: bool,
+    /// The connections whose events wait for credits or for the next turn, and their number.
+    waiting: Turns<ClientKey, VecDeque<Key>>,
+    waiting_count: usize,
+    /// The units of work that requests have used in this turn, and since the long reads last had a turn.
+    units_of_turn: u32,
+    units_since_reads: u32,
+    /// The number of turns in a row in which long reads have given way.
+    turns_without_reads: u32,
+}
+
+/// What the scheduler hears.
+impl Scheduler {
+    /// Lets the pace read the CPU time and the waits of the shard's thread.
+    #[inline]
+    pub fn read_clocks(
+        &mut self,
+        cpu_time: impl FnOnce() -> Duration,
+        waits: impl FnOnce() -> ProcessorWaits,
+        now: Monotonic,
+    ) {
+        if let Some(pace) = &mut self.pace {
+            pace.measure(cpu_time, waits, now);
+        }
+    }
+
+    #[inline]
+    pub fn set_time(&mut self, now: Monotonic) {
+        self.pace.iter_mut().for_each(|pace| pace.set_time(now));
+    }
+
+    pub fn begin_turn(&mut self, view: &View, board: &Board, now: Monotonic) {
+        (self.units_of_turn, self.has_users) = (0, view.auth.is_enabled());
+        self.shares.begin_turn();
+        let percent = view.settings.greedy_percent;
+        if percent.is_some() || self.pace.is_some() {
+            self.pace.get_or_insert_with(|| Pace::new(Arc::clone(&board.crowding), now)).begin_turn(percent);
+        }
+    }
+
+    /// Begins the part of the turn for a connection of this client.
+    #[inline]
+    pub fn begin_part(&mut self, client: ClientKey) {
+        let left = EVENTS_UNITS_PER_TURN - self.units_of_turn;
+        self.work = Work::new(left.min(EVENTS_UNITS).min(self.units_left(client)));
+    }
+
+    /// Ends that part, and returns the units that it has used. A request may have given the connection to another client.
+    #[inline]
+    pub fn end_part(&mut self, at_beginning: ClientKey, at_end: ClientKey) -> u32 {
+        let units = self.work.used();
+        self.units_of_turn += units;
+        self.units_since_reads = self.units_since_reads.saturating_add(units);
+        self.shares.worked(at_beginning, units);
+        self.charge_pace(at_end, units);
+        units
+    }
+
+    /// Notes a request to the sequencer. Only proposals have `bytes`.
+    #[inline]
+    pub fn asked(&mut self, client: ClientKey, bytes: usize) {
+        self.charge_pace(client, if bytes > 0 { PROPOSAL_UNITS } else { 0 });
+        self.shares.asked(client, bytes);
+    }
+
+    /// Notes the reply to such a request, which came after so many nanoseconds. The sequencer has done `units` of work for it.
+    #[inline]
+    pub fn answered(&mut self, client: ClientKey, bytes: usize, nanoseconds: u64, units: u32) {
+        self.charge_pace(client, units.saturating_sub(PROPOSAL_UNITS));
+        self.shares.answered(client, bytes, nanoseconds, units);
+    }
+
+    /// Notes a slice of a long read.
+    pub fn has_read(&mut self, client: ClientKey, class: Class, units: u32) {
+        self.charge_pace(client, if class.lists_keys() { units } else { 0 });
+    }
+
+    /// Puts a connection into the queue, so that the next turn with credits handles its events.
+    pub fn wait(&mut self, connection: &mut Connection) {
+        if !connection.is_in_input {
+            connection.is_in_input = true;
+            self.waiting.of(connection.client).push_back(connection.key);
+            self.waiting_count += 1;
+        }
+    }
+
+    /// With authentication only users count for the pace, because a login or a new connection of a greedy user would otherwise
+    /// pass for a modest client.
+    #[inline]
+    fn charge_pace(&mut self, client: ClientKey, units: u32) {
+        if let Some(pace) = self.pace.as_mut().filter(|_| units > 0)
+            && let Some(share) = self.shares.get_mut(client).filter(|share| share.is_user || !self.has_users)
+        {
+            pace.charge(&mut share.bucket, &share.totals, units);
+        }
+    }
+}
+
+/// What the scheduler answers.
+impl Scheduler {
+    /// True while the current connection may begin any request: its part has work left, and its client has credits.
+    #[inline]
+    pub fn may_work(&self, client: ClientKey, link: &SequencerLink) -> bool {
+        !self.work.is_spent() && self.shares.has_room(client, link)
+    }
+
+    /// True if the connection's next event does not have to wait for its client's share. That is also true if it has none,
+    /// because a connection that waits is not read, and its next keepalive would wait, too.
+    pub fn may_go_first(&self, connection: &Connection, view: &View, link: &SequencerLink) -> bool {
+        let is_urgent = match connection.session.upcoming() {
+            Upcoming::NoRpc => !connection.session.has_unread() && connection.waiting_for_leader.is_empty(),
+            Upcoming::Rpc { route, bytes: ..=URGENT_BYTES_MAX } => {
+                match Rpc::ALL[usize::from(route)].row().class {
+                    Class::Liveness => true,
+                    Class::Relief => view.is_full() || view.alarms.refuse_more().is_some(),
+                    _ => false,
+                }
+            }
+            Upcoming::Rpc { .. } | Upcoming::Unknown => false,
+        };
+        is_urgent && self.shares.has_room_for_urgent(connection.client, link)
+    }
+
+    /// The number of connections in the queue.
+    pub fn waiting(&self) -> usize {
+        self.waiting_count
+    }
+
+    /// Takes the next connection out of the queue whose client may work, if the turn has work left.
+    pub fn poll(&mut self, link: &SequencerLink) -> Option<Key> {
+        if self.units_of_turn == EVENTS_UNITS_PER_TURN {
+            return None;
+        }
+        let mut waiting = std::mem::take(&mut self.waiting);
+        let key = waiting.pop_of(|client| self.shares.has_room(client, link) && self.units_left(client) > 0);
+        (self.waiting, self.waiting_count) = (waiting, self.waiting_count - usize::from(key.is_some()));
+        key
+    }
+
+    /// True if the next turn would take a connection out of the queue.
+    pub fn has_input(&self, link: &SequencerLink) -> bool {
+        self.waiting
+            .owners()
+            .any(|client| self.shares.has_room(client, link) && self.pause_end(client).is_none())
+    }
+
+    /// Decides whether long reads give way in this turn to long sends and to requests that wait (`has_bulk`). A turn does not
+    /// do both, so that new requests do not wait for both. The reads have their turn at least now and then.
+    pub fn gives_way_to_bulk(&mut self, is_reading: bool, has_bulk: bool) -> bool {
+        if !is_reading {
+            self.units_since_reads = 0;
+            return has_bulk;
+        }
+        let gives_way = has_bulk && self.turns_without_reads < TURNS_WITHOUT_READS_MAX;
+        self.turns_without_reads = if gives_way { self.turns_without_reads + 1 } else { 0 };
+        gives_way
+    }
+
+    /// The units of work for this turn of the long reads. They grow with the work for requests since the last such turn, so
+    /// that reads keep their least share.
+    pub fn take_read_units(&mut self) -> u32 {
+        let requests = std::mem::take(&mut self.units_since_reads).min(EVENTS_UNITS_PER_TURN);
+        let units = RANGE_UNITS.max(requests / REQUEST_UNITS_FOR_EACH_READ_UNIT);
+        self.active_pace().map_or(units, |pace| units.min(pace.slice_units()))
+    }
+
+    /// True if a long read of this client may get a slice. Only lists of keys pause. Operators ask for the other reads, such
+    /// as a backup, which should take no longer beside modest clients.
+    pub fn may_read(&self, client: ClientKey, lists_keys: bool) -> bool {
+        !lists_keys || self.pause_end(client).is_none()
+    }
+
+    /// True if greedy clients pause in this turn, and this client is not one of them. They fill the log's blocks slowly then,
+    /// so its writes should not wait for a group commit.
+    #[inline]
+    pub fn is_spared(&self, client: ClientKey) -> bool {
+        self.active_pace()
+            .is_some_and(|pace| self.shares.get(client).is_some_and(|share| pace.spares(&share.totals)))
+    }
+
+    /// The earliest end of a pause among the clients in the queue, and those whose lists wait for a slice.
+    pub fn next_timeout(&self, listing: impl Iterator<Item = ClientKey>) -> Option<Monotonic> {
+        self.active_pace()?;
+        self.waiting.owners().chain(listing).filter_map(|client| self.pause_end(client)).min()
+    }
+
+    /// The sum of the pauses of all clients since the start.
+    pub fn paused(&self) -> Duration {
+        self.pace.as_ref().map_or(Duration::ZERO, |pace| pace.paused)
+    }
+
+    /// The pace, if greedy clients pause in this turn.
+    #[inline]
+    fn active_pace(&self) -> Option<&Pace> {
+        self.pace.as_ref().filter(|pace| pace.is_on)
+    }
+
+    /// The end of the client's pause, if it makes one. A pause begins with a turn, so that the client's requests can't keep
+    /// its long reads from their part of the turn before.
+    #[inline]
+    fn pause_end(&self, client: ClientKey) -> Option<Monotonic> {
+        let pace = self.active_pace().filter(|_| self.shares.units_in_turn(client) == 0)?;
+        pace.pause_end(&self.shares.get(client)?.bucket)
+    }
+
+    /// The units of work that the client's requests may still take in this turn.
+    #[inline]
+    fn units_left(&self, client: ClientKey) -> u32 {
+        let share = match self.active_pace() {
+            Some(_) if self.pause_end(client).is_some() => return 0,
+            Some(pace) => pace.slice_units().min(TURN_UNITS),
+            None if self.shares.is_core_shared => TURN_UNITS,
+            None => return u32::MAX,
+        };
+        share.saturating_sub(self.shares.units_in_turn(client))
+    }
+}
