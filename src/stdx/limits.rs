@@ -303,7 +303,7 @@ pub mod slice {
     pub const WATCH_UNITS: u32 = 1_000;
 }
 
-/// The shares that clients get where requests wait (`clients::front::shares`).
+/// The shares that clients get where requests wait (`clients::front::schedule::shares`).
 pub mod shares {
     /// Units for the requests of one client in a turn, while several clients are active. They take about 100 us.
     pub const TURN_UNITS: u32 = 256;
@@ -342,7 +342,7 @@ pub mod shares {
     pub const CATCH_UP_MILLISECONDS: u64 = 100;
 }
 
-/// When greedy clients pause, and for how long (`clients::front::pace`, `state::usage::crowding`).
+/// When greedy clients pause, and for how long (`clients::front::schedule::pace`, `state::usage::crowding`).
 pub mod pace {
     /// Units that a client may use on a shard beyond its rate before it is greedy. They are enough for a list of 8 MB or for
     /// 1,000 puts.

@@ -25,15 +25,16 @@
 //! | When does a read have to ask the leader? | `front/run.rs`; `front/services/freshness.rs` has what a read can demand |
 //! | When does a serializable read of a future revision wait? | `front/calls/early_reads.rs` |
 //! | When does a request wait behind other requests of its connection? | `front/connections/long_answers.rs` |
-//! | How is a slow request noticed? | `front/counters.rs`; `edge/member/shard/reports.rs` logs it |
+//! | Where is a request counted, logged or traced? | `front/record/mod.rs` |
+//! | How is a slow request noticed? | `front/record/counters.rs`; `edge/member/shard/reports.rs` logs it |
 //! | Whose request is handled next, and how much of a turn does a client get? | `front/schedule/mod.rs` |
 //! | Who counts as one client, and how many writes may it have under way? | `front/schedule/shares.rs` |
 //! | When does a greedy client pause, and for how long? | `front/schedule/pace.rs`; `pure/state/usage/crowding.rs` says when the machine is crowded |
 //! | Which requests go first when a client has no share left? | the column `class` in `pure/state/api/rpcs.rs`; `front/schedule/mod.rs`, `may_go_first`, reads it |
 //! | What becomes of a write that waits for a leader when its client gives up? | `front/abandoned.rs` |
 //! | Which requests overtake waiting calls while no leader is known? | `front/overtaking.rs` |
-//! | How are requests counted for clients and prefixes, and which of them are sampled? | `front/meter.rs`; `pure/state/usage/board.rs` keeps the last hour |
-//! | What is in a line of the access log? | `front/access_log.rs`; `pure/sequencer/node/stages.rs` has the times of the log |
+//! | How are requests counted for clients and prefixes, and which of them are sampled? | `front/record/meter.rs`; `pure/state/usage/board.rs` keeps the last hour |
+//! | What is in a line of the access log? | `front/record/access_log.rs`; `pure/sequencer/node/stages.rs` has the times of the log |
 //! | What happens to a client that does not read its answers? | `front/connections/connection.rs`, `is_stalled` |
 //! | Which hosts and web pages (CORS) may send requests over HTTP, and which paths are redirected? | `front/access.rs` |
 //! | How does a web page talk to the gateway over WebSocket? | `gateway/socket.rs` begins it, `pure/protocol/session/socket.rs` has the messages, `gateway/socket_text.rs` finds the requests in them |

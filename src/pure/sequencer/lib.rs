@@ -40,7 +40,7 @@
 //! | How often does a member tick, send heartbeats, and count late ones? | `node/raft_clock.rs` |
 //! | How do members compare their data? | `node/corruption.rs` |
 //! | What can be changed while the server runs? | `node/settings.rs`; `edge/cli/set.rs` asks for it |
-//! | Where is a metric counted? | where its event happens: search for `counters.NAME`. `node/mod.rs` counts changes of the leader and failed proposals, `node/apply.rs` puts and slow entries, `pure/clients/front/counters.rs` requests, `pure/consensus/peers/counts.rs` the traffic of members, and `edge/member/shard/sequencer.rs` the times of the disk |
+//! | Where is a metric counted? | where its event happens: search for `counters.NAME`. `node/mod.rs` counts changes of the leader and failed proposals, `node/apply.rs` puts and slow entries, `pure/clients/front/record/counters.rs` requests, `pure/consensus/peers/counts.rs` the traffic of members, and `edge/member/shard/sequencer.rs` the times of the disk |
 //!
 //! # When the disk is full
 //!

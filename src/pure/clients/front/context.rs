@@ -7,7 +7,6 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::access_log::AccessLog;
 use super::calls::contender::Contender;
 use super::calls::early_reads::EarlyReads;
 use super::calls::waiting_lines::WaitingLines;
@@ -15,18 +14,16 @@ use super::calls::withdrawal::{ToldKeys, Withdrawal};
 use super::calls::{Call, Calls, Origin, State};
 use super::config::{Config, Serves};
 use super::connections::connection::Connection;
-use super::counters::Counters;
 use super::identity::Authenticator;
 use super::leaderless::Leaderless;
-use super::meter::{self, Meter};
+use super::record::Recorder;
 use super::schedule::Scheduler;
 use super::sequencer::SequencerLink;
-use super::traces::Tracer;
 use super::watches::Watches;
 use etchd_protocol::session::{HttpRequest, Pressure, StreamId};
 use etchd_sequencer::node::{Ask, Proposal, Refusal, Reply, View};
 use etchd_state::api::log_payload::{self, Header};
-use etchd_state::api::rpcs::{Priority, Rpc};
+use etchd_state::api::rpcs::Priority;
 use etchd_state::api::status::{self, Status};
 use etchd_state::apply::Outcome;
 use etchd_state::credentials::JobQueue;
@@ -62,13 +59,9 @@ pub(super) struct Context {
     pub(super) waiting_lines: WaitingLines,
     pub(super) told_keys: ToldKeys,
     pub(super) scheduler: Scheduler,
-    pub(super) counters: Counters,
-    pub(super) meter: Meter,
-    pub(super) access_log: AccessLog,
+    pub(super) recorder: Recorder,
     /// True while the memory of each client has a limit.
     pub(super) limits_memory: bool,
-    /// `None` if requests are not traced.
-    pub(super) tracer: Option<Tracer>,
     pub(super) authenticator: Authenticator,
     /// Jobs with passwords and tokens, for which there are separate threads. The name of a job is the call
     /// that waits for it.
@@ -116,11 +109,8 @@ impl Context {
             waiting_lines: WaitingLines::default(),
             told_keys: ToldKeys::default(),
             scheduler: Scheduler::default(),
-            counters: Counters::new(config.is_timed),
-            meter: Meter::new(config.seed),
-            access_log: AccessLog::new(config.seed),
+            recorder: Recorder::new(&config),
             limits_memory: false,
-            tracer: config.traced_per_million.map(|rate| Tracer::new(rate, config.seed)),
             authenticator: Authenticator::new(config.jwt.clone()),
             credential_jobs: JobQueue::default(),
             http: VecDeque::new(),
@@ -142,11 +132,7 @@ impl Context {
     /// Asks the sequencer on behalf of a call.
     pub(super) fn ask(&mut self, key: Key, ask: Ask) {
         let call = self.calls.get_mut(key).expect("only a call that is there can wait for a reply");
-        if let (Rpc::Txn | Rpc::DeleteRange, Ask::Propose(Proposal { payload, .. })) = (call.origin.rpc, &ask)
-        {
-            let message = log_payload::peek_txn_or_delete(payload);
-            call.prefix = message.and_then(|message| meter::prefix_of(call.origin.rpc, message));
-        }
+        Recorder::asks(call, &ask);
         call.outstanding_bytes = self.sequencer.ask(key, ask);
         self.scheduler.asked(call.origin.client, call.outstanding_bytes);
     }
@@ -168,7 +154,7 @@ impl Context {
     /// Lets a connection belong to the user of its latest request, or with `None` to its address again.
     #[cold]
     pub(super) fn change_client(&mut self, connection: &mut Connection, user: Option<&Arc<str>>) {
-        self.meter.collect(connection);
+        self.recorder.meter.collect(connection);
         let (client, totals) = self.scheduler.shares.join(
             user.map(|user| &**user),
             &connection.peer,
@@ -201,9 +187,9 @@ impl Context {
 
     /// Notes what a connection has used, the bounds that it has reached, and whether its events have to wait for the next turn.
     pub(super) fn note(&mut self, connection: &mut Connection) {
-        self.meter.note(connection);
+        self.recorder.meter.note(connection);
         connection.memory.set(if self.limits_memory { connection.session.held_bytes() as u64 } else { 0 });
-        connection.session.drain_bounds(&mut self.counters.bounds_reached);
+        connection.session.drain_bounds(&mut self.recorder.counters.bounds_reached);
         if connection.session.has_calls() || self.has_turn(connection) {
             self.scheduler.wait(connection);
         }
@@ -213,29 +199,12 @@ impl Context {
         }
     }
 
-    /// Counts the end of a request, and ends its span and its line in the access log.
-    pub(super) fn note_end(&mut self, origin: &Origin, status: &Status) {
-        self.counters.ended(origin.rpc, status.code, self.now.since(origin.begun));
-        self.meter.ended(origin.rpc, self.now.0.saturating_sub(origin.begun.0));
-        self.end_records(origin, status);
-    }
-
-    /// Ends the span of a request and its line in the access log, if it has them.
-    fn end_records(&mut self, origin: &Origin, status: &Status) {
-        if let Some(line) = self.access_log.of(origin) {
-            line.ended(status.code, self.now);
-        }
-        if let Some(tracer) = &mut self.tracer {
-            tracer.end(origin, status, self.now);
-        }
-    }
-
     /// Ends a stream with a status.
     pub(super) fn end_stream(&mut self, connection: &mut Connection, key: Key, status: &Status) {
         let Some(call) = self.calls.get(key) else { return };
         let origin = call.origin;
         connection.calls.remove(&origin.stream);
-        self.note_end(&origin, status);
+        self.recorder.ended(&origin, status, self.now);
         connection.session.send_status(origin.stream, status.code, &status.message);
         self.cancel(connection, key);
     }
@@ -247,9 +216,9 @@ impl Context {
             let origin = call.origin;
             // Nobody waits for the reply to a contender that has gone.
             if matches!(call.state, State::Contender(_)) || !call.waits_for_sequencer() {
-                self.note_end(&origin, status);
+                self.recorder.ended(&origin, status, self.now);
             } else {
-                self.end_records(&origin, status);
+                self.recorder.left(&origin, status, self.now);
             }
         }
         self.cancel(connection, key);

@@ -12,7 +12,7 @@ use super::connections::connection::Connection;
 use super::context::{Context, HttpOrigin};
 use super::leaderless::Leaderless;
 use super::overtaking;
-use super::request::{Client, Request, Responder};
+use super::request::{Client, Request};
 use super::run;
 use super::services::{self, Handler, lease};
 use etchd_protocol::session::{HttpRequest, Meta, SessionEvent, StreamId, Texts};
@@ -94,7 +94,7 @@ fn handle(client: &mut Client<'_>, event: SessionEvent) {
         SessionEvent::Call { stream, route, meta, message } => {
             let rpc = Rpc::ALL[usize::from(route)];
             begin(client, stream, rpc, meta, &message, |request| {
-                request.without_admission().context.counters.of(rpc).received += 1;
+                request.client().context.recorder.counters.of(rpc).received += 1;
                 run::begin(request);
             });
         }
@@ -178,25 +178,16 @@ fn begin(
     client: &mut Client<'_>,
     stream: StreamId,
     rpc: Rpc,
-    mut meta: Meta,
+    meta: Meta,
     message: &Bytes,
     begin: impl FnOnce(&mut Request<'_>),
 ) {
-    client.context.counters.of(rpc).started += 1;
-    if let Ok(version) = std::str::from_utf8(meta.client_version().unwrap_or_default()) {
-        client.context.counters.count_client(rpc, version);
-    }
     let checked = check(rpc, &meta, client.view, client.context.leaderless);
     let Connection { key, client: owner, .. } = *client.connection;
     let origin = Origin { connection: key, client: owner, stream, rpc, begun: client.context.now };
-    if let Some(tracer) = &mut client.context.tracer {
-        tracer.begin(&origin, &client.connection.peer, meta.trace.take());
-    }
     let mut request = Request::new(client.responder(origin), meta, message);
-    if request.without_admission().view.settings.access_log.is_on() {
-        request.begin_line();
-    }
-    match checked.and_then(|()| count_request(request.without_admission())) {
+    request.record_beginning();
+    match checked.and_then(|()| count_request(&mut request.client(), rpc)) {
         Ok(()) => begin(&mut request),
         Err(status) => request.without_admission().end(&status),
     }
@@ -204,19 +195,19 @@ fn begin(
 
 /// Counts a request for its client, and checks it against the limits.
 #[inline]
-fn count_request(to: &mut Responder<'_>) -> Result<(), Status> {
-    to.connection.usage[Measure::Requests as usize] += 1;
-    let (limits, rpc) = (&to.view.settings.client_limits, to.origin.rpc);
+fn count_request(client: &mut Client<'_>, rpc: Rpc) -> Result<(), Status> {
+    client.connection.usage[Measure::Requests as usize] += 1;
+    let limits = &client.view.settings.client_limits;
     let is_limited = limits.requests_per_second.is_some() || limits.bytes.is_some();
     if !is_limited || matches!(rpc.row().class, Class::Liveness | Class::Unlimited) {
         return Ok(());
     }
     if limits.bytes.is_some() {
         // The earlier requests that came together with this one may have long answers.
-        to.connection.memory.set(to.connection.session.held_bytes() as u64);
+        client.connection.memory.set(client.connection.session.held_bytes() as u64);
     }
-    let admitted = to.connection.memory.client().admit_request(limits, to.context.now);
-    to.context.counters.over_limits += u64::from(admitted.is_err());
+    let admitted = client.connection.memory.client().admit_request(limits, client.context.now);
+    client.context.recorder.counters.over_limits += u64::from(admitted.is_err());
     admitted
 }
 

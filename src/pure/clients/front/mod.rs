@@ -3,9 +3,9 @@
 //! Owns: its parts, each of which keeps its own promises:
 //!
 //! - `connections`: which there are, when each is woken, who sends next;
-//! - `context`: what requests use, such as `calls`, `sequencer`, `watches` and `counters`;
+//! - `context`: what requests use, such as `calls`, `sequencer` and `watches`;
 //! - `schedule`: who the clients are, whose events are next, and how much each may do while others wait;
-//! - `meter`, `access_log` and `traces`: what is recorded about requests;
+//! - `record`: the counters, the figures of `etchd top`, the access log and the spans;
 //! - `request`: a request as a value, which is admitted (`identity`, `admission`) before it does anything;
 //! - `services`: the handlers of the RPCs, one file for each service.
 //!
@@ -18,20 +18,18 @@
 
 mod abandoned;
 mod access;
-mod access_log;
 mod admission;
 mod calls;
 mod config;
 mod connections;
 mod context;
-mod counters;
 mod events;
 mod gateway;
 mod identity;
 mod leaderless;
-mod meter;
 mod overtaking;
 mod reads;
+mod record;
 mod request;
 mod run;
 mod schedule;
@@ -39,7 +37,6 @@ mod sequencer;
 mod services;
 #[cfg(test)]
 mod tests;
-mod traces;
 mod watches;
 
 use std::time::Duration;
@@ -51,13 +48,13 @@ use connections::connection::Connection;
 use connections::output::Output;
 use connections::registry::Connections;
 use context::Context;
+use record::Recorder;
 use request::Client;
 use schedule::Scheduler;
 use sequencer::SequencerLink;
 
 use crate::watch;
 use etchd_protocol::session::{Bound, HttpRequest, Transmit};
-use etchd_protocol::wire::otlp::Span;
 use etchd_sequencer::node::{FromSequencer, Refusal, ToSequencer, View};
 use etchd_state::api::status::{self, Status};
 use etchd_state::credentials::{CredentialJob, CredentialResult};
@@ -69,14 +66,15 @@ use etchd_stdx::types::Revision;
 use etchd_stdx::work::Work;
 
 pub use access::{Access, Allowed, AllowedOrigin, NotServed};
-pub use access_log::AccessLine;
 pub use config::{Config, Peer, Serves, resolve};
 pub use connections::output::Outgoing;
 pub use context::HttpOrigin;
 #[cfg(any(test, feature = "testing"))]
 pub use context::LockBug;
-pub use counters::{ClientCount, Counters, Durations, RpcCounts, SlowRequests, seconds};
-pub use meter::REPORT_INTERVAL;
+pub use record::Records;
+pub use record::access_log::AccessLine;
+pub use record::counters::{ClientCount, Counters, Durations, RpcCounts, SlowRequests, seconds};
+pub use record::meter::REPORT_INTERVAL;
 
 /// The clients of one shard.
 ///
@@ -102,16 +100,6 @@ pub struct Gauges {
     pub watch: watch::Counts,
     /// The sum of the pauses that greedy clients have made.
     pub paused: Duration,
-}
-
-/// What has to be logged or exported about requests that have ended.
-pub struct Records {
-    /// The spans of those that are traced.
-    pub spans: Vec<Span>,
-    /// The lines of the access log.
-    pub lines: Vec<AccessLine>,
-    /// The slow ones, if they have to be reported now.
-    pub slow: Option<SlowRequests>,
 }
 
 /// The lengths of a shard's queues. Of each kind, this is the longest one.
@@ -168,7 +156,7 @@ impl Front {
     /// is left.
     pub fn turn(&mut self, view: &View, now: Monotonic) -> bool {
         self.set_time(now);
-        self.context.counters.slow_after = view.settings.slow_request;
+        self.context.recorder.counters.slow_after = view.settings.slow_request;
         self.context.limits_memory = view.settings.client_limits.bytes.is_some();
         self.context.scheduler.begin_turn(view, &self.context.config.board, now);
         for key in self.connections.take_due(now) {
@@ -275,7 +263,7 @@ impl Front {
             self.context.watches.hub.next_timeout(),
             self.context.leaderless.next_timeout(),
             self.context.early_reads.next_timeout(),
-            self.context.meter.next_timeout(),
+            self.context.recorder.meter.next_timeout(),
             self.context.scheduler.next_timeout(self.context.calls.listing_clients()),
         ];
         due.into_iter().flatten().min()
@@ -334,7 +322,7 @@ impl Front {
     /// Handles bytes of a client.
     pub fn handle_bytes(&mut self, key: Key, bytes: &[u8], view: &View, now: Monotonic) {
         self.set_time(now);
-        self.context.counters.received_bytes += bytes.len() as u64;
+        self.context.recorder.counters.received_bytes += bytes.len() as u64;
         let shared = self.connections.shared_bytes();
         self.visit(key, |context, connection| {
             connection.received_bytes += bytes.len() as u64;
@@ -377,7 +365,7 @@ impl Front {
             if connection.held_bytes > limits::account::ANSWERS_BYTES_MAX {
                 context.set_pressure(connection, shared, view);
             }
-            context.access_log.complete(connection, false, now);
+            context.recorder.sent(connection, now);
             // There may be room for more answers, and for events that were held back.
             events::take(&mut Client { context, connection, view }, now);
         });
@@ -455,7 +443,7 @@ impl Front {
         let Front { connections, context, output, .. } = self;
         let outgoing = output.poll(connections, &mut context.scheduler, transmit, budget);
         match outgoing {
-            Some(Outgoing::Send(_)) => context.counters.sent_bytes += transmit.len() as u64,
+            Some(Outgoing::Send(_)) => context.recorder.counters.sent_bytes += transmit.len() as u64,
             Some(Outgoing::Close(key)) => self.forget(key),
             Some(Outgoing::PauseReceive(_) | Outgoing::ResumeReceive(_)) | None => {}
         }
@@ -544,7 +532,7 @@ impl Front {
 
     /// What the shard has counted since its start.
     pub fn counters(&self) -> &Counters {
-        &self.context.counters
+        &self.context.recorder.counters
     }
 
     /// The current numbers of the shard.
@@ -559,18 +547,14 @@ impl Front {
 
     /// What has to be logged or exported about the requests that have ended since the last call.
     pub fn take_records(&mut self, now: Monotonic) -> Records {
-        let Context { tracer, access_log, counters, .. } = &mut self.context;
-        Records {
-            spans: tracer.as_mut().map(|tracer| std::mem::take(&mut tracer.ended)).unwrap_or_default(),
-            lines: std::mem::take(&mut access_log.lines),
-            slow: counters.poll_slow(now),
-        }
+        self.context.recorder.take_records(now)
     }
 
     /// Adds what the shard has counted to the member's board, and adapts the shares to what the other shards and members see.
     /// `cpu` and `log` are what the core and the log have done since the last call, which should be [`REPORT_INTERVAL`] ago.
     pub fn report_usage(&mut self, core: usize, cpu: Duration, log: LogLoad, view: &View, now: Monotonic) {
-        let Context { meter, scheduler: Scheduler { shares, .. }, config, .. } = &mut self.context;
+        let Context { recorder: Recorder { meter, .. }, scheduler: Scheduler { shares, .. }, config, .. } =
+            &mut self.context;
         for key in meter.take_counting() {
             if let Some(connection) = self.connections.get_mut(key) {
                 connection.is_counting = false;
@@ -609,7 +593,7 @@ impl Front {
     /// Closes a connection, perhaps because its client has reached a bound.
     fn close(&mut self, key: Key, reached: Option<Bound>) {
         if let Some(bound) = reached {
-            self.context.counters.bounds_reached[bound as usize] += 1;
+            self.context.recorder.counters.bounds_reached[bound as usize] += 1;
         }
         self.forget(key);
         self.output.close(key);
@@ -622,11 +606,7 @@ impl Front {
         for call in std::mem::take(&mut connection.calls).into_values() {
             self.context.give_up(&mut connection, call, &status::CONTEXT_CANCELED);
         }
-        if let Some(tracer) = &mut self.context.tracer {
-            tracer.end_all(key, &status::CONTEXT_CANCELED, self.context.now);
-        }
-        self.context.access_log.complete(&mut connection, true, self.context.now);
-        self.context.meter.collect(&mut connection);
+        self.context.recorder.closed(&mut connection, self.context.now);
         self.context.scheduler.shares.leave(connection.client);
     }
 

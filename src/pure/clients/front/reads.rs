@@ -3,11 +3,10 @@
 use bytes::Bytes;
 
 use super::calls::{Call, Slice, State};
-use super::meter::{self, Occasion};
+use super::record::meter;
 use super::request::{Client, Responder};
 use super::services;
 use etchd_protocol::session::Meta;
-use etchd_state::usage::Measure;
 use etchd_stdx::limits;
 use etchd_stdx::work::Work;
 
@@ -42,16 +41,10 @@ pub(super) fn begin(to: &mut Responder<'_>, state: State, meta: Meta, message: &
 /// Gives a read another slice.
 pub(super) fn go_on(client: &mut Client<'_>, mut call: Call, work: &mut Work) {
     client.connection.calls.remove(&call.origin.stream);
-    let unsent =
-        client.context.meter.is_sample(Occasion::Slice).then(|| client.connection.session.unsent_bytes());
+    let unsent_bytes = client.connection.session.unsent_bytes();
     let slice = services::read(&mut client.responder(call.origin), &mut call, work);
-    client.connection.usage[Measure::Time as usize] += u64::from(work.used());
     client.context.scheduler.has_read(call.origin.client, call.origin.rpc.row().class, work.used());
-    if let Some(before) = unsent {
-        let bytes = client.connection.session.unsent_bytes().saturating_sub(before);
-        let usage = [0, bytes as u64, u64::from(work.used()), 0, 0];
-        client.context.meter.count_sample(Occasion::Slice, call.prefix.as_deref(), usage);
-    }
+    client.context.recorder.has_read(&call, client.connection, unsent_bytes, work.used());
     match slice {
         Slice::Done => client.connection.release(&mut call),
         Slice::More | Slice::NoRoom => client.keep_read(call, &slice),

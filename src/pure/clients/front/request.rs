@@ -121,16 +121,38 @@ impl<'a> Request<'a> {
         Request { responder, meta, message, identity }
     }
 
-    /// Begins the request's line in the access log, if it is among the sample.
-    pub(super) fn begin_line(&mut self) {
+    /// Tells the recorder that the request has come.
+    #[inline]
+    pub(super) fn record_beginning(&mut self) {
         let Responder { context, connection, view, origin } = &mut self.responder;
-        context.access_log.begin(
-            view.settings.access_log,
+        context.recorder.began(
             origin,
             connection,
+            &mut self.meta,
             self.identity.user(),
             self.message.len(),
+            view,
         );
+    }
+
+    /// The newest view.
+    pub(super) fn view(&self) -> &'a View {
+        self.responder.view
+    }
+
+    /// Where the request comes from, and its RPC.
+    pub(super) fn origin(&self) -> Origin {
+        self.responder.origin
+    }
+
+    /// The connection of the request, with the parts of the shard.
+    pub(super) fn client(&mut self) -> Client<'_> {
+        self.responder.client()
+    }
+
+    /// Lets the request wait in a call that the client can cancel. It is admitted when it begins anew.
+    pub(super) fn suspend(&mut self, state: impl FnOnce(Bytes, Meta) -> State) -> Key {
+        self.responder.open_charged_call(state(self.message.clone(), std::mem::take(&mut self.meta)))
     }
 
     /// True if the member has to apply more of the log before it can know the sender.
@@ -345,41 +367,26 @@ impl<'a> Responder<'a> {
 
     /// Ends the request with a status.
     pub(super) fn end(&mut self, status: &Status) {
-        self.context.note_end(&self.origin, status);
+        self.context.recorder.ended(&self.origin, status, self.context.now);
         self.connection.session.send_status(self.origin.stream, status.code, &status.message);
     }
 
-    /// Counts a complete answer.
-    pub(super) fn count_answer(&mut self) {
-        self.context.note_end(&self.origin, &Status::OK);
-        self.count_sent();
-    }
-
-    /// Counts a message to the client.
-    pub(super) fn count_sent(&mut self) {
-        self.context.counters.of(self.origin.rpc).sent += 1;
-    }
-
-    /// Counts bytes of the answer for the access log.
-    #[inline]
-    pub(super) fn log_answered(&mut self, bytes: usize) {
-        if let Some(line) = self.context.access_log.of(&self.origin) {
-            line.answered(bytes);
-        }
+    /// Records an answer that is complete with a message of so many bytes, or with the last part of one.
+    pub(super) fn record_answer(&mut self, bytes: usize) {
+        self.context.recorder.ended(&self.origin, &Status::OK, self.context.now);
+        self.context.recorder.answered(&self.origin, 1, bytes);
     }
 
     /// Answers a unary RPC with a small message.
     pub(super) fn answer(&mut self, message: &impl Encode) {
-        self.count_answer();
         let bytes = encode_small(message);
-        self.log_answered(bytes.len());
+        self.record_answer(bytes.len());
         self.connection.session.send_unary(self.origin.stream, &bytes);
     }
 
     /// Answers a unary RPC with a message that may have records.
     pub(super) fn answer_body(&mut self, body: Body) {
-        self.count_answer();
-        self.log_answered(body.message_len());
+        self.record_answer(body.message_len());
         let (stream, session) = (self.origin.stream, &mut self.connection.session);
         // A longer message is not worth a copy.
         match body.contiguous().filter(|bytes| bytes.len() <= limits::response::PART_BYTES) {
@@ -392,17 +399,15 @@ impl<'a> Responder<'a> {
 
     /// Sends a small message of a stream.
     pub(super) fn send(&mut self, message: &impl Encode) {
-        self.count_sent();
         let bytes = encode_small(message);
-        self.log_answered(bytes.len());
+        self.context.recorder.answered(&self.origin, 1, bytes.len());
         self.connection.session.send_message(self.origin.stream, &bytes);
     }
 
     /// Sends a message of a stream that may have records.
     pub(super) fn send_body(&mut self, body: Body) {
-        self.count_sent();
         let (pieces, bytes) = body.finish();
-        self.log_answered(bytes);
+        self.context.recorder.answered(&self.origin, 1, bytes);
         let pieces = pieces.into_iter().map(session_piece).collect();
         self.connection.session.send_message_pieces(self.origin.stream, pieces);
     }
@@ -410,7 +415,7 @@ impl<'a> Responder<'a> {
     /// Sends a part of a message whose length was announced.
     pub(super) fn append_body(&mut self, body: Body) {
         let (pieces, bytes) = body.finish();
-        self.log_answered(bytes);
+        self.context.recorder.answered(&self.origin, 0, bytes);
         let pieces = pieces.into_iter().map(session_piece).collect();
         self.connection.session.append_pieces(self.origin.stream, pieces);
     }
@@ -446,10 +451,10 @@ impl<'a> Responder<'a> {
     /// Watches keys for the server's own purposes. The answer is the first message of the stream, which has to be assigned to a
     /// call.
     pub(super) fn watch(&mut self, watch: &WatchCreate) -> StreamKey {
-        let Context { watches, counters, now, .. } = &mut *self.context;
+        let Context { watches, recorder, now, .. } = &mut *self.context;
         let stream = watches.open(*now);
         watches.hub.create(stream, watch, Ok(()), &self.view.kv);
-        counters.bounds_reached[Bound::Watches as usize] += watches.hub.drain_refused();
+        recorder.counters.bounds_reached[Bound::Watches as usize] += watches.hub.drain_refused();
         stream
     }
 
@@ -462,12 +467,6 @@ impl<'a> Responder<'a> {
         if let Err(status) = credential_jobs.push(client, call.to_u64(), job, is_wanted) {
             self.context.end_stream(self.connection, call, &status);
         }
-    }
-
-    /// Lets a request wait until a leader is known.
-    pub(super) fn wait_for_leader(&mut self, meta: Meta, message: Bytes) {
-        let call = self.open_charged_call(State::NoLeader { message, meta });
-        self.connection.waiting_for_leader.push_back(call);
     }
 
     /// Waits until the client has room on the request's stream. If the client has cancelled the stream, the request ends

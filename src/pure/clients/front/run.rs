@@ -16,14 +16,13 @@ use bytes::Bytes;
 use super::calls::{Call, Origin, State};
 use super::connections::connection::Connection;
 use super::context::Context;
-use super::meter::{self, Occasion};
 use super::reads;
-use super::request::{Client, Next, Request, Responder};
+use super::record::Readings;
+use super::request::{Client, Next, Request};
 use super::services::{self, Freshness, Handler, auth, lease};
 use etchd_sequencer::node::{Ask, FromSequencer, Reply, View};
 use etchd_state::api::status;
 use etchd_state::credentials::CredentialResult;
-use etchd_state::usage::Measure;
 use etchd_stdx::limits;
 use etchd_stdx::slab::Key;
 use etchd_stdx::time::Monotonic;
@@ -31,43 +30,40 @@ use etchd_stdx::work::Work;
 
 /// Begins a request with one message, or lets it wait for a leader or for ReadIndex.
 pub(super) fn begin(request: &mut Request<'_>) {
-    let (message, ops_max) = (request.message, request.config().txn_ops_max);
-    if request.meta.require_leader && request.without_admission().view.leader == 0 {
-        let meta = std::mem::take(&mut request.meta);
-        return request.without_admission().wait_for_leader(meta, message.clone());
+    let (origin, view, message) = (request.origin(), request.view(), request.message);
+    if request.meta.require_leader && view.leader == 0 {
+        let call = request.suspend(|message, meta| State::NoLeader { message, meta });
+        return request.client().connection.waiting_for_leader.push_back(call);
     }
-    let is_ahead = request.is_ahead();
-    let to = request.without_admission();
-    if to.view.local_read_ok {
+    if view.local_read_ok {
         return run(request);
     }
-    let freshness = match services::handler(to.origin.rpc) {
-        Handler::Read(_, freshness) => freshness(message, ops_max),
+    let freshness = match services::handler(origin.rpc) {
+        Handler::Read(_, freshness) => freshness(message, request.config().txn_ops_max),
         Handler::Call(_) | Handler::Stream(..) => Freshness::ANY,
     };
-    if let (Freshness::Revision(revision), false) = (freshness, is_ahead) {
-        let may_catch_up = revision > to.view.kv.revision() && to.view.leader != 0 && !to.view.is_left_behind;
+    if let (Freshness::Revision(revision), false) = (freshness, request.is_ahead()) {
+        let may_catch_up = revision > view.kv.revision() && view.leader != 0 && !view.is_left_behind;
         return if may_catch_up { wait_for_revision(request) } else { run(request) };
     }
-    if to.view.is_learner && freshness == Freshness::Linearizable {
-        return to.end(&status::NOT_SUPPORTED_FOR_LEARNER);
+    if view.is_learner && freshness == Freshness::Linearizable {
+        return request.without_admission().end(&status::NOT_SUPPORTED_FOR_LEARNER);
     }
     let meta = std::mem::take(&mut request.meta);
-    let to = request.without_admission();
-    let mut call = Call::new(to.origin, State::ReadIndex { message: message.clone(), meta });
-    to.connection.charge(&mut call);
-    let key = to.context.calls.insert(call);
-    to.context.ask(key, Ask::ReadIndex);
+    let mut call = Call::new(origin, State::ReadIndex { message: message.clone(), meta });
+    let Client { context, connection, .. } = request.client();
+    connection.charge(&mut call);
+    let key = context.calls.insert(call);
+    context.ask(key, Ask::ReadIndex);
 }
 
 /// Lets a serializable read wait for one ReadIndex, and for an election timeout at most.
 fn wait_for_revision(request: &mut Request<'_>) {
     let election_timeout = request.config().leaderless_max / limits::raft::LEADERLESS_ELECTIONS_MAX;
-    let state = State::Early { message: request.message.clone(), meta: std::mem::take(&mut request.meta) };
-    let to = request.without_admission();
-    let call = to.open_charged_call(state);
-    to.context.early_reads.add(call, to.context.now + election_timeout);
-    to.context.catch_up(to.origin);
+    let call = request.suspend(|message, meta| State::Early { message, meta });
+    let (origin, context) = (request.origin(), request.client().context);
+    context.early_reads.add(call, context.now + election_timeout);
+    context.catch_up(origin);
 }
 
 /// Continues a call that has waited for a turn in which the sequencer takes requests.
@@ -81,33 +77,26 @@ pub(super) fn go_on(client: &mut Client<'_>, mut call: Call) {
     }
 }
 
-/// Runs a request with one message, and counts it for its key.
+/// Runs a request with one message.
 fn run(request: &mut Request<'_>) {
-    let message = request.message;
-    let Responder { context, connection, view, origin } = request.without_admission();
-    let key = {
-        let rpc = origin.rpc;
-        move || meter::key_of(rpc, message)
-    };
-    if let Some(line) = context.access_log.of(origin) {
-        line.runs(key(), view.kv.revision(), context.now);
-    }
-    let before = (context.meter.is_sample(Occasion::Request)).then(|| {
-        (connection.session.unsent_bytes(), context.scheduler.work.used(), context.sequencer.free().bytes)
-    });
+    let (origin, message) = (request.origin(), request.message);
+    let Client { context, view, .. } = request.client();
+    let before = context.recorder.runs(&origin, message, view, context.now).then(|| readings(request));
     call_handler(request);
-    let Some((unsent, worked, free)) = before else { return };
-    let Responder { context, connection, .. } = request.without_admission();
-    let bytes = message.len() + connection.session.unsent_bytes().saturating_sub(unsent);
-    let units = limits::slice::EVENT_UNITS + context.scheduler.work.used().saturating_sub(worked);
-    let written = if context.sequencer.free().bytes < free { meter::write_units(message.len()) } else { 0 };
-    context.meter.count_sample(Occasion::Request, key(), [1, bytes as u64, u64::from(units) + written, 0, 0]);
+    if let Some(before) = before {
+        let after = readings(request);
+        request.client().context.recorder.ran(origin.rpc, message, &before, &after);
+    }
+}
+
+fn readings(request: &mut Request<'_>) -> Readings {
+    let Client { context, connection, .. } = request.client();
+    let (units, proposed_bytes) = (context.scheduler.work.used(), context.sequencer.outstanding_bytes());
+    Readings { unsent_bytes: connection.session.unsent_bytes(), units, proposed_bytes }
 }
 
 fn call_handler(request: &mut Request<'_>) {
-    let (Handler::Call(handle) | Handler::Read(handle, _)) =
-        services::handler(request.without_admission().origin.rpc)
-    else {
+    let (Handler::Call(handle) | Handler::Read(handle, _)) = services::handler(request.origin().rpc) else {
         unreachable!("streams of requests do not come here")
     };
     let result = handle(request);
@@ -126,11 +115,7 @@ fn call_handler(request: &mut Request<'_>) {
 pub(super) fn take_message(client: &mut Client<'_>, stream: Key, message: Bytes) {
     let Some(call) = client.context.calls.get(stream) else { return };
     let (origin, has_waiting) = (call.origin, call.messages_waiting > 0);
-    client.context.counters.of(origin.rpc).received += 1;
-    client.connection.usage[Measure::Requests as usize] += 1;
-    if let Some(line) = client.context.access_log.of(&origin) {
-        line.received(message.len());
-    }
+    client.context.recorder.received(&origin, client.connection, message.len());
     let may_wait = !client.view.local_read_ok;
     let mut request = stream_request(client, stream, &message);
     if !(may_wait && (has_waiting || request.is_ahead())) {
@@ -174,12 +159,12 @@ fn stream_request<'a>(client: &'a mut Client<'_>, stream: Key, message: &'a Byte
 }
 
 fn handle_message(request: &mut Request<'_>, stream: Key) {
-    let Handler::Stream(_, handle) = services::handler(request.without_admission().origin.rpc) else {
+    let Handler::Stream(_, handle) = services::handler(request.origin().rpc) else {
         unreachable!("only streams of requests have messages")
     };
     if let Err(status) = handle(request, stream) {
-        let to = request.without_admission();
-        to.context.end_stream(to.connection, stream, &status);
+        let Client { context, connection, .. } = request.client();
+        context.end_stream(connection, stream, &status);
     }
 }
 
@@ -234,26 +219,16 @@ pub(super) fn end_late_turn(client: &mut Client<'_>, now: Monotonic) {
 /// Takes the sequencer's reply for a call, whose connection may be gone.
 pub(super) fn take_reply(
     context: &mut Context,
-    connection: Option<&mut Connection>,
+    mut connection: Option<&mut Connection>,
     view: &View,
     call: &mut Call,
-    FromSequencer { reply, stages, units, .. }: FromSequencer,
+    message: FromSequencer,
 ) {
+    context.recorder.replied(call, connection.as_deref_mut(), &message, context.now);
+    let FromSequencer { reply, units, .. } = message;
     context.sequencer.answered(call.outstanding_bytes);
     let took = context.now.0.saturating_sub(call.origin.begun.0);
     context.scheduler.answered(call.origin.client, call.outstanding_bytes, took, units);
-    if units >= limits::usage::LONG_APPLY_UNITS && context.meter.is_sample(Occasion::LongApply) {
-        // The usual work for a write of this size was counted with the request.
-        let beyond = u64::from(units).saturating_sub(meter::write_units(call.outstanding_bytes));
-        context.meter.count_sample(Occasion::LongApply, call.prefix.as_deref(), [0, 0, beyond, 0, 0]);
-    }
-    if let Some(line) = context.access_log.of(&call.origin) {
-        match (&reply, &stages) {
-            (Reply::ReadIndex, _) => line.confirmed(context.now),
-            (Reply::Applied(outcome), Some(stages)) => line.applied(stages, outcome.revision_of_write()),
-            _ => {}
-        }
-    }
     if context.handle_late_reply(call, &reply) {
         if let Some(connection) = connection.filter(|_| call.charged_bytes > 0) {
             connection.release(call);
@@ -266,12 +241,10 @@ pub(super) fn take_reply(
     let mut has_client = false;
     if let Some(connection) = connection {
         has_client = !connection.take_given_up(call.origin.stream);
-        let least = if is_proposal { meter::write_units(call.outstanding_bytes) } else { 0 };
-        connection.usage[Measure::Time as usize] += least.max(units.into());
         handle_reply(&mut Client { context, connection, view }, call, reply);
     }
     // As in etcd, a proposal has also failed if its client did not wait for the answer.
-    context.counters.proposals_failed += u64::from(is_proposal && (is_lost || !has_client));
+    context.recorder.counters.proposals_failed += u64::from(is_proposal && (is_lost || !has_client));
 }
 
 /// Continues a call that has a reply of the sequencer.

@@ -161,7 +161,6 @@ impl SequencerLink {
     }
 
     /// Bytes of the payloads of requests that are not answered yet.
-    #[cfg(any(test, feature = "testing"))]
     pub(super) fn outstanding_bytes(&self) -> usize {
         self.outstanding.bytes
     }

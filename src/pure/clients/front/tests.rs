@@ -377,7 +377,7 @@ fn a_slow_read_only_transaction_may_fail() {
     world.front.handle_reply(reply, &world.view);
     world.settle();
     let answers = frames(&world.sent[&client].0).iter().filter(|frame| frame.ends()).count();
-    let slow = world.front.context.counters.poll_slow(world.now).expect("it was slow");
+    let slow = world.front.context.recorder.counters.poll_slow(world.now).expect("it was slow");
     assert_eq!((answers, slow.rpc, slow.took), (1, Rpc::Txn, Duration::from_secs(7)));
 }
 

@@ -58,7 +58,7 @@ pub fn outcome_of(reply: Reply) -> Result<Outcome, Status> {
 
 /// Proposes the next entry for a client that competes: its lease if it has none, and then its key.
 pub fn enter(request: &mut Request<'_>, mut contender: Box<Contender>) -> HandlerResult {
-    let rpc = request.without_admission().origin.rpc;
+    let rpc = request.origin().rpc;
     let grant =
         (contender.lease == 0).then(|| LeaseGrantRequest { ttl: LEASE_SECONDS, id: lease::new_id(request) });
     let (first, end) = (prefix(&contender.name), prefix_end(&contender.name));

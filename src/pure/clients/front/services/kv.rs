@@ -172,7 +172,7 @@ fn send_answer(to: &mut Responder<'_>, answer: &mut LongAnswer, work: &mut Work)
         let is_last = answer.fill(&mut body, part, work);
         to.append_body(body);
         if is_last {
-            to.count_answer();
+            to.record_answer(0);
             to.connection.session.send_status(stream, Status::OK.code, "");
             return Slice::Done;
         }

@@ -99,7 +99,7 @@ pub fn keep_alive(request: &mut Request<'_>, stream: Key) -> Result<(), Status> 
     // at a revision at which it was already revoked.
     let header = admitted.newest_header();
     admitted.ask(Ask::KeepAlive(lease), State::Renewal { lease, of: stream, header });
-    pace(&mut request.without_admission().client(), stream);
+    pace(&mut request.client(), stream);
     Ok(())
 }
 

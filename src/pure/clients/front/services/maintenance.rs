@@ -188,9 +188,8 @@ pub fn read_snapshot(to: &mut Responder<'_>, read: &mut SnapshotRead, work: &mut
 }
 
 fn send_blob(to: &mut Responder<'_>, version: &str, blob: Vec<u8>, remaining_bytes: u64) {
-    to.count_sent();
     let (before, after) = SnapshotResponse { remaining_bytes, blob: &blob, version }.around_blob();
-    to.log_answered(before.len() + blob.len() + after.len());
+    to.context.recorder.answered(&to.origin, 1, before.len() + blob.len() + after.len());
     let pieces = [before, blob, after].into_iter().map(Piece::from).collect();
     to.connection.session.send_message_pieces(to.origin.stream, pieces);
 }

@@ -6,15 +6,12 @@ use crate::front::admission::Wanted;
 use crate::front::calls::{Call, State};
 use crate::front::connections::connection::Connection;
 use crate::front::connections::watch_holding::WatchHolding;
-use crate::front::meter::{self, Occasion};
 use crate::front::request::{Client, Request, Responder, record_piece};
 use crate::watch::{self, Encoder, HeaderIds, StreamKey, WatchCreate, WatchMessage};
 use etchd_protocol::session::{Bound, Meta, Piece, StreamId};
 use etchd_state::api::codec::decode;
 use etchd_state::api::requests::{WatchCreateRequest, WatchRequest};
-use etchd_state::api::rpcs::Rpc;
 use etchd_state::api::status::Status;
-use etchd_state::usage::Measure;
 use etchd_stdx::limits;
 use etchd_stdx::slab::Key;
 
@@ -37,7 +34,7 @@ pub fn open(to: &mut Responder<'_>, meta: Meta) -> Key {
 /// Handles a message of the watch stream with this call.
 pub fn handle_message(request: &mut Request<'_>, call: Key) -> Result<(), Status> {
     let message: WatchRequest = decode(request.message).map_err(Status::undecodable_message)?;
-    let Some(hub_stream) = stream_of(&request.without_admission().client(), call) else { return Ok(()) };
+    let Some(hub_stream) = stream_of(&request.client(), call) else { return Ok(()) };
     // Clients may always cancel their own watches, and request their progress.
     let Responder { context, view, .. } = request.without_admission();
     let mut changed = None;
@@ -53,14 +50,14 @@ pub fn handle_message(request: &mut Request<'_>, call: Key) -> Result<(), Status
         }
         WatchRequest::Progress => context.watches.hub.request_progress(hub_stream, &view.kv),
     }
-    let to = request.without_admission();
-    if let Some(Call { state: State::Watch { watches, .. }, .. }) = to.context.calls.get_mut(call) {
+    let mut client = request.client();
+    if let Some(Call { state: State::Watch { watches, .. }, .. }) = client.context.calls.get_mut(call) {
         if let Some((id, key_bytes)) = changed {
             watches.note_keys(id, key_bytes);
         }
-        watches.set(to.context.watches.hub.watches_of(hub_stream));
+        watches.set(client.context.watches.hub.watches_of(hub_stream));
     }
-    deliver_and_pace(&mut to.client(), call);
+    deliver_and_pace(&mut client, call);
     Ok(())
 }
 
@@ -75,7 +72,7 @@ fn stream_of(client: &Client<'_>, call: Key) -> Option<StreamKey> {
 fn create(request: &mut Request<'_>, hub_stream: StreamKey, watch: WatchCreateRequest) -> Option<i64> {
     let permitted = request.admit(Wanted::Watch(&watch.key, &watch.range_end));
     let permitted = permitted.map(|_| ()).map_err(|status| status.to_string());
-    let permitted = permitted.and_then(|()| count_watch(request.without_admission(), &watch.key));
+    let permitted = permitted.and_then(|()| count_watch(request, &watch.key));
     let create = WatchCreate {
         key: watch.key,
         range_end: watch.range_end,
@@ -87,31 +84,19 @@ fn create(request: &mut Request<'_>, hub_stream: StreamKey, watch: WatchCreateRe
         progress_notify: watch.progress_notify,
         fragment: watch.fragment,
     };
-    let Responder { context, view, .. } = request.without_admission();
+    let Client { context, view, .. } = request.client();
     // The hub queues the answer on the stream, whether or not the watch was created.
     let id = context.watches.hub.create(hub_stream, &create, permitted, &view.kv);
-    context.counters.bounds_reached[Bound::Watches as usize] += context.watches.hub.drain_refused();
+    context.recorder.counters.bounds_reached[Bound::Watches as usize] += context.watches.hub.drain_refused();
     id
 }
 
 /// Counts the request for a watch for its client and its key. Returns the reason if a limit refuses it.
-fn count_watch(
-    Responder { context, connection, view, origin }: &mut Responder<'_>,
-    key: &[u8],
-) -> Result<(), String> {
-    if let Some(line) = context.access_log.of(origin) {
-        line.runs(Some(key), view.kv.revision(), context.now);
-    }
-    if let Err(status) = connection.memory.client().admit_watch(&view.settings.client_limits, context.now) {
-        context.counters.over_limits += 1;
-        return Err(status.message.into_owned());
-    }
-    connection.usage[Measure::Watches as usize] += 1;
-    if context.meter.is_sample(Occasion::Watch) {
-        let units = u64::from(limits::slice::EVENT_UNITS);
-        context.meter.count_sample(Occasion::Watch, Some(key), [1, key.len() as u64, units, 1, 0]);
-    }
-    Ok(())
+fn count_watch(request: &mut Request<'_>, key: &[u8]) -> Result<(), String> {
+    let (origin, Client { context, connection, view }) = (request.origin(), request.client());
+    let admitted = connection.memory.client().admit_watch(&view.settings.client_limits, context.now);
+    context.recorder.watches(&origin, connection, key, admitted.is_err(), view, context.now);
+    admitted.map_err(|status| status.message.into_owned())
 }
 
 /// Sends the messages of a watch stream, and then holds back its requests while answers to them wait. Events
@@ -149,17 +134,7 @@ pub fn deliver(client: &mut Client<'_>, call: Key) -> bool {
             }
             return room > 0;
         };
-        context.counters.of(Rpc::Watch).sent += 1;
-        let events = u64::from(message.event_count());
-        connection.usage[Measure::Events as usize] += events;
-        connection.usage[Measure::Time as usize] += meter::EVENT_UNITS * events;
-        if context.meter.is_sample(Occasion::Events) {
-            let usage = [0, message.pieces_bytes() as u64, meter::EVENT_UNITS * events, 0, events];
-            context.meter.count_sample(Occasion::Events, message.first_key(), usage);
-        }
-        if let Some(line) = context.access_log.of(&origin) {
-            line.answered(encoder.head(&message).len() + message.pieces_bytes());
-        }
+        context.recorder.notified(&origin, connection, &message, || encoder.head(&message).len());
         room = room.saturating_sub(message.pieces_bytes() + limits::watch::MESSAGE_OVERHEAD_BYTES);
         send(connection, stream, &message, &mut encoder);
         if room == 0 {

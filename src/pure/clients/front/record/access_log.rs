@@ -6,8 +6,8 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::calls::Origin;
-use super::connections::connection::Connection;
+use crate::front::calls::Origin;
+use crate::front::connections::connection::Connection;
 use etchd_protocol::session::StreamId;
 use etchd_sequencer::node::{AccessLogSettings, Stages};
 use etchd_state::api::rpcs::Rpc;

@@ -5,7 +5,7 @@
 
 use std::time::Duration;
 
-use super::connections::connection::Connection;
+use crate::front::connections::connection::Connection;
 use etchd_protocol::wire::protobuf::{find_bytes, first_bytes};
 use etchd_state::api::rpcs::Rpc;
 use etchd_state::usage::{Measure, Period, Usage, add, prefixes};
@@ -19,7 +19,7 @@ use etchd_stdx::time::Monotonic;
 pub const REPORT_INTERVAL: Duration = Duration::from_millis(REPORT_MILLISECONDS);
 
 /// Units of work for an event that is sent to a watcher.
-pub const EVENT_UNITS: u64 = 3;
+pub const WATCH_EVENT_UNITS: u64 = 3;
 
 /// Units of work for writing and applying a proposal of so many bytes.
 #[inline]
@@ -40,6 +40,16 @@ pub enum Occasion {
     Watch,
     /// Events are sent to a watcher.
     Events,
+}
+
+/// What one occasion has cost, in the terms of [`Measure`].
+#[derive(Clone, Copy, Default)]
+pub struct Sample {
+    pub requests: u64,
+    pub bytes: usize,
+    pub units: u64,
+    pub watches: u64,
+    pub events: u64,
 }
 
 #[derive(Clone, Copy)]
@@ -127,9 +137,11 @@ impl Meter {
 
     /// Counts a sample for the prefixes of its key, if it has one.
     #[cold]
-    pub fn count_sample(&mut self, occasion: Occasion, key: Option<&[u8]>, usage: Usage) {
+    pub fn count_sample(&mut self, occasion: Occasion, key: Option<&[u8]>, sample: Sample) {
         let sampler = &mut self.samplers[occasion as usize];
-        let usage = usage.map(|count| count * sampler.weight);
+        let Sample { requests, bytes, units, watches, events } = sample;
+        let usage: Usage =
+            [requests, bytes as u64, units, watches, events].map(|count| count * sampler.weight);
         for prefix in key.into_iter().flat_map(|key| prefixes::of_key(key, 0, LEVELS_MAX)) {
             self.period.prefixes.add(prefix, &usage);
         }
@@ -221,7 +233,11 @@ mod tests {
                 if meter.is_sample(Occasion::Request) {
                     samples += 1;
                     let key = if request % 2 == 0 { b"a/1" } else { b"b/1" };
-                    meter.count_sample(Occasion::Request, Some(key), [1, 0, 0, 0, 0]);
+                    meter.count_sample(
+                        Occasion::Request,
+                        Some(key),
+                        Sample { requests: 1, ..Sample::default() },
+                    );
                 }
             }
             let period = meter.take_period(Monotonic(0));

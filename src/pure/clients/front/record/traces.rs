@@ -5,8 +5,8 @@
 
 use std::collections::BTreeMap;
 
-use super::calls::Origin;
-use super::config::Peer;
+use crate::front::calls::Origin;
+use crate::front::config::Peer;
 use etchd_protocol::session::StreamId;
 use etchd_protocol::wire::grpc::trace_context::{SAMPLED, TraceContext};
 use etchd_protocol::wire::otlp::{Span, is_fault};
@@ -17,7 +17,7 @@ use etchd_stdx::slab::Key;
 use etchd_stdx::time::Monotonic;
 
 /// The spans of a shard's requests.
-pub(super) struct Tracer {
+pub(crate) struct Tracer {
     /// Traces that begin here are recorded if the number in their id is lower.
     recorded_below: u64,
     ids: Prng,
@@ -25,7 +25,7 @@ pub(super) struct Tracer {
     open: BTreeMap<(Key, StreamId), Span>,
     /// The bytes of `tracestate` in them.
     open_state_bytes: usize,
-    /// The spans that [`super::Front::take_records`] has not returned yet.
+    /// The spans that [`super::Recorder::take_records`] has not returned yet.
     pub ended: Vec<Span>,
 }
 

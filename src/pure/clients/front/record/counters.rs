@@ -101,7 +101,7 @@ pub fn seconds() -> Histogram {
 /// What a shard has counted since its start.
 pub struct Counters {
     /// Proposals that were lost, or whose clients did not wait for the answer.
-    pub(super) proposals_failed: u64,
+    pub(crate) proposals_failed: u64,
     /// Requests and watches that a limit for clients has refused.
     pub over_limits: u64,
     /// The counters of each RPC, in the order of `Rpc::ALL`.
@@ -114,18 +114,18 @@ pub struct Counters {
     /// The numbers of requests by the version of the clients. The most frequent versions usually come first.
     clients: Vec<ClientCount>,
     /// How often clients have reached each bound, in the order of `Bound::ALL`.
-    pub(super) bounds_reached: [u64; Bound::ALL.len()],
-    pub(super) received_bytes: u64,
-    pub(super) sent_bytes: u64,
+    pub(crate) bounds_reached: [u64; Bound::ALL.len()],
+    pub(crate) received_bytes: u64,
+    pub(crate) sent_bytes: u64,
     /// Requests that take longer are reported.
-    pub(super) slow_after: Duration,
+    pub(crate) slow_after: Duration,
     slow: Option<SlowRequests>,
     slow_reported_at: Option<Monotonic>,
 }
 
 impl Counters {
     /// `is_timed` is true if the durations for [`Counters::seconds`] have to be measured.
-    pub(super) fn new(is_timed: bool) -> Counters {
+    pub(crate) fn new(is_timed: bool) -> Counters {
         let timed = if is_timed { Rpc::ALL.len() } else { 0 };
         Counters {
             proposals_failed: 0,
@@ -180,13 +180,13 @@ impl Counters {
     }
 
     /// The counters of one RPC.
-    pub(super) fn of(&mut self, rpc: Rpc) -> &mut RpcCounts {
+    pub(crate) fn of(&mut self, rpc: Rpc) -> &mut RpcCounts {
         &mut self.rpcs[rpc as usize]
     }
 
     /// Counts a request of a client of this version. Clients may claim any version, so new ones beyond a bound are counted
     /// as if the client had sent none.
-    pub(super) fn count_client(&mut self, rpc: Rpc, version: &str) {
+    pub(crate) fn count_client(&mut self, rpc: Rpc, version: &str) {
         let is_unary = rpc.row().kind == Kind::Unary;
         // An empty text has no valid address, for which glibc's `memcmp` takes as long as for a cache miss.
         let is_version = |other: &str| if version.is_empty() { other.is_empty() } else { other == version };
@@ -201,7 +201,7 @@ impl Counters {
     }
 
     /// Counts the end of a request, with its duration.
-    pub(super) fn ended(&mut self, rpc: Rpc, code: Code, took: Duration) {
+    pub(crate) fn ended(&mut self, rpc: Rpc, code: Code, took: Duration) {
         self.of(rpc).handled[code as usize] += 1;
         let durations = &mut self.durations[rpc as usize];
         let durations = if code == Code::Ok { &mut durations.succeeded } else { &mut durations.failed };
@@ -222,7 +222,7 @@ impl Counters {
     }
 
     /// Slow requests that have to be reported now, if there are any.
-    pub(super) fn poll_slow(&mut self, now: Monotonic) -> Option<SlowRequests> {
+    pub(crate) fn poll_slow(&mut self, now: Monotonic) -> Option<SlowRequests> {
         if self.slow_reported_at.is_some_and(|at| now.since(at) < SLOW_REPORT_INTERVAL) {
             return None;
         }

@@ -1,0 +1,270 @@
+//! The recorder hears what happens to requests, and keeps everything that is shown about them.
+//!
+//! A request has [`began`](Recorder::began), [`runs`](Recorder::runs) and [`ran`](Recorder::ran), may be
+//! [`replied`](Recorder::replied) to by the sequencer, is [`answered`](Recorder::answered), and has [`ended`](Recorder::ended).
+//!
+//! Owns: the `counters` for the metrics, the `meter` for `etchd top`, the `access_log`, and the spans of `traces`.
+//! Always true: nothing here changes what a request does, or when it runs.
+//! Not here: the texts of metrics and of log lines (`member::status`, `member::shard`).
+
+pub mod access_log;
+pub mod counters;
+pub mod meter;
+mod traces;
+
+use std::sync::Arc;
+
+use super::calls::{Call, Origin};
+use super::config::Config;
+use super::connections::connection::Connection;
+use crate::watch::WatchMessage;
+use access_log::{AccessLine, AccessLog};
+use counters::{Counters, SlowRequests};
+use etchd_protocol::session::Meta;
+use etchd_protocol::wire::otlp::Span;
+use etchd_sequencer::node::{Ask, FromSequencer, Reply, View};
+use etchd_state::api::log_payload;
+use etchd_state::api::rpcs::Rpc;
+use etchd_state::api::status::{self, Status};
+use etchd_state::usage::Measure;
+use etchd_stdx::limits::slice::EVENT_UNITS;
+use etchd_stdx::limits::usage::LONG_APPLY_UNITS;
+use etchd_stdx::time::Monotonic;
+use meter::{Meter, Occasion, Sample, WATCH_EVENT_UNITS, write_units};
+use traces::Tracer;
+
+/// What has to be logged or exported about requests that have ended.
+pub struct Records {
+    /// The spans of those that are traced.
+    pub spans: Vec<Span>,
+    /// The lines of the access log.
+    pub lines: Vec<AccessLine>,
+    /// The slow ones, if they have to be reported now.
+    pub slow: Option<SlowRequests>,
+}
+
+/// Readings from which the cost of a request follows, if they are taken before and after its handler.
+pub struct Readings {
+    /// The bytes that wait to be sent on its connection.
+    pub unsent_bytes: usize,
+    /// The units of work that the connection has used in its part of the turn.
+    pub units: u32,
+    /// The bytes of proposals that the sequencer has not answered.
+    pub proposed_bytes: usize,
+}
+
+/// The recorder of one shard.
+pub struct Recorder {
+    pub counters: Counters,
+    pub meter: Meter,
+    access_log: AccessLog,
+    /// `None` if requests are not traced.
+    tracer: Option<Tracer>,
+}
+
+impl Recorder {
+    pub fn new(config: &Config) -> Recorder {
+        Recorder {
+            counters: Counters::new(config.is_timed),
+            meter: Meter::new(config.seed),
+            access_log: AccessLog::new(config.seed),
+            tracer: config.traced_per_million.map(|rate| Tracer::new(rate, config.seed)),
+        }
+    }
+
+    /// A request has come with a message of so many bytes. `user` is the one that it has named.
+    #[inline]
+    pub fn began(
+        &mut self,
+        origin: &Origin,
+        from: &Connection,
+        meta: &mut Meta,
+        user: Option<&Arc<str>>,
+        bytes: usize,
+        view: &View,
+    ) {
+        self.counters.of(origin.rpc).started += 1;
+        if let Ok(version) = std::str::from_utf8(meta.client_version().unwrap_or_default()) {
+            self.counters.count_client(origin.rpc, version);
+        }
+        if let Some(tracer) = &mut self.tracer {
+            tracer.begin(origin, &from.peer, meta.trace.take());
+        }
+        if view.settings.access_log.is_on() {
+            self.access_log.begin(view.settings.access_log, origin, from, user, bytes);
+        }
+    }
+
+    /// A message of so many bytes has come on a stream of requests.
+    #[inline]
+    pub fn received(&mut self, origin: &Origin, from: &mut Connection, bytes: usize) {
+        self.counters.of(origin.rpc).received += 1;
+        from.usage[Measure::Requests as usize] += 1;
+        if let Some(line) = self.access_log.of(origin) {
+            line.received(bytes);
+        }
+    }
+
+    /// The handler of a request is about to run. Returns true if the request is a sample, so that [`Recorder::ran`] has to follow.
+    #[inline]
+    pub fn runs(&mut self, origin: &Origin, message: &[u8], view: &View, now: Monotonic) -> bool {
+        if let Some(line) = self.access_log.of(origin) {
+            line.runs(meter::key_of(origin.rpc, message), view.kv.revision(), now);
+        }
+        self.meter.is_sample(Occasion::Request)
+    }
+
+    /// The handler of a sample has run.
+    pub fn ran(&mut self, rpc: Rpc, message: &[u8], before: &Readings, after: &Readings) {
+        let bytes = message.len() + after.unsent_bytes.saturating_sub(before.unsent_bytes);
+        let written =
+            if after.proposed_bytes > before.proposed_bytes { write_units(message.len()) } else { 0 };
+        let units = u64::from(EVENT_UNITS + after.units.saturating_sub(before.units)) + written;
+        let sample = Sample { requests: 1, bytes, units, ..Sample::default() };
+        self.meter.count_sample(Occasion::Request, meter::key_of(rpc, message), sample);
+    }
+
+    /// A long read has had a slice of so many units. The connection had `unsent_bytes` before it.
+    pub fn has_read(&mut self, call: &Call, on: &mut Connection, unsent_bytes: usize, units: u32) {
+        on.usage[Measure::Time as usize] += u64::from(units);
+        if self.meter.is_sample(Occasion::Slice) {
+            let bytes = on.session.unsent_bytes().saturating_sub(unsent_bytes);
+            let sample = Sample { bytes, units: units.into(), ..Sample::default() };
+            self.meter.count_sample(Occasion::Slice, call.prefix.as_deref(), sample);
+        }
+    }
+
+    /// A call asks the sequencer. A write that may take long to apply keeps its prefix, because its message is gone by then.
+    #[inline]
+    pub fn asks(call: &mut Call, ask: &Ask) {
+        if let (Rpc::Txn | Rpc::DeleteRange, Ask::Propose(proposal)) = (call.origin.rpc, ask) {
+            let message = log_payload::peek_txn_or_delete(&proposal.payload);
+            call.prefix = message.and_then(|message| meter::prefix_of(call.origin.rpc, message));
+        }
+    }
+
+    /// The sequencer has replied to a call, whose connection may be gone.
+    #[inline]
+    pub fn replied(
+        &mut self,
+        call: &Call,
+        on: Option<&mut Connection>,
+        message: &FromSequencer,
+        now: Monotonic,
+    ) {
+        // Only proposals have a payload.
+        let (bytes, units) = (call.outstanding_bytes, u64::from(message.units));
+        let usual = if bytes > 0 { write_units(bytes) } else { 0 };
+        if let Some(connection) = on {
+            connection.usage[Measure::Time as usize] += usual.max(units);
+        }
+        if message.units >= LONG_APPLY_UNITS && self.meter.is_sample(Occasion::LongApply) {
+            // The usual work for a write of this size was counted with the request.
+            let sample = Sample { units: units.saturating_sub(usual), ..Sample::default() };
+            self.meter.count_sample(Occasion::LongApply, call.prefix.as_deref(), sample);
+        }
+        if let Some(line) = self.access_log.of(&call.origin) {
+            match (&message.reply, &message.stages) {
+                (Reply::ReadIndex, _) => line.confirmed(now),
+                (Reply::Applied(outcome), Some(stages)) => line.applied(stages, outcome.revision_of_write()),
+                _ => {}
+            }
+        }
+    }
+
+    /// A client asks for a watch of this key, which a limit for clients may refuse.
+    pub fn watches(
+        &mut self,
+        origin: &Origin,
+        on: &mut Connection,
+        key: &[u8],
+        is_refused: bool,
+        view: &View,
+        now: Monotonic,
+    ) {
+        if let Some(line) = self.access_log.of(origin) {
+            line.runs(Some(key), view.kv.revision(), now);
+        }
+        self.counters.over_limits += u64::from(is_refused);
+        on.usage[Measure::Watches as usize] += u64::from(!is_refused);
+        if !is_refused && self.meter.is_sample(Occasion::Watch) {
+            let sample =
+                Sample { requests: 1, bytes: key.len(), units: EVENT_UNITS.into(), watches: 1, events: 0 };
+            self.meter.count_sample(Occasion::Watch, Some(key), sample);
+        }
+    }
+
+    /// A message is sent to a watcher. `head_bytes` gives its length without the events.
+    #[inline]
+    pub fn notified(
+        &mut self,
+        origin: &Origin,
+        on: &mut Connection,
+        message: &WatchMessage,
+        head_bytes: impl FnOnce() -> usize,
+    ) {
+        self.counters.of(Rpc::Watch).sent += 1;
+        let events = u64::from(message.event_count());
+        let units = WATCH_EVENT_UNITS * events;
+        on.usage[Measure::Events as usize] += events;
+        on.usage[Measure::Time as usize] += units;
+        if self.meter.is_sample(Occasion::Events) {
+            let sample = Sample { bytes: message.pieces_bytes(), units, events, ..Sample::default() };
+            self.meter.count_sample(Occasion::Events, message.first_key(), sample);
+        }
+        if let Some(line) = self.access_log.of(origin) {
+            line.answered(head_bytes() + message.pieces_bytes());
+        }
+    }
+
+    /// So many bytes of an answer were given to the session. They begin so many `messages`.
+    #[inline]
+    pub fn answered(&mut self, origin: &Origin, messages: u64, bytes: usize) {
+        self.counters.of(origin.rpc).sent += messages;
+        if let Some(line) = self.access_log.of(origin) {
+            line.answered(bytes);
+        }
+    }
+
+    /// A request has ended.
+    pub fn ended(&mut self, origin: &Origin, status: &Status, now: Monotonic) {
+        self.counters.ended(origin.rpc, status.code, now.since(origin.begun));
+        self.meter.ended(origin.rpc, now.0.saturating_sub(origin.begun.0));
+        self.left(origin, status, now);
+    }
+
+    /// A client no longer waits for its request. The metrics count it when it has [`ended`](Recorder::ended).
+    #[inline]
+    pub fn left(&mut self, origin: &Origin, status: &Status, now: Monotonic) {
+        if let Some(line) = self.access_log.of(origin) {
+            line.ended(status.code, now);
+        }
+        if let Some(tracer) = &mut self.tracer {
+            tracer.end(origin, status, now);
+        }
+    }
+
+    /// A send of a connection has ended.
+    #[inline]
+    pub fn sent(&mut self, connection: &mut Connection, now: Monotonic) {
+        self.access_log.complete(connection, false, now);
+    }
+
+    /// A connection is gone.
+    pub fn closed(&mut self, connection: &mut Connection, now: Monotonic) {
+        if let Some(tracer) = &mut self.tracer {
+            tracer.end_all(connection.key, &status::CONTEXT_CANCELED, now);
+        }
+        self.access_log.complete(connection, true, now);
+        self.meter.collect(connection);
+    }
+
+    /// What has to be logged or exported about the requests that have ended since the last call.
+    pub fn take_records(&mut self, now: Monotonic) -> Records {
+        Records {
+            spans: self.tracer.as_mut().map(|tracer| std::mem::take(&mut tracer.ended)).unwrap_or_default(),
+            lines: std::mem::take(&mut self.access_log.lines),
+            slow: self.counters.poll_slow(now),
+        }
+    }
+}
