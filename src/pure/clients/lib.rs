@@ -51,10 +51,10 @@
 //! | When does a watcher get a progress notification? | `watch/hub.rs` |
 //! | Which id does a lease get if the client names none? | `front/services/lease.rs` |
 //! | How does a stream of keepalives keep its order, and slow a client down that does not read? | `front/services/lease.rs` |
-//! | What wakes a client that waits for a lock? | `front/services/contender.rs` |
-//! | Which client gets a lock next? | `front/calls/contender.rs`; `front/calls/waiting_lines.rs` finds the key ahead of a waiter |
-//! | How does an observer of an election hear of leaders? | `front/services/election.rs`; `pure/state/apply/marks.rs` has the revisions that it skips |
-//! | What becomes of the lock or the candidacy of a client that goes away? | `front/calls/withdrawal.rs` has the rule; `front/context.rs`, `withdraw`, follows it |
+//! | What wakes a client that waits for a lock? | `front/locks/steps.rs` |
+//! | Which client gets a lock next? | `front/locks/contender.rs`; `front/locks/waiting_lines.rs` finds the key ahead of a waiter |
+//! | How does an observer of an election hear of leaders? | `front/locks/election.rs`; `pure/state/apply/marks.rs` has the revisions that it skips |
+//! | What becomes of the lock or the candidacy of a client that goes away? | `front/locks/withdrawal.rs` has the rule; `front/context.rs`, `withdraw`, follows it |
 #![deny(unsafe_code)]
 
 pub mod front;

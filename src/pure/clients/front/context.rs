@@ -7,15 +7,15 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::calls::contender::Contender;
 use super::calls::early_reads::EarlyReads;
-use super::calls::waiting_lines::WaitingLines;
-use super::calls::withdrawal::{ToldKeys, Withdrawal};
 use super::calls::{Call, Calls, Origin, State};
 use super::config::{Config, Serves};
 use super::connections::connection::Connection;
 use super::identity::Authenticator;
 use super::leaderless::Leaderless;
+use super::locks::contender::Contender;
+use super::locks::waiting_lines::WaitingLines;
+use super::locks::withdrawal::{ToldKeys, Withdrawal};
 use super::record::Recorder;
 use super::schedule::Scheduler;
 use super::sequencer::SequencerLink;
@@ -306,7 +306,7 @@ impl Context {
         let txn = withdrawal.txn();
         #[cfg(any(test, feature = "testing"))]
         let txn = match self.lock_bug {
-            Some(LockBug::DeletesUsedKey) => super::calls::contender::if_created(
+            Some(LockBug::DeletesUsedKey) => super::locks::contender::if_created(
                 &withdrawal.key,
                 withdrawal.created,
                 txn.success[0].clone(),

@@ -7,7 +7,7 @@
 //! - `schedule`: who the clients are, whose events are next, and how much each may do while others wait;
 //! - `record`: the counters, the figures of `etchd top`, the access log and the spans;
 //! - `request`: a request as a value, which is admitted (`identity`, `admission`) before it does anything;
-//! - `services`: the handlers of the RPCs, one file for each service.
+//! - `services`: the handlers of the RPCs, one file for each service, except that `locks` has Lock and Election.
 //!
 //! Takes: bytes of connections, replies of the sequencer, views, times. Gives: bytes to send, requests to the sequencer,
 //! HTTP requests, the least revision that reads still need.
@@ -27,6 +27,7 @@ mod events;
 mod gateway;
 mod identity;
 mod leaderless;
+mod locks;
 mod overtaking;
 mod reads;
 mod record;

@@ -16,6 +16,7 @@ use bytes::Bytes;
 use super::calls::{Call, Origin, State};
 use super::connections::connection::Connection;
 use super::context::Context;
+use super::locks::{election, steps};
 use super::reads;
 use super::record::Readings;
 use super::request::{Client, Next, Request};
@@ -258,7 +259,7 @@ fn handle_reply(client: &mut Client<'_>, call: &mut Call, reply: Reply) {
     }
     if matches!(call.state, State::Contender(_)) {
         let State::Contender(contender) = std::mem::replace(&mut call.state, State::Asked) else { return };
-        if let Some(call) = services::handle_contender_reply(client, call.origin, contender, reply) {
+        if let Some(call) = steps::handle_reply(client, call.origin, contender, reply) {
             reads::go_on(client, call, &mut Work::new(limits::slice::READ_BEGIN_UNITS));
         }
         return;
@@ -289,7 +290,7 @@ pub(super) fn handle_room(client: &mut Client<'_>, key: Key) {
         Some(State::KeepAlive { .. }) => {
             lease::pace(client, key);
         }
-        Some(State::Observer(_)) => services::handle_observer_room(client, key),
+        Some(State::Observer(_)) => election::handle_room(client, key),
         Some(State::RangeStream(_) | State::Snapshot(_) | State::Answering(_)) => {
             client.context.calls.read_in_turn(key);
         }

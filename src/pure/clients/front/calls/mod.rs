@@ -6,30 +6,26 @@
 //! Always true: a call that the sequencer has to answer stays here until then, whatever its client does.
 //! Not here: what a call does (`services`), and when it goes on (`run`, `reads`).
 
-pub mod contender;
 pub mod early_reads;
 pub mod login;
 pub mod long_answer;
-pub mod observer;
 pub mod range_stream;
 pub mod snapshot;
-pub mod waiting_lines;
-pub mod withdrawal;
 
 use std::collections::VecDeque;
 
 use bytes::Bytes;
 
-use contender::Contender;
 use login::{Login, NewPassword};
 use long_answer::LongAnswer;
-use observer::Observer;
 use range_stream::StreamRead;
 use snapshot::{Floors, SnapshotRead};
-use withdrawal::Withdrawal;
 
 use crate::front::admission::Admission;
 use crate::front::connections::watch_holding::WatchHolding;
+use crate::front::locks::contender::{self, Contender};
+use crate::front::locks::observer::{self, Observer};
+use crate::front::locks::withdrawal::Withdrawal;
 use crate::front::schedule::Scheduler;
 use crate::front::schedule::shares::ClientKey;
 use crate::watch::StreamKey;

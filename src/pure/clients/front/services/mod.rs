@@ -4,19 +4,15 @@
 //! and from a read to its next slice.
 //! Takes: requests, replies, reads. Gives: answers, and what is left to do.
 //! Always true: each table names every case, so that the compiler reports a new one that is missing.
-//! Not here: when a request runs (`run`), and when a read gets its slice (`reads`).
+//! Not here: Lock and Election (`locks`), when a request runs (`run`), and when a read gets its slice (`reads`).
 
 pub mod auth;
 pub mod cluster;
-mod contender;
-mod contest;
 mod downgrade;
-mod election;
 mod freshness;
 pub mod health;
 pub mod kv;
 pub mod lease;
-mod lock;
 pub mod maintenance;
 pub mod settings;
 mod usage;
@@ -24,12 +20,11 @@ pub mod watch;
 
 use bytes::Bytes;
 
-pub use contender::handle_reply as handle_contender_reply;
-use contest::without_code;
-pub use election::handle_room as handle_observer_room;
 pub use freshness::Freshness;
 
 use super::calls::{Call, Slice, State};
+use super::locks::contest::{self, without_code};
+use super::locks::{election, lock, steps};
 use super::request::{Client, HandlerResult, Request, Responder};
 use etchd_protocol::session::Meta;
 use etchd_sequencer::node::Reply;
@@ -182,7 +177,7 @@ pub fn read(to: &mut Responder<'_>, call: &mut Call, work: &mut Work) -> Slice {
         State::Size(walk) => usage::read_size(to, walk, work),
         State::RangeStream(read) => kv::read_range_stream(to, read, work),
         State::Snapshot(read) => maintenance::read_snapshot(to, read, work),
-        State::Contender(_) => contender::search(to, call, work),
+        State::Contender(_) => steps::search(to, call, work),
         State::Observer(_) => election::read(to, call, work),
         State::Waiting { .. }
         | State::ReadIndex { .. }
@@ -208,7 +203,7 @@ pub fn read(to: &mut Responder<'_>, call: &mut Call, work: &mut Work) -> Slice {
 /// Continues a contender or an observer that has waited for a turn in which the sequencer takes requests.
 pub fn go_on(to: &mut Responder<'_>, state: State) {
     match state {
-        State::Contender(call) => contender::go_on(to, call),
+        State::Contender(call) => steps::go_on(to, call),
         State::Observer(observer) => election::watch(to, observer),
         _ => unreachable!("other calls do not wait for it"),
     }
@@ -217,7 +212,7 @@ pub fn go_on(to: &mut Responder<'_>, state: State) {
 /// Handles messages of the watch hub for a call.
 pub fn deliver(client: &mut Client<'_>, call: Key) {
     match client.context.calls.get(call).map(|call| &call.state) {
-        Some(State::Contender(_)) => contender::wake(client, call),
+        Some(State::Contender(_)) => steps::wake(client, call),
         Some(State::Observer(_)) => election::deliver(client, call),
         _ => {
             watch::deliver(client, call);

@@ -1,8 +1,8 @@
 //! Tests of locks and elections: who gets them next, and what happens to the keys of clients that go away.
 
 use super::*;
-use crate::front::calls::contender::keys_of;
-use crate::front::calls::waiting_lines::WaitingLines;
+use crate::front::locks::contender::keys_of;
+use crate::front::locks::waiting_lines::WaitingLines;
 use etchd_state::api::log_payload;
 use etchd_state::api::requests::{
     CompactionRequest, DeleteRangeRequest, LeaseRevokeRequest, LockRequest, Operation, Permission, Secret,

@@ -1,7 +1,7 @@
 //! The service Lock: Lock and Unlock, with their answers.
 
+use super::contender::Contender;
 use super::contest;
-use crate::front::calls::contender::Contender;
 #[cfg(any(test, feature = "testing"))]
 use crate::front::context::LockBug;
 use crate::front::request::{HandlerResult, Request, Responder};

@@ -2,11 +2,11 @@
 
 use bytes::Bytes;
 
+use super::contender::{Contender, if_created};
 use super::contest;
+use super::observer::{Observer, Stage};
+use super::waiting_lines::{prefix, prefix_end};
 use crate::front::admission::Wanted;
-use crate::front::calls::contender::{Contender, if_created};
-use crate::front::calls::observer::{Observer, Stage};
-use crate::front::calls::waiting_lines::{prefix, prefix_end};
 use crate::front::calls::{Call, Slice, State};
 use crate::front::request::{Client, HandlerResult, Request, Responder};
 use crate::watch::WatchCreate;

@@ -1,12 +1,12 @@
 //! What the services Lock and Election share: the entries with which a client begins to compete, and transactions whose answer
 //! is only a header.
 
-use super::lease;
+use super::contender::{Contender, differs, equals, if_created, target};
+use super::waiting_lines::{prefix, prefix_end};
 use crate::front::admission::Wanted;
 use crate::front::calls::State;
-use crate::front::calls::contender::{Contender, differs, equals, if_created, target};
-use crate::front::calls::waiting_lines::{prefix, prefix_end};
 use crate::front::request::{HandlerResult, Request, Responder};
+use crate::front::services::lease;
 use etchd_sequencer::node::{Ask, Reply};
 use etchd_state::api::requests::{
     CompareOperand, LeaseGrantRequest, PutRequest, RangeRequest, RequestOp, TxnRequest,
@@ -80,7 +80,7 @@ pub fn enter(request: &mut Request<'_>, mut contender: Box<Contender>) -> Handle
 }
 
 /// The transaction that counts the keys of the lock, after it has added the contender's. If the lease has a key already, the
-/// transaction finds out how old that is, and marks it against the clean-up of its creator (see `calls::withdrawal`). `told` is
+/// transaction finds out how old that is, and marks it against the clean-up of its creator (see `locks::withdrawal`). `told` is
 /// the create revision of a key that needs no mark.
 fn entry(rpc: Rpc, contender: &Contender, told: Option<Revision>) -> TxnRequest {
     let (key, value) = (contender.key(), contender.value.clone());

@@ -5,9 +5,9 @@
 
 use bytes::Bytes;
 
+use super::contender::{Contender, Stage};
 use super::contest::{enter, outcome_of, without_code};
 use super::{election, lock};
-use crate::front::calls::contender::{Contender, Stage};
 use crate::front::calls::{Call, Origin, Slice, State};
 use crate::front::request::{Client, Request, Responder};
 use crate::watch::WatchCreate;
