@@ -324,7 +324,7 @@ fn unsafe_stays_where_it_is_listed() {
         "src/stdx/sync.rs",
         "src/edge/platform/os/buffer.rs",
         "src/edge/platform/os/heap.rs",
-        "src/edge/platform/os/pages.rs",
+        "src/edge/platform/os/huge_pages.rs",
         "src/stdx/mesh/mailbox.rs",
         "src/stdx/mesh/published.rs",
         "src/edge/platform/profile/sampler.rs",

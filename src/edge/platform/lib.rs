@@ -22,7 +22,7 @@
 //! | `os/buffer.rs` | aligned memory that is lent to the kernel | |
 //! | `os/heap.rs` | the program's allocator, which keeps freed blocks for the next requests | the memory of the store |
 //! | `os/memory.rs` | how much memory the process has, and how much it may have | what follows from that |
-//! | `os/pages.rs` | the memory of records, entries and the index, in huge pages once the store is large, except for segments of updates | what lies in it |
+//! | `os/huge_pages.rs` | the memory of records, entries and the index, in huge pages once the store is large, except for segments of updates | what lies in it |
 //! | `os/system.rs` | system calls that the standard library lacks | what they are for |
 //! | `os/clock/` | the only code that reads time and random numbers | |
 //! | `os/signals.rs` | signals of the process, and messages to systemd | what a stop does |
@@ -39,7 +39,7 @@
 //! | When does the log warn that a certificate ends? | `tls/ends.rs` |
 //! | How does a log write become durable? | `disk/flush.rs` |
 //! | How do writes of other files leave the disk to the log, and which of them bypass the page cache? | `disk/aside.rs`; `pure/store/mvcc/segments.rs`, `is_short_lived`, chooses the segments |
-//! | When does the store lie in huge pages? | `os/pages.rs` |
+//! | When does the store lie in huge pages? | `os/huge_pages.rs` |
 //! | What happens when a write or a sync of the log fails? | `disk/writes.rs` decides that it has failed, and `edge/member/server/program.rs` ends the process |
 //! | What is in the data directory, and who may use it? | `disk/layout.rs`, `disk/directory.rs`; `disk/relocate.rs` moves the data of earlier releases below `member` |
 //! | Which form do log lines have? | `log/mod.rs` |

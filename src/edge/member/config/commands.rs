@@ -85,7 +85,7 @@ pub const COMMANDS: &[Command] = &[
             Word(
                 "--mark-compacted",
                 "",
-                "Tell watchers of the former life that what they wait for is compacted. It needs --bump-revision.",
+                "Cancel watches that began before the restore, as after a compaction. It needs --bump-revision.",
             ),
         ],
     },

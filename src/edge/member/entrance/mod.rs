@@ -55,7 +55,7 @@ impl Entrance {
 
     /// Continues to listen on the same addresses after a restart within this process. Clients have to wait if
     /// the member will serve `soon`. Otherwise they are told why nobody serves them.
-    pub(crate) fn go_on(
+    pub(crate) fn resume(
         config: &Config,
         connections_max: u64,
         kept: Vec<Listener>,

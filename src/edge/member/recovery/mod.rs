@@ -274,7 +274,7 @@ pub fn recover<S: DataStore>(
     }
     let applied = restored.applied.1;
     let (recovered, writer) = match make_fresh(store, &recovered.fresh) {
-        Err(error) if S::is_full(&error) => go_on_in_place(config, store, &restored, on_progress)?,
+        Err(error) if S::is_full(&error) => resume_in_place(config, store, &restored, on_progress)?,
         made => {
             let written = made.and_then(|()| fill_fresh(store, &recovered.fresh));
             written.map_err(RecoverError::Store)?;
@@ -321,7 +321,7 @@ fn conf_state(members: &[Member]) -> ConfState {
 }
 
 /// Continues in the last segment because the disk is full, so that there is a server that can delete data.
-fn go_on_in_place<S: DataStore>(
+fn resume_in_place<S: DataStore>(
     config: wal::Config,
     store: &S,
     restored: &Restored,

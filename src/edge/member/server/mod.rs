@@ -129,11 +129,11 @@ pub fn serve(config: Config) -> Result<Stop, StartError> {
     let (mut entrance, mut loaded) = (None, None);
     if import::has_received(&process.config) {
         // Reading a large state takes long, so clients are told the reason.
-        entrance = Some(Entrance::go_on(&process.config, connections_max, Vec::new(), false)?);
+        entrance = Some(Entrance::resume(&process.config, connections_max, Vec::new(), false)?);
     }
     loop {
         import::prepare_data_dir(&process.config, entrance.is_some())?;
-        match live(&mut process, entrance, loaded)? {
+        match run_until_restart(&mut process, entrance, loaded)? {
             Ended::Stopped(stop) => {
                 traces::finish();
                 return Ok(stop);
@@ -144,7 +144,7 @@ pub fn serve(config: Config) -> Result<Stop, StartError> {
                 }
                 loaded = kept.loaded;
                 process.unsaved.set(Some(kept.unsaved));
-                entrance = Some(Entrance::go_on(
+                entrance = Some(Entrance::resume(
                     &process.config,
                     connections_max,
                     kept.listeners,
@@ -172,7 +172,7 @@ fn await_predecessor(config: &Config) {
 }
 
 /// Serves from what is in the data directory.
-fn live(
+fn run_until_restart(
     process: &mut Process,
     mut entrance: Option<Entrance>,
     loaded: Option<Loaded>,

@@ -45,7 +45,7 @@ use self::load::Load;
 use self::placement::{Acceptor, FIRST};
 use self::post::{Post, ToFirst, ToOther, send_first};
 use self::reports::ForeignClients;
-use self::restart::{PARTING, Restart, Step};
+use self::restart::{DRAIN_BEFORE_RESTART, Restart, Step};
 use crate::status::debug;
 use crate::status::metrics::{self, Feature, Process, ShardCounts, Sources};
 use crate::traces;
@@ -307,7 +307,7 @@ impl<I: Io> Loop<I> {
             Step::Part => {
                 self.sequencer().node.handle_event(Event::Restarting, now);
                 self.io.keep_listeners();
-                self.send_clients_away(now, PARTING);
+                self.send_clients_away(now, DRAIN_BEFORE_RESTART);
                 busy = true;
             }
             Step::End => return Err(Stopped::Restored),

@@ -9,7 +9,7 @@ use std::time::Duration;
 use etchd_stdx::time::Monotonic;
 
 /// The time that clients have to end their connections. It is short, because nobody is served until the restart.
-pub(super) const PARTING: Duration = Duration::from_millis(100);
+pub(super) const DRAIN_BEFORE_RESTART: Duration = Duration::from_millis(100);
 
 /// How far the restart has come.
 pub(super) struct Restart {
@@ -32,7 +32,7 @@ enum Stage {
 pub(super) enum Step {
     /// Go on as usual.
     Serve,
-    /// Ask the clients to leave within [`PARTING`].
+    /// Ask the clients to leave within [`DRAIN_BEFORE_RESTART`].
     Part,
     /// End, so that the member can restart.
     End,
@@ -62,7 +62,7 @@ impl Restart {
         }
         match self.stage {
             Stage::Preparing if (self.is_prepared)() => {
-                self.stage = Stage::Parting(now + PARTING);
+                self.stage = Stage::Parting(now + DRAIN_BEFORE_RESTART);
                 Step::Part
             }
             Stage::Parting(until) if !has_clients || until <= now => Step::End,

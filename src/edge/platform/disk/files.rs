@@ -14,7 +14,7 @@ use super::directory::{ignore_failed_cleanup, no_space, sync_directory};
 use super::{DiskError, Syncs, load_workers};
 use crate::io::FileError;
 use crate::os::clock::Clock;
-use crate::os::pages::STORE_PAGES;
+use crate::os::huge_pages::STORE_PAGES;
 use crate::os::system;
 use etchd_state::checkpoint::{DamageKind, Restore, Scan, check_file};
 use etchd_stdx::append::{AppendBuf, Appender};

@@ -2,7 +2,7 @@
 
 use std::thread;
 
-use crate::os::pages::load_into_huge_pages;
+use crate::os::huge_pages::load_into_huge_pages;
 use etchd_stdx::limits::files::READ_THREADS_MAX;
 use etchd_stdx::limits::mvcc::HUGE_PAGES_FROM_BYTES;
 use etchd_stdx::workers::Workers;

@@ -11,7 +11,7 @@ use std::alloc::{GlobalAlloc, Layout, System};
 use std::cell::Cell;
 use std::ptr::{NonNull, null_mut};
 
-use crate::os::pages;
+use crate::os::huge_pages;
 use etchd_stdx::limits::shard::{FREE_BLOCK_BYTES_MAX, FREE_BYTES_MAX};
 
 /// Bytes between the sizes of two classes, and the alignment of every block.
@@ -84,7 +84,7 @@ fn is_for_nodes(layout: Layout) -> bool {
 
 #[cold]
 fn map(layout: Layout) -> *mut u8 {
-    pages::map(layout.size()).map_or(null_mut(), NonNull::as_ptr)
+    huge_pages::map(layout.size()).map_or(null_mut(), NonNull::as_ptr)
 }
 
 #[inline]
@@ -168,7 +168,7 @@ unsafe impl GlobalAlloc for Heap {
             // SAFETY: the caller promises that the block was allocated with this layout, and is not used any more.
             Some(class) => LISTS.with(|lists| unsafe { lists.keep(class, block) }),
             None if is_for_nodes(layout) => {
-                pages::unmap(NonNull::new(block).expect("it was allocated"), layout.size())
+                huge_pages::unmap(NonNull::new(block).expect("it was allocated"), layout.size())
             }
             // SAFETY: the caller promises the same here.
             None => unsafe { System.dealloc(block, layout) },

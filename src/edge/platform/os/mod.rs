@@ -7,7 +7,7 @@
 pub mod buffer;
 pub mod clock;
 pub mod heap;
+pub mod huge_pages;
 pub mod memory;
-pub mod pages;
 pub mod signals;
 pub mod system;

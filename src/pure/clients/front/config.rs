@@ -3,8 +3,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::access::Access;
-pub use super::access::Serves;
+use super::http_policy::Access;
+pub use super::http_policy::Serves;
 use crate::watch::HubConfig;
 use etchd_consensus::cluster::{ETCD_CLUSTER_VERSION, ETCD_VERSION};
 use etchd_protocol::session::{self, Protocols, RpcKind};

@@ -325,7 +325,7 @@ impl Context {
             priority: Priority::High,
             cost: 0,
             until_clean: false,
-            is_hurried: false,
+            skips_group_commit: false,
         };
         self.ask(key, Ask::Propose(proposal));
     }

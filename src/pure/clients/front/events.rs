@@ -12,7 +12,7 @@ use super::connections::connection::Connection;
 use super::context::{Context, HttpOrigin};
 use super::leaderless::Leaderless;
 use super::overtaking;
-use super::request::{Client, Request};
+use super::request::{ConnectionScope, Request};
 use super::run;
 use super::services::{self, Handler, lease};
 use etchd_protocol::session::{HttpRequest, Meta, SessionEvent, StreamId, Texts};
@@ -24,36 +24,36 @@ use etchd_stdx::limits;
 use etchd_stdx::time::Monotonic;
 
 /// Handles all events that the share of the connection's client allows, and beyond that a few urgent ones.
-pub(super) fn take(client: &mut Client<'_>, now: Monotonic) {
-    let owner = client.connection.client;
-    client.context.scheduler.begin_part(owner);
+pub(super) fn take(scope: &mut ConnectionScope<'_>, now: Monotonic) {
+    let owner = scope.connection.client;
+    scope.context.scheduler.begin_part(owner);
     let mut urgent_left = limits::shares::URGENT_EVENTS_MAX;
     loop {
-        run::begin_with_leader(client);
-        run::run_waiting(client);
-        if !client.context.may_work(client.connection) {
-            let Context { scheduler, sequencer, .. } = &*client.context;
-            if urgent_left == 0 || !scheduler.may_go_first(client.connection, client.view, sequencer) {
-                client.context.scheduler.wait(client.connection);
+        run::begin_with_leader(scope);
+        run::run_waiting(scope);
+        if !scope.context.may_work(scope.connection) {
+            let Context { scheduler, sequencer, .. } = &*scope.context;
+            if urgent_left == 0 || !scheduler.may_go_first(scope.connection, scope.view, sequencer) {
+                scope.context.scheduler.wait(scope.connection);
                 break;
             }
             urgent_left -= 1;
         }
-        match client.connection.session.poll_event() {
+        match scope.connection.session.poll_event() {
             Some(event) => {
-                client.context.scheduler.work.charge(cost_of(&event));
-                handle(client, event);
+                scope.context.scheduler.work.charge(cost_of(&event));
+                handle(scope, event);
             }
-            None if client.connection.session.handle_unread(now) => {}
+            None if scope.connection.session.handle_unread(now) => {}
             None => break,
         }
     }
-    if client.view.leader == 0 {
-        take_overtaking(client, now);
+    if scope.view.leader == 0 {
+        take_overtaking(scope, now);
     }
-    let units = client.context.scheduler.end_part(owner, client.connection.client);
-    client.connection.usage[Measure::Time as usize] += u64::from(units);
-    let connection = &mut *client.connection;
+    let units = scope.context.scheduler.end_part(owner, scope.connection.client);
+    scope.connection.usage[Measure::Time as usize] += u64::from(units);
+    let connection = &mut *scope.connection;
     if connection.session.is_closed() && connection.linger_until.is_none() {
         connection.linger_until = Some(now + Duration::from_secs(limits::http2::LINGER_SECONDS));
     }
@@ -62,17 +62,17 @@ pub(super) fn take(client: &mut Client<'_>, now: Monotonic) {
 /// Handles a few events that overtake waiting calls. The next ones follow when the answers have been sent. Calls that have
 /// ended do not count, because nothing is sent for them.
 #[cold]
-fn take_overtaking(client: &mut Client<'_>, now: Monotonic) {
+fn take_overtaking(scope: &mut ConnectionScope<'_>, now: Monotonic) {
     let mut left = limits::shares::URGENT_EVENTS_MAX;
     while left > 0
-        && let Some(event) = overtaking::poll(client, now)
+        && let Some(event) = overtaking::poll(scope, now)
     {
         left -= u32::from(!matches!(
             event,
             SessionEvent::Cancelled { .. } | SessionEvent::DeadlineExceeded { .. }
         ));
-        client.context.scheduler.work.charge(cost_of(&event));
-        handle(client, event);
+        scope.context.scheduler.work.charge(cost_of(&event));
+        handle(scope, event);
     }
 }
 
@@ -89,50 +89,50 @@ fn cost_of(event: &SessionEvent) -> u32 {
 }
 
 #[inline(always)]
-fn handle(client: &mut Client<'_>, event: SessionEvent) {
+fn handle(scope: &mut ConnectionScope<'_>, event: SessionEvent) {
     match event {
         SessionEvent::Call { stream, route, meta, message } => {
             let rpc = Rpc::ALL[usize::from(route)];
-            begin(client, stream, rpc, meta, &message, |request| {
-                request.client().context.recorder.counters.of(rpc).received += 1;
+            begin(scope, stream, rpc, meta, &message, |request| {
+                request.scope().context.recorder.counters.of(rpc).received += 1;
                 run::begin(request);
             });
         }
         SessionEvent::Request { stream, route, meta } => {
-            begin(client, stream, Rpc::ALL[usize::from(route)], meta, &Bytes::new(), open_stream);
+            begin(scope, stream, Rpc::ALL[usize::from(route)], meta, &Bytes::new(), open_stream);
         }
         SessionEvent::Message { stream, message } => {
-            if let Some(call) = client.connection.calls.get(&stream).copied() {
-                run::take_message(client, call, message);
+            if let Some(call) = scope.connection.calls.get(&stream).copied() {
+                run::take_message(scope, call, message);
             }
         }
         SessionEvent::HalfClosed { stream } => {
             // A watch stream continues until the client cancels it.
-            if let Some(call) = client.connection.calls.get(&stream).copied() {
-                lease::half_closed(client, call);
+            if let Some(call) = scope.connection.calls.get(&stream).copied() {
+                lease::half_closed(scope, call);
             }
         }
-        SessionEvent::Cancelled { stream } => give_up(client, stream, &status::CONTEXT_CANCELED),
+        SessionEvent::Cancelled { stream } => give_up(scope, stream, &status::CONTEXT_CANCELED),
         SessionEvent::DeadlineExceeded { stream } => {
             // A stream that has no end of its own was meant to last until its deadline, so it has not failed.
-            let call = client.connection.calls.get(&stream).and_then(|call| client.context.calls.get(*call));
+            let call = scope.connection.calls.get(&stream).and_then(|call| scope.context.calls.get(*call));
             let is_planned =
                 call.is_some_and(|call| call.is_endless() && call.origin.rpc.row().kind != Kind::Unary);
             give_up(
-                client,
+                scope,
                 stream,
                 &if is_planned { status::CONTEXT_CANCELED } else { status::CONTEXT_DEADLINE },
             );
         }
         SessionEvent::Room { stream } => {
-            if let Some(call) = client.connection.calls.get(&stream).copied() {
-                run::handle_room(client, call);
+            if let Some(call) = scope.connection.calls.get(&stream).copied() {
+                run::handle_room(scope, call);
             }
         }
         SessionEvent::Undone { .. } => {}
         SessionEvent::Http { stream, request } => {
-            let may_see_usage = request.path == "/metrics" && may_see_usage(client, &request);
-            let connection = &client.connection;
+            let may_see_usage = request.path == "/metrics" && may_see_usage(scope, &request);
+            let connection = &scope.connection;
             let origin = HttpOrigin {
                 connection: connection.key,
                 stream,
@@ -140,13 +140,16 @@ fn handle(client: &mut Client<'_>, event: SessionEvent) {
                 is_encrypted: connection.peer.is_encrypted,
                 may_see_usage,
             };
-            client.context.http.push_back((origin, request));
+            scope.context.http.push_back((origin, request));
         }
     }
 }
 
 /// True if the sender of an HTTP request may see the names of clients and keys. It names its user by a token or a certificate.
-fn may_see_usage(Client { context, connection, view }: &mut Client<'_>, request: &HttpRequest) -> bool {
+fn may_see_usage(
+    ConnectionScope { context, connection, view }: &mut ConnectionScope<'_>,
+    request: &HttpRequest,
+) -> bool {
     // Where the keys need a certificate, the address for monitoring must not show their names without one.
     if connection.serves == Serves::Metrics
         && context.config.asks_certificates
@@ -160,34 +163,34 @@ fn may_see_usage(Client { context, connection, view }: &mut Client<'_>, request:
     admission::may_see_usage(identity, view)
 }
 
-fn give_up(client: &mut Client<'_>, stream: StreamId, status: &Status) {
-    client.context.has_abandoned = true;
-    match client.connection.calls.remove(&stream) {
+fn give_up(scope: &mut ConnectionScope<'_>, stream: StreamId, status: &Status) {
+    scope.context.has_abandoned = true;
+    match scope.connection.calls.remove(&stream) {
         Some(call) => {
-            client.context.give_up(client.connection, call, status);
-            client.context.hurry_withdrawal(client.view);
+            scope.context.give_up(scope.connection, call, status);
+            scope.context.hurry_withdrawal(scope.view);
         }
         // The sequencer still has to answer. Its answer decides whether a proposal has failed.
-        None => client.connection.given_up.push(stream),
+        None => scope.connection.given_up.push(stream),
     }
 }
 
 /// Counts a new request. Begins it if this member can serve it now, and refuses it otherwise.
 #[inline]
 fn begin(
-    client: &mut Client<'_>,
+    scope: &mut ConnectionScope<'_>,
     stream: StreamId,
     rpc: Rpc,
     meta: Meta,
     message: &Bytes,
     begin: impl FnOnce(&mut Request<'_>),
 ) {
-    let checked = check(rpc, &meta, client.view, client.context.leaderless);
-    let Connection { key, client: owner, .. } = *client.connection;
-    let origin = Origin { connection: key, client: owner, stream, rpc, begun: client.context.now };
-    let mut request = Request::new(client.responder(origin), meta, message);
+    let checked = check(rpc, &meta, scope.view, scope.context.leaderless);
+    let Connection { key, client: owner, .. } = *scope.connection;
+    let origin = Origin { connection: key, client: owner, stream, rpc, begun: scope.context.now };
+    let mut request = Request::new(scope.responder(origin), meta, message);
     request.record_beginning();
-    match checked.and_then(|()| count_request(&mut request.client(), rpc)) {
+    match checked.and_then(|()| count_request(&mut request.scope(), rpc)) {
         Ok(()) => begin(&mut request),
         Err(status) => request.without_admission().end(&status),
     }
@@ -195,19 +198,19 @@ fn begin(
 
 /// Counts a request for its client, and checks it against the limits.
 #[inline]
-fn count_request(client: &mut Client<'_>, rpc: Rpc) -> Result<(), Status> {
-    client.connection.usage[Measure::Requests as usize] += 1;
-    let limits = &client.view.settings.client_limits;
+fn count_request(scope: &mut ConnectionScope<'_>, rpc: Rpc) -> Result<(), Status> {
+    scope.connection.usage[Measure::Requests as usize] += 1;
+    let limits = &scope.view.settings.client_limits;
     let is_limited = limits.requests_per_second.is_some() || limits.bytes.is_some();
     if !is_limited || matches!(rpc.row().class, Class::Liveness | Class::Unlimited) {
         return Ok(());
     }
     if limits.bytes.is_some() {
         // The earlier requests that came together with this one may have long answers.
-        client.connection.memory.set(client.connection.session.held_bytes() as u64);
+        scope.connection.memory.set(scope.connection.session.held_bytes() as u64);
     }
-    let admitted = client.connection.memory.client().admit_request(limits, client.context.now);
-    client.context.recorder.counters.over_limits += u64::from(admitted.is_err());
+    let admitted = scope.connection.memory.client().admit_request(limits, scope.context.now);
+    scope.context.recorder.counters.over_limits += u64::from(admitted.is_err());
     admitted
 }
 

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 
 use super::config::resolve;
-use super::request::Client;
+use super::request::ConnectionScope;
 use crate::gateway;
 use crate::gateway::socket::{self, Opened, SocketText, is_upgrade};
 use etchd_protocol::session::{Code, HttpRequest, JsonCall, JsonWriter, RpcKind, Session, StreamId, Upgrade};
@@ -27,24 +27,24 @@ const TEXT: (&str, &str) = ("Content-Type", "text/plain; charset=utf-8");
 
 /// Begins a request for the gateway, or refuses it. `fields` are header lines for any answer.
 pub(super) fn begin(
-    client: &mut Client<'_>,
+    scope: &mut ConnectionScope<'_>,
     stream: StreamId,
     request: &HttpRequest,
     fields: Vec<(&'static str, String)>,
     now: Monotonic,
 ) {
-    let session = &mut client.connection.session;
+    let session = &mut scope.connection.session;
     let mut refuse = |status, more: &[(&str, &str)], body: Bytes| {
         let fields = fields.iter().map(|(name, value)| (*name, &value[..]));
         session.respond(now, stream, status, &fields.chain(more.iter().copied()).collect::<Vec<_>>(), body);
     };
-    let has_name = client.connection.peer.common_name.as_ref().is_some_and(|name| !name.is_empty());
-    if has_name && client.view.auth.is_enabled() {
+    let has_name = scope.connection.peer.common_name.as_ref().is_some_and(|name| !name.is_empty());
+    if has_name && scope.view.auth.is_enabled() {
         return refuse(400, &[TEXT], Bytes::from_static(NAME_IGNORED.as_bytes()));
     }
-    let config = &client.context.config;
+    let config = &scope.context.config;
     if is_upgrade(request) {
-        let has_certificate = client.connection.peer.is_encrypted && config.asks_certificates;
+        let has_certificate = scope.connection.peer.is_encrypted && config.asks_certificates;
         return match socket::open(request, config.access.page(request), has_certificate) {
             Ok(opened) => begin_socket(session, stream, opened, config.session.message_bytes_max),
             Err(status) => {

@@ -17,7 +17,6 @@
 //! Not here: sockets, the log, what other shards do.
 
 mod abandoned;
-mod access;
 mod admission;
 mod calls;
 mod config;
@@ -25,6 +24,7 @@ mod connections;
 mod context;
 mod events;
 mod gateway;
+mod http_policy;
 mod identity;
 mod leaderless;
 mod locks;
@@ -50,7 +50,7 @@ use connections::output::Output;
 use connections::registry::Connections;
 use context::Context;
 use record::Recorder;
-use request::Client;
+use request::ConnectionScope;
 use schedule::Scheduler;
 use sequencer::SequencerLink;
 
@@ -66,12 +66,12 @@ use etchd_stdx::time::Monotonic;
 use etchd_stdx::types::Revision;
 use etchd_stdx::work::Work;
 
-pub use access::{Access, Allowed, AllowedOrigin, NotServed};
 pub use config::{Config, Peer, Serves, resolve};
 pub use connections::output::Outgoing;
 pub use context::HttpOrigin;
 #[cfg(any(test, feature = "testing"))]
 pub use context::LockBug;
+pub use http_policy::{Access, Allowed, AllowedOrigin, NotServed};
 pub use record::Records;
 pub use record::access_log::AccessLine;
 pub use record::counters::{ClientCount, Counters, Durations, RpcCounts, SlowRequests, seconds};
@@ -169,9 +169,9 @@ impl Front {
             }
             self.visit(key, |context, connection| {
                 connection.session.handle_timeout(now);
-                let client = &mut Client { context, connection, view };
-                run::end_late_turn(client, now);
-                events::take(client, now);
+                let scope = &mut ConnectionScope { context, connection, view };
+                run::end_late_turn(scope, now);
+                events::take(scope, now);
             });
         }
         while let Some(key) = self.connections.poll_silent(now) {
@@ -196,7 +196,7 @@ impl Front {
                 continue;
             };
             self.visit(connection, |context, connection| {
-                services::deliver(&mut Client { context, connection, view }, call);
+                services::deliver(&mut ConnectionScope { context, connection, view }, call);
             });
         }
         for _ in 0..self.context.scheduler.waiting() {
@@ -205,7 +205,7 @@ impl Front {
             self.visit(key, |context, connection| {
                 (connection.is_in_input, connection.is_read_ahead) = (false, false);
                 context.set_pressure(connection, shared, view);
-                events::take(&mut Client { context, connection, view }, now);
+                events::take(&mut ConnectionScope { context, connection, view }, now);
             });
         }
         if view.leader == 0 && std::mem::take(&mut self.context.has_abandoned) {
@@ -224,7 +224,7 @@ impl Front {
                 self.context.propose_withdrawal(key, view);
             } else if let Some(call) = self.context.calls.remove(key) {
                 self.visit(call.origin.connection, |context, connection| {
-                    run::go_on(&mut Client { context, connection, view }, call);
+                    run::resume(&mut ConnectionScope { context, connection, view }, call);
                 });
             }
         }
@@ -250,7 +250,7 @@ impl Front {
             // The call is gone if it was cancelled.
             if let Some(call) = self.context.calls.remove(key) {
                 self.visit(call.origin.connection, |context, connection| {
-                    reads::go_on(&mut Client { context, connection, view }, call, &mut work);
+                    reads::resume(&mut ConnectionScope { context, connection, view }, call, &mut work);
                 });
             }
             left = left.saturating_sub(work.used().max(1));
@@ -331,7 +331,7 @@ impl Front {
             context.set_pressure(connection, shared, view);
             connection.session.handle_bytes(now, bytes);
             services::kv::get_ahead(&connection.session, &view.kv, &mut context.found_ahead);
-            events::take(&mut Client { context, connection, view }, now);
+            events::take(&mut ConnectionScope { context, connection, view }, now);
             context.found_ahead.clear();
         });
     }
@@ -347,7 +347,7 @@ impl Front {
             if !connection.session.is_closed() {
                 context.end_costly(connection);
             }
-            events::take(&mut Client { context, connection, view }, now);
+            events::take(&mut ConnectionScope { context, connection, view }, now);
             close = at_once || connection.session.wants_close() && !connection.is_sending;
         });
         if close {
@@ -368,7 +368,7 @@ impl Front {
             }
             context.recorder.sent(connection, now);
             // There may be room for more answers, and for events that were held back.
-            events::take(&mut Client { context, connection, view }, now);
+            events::take(&mut ConnectionScope { context, connection, view }, now);
         });
         if let Some(connection) = self.connections.get_mut(key) {
             self.output.add(connection);
@@ -419,7 +419,7 @@ impl Front {
         // The client may have gone meanwhile.
         let Some(call) = self.context.calls.remove(Key::from_u64(job)) else { return };
         self.visit(call.origin.connection, |context, connection| {
-            run::handle_job_done(&mut Client { context, connection, view }, call, result);
+            run::handle_job_done(&mut ConnectionScope { context, connection, view }, call, result);
         });
     }
 
@@ -504,9 +504,9 @@ impl Front {
         now: Monotonic,
     ) {
         self.visit(origin.connection, |context, connection| {
-            let client = &mut Client { context, connection, view };
-            gateway::begin(client, origin.stream, request, fields, now);
-            events::take(client, now);
+            let scope = &mut ConnectionScope { context, connection, view };
+            gateway::begin(scope, origin.stream, request, fields, now);
+            events::take(scope, now);
         });
     }
 

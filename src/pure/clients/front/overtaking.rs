@@ -7,7 +7,7 @@
 
 use bytes::Bytes;
 
-use super::request::Client;
+use super::request::ConnectionScope;
 use super::services::{self, Freshness, Handler, kv};
 use etchd_protocol::session::{Meta, SessionEvent};
 use etchd_state::api::rpcs::Rpc;
@@ -16,7 +16,7 @@ use etchd_stdx::time::Monotonic;
 
 /// The next event that may overtake. It may take a credit, as an urgent request does.
 pub(super) fn poll(
-    Client { context, connection, .. }: &mut Client<'_>,
+    ConnectionScope { context, connection, .. }: &mut ConnectionScope<'_>,
     now: Monotonic,
 ) -> Option<SessionEvent> {
     connection.is_read_ahead = true;

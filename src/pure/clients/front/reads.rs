@@ -4,7 +4,7 @@ use bytes::Bytes;
 
 use super::calls::{Call, Slice, State};
 use super::record::meter;
-use super::request::{Client, Responder};
+use super::request::{ConnectionScope, Responder};
 use super::services;
 use etchd_protocol::session::Meta;
 use etchd_stdx::limits;
@@ -33,20 +33,20 @@ pub(super) fn begin(to: &mut Responder<'_>, state: State, meta: Meta, message: &
         }
         Slice::More | Slice::NoRoom => {
             call.prefix = meter::prefix_of(to.origin.rpc, message);
-            to.client().keep_read(call, &slice);
+            to.scope().keep_read(call, &slice);
         }
     }
 }
 
 /// Gives a read another slice.
-pub(super) fn go_on(client: &mut Client<'_>, mut call: Call, work: &mut Work) {
-    client.connection.calls.remove(&call.origin.stream);
-    let unsent_bytes = client.connection.session.unsent_bytes();
-    let slice = services::read(&mut client.responder(call.origin), &mut call, work);
-    client.context.scheduler.has_read(call.origin.client, call.origin.rpc.row().class, work.used());
-    client.context.recorder.has_read(&call, client.connection, unsent_bytes, work.used());
+pub(super) fn resume(scope: &mut ConnectionScope<'_>, mut call: Call, work: &mut Work) {
+    scope.connection.calls.remove(&call.origin.stream);
+    let unsent_bytes = scope.connection.session.unsent_bytes();
+    let slice = services::read(&mut scope.responder(call.origin), &mut call, work);
+    scope.context.scheduler.has_read(call.origin.client, call.origin.rpc.row().class, work.used());
+    scope.context.recorder.has_read(&call, scope.connection, unsent_bytes, work.used());
     match slice {
-        Slice::Done => client.connection.release(&mut call),
-        Slice::More | Slice::NoRoom => client.keep_read(call, &slice),
+        Slice::Done => scope.connection.release(&mut call),
+        Slice::More | Slice::NoRoom => scope.keep_read(call, &slice),
     }
 }

@@ -35,14 +35,14 @@ use etchd_stdx::types::Revision;
 use etchd_store::mvcc::RecordRef;
 
 /// A connection that is being served, with the parts of the shard that its requests use.
-pub(super) struct Client<'a> {
+pub(super) struct ConnectionScope<'a> {
     pub(super) context: &'a mut Context,
     pub(super) connection: &'a mut Connection,
     pub(super) view: &'a View,
 }
 
-impl Client<'_> {
-    /// The responder for one of the client's requests.
+impl ConnectionScope<'_> {
+    /// The responder for one of the connection's requests.
     pub(super) fn responder(&mut self, origin: Origin) -> Responder<'_> {
         Responder { context: self.context, connection: self.connection, view: self.view, origin }
     }
@@ -146,8 +146,8 @@ impl<'a> Request<'a> {
     }
 
     /// The connection of the request, with the parts of the shard.
-    pub(super) fn client(&mut self) -> Client<'_> {
-        self.responder.client()
+    pub(super) fn scope(&mut self) -> ConnectionScope<'_> {
+        self.responder.scope()
     }
 
     /// Lets the request wait in a call that the client can cancel. It is admitted when it begins anew.
@@ -325,8 +325,8 @@ impl Admitted<'_, '_> {
         let has_priorities = self.responder.context.config.has_priorities;
         let priority =
             if has_priorities { self.responder.origin.rpc.row().priority } else { Priority::Normal };
-        let is_hurried = self.responder.context.scheduler.is_spared(self.responder.origin.client);
-        Proposal { id, payload: payload.into(), priority, cost, until_clean: false, is_hurried }
+        let skips_group_commit = self.responder.context.scheduler.is_spared(self.responder.origin.client);
+        Proposal { id, payload: payload.into(), priority, cost, until_clean: false, skips_group_commit }
     }
 
     /// An entry for an operation that is not itself the message of a client. It adds nothing to the data.
@@ -345,13 +345,13 @@ impl Admitted<'_, '_> {
 
 impl<'a> Responder<'a> {
     /// Continues a request that was admitted before its call waited.
-    pub(super) fn resume(&mut self, admission: Admission) -> Admitted<'_, 'a> {
+    pub(super) fn readmit(&mut self, admission: Admission) -> Admitted<'_, 'a> {
         Admitted { responder: self, admission }
     }
 
-    /// The client of the request.
-    pub(super) fn client(&mut self) -> Client<'_> {
-        Client { context: self.context, connection: self.connection, view: self.view }
+    /// The connection of the request, with the parts of the shard.
+    pub(super) fn scope(&mut self) -> ConnectionScope<'_> {
+        ConnectionScope { context: self.context, connection: self.connection, view: self.view }
     }
 
     /// The header of a response at this revision.
@@ -443,7 +443,7 @@ impl<'a> Responder<'a> {
     }
 
     /// Continues the request with this state in the next turn in which the sequencer takes requests.
-    pub(super) fn go_on_later(&mut self, state: State) {
+    pub(super) fn resume_later(&mut self, state: State) {
         let call = self.open_charged_call(state);
         self.context.steps.push_back(call);
     }

@@ -19,7 +19,7 @@ use super::context::Context;
 use super::locks::{election, steps};
 use super::reads;
 use super::record::Readings;
-use super::request::{Client, Next, Request};
+use super::request::{ConnectionScope, Next, Request};
 use super::services::{self, Freshness, Handler, auth, lease};
 use etchd_sequencer::node::{Ask, FromSequencer, Reply, View};
 use etchd_state::api::status;
@@ -34,7 +34,7 @@ pub(super) fn begin(request: &mut Request<'_>) {
     let (origin, view, message) = (request.origin(), request.view(), request.message);
     if request.meta.require_leader && view.leader == 0 {
         let call = request.suspend(|message, meta| State::NoLeader { message, meta });
-        return request.client().connection.waiting_for_leader.push_back(call);
+        return request.scope().connection.waiting_for_leader.push_back(call);
     }
     if view.local_read_ok {
         return run(request);
@@ -52,7 +52,7 @@ pub(super) fn begin(request: &mut Request<'_>) {
     }
     let meta = std::mem::take(&mut request.meta);
     let mut call = Call::new(origin, State::ReadIndex { message: message.clone(), meta });
-    let Client { context, connection, .. } = request.client();
+    let ConnectionScope { context, connection, .. } = request.scope();
     connection.charge(&mut call);
     let key = context.calls.insert(call);
     context.ask(key, Ask::ReadIndex);
@@ -62,36 +62,36 @@ pub(super) fn begin(request: &mut Request<'_>) {
 fn wait_for_revision(request: &mut Request<'_>) {
     let election_timeout = request.config().leaderless_max / limits::raft::LEADERLESS_ELECTIONS_MAX;
     let call = request.suspend(|message, meta| State::Early { message, meta });
-    let (origin, context) = (request.origin(), request.client().context);
+    let (origin, context) = (request.origin(), request.scope().context);
     context.early_reads.add(call, context.now + election_timeout);
     context.catch_up(origin);
 }
 
 /// Continues a call that has waited for a turn in which the sequencer takes requests.
-pub(super) fn go_on(client: &mut Client<'_>, mut call: Call) {
-    client.connection.release(&mut call);
-    client.connection.calls.remove(&call.origin.stream);
-    let mut to = client.responder(call.origin);
+pub(super) fn resume(scope: &mut ConnectionScope<'_>, mut call: Call) {
+    scope.connection.release(&mut call);
+    scope.connection.calls.remove(&call.origin.stream);
+    let mut to = scope.responder(call.origin);
     match call.state {
         State::Early { message, meta } => run(&mut Request::new(to, meta, &message)),
-        state => services::go_on(&mut to, state),
+        state => services::resume(&mut to, state),
     }
 }
 
 /// Runs a request with one message.
 fn run(request: &mut Request<'_>) {
     let (origin, message) = (request.origin(), request.message);
-    let Client { context, view, .. } = request.client();
+    let ConnectionScope { context, view, .. } = request.scope();
     let before = context.recorder.runs(&origin, message, view, context.now).then(|| readings(request));
     call_handler(request);
     if let Some(before) = before {
         let after = readings(request);
-        request.client().context.recorder.ran(origin.rpc, message, &before, &after);
+        request.scope().context.recorder.ran(origin.rpc, message, &before, &after);
     }
 }
 
 fn readings(request: &mut Request<'_>) -> Readings {
-    let Client { context, connection, .. } = request.client();
+    let ConnectionScope { context, connection, .. } = request.scope();
     let (units, proposed_bytes) = (context.scheduler.work.used(), context.sequencer.outstanding_bytes());
     Readings { unsent_bytes: connection.session.unsent_bytes(), units, proposed_bytes }
 }
@@ -113,16 +113,16 @@ fn call_handler(request: &mut Request<'_>) {
 
 /// Takes a message for the stream of requests with this call. It is handled now or after ReadIndex. The order
 /// of messages is kept.
-pub(super) fn take_message(client: &mut Client<'_>, stream: Key, message: Bytes) {
-    let Some(call) = client.context.calls.get(stream) else { return };
+pub(super) fn take_message(scope: &mut ConnectionScope<'_>, stream: Key, message: Bytes) {
+    let Some(call) = scope.context.calls.get(stream) else { return };
     let (origin, has_waiting) = (call.origin, call.messages_waiting > 0);
-    client.context.recorder.received(&origin, client.connection, message.len());
-    let may_wait = !client.view.local_read_ok;
-    let mut request = stream_request(client, stream, &message);
+    scope.context.recorder.received(&origin, scope.connection, message.len());
+    let may_wait = !scope.view.local_read_ok;
+    let mut request = stream_request(scope, stream, &message);
     if !(may_wait && (has_waiting || request.is_ahead())) {
         return handle_message(&mut request, stream);
     }
-    let Client { context, connection, .. } = client;
+    let ConnectionScope { context, connection, .. } = scope;
     // The client has to keep further messages until this one was handled.
     connection.session.hold_messages(origin.stream);
     let mut call = Call::new(origin, State::Message { message, of: stream });
@@ -134,29 +134,29 @@ pub(super) fn take_message(client: &mut Client<'_>, stream: Key, message: Bytes)
 
 /// Handles a message that has waited for ReadIndex. If ReadIndex failed and the token may still be a good one, the stream
 /// ends with that failure. Clients open it again then, while they give up a watch whose token is refused.
-fn go_on_with_message(client: &mut Client<'_>, stream: Key, message: &Bytes, reply: &Reply) {
-    let Some(call) = client.context.calls.get_mut(stream) else { return };
+fn resume_with_message(scope: &mut ConnectionScope<'_>, stream: Key, message: &Bytes, reply: &Reply) {
+    let Some(call) = scope.context.calls.get_mut(stream) else { return };
     call.messages_waiting -= 1;
     let (is_last, id) = (call.messages_waiting == 0, call.origin.stream);
-    let mut request = stream_request(client, stream, message);
+    let mut request = stream_request(scope, stream, message);
     if let (Reply::Refused(refusal), true) = (reply, request.is_ahead()) {
-        return client.context.end_stream(client.connection, stream, &refusal.status());
+        return scope.context.end_stream(scope.connection, stream, &refusal.status());
     }
     handle_message(&mut request, stream);
-    if is_last && client.connection.session.release_messages(id) {
-        client.context.scheduler.wait(client.connection);
+    if is_last && scope.connection.session.release_messages(id) {
+        scope.context.scheduler.wait(scope.connection);
     }
 }
 
 /// The request for one message of a stream. Each message is authorized again, because users and tokens may
 /// have changed.
-fn stream_request<'a>(client: &'a mut Client<'_>, stream: Key, message: &'a Bytes) -> Request<'a> {
-    let call = client.context.calls.get(stream).expect("the stream is there");
+fn stream_request<'a>(scope: &'a mut ConnectionScope<'_>, stream: Key, message: &'a Bytes) -> Request<'a> {
+    let call = scope.context.calls.get(stream).expect("the stream is there");
     let (State::Watch { meta, .. } | State::KeepAlive { meta, .. }) = &call.state else {
         unreachable!("only streams of requests have messages")
     };
-    let (meta, origin) = (meta.clone(), Origin { begun: client.context.now, ..call.origin });
-    Request::new(client.responder(origin), meta, message)
+    let (meta, origin) = (meta.clone(), Origin { begun: scope.context.now, ..call.origin });
+    Request::new(scope.responder(origin), meta, message)
 }
 
 fn handle_message(request: &mut Request<'_>, stream: Key) {
@@ -164,55 +164,55 @@ fn handle_message(request: &mut Request<'_>, stream: Key) {
         unreachable!("only streams of requests have messages")
     };
     if let Err(status) = handle(request, stream) {
-        let Client { context, connection, .. } = request.client();
+        let ConnectionScope { context, connection, .. } = request.scope();
         context.end_stream(connection, stream, &status);
     }
 }
 
 /// Begins the requests of a connection that have waited for a leader, if one is known now and as long as the
 /// turn has work left.
-pub(super) fn begin_with_leader(client: &mut Client<'_>) {
-    while let Some(key) = client.connection.waiting_for_leader.front().copied() {
-        client.context.wants_leader |= client.view.leader == 0;
-        if client.view.leader == 0 || !client.context.may_work(client.connection) {
+pub(super) fn begin_with_leader(scope: &mut ConnectionScope<'_>) {
+    while let Some(key) = scope.connection.waiting_for_leader.front().copied() {
+        scope.context.wants_leader |= scope.view.leader == 0;
+        if scope.view.leader == 0 || !scope.context.may_work(scope.connection) {
             return;
         }
-        client.connection.waiting_for_leader.pop_front();
-        let Some(mut call) = client.context.calls.remove(key) else { continue };
-        client.connection.release(&mut call);
-        client.connection.calls.remove(&call.origin.stream);
+        scope.connection.waiting_for_leader.pop_front();
+        let Some(mut call) = scope.context.calls.remove(key) else { continue };
+        scope.connection.release(&mut call);
+        scope.connection.calls.remove(&call.origin.stream);
         let State::NoLeader { message, meta } = call.state else {
             unreachable!("only such calls are in the queue")
         };
-        client.context.scheduler.work.charge(limits::slice::EVENT_UNITS);
-        begin(&mut Request::new(client.responder(call.origin), meta, &message));
+        scope.context.scheduler.work.charge(limits::slice::EVENT_UNITS);
+        begin(&mut Request::new(scope.responder(call.origin), meta, &message));
     }
 }
 
 /// Runs the requests of a connection that wait for their turn, as long as there is room and the turn has work left for them.
-pub(super) fn run_waiting(client: &mut Client<'_>) {
-    while let Some(key) = client.connection.long_answers.waiting.front().copied() {
-        let may_go_on = client.context.calls.get(key).is_none()
-            || client.context.has_turn(client.connection) && client.context.may_work(client.connection);
+pub(super) fn run_waiting(scope: &mut ConnectionScope<'_>) {
+    while let Some(key) = scope.connection.long_answers.waiting.front().copied() {
+        let may_go_on = scope.context.calls.get(key).is_none()
+            || scope.context.has_turn(scope.connection) && scope.context.may_work(scope.connection);
         if !may_go_on {
             return;
         }
-        client.connection.long_answers.waiting.pop_front();
-        let Some(mut call) = client.context.calls.remove(key) else { continue };
-        client.connection.release(&mut call);
-        client.connection.calls.remove(&call.origin.stream);
+        scope.connection.long_answers.waiting.pop_front();
+        let Some(mut call) = scope.context.calls.remove(key) else { continue };
+        scope.connection.release(&mut call);
+        scope.connection.calls.remove(&call.origin.stream);
         let State::Waiting { message, meta } = call.state else {
             unreachable!("only such calls are in the queue")
         };
-        run(&mut Request::new(client.responder(call.origin), meta, &message));
+        run(&mut Request::new(scope.responder(call.origin), meta, &message));
     }
 }
 
 /// Ends the time for which the connection's other requests wait for an answer that is made in one piece.
-pub(super) fn end_late_turn(client: &mut Client<'_>, now: Monotonic) {
-    let long_answers = &mut client.connection.long_answers;
+pub(super) fn end_late_turn(scope: &mut ConnectionScope<'_>, now: Monotonic) {
+    let long_answers = &mut scope.connection.long_answers;
     let late = long_answers.alone.take_if(|(_, until)| *until <= now);
-    if let Some(call) = late.and_then(|(key, _)| client.context.calls.get_mut(key)) {
+    if let Some(call) = late.and_then(|(key, _)| scope.context.calls.get_mut(key)) {
         long_answers.weight -= std::mem::take(&mut call.weight);
     }
 }
@@ -242,57 +242,57 @@ pub(super) fn take_reply(
     let mut has_client = false;
     if let Some(connection) = connection {
         has_client = !connection.take_given_up(call.origin.stream);
-        handle_reply(&mut Client { context, connection, view }, call, reply);
+        handle_reply(&mut ConnectionScope { context, connection, view }, call, reply);
     }
     // As in etcd, a proposal has also failed if its client did not wait for the answer.
     context.recorder.counters.proposals_failed += u64::from(is_proposal && (is_lost || !has_client));
 }
 
 /// Continues a call that has a reply of the sequencer.
-fn handle_reply(client: &mut Client<'_>, call: &mut Call, reply: Reply) {
+fn handle_reply(scope: &mut ConnectionScope<'_>, call: &mut Call, reply: Reply) {
     if let State::Renewal { lease, of, header } = call.state {
-        return lease::answer_keepalive(client, of, lease, header, &reply);
+        return lease::answer_keepalive(scope, of, lease, header, &reply);
     }
-    client.connection.release(call);
+    scope.connection.release(call);
     if matches!(call.state, State::Members { .. }) {
-        client.connection.calls.remove(&call.origin.stream);
+        scope.connection.calls.remove(&call.origin.stream);
     }
     if matches!(call.state, State::Contender(_)) {
         let State::Contender(contender) = std::mem::replace(&mut call.state, State::Asked) else { return };
-        if let Some(call) = steps::handle_reply(client, call.origin, contender, reply) {
-            reads::go_on(client, call, &mut Work::new(limits::slice::READ_BEGIN_UNITS));
+        if let Some(call) = steps::handle_reply(scope, call.origin, contender, reply) {
+            reads::resume(scope, call, &mut Work::new(limits::slice::READ_BEGIN_UNITS));
         }
         return;
     }
     if let State::Message { message, of } = &call.state {
-        return go_on_with_message(client, *of, message, &reply);
+        return resume_with_message(scope, *of, message, &reply);
     }
     if let (State::ReadIndex { message, meta }, Reply::ReadIndex) = (&mut call.state, &reply) {
-        return run(&mut Request::new(client.responder(call.origin), std::mem::take(meta), message));
+        return run(&mut Request::new(scope.responder(call.origin), std::mem::take(meta), message));
     }
-    services::answer(&mut client.responder(call.origin), &mut call.state, reply);
+    services::answer(&mut scope.responder(call.origin), &mut call.state, reply);
 }
 
 /// Goes on with a call whose credential job is done.
-pub(super) fn handle_job_done(client: &mut Client<'_>, mut call: Call, result: CredentialResult) {
-    client.connection.release(&mut call);
-    client.connection.calls.remove(&call.origin.stream);
-    let mut to = client.responder(call.origin);
+pub(super) fn handle_job_done(scope: &mut ConnectionScope<'_>, mut call: Call, result: CredentialResult) {
+    scope.connection.release(&mut call);
+    scope.connection.calls.remove(&call.origin.stream);
+    let mut to = scope.responder(call.origin);
     if let Err(status) = auth::handle_job_done(&mut to, call.state, result) {
         to.end(&status);
     }
 }
 
 /// Continues the answers of a call whose stream was full, because the client has room for them again.
-pub(super) fn handle_room(client: &mut Client<'_>, key: Key) {
-    match client.context.calls.get(key).map(|call| &call.state) {
-        Some(State::Watch { .. }) => services::watch::deliver_and_pace(client, key),
+pub(super) fn handle_room(scope: &mut ConnectionScope<'_>, key: Key) {
+    match scope.context.calls.get(key).map(|call| &call.state) {
+        Some(State::Watch { .. }) => services::watch::deliver_and_pace(scope, key),
         Some(State::KeepAlive { .. }) => {
-            lease::pace(client, key);
+            lease::pace(scope, key);
         }
-        Some(State::Observer(_)) => election::handle_room(client, key),
+        Some(State::Observer(_)) => election::handle_room(scope, key),
         Some(State::RangeStream(_) | State::Snapshot(_) | State::Answering(_)) => {
-            client.context.calls.read_in_turn(key);
+            scope.context.calls.read_in_turn(key);
         }
         _ => {}
     }

@@ -129,7 +129,7 @@ impl Http1 {
     }
 
     pub(super) fn handle_bytes(&mut self, now: Monotonic, bytes: &[u8]) {
-        self.go_on(now);
+        self.resume(now);
         if matches!(self.phase, Phase::Closed) {
             return;
         }
@@ -157,7 +157,7 @@ impl Http1 {
 
     pub(super) fn handle_timeout(&mut self, now: Monotonic) {
         self.check_deadline(now);
-        self.go_on(now);
+        self.resume(now);
         if self.next_timeout().is_some_and(|at| at <= now) {
             if matches!(self.phase, Phase::Head { since: Some(_) }) {
                 self.bounds.note(Bound::Handshake);
@@ -321,7 +321,7 @@ impl Http1 {
     }
 
     /// Continues with the next request after an answer.
-    pub(super) fn go_on(&mut self, now: Monotonic) {
+    pub(super) fn resume(&mut self, now: Monotonic) {
         if matches!(self.phase, Phase::Answered) {
             self.phase = Phase::Head { since: None };
             self.advance(now);
@@ -456,7 +456,7 @@ impl Http1 {
     }
 }
 
-/// The caller has to call [`Http1::go_on`] after the end of an answer.
+/// The caller has to call [`Http1::resume`] after the end of an answer.
 impl HttpWriter for Http1 {
     fn respond(&mut self, status: u16, fields: &[(&str, &str)], body: Bytes) {
         let Phase::Answering(answer) = self.phase else { return };

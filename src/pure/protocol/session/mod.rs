@@ -571,7 +571,7 @@ impl Session {
             Protocol::Http2(rpc) => rpc.respond(stream, status, fields, body),
             Protocol::Http1(http1) if http1.last_stream == stream => {
                 http1.respond(status, fields, body);
-                http1.go_on(now);
+                http1.resume(now);
             }
             Protocol::Http1(_) | Protocol::Sniffing { .. } | Protocol::Closed => {}
         }

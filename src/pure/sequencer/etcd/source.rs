@@ -208,7 +208,7 @@ impl<'a> Source<'a> {
         if log.last_index() < source.applied.1 {
             return Err(Error::LogEnds { database: source.applied.1, log: log.last_index() });
         }
-        source.go_on(&log, snapshot)?;
+        source.resume(&log, snapshot)?;
         source.torn = log.torn;
         source.member =
             Some(Identity { member: log.member, cluster: log.cluster, hard_state: log.hard_state });
@@ -216,7 +216,7 @@ impl<'a> Source<'a> {
     }
 
     /// Reads the entries that the log has beyond the database, and finds out the members from both.
-    pub(super) fn go_on(&mut self, log: &Log, snapshot: Option<Snapshot>) -> Result<(), Error> {
+    pub(super) fn resume(&mut self, log: &Log, snapshot: Option<Snapshot>) -> Result<(), Error> {
         // Up to 3.5 the list of members in the database lacks some changes. The list that counts is that of
         // the snapshot with the changes from the log.
         // A database that etcd 3.5 was restored from may have the storage version of a later release, which 3.5 leaves there.

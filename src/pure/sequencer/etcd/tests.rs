@@ -142,7 +142,7 @@ fn a_storage_version_that_a_restore_has_left_does_not_hide_the_members_of_the_lo
     source.tables.storage_version = Some("3.7.0".to_owned());
     source.tables.membership.members[0].client_urls.clear();
     let log = Log::read(&[segment(0, &case.log)]).unwrap();
-    source.go_on(&log, super::snap::Snapshot::decode(&Bytes::from(case.snapshot.clone()))).unwrap();
+    source.resume(&log, super::snap::Snapshot::decode(&Bytes::from(case.snapshot.clone()))).unwrap();
     assert_eq!(source.tables.membership.members[0].client_urls, ["http://127.0.0.1:2379"]);
 }
 

@@ -76,13 +76,13 @@ impl Apply {
     /// no entry is left.
     pub(super) fn next(&mut self, core: &mut Core, work: &mut Work) -> Option<Next> {
         let before = work.used();
-        let next = self.go_on(core, work);
+        let next = self.resume(core, work);
         self.units = self.units.saturating_add(work.used() - before);
         next
     }
 
     #[inline]
-    fn go_on(&mut self, core: &mut Core, work: &mut Work) -> Option<Next> {
+    fn resume(&mut self, core: &mut Core, work: &mut Work) -> Option<Next> {
         if let Some((index, request)) = self.next.take()
             && let Some(applied) = self.begin(core, index, request)
         {

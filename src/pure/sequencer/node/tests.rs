@@ -193,7 +193,14 @@ impl Desk {
         let id = self.ids.next();
         let request = InternalRequest { id, username: String::new(), auth_revision: 0, operation };
         let payload = log_payload::encode(&request).into();
-        Proposal { id, payload, priority: Priority::Normal, cost: 0, until_clean: false, is_hurried: false }
+        Proposal {
+            id,
+            payload,
+            priority: Priority::Normal,
+            cost: 0,
+            until_clean: false,
+            skips_group_commit: false,
+        }
     }
 
     fn propose(&mut self, request: u64, operation: Operation) {

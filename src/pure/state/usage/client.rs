@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 
-use super::crowding::Lasting;
+use super::crowding::ExpiringFlag;
 use crate::api::status::{Code, Status};
 use etchd_stdx::time::Monotonic;
 
@@ -44,7 +44,7 @@ pub struct ClientTotals {
     held: [AtomicU64; 2],
     writing_shards: AtomicUsize,
     /// The client uses more of some core than its part.
-    pub greedy: Lasting,
+    pub greedy: ExpiringFlag,
 }
 
 impl ClientTotals {
@@ -54,7 +54,7 @@ impl ClientTotals {
             paid_until: AtomicU64::new(0),
             held: Default::default(),
             writing_shards: AtomicUsize::new(0),
-            greedy: Lasting::default(),
+            greedy: ExpiringFlag::default(),
         }
     }
 

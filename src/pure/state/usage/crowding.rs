@@ -13,9 +13,9 @@ pub const LOOK_INTERVAL: Duration = Duration::from_millis(LOOK_MILLISECONDS);
 
 /// A fact that holds until some time. All shards read it often, and it is written rarely.
 #[derive(Debug, Default)]
-pub struct Lasting(AtomicU64);
+pub struct ExpiringFlag(AtomicU64);
 
-impl Lasting {
+impl ExpiringFlag {
     /// True if the fact holds now.
     #[inline]
     pub fn holds(&self, now: Monotonic) -> bool {
@@ -41,11 +41,11 @@ impl Lasting {
 #[derive(Debug, Default)]
 pub struct Crowding {
     /// A client uses more of a core than its part.
-    pub greedy: Lasting,
+    pub greedy: ExpiringFlag,
     /// A client that does so on no core sends requests.
-    pub modest: Lasting,
+    pub modest: ExpiringFlag,
     /// The thread of a shard has to wait for a processor.
-    pub waiting: Lasting,
+    pub waiting: ExpiringFlag,
 }
 
 impl Crowding {

@@ -14,7 +14,7 @@ mod index;
 mod keys;
 mod load;
 mod origin;
-mod pages;
+mod page_counts;
 mod range;
 mod records;
 mod segments;

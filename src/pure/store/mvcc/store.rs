@@ -19,7 +19,7 @@ use super::holds::Holds;
 use super::index::{From, Index};
 use super::keys::{KeyHash, Keys};
 use super::load::{Cut, Marks};
-use super::pages::Pages;
+use super::page_counts::Pages;
 use super::records::{Change, RecordRef};
 use super::segments::{Log, LogCursor};
 use super::versions::{EntryRef, Garbage};

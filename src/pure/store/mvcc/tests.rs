@@ -472,7 +472,7 @@ impl World {
     }
 
     /// Lets one reader continue for a slice. Returns true when it is done.
-    fn go_on(&mut self, at: usize) -> bool {
+    fn resume(&mut self, at: usize) -> bool {
         let slice = 1 + self.prng.below(5) as u32;
         let now = self.store.view();
         let World { held, model, prng, .. } = self;
@@ -543,7 +543,7 @@ impl World {
         }
         if !self.held.is_empty() && self.prng.chance(2, 3) {
             let at = self.prng.below(self.held.len() as u64) as usize;
-            if self.go_on(at) {
+            if self.resume(at) {
                 self.held.swap_remove(at);
             }
         }

@@ -12,7 +12,7 @@ use etchd_stdx::types::Revision;
 
 use super::holds::Hold;
 use super::index::IndexView;
-use super::pages::Pages;
+use super::page_counts::Pages;
 use super::records::RecordRef;
 use super::segments::{self, LogCursor, Position, Table};
 use super::store::{LOOK_AHEAD, PREFETCH_KEYS_MIN};

@@ -8,7 +8,7 @@ use super::observer::{Observer, Stage};
 use super::waiting_lines::{prefix, prefix_end};
 use crate::front::admission::Wanted;
 use crate::front::calls::{Call, Slice, State};
-use crate::front::request::{Client, HandlerResult, Request, Responder};
+use crate::front::request::{ConnectionScope, HandlerResult, Request, Responder};
 use crate::watch::WatchCreate;
 use etchd_state::api::codec::{decode, decode_request};
 use etchd_state::api::requests::{
@@ -104,7 +104,7 @@ pub fn read(to: &mut Responder<'_>, call: &mut Call, work: &mut Work) -> Slice {
     observer.stage = Stage::Found(leader.map(|record| Bytes::copy_from_slice(record.key())), revision);
     to.connection.release(call);
     let state = std::mem::replace(&mut call.state, State::Asked);
-    to.go_on_later(state);
+    to.resume_later(state);
     Slice::Done
 }
 
@@ -136,34 +136,34 @@ pub fn watch(to: &mut Responder<'_>, mut observer: Box<Observer>) {
 }
 
 /// Continues an observer whose client has room again.
-pub fn handle_room(client: &mut Client<'_>, key: Key) {
-    let Some(Call { state: State::Observer(observer), .. }) = client.context.calls.get(key) else { return };
+pub fn handle_room(scope: &mut ConnectionScope<'_>, key: Key) {
+    let Some(Call { state: State::Observer(observer), .. }) = scope.context.calls.get(key) else { return };
     match observer.stage {
-        Stage::Searching(_) => client.context.calls.read_in_turn(key),
+        Stage::Searching(_) => scope.context.calls.read_in_turn(key),
         Stage::Found(..) => {}
-        Stage::Watching { .. } => deliver(client, key),
+        Stage::Watching { .. } => deliver(scope, key),
     }
 }
 
 /// Tells an observer what its watch has seen, for as long as the client has room.
-pub fn deliver(client: &mut Client<'_>, key: Key) {
+pub fn deliver(scope: &mut ConnectionScope<'_>, key: Key) {
     loop {
-        let Some(Call { origin, state: State::Observer(observer), .. }) = client.context.calls.get_mut(key)
+        let Some(Call { origin, state: State::Observer(observer), .. }) = scope.context.calls.get_mut(key)
         else {
             return;
         };
         let (origin, Stage::Watching { hub_stream, has_leader }) = (*origin, &observer.stage) else { return };
         let (hub_stream, has_leader) = (*hub_stream, *has_leader);
-        let room = client.connection.session.stream_room(origin.stream);
-        let Some(message) = client.context.watches.hub.poll_message(hub_stream, room) else {
+        let room = scope.connection.session.stream_room(origin.stream);
+        let Some(message) = scope.context.watches.hub.poll_message(hub_stream, room) else {
             if room == 0 {
-                client.connection.session.want_room(origin.stream);
+                scope.connection.session.want_room(origin.stream);
             }
             return;
         };
         if message.created && message.canceled {
             let status = Status::with(Code::Unknown, message.cancel_reason.into_owned());
-            return client.context.end_stream(client.connection, key, &status);
+            return scope.context.end_stream(scope.connection, key, &status);
         }
         // A compaction may have removed what has happened to the leader from the history.
         let mut next = message.canceled.then_some(Stage::Searching(None));
@@ -172,11 +172,11 @@ pub fn deliver(client: &mut Client<'_>, key: Key) {
                 next = Some(Stage::Searching(None));
                 break;
             }
-            if has_leader && client.view.marks.contains(change.revision) {
+            if has_leader && scope.view.marks.contains(change.revision) {
                 continue;
             }
             let revision = if has_leader { message.revision } else { change.revision };
-            let mut to = client.responder(origin);
+            let mut to = scope.responder(origin);
             let header = to.header(revision);
             to.send(&LeaderResponse { header, kv: EncodedKeyValue(&change.kv) });
             if !has_leader {
@@ -185,15 +185,15 @@ pub fn deliver(client: &mut Client<'_>, key: Key) {
             }
         }
         let Some(next) = next else { continue };
-        client.context.watches.close(hub_stream);
+        scope.context.watches.close(hub_stream);
         let is_found = matches!(next, Stage::Found(..));
-        if let Some(Call { state: State::Observer(observer), .. }) = client.context.calls.get_mut(key) {
+        if let Some(Call { state: State::Observer(observer), .. }) = scope.context.calls.get_mut(key) {
             observer.stage = next;
         }
         if is_found {
-            client.context.steps.push_back(key);
+            scope.context.steps.push_back(key);
         } else {
-            client.context.calls.read_in_turn(key);
+            scope.context.calls.read_in_turn(key);
         }
         return;
     }

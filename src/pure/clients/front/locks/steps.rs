@@ -9,7 +9,7 @@ use super::contender::{Contender, Stage};
 use super::contest::{enter, outcome_of, without_code};
 use super::{election, lock};
 use crate::front::calls::{Call, Origin, Slice, State};
-use crate::front::request::{Client, Request, Responder};
+use crate::front::request::{ConnectionScope, Request, Responder};
 use crate::watch::WatchCreate;
 use etchd_sequencer::node::{Ask, Reply};
 use etchd_state::api::responses::{ResponseOp, TxnResponse};
@@ -41,21 +41,21 @@ fn note_entry(contender: &mut Contender, txn: &TxnResponse) {
 
 /// Continues a contender that has the sequencer's reply. Returns its call if it has to read now.
 pub fn handle_reply(
-    client: &mut Client<'_>,
+    scope: &mut ConnectionScope<'_>,
     origin: Origin,
     mut contender: Box<Contender>,
     reply: Reply,
 ) -> Option<Call> {
-    client.connection.calls.remove(&origin.stream);
+    scope.connection.calls.remove(&origin.stream);
     if matches!(reply, Reply::ReadIndex) {
-        own(&mut client.responder(origin), contender);
+        own(&mut scope.responder(origin), contender);
         return None;
     }
     match outcome_of(reply) {
         Ok(Outcome::LeaseGrant { id, .. }) => {
             contender.lease = id;
             let (meta, message) = (contender.meta.clone(), Bytes::new());
-            let mut request = Request::new(client.responder(origin), meta, &message);
+            let mut request = Request::new(scope.responder(origin), meta, &message);
             if let Err(status) = enter(&mut request, contender) {
                 request.without_admission().end(&without_code(status));
             }
@@ -63,15 +63,15 @@ pub fn handle_reply(
         Ok(Outcome::Txn(txn)) => {
             note_entry(&mut contender, &txn);
             if !contender.has_rivals {
-                own(&mut client.responder(origin), contender);
+                own(&mut scope.responder(origin), contender);
                 return None;
             }
-            client.context.waiting_lines.join(&contender.name);
+            scope.context.waiting_lines.join(&contender.name);
             contender.stage = Stage::Searching(None);
             return Some(Call::new(origin, State::Contender(contender)));
         }
         Ok(_) => unreachable!("a lease or a transaction was proposed"),
-        Err(status) => fail(&mut client.responder(origin), &mut contender, status),
+        Err(status) => fail(&mut scope.responder(origin), &mut contender, status),
     }
     None
 }
@@ -92,13 +92,13 @@ pub fn search(to: &mut Responder<'_>, call: &mut Call, work: &mut Work) -> Slice
     } else if is_first && to.view.local_read_ok {
         own(to, contender);
     } else {
-        to.go_on_later(State::Contender(contender));
+        to.resume_later(State::Contender(contender));
     }
     Slice::Done
 }
 
 /// Continues a contender whose search is over.
-pub fn go_on(to: &mut Responder<'_>, mut contender: Box<Contender>) {
+pub fn resume(to: &mut Responder<'_>, mut contender: Box<Contender>) {
     match std::mem::replace(&mut contender.stage, Stage::Confirming) {
         Stage::Found(Some(key), revision) => wait(to, contender, key, revision),
         Stage::Found(None, _) => {
@@ -124,8 +124,8 @@ fn wait(to: &mut Responder<'_>, mut contender: Box<Contender>, key: Bytes, revis
 }
 
 /// Lets a contender look again if one of the keys that it watches was deleted.
-pub fn wake(client: &mut Client<'_>, key: Key) {
-    let Client { context, connection, .. } = client;
+pub fn wake(scope: &mut ConnectionScope<'_>, key: Key) {
+    let ConnectionScope { context, connection, .. } = scope;
     let Some(Call { state: State::Contender(contender), .. }) = context.calls.get_mut(key) else { return };
     let Stage::Waiting(hub_stream) = contender.stage else { return };
     let mut is_over = false;

@@ -106,7 +106,7 @@ pub fn handle_job_done(to: &mut Responder<'_>, state: State, result: CredentialR
                 }
                 other => unreachable!("{other:?} has no password"),
             }
-            propose(to.resume(admission), operation)?;
+            propose(to.readmit(admission), operation)?;
         }
         (State::Login(login), CredentialResult::Checked { fits, token }) => {
             if !fits {
@@ -135,7 +135,7 @@ fn tell_members(to: &mut Responder<'_>, login: Login, token: Secret) -> Result<(
         simple_token,
     };
     let Login { admission, request: kept, revision, .. } = login;
-    let mut admitted = to.resume(admission);
+    let mut admitted = to.readmit(admission);
     let entry = admitted.entry_of(Operation::Auth(AuthOperation::Authenticate(request)));
     admitted.check_size(&entry)?;
     let state =
@@ -150,7 +150,7 @@ pub fn answer_login(to: &mut Responder<'_>, state: State, revision: Revision, an
     let State::Login(login) = state else { unreachable!("only logins give tokens") };
     if login.revision != to.view.auth.revision() {
         let Login { admission, request, .. } = *login;
-        if let Err(status) = check_password(to.resume(admission), request) {
+        if let Err(status) = check_password(to.readmit(admission), request) {
             to.end(&status);
         }
         return;

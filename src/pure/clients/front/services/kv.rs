@@ -350,7 +350,7 @@ pub fn answer_txn(to: &mut Responder<'_>, mut response: TxnResponse) {
     if is_long(&response) {
         let state = State::Answering(Box::new(LongAnswer::of_txn(response)));
         let call = Call::new(to.origin, state);
-        to.client().keep_read(call, &Slice::More);
+        to.scope().keep_read(call, &Slice::More);
     } else {
         answer_short_txn(to, &response);
     }

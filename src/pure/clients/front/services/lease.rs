@@ -2,7 +2,7 @@
 
 use crate::front::admission::Wanted;
 use crate::front::calls::{Call, State};
-use crate::front::request::{Client, HandlerResult, Request, Responder};
+use crate::front::request::{ConnectionScope, HandlerResult, Request, Responder};
 use etchd_consensus::peers::LeaseLeft;
 use etchd_protocol::session::Meta;
 use etchd_sequencer::node::{Ask, Reply};
@@ -99,19 +99,19 @@ pub fn keep_alive(request: &mut Request<'_>, stream: Key) -> Result<(), Status> 
     // at a revision at which it was already revoked.
     let header = admitted.newest_header();
     admitted.ask(Ask::KeepAlive(lease), State::Renewal { lease, of: stream, header });
-    pace(&mut request.client(), stream);
+    pace(&mut request.scope(), stream);
     Ok(())
 }
 
 /// Answers one keepalive of the stream with this call.
 pub fn answer_keepalive(
-    client: &mut Client<'_>,
+    scope: &mut ConnectionScope<'_>,
     stream: Key,
     lease: LeaseId,
     header: ResponseHeader,
     reply: &Reply,
 ) {
-    let Some(call) = client.context.calls.get_mut(stream) else { return };
+    let Some(call) = scope.context.calls.get_mut(stream) else { return };
     let origin = call.origin;
     let State::KeepAlive { unanswered, half_closed, .. } = &mut call.state else { return };
     *unanswered -= 1;
@@ -119,41 +119,41 @@ pub fn answer_keepalive(
     let ttl = match reply {
         Reply::Renewed(ttl) => *ttl,
         Reply::Refused(refusal) => {
-            return client.context.end_stream(client.connection, stream, &refusal.status());
+            return scope.context.end_stream(scope.connection, stream, &refusal.status());
         }
         _ => unreachable!("a keepalive is renewed or refused"),
     };
-    let mut to = client.responder(origin);
+    let mut to = scope.responder(origin);
     to.send(&LeaseKeepAliveResponse { header, id: lease, ttl });
     if ends {
-        client.context.end_stream(client.connection, stream, &Status::OK);
-    } else if pace(client, stream) {
+        scope.context.end_stream(scope.connection, stream, &Status::OK);
+    } else if pace(scope, stream) {
         // The requests are taken in the next turn, even if nothing else comes from this client.
-        client.context.scheduler.wait(client.connection);
+        scope.context.scheduler.wait(scope.connection);
     }
 }
 
 /// Holds back a stream of keepalives while too many of its answers wait. Returns true if held requests have
 /// to be taken now.
-pub fn pace(client: &mut Client<'_>, stream: Key) -> bool {
-    let Some(call) = client.context.calls.get(stream) else { return false };
+pub fn pace(scope: &mut ConnectionScope<'_>, stream: Key) -> bool {
+    let Some(call) = scope.context.calls.get(stream) else { return false };
     let (stream, State::KeepAlive { unanswered, .. }) = (call.origin.stream, &call.state) else {
         return false;
     };
-    let waiting = unanswered * KEEPALIVE_ANSWER_BYTES + client.connection.session.stream_unsent(stream);
+    let waiting = unanswered * KEEPALIVE_ANSWER_BYTES + scope.connection.session.stream_unsent(stream);
     if waiting > limits::request::UNREAD_ANSWERS_BYTES_MAX / 2 {
-        client.connection.session.want_room(stream);
+        scope.connection.session.want_room(stream);
     }
-    client.connection.pace(stream, waiting)
+    scope.connection.pace(stream, waiting)
 }
 
 /// Handles the end of a client's keepalives. The stream ends when all of them are answered.
-pub fn half_closed(client: &mut Client<'_>, stream: Key) {
-    let Some(call) = client.context.calls.get_mut(stream) else { return };
+pub fn half_closed(scope: &mut ConnectionScope<'_>, stream: Key) {
+    let Some(call) = scope.context.calls.get_mut(stream) else { return };
     if let State::KeepAlive { unanswered, half_closed, .. } = &mut call.state {
         *half_closed = true;
         if *unanswered == 0 && call.messages_waiting == 0 {
-            client.context.end_stream(client.connection, stream, &Status::OK);
+            scope.context.end_stream(scope.connection, stream, &Status::OK);
         }
     }
 }

@@ -25,7 +25,7 @@ pub use freshness::Freshness;
 use super::calls::{Call, Slice, State};
 use super::locks::contest::{self, without_code};
 use super::locks::{election, lock, steps};
-use super::request::{Client, HandlerResult, Request, Responder};
+use super::request::{ConnectionScope, HandlerResult, Request, Responder};
 use etchd_protocol::session::Meta;
 use etchd_sequencer::node::Reply;
 use etchd_state::api::requests::{AuthOperation, EmptyRequest};
@@ -201,21 +201,21 @@ pub fn read(to: &mut Responder<'_>, call: &mut Call, work: &mut Work) -> Slice {
 }
 
 /// Continues a contender or an observer that has waited for a turn in which the sequencer takes requests.
-pub fn go_on(to: &mut Responder<'_>, state: State) {
+pub fn resume(to: &mut Responder<'_>, state: State) {
     match state {
-        State::Contender(call) => steps::go_on(to, call),
+        State::Contender(call) => steps::resume(to, call),
         State::Observer(observer) => election::watch(to, observer),
         _ => unreachable!("other calls do not wait for it"),
     }
 }
 
 /// Handles messages of the watch hub for a call.
-pub fn deliver(client: &mut Client<'_>, call: Key) {
-    match client.context.calls.get(call).map(|call| &call.state) {
-        Some(State::Contender(_)) => steps::wake(client, call),
-        Some(State::Observer(_)) => election::deliver(client, call),
+pub fn deliver(scope: &mut ConnectionScope<'_>, call: Key) {
+    match scope.context.calls.get(call).map(|call| &call.state) {
+        Some(State::Contender(_)) => steps::wake(scope, call),
+        Some(State::Observer(_)) => election::deliver(scope, call),
         _ => {
-            watch::deliver(client, call);
+            watch::deliver(scope, call);
         }
     }
 }

@@ -6,7 +6,7 @@ use crate::front::admission::Wanted;
 use crate::front::calls::{Call, State};
 use crate::front::connections::connection::Connection;
 use crate::front::connections::watch_holding::WatchHolding;
-use crate::front::request::{Client, Request, Responder, record_piece};
+use crate::front::request::{ConnectionScope, Request, Responder, record_piece};
 use crate::watch::{self, Encoder, HeaderIds, StreamKey, WatchCreate, WatchMessage};
 use etchd_protocol::session::{Bound, Meta, Piece, StreamId};
 use etchd_state::api::codec::decode;
@@ -34,7 +34,7 @@ pub fn open(to: &mut Responder<'_>, meta: Meta) -> Key {
 /// Handles a message of the watch stream with this call.
 pub fn handle_message(request: &mut Request<'_>, call: Key) -> Result<(), Status> {
     let message: WatchRequest = decode(request.message).map_err(Status::undecodable_message)?;
-    let Some(hub_stream) = stream_of(&request.client(), call) else { return Ok(()) };
+    let Some(hub_stream) = stream_of(&request.scope(), call) else { return Ok(()) };
     // Clients may always cancel their own watches, and request their progress.
     let Responder { context, view, .. } = request.without_admission();
     let mut changed = None;
@@ -50,19 +50,19 @@ pub fn handle_message(request: &mut Request<'_>, call: Key) -> Result<(), Status
         }
         WatchRequest::Progress => context.watches.hub.request_progress(hub_stream, &view.kv),
     }
-    let mut client = request.client();
-    if let Some(Call { state: State::Watch { watches, .. }, .. }) = client.context.calls.get_mut(call) {
+    let mut scope = request.scope();
+    if let Some(Call { state: State::Watch { watches, .. }, .. }) = scope.context.calls.get_mut(call) {
         if let Some((id, key_bytes)) = changed {
             watches.note_keys(id, key_bytes);
         }
-        watches.set(client.context.watches.hub.watches_of(hub_stream));
+        watches.set(scope.context.watches.hub.watches_of(hub_stream));
     }
-    deliver_and_pace(&mut client, call);
+    deliver_and_pace(&mut scope, call);
     Ok(())
 }
 
-fn stream_of(client: &Client<'_>, call: Key) -> Option<StreamKey> {
-    match client.context.calls.get(call) {
+fn stream_of(scope: &ConnectionScope<'_>, call: Key) -> Option<StreamKey> {
+    match scope.context.calls.get(call) {
         Some(Call { state: State::Watch { hub_stream, .. }, .. }) => Some(*hub_stream),
         _ => None,
     }
@@ -84,7 +84,7 @@ fn create(request: &mut Request<'_>, hub_stream: StreamKey, watch: WatchCreateRe
         progress_notify: watch.progress_notify,
         fragment: watch.fragment,
     };
-    let Client { context, view, .. } = request.client();
+    let ConnectionScope { context, view, .. } = request.scope();
     // The hub queues the answer on the stream, whether or not the watch was created.
     let id = context.watches.hub.create(hub_stream, &create, permitted, &view.kv);
     context.recorder.counters.bounds_reached[Bound::Watches as usize] += context.watches.hub.drain_refused();
@@ -93,7 +93,7 @@ fn create(request: &mut Request<'_>, hub_stream: StreamKey, watch: WatchCreateRe
 
 /// Counts the request for a watch for its client and its key. Returns the reason if a limit refuses it.
 fn count_watch(request: &mut Request<'_>, key: &[u8]) -> Result<(), String> {
-    let (origin, Client { context, connection, view }) = (request.origin(), request.client());
+    let (origin, ConnectionScope { context, connection, view }) = (request.origin(), request.scope());
     let admitted = connection.memory.client().admit_watch(&view.settings.client_limits, context.now);
     context.recorder.watches(&origin, connection, key, admitted.is_err(), view, context.now);
     admitted.map_err(|status| status.message.into_owned())
@@ -101,19 +101,19 @@ fn count_watch(request: &mut Request<'_>, key: &[u8]) -> Result<(), String> {
 
 /// Sends the messages of a watch stream, and then holds back its requests while answers to them wait. Events
 /// have a bound of their own.
-pub fn deliver_and_pace(client: &mut Client<'_>, call: Key) {
-    let has_room = deliver(client, call);
-    let Some(hub_stream) = stream_of(client, call) else { return };
-    let Some(call) = client.context.calls.get(call) else { return };
+pub fn deliver_and_pace(scope: &mut ConnectionScope<'_>, call: Key) {
+    let has_room = deliver(scope, call);
+    let Some(hub_stream) = stream_of(scope, call) else { return };
+    let Some(call) = scope.context.calls.get(call) else { return };
     // If the client has no room, the session will report when there is some.
-    let waiting = if has_room { 0 } else { client.context.watches.hub.queued_bytes(hub_stream) };
-    client.connection.pace(call.origin.stream, waiting);
+    let waiting = if has_room { 0 } else { scope.context.watches.hub.queued_bytes(hub_stream) };
+    scope.connection.pace(call.origin.stream, waiting);
 }
 
 /// Sends the messages of a watch stream for as long as its client has room. Returns false if there is no room
 /// left. The session then reports when there is some.
-pub fn deliver(client: &mut Client<'_>, call: Key) -> bool {
-    let Client { context, connection, view } = client;
+pub fn deliver(scope: &mut ConnectionScope<'_>, call: Key) -> bool {
+    let ConnectionScope { context, connection, view } = scope;
     let Some(Call { origin, state: State::Watch { hub_stream, .. }, .. }) = context.calls.get(call) else {
         return true;
     };

@@ -65,9 +65,9 @@ impl World {
                 rpc,
                 begun: context.now,
             };
-            let mut client = Client { context, connection, view };
+            let mut scope = ConnectionScope { context, connection, view };
             let message = Bytes::new();
-            let mut request = Request::new(client.responder(origin), meta.clone(), &message);
+            let mut request = Request::new(scope.responder(origin), meta.clone(), &message);
             result = Some(request.admit(wanted).map(|_| ()));
         });
         result.expect("the connection is there")

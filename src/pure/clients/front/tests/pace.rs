@@ -134,8 +134,9 @@ fn only_a_modest_clients_write_is_hurried_and_only_while_others_are_paced() {
     let hurried = |scene: &mut Scene, connection| {
         scene.call(connection, PUT, 1);
         scene.run_for(40);
-        let is_hurried = |asked: &ToSequencer| matches!(&asked.ask, Ask::Propose(put) if put.is_hurried);
-        scene.world.asked().iter().map(is_hurried).collect::<Vec<_>>()
+        let skips_group_commit =
+            |asked: &ToSequencer| matches!(&asked.ask, Ask::Propose(put) if put.skips_group_commit);
+        scene.world.asked().iter().map(skips_group_commit).collect::<Vec<_>>()
     };
     let (mut paced, mut quiet) = (Scene::paced(), Scene::new(Some(PERCENT)));
     let (greedy, modest) = (paced.greedy, paced.modest);

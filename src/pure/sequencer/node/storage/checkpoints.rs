@@ -174,7 +174,7 @@ impl Checkpoints {
     }
 
     /// Lets the next checkpoint follow at once, and the clients of this one wait for it.
-    fn go_on(&mut self) {
+    fn resume(&mut self) {
         self.waiting.append(&mut self.served);
         self.want();
     }
@@ -201,14 +201,14 @@ impl Checkpoints {
                     log.writer.give_back_spares();
                 }
                 if self.lacks_room {
-                    self.go_on();
+                    self.resume();
                 }
                 core.report(Report::Checkpointed { applied: self.applied });
                 Ok(())
             }
             Done::TooLarge => {
                 self.lacks_room = true;
-                self.go_on();
+                self.resume();
                 Err(NoSpace)
             }
             Done::NoSpace => {

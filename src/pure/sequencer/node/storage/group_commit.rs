@@ -30,13 +30,13 @@ pub(super) struct GroupCommit {
     /// because clients pause too.
     next_pause: u32,
     /// True if the next write that does not fill a block must not wait.
-    is_hurried: bool,
+    skips_group_commit: bool,
 }
 
 impl GroupCommit {
     /// Lets the entries that were proposed so far be written without waiting for more.
     pub(super) fn hurry(&mut self) {
-        self.is_hurried = true;
+        self.skips_group_commit = true;
     }
 
     /// True if the next write should wait for more entries. It could begin now, with `entries` entries.
@@ -51,7 +51,7 @@ impl GroupCommit {
     fn is_worth_it(&mut self, entries: usize, fills_block: bool, now: Monotonic) -> bool {
         let is_lone = entries == 1 && self.last <= 1;
         // A write of full blocks may leave the hurried entry for the next one.
-        if fills_block || std::mem::take(&mut self.is_hurried) || is_lone {
+        if fills_block || std::mem::take(&mut self.skips_group_commit) || is_lone {
             if self.since.take().is_some() {
                 self.next_pause = 0;
             }

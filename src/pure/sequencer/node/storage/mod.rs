@@ -254,8 +254,8 @@ impl Storage {
     pub(super) fn propose(&mut self, core: &mut Core, ticket: Ticket, proposal: Proposal) {
         match self.may_write(core, &proposal) {
             MayWrite::Yes => {
-                let Proposal { id, payload, until_clean, is_hurried, .. } = proposal;
-                if is_hurried {
+                let Proposal { id, payload, until_clean, skips_group_commit, .. } = proposal;
+                if skips_group_commit {
                     self.log.group_commit.hurry();
                 }
                 core.requests.push(id, payload);
