@@ -66,15 +66,11 @@
 //! A member that lacks too much of the log gets the whole state instead. It keeps its own state until the new one is
 //! complete, and then restarts from it within the same process.
 //!
-//! ```text
-//! Idle --Raft takes the snapshot--> Saving --term and vote are durable--> Saved --> Restarting --> a new start
-//! ```
-//!
 //! 1. The leader makes a database in etcd's format from a view, slice by slice, and sends it
 //!    (`edge/member/shard/snapshots.rs`, `pure/consensus/peers/snapshots.rs`).
 //! 2. The member writes it to `member/received-snapshot` while it goes on serving (`etcd/received.rs` gives the jobs,
 //!    `edge/platform/disk/received.rs` carries them out).
-//! 3. When it is complete and durable, Raft gets the message. If Raft takes it, the state machine above begins
+//! 3. When it is complete and durable, Raft gets the message. If Raft takes it, the node stops changing its state
 //!    (`node/install.rs`). Readers still see the old state. Other requests wait.
 //! 4. A mark with the member's term and vote is written to the folder. From here on the next start takes the new state,
 //!    even after a crash.

@@ -133,7 +133,8 @@ pub struct Node {
     auto_compactor: AutoCompactor,
     tokens: Tokens,
     reported_alarms: ReportedAlarms,
-    install: SnapshotInstall,
+    /// `None` while the member serves. Each entry point of the loop asks for this once.
+    install: Option<SnapshotInstall>,
     timeline: Timeline,
 }
 
@@ -191,7 +192,7 @@ impl Node {
             hashes: Hashes::default(),
             auto_compactor: AutoCompactor::off(),
             reported_alarms: ReportedAlarms::new(alarms),
-            install: SnapshotInstall::default(),
+            install: None,
             timeline: Timeline::default(),
         }
     }
@@ -229,8 +230,8 @@ impl Node {
         self.core.now = now;
         let ToSequencer { ticket, ask } = request;
         let core = &mut self.core;
-        if self.install.has_begun() && !ask.is_answered_locally() {
-            return self.install.hold(core, ticket);
+        if let Some(install) = self.install.as_mut().filter(|_| !ask.is_answered_locally()) {
+            return install.hold(core, ticket);
         }
         match ask {
             Ask::Propose(proposal) => self.storage.propose(core, ticket, proposal),
@@ -278,8 +279,8 @@ impl Node {
         let core = &mut self.core;
         #[cfg(any(test, feature = "testing"))]
         core.message_log.note_received(&message);
-        if self.install.has_begun() {
-            self.install.answer(core, &message);
+        if let Some(install) = &self.install {
+            install.answer(core, &message);
             return Ok(());
         }
         if self.membership.take_own_removal(core, &message) || !self.storage.takes(core, &message) {
@@ -355,8 +356,8 @@ impl Node {
             Event::SnapshotSent { member, has_arrived } => {
                 core.raft.handle_snapshot_sent(member, has_arrived)
             }
-            Event::RestoreSaved => self.install.saved(),
-            Event::Restarting => self.install.restart(core),
+            Event::RestoreSaved => self.install.iter_mut().for_each(|install| install.is_saved = true),
+            Event::Restarting => self.install.get_or_insert_default().restart(core),
             Event::FileDamaged(name) => self.storage.file_damaged(core, name),
             Event::Blocked(time) => self.leases.did_not_listen(time, now),
             Event::KeepAlivesHeld(are_held) => self.leases.are_keepalives_held = are_held,
@@ -422,19 +423,21 @@ impl Node {
     pub fn turn(&mut self, now: Monotonic) -> bool {
         self.core.now = now;
         let lists_wait = self.leases.list_ids(&mut self.core);
-        if self.install.has_begun() {
+        if self.install.is_some() {
             // Readers still see what is committed, but nothing else begins.
             self.apply_entries();
             self.flush();
             return !self.core.committed.is_empty() || self.apply.is_running() || lists_wait;
         }
         self.do_what_is_due();
-        self.feed_raft();
+        let still_serves = self.feed_raft();
         self.apply_entries();
         self.reported_alarms.turn(&mut self.core);
         // The results of applying, such as an election or proposals of this member, do not have to wait for
         // another event.
-        self.feed_raft();
+        if still_serves {
+            self.feed_raft();
+        }
         while let Some(readers) = self.read_index.take_applied(self.core.applied) {
             readers.for_each(|reader| self.answer_read(reader));
         }
@@ -483,7 +486,7 @@ impl Node {
             install,
             timeline: _,
         } = self;
-        if install.has_begun() {
+        if install.is_some() {
             return None;
         }
         let timeouts = [
@@ -595,7 +598,7 @@ impl Node {
             Some((Requester::Member(request), found)) => {
                 // This state is no longer that of the cluster. If a compaction has left no key, a member that
                 // compares hashes may find another one, as with etcd.
-                let found = if self.install.has_begun() { Err(OutOfReach::Compacted) } else { found };
+                let found = if self.install.is_some() { Err(OutOfReach::Compacted) } else { found };
                 let answer = hashes::answer(found, core.applier.store().revision());
                 core.effects.push_back(Effect::Answer(request, answer));
             }
@@ -623,7 +626,7 @@ impl Node {
     /// True once a leader's snapshot has replaced the state of this member, which then does nothing more with
     /// its old state.
     pub fn is_replaced(&self) -> bool {
-        self.install.has_begun() || self.core.raft.is_replaced()
+        self.install.is_some() || self.core.raft.is_replaced()
     }
 
     /// The methods with which tests change and observe the member.
@@ -638,7 +641,7 @@ impl Node {
         };
         Testing {
             core: &mut self.core,
-            is_replaced: self.install.has_begun(),
+            is_replaced: self.install.is_some(),
             expires_leases: self.leases.deadlines.is_some(),
             queues,
         }
@@ -666,9 +669,9 @@ impl Node {
             self.publish_if(Startup::Replaying);
         }
         if let Some(until) = self.core.take_lost_until() {
-            self.give_up_requests(until);
+            self.give_up_requests(until, Core::refuse);
         }
-        self.give_up_requests(self.core.now);
+        self.give_up_requests(self.core.now, Core::refuse);
         let core = &mut self.core;
         self.leader_queries.turn(core, &mut self.leases, &mut self.read_index, &mut self.membership);
         self.membership.turn(core);
@@ -676,21 +679,19 @@ impl Node {
         self.versions.turn(core);
         self.corruption.turn(core, &mut self.hashes);
         let late = self.read_index.turn(core);
-        self.give_up_reads(late);
+        self.give_up_reads(late, Core::refuse);
     }
 
-    /// Passes new requests to Raft, and carries out the results.
-    fn feed_raft(&mut self) {
-        if self.install.has_begun() {
-            return;
-        }
+    /// Passes new requests to Raft, and carries out the results. Returns false if Raft has taken a snapshot.
+    fn feed_raft(&mut self) -> bool {
         self.leases.propose_revokes(&mut self.core);
         self.core.requests.propose(&mut self.core.raft);
         while let Some(effect) = self.core.raft.poll_effect() {
             let core = &mut self.core;
             match effect {
                 RaftEffect::Persist(persist) if persist.snapshot.is_some() => {
-                    return self.begin_install(persist.hard_state);
+                    self.begin_install(persist.hard_state);
+                    return false;
                 }
                 RaftEffect::Persist(persist) => self.storage.log.append(persist),
                 RaftEffect::Send { message, after } => self.outbox.send(core, message, after),
@@ -709,6 +710,7 @@ impl Node {
             }
         }
         self.storage.request_segments(&mut self.core);
+        true
     }
 
     fn leader_changed(&mut self, term: Term, leader: Option<MemberId>) {
@@ -727,18 +729,20 @@ impl Node {
         self.leader_queries.leader_changed(core);
         self.hand_over.leader_changed(leader.is_some(), core.now);
         let late = self.read_index.turn(core);
-        self.give_up_reads(late);
+        self.give_up_reads(late, Core::refuse);
     }
 
     /// Begins to replace the state of this member by a leader's snapshot. Everything that waits for the
     /// cluster is given up.
     fn begin_install(&mut self, hard_state: HardState) {
-        self.install.begin();
+        let mut install = SnapshotInstall::default();
+        let mut hold = |core: &mut Core, ticket, _| install.hold(core, ticket);
         self.outbox.clear();
         self.core.effects.push_back(Effect::Restore(hard_state));
-        self.give_up_requests(self.core.now + self.core.request_timeout());
+        self.give_up_requests(self.core.now + self.core.request_timeout(), &mut hold);
         let readers = self.read_index.take_all();
-        self.give_up_reads(readers);
+        self.give_up_reads(readers, hold);
+        self.install = Some(install);
     }
 
     fn ask_leader(&mut self, recipient: Recipient, question: Question) {
@@ -849,14 +853,12 @@ impl Node {
         }
     }
 
-    /// Gives up the requests whose time ends at `until` or earlier.
-    fn give_up_requests(&mut self, until: Monotonic) {
+    /// Gives up the requests whose time ends at `until` or earlier. `refuse` gets those for which nothing was done.
+    fn give_up_requests(&mut self, until: Monotonic, mut refuse: impl FnMut(&mut Core, Ticket, Refusal)) {
         while let Some((waiter, is_withdrawn)) = self.core.requests.take_late(until) {
             let core = &mut self.core;
             match waiter {
-                Waiter::Client(ticket) if is_withdrawn && self.install.has_begun() => {
-                    self.install.hold(core, ticket);
-                }
+                Waiter::Client(ticket) if is_withdrawn => refuse(core, ticket, Refusal::NotProposed),
                 Waiter::Client(ticket) | Waiter::ClientAfterCleaning(ticket) => {
                     let refusal = if is_withdrawn { Refusal::NotProposed } else { core.timeout_refusal() };
                     core.refuse(ticket, refusal);
@@ -902,12 +904,11 @@ impl Node {
         }
     }
 
-    fn give_up_reads(&mut self, readers: Vec<Reader>) {
+    fn give_up_reads(&mut self, readers: Vec<Reader>, mut refuse: impl FnMut(&mut Core, Ticket, Refusal)) {
         let core = &mut self.core;
         for reader in readers {
             match reader {
-                Reader::Client(ticket) if self.install.has_begun() => self.install.hold(core, ticket),
-                Reader::Client(ticket) => core.refuse(ticket, Refusal::TimedOut),
+                Reader::Client(ticket) => refuse(core, ticket, Refusal::TimedOut),
                 Reader::Comparison => self.corruption.give_up(),
                 Reader::Learner => self.membership.vote_refused(core),
             }
