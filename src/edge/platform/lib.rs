@@ -41,7 +41,9 @@
 //! | How do writes of other files leave the disk to the log, and which of them bypass the page cache? | `disk/aside.rs`; `pure/store/mvcc/segments.rs`, `is_short_lived`, chooses the segments |
 //! | When does the store lie in huge pages? | `os/huge_pages.rs` |
 //! | What happens when a write or a sync of the log fails? | `disk/writes.rs` decides that it has failed, and `edge/member/server/program.rs` ends the process |
-//! | What is in the data directory, and who may use it? | `disk/layout.rs`, `disk/directory.rs`; `disk/relocate.rs` moves the data of earlier releases below `member` |
+//! | What is in the data directory? | `disk/layout.rs`, `disk/directory.rs`; `disk/relocate.rs` moves the data of earlier releases below `member` |
+//! | What keeps two servers from using one data directory? | `disk/lock.rs` |
+//! | How are the files of the log made and opened, and when is O_DIRECT used? | `disk/segments.rs` |
 //! | Which form do log lines have? | `log/mod.rs` |
 //! | Which file does a name in `--log-outputs` stand for? | `log/sink.rs` |
 //! | Where do log lines go, and what happens if a write fails, as on a full disk? | `log/outputs.rs` |

@@ -1,35 +1,22 @@
-//! The data directory: its checks, its lock and its segment files.
+//! The data directory: how it is opened and checked, its notes, and the errors with their advice.
 
 use std::error::Error;
 use std::fmt;
-use std::fs::{self, DirBuilder, File, OpenOptions};
-use std::io::{self, Read, Write};
-use std::os::fd::{AsFd, AsRawFd, RawFd};
-use std::os::unix::fs::{DirBuilderExt, FileExt, OpenOptionsExt, PermissionsExt};
+use std::fs::{self, DirBuilder, File};
+use std::io::{self, Write};
+use std::os::fd::{AsRawFd, RawFd};
+use std::os::unix::fs::{DirBuilderExt, PermissionsExt};
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
-use std::thread::sleep;
 use std::time::Duration;
 
-use super::aside::{Aside, PageCache, refuses_direct};
-use super::layout::{MEMBER, OWN, UNFINISHED_IMPORT, home, is_there, make_link, own_folder, remove_if_there};
+use super::layout::{MEMBER, OWN, UNFINISHED_IMPORT, home, is_there, make_link, remove_if_there};
+use super::lock::{LOCK, take_lock};
 use super::relocate::remove_leftovers;
+use super::segments::{LogFiles, segment_number};
 use super::{DataFiles, Mirror, ReceivedFiles, has_data_of_etcd};
 use crate::io::FileError;
-use crate::os::buffer::AlignedBuffer;
-use crate::os::system;
-use etchd_stdx::limits::files::WRITE_BYTES;
-use etchd_stdx::limits::log::{BLOCK_BYTES, LOCK_RETRY_MILLISECONDS, SHARED_LOCK_RETRY_MILLISECONDS};
+use etchd_stdx::limits::log::LOCK_RETRY_MILLISECONDS;
 use etchd_store::files::FileName;
-
-/// How quickly a segment is filled with zeros.
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Pace {
-    /// Somebody waits for it.
-    AtOnce,
-    /// The running log gets its time on the disk.
-    Aside,
-}
 
 /// Where the data is, and how it is written.
 #[derive(Clone, Debug)]
@@ -51,9 +38,6 @@ pub enum Syncs {
     Off,
 }
 
-/// Name of the file that a server locks.
-pub(super) const LOCK: &str = "LOCK";
-
 /// Name of the file that [`DataDirectory::former_log`] reads.
 const LOG_NOTE: &str = "log-path";
 
@@ -70,38 +54,6 @@ pub struct DataDirectory {
     mirror: Option<Mirror>,
     warnings: Vec<String>,
 }
-
-/// The log's directory, with the names and files of the segments. Clones are cheap and refer to the same
-/// files.
-#[derive(Clone, Debug)]
-pub struct LogFiles {
-    path: PathBuf,
-    syncs: Syncs,
-    /// Behaves as if the file system refused O_DIRECT.
-    refuses_direct: bool,
-    /// Tests set this to pretend that the file system is of this kind.
-    assumed_kind: Option<i64>,
-}
-
-/// A segment that is open for the running log's writes.
-#[derive(Debug)]
-pub(crate) struct SegmentFile {
-    pub(crate) file: Arc<File>,
-    /// True if the file is open with O_DIRECT. Otherwise writes go through the page cache, one at a time (see
-    /// `writes`).
-    pub(crate) direct: bool,
-    /// True if a write with the flag `RWF_DSYNC` is durable as soon as it has ended.
-    pub(crate) keeps_flag: bool,
-}
-
-/// The kernel's `BTRFS_SUPER_MAGIC`, which `fstatfs` gives for btrfs.
-const BTRFS: i64 = 0x9123_683E;
-
-/// Magic numbers of the file systems that are known to make a write with `RWF_DSYNC` durable: ext2 to ext4,
-/// XFS, btrfs, F2FS, ZFS, tmpfs, and overlayfs, which passes the flag on. FUSE, virtiofs and 9p accept the
-/// flag and ignore it for direct writes, so the data may still be in a cache of the server behind them. On
-/// all file systems that are not listed, an `fdatasync` follows each write.
-const KEEP_FLAG: [i64; 7] = [0xEF53, 0x5846_5342, BTRFS, 0xF2F5_2010, 0x2FC1_2FC1, 0x0102_1994, 0x794C_7630];
 
 /// Why the data directory can't be used.
 #[derive(Debug)]
@@ -373,265 +325,6 @@ impl DataDirectory {
     }
 }
 
-impl LogFiles {
-    /// Returns the log's directory.
-    pub fn path(&self) -> &Path {
-        &self.path
-    }
-
-    /// Returns whether writes wait for the disk.
-    pub fn syncs(&self) -> Syncs {
-        self.syncs
-    }
-
-    /// Returns the numbers and sizes of all segments, in the order of their numbers.
-    pub fn segments(&self) -> Result<Vec<(u64, u64)>, DiskError> {
-        let failed = |error| self.failed("list the log's directory", error);
-        let mut segments = Vec::new();
-        for entry in fs::read_dir(&self.path).map_err(failed)? {
-            let entry = entry.map_err(failed)?;
-            if let Some(number) = entry.file_name().to_str().and_then(segment_number) {
-                segments.push((number, entry.metadata().map_err(failed)?.len()));
-            }
-        }
-        segments.sort_unstable();
-        Ok(segments)
-    }
-
-    /// Returns the sum of the segments' sizes in bytes.
-    #[cfg(any(test, feature = "internals"))]
-    pub fn bytes(&self) -> Result<u64, DiskError> {
-        Ok(self.segments()?.iter().map(|segment| segment.1).sum())
-    }
-
-    /// Reads a whole segment for recovery.
-    pub fn read_segment(&self, number: u64) -> Result<Vec<u8>, DiskError> {
-        let path = self.segment_path(number);
-        let read = || {
-            let mut file = File::open(&path)?;
-            let bytes = usize::try_from(file.metadata()?.len()).map_err(|_| io::ErrorKind::FileTooLarge)?;
-            let mut content = Vec::new();
-            content.try_reserve_exact(bytes)?;
-            system::prefer_huge_pages(content.spare_capacity_mut());
-            file.read_to_end(&mut content).map(|_| content)
-        };
-        read().map_err(|error| DiskError::Failed { action: "read log segment", path: path.clone(), error })
-    }
-
-    /// Reads the first `bytes` bytes of a segment, or all of it if it is shorter.
-    pub fn read_head(&self, number: u64, bytes: usize) -> Result<Vec<u8>, DiskError> {
-        let path = self.segment_path(number);
-        let mut head = Vec::with_capacity(bytes);
-        let read = File::open(&path).and_then(|file| file.take(bytes as u64).read_to_end(&mut head));
-        match read {
-            Ok(_) => Ok(head),
-            Err(error) => Err(DiskError::Failed { action: "read log segment", path, error }),
-        }
-    }
-
-    /// Makes a segment of `bytes` zeros. When this returns, the segment is durable and has its name.
-    pub fn create_segment(&self, number: u64, bytes: u64) -> Result<(), DiskError> {
-        self.make_segment(number, bytes, Pace::AtOnce).map_err(|error| DiskError::Failed {
-            action: "create log segment",
-            path: self.segment_path(number),
-            error: error.into(),
-        })
-    }
-
-    /// Writes a part of a segment and syncs it (unless syncs are off). Recovery uses this.
-    pub fn write_synced(&self, number: u64, offset: u64, bytes: &[u8]) -> Result<(), DiskError> {
-        let path = self.segment_path(number);
-        let write = || {
-            let file = OpenOptions::new().write(true).open(&path)?;
-            file.write_all_at(bytes, offset)?;
-            self.sync(&file)
-        };
-        write().map_err(|error| DiskError::Failed { action: "write log segment", path: path.clone(), error })
-    }
-
-    /// Makes all segments durable in the state in which they are read from here on. Data that a failed write
-    /// has left only in the cache is discarded.
-    pub fn settle(&self) -> Result<(), DiskError> {
-        for (number, _) in self.segments()? {
-            let path = self.segment_path(number);
-            let settle = || {
-                let file = File::open(&path)?;
-                self.sync(&file)?;
-                system::forget_cached(file.as_fd())
-            };
-            settle().map_err(|error| DiskError::Failed {
-                action: "sync log segment",
-                path: path.clone(),
-                error,
-            })?;
-        }
-        Ok(())
-    }
-
-    /// Makes a segment like [`LogFiles::create_segment`], but leaves time for the writes of the running log.
-    pub(crate) fn prepare_segment(&self, number: u64, bytes: u64) -> Result<(), FileError> {
-        self.make_segment(number, bytes, Pace::Aside)
-    }
-
-    fn make_segment(&self, number: u64, bytes: u64, pace: Pace) -> Result<(), FileError> {
-        let path = self.segment_path(number);
-        let unfinished = path.with_extension("tmp");
-        let result = self.fill_and_name(&unfinished, &path, bytes, pace);
-        if result.is_err() {
-            // Only the first error is reported. A file that can't be removed now is removed at the next
-            // start.
-            ignore_failed_cleanup(fs::remove_file(&unfinished));
-        }
-        result.map_err(no_space)
-    }
-
-    /// Renames a segment that is not needed any more to another number. Its old content, including the
-    /// header, names the old number and is therefore ignored.
-    pub fn recycle_segment(&self, old: u64, number: u64) -> Result<(), FileError> {
-        let recycle = || {
-            fs::rename(self.segment_path(old), self.segment_path(number))?;
-            self.sync(&File::open(&self.path)?)
-        };
-        recycle().map_err(no_space)
-    }
-
-    /// Does the work of `recycle_segment` for a start, which needs another type of error.
-    pub fn reuse_segment(&self, old: u64, number: u64) -> Result<(), DiskError> {
-        self.recycle_segment(old, number).map_err(|error| DiskError::Failed {
-            action: "use log segment",
-            path: self.segment_path(old),
-            error: error.into(),
-        })
-    }
-
-    /// Removes a segment.
-    pub fn remove_segment(&self, number: u64) -> Result<(), FileError> {
-        fs::remove_file(self.segment_path(number)).map_err(no_space)
-    }
-
-    fn fill_and_name(&self, unfinished: &Path, path: &Path, bytes: u64, pace: Pace) -> io::Result<()> {
-        if path.exists() {
-            return Err(io::ErrorKind::AlreadyExists.into());
-        }
-        let file = OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).open(unfinished)?;
-        // The free space is checked first, because an attempt that fails would take the last free bytes from
-        // everybody.
-        if system::available_bytes(file.as_fd())? < bytes {
-            return Err(io::Error::from_raw_os_error(libc::ENOSPC));
-        }
-        keep_room_for_writes(&file)?;
-        match system::preallocate(file.as_fd(), bytes) {
-            // Some file systems can't preallocate. The zeros below reserve the space as well.
-            Err(error) if error.raw_os_error() == Some(libc::EOPNOTSUPP) => {}
-            other => other?,
-        }
-        let mut zeros = AlignedBuffer::new(WRITE_BYTES);
-        zeros.room().fill(0);
-        let cache = if self.refuses_direct { PageCache::Fill } else { PageCache::Bypass };
-        let mut aside = (pace == Pace::Aside).then(|| Aside::new(&file, unfinished, cache, self.syncs));
-        for offset in (0..bytes).step_by(WRITE_BYTES) {
-            let part = &zeros.room()[..(bytes - offset).min(WRITE_BYTES as u64) as usize];
-            match &mut aside {
-                Some(aside) => _ = aside.write(part, offset)?,
-                None => file.write_all_at(part, offset)?,
-            }
-        }
-        if self.syncs == Syncs::On {
-            file.sync_all()?;
-        }
-        fs::rename(unfinished, path)?;
-        self.sync(&File::open(&self.path)?)
-    }
-
-    /// Opens a segment for the running log's writes, with O_DIRECT if the file system supports it.
-    pub(crate) fn open_segment(&self, number: u64) -> io::Result<SegmentFile> {
-        let path = self.segment_path(number);
-        let open = |flags| OpenOptions::new().read(true).write(true).custom_flags(flags).open(&path);
-        let opened = |file: File, direct| {
-            let kind = self.assumed_kind.map_or_else(|| system::file_system_kind(file.as_fd()), Ok)?;
-            Ok(SegmentFile { file: Arc::new(file), direct, keeps_flag: KEEP_FLAG.contains(&kind) })
-        };
-        let buffered = || opened(open(0)?, false);
-        if self.syncs == Syncs::Off {
-            return buffered();
-        }
-        let direct = match self.refuses_direct {
-            false => open(libc::O_DIRECT),
-            true => Err(io::Error::from_raw_os_error(libc::EINVAL)),
-        };
-        let file = match direct {
-            Err(error) if refuses_direct(&error) => return buffered(),
-            other => other?,
-        };
-        // Some file systems refuse O_DIRECT only at the first transfer, because of the alignment that they
-        // require.
-        let mut probe = AlignedBuffer::new(BLOCK_BYTES);
-        match file.read_at(probe.room(), 0) {
-            Err(error) if refuses_direct(&error) => buffered(),
-            Err(error) => Err(error),
-            Ok(_) => opened(file, true),
-        }
-    }
-
-    /// Returns whether the newest segment can be opened with O_DIRECT, or `None` if there is no segment.
-    pub(crate) fn opens_direct(&self) -> Option<bool> {
-        let (newest, _) = *self.segments().ok()?.last()?;
-        self.open_segment(newest).ok().map(|segment| segment.direct)
-    }
-
-    /// Returns the path of a segment's file.
-    pub fn segment_path(&self, number: u64) -> PathBuf {
-        self.path.join(format!("{number:016x}.log"))
-    }
-
-    /// Removes segments that did not get their final names because of a crash.
-    fn remove_unfinished(&self) -> Result<(), DiskError> {
-        let failed = |error| self.failed("tidy up the log's directory", error);
-        for entry in fs::read_dir(&self.path).map_err(failed)? {
-            let path = entry.map_err(failed)?.path();
-            let is_unfinished = path.extension().is_some_and(|extension| extension == "tmp")
-                && path
-                    .with_extension("log")
-                    .file_name()
-                    .and_then(|name| name.to_str())
-                    .is_some_and(|name| segment_number(name).is_some());
-            if is_unfinished {
-                fs::remove_file(&path).map_err(failed)?;
-            }
-        }
-        Ok(())
-    }
-
-    fn sync(&self, file: &File) -> io::Result<()> {
-        match self.syncs {
-            Syncs::On => file.sync_all(),
-            Syncs::Off => Ok(()),
-        }
-    }
-
-    fn failed(&self, action: &'static str, error: io::Error) -> DiskError {
-        DiskError::Failed { action, path: self.path.clone(), error }
-    }
-}
-
-/// Makes writes to an empty file of the log stay in its blocks. btrfs copies on write, so that each write would need new space,
-/// although space was reserved for it.
-pub(super) fn keep_room_for_writes(file: &File) -> io::Result<()> {
-    if system::file_system_kind(file.as_fd())? == BTRFS
-        && let Err(error) = system::write_in_place(file.as_fd())
-    {
-        tracing::warn!(%error, "btrfs copies the log on each write: a full disk will stop this server");
-    }
-    Ok(())
-}
-
-/// Parses the number in a name of the form `%016x.log`.
-pub(super) fn segment_number(name: &str) -> Option<u64> {
-    let digits = name.strip_suffix(".log")?;
-    let is_canonical = digits.len() == 16 && digits.bytes().all(|b| matches!(b, b'0'..=b'9' | b'a'..=b'f'));
-    is_canonical.then(|| u64::from_str_radix(digits, 16).ok())?
-}
-
 /// Makes a directory with mode 0700, or adds a warning if it exists with wider permissions.
 fn make_private_directory(path: &Path, warnings: &mut Vec<String>) -> Result<(), DiskError> {
     let failed = |action, error| DiskError::Failed { action, path: path.to_owned(), error };
@@ -701,64 +394,6 @@ fn mode_text(mode: u32) -> String {
     std::iter::once('d').chain(letters).collect()
 }
 
-/// Returns true if a server runs with this data directory, or an etcd.
-pub fn is_in_use(data_dir: &Path) -> bool {
-    let is_locked = |path: PathBuf| {
-        let lock = File::open(path);
-        lock.is_ok_and(|lock| share_lock(&lock).is_ok_and(|is_free| !is_free))
-    };
-    is_locked(own_folder(data_dir).join(LOCK)) || is_locked(data_dir.join("member/snap/db"))
-}
-
-/// Takes a lock for reading, or returns false if a server has it. One that has just ended holds it for a moment longer.
-pub fn share_lock(lock: &File) -> io::Result<bool> {
-    retry(Duration::from_millis(SHARED_LOCK_RETRY_MILLISECONDS), || system::try_lock_shared(lock.as_fd()))
-}
-
-/// Returns true as soon as `attempt` does, and false when the patience is over.
-pub(super) fn retry(patience: Duration, attempt: impl Fn() -> io::Result<bool>) -> io::Result<bool> {
-    const PAUSE: Duration = Duration::from_millis(2);
-    let mut waited = Duration::ZERO;
-    while !attempt()? {
-        if waited >= patience {
-            return Ok(false);
-        }
-        sleep(PAUSE);
-        waited += PAUSE;
-    }
-    Ok(true)
-}
-
-pub(super) fn take_lock(path: &Path, patience: Duration) -> Result<File, DiskError> {
-    const PROCESS_ID_BYTES_MAX: u64 = 16;
-    let failed = |error| DiskError::Failed { action: "lock", path: path.to_owned(), error };
-    let mut options = OpenOptions::new();
-    options.read(true).write(true).create(true).truncate(false).mode(0o600);
-    let lock = options.open(path).map_err(failed)?;
-    if !retry(patience, || system::try_lock(lock.as_fd())).map_err(failed)? {
-        let mut holder = String::new();
-        let read = (&lock).take(PROCESS_ID_BYTES_MAX).read_to_string(&mut holder);
-        let id = read.ok().and_then(|_| holder.trim().parse::<u32>().ok());
-        let holder = id.map_or("another process".into(), |id| format!("process {id}"));
-        return Err(DiskError::Locked { path: path.to_owned(), holder });
-    }
-    match name_holder(&lock) {
-        // The process id is only for an error message. A server has to start on a full disk, so that clients
-        // can delete keys.
-        Err(error) if matches!(error.raw_os_error(), Some(libc::ENOSPC | libc::EDQUOT)) => {}
-        named => named.map_err(failed)?,
-    }
-    Ok(lock)
-}
-
-/// Writes our process id into the lock file. It appears in the error message of a process that finds the file
-/// locked.
-fn name_holder(lock: &File) -> io::Result<()> {
-    let name = format!("{}\n", std::process::id());
-    lock.write_all_at(name.as_bytes(), 0)?;
-    lock.set_len(name.len() as u64)
-}
-
 /// Returns what an operator can do about a file that can't be used, or an empty text if there is no advice.
 pub fn advice_on(error: &io::Error) -> &'static str {
     match error.raw_os_error() {
@@ -784,7 +419,8 @@ pub(super) fn ignore_failed_cleanup(_result: io::Result<()>) {}
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::disk::Scratch;
+    use crate::disk::{Scratch, is_in_use};
+    use std::thread::sleep;
 
     fn mode_of(path: &Path) -> u32 {
         fs::metadata(path).expect("exists").permissions().mode() & 0o777

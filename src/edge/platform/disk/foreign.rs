@@ -19,9 +19,11 @@ use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use super::directory::{LOCK, retry, segment_number, sync_directory, sync_parent, write_note};
+use super::directory::{sync_directory, sync_parent, write_note};
 use super::layout::MEMBER;
+use super::lock::{LOCK, retry};
 use super::mirror::{MIRROR_NOTE, is_mirrored};
+use super::segments::segment_number;
 use crate::os::system;
 
 /// The text with which each note begins, also in older releases.

@@ -19,16 +19,17 @@ mod inline_writes;
 mod jobs;
 mod layout;
 mod loading;
+mod lock;
 mod mirror;
 mod received;
 mod relocate;
 #[cfg(any(test, feature = "testing"))]
 mod scratch;
+mod segments;
 mod writes;
 
-pub(crate) use directory::SegmentFile;
-pub use directory::{DataDirectory, DiskError, DiskOptions, LogFiles, Syncs};
-pub use directory::{advice_on, is_in_use, separate_log, share_lock, sync_directory, sync_parent};
+pub use directory::{DataDirectory, DiskError, DiskOptions, Syncs};
+pub use directory::{advice_on, separate_log, sync_directory, sync_parent};
 pub use discarded::Discarded;
 pub use files::DataFiles;
 pub(crate) use flush::Durability;
@@ -39,9 +40,12 @@ pub use layout::{
     own_folder, set_aside,
 };
 pub use loading::load_workers;
+pub use lock::{is_in_use, share_lock};
 pub use mirror::{Mirror, is_mirrored};
 pub use received::ReceivedFiles;
 pub use relocate::{Relocated, Relocation, bytes_below, outlives_member, outlives_snap, two_states};
 #[cfg(any(test, feature = "testing"))]
 pub use scratch::Scratch;
+pub use segments::LogFiles;
+pub(crate) use segments::SegmentFile;
 pub(crate) use writes::{Left, LogWrites};

@@ -27,12 +27,13 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use super::DiskError;
-use super::directory::{LOCK, sync_directory, take_lock};
+use super::directory::sync_directory;
 use super::foreign::{has_earlier_note, has_note, write_notes};
 use super::layout::{
     DISCARDED, IMPORTED, MEMBER, OWN, RECEIVED, has_former_layout, is_there, make_link, remove_if_there,
     set_aside,
 };
+use super::lock::{LOCK, take_lock};
 use crate::os::system;
 use etchd_stdx::limits::files::ROOM_AGAIN_BYTES;
 use etchd_stdx::limits::import::SYNC_BYTES;
@@ -293,7 +294,7 @@ fn copy(from: &Path, to: &Path, on_step: OnStep<'_>) -> io::Result<()> {
     let (source, mut part) = (File::open(from)?, Vec::new());
     let mut target = OpenOptions::new().write(true).create_new(true).mode(0o600).open(to)?;
     if from.extension().is_some_and(|extension| extension == "log") {
-        super::directory::keep_room_for_writes(&target)?;
+        super::segments::keep_room_for_writes(&target)?;
     }
     while read_part(&source, &mut part)? {
         target.write_all(&part)?;

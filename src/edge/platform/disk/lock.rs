@@ -1,0 +1,75 @@
+//! The lock by which only one process at a time uses a data directory.
+
+use std::fs::{File, OpenOptions};
+use std::io::{self, Read};
+use std::os::fd::AsFd;
+use std::os::unix::fs::{FileExt, OpenOptionsExt};
+use std::path::{Path, PathBuf};
+use std::thread::sleep;
+use std::time::Duration;
+
+use super::DiskError;
+use super::layout::own_folder;
+use crate::os::system;
+use etchd_stdx::limits::log::SHARED_LOCK_RETRY_MILLISECONDS;
+
+/// Name of the file that a server locks.
+pub(super) const LOCK: &str = "LOCK";
+
+/// Returns true if a server runs with this data directory, or an etcd.
+pub fn is_in_use(data_dir: &Path) -> bool {
+    let is_locked = |path: PathBuf| {
+        let lock = File::open(path);
+        lock.is_ok_and(|lock| share_lock(&lock).is_ok_and(|is_free| !is_free))
+    };
+    is_locked(own_folder(data_dir).join(LOCK)) || is_locked(data_dir.join("member/snap/db"))
+}
+
+/// Takes a lock for reading, or returns false if a server has it. One that has just ended holds it for a moment longer.
+pub fn share_lock(lock: &File) -> io::Result<bool> {
+    retry(Duration::from_millis(SHARED_LOCK_RETRY_MILLISECONDS), || system::try_lock_shared(lock.as_fd()))
+}
+
+/// Returns true as soon as `attempt` does, and false when the patience is over.
+pub(super) fn retry(patience: Duration, attempt: impl Fn() -> io::Result<bool>) -> io::Result<bool> {
+    const PAUSE: Duration = Duration::from_millis(2);
+    let mut waited = Duration::ZERO;
+    while !attempt()? {
+        if waited >= patience {
+            return Ok(false);
+        }
+        sleep(PAUSE);
+        waited += PAUSE;
+    }
+    Ok(true)
+}
+
+pub(super) fn take_lock(path: &Path, patience: Duration) -> Result<File, DiskError> {
+    const PROCESS_ID_BYTES_MAX: u64 = 16;
+    let failed = |error| DiskError::Failed { action: "lock", path: path.to_owned(), error };
+    let mut options = OpenOptions::new();
+    options.read(true).write(true).create(true).truncate(false).mode(0o600);
+    let lock = options.open(path).map_err(failed)?;
+    if !retry(patience, || system::try_lock(lock.as_fd())).map_err(failed)? {
+        let mut holder = String::new();
+        let read = (&lock).take(PROCESS_ID_BYTES_MAX).read_to_string(&mut holder);
+        let id = read.ok().and_then(|_| holder.trim().parse::<u32>().ok());
+        let holder = id.map_or("another process".into(), |id| format!("process {id}"));
+        return Err(DiskError::Locked { path: path.to_owned(), holder });
+    }
+    match name_holder(&lock) {
+        // The process id is only for an error message. A server has to start on a full disk, so that clients
+        // can delete keys.
+        Err(error) if matches!(error.raw_os_error(), Some(libc::ENOSPC | libc::EDQUOT)) => {}
+        named => named.map_err(failed)?,
+    }
+    Ok(lock)
+}
+
+/// Writes our process id into the lock file. It appears in the error message of a process that finds the file
+/// locked.
+fn name_holder(lock: &File) -> io::Result<()> {
+    let name = format!("{}\n", std::process::id());
+    lock.write_all_at(name.as_bytes(), 0)?;
+    lock.set_len(name.len() as u64)
+}
