@@ -29,7 +29,7 @@ use super::system::Scratch;
 const MEMBER: u64 = 7;
 
 /// A new member in an empty directory, assembled as the server does it.
-fn core<I: HostIo>(data: PathBuf) -> Loop<I> {
+fn core<I: HostIo>(data: PathBuf, stop: Arc<AtomicBool>) -> Loop<I> {
     let options = DiskOptions { data_dir: data, wal_dir: None, syncs: Syncs::On };
     let data = DataDirectory::open(&options).expect("opens the data directory");
     let config = wal::Config::standard();
@@ -54,7 +54,8 @@ fn core<I: HostIo>(data: PathBuf) -> Loop<I> {
     let ids = RequestIds::new(MEMBER, Clock.unix_millis());
     let node_config = node::Config { can_be_joined: false, ..node::Config::standard(MEMBER) };
     let front = front::Config::standard(MEMBER, MEMBER, ids, &mut Prng::new(1));
-    let wiring = Wiring { cores: 1, connections_max: 100 };
+    let mut wiring = Wiring { cores: 1, connections_max: 100, ..Wiring::default() };
+    wiring.has_to_stop = Some(Box::new(move || stop.load(Ordering::SeqCst)));
     let parts = assemble(log, raft, node_config, front, wiring).remove(0);
     let wakers = vec![io.waker()];
     Loop::new(io, parts, wakers)
@@ -85,7 +86,8 @@ fn end_by_failed_writes<I: HostIo + Faults>() {
     ];
     for (name, damage) in damages {
         let scratch = Scratch::new("fault");
-        let mut core = core::<I>(scratch.0.join("data"));
+        let too_many = Arc::new(AtomicBool::new(false));
+        let mut core = core::<I>(scratch.0.join("data"), Arc::clone(&too_many));
         let mut busy = true;
         while !core.sequencer().node.status().is_ready() {
             busy = core.turn(busy).expect("the disk is fine so far");
@@ -100,9 +102,7 @@ fn end_by_failed_writes<I: HostIo + Faults>() {
             if counts && good.fetch_sub(1, Ordering::SeqCst) <= 0 { damage(result) } else { result }
         })));
         // Puts are sent one at a time, so that each is one log write.
-        let (too_many, waker) = (Arc::new(AtomicBool::new(false)), core.io().waker());
-        let asked = Arc::clone(&too_many);
-        core.stop_when(Box::new(move || asked.load(Ordering::SeqCst)));
+        let waker = core.io().waker();
         let client = std::thread::spawn(move || {
             let mut client = Client::connect(&Endpoint::Tcp(address.port())).expect("connects");
             armed.store(true, Ordering::SeqCst);

@@ -8,7 +8,7 @@ use etchd_clients::front::resolve;
 use etchd_clients::gateway;
 use etchd_clients::gateway::socket::SocketText;
 use etchd_consensus::cluster::registry::{self, Registry};
-use etchd_consensus::peers::{self, Answer, ConnectionId, Contact, Effect, Peers};
+use etchd_consensus::peers::{self, Answer, ConnectionId, Contact, Effect, Peers, SnapshotEvent};
 use etchd_consensus::raft::MemberId;
 use etchd_consensus::wal::{
     self, Outcome, Recovery, RecoveryStart, Refused, SEGMENT_HEADER_BYTES, SegmentBlock,
@@ -522,9 +522,11 @@ pub fn carry_out(peers: &mut Peers) -> (Vec<ConnectionId>, Vec<u8>) {
                 peers.handle_written(NOW, connection);
             }
             Effect::Asked { request, .. } => peers.answer(NOW, request, &Answer::InternalError),
-            Effect::SnapshotEnds(connection) => peers.answer_snapshot(NOW, connection, Ok(())),
-            Effect::SnapshotWanted(to) => peers.send_snapshot_part(to, &[]),
-            Effect::SnapshotPart { connection, bytes } => {
+            Effect::Snapshot(SnapshotEvent::Ends(connection)) => {
+                peers.answer_snapshot(NOW, connection, Ok(()))
+            }
+            Effect::Snapshot(SnapshotEvent::Wanted(to)) => peers.send_snapshot_part(to, &[]),
+            Effect::Snapshot(SnapshotEvent::Part { connection, bytes }) => {
                 peers.handle_snapshot_kept(NOW, connection, bytes.len());
             }
             _ => {}

@@ -23,6 +23,7 @@
 //! | question | place |
 //! |---|---|
 //! | How do requests and replies pass between the shards and the sequencer? | `shard/sequencer.rs`; the mailboxes are in `stdx/mesh/` |
+//! | What does only the first core do? | `shard/first.rs` |
 //! | Which thread serves a new connection? | `shard/placement.rs` |
 //! | How short may a lease be? | `config/sequencer.rs` computes it, and `pure/state/apply/mod.rs`, `grant`, raises shorter ones |
 //! | What happens at a start on the data directory of an etcd? | `import/take_over.rs` |

@@ -35,35 +35,17 @@ struct Core {
 }
 
 impl Cores {
-    /// Creates all cores. The first core asks `stop` whether it has to stop.
-    pub(super) fn new(
-        world: &Rc<RefCell<World>>,
-        member: usize,
-        parts: Vec<CoreParts<SimSocket>>,
-        stop: Box<dyn FnMut() -> bool>,
-    ) -> Cores {
+    /// Creates all cores.
+    pub(super) fn new(world: &Rc<RefCell<World>>, member: usize, parts: Vec<CoreParts<SimSocket>>) -> Cores {
         let ios: Vec<SimIo> = (0..parts.len()).map(|core| SimIo::new(world, member, core)).collect();
         let wakers: Vec<_> = ios.iter().map(SimIo::waker).collect();
         let loops = ios.into_iter().zip(parts).map(|(io, parts)| Loop::new(io, parts, wakers.clone()));
         let core = |work| Core { work: Some(work), busy: true, until: None, paused_until: 0 };
-        let mut cores = Cores(loops.map(core).collect());
-        cores.first().stop_when(stop);
-        cores
+        Cores(loops.map(core).collect())
     }
 
     fn first(&mut self) -> &mut Loop<SimIo> {
         self.0[FIRST].work.as_mut().expect("the life ends with its first core")
-    }
-
-    /// Connects the member with the others, which reach it at its first listener. When it has received a
-    /// snapshot, it continues for `turns` more turns, which stand for the time that the next start takes to
-    /// prepare.
-    pub(super) fn link(&mut self, links: Links, mut turns: u64) {
-        self.first().set_links(links, 1);
-        self.first().restart_when(Box::new(move || {
-            turns = turns.saturating_sub(1);
-            turns == 0
-        }));
     }
 
     /// True if the member has published its attributes.

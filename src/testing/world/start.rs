@@ -284,19 +284,24 @@ pub(super) fn start(
         ..node::Config::standard(identity.member_id)
     };
     let front = front_config(&world.borrow(), identity, ids, &mut seeds);
-    let wiring = Wiring { cores: plan.cores, connections_max: u64::MAX };
-    let parts = assemble(log, raft, node_config, front, wiring);
     let asked = {
         let machine = &mut world.borrow_mut().machines[number];
         machine.running = true;
         Arc::clone(&machine.stop_asked)
     };
-    let mut cores = Cores::new(world, number, parts, Box::new(move || asked.load(Ordering::Relaxed)));
+    let mut wiring = Wiring { cores: plan.cores, connections_max: u64::MAX, ..Wiring::default() };
+    wiring.has_to_stop = Some(Box::new(move || asked.load(Ordering::Relaxed)));
     if plan.has_others() {
-        let mut links = links(identity, number, &member_config);
-        links.set_stream_bytes_max(plan.flow.stream);
-        cores.link(links, seeds.below(10));
+        wiring.links.insert(links(identity, number, &member_config)).set_stream_bytes_max(plan.flow.stream);
+        wiring.peer_listeners = 1;
+        // These turns stand for the time that the start from a received snapshot takes to prepare.
+        let mut turns = seeds.below(10);
+        wiring.may_restart = Some(Box::new(move || {
+            turns = turns.saturating_sub(1);
+            turns == 0
+        }));
     }
+    let mut cores = Cores::new(world, number, assemble(log, raft, node_config, front, wiring));
     for front in cores.fronts() {
         if plan.guest().is_some() {
             // Listeners for members don't count there.

@@ -12,9 +12,8 @@ mod program;
 mod threads;
 
 use std::cell::Cell;
-use std::rc::Rc;
-use std::sync::Arc;
 use std::sync::mpsc::{Receiver, TryRecvError, channel};
+use std::sync::{Arc, Mutex};
 use std::thread::{self, JoinHandle};
 
 use self::join::discover_members;
@@ -26,7 +25,7 @@ use crate::entrance::{self, Entrance, connections_max};
 use crate::import;
 use crate::recovery::{self, Loaded, Log, data_error, log_is_gone};
 use crate::shard::assemble::{Wiring, assemble};
-use crate::shard::{Links, Loop, Stopped};
+use crate::shard::{Condition, Links, Loop, Stopped};
 use crate::start::{DAMAGED_ADVICE, PEER_ADDRESS, StartError, Stop};
 use crate::status::metrics::Feature;
 use crate::traces;
@@ -379,24 +378,26 @@ fn run_member<I: HostIo>(
         ..node::Config::standard(identity.member_id)
     });
     let front_config = front_config(&config, identity, ids, jwt, &mut seeds);
-    let wiring = Wiring { cores: config.threads.shards, connections_max };
-    let mut parts = assemble(log, raft, node_config, front_config, wiring);
-    parts.iter_mut().for_each(|parts| parts.secure.clone_from(&secure));
-    let (mut core, others) = threads.assign(io, parts);
+    let loaded = Arc::default();
+    let feature =
+        |(gate, is_on): (&Gate, &bool)| Feature { name: gate.name, stage: gate.stage_name(), is_on: *is_on };
+    let wiring = Wiring {
+        cores: config.threads.shards,
+        connections_max,
+        secure,
+        links: Some(links),
+        peer_listeners: peer_listeners.len(),
+        has_to_stop: Some(Box::new(|| signals::received().map(announce::stop).is_some())),
+        may_restart: Some(prepared(config.clone(), io.waker(), Arc::clone(&loaded))),
+        features: GATES.iter().zip(&config.gates).map(feature).collect(),
+        certificate_ends: tls::CertificateEnds::watch(used_certificates(&config)),
+    };
+    let (mut core, others) = threads.assign(io, assemble(log, raft, node_config, front_config, wiring));
     core.sequencer().node.set_policy(config.sequencer.policy(has_data, leaves_others));
     core.sequencer().memory = Some(memory::Gauge::default());
     if let Some(unsaved) = unsaved {
         core.sequencer().node.keep_tokens(unsaved.tokens);
     }
-    let waker = core.io().waker();
-    let loaded = Rc::new(Cell::new(None));
-    core.restart_when(prepared(config.clone(), waker, Rc::clone(&loaded)));
-    let gates = GATES.iter().zip(&config.gates);
-    let feature =
-        |(gate, is_on): (&Gate, &bool)| Feature { name: gate.name, stage: gate.stage_name(), is_on: *is_on };
-    core.set_features(gates.map(feature).collect());
-    core.set_certificate_ends(tls::CertificateEnds::watch(used_certificates(&config)));
-    core.set_links(links, peer_listeners.len());
     core.io().listen(peer_listeners);
     // As with etcd, monitoring is served from now on. Clients are served when the member has replayed its log
     // and published itself.
@@ -430,11 +431,6 @@ fn run_member<I: HostIo>(
         announce::first_command(&config, &client_addresses);
     }
     program::announce_to_init();
-    core.stop_when(Box::new(move || {
-        let signal = signals::received();
-        signal.into_iter().for_each(announce::stop);
-        signal.is_some()
-    }));
     let stopped = core.run();
     Ok(ended(stopped, core, others, Vec::new(), &loaded))
 }
@@ -513,7 +509,7 @@ fn addresses(listeners: &[Listener]) -> Vec<String> {
 
 /// The returned function begins to prepare the restart when it is first called, and returns true when the
 /// preparation has ended. The result is then in `loaded`.
-fn prepared(config: Config, waker: Waker, loaded: Rc<Cell<Option<Loaded>>>) -> Box<dyn FnMut() -> bool> {
+fn prepared(config: Config, waker: Waker, loaded: Arc<Mutex<Option<Loaded>>>) -> Condition {
     let (mut over, mut is_over): (Option<Receiver<Option<Loaded>>>, _) = (None, false);
     Box::new(move || {
         let over = over.get_or_insert_with(|| {
@@ -528,7 +524,7 @@ fn prepared(config: Config, waker: Waker, loaded: Rc<Cell<Option<Loaded>>>) -> B
         });
         match over.try_recv() {
             Ok(found) => {
-                loaded.set(found);
+                *loaded.lock().expect("only this thread locks it") = found;
                 is_over = true;
             }
             Err(error) => is_over |= error == TryRecvError::Disconnected,
@@ -549,7 +545,7 @@ fn ended<I: HostIo>(
     mut core: Loop<I>,
     others: Vec<JoinHandle<()>>,
     mut listeners: Vec<Listener>,
-    loaded: &Cell<Option<Loaded>>,
+    loaded: &Mutex<Option<Loaded>>,
 ) -> Ended {
     Ended::Stopped(match stopped {
         Stopped::Restored => {
@@ -561,7 +557,11 @@ fn ended<I: HostIo>(
             for other in others {
                 other.join().expect("a core's thread that panics ends the process");
             }
-            return Ended::Restored(Kept { listeners, loaded: loaded.take(), unsaved });
+            return Ended::Restored(Kept {
+                listeners,
+                loaded: loaded.lock().expect("only this thread locks it").take(),
+                unsaved,
+            });
         }
         Stopped::Asked => signals::received().map_or(Stop::Finished, Stop::Signal),
         Stopped::Removed => {

@@ -3,12 +3,15 @@
 
 use std::sync::Arc;
 
+use super::control::{self, Gathering};
+use super::first::{Condition, FirstCore};
 use super::http::Http;
 use super::placement::{self, Acceptor, FIRST};
-use super::post::{Post, posts};
 use super::reports::ForeignClients;
-use super::{First, Sequencer, Shard, ShardSlot};
+use super::restart::Restart;
+use super::{Links, Role, Sequencer, Shard, ShardSlot};
 use crate::recovery::Log;
+use crate::status::metrics::Feature;
 use etchd_clients::front::{self, Front};
 use etchd_consensus::raft::Raft;
 use etchd_platform::tls;
@@ -23,20 +26,33 @@ pub struct CoreParts<S> {
     pub(super) core: usize,
     /// Only for a core that serves clients.
     pub(super) shard: Option<Shard>,
-    pub(super) first: Option<First>,
-    pub(super) post: Post<S>,
+    pub(super) role: Role<S>,
     /// Only if clients can use TLS.
-    pub(crate) secure: Option<tls::Secure>,
+    pub(super) secure: Option<tls::Secure>,
     pub(super) board: Arc<Board>,
 }
 
-/// The settings for connecting a member's cores.
-#[derive(Clone, Copy, Debug)]
+/// What connects a member's cores with each other and with the program around them.
+#[derive(Default)]
 pub struct Wiring {
     /// The number of cores, at least 1.
     pub cores: usize,
     /// The most client connections on all cores together.
     pub connections_max: u64,
+    /// Only if clients can use TLS.
+    pub secure: Option<tls::Secure>,
+    /// The connections to other members. A member that will always be alone has none.
+    pub links: Option<Links>,
+    /// The first listeners of the first core, up to this number, are for other members.
+    pub peer_listeners: usize,
+    /// Asked each time the first core was woken.
+    pub has_to_stop: Option<Condition>,
+    /// Asked in each turn after the member has received the state of another one. Until it is true, clients read the former state.
+    pub may_restart: Option<Condition>,
+    /// The feature gates, for the metrics.
+    pub features: Vec<Feature>,
+    /// The times at which certificates end, for the metrics.
+    pub certificate_ends: Arc<tls::CertificateEnds>,
 }
 
 /// Makes the parts of all cores, beginning with those of the first core. `front` is the configuration of the
@@ -48,8 +64,7 @@ pub fn assemble<S: Send>(
     front: front::Config,
     wiring: Wiring,
 ) -> Vec<CoreParts<S>> {
-    let Wiring { cores, connections_max } = wiring;
-    let member_id = log.identity.member_id;
+    let Wiring { cores, connections_max, .. } = wiring;
     let mut node = Node::new(node, raft, log.writer, front.ids.share(cores, cores + 1), log.restored);
     // There is one epoch slot for each core, and one for the metrics of the first core.
     let (publisher, mut readers) = published(node.view(), cores + 1);
@@ -89,29 +104,24 @@ pub fn assemble<S: Send>(
             foreign,
         });
     }
-    let sequencer = Sequencer::new(node, publisher, request_receivers, reply_senders);
-    let acceptor = Acceptor::new(&slots, connections_max);
-    let mut first = Some(First {
-        sequencer,
-        acceptor,
-        member_id,
-        features: Vec::new(),
-        certificate_ends: Arc::default(),
-        slots,
+    let (lines, channels): (_, Vec<_>) = (1..cores).map(|_| control::line()).unzip();
+    let first = FirstCore {
+        sequencer: Sequencer::new(node, wiring.links, publisher, request_receivers, reply_senders),
         views: metrics_views,
-    });
-    let parts = shards.into_iter().zip(posts(cores)).enumerate();
-    parts
-        .map(|(core, (shard, post))| {
-            let shard = placement::serves(core, cores).then_some(shard);
-            CoreParts {
-                core,
-                shard,
-                first: first.take(),
-                post,
-                secure: None,
-                board: Arc::clone(&front.board),
-            }
-        })
-        .collect()
+        acceptor: Acceptor::new(&slots, connections_max),
+        peer_listeners: wiring.peer_listeners,
+        lines,
+        gathering: Gathering::default(),
+        slots,
+        has_to_stop: wiring.has_to_stop,
+        restart: Restart::new(wiring.may_restart),
+        features: wiring.features,
+        certificate_ends: wiring.certificate_ends,
+    };
+    let roles = std::iter::once(Role::First(Box::new(first))).chain(channels.into_iter().map(Role::Other));
+    let parts = |(core, (shard, role))| {
+        let shard = placement::serves(core, cores).then_some(shard);
+        CoreParts { core, shard, role, secure: wiring.secure.clone(), board: Arc::clone(&front.board) }
+    };
+    shards.into_iter().zip(roles).enumerate().map(parts).collect()
 }

@@ -2,39 +2,33 @@
 //!
 //! Owns: the sockets to and from other members, and the connections that are being made. It passes their
 //! messages and answers to the node, and sends what the node wants to be sent.
-//! Not here: the protocol between members (`consensus::peers`), and the meaning of messages (`sequencer::node`).
+//! Not here: the protocol between members (`consensus::peers`), the meaning of messages (`sequencer::node`), and snapshots
+//! (`snapshots`).
 
-use std::collections::{BTreeMap, HashMap, HashSet};
-use std::io;
+use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 
 use super::reports;
-use super::snapshots::Outgoing;
+use super::snapshots::Snapshots;
 use crate::status::metrics::Peer;
-use etchd_consensus::cluster::{ETCD_CLUSTER_VERSION, Member, urls};
+use etchd_consensus::cluster::{Member, urls};
 use etchd_consensus::peers::{
     self, Answer, ConnectionId, Contact, DialFailed, Effect, PeerRequest, Peers, Question, QuestionId,
 };
-use etchd_consensus::raft::{HardState, MemberId, Message};
+use etchd_consensus::raft::{MemberId, Message};
 use etchd_consensus::wal::Identity;
 use etchd_platform::io::{ConnId, FileError, Io, SendPieces};
 use etchd_platform::log::repeats::Repeats;
 use etchd_platform::tls::{Clients, Event, Members, Received, Tunnel};
-use etchd_sequencer::etcd::received::{InstallMark, JobResult, Receiver};
-use etchd_sequencer::etcd::snap::encode_store;
-use etchd_sequencer::etcd::snapshot::Snapshot;
 use etchd_sequencer::node::{Asker, Event as NodeEvent, Node};
 use etchd_state::credentials::jwt::Jwt;
 use etchd_stdx::slab::Key;
 use etchd_stdx::time::Monotonic;
-use etchd_stdx::types::Revision;
 use etchd_store::files::{FileJob, JobToken};
 
-/// The time between the answer to the sender of a snapshot and the restart with that snapshot.
-const RESTART_DELAY: Duration = Duration::from_millis(50);
 /// Members that were removed are still sent committed entries for this time, so that they learn of their own
 /// removal.
 const LEAVING: Duration = Duration::from_secs(1);
@@ -61,18 +55,10 @@ pub struct Links {
     tunnels: HashMap<Key, Tunnel>,
     /// Connections that are closed as soon as the reason was sent to the other side.
     refused: HashSet<Key>,
-    /// Counts failed TLS connections and refused snapshots, so that the log does not repeat each one.
+    /// Counts failed TLS connections, so that the log does not repeat each one.
     failures: Repeats,
     identity: Identity,
-    /// Requests for snapshots that were not begun yet, and snapshots that are being sent.
-    wanted: Vec<Message>,
-    outgoing: BTreeMap<MemberId, Outgoing>,
-    /// The connection on which a snapshot arrives, and the message that Raft gets when it is complete.
-    incoming: Option<(ConnectionId, Message)>,
-    receiver: Receiver,
-    /// The time from which on this member restarts with a received snapshot, after Raft has accepted it. The loop
-    /// takes it.
-    restart_at: Option<Monotonic>,
+    pub(super) snapshots: Snapshots,
     /// The members that `peers` knows.
     members: Arc<Vec<Member>>,
     /// Members that were removed recently, with the time until which they are still sent messages.
@@ -106,11 +92,7 @@ impl Links {
             refused: HashSet::new(),
             failures: Repeats::default(),
             identity,
-            wanted: Vec::new(),
-            outgoing: BTreeMap::new(),
-            incoming: None,
-            receiver: Receiver::default(),
-            restart_at: None,
+            snapshots: Snapshots::default(),
             members: Arc::default(),
             leaving: Vec::new(),
             pieces: SendPieces::default(),
@@ -315,9 +297,9 @@ impl Links {
         self.peers.answer(now, request, answer);
     }
 
-    /// Queues a snapshot for a member that needs entries which are no longer in the log.
-    pub(super) fn send_snapshot(&mut self, message: Message) {
-        self.wanted.push(message);
+    /// Handles the end of a step in storing a received snapshot.
+    pub(super) fn received(&mut self, node: &mut Node, result: Result<(), FileError>, now: Monotonic) {
+        self.snapshots.handle_stored(result, &mut self.peers, node, now);
     }
 
     /// The counters about the other members.
@@ -338,98 +320,9 @@ impl Links {
         self.peers.set_stream_bytes_max(bytes);
     }
 
-    /// The floor of cleaning that is needed for snapshots that are being sent.
-    pub(super) fn floor(&self) -> Option<Revision> {
-        self.outgoing.values().map(|outgoing| outgoing.floor).min()
-    }
-
-    /// Notes that Raft has accepted the received snapshot, so that the next start uses it.
-    pub(super) fn restore(&mut self, HardState { term, vote, .. }: HardState) {
-        self.receiver.mark(InstallMark { identity: self.identity, term, vote });
-    }
-
-    /// After a state was received, returns once when this member has to restart with it.
-    pub(super) fn take_restart(&mut self) -> Option<Monotonic> {
-        self.restart_at.take()
-    }
-
     /// Adds members that others have named. A member that has just joined knows the cluster only from there.
     pub fn add_told(&mut self, members: &[Member]) {
         members.iter().map(contact).for_each(|told| self.peers.add_told(&told));
-    }
-
-    /// Continues with snapshots that are sent. Returns true if there is more to do at once.
-    fn turn_snapshots(&mut self, node: &mut Node, now: Monotonic) -> bool {
-        self.wanted.retain(|message| {
-            let Some((message, view)) = node.state_for(message) else { return true };
-            let version = view.cluster_version.as_deref().unwrap_or_default();
-            let store = encode_store(&view.members, &view.removed_members.ids, version);
-            if self.peers.send_snapshot(now, &message, &store) {
-                tracing::info!(
-                    to = format!("{:x}", message.to.0),
-                    "sending a snapshot: the log does not go back far enough"
-                );
-                self.outgoing.insert(message.to, Outgoing::new(Snapshot::new(&view, ETCD_CLUSTER_VERSION)));
-            } else {
-                node.handle_event(NodeEvent::SnapshotSent { member: message.to, has_arrived: false }, now);
-            }
-            false
-        });
-        let mut is_busy = !self.wanted.is_empty();
-        for (to, outgoing) in self.outgoing.iter_mut().filter(|(_, outgoing)| outgoing.is_wanted) {
-            let part = node.keys().and_then(|view| outgoing.step(&view));
-            is_busy |= part.is_none();
-            part.iter().for_each(|part| self.peers.send_snapshot_part(*to, part));
-        }
-        is_busy
-    }
-
-    /// Handles the end of a step in storing a received snapshot.
-    pub(super) fn received(&mut self, node: &mut Node, result: Result<(), FileError>, now: Monotonic) {
-        let Some(news) = self.receiver.handle_done(result) else { return };
-        let (connection, taken) = match (news, self.incoming.take()) {
-            (Ok(JobResult::Kept(bytes)), Some((connection, message))) => {
-                self.incoming = Some((connection, message));
-                return self.peers.handle_snapshot_kept(now, connection, bytes);
-            }
-            (Ok(_), Some((connection, message))) => {
-                let taken = node.handle_message(message);
-                (connection, taken.map_err(|refused| format!("{refused:?}")))
-            }
-            (Err(error), Some((connection, _))) => (connection, Err(io::Error::from(error).to_string())),
-            (marked, None) => {
-                match marked {
-                    Ok(_) => node.handle_event(NodeEvent::RestoreSaved, now),
-                    // Nothing that depends on the snapshot was acknowledged. This member may restart with its
-                    // former state, and is sent the snapshot again.
-                    Err(error) => {
-                        tracing::error!(error = %io::Error::from(error), "the state of another member can't be kept");
-                    }
-                }
-                // The delay gives the sender of the snapshot time to receive its answer.
-                self.restart_at = Some(now + RESTART_DELAY);
-                return;
-            }
-        };
-        if let Err(error) = &taken
-            && let Some(repeated) = self.failures.count(error.clone(), now)
-        {
-            let repeated = (repeated > 0).then_some(repeated);
-            tracing::error!(error, repeated, "a snapshot of another member can't be taken");
-        }
-        self.peers.answer_snapshot(now, connection, taken.as_ref().copied().map_err(String::as_str));
-    }
-
-    /// Begins to receive a snapshot. An earlier one that is incomplete is given up, because its sender is no
-    /// longer the leader, or has lost its connection.
-    fn begin_incoming(&mut self, node: &Node, connection: ConnectionId, message: Message, now: Monotonic) {
-        if node.is_replaced() {
-            return self.peers.answer_snapshot(now, connection, Err("another snapshot was taken"));
-        }
-        if let Some((former, _)) = self.incoming.replace((connection, message)) {
-            self.peers.answer_snapshot(now, former, Err("another snapshot comes"));
-        }
-        self.receiver.begin();
     }
 
     /// Does everything that is due, and passes received messages to the node. Returns true if the node has
@@ -451,13 +344,13 @@ impl Links {
         if !self.messages.is_empty() {
             self.peers.send(now, std::mem::take(&mut self.messages));
         }
-        let is_busy = self.turn_snapshots(node, now);
+        let is_busy = self.snapshots.turn(&mut self.peers, node, now);
         self.accepted.turn(now);
         self.carry_out_accepted(io, now);
         self.peers.handle_timeout(now);
         let has_news = self.carry_out(io, node, now)?;
         self.carry_out_accepted(io, now);
-        if let Some(job) = self.receiver.poll_job() {
+        if let Some(job) = self.snapshots.receiver.poll_job() {
             io.file_job(JobToken::Received, FileJob::Receive(job));
         }
         let may_forward = self.tell_forwarding_room(node, now);
@@ -558,41 +451,15 @@ impl Links {
                     }
                 }
                 Effect::Probed(probe) => self.peers.compare_clock(now, probe, io.unix_time()),
-                Effect::SnapshotWanted(to) => {
-                    has_news = true;
-                    if let Some(outgoing) = self.outgoing.get_mut(&to) {
-                        outgoing.is_wanted = true;
-                    }
+                Effect::Snapshot(event) => {
+                    has_news |= self.snapshots.handle(event, &mut self.peers, node, now)
                 }
-                Effect::SnapshotSent { to, is_done } => {
-                    has_news = true;
-                    self.outgoing.remove(&to);
-                    node.handle_event(NodeEvent::SnapshotSent { member: to, has_arrived: is_done }, now);
-                }
-                Effect::SnapshotBegins { connection, message, .. } => {
-                    self.begin_incoming(node, connection, message, now);
-                }
-                Effect::SnapshotPart { connection, bytes } if self.comes_by(connection) => {
-                    self.receiver.add(bytes);
-                }
-                Effect::SnapshotEnds(connection) if self.comes_by(connection) => self.receiver.end(),
-                Effect::SnapshotLost(connection) if self.comes_by(connection) => {
-                    self.incoming = None;
-                    self.receiver.give_up();
-                }
-                // These belong to a snapshot that was given up.
-                Effect::SnapshotPart { .. } | Effect::SnapshotEnds(_) | Effect::SnapshotLost(_) => {}
             }
         }
         while let Some(news) = self.peers.poll_news() {
             reports::log_link(&news, &self.identity);
         }
         Ok(has_news)
-    }
-
-    /// True if a snapshot arrives on this connection.
-    fn comes_by(&self, connection: ConnectionId) -> bool {
-        self.incoming.as_ref().is_some_and(|(of, _)| *of == connection)
     }
 
     fn with_socket(&self, connection: ConnectionId, act: impl FnOnce(ConnId)) {

@@ -10,11 +10,12 @@
 
 pub mod assemble;
 mod compress;
+mod control;
+mod first;
 mod http;
 mod links;
 mod load;
 mod placement;
-mod post;
 mod reports;
 mod restart;
 mod secure;
@@ -36,18 +37,18 @@ use std::time::Duration;
 use bytes::Bytes;
 
 pub use assemble::CoreParts;
+pub use first::{Condition, FirstCore};
 pub use links::Links;
 pub use sequencer::Sequencer;
 pub use slot::ShardSlot;
 
-use self::http::{Http, Numbers};
+use self::control::{ControlChannel, Line, ToFirst, ToOther};
+use self::http::Http;
 use self::load::Load;
-use self::placement::{Acceptor, FIRST};
-use self::post::{Post, ToFirst, ToOther, send_first};
+use self::placement::FIRST;
 use self::reports::ForeignClients;
-use self::restart::{DRAIN_BEFORE_RESTART, Restart, Step};
-use crate::status::debug;
-use crate::status::metrics::{self, Feature, Process, ShardCounts, Sources};
+use self::restart::{DRAIN_BEFORE_RESTART, Step};
+use crate::status::metrics::ShardCounts;
 use crate::traces;
 use etchd_clients::front::{Front, Outgoing, Peer, Records};
 use etchd_platform::io::{Completion, ConnId, Io, SendPieces, Waker};
@@ -82,19 +83,19 @@ pub struct Shard {
     foreign: ForeignClients,
 }
 
-/// The parts that only the first core has.
-struct First {
-    sequencer: Sequencer,
-    acceptor: Acceptor,
-    member_id: u64,
-    /// The feature gates, for the metrics.
-    features: Vec<Feature>,
-    /// The times at which certificates end, for the metrics.
-    certificate_ends: Arc<tls::CertificateEnds>,
-    /// The numbers that all shards announce.
-    slots: Arc<[ShardSlot]>,
-    /// The published view, for the metrics.
-    views: Reader<View>,
+/// What a core is to the others.
+enum Role<S> {
+    First(Box<FirstCore<S>>),
+    Other(ControlChannel<S>),
+}
+
+impl<S> Role<S> {
+    fn first(&mut self) -> &mut FirstCore<S> {
+        let Role::First(first) = self else {
+            unreachable!("only the first core has listeners, files and links")
+        };
+        first
+    }
 }
 
 /// Why an event loop has ended.
@@ -116,9 +117,9 @@ pub enum Stopped {
 pub struct Loop<I: Io> {
     io: I,
     core: usize,
+    /// `None` for a first core that only runs the sequencer.
     shard: Option<Shard>,
-    first: Option<First>,
-    post: Post<I::Socket>,
+    role: Role<I::Socket>,
     /// The TLS layer between the sockets and the sessions of this core's clients.
     secure: tls::Clients,
     /// The wakers of all cores, and whether each core has to be woken.
@@ -127,12 +128,8 @@ pub struct Loop<I: Io> {
     completions: Vec<Completion<I::Socket>>,
     pieces: SendPieces,
     transmit: Transmit,
-    /// The first listeners, up to this number, are for other members.
-    peer_listeners: usize,
-    stop: Box<dyn FnMut() -> bool>,
     /// While the core stops: the time at which the remaining connections are closed.
     stop_by: Option<Monotonic>,
-    restart: Restart,
     load: Load,
 }
 
@@ -142,7 +139,7 @@ const DRAIN: Duration = Duration::from_secs(5);
 impl<I: Io> Loop<I> {
     /// Makes the loop of a core. `wakers` are those of all cores, including this one.
     pub fn new(io: I, parts: CoreParts<I::Socket>, wakers: Vec<Waker>) -> Loop<I> {
-        let CoreParts { core, mut shard, first, post, secure, board } = parts;
+        let CoreParts { core, mut shard, role, secure, board } = parts;
         if let Some(shard) = &mut shard {
             shard.http.waker = Some(io.waker());
             shard.http.board = Arc::clone(&board);
@@ -153,48 +150,16 @@ impl<I: Io> Loop<I> {
             io,
             core,
             shard,
-            first,
-            post,
+            role,
             secure,
             to_wake: vec![false; wakers.len()],
             wakers,
             completions: Vec::new(),
             pieces: SendPieces::default(),
             transmit,
-            peer_listeners: 0,
-            stop: Box::new(|| false),
             stop_by: None,
-            restart: Restart::new(),
             load: Load::new(board),
         }
-    }
-
-    /// Sets the function that tells the first core when to stop. It is called each time the core was woken.
-    pub fn stop_when(&mut self, stop: Box<dyn FnMut() -> bool>) {
-        self.stop = stop;
-    }
-
-    /// Sets the function that tells if a restart can begin after this member has received the state of
-    /// another one. It is called in each turn of the first core. Until it returns true, clients read the
-    /// former state.
-    pub fn restart_when(&mut self, is_prepared: Box<dyn FnMut() -> bool>) {
-        self.restart.prepare_with(is_prepared);
-    }
-
-    /// Connects this member to others. The first `listeners` of the table are for their connections.
-    pub fn set_links(&mut self, links: Links, listeners: usize) {
-        self.sequencer().links = Some(links);
-        self.peer_listeners = listeners;
-    }
-
-    /// Sets the feature gates that the metrics show. Only for the first core.
-    pub(crate) fn set_features(&mut self, features: Vec<Feature>) {
-        self.first.as_mut().expect("the first core renders them").features = features;
-    }
-
-    /// Sets the times at which certificates end, for the metrics. Only for the first core.
-    pub(crate) fn set_certificate_ends(&mut self, ends: Arc<tls::CertificateEnds>) {
-        self.first.as_mut().expect("the first core renders them").certificate_ends = ends;
     }
 
     /// The interface to the kernel.
@@ -204,13 +169,13 @@ impl<I: Io> Loop<I> {
 
     /// The sequencer. Only for the first core.
     pub fn sequencer(&mut self) -> &mut Sequencer {
-        &mut self.first.as_mut().expect("the first core has the sequencer").sequencer
+        &mut self.role.first().sequencer
     }
 
     /// The newest view. Only for the first core.
     #[cfg(any(test, feature = "internals"))]
     pub fn views(&mut self) -> &mut Reader<View> {
-        &mut self.first.as_mut().expect("the first core has a reader of its own").views
+        &mut self.role.first().views
     }
 
     /// The shard, if this core serves clients.
@@ -224,7 +189,7 @@ impl<I: Io> Loop<I> {
     pub fn metrics(&mut self) -> String {
         let counts =
             self.shard.as_ref().map_or_else(ShardCounts::none, |shard| shard.http.counts(&shard.front));
-        self.first.as_mut().expect("the first core renders them").numbers(&counts).metrics
+        self.role.first().numbers(&counts).metrics
     }
 
     /// Runs until the core is asked to stop or the log fails.
@@ -260,7 +225,10 @@ impl<I: Io> Loop<I> {
                 now,
             );
         }
-        self.tell_if_blocked(due, now);
+        if let Role::First(first) = &mut self.role {
+            first.sequencer.node.handle_event(Event::KeepAlivesHeld(self.load.board.holds_keepalives()), now);
+            first.tell_if_blocked(self.io.blocked(), due.map_or(Duration::ZERO, |due| now.since(due)), now);
+        }
         for completion in completions.drain(..) {
             self.feed(completion, now)?;
         }
@@ -268,7 +236,7 @@ impl<I: Io> Loop<I> {
         if self.load.is_due(now) {
             self.report_usage(now);
         }
-        self.take_post(now);
+        self.take_messages(now);
         self.turn_secure(now);
         self.pass_requests();
         let mut busy = self.turn_sequencer(now);
@@ -283,45 +251,50 @@ impl<I: Io> Loop<I> {
             busy |= self.read();
             busy |= self.submit_sends(0);
         }
-        if let Some(First { sequencer, .. }) = &self.first {
-            busy |= sequencer.has_requests();
-        }
         self.announce_connections();
         if self.is_drained(now) {
             return Err(Stopped::Asked);
         }
-        if self.first.as_ref().is_some_and(|first| first.sequencer.is_removed) {
-            return Err(Stopped::Removed);
-        }
-        if let Some(unfit) = self.first.as_ref().and_then(|first| first.sequencer.node.status().fatal_error())
-        {
-            return Err(Stopped::Unfit(unfit.clone()));
-        }
-        let links = self.first.as_mut().and_then(|first| first.sequencer.links.as_mut());
-        if let Some(due) = links.and_then(Links::take_restart) {
-            self.restart.begin(due);
-        }
-        let has_clients = self.has_clients();
-        match self.restart.turn(has_clients, now) {
-            Step::Serve => {}
-            Step::Part => {
-                self.sequencer().node.handle_event(Event::Restarting, now);
-                self.io.keep_listeners();
-                self.send_clients_away(now, DRAIN_BEFORE_RESTART);
-                busy = true;
-            }
-            Step::End => return Err(Stopped::Restored),
-        }
+        busy |= self.end_turn_of_first(now)?;
         self.wake_others();
         Ok(busy)
+    }
+
+    /// Ends the loop if the member has to stop or to restart. Returns true if the first core has more to do at once.
+    fn end_turn_of_first(&mut self, now: Monotonic) -> Result<bool, Stopped> {
+        let has_clients = self.has_clients();
+        let Role::First(first) = &mut self.role else { return Ok(false) };
+        if first.sequencer.is_removed {
+            return Err(Stopped::Removed);
+        }
+        if let Some(unfit) = first.sequencer.node.status().fatal_error() {
+            return Err(Stopped::Unfit(unfit.clone()));
+        }
+        if let Some(due) = first.sequencer.links.as_mut().and_then(|links| links.snapshots.restart_at.take())
+        {
+            first.restart.begin(due);
+        }
+        match first.restart.turn(has_clients, now) {
+            Step::Serve => Ok(first.sequencer.has_requests()),
+            Step::Part => {
+                first.sequencer.node.handle_event(Event::Restarting, now);
+                self.io.keep_listeners();
+                self.send_clients_away(now, DRAIN_BEFORE_RESTART);
+                Ok(true)
+            }
+            Step::End => Err(Stopped::Restored),
+        }
     }
 
     /// The time that the next turn may wait for completions, if it is not busy.
     pub fn until_next_timeout(&self) -> Option<Duration> {
         let now = self.io.now();
-        let first = self.first.as_ref().and_then(|first| first.sequencer.next_timeout(now));
+        let (sequencer, restart) = match &self.role {
+            Role::First(first) => (first.sequencer.next_timeout(now), first.restart.next_timeout()),
+            Role::Other(_) => (None, None),
+        };
         let shard = self.shard.as_ref().and_then(|shard| shard.front.next_timeout());
-        let next = [first, shard, self.stop_by, self.restart.next_timeout(), self.secure.next_timeout()]
+        let next = [sequencer, restart, shard, self.stop_by, self.secure.next_timeout()]
             .into_iter()
             .flatten()
             .min()?;
@@ -330,10 +303,7 @@ impl<I: Io> Loop<I> {
 
     fn feed(&mut self, completion: Completion<I::Socket>, now: Monotonic) -> Result<(), Stopped> {
         match completion {
-            Completion::Incoming { socket, listener } => match listener.checked_sub(self.peer_listeners) {
-                Some(listener) => self.place(socket, listener, now),
-                None => self.with_links(|links, io| links.accept(io, socket, listener, now)),
-            },
+            Completion::Incoming { socket, listener } => self.accept(socket, listener, now),
             Completion::Received { conn, mut bytes } if self.is_links(conn) => {
                 self.with_links(|links, io| links.receive(io, conn, &mut bytes, now));
             }
@@ -383,7 +353,9 @@ impl<I: Io> Loop<I> {
                 self.serving().with_front(done);
             }
             Completion::Woken => {
-                if self.first.is_some() && self.stop_by.is_none() && (self.stop)() {
+                if let (Role::First(first), None) = (&mut self.role, self.stop_by)
+                    && first.has_to_stop.as_mut().is_some_and(|has_to_stop| has_to_stop())
+                {
                     self.io.stop_accepting();
                     self.begin_to_stop(now, DRAIN);
                 }
@@ -394,31 +366,25 @@ impl<I: Io> Loop<I> {
 
     /// True for connections to and from other members.
     fn is_links(&self, conn: ConnId) -> bool {
-        let links = self.first.as_ref().and_then(|first| first.sequencer.links.as_ref());
-        links.is_some_and(|links| links.has(conn))
+        matches!(&self.role, Role::First(first) if first.sequencer.links.as_ref().is_some_and(|links| links.has(conn)))
     }
 
     fn with_links(&mut self, act: impl FnOnce(&mut Links, &mut I)) {
-        let links = self.first.as_mut().and_then(|first| first.sequencer.links.as_mut());
-        act(links.expect("only the first core of a member with others has such connections"), &mut self.io);
+        act(self.role.first().sequencer.links(), &mut self.io);
     }
 
     fn serving(&mut self) -> &mut Shard {
         self.shard.as_mut().expect("only a serving core has connections")
     }
 
-    /// Passes a new client to a shard, or turns it away.
-    fn place(&mut self, socket: I::Socket, listener: usize, now: Monotonic) {
-        let first = self.first.as_mut().expect("the first core accepts");
-        let Some(core) = first.acceptor.choose(now) else { return };
-        if core == self.core {
-            return self.adopt(socket, listener, now);
-        }
-        let Post::First(lines, _) = &mut self.post else { unreachable!("the first core has all lines") };
-        if lines[core - 1].send_connection(socket, listener) {
-            self.to_wake[core] = true;
-        } else {
-            first.acceptor.take_back(core);
+    /// Takes a connection of another member, or passes a new client to a shard.
+    fn accept(&mut self, socket: I::Socket, listener: usize, now: Monotonic) {
+        let first = self.role.first();
+        let Some(listener) = listener.checked_sub(first.peer_listeners) else {
+            return first.sequencer.links().accept(&mut self.io, socket, listener, now);
+        };
+        if let Some(socket) = first.place(socket, listener, &mut self.to_wake, now) {
+            self.adopt(socket, listener, now);
         }
     }
 
@@ -450,12 +416,13 @@ impl<I: Io> Loop<I> {
 
     fn begin_to_stop(&mut self, now: Monotonic, within: Duration) {
         self.stop_by = Some(now + within);
-        if let Some(first) = &mut self.first {
+        if let Role::First(first) = &mut self.role {
             first.sequencer.node.handle_event(Event::Stopping, now);
+            if first.restart.is_parting() {
+                return;
+            }
         }
-        if !self.restart.is_parting() {
-            self.send_clients_away(now, within);
-        }
+        self.send_clients_away(now, within);
     }
 
     /// Asks the clients of all cores to end their connections.
@@ -463,84 +430,45 @@ impl<I: Io> Loop<I> {
         if let Some(shard) = &mut self.shard {
             shard.front.drain(now);
         }
-        if let Post::First(lines, _) = &mut self.post {
-            for (line, wake) in lines.iter_mut().zip(&mut self.to_wake[1..]) {
-                line.send(ToOther::Stop { within });
-                *wake = true;
-            }
+        if let Role::First(first) = &mut self.role {
+            first.stop_others(within, &mut self.to_wake);
         }
     }
 
     /// Handles the messages of other cores.
-    fn take_post(&mut self, now: Monotonic) {
-        match &mut self.post {
-            Post::First(lines, gathering) => {
-                for (line, core) in lines.iter_mut().zip(1..) {
-                    while let Some(message) = line.receive() {
-                        match message {
-                            ToFirst::Counts(counts) => gathering.add(line, &counts),
-                            ToFirst::WantMetrics => gathering.want(core),
-                            ToFirst::Drained(last) => gathering.drained(line, last),
-                        }
-                    }
+    fn take_messages(&mut self, now: Monotonic) {
+        loop {
+            let message = match &mut self.role {
+                Role::First(first) => return first.receive(),
+                Role::Other(channel) => channel.receiver.receive(),
+            };
+            match message {
+                None => return,
+                Some(ToOther::Connection { socket, listener }) => self.adopt(socket, listener, now),
+                Some(ToOther::Report) => {
+                    let counts = self.serving().counts();
+                    self.tell_first(ToFirst::Counts(Box::new(counts)));
                 }
-            }
-            Post::Other { .. } => {
-                while let Some(message) = self.next_of_first() {
-                    self.handle_first(message, now);
+                Some(ToOther::Metrics(numbers)) => {
+                    let shard = self.serving();
+                    shard.http.give_metrics(&mut shard.front, numbers, now);
                 }
+                Some(ToOther::Stop { within }) => self.begin_to_stop(now, within),
             }
-        }
-    }
-
-    fn next_of_first(&mut self) -> Option<ToOther<I::Socket>> {
-        match &mut self.post {
-            Post::First(..) => None,
-            Post::Other { receiver, .. } => receiver.receive(),
-        }
-    }
-
-    fn handle_first(&mut self, message: ToOther<I::Socket>, now: Monotonic) {
-        match message {
-            ToOther::Connection { socket, listener } => self.adopt(socket, listener, now),
-            ToOther::Report => {
-                let counts = self.serving().counts();
-                self.tell_first(ToFirst::Counts(Box::new(counts)));
-            }
-            ToOther::Metrics(numbers) => {
-                let shard = self.serving();
-                shard.http.give_metrics(&mut shard.front, numbers, now);
-            }
-            ToOther::Stop { within } => self.begin_to_stop(now, within),
         }
     }
 
     fn tell_first(&mut self, message: ToFirst) {
-        let Post::Other { sender, .. } = &mut self.post else {
+        let Role::Other(channel) = &mut self.role else {
             unreachable!("the first core tells itself nothing")
         };
-        send_first(sender, message);
+        channel.send(message);
         self.to_wake[FIRST] = true;
-    }
-
-    /// Tells the node if its core could not listen to clients: it has made a log write itself, or this turn begins long after it
-    /// was `due`, because the last one took long or the thread did not get a processor.
-    fn tell_if_blocked(&mut self, due: Option<Monotonic>, now: Monotonic) {
-        let Some(first) = &mut self.first else { return };
-        first.sequencer.node.handle_event(Event::KeepAlivesHeld(self.load.board.holds_keepalives()), now);
-        let mut blocked = self.io.blocked();
-        let late = due.map_or(Duration::ZERO, |due| now.since(due));
-        if late >= Duration::from_millis(limits::shares::DEAF_MILLISECONDS_MIN) {
-            blocked = blocked.max(late + Duration::from_millis(limits::shares::CATCH_UP_MILLISECONDS));
-        }
-        if blocked >= Duration::from_nanos(limits::log::BLOCKED_NANOSECONDS_MIN) {
-            first.sequencer.node.handle_event(Event::Blocked(blocked), now);
-        }
     }
 
     /// Adds what this core has done to the member's board.
     fn report_usage(&mut self, now: Monotonic) {
-        let disk = self.first.as_ref().map(|first| &first.sequencer.disk);
+        let disk = if let Role::First(first) = &self.role { Some(&first.sequencer.disk) } else { None };
         let (core, (cpu, log)) = (self.core, self.load.take(self.io.cpu_time(), disk, now));
         match &mut self.shard {
             Some(shard) => shard.with_front(|front, view| front.report_usage(core, cpu, log, view, now)),
@@ -561,8 +489,8 @@ impl<I: Io> Loop<I> {
     }
 
     fn turn_sequencer(&mut self, now: Monotonic) -> bool {
-        let Some(First { sequencer, slots, .. }) = &mut self.first else { return false };
-        sequencer.turn(&mut self.io, now, slots, &mut self.to_wake)
+        let Role::First(first) = &mut self.role else { return false };
+        first.sequencer.turn(&mut self.io, now, &first.slots, &mut self.to_wake)
     }
 
     /// Passes the replies and the newest view of the sequencer to the clients. Returns true if there is more
@@ -580,31 +508,18 @@ impl<I: Io> Loop<I> {
     /// Metrics are sums over all cores. A core that wants them asks the first core, which asks the others.
     fn gather_metrics(&mut self, now: Monotonic) {
         let wants = self.shard.as_mut().is_some_and(|shard| shard.http.take_want());
-        let Loop { shard, first, post, to_wake, .. } = self;
-        let Post::First(lines, gathering) = post else {
-            if wants {
-                self.tell_first(ToFirst::WantMetrics);
-            }
-            return;
+        let Role::First(first) = &mut self.role else {
+            return if wants {
+                self.tell_first(ToFirst::WantMetrics)
+            };
         };
         if wants {
-            gathering.want(FIRST);
+            first.gathering.want(FIRST);
         }
-        if gathering.is_due() {
-            let own = shard.as_ref().map_or_else(ShardCounts::none, Shard::counts);
-            let asked = gathering.begin(own, lines);
-            to_wake[1..].iter_mut().zip(asked).for_each(|(wake, asked)| *wake |= asked);
-        }
-        let Some((sum, cores)) = gathering.finish() else { return };
-        let numbers = first.as_mut().expect("the first core gathers").numbers(&sum);
-        for core in cores {
-            if core == FIRST {
-                let shard = shard.as_mut().expect("it asked");
-                shard.http.give_metrics(&mut shard.front, numbers.clone(), now);
-            } else {
-                lines[core - 1].send(ToOther::Metrics(numbers.clone()));
-                to_wake[core] = true;
-            }
+        let own = || self.shard.as_ref().map_or_else(ShardCounts::none, Shard::counts);
+        if let Some(numbers) = first.gather_metrics(own, &mut self.to_wake) {
+            let shard = self.serving();
+            shard.http.give_metrics(&mut shard.front, numbers, now);
         }
     }
 
@@ -658,15 +573,19 @@ impl<I: Io> Loop<I> {
 
     fn is_drained(&mut self, now: Monotonic) -> bool {
         let Some(by) = self.stop_by else { return false };
-        let is_late = now >= by;
-        let is_done =
-            !self.has_clients() && self.first.as_ref().is_none_or(|first| first.sequencer.node.is_idle(now));
-        if !is_late && (!is_done || self.proves_end(now)) {
-            return false;
-        }
-        match &mut self.first {
-            Some(first) => first.sequencer.node.handle_event(Event::Stopped, now),
-            None => {
+        let (is_late, has_clients) = (now >= by, self.has_clients());
+        match &mut self.role {
+            _ if !is_late && has_clients => return false,
+            Role::First(first) => {
+                // The last write shows the next start that the log is complete.
+                if !is_late
+                    && (!first.sequencer.node.is_idle(now) || first.sequencer.proves_end(&mut self.io, now))
+                {
+                    return false;
+                }
+                first.sequencer.node.handle_event(Event::Stopped, now);
+            }
+            Role::Other(_) => {
                 let last = self.serving().counts();
                 self.tell_first(ToFirst::Drained(Box::new(last)));
                 self.wake_others();
@@ -680,18 +599,9 @@ impl<I: Io> Loop<I> {
     /// True while there are clients that were asked to leave. The first core includes the clients of other
     /// cores.
     fn has_clients(&self) -> bool {
-        let others_have = match &self.post {
-            Post::First(lines, _) => !lines.iter().all(post::Line::is_drained),
-            Post::Other { .. } => false,
-        };
-        others_have
+        matches!(&self.role, Role::First(first) if !first.lines.iter().all(Line::is_drained))
             || self.shard.as_ref().is_some_and(|shard| !shard.front.is_empty())
             || self.secure.is_telling()
-    }
-
-    /// True during the last write before the stop. It shows the next start that the log is complete.
-    fn proves_end(&mut self, now: Monotonic) -> bool {
-        self.first.as_mut().is_some_and(|first| first.sequencer.proves_end(&mut self.io, now))
     }
 
     /// Wakes the cores for which this turn has left something. They see it when they wake.
@@ -750,29 +660,6 @@ impl Shard {
             front.set_watches_elsewhere(self.slot.announce_watches(watches, &self.slots));
         }
         busy || is_compressing
-    }
-}
-
-impl First {
-    fn numbers(&mut self, sum: &ShardCounts) -> Numbers {
-        let views = self.views.enter();
-        let Sequencer { node, links, disk, .. } = &self.sequencer;
-        let peers = links.as_ref().map(Links::counts).unwrap_or_default();
-        let now = Sources {
-            member_id: self.member_id,
-            features: &self.features,
-            certificate_ends: &self.certificate_ends.get().collect::<Vec<_>>(),
-            shards: sum,
-            view: views.load(),
-            node,
-            disk,
-            peers: &peers,
-        };
-        let process = Process::read().ok();
-        Numbers {
-            metrics: metrics::render(&now, process.as_ref()),
-            vars: debug::render(process.as_ref(), &node.status().raft_status()),
-        }
     }
 }
 

@@ -6,6 +6,7 @@
 
 use std::time::Duration;
 
+use super::first::Condition;
 use etchd_stdx::time::Monotonic;
 
 /// The time that clients have to end their connections. It is short, because nobody is served until the restart.
@@ -14,7 +15,7 @@ pub(super) const DRAIN_BEFORE_RESTART: Duration = Duration::from_millis(100);
 /// How far the restart has come.
 pub(super) struct Restart {
     stage: Stage,
-    is_prepared: Box<dyn FnMut() -> bool>,
+    is_prepared: Option<Condition>,
 }
 
 #[derive(Clone, Copy)]
@@ -39,14 +40,9 @@ pub(super) enum Step {
 }
 
 impl Restart {
-    pub(super) fn new() -> Restart {
-        Restart { stage: Stage::None, is_prepared: Box::new(|| true) }
-    }
-
-    /// Sets the function that prepares the restart, and returns true when that is done. It is called in each turn of
-    /// the stage `Preparing`.
-    pub(super) fn prepare_with(&mut self, is_prepared: Box<dyn FnMut() -> bool>) {
-        self.is_prepared = is_prepared;
+    /// `is_prepared` prepares the restart. It is called in each turn of the stage `Preparing`.
+    pub(super) fn new(is_prepared: Option<Condition>) -> Restart {
+        Restart { stage: Stage::None, is_prepared }
     }
 
     /// The member has received a state, and restarts with it at the earliest at `due`.
@@ -61,7 +57,7 @@ impl Restart {
             self.stage = Stage::Preparing;
         }
         match self.stage {
-            Stage::Preparing if (self.is_prepared)() => {
+            Stage::Preparing if self.is_prepared.as_mut().is_none_or(|is_prepared| is_prepared()) => {
                 self.stage = Stage::Parting(now + DRAIN_BEFORE_RESTART);
                 Step::Part
             }

@@ -66,13 +66,14 @@ impl Sequencer {
     /// Makes a sequencer. There is one pair of mailboxes for each shard.
     pub fn new(
         node: Node,
+        links: Option<Links>,
         publisher: Publisher<View, Vec<Retired>>,
         requests: Vec<Receiver<ToSequencer>>,
         replies: Vec<Sender<FromSequencer>>,
     ) -> Sequencer {
         Sequencer {
             node,
-            links: None,
+            links,
             memory: None,
             is_removed: false,
             leaderless: Leaderless::default(),
@@ -122,7 +123,7 @@ impl Sequencer {
         }
         if may_clean && self.node.wants_cleaning(None) && self.publisher.has_passed(self.compacted.1) {
             // From here on, all floors are visible that shards announced before they left the epoch.
-            let sent = self.links.as_ref().and_then(Links::floor);
+            let sent = self.links.as_ref().and_then(|links| links.snapshots.floor());
             let floor = slots.iter().filter_map(ShardSlot::floor).chain(sent).min();
             if self.node.wants_cleaning(floor) {
                 // Without a pause between slices, the loop would never sleep, and the scheduler would make it
@@ -213,8 +214,11 @@ impl Sequencer {
                     reports::log(&report, &self.node.identity(), compacting);
                 }
                 Effect::Send(message) => self.links().send(message),
-                Effect::SendSnapshot(message) => self.links().send_snapshot(message),
-                Effect::Restore(hard_state) => self.links().restore(hard_state),
+                Effect::SendSnapshot(message) => self.links().snapshots.wanted.push(message),
+                Effect::Restore(hard_state) => {
+                    let identity = self.node.identity();
+                    self.links().snapshots.restore(identity, hard_state);
+                }
                 Effect::Answer(request, answer) => self.links().answer(request, &answer, io.now()),
                 Effect::Ask { member, asker, question } => {
                     self.links().ask(member, asker, question, io.now())
@@ -233,7 +237,7 @@ impl Sequencer {
         }
     }
 
-    fn links(&mut self) -> &mut Links {
+    pub(super) fn links(&mut self) -> &mut Links {
         self.links.as_mut().expect("a member with others has links to them")
     }
 

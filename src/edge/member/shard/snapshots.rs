@@ -1,27 +1,195 @@
-//! Snapshots for other members, which are read from this member's state in slices.
+//! Snapshots between members: those that are read from this member's state in slices, and the one that arrives.
+//!
+//! The header of the crate `sequencer` tells the whole course of an installation.
 
+use std::collections::BTreeMap;
+use std::io;
+use std::time::Duration;
+
+use etchd_consensus::cluster::ETCD_CLUSTER_VERSION;
+use etchd_consensus::peers::{ConnectionId, Peers, SnapshotEvent};
+use etchd_consensus::raft::{HardState, MemberId, Message};
+use etchd_consensus::wal::Identity;
+use etchd_platform::io::FileError;
+use etchd_platform::log::repeats::Repeats;
+use etchd_sequencer::etcd::received::{InstallMark, JobResult, Receiver};
+use etchd_sequencer::etcd::snap::encode_store;
 use etchd_sequencer::etcd::snapshot::{Parts, Snapshot};
+use etchd_sequencer::node::{Event, Node};
 use etchd_stdx::limits::slice::RANGE_UNITS;
+use etchd_stdx::time::Monotonic;
 use etchd_stdx::types::Revision;
 use etchd_stdx::work::Work;
 use etchd_store::mvcc::KvView;
 
+/// The time between the answer to the sender of a snapshot and the restart with that snapshot.
+const RESTART_DELAY: Duration = Duration::from_millis(50);
+
+/// The snapshots that are under way in both directions.
+#[derive(Default)]
+pub(super) struct Snapshots {
+    /// Requests for snapshots that were not begun yet, and snapshots that are being sent.
+    pub(super) wanted: Vec<Message>,
+    outgoing: BTreeMap<MemberId, Outgoing>,
+    /// The connection on which a snapshot arrives, and the message that Raft gets when it is complete.
+    incoming: Option<(ConnectionId, Message)>,
+    pub(super) receiver: Receiver,
+    /// The time from which on this member restarts with a received snapshot, after Raft has accepted it. The loop
+    /// takes it.
+    pub(super) restart_at: Option<Monotonic>,
+    /// Counts refused snapshots, so that the log does not repeat each one.
+    failures: Repeats,
+}
+
+impl Snapshots {
+    /// Handles an event of a transfer. Returns true if the node has something to do then.
+    pub(super) fn handle(
+        &mut self,
+        event: SnapshotEvent,
+        peers: &mut Peers,
+        node: &mut Node,
+        now: Monotonic,
+    ) -> bool {
+        let comes_by = |connection| self.incoming.as_ref().is_some_and(|(of, _)| *of == connection);
+        match event {
+            SnapshotEvent::Wanted(to) => {
+                self.outgoing.entry(to).and_modify(|outgoing| outgoing.is_wanted = true);
+                return true;
+            }
+            SnapshotEvent::Sent { to, is_done } => {
+                self.outgoing.remove(&to);
+                node.handle_event(Event::SnapshotSent { member: to, has_arrived: is_done }, now);
+                return true;
+            }
+            SnapshotEvent::Begins { connection, message, .. } => {
+                self.begin_incoming(peers, node, connection, message, now)
+            }
+            SnapshotEvent::Part { connection, bytes } if comes_by(connection) => self.receiver.add(bytes),
+            SnapshotEvent::Ends(connection) if comes_by(connection) => self.receiver.end(),
+            SnapshotEvent::Lost(connection) if comes_by(connection) => {
+                self.incoming = None;
+                self.receiver.give_up();
+            }
+            // These belong to a snapshot that was given up.
+            SnapshotEvent::Part { .. } | SnapshotEvent::Ends(_) | SnapshotEvent::Lost(_) => {}
+        }
+        false
+    }
+
+    /// The floor of cleaning that is needed for snapshots that are being sent.
+    pub(super) fn floor(&self) -> Option<Revision> {
+        self.outgoing.values().map(|outgoing| outgoing.floor).min()
+    }
+
+    /// Notes that Raft has accepted the received snapshot, so that the next start uses it.
+    pub(super) fn restore(&mut self, identity: Identity, HardState { term, vote, .. }: HardState) {
+        self.receiver.mark(InstallMark { identity, term, vote });
+    }
+
+    /// Continues with snapshots that are sent. Returns true if there is more to do at once.
+    pub(super) fn turn(&mut self, peers: &mut Peers, node: &mut Node, now: Monotonic) -> bool {
+        self.wanted.retain(|message| {
+            let Some((message, view)) = node.state_for(message) else { return true };
+            let version = view.cluster_version.as_deref().unwrap_or_default();
+            let store = encode_store(&view.members, &view.removed_members.ids, version);
+            if peers.send_snapshot(now, &message, &store) {
+                tracing::info!(
+                    to = format!("{:x}", message.to.0),
+                    "sending a snapshot: the log does not go back far enough"
+                );
+                self.outgoing.insert(message.to, Outgoing::new(Snapshot::new(&view, ETCD_CLUSTER_VERSION)));
+            } else {
+                node.handle_event(Event::SnapshotSent { member: message.to, has_arrived: false }, now);
+            }
+            false
+        });
+        let mut is_busy = !self.wanted.is_empty();
+        for (to, outgoing) in self.outgoing.iter_mut().filter(|(_, outgoing)| outgoing.is_wanted) {
+            let part = node.keys().and_then(|view| outgoing.step(&view));
+            is_busy |= part.is_none();
+            part.iter().for_each(|part| peers.send_snapshot_part(*to, part));
+        }
+        is_busy
+    }
+
+    /// Handles the end of a step in storing a received snapshot.
+    pub(super) fn handle_stored(
+        &mut self,
+        result: Result<(), FileError>,
+        peers: &mut Peers,
+        node: &mut Node,
+        now: Monotonic,
+    ) {
+        let Some(news) = self.receiver.handle_done(result) else { return };
+        let (connection, taken) = match (news, self.incoming.take()) {
+            (Ok(JobResult::Kept(bytes)), Some((connection, message))) => {
+                self.incoming = Some((connection, message));
+                return peers.handle_snapshot_kept(now, connection, bytes);
+            }
+            (Ok(_), Some((connection, message))) => {
+                let taken = node.handle_message(message);
+                (connection, taken.map_err(|refused| format!("{refused:?}")))
+            }
+            (Err(error), Some((connection, _))) => (connection, Err(io::Error::from(error).to_string())),
+            (marked, None) => {
+                match marked {
+                    Ok(_) => node.handle_event(Event::RestoreSaved, now),
+                    // Nothing that depends on the snapshot was acknowledged. This member may restart with its
+                    // former state, and is sent the snapshot again.
+                    Err(error) => {
+                        tracing::error!(error = %io::Error::from(error), "the state of another member can't be kept");
+                    }
+                }
+                // The delay gives the sender of the snapshot time to receive its answer.
+                self.restart_at = Some(now + RESTART_DELAY);
+                return;
+            }
+        };
+        if let Err(error) = &taken
+            && let Some(repeated) = self.failures.count(error.clone(), now)
+        {
+            let repeated = (repeated > 0).then_some(repeated);
+            tracing::error!(error, repeated, "a snapshot of another member can't be taken");
+        }
+        peers.answer_snapshot(now, connection, taken.as_ref().copied().map_err(String::as_str));
+    }
+
+    /// Begins to receive a snapshot. An earlier one that is incomplete is given up, because its sender is no
+    /// longer the leader, or has lost its connection.
+    fn begin_incoming(
+        &mut self,
+        peers: &mut Peers,
+        node: &Node,
+        connection: ConnectionId,
+        message: Message,
+        now: Monotonic,
+    ) {
+        if node.is_replaced() {
+            return peers.answer_snapshot(now, connection, Err("another snapshot was taken"));
+        }
+        if let Some((former, _)) = self.incoming.replace((connection, message)) {
+            peers.answer_snapshot(now, former, Err("another snapshot comes"));
+        }
+        self.receiver.begin();
+    }
+}
+
 /// A snapshot that is being sent to another member.
-pub(super) struct Outgoing {
+struct Outgoing {
     /// The floor of cleaning that the snapshot needs.
-    pub(super) floor: Revision,
+    floor: Revision,
     parts: Parts,
     /// True if there is room to send the next part.
-    pub(super) is_wanted: bool,
+    is_wanted: bool,
 }
 
 impl Outgoing {
-    pub(super) fn new(snapshot: Snapshot) -> Outgoing {
+    fn new(snapshot: Snapshot) -> Outgoing {
         Outgoing { floor: snapshot.floor(), parts: Parts::new(snapshot), is_wanted: false }
     }
 
     /// Works for a slice. Returns the next part when it is complete, and an empty one at the end.
-    pub(super) fn step(&mut self, view: &KvView) -> Option<Vec<u8>> {
+    fn step(&mut self, view: &KvView) -> Option<Vec<u8>> {
         let (part, _) = self.parts.step(view, &mut Work::new(RANGE_UNITS), |_, _| {})?;
         self.is_wanted = false;
         Some(part)

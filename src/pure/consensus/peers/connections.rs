@@ -7,7 +7,7 @@ use super::output::Output;
 use super::receiving::Inbound;
 use super::sending::{LINK_HEARTBEAT, Outbound};
 use super::serving::{Phase, Serving};
-use super::{ConnectionId, DialFailed, Effect, Peers, Timeouts};
+use super::{ConnectionId, DialFailed, Effect, Peers, SnapshotEvent, Timeouts};
 use crate::raft::MemberId;
 use etchd_stdx::limits::peers::{ACCEPTED_MAX, IDLE_SECONDS};
 use etchd_stdx::time::Monotonic;
@@ -220,7 +220,7 @@ impl Peers {
             && state.output.waiting_bytes() == 0
             && let Some(to) = call.poll_snapshot()
         {
-            self.effects.push_back(Effect::SnapshotWanted(to));
+            self.effects.push_back(Effect::Snapshot(SnapshotEvent::Wanted(to)));
         }
         if let Some(at) = state.due_at(dial_timeout, timeouts) {
             self.wake(at);

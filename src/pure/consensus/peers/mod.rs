@@ -198,18 +198,25 @@ pub enum Effect {
     },
     /// A member has answered a probe. Pass the result to [`Peers::compare_clock`], with this member's time.
     Probed(Probe),
+    /// Something has happened in the transfer of a snapshot.
+    Snapshot(SnapshotEvent),
+}
+
+/// What the driver has to do for the transfer of a snapshot.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum SnapshotEvent {
     /// There is room for the next part of the snapshot that is being sent to this member. Pass it to
     /// [`Peers::send_snapshot_part`].
-    SnapshotWanted(MemberId),
+    Wanted(MemberId),
     /// Report to Raft whether a snapshot has arrived at its receiver.
-    SnapshotSent {
+    Sent {
         /// The member that receives the snapshot.
         to: MemberId,
         /// True if the receiver has the snapshot.
         is_done: bool,
     },
     /// A snapshot begins to arrive. Its parts follow.
-    SnapshotBegins {
+    Begins {
         /// The connection on which it arrives.
         connection: ConnectionId,
         /// The message that has to be passed to Raft once the snapshot is on disk.
@@ -218,16 +225,16 @@ pub enum Effect {
         data: Bytes,
     },
     /// Write the next part of the database to disk, then call [`Peers::handle_snapshot_kept`].
-    SnapshotPart {
+    Part {
         /// The connection on which the snapshot arrives.
         connection: ConnectionId,
         /// The bytes of this part.
         bytes: Bytes,
     },
     /// The snapshot is complete. Call [`Peers::answer_snapshot`] when it is durable and Raft has the message.
-    SnapshotEnds(ConnectionId),
+    Ends(ConnectionId),
     /// The rest of the snapshot will not arrive. Delete its parts.
-    SnapshotLost(ConnectionId),
+    Lost(ConnectionId),
 }
 
 /// All links of a member to the others.

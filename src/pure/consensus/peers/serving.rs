@@ -9,7 +9,7 @@ use super::answers::{Answer, Response};
 use super::connections::{Connection, Role};
 use super::gate::Route;
 use super::snapshots::Incoming;
-use super::{ConnectionId, Effect, Peers};
+use super::{ConnectionId, Effect, Peers, SnapshotEvent};
 use crate::peer_wire::decode_message;
 use crate::raft::MemberId;
 use etchd_protocol::wire::http1::{Body, Refused, Request, reason, take_request};
@@ -280,7 +280,7 @@ impl Peers {
     /// Handles a request that ends before it is complete.
     pub(super) fn end_request(&mut self, connection: ConnectionId, phase: &Phase) {
         if matches!(phase, Phase::Snapshot(incoming) if incoming.has_begun()) {
-            self.effects.push_back(Effect::SnapshotLost(connection));
+            self.effects.push_back(Effect::Snapshot(SnapshotEvent::Lost(connection)));
         }
     }
 }

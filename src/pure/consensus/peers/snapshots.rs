@@ -12,7 +12,7 @@ use super::questions::HttpRequest;
 use super::receiving::is_welcome;
 use super::sending::put_chunk;
 use super::serving::{Phase, Serving, refusal, serving};
-use super::{ConnectionId, Effect, News, Peers};
+use super::{ConnectionId, Effect, News, Peers, SnapshotEvent};
 use crate::peer_wire::{Envelope, SnapshotHead, encode_snapshot_head};
 use crate::raft::{MemberId, Message, MessageKind};
 use etchd_protocol::wire::http1::Body;
@@ -84,13 +84,13 @@ impl Incoming {
                     return Err(Response::error(500, "failed to process raft message"));
                 }
                 (self.head, self.from) = (None, Some(message.from));
-                effects.push_back(Effect::SnapshotBegins { connection, message, data });
+                effects.push_back(Effect::Snapshot(SnapshotEvent::Begins { connection, message, data }));
                 rest
             }
         };
         if !bytes.is_empty() {
             self.unkept_bytes += bytes.len();
-            effects.push_back(Effect::SnapshotPart { connection, bytes });
+            effects.push_back(Effect::Snapshot(SnapshotEvent::Part { connection, bytes }));
         }
         Ok(())
     }
@@ -116,7 +116,7 @@ impl Call {
 impl Peers {
     /// Begins to send a snapshot: the message, which names the state of the database, and the members as JSON
     /// (empty for a cluster of version 3.8 or later). The parts of the database follow when
-    /// [`Effect::SnapshotWanted`] asks for them. Returns false if the member is not known, or if a snapshot
+    /// [`SnapshotEvent::Wanted`] asks for them. Returns false if the member is not known, or if a snapshot
     /// is already being sent to it.
     pub fn send_snapshot(&mut self, now: Monotonic, message: &Message, data: &[u8]) -> bool {
         assert!(message.snapshot.is_some(), "a snapshot says what it covers");
@@ -139,7 +139,7 @@ impl Peers {
         true
     }
 
-    /// Sends the next part of the database, for which [`Effect::SnapshotWanted`] has asked. An empty part
+    /// Sends the next part of the database, for which [`SnapshotEvent::Wanted`] has asked. An empty part
     /// ends the snapshot.
     pub fn send_snapshot_part(&mut self, to: MemberId, part: &[u8]) {
         let Some(connection) = self.members.get(&to).and_then(|peer| peer.snapshot) else { return };
@@ -169,7 +169,7 @@ impl Peers {
                 self.news.push_back(News::SnapshotFailed { member: to, reason });
             }
         }
-        self.effects.push_back(Effect::SnapshotSent { to, is_done: took.is_some() });
+        self.effects.push_back(Effect::Snapshot(SnapshotEvent::Sent { to, is_done: took.is_some() }));
     }
 
     /// Passes on what has arrived of a snapshot. Returns true at its end.
@@ -205,7 +205,7 @@ impl Peers {
             Ok(false) => Ok(false),
             Ok(true) if incoming.has_begun() => {
                 serving.phase = Phase::Storing;
-                self.effects.push_back(Effect::SnapshotEnds(connection));
+                self.effects.push_back(Effect::Snapshot(SnapshotEvent::Ends(connection)));
                 Ok(true)
             }
             Ok(true) => Err(Response::error(400, "failed to decode raft message (unexpected EOF)")),

@@ -303,7 +303,7 @@ fn a_snapshot_goes_part_by_part() {
     network.is_disk_stuck = false;
     network.keep(1);
     network.run(Duration::from_secs(5));
-    let sent = Effect::SnapshotSent { to: id(1), is_done: true };
+    let sent = Effect::Snapshot(SnapshotEvent::Sent { to: id(1), is_done: true });
     assert!(network.was_told(0, &sent), "{:?}", network.told[0]);
     // The source returns its parts starting from the end.
     let expected: Vec<u8> = database.rchunks(50_000).flatten().copied().collect();
@@ -317,7 +317,7 @@ fn a_snapshot_goes_part_by_part() {
         assert!((expected.len() as u64..expected.len() as u64 + 10_000).contains(&bytes), "{bytes}");
     }
     let begun = &network.told[1][0].1;
-    let Effect::SnapshotBegins { message, data, .. } = begun else { panic!("{begun:?}") };
+    let Effect::Snapshot(SnapshotEvent::Begins { message, data, .. }) = begun else { panic!("{begun:?}") };
     assert_eq!((message, &data[..]), (&snapshot(1), &b"{}"[..]));
 }
 
@@ -341,8 +341,10 @@ fn both_sides_know_of_a_snapshot_that_breaks() {
     network.is_disk_stuck = false;
     network.keep(1);
     network.run(MOMENT);
-    assert!(network.was_told(0, &Effect::SnapshotSent { to: id(1), is_done: false }));
-    assert!(network.told[1].iter().any(|(_, effect)| matches!(effect, Effect::SnapshotLost(_))));
+    assert!(network.was_told(0, &Effect::Snapshot(SnapshotEvent::Sent { to: id(1), is_done: false })));
+    assert!(
+        network.told[1].iter().any(|(_, effect)| matches!(effect, Effect::Snapshot(SnapshotEvent::Lost(_))))
+    );
     for transfers in [counts(&network, 0, 1).snapshots_sent, counts(&network, 1, 0).snapshots_received] {
         assert_eq!((transfers.under_way, transfers.done, transfers.failed), (0, 0, 1));
     }
@@ -353,7 +355,7 @@ fn both_sides_know_of_a_snapshot_that_breaks() {
 fn a_snapshot_that_can_not_be_kept_is_refused_before_its_end() {
     let mut network = half_a_snapshot(13);
     let begun = network.told[1].iter().find_map(|(_, effect)| match effect {
-        Effect::SnapshotBegins { connection, .. } => Some(*connection),
+        Effect::Snapshot(SnapshotEvent::Begins { connection, .. }) => Some(*connection),
         _ => None,
     });
     network.members[1].answer_snapshot(
@@ -363,7 +365,7 @@ fn a_snapshot_that_can_not_be_kept_is_refused_before_its_end() {
     );
     network.keep(1);
     network.run(Duration::from_secs(10));
-    assert!(network.was_told(0, &Effect::SnapshotSent { to: id(1), is_done: false }));
+    assert!(network.was_told(0, &Effect::Snapshot(SnapshotEvent::Sent { to: id(1), is_done: false })));
     let reason = "the member answered 500: no space left on device".to_owned();
     assert!(news(&mut network, 0).contains(&News::SnapshotFailed { member: id(1), reason }));
 }
@@ -421,7 +423,7 @@ fn what_is_for_another_member_is_not_taken() {
     assert!(network.members[0].send_snapshot(network.now, &snapshot(1), b""));
     network.members[0].send(network.now, vec![heartbeat(0, 1, 1)]);
     network.run(Duration::from_secs(1));
-    assert!(network.was_told(0, &Effect::SnapshotSent { to: id(1), is_done: false }));
+    assert!(network.was_told(0, &Effect::Snapshot(SnapshotEvent::Sent { to: id(1), is_done: false })));
     assert!(network.was_told(0, &Effect::Unreachable(id(1))));
     assert_eq!(network.members[0].connected_since(id(1)), None);
     assert!(network.told[2].is_empty(), "{:?}", network.told[2]);

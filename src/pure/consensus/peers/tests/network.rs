@@ -186,18 +186,18 @@ impl Network {
                     let own = self.clock(member);
                     self.members[member].compare_clock(self.now, probe, own);
                 }
-                Effect::SnapshotWanted(to) => {
+                Effect::Snapshot(SnapshotEvent::Wanted(to)) => {
                     let part = self.database.split_off(self.database.len().saturating_sub(50_000));
                     self.members[member].send_snapshot_part(to, &part);
                 }
-                Effect::SnapshotPart { connection, bytes } => {
+                Effect::Snapshot(SnapshotEvent::Part { connection, bytes }) => {
                     self.snapshots.extend_from_slice(&bytes);
                     self.unkept.push((connection, bytes.len()));
                     if !self.is_disk_stuck {
                         self.keep(member);
                     }
                 }
-                Effect::SnapshotEnds(connection) => {
+                Effect::Snapshot(SnapshotEvent::Ends(connection)) => {
                     self.members[member].answer_snapshot(self.now, connection, Ok(()));
                 }
                 told => self.told[member].push((self.now, told)),

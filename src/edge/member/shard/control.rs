@@ -46,17 +46,18 @@ pub enum ToFirst {
 /// The most messages, other than connections, that can be on a line at once in one direction.
 const RESERVED: usize = 4;
 
-/// The ends of lines that a core has.
-pub enum Post<S> {
-    /// The first core has a line to each other core.
-    First(Vec<Line<S>>, Box<Gathering>),
-    /// Another core has a line to the first one.
-    Other {
-        /// Sends messages to the first core.
-        sender: Sender<ToFirst>,
-        /// Receives messages from the first core.
-        receiver: Receiver<ToOther<S>>,
-    },
+/// Another core's end of its line to the first one.
+pub struct ControlChannel<S> {
+    sender: Sender<ToFirst>,
+    /// The messages from the first core.
+    pub receiver: Receiver<ToOther<S>>,
+}
+
+impl<S> ControlChannel<S> {
+    /// Sends a message to the first core.
+    pub fn send(&mut self, message: ToFirst) {
+        assert!(self.sender.send(message).is_ok(), "a line keeps room for what can be on its way at once");
+    }
 }
 
 /// The first core's end of a line to another core.
@@ -69,17 +70,12 @@ pub struct Line<S> {
     last: Option<Box<ShardCounts>>,
 }
 
-/// Makes the ends of lines for each core, beginning with the first core.
-pub fn posts<S: Send>(cores: usize) -> Vec<Post<S>> {
-    let mut lines = Vec::new();
-    let mut others = Vec::new();
-    for _ in 1..cores {
-        let (to_other, from_first) = mailbox(limits::shard::CONNECTIONS_ON_THEIR_WAY_MAX + RESERVED);
-        let (to_first, from_other) = mailbox(RESERVED);
-        lines.push(Line { sender: to_other, receiver: from_other, owes: false, last: None });
-        others.push(Post::Other { sender: to_first, receiver: from_first });
-    }
-    std::iter::once(Post::First(lines, Box::default())).chain(others).collect()
+/// Makes both ends of a line.
+pub fn line<S: Send>() -> (Line<S>, ControlChannel<S>) {
+    let (to_other, from_first) = mailbox(limits::shard::CONNECTIONS_ON_THEIR_WAY_MAX + RESERVED);
+    let (to_first, from_other) = mailbox(RESERVED);
+    let line = Line { sender: to_other, receiver: from_other, owes: false, last: None };
+    (line, ControlChannel { sender: to_first, receiver: from_first })
 }
 
 impl<S> Line<S> {
@@ -114,11 +110,6 @@ impl<S> Line<S> {
         let has_room = self.sender.room() > RESERVED;
         has_room && self.sender.send(ToOther::Connection { socket, listener }).is_ok()
     }
-}
-
-/// Sends a message to the first core.
-pub fn send_first(sender: &mut Sender<ToFirst>, message: ToFirst) {
-    assert!(sender.send(message).is_ok(), "a line keeps room for what can be on its way at once");
 }
 
 /// Collects the counters of all cores for one text of metrics.
@@ -227,20 +218,16 @@ mod tests {
     }
 
     fn lines(others: usize) -> Vec<Line<u32>> {
-        let Some(Post::First(lines, _)) = posts(1 + others).into_iter().next() else {
-            panic!("the first core's comes first")
-        };
-        lines
+        (0..others).map(|_| line().0).collect()
     }
 
     #[test]
     fn a_full_line_turns_connections_away_and_takes_the_rest() {
-        let mut posts = posts::<u32>(2);
-        let Some(Post::First(lines, _)) = posts.first_mut() else { panic!("the first core's comes first") };
-        let taken = (0..10_000).take_while(|number| lines[0].send_connection(*number, 0)).count();
+        let (mut line, _other) = line::<u32>();
+        let taken = (0..10_000).take_while(|number| line.send_connection(*number, 0)).count();
         assert_eq!(taken, limits::shard::CONNECTIONS_ON_THEIR_WAY_MAX);
-        lines[0].send(ToOther::Report);
-        lines[0].send(ToOther::Metrics(Numbers { metrics: String::new(), vars: String::new() }));
-        lines[0].send(ToOther::Stop { within: Duration::ZERO });
+        line.send(ToOther::Report);
+        line.send(ToOther::Metrics(Numbers { metrics: String::new(), vars: String::new() }));
+        line.send(ToOther::Stop { within: Duration::ZERO });
     }
 }

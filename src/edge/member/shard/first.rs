@@ -1,0 +1,130 @@
+//! What only the first core does: it runs the sequencer, accepts connections, gathers the metrics, and tells the other cores to
+//! stop.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use super::control::{Gathering, Line, ToFirst, ToOther};
+use super::http::Numbers;
+use super::placement::{Acceptor, FIRST};
+use super::restart::Restart;
+use super::{Links, Sequencer, ShardSlot};
+use crate::status::debug;
+use crate::status::metrics::{self, Feature, Process, ShardCounts, Sources};
+use etchd_platform::tls;
+use etchd_sequencer::node::{Event, View};
+use etchd_stdx::limits;
+use etchd_stdx::mesh::Reader;
+use etchd_stdx::time::Monotonic;
+
+/// A question that the first core asks the program around it.
+pub type Condition = Box<dyn FnMut() -> bool + Send>;
+
+/// The parts that only the first core has.
+pub struct FirstCore<S> {
+    /// The sequencer, with the links to other members.
+    pub sequencer: Sequencer,
+    /// The published view, for the metrics.
+    pub views: Reader<View>,
+    pub(super) acceptor: Acceptor,
+    /// The first listeners, up to this number, are for other members.
+    pub(super) peer_listeners: usize,
+    /// A line to each other core.
+    pub(super) lines: Vec<Line<S>>,
+    pub(super) gathering: Gathering,
+    /// The numbers that all shards announce.
+    pub(super) slots: Arc<[ShardSlot]>,
+    pub(super) has_to_stop: Option<Condition>,
+    pub(super) restart: Restart,
+    pub(super) features: Vec<Feature>,
+    pub(super) certificate_ends: Arc<tls::CertificateEnds>,
+}
+
+impl<S> FirstCore<S> {
+    /// Passes a new client to a shard, or turns it away. Returns its socket if this core has to serve it.
+    pub(super) fn place(
+        &mut self,
+        socket: S,
+        listener: usize,
+        to_wake: &mut [bool],
+        now: Monotonic,
+    ) -> Option<S> {
+        match self.acceptor.choose(now)? {
+            FIRST => return Some(socket),
+            core if self.lines[core - 1].send_connection(socket, listener) => to_wake[core] = true,
+            core => self.acceptor.take_back(core),
+        }
+        None
+    }
+
+    /// Handles the messages of other cores.
+    pub(super) fn receive(&mut self) {
+        for (line, core) in self.lines.iter_mut().zip(1..) {
+            while let Some(message) = line.receive() {
+                match message {
+                    ToFirst::Counts(counts) => self.gathering.add(line, &counts),
+                    ToFirst::WantMetrics => self.gathering.want(core),
+                    ToFirst::Drained(last) => self.gathering.drained(line, last),
+                }
+            }
+        }
+    }
+
+    /// Asks the other cores to send their clients away, and to end.
+    pub(super) fn stop_others(&mut self, within: Duration, to_wake: &mut [bool]) {
+        self.lines.iter_mut().for_each(|line| line.send(ToOther::Stop { within }));
+        to_wake[1..].fill(true);
+    }
+
+    /// Asks the other cores for their counters if a core wants metrics, and sends the text to those that wait for it. Returns
+    /// the text if this core is one of them. `own` gives the counters of this core.
+    pub(super) fn gather_metrics(
+        &mut self,
+        own: impl FnOnce() -> ShardCounts,
+        to_wake: &mut [bool],
+    ) -> Option<Numbers> {
+        if self.gathering.is_due() {
+            let asked = self.gathering.begin(own(), &mut self.lines);
+            to_wake[1..].iter_mut().zip(asked).for_each(|(wake, asked)| *wake |= asked);
+        }
+        let (sum, cores) = self.gathering.finish()?;
+        let numbers = self.numbers(&sum);
+        for core in cores.iter().filter(|core| **core != FIRST) {
+            self.lines[core - 1].send(ToOther::Metrics(numbers.clone()));
+            to_wake[*core] = true;
+        }
+        cores.contains(&FIRST).then_some(numbers)
+    }
+
+    /// Tells the node if this core could not listen to clients: it was `blocked` by a log write of its own, or its turn begins
+    /// `late`, because the last one took long or the thread did not get a processor.
+    pub(super) fn tell_if_blocked(&mut self, mut blocked: Duration, late: Duration, now: Monotonic) {
+        if late >= Duration::from_millis(limits::shares::DEAF_MILLISECONDS_MIN) {
+            blocked = blocked.max(late + Duration::from_millis(limits::shares::CATCH_UP_MILLISECONDS));
+        }
+        if blocked >= Duration::from_nanos(limits::log::BLOCKED_NANOSECONDS_MIN) {
+            self.sequencer.node.handle_event(Event::Blocked(blocked), now);
+        }
+    }
+
+    pub(super) fn numbers(&mut self, sum: &ShardCounts) -> Numbers {
+        let views = self.views.enter();
+        let Sequencer { node, links, disk, .. } = &self.sequencer;
+        let peers = links.as_ref().map(Links::counts).unwrap_or_default();
+        let now = Sources {
+            member_id: node.identity().member_id,
+            features: &self.features,
+            certificate_ends: &self.certificate_ends.get().collect::<Vec<_>>(),
+            shards: sum,
+            view: views.load(),
+            node,
+            disk,
+            peers: &peers,
+        };
+        let process = Process::read().ok();
+        Numbers {
+            metrics: metrics::render(&now, process.as_ref()),
+            vars: debug::render(process.as_ref(), &node.status().raft_status()),
+        }
+    }
+}
