@@ -2,7 +2,9 @@
 
 use std::ffi::OsString;
 
-use etchd_cli::{inspect, manual, rescue, set, top};
+use etchd_cli::{inspect, manual, print, rescue, set, top};
+use etchd_member::config::command_line::CommandLine;
+use etchd_member::config::commands::{self, Command};
 use etchd_member::{import, server};
 use etchd_platform::os::heap::Heap;
 use etchd_platform::os::signals;
@@ -14,13 +16,31 @@ pub(crate) fn main() {
     // This comes before anything that may take long, such as an import.
     signals::end_at_once();
     let arguments: Vec<OsString> = std::env::args_os().collect();
-    std::process::exit(match () {
-        () if import::is_asked(&arguments) => import::run(&arguments),
-        () if inspect::is_asked(&arguments) => inspect::run(&arguments),
-        () if rescue::is_asked(&arguments) => rescue::run(&arguments),
-        () if set::is_asked(&arguments) => set::run(&arguments),
-        () if top::is_asked(&arguments) => top::run(&arguments),
-        () if manual::is_asked(&arguments) => manual::run(&arguments),
-        () => server::run(arguments, etchd_commit::commit!(), server::serve),
+    let word = arguments.get(1).and_then(|word| word.to_str()).unwrap_or_default();
+    std::process::exit(match commands::find(word) {
+        Some(command) => run(command, &arguments[2..]),
+        None if word == manual::COMPLETE => manual::complete(&arguments[2..]),
+        None => server::run(arguments, etchd_commit::commit!(), server::serve),
     });
+}
+
+/// Runs a program of the table, and returns its exit code. That is 2 if its arguments are wrong.
+fn run(command: &Command, arguments: &[OsString]) -> i32 {
+    let program = match command.name {
+        "import" => import::run,
+        "inspect" => inspect::run,
+        "recover" => rescue::run,
+        "set" => set::run,
+        "top" => top::run,
+        "size" => top::size::run,
+        "completion" => manual::print_script,
+        "man" => manual::print_page,
+        name => unreachable!("{name} has no program"),
+    };
+    let run =
+        |line: Option<CommandLine>| line.map_or_else(|| Ok(print(&command.help())), |line| program(&line));
+    CommandLine::parse(command, arguments).and_then(run).unwrap_or_else(|problem| {
+        eprintln!("etchd {0}: {problem}; etchd {0} --help tells more", command.name);
+        2
+    })
 }

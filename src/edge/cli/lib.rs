@@ -27,3 +27,14 @@ pub(crate) mod remote;
 pub mod rescue;
 pub mod set;
 pub mod top;
+
+/// Writes to the standard output, and returns the exit code. A reader such as `head` may have gone, which is no failure.
+pub fn print(text: &str) -> i32 {
+    match std::io::Write::write_all(&mut std::io::stdout(), text.as_bytes()) {
+        Err(error) if error.kind() != std::io::ErrorKind::BrokenPipe => {
+            eprintln!("etchd: failed to write the output: {error}");
+            1
+        }
+        _ => 0,
+    }
+}

@@ -4,40 +4,32 @@
 //! Always true: values are read as a start would read them. A member changes either all settings of a request or none.
 //! Not here: who may change settings (`clients::front::admission`), and what a change does (`sequencer::node`).
 
-use std::ffi::OsString;
 use std::time::Duration;
 
-use crate::remote::{self, Arguments, OwnFlags, Servers};
+use crate::print;
+use crate::remote::Servers;
 use etchd_member::config::arguments::from_arguments;
 use etchd_member::config::changeable::{SETTINGS, words};
+use etchd_member::config::command_line::CommandLine;
 use etchd_state::api::codec::{decode, encode};
 use etchd_state::api::requests::SettingsMessage;
 
-const NAME: &str = "set";
 const CHANGE: &str = "/etchdpb.Settings/Change";
 
-const FLAGS: OwnFlags = OwnFlags { values: &[], switches: &[], timeout: Duration::from_secs(5) };
-
-/// Returns true if a program's arguments ask for a change of settings.
-pub fn is_asked(arguments: &[OsString]) -> bool {
-    arguments.get(1).is_some_and(|word| word == NAME)
-}
-
-/// Runs the program and returns the exit code: 0 if all servers have answered, 1 if one has not, and 2 if the arguments are
-/// wrong. The first two arguments are the program's name and the word `set`.
-pub fn run(arguments: &[OsString]) -> i32 {
-    let read =
-        |arguments: &Arguments| change(&arguments.words.iter().map(String::as_str).collect::<Vec<_>>());
-    remote::run(NAME, arguments, &FLAGS, read, |change, servers| {
-        let each = |endpoint: &String| match send(&servers, endpoint, &change) {
-            Ok(settings) => remote::print(&show(endpoint, &settings)),
-            Err(error) => {
-                eprintln!("{endpoint}: {error}");
-                1
-            }
-        };
-        servers.endpoints.iter().map(each).fold(0, i32::max)
-    })
+/// Runs the program and returns the exit code: 0 if all servers have answered, and 1 if one has not.
+///
+/// # Errors
+/// What is wrong with the arguments.
+pub fn run(line: &CommandLine) -> Result<i32, String> {
+    let (change, servers) = (change(&line.texts()?)?, Servers::of(line, Duration::from_secs(5))?);
+    let each = |endpoint: &String| match send(&servers, endpoint, &change) {
+        Ok(settings) => print(&show(endpoint, &settings)),
+        Err(error) => {
+            eprintln!("{endpoint}: {error}");
+            1
+        }
+    };
+    Ok(servers.endpoints.iter().map(each).fold(0, i32::max))
 }
 
 fn send(servers: &Servers, endpoint: &str, change: &SettingsMessage) -> Result<SettingsMessage, String> {
@@ -130,9 +122,8 @@ mod tests {
     }
 
     #[test]
-    fn the_help_page_has_all_settings_and_flags() {
-        remote::check_help(NAME, &FLAGS);
-        let page = etchd_member::config::commands::help(NAME);
+    fn the_help_page_has_all_settings() {
+        let page = etchd_member::config::commands::find("set").unwrap().help();
         for (name, _) in SETTINGS {
             assert!(page.contains(&format!("\n  {name}=")), "{name}");
         }

@@ -30,7 +30,7 @@
 //! | May this server join the cluster, and may it start again without its data? | `server/join.rs`; `pure/consensus/cluster/joining.rs` compares versions |
 //! | How does a new member find the others? | `discovery/`; `pure/consensus/cluster/records.rs` and `pure/consensus/cluster/registry.rs` have the rules |
 //! | Which flags are there? | `config/flags.rs` |
-//! | Which other programs does `etchd` have, and what do their help pages say? | `config/commands.rs` |
+//! | Which other programs does `etchd` have, and what do their help pages say? | `config/commands.rs`; `config/command_line.rs` reads their arguments, and `main.rs` starts them |
 //! | How are arguments, variables and the configuration file read, and which one counts? | `config/options.rs`, `config/file.rs` |
 //! | Which values of flags are valid together, and what follows from them? | the section of the part in `config`: `access` (limits for clients, HTTP), `addresses`, `cluster`, `credentials`, `discovery`, `log`, `requests`, `security` (TLS), `sequencer` (elections, leases, quota, compaction), `storage` (folders, syncs), `threads`, `traces` |
 //! | How are numbers, durations and URLs in flags read? | `config/values.rs`, `pure/consensus/cluster/urls.rs` |

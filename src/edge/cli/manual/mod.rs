@@ -12,15 +12,15 @@ mod page;
 mod words;
 
 use std::ffi::OsString;
-use std::io::Write as _;
 
-use etchd_member::config::commands;
+use crate::print;
+use etchd_member::config::command_line::CommandLine;
 use etchd_platform::os::clock::Clock;
 use etchd_stdx::time::civil_date;
 
 /// The word with which the scripts ask for candidates. It is that of cobra, the library of etcdctl's command line, and so is
 /// the form of the answer.
-const COMPLETE: &str = "__complete";
+pub const COMPLETE: &str = "__complete";
 
 const SCRIPTS: [(&str, &str); 3] = [
     ("bash", include_str!("etchd.bash")),
@@ -28,33 +28,32 @@ const SCRIPTS: [(&str, &str); 3] = [
     ("fish", include_str!("etchd.fish")),
 ];
 
-/// Returns true if a program's arguments ask for something of this module.
-pub fn is_asked(arguments: &[OsString]) -> bool {
-    arguments.get(1).is_some_and(|word| ["completion", "man", COMPLETE].iter().any(|name| word == name))
+/// Prints the candidates for the last of these words, and returns the exit code.
+pub fn complete(words: &[OsString]) -> i32 {
+    let words: Vec<_> = words.iter().map(|word| word.to_string_lossy()).collect();
+    print(&complete::complete(&words.iter().map(|word| &**word).collect::<Vec<_>>()).to_string())
 }
 
-/// Runs the program and returns the exit code: 0, or 2 if the arguments are wrong. The first two arguments are the program's
-/// name and one of its words.
-pub fn run(arguments: &[OsString]) -> i32 {
-    let arguments: Vec<String> =
-        arguments.iter().skip(1).map(|word| word.to_string_lossy().into_owned()).collect();
-    let words: Vec<&str> = arguments.iter().map(String::as_str).collect();
-    let text = match words[..] {
-        [COMPLETE, ref words @ ..] => Some(complete::complete(words).to_string()),
-        ["man"] => Some(page::page(&date())),
-        [name, "-h" | "--help"] => Some(commands::help(name)),
-        ["completion", shell] => {
-            SCRIPTS.iter().find(|(name, _)| *name == shell).map(|(_, script)| (*script).to_owned())
-        }
-        _ => None,
-    };
-    let Some(text) = text else {
-        eprint!("{}", commands::help(words[0]));
-        return 2;
-    };
-    let mut output = std::io::stdout().lock();
-    // Nobody is left to tell when standard output is closed.
-    i32::from(output.write_all(text.as_bytes()).and_then(|()| output.flush()).is_err())
+/// Runs `etchd completion`, and returns the exit code.
+///
+/// # Errors
+/// What is wrong with the arguments.
+pub fn print_script(line: &CommandLine) -> Result<i32, String> {
+    let (_, script) =
+        SCRIPTS.iter().find(|(shell, _)| line.words() == [*shell]).ok_or("it takes bash, zsh or fish")?;
+    Ok(print(script))
+}
+
+/// Runs `etchd man`, and returns the exit code.
+///
+/// # Errors
+/// What is wrong with the arguments.
+pub fn print_page(line: &CommandLine) -> Result<i32, String> {
+    if line.words().is_empty() {
+        Ok(print(&page::page(&date())))
+    } else {
+        Err("it takes no argument".to_owned())
+    }
 }
 
 /// The date of the manual page: today, or that of the release if the variable `SOURCE_DATE_EPOCH` has its seconds since 1970.

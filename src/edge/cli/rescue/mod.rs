@@ -14,7 +14,7 @@ use std::fs::File;
 use std::path::Path;
 
 pub use self::export::{Exported, export};
-pub use self::recover::{is_asked, run};
+pub use self::recover::run;
 use etchd_consensus::wal::{self, Identity, Outcome, Refused};
 use etchd_member::recovery::{self, RecoverError, recover_error};
 use etchd_platform::disk::{

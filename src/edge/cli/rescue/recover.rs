@@ -1,9 +1,7 @@
 //! `etchd recover` makes a new cluster out of what is left after most members of one are lost.
 
-use std::ffi::{OsStr, OsString};
 use std::fmt::Write;
 use std::fs;
-use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
@@ -13,76 +11,41 @@ use etchd_consensus::cluster::survivors::{Survivor, Unfit, Verdict, judge};
 use etchd_consensus::cluster::{Member, context};
 use etchd_consensus::raft::{ConfChange, ConfChangeKind, EntryKind, MemberId};
 use etchd_consensus::wal;
-use etchd_member::config::commands;
+use etchd_member::config::command_line::CommandLine;
 use etchd_member::recovery::{self, Found, append_committed, recover_error};
 use etchd_platform::disk::{DataDirectory, DiskOptions, MEMBER, OWN, Relocation, Syncs, own_folder};
 use etchd_platform::os::clock::Clock;
 use etchd_stdx::types::Revision;
 use etchd_store::mvcc::{Access, LogCursor};
 
-const NAME: &str = "recover";
-
 /// A data directory, and the directory of its log if that is elsewhere.
 type Place = (PathBuf, Option<PathBuf>);
 
-/// Returns true if a program's arguments ask for a recovery.
-pub fn is_asked(arguments: &[OsString]) -> bool {
-    arguments.get(1).is_some_and(|word| word == NAME)
+/// Runs the program and returns the exit code: 0 if there is a cluster of one member now, and 1 if nothing was changed.
+///
+/// # Errors
+/// What is wrong with the arguments.
+pub fn run(line: &CommandLine) -> Result<i32, String> {
+    let result = recover(&places(line)?, line.is_set("yes")?);
+    Ok(i32::from(result.inspect_err(|problem| eprintln!("etchd recover: {problem}")).is_err()))
 }
 
-/// Runs the program and returns the exit code: 0 if there is a cluster of one member now, 1 if nothing was changed, and 2 if the
-/// arguments are wrong. The first two arguments are the program's name and the word `recover`.
-pub fn run(arguments: &[OsString]) -> i32 {
-    let (folders, is_agreed) = match parse(&arguments[2..]) {
-        Ok(Some(asked)) => asked,
-        Ok(None) => {
-            print!("{}", commands::help(NAME));
-            return 0;
-        }
-        Err(problem) => {
-            eprintln!("etchd recover: {problem}; etchd recover --help tells more");
-            return 2;
-        }
-    };
-    match recover(&folders, is_agreed) {
-        Ok(()) => 0,
-        Err(problem) => {
-            eprintln!("etchd recover: {problem}");
-            1
-        }
-    }
-}
-
-/// Returns the directories, and whether the operator has agreed. Returns `None` if only help is wanted.
-fn parse(arguments: &[OsString]) -> Result<Option<(Vec<Place>, bool)>, String> {
-    let (mut folders, mut is_agreed): (Vec<Place>, _) = (Vec::new(), false);
-    let mut rest = arguments.iter();
-    while let Some(argument) = rest.next() {
-        let log = match argument.as_bytes() {
-            b"--help" | b"-h" => return Ok(None),
-            b"--yes" | b"-y" => {
-                is_agreed = true;
-                continue;
+fn places(line: &CommandLine) -> Result<Vec<Place>, String> {
+    let mut folders: Vec<Place> = Vec::new();
+    for (flag, value) in &line.0 {
+        match (*flag, folders.last_mut()) {
+            (None, _) => folders.push((value.into(), None)),
+            (Some("wal-dir"), Some((_, log @ None))) => *log = Some(value.into()),
+            (Some("wal-dir"), _) => {
+                return Err("each --wal-dir has to follow its own data directory".to_owned());
             }
-            b"--wal-dir" => rest.next().ok_or("--wal-dir needs a directory")?.as_os_str(),
-            flag @ [b'-', ..] => {
-                let log = flag.strip_prefix(b"--wal-dir=");
-                OsStr::from_bytes(log.ok_or_else(|| format!("it has no flag {}", argument.display()))?)
-            }
-            _ => {
-                folders.push((argument.into(), None));
-                continue;
-            }
-        };
-        match folders.last_mut() {
-            Some((_, place @ None)) => *place = Some(log.into()),
-            Some(_) | None => return Err("each --wal-dir has to follow its own data directory".to_owned()),
+            (Some(_), _) => {}
         }
     }
     if folders.is_empty() {
         return Err("it needs the data directory of a member that is left".to_owned());
     }
-    Ok(Some((folders, is_agreed)))
+    Ok(folders)
 }
 
 fn recover(folders: &[Place], is_agreed: bool) -> Result<(), String> {
@@ -323,10 +286,10 @@ mod tests {
 
     #[test]
     fn a_log_belongs_to_the_directory_before_it() {
-        let parsed = |line: &str| parse(&line.split(' ').map(OsString::from).collect::<Vec<_>>());
+        let parsed = |line: &str| places(&CommandLine::of(&format!("recover {line}"))?);
         let place = |folder: &str, log: Option<&str>| (folder.into(), log.map(PathBuf::from));
-        let places = vec![place("a", Some("x")), place("b", None), place("c", Some("y"))];
-        assert_eq!(parsed("a --wal-dir x b -y c --wal-dir=y"), Ok(Some((places, true))));
+        let expected = vec![place("a", Some("x")), place("b", None), place("c", Some("y"))];
+        assert_eq!(parsed("a --wal-dir x b -y c --wal-dir=y"), Ok(expected));
         for wrong in ["--wal-dir x a", "a --wal-dir x --wal-dir y", "a --wal-dir", "a --wal", "-y"] {
             assert!(parsed(wrong).is_err(), "{wrong}");
         }

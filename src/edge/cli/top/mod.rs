@@ -7,63 +7,40 @@
 mod ask;
 mod live;
 mod screen;
-mod size;
+pub mod size;
 mod summary;
 mod units;
 
-use std::ffi::OsString;
 use std::io::IsTerminal as _;
 use std::time::Duration;
 
 use self::ask::Asker;
 use self::summary::{Choice, MEASURES, Summary};
-use crate::remote::{self, Arguments, OwnFlags, Servers};
+use crate::print;
+use crate::remote::Servers;
+use etchd_member::config::command_line::CommandLine;
 use etchd_state::usage::Window;
 use etchd_state::usage::messages::SizeRequest;
-
-const TOP: &str = "top";
-const FLAGS: OwnFlags = OwnFlags {
-    values: &["sort", "window", "write-out"],
-    switches: &["once"],
-    timeout: Duration::from_secs(5),
-};
 
 /// The values of `--write-out`, with true for JSON.
 const FORMATS: [(bool, &str); 2] = [(false, "table"), (true, "json")];
 /// Columns and lines of a table that is not for a terminal.
 const PRINTED_SIZE: (usize, usize) = (120, 40);
 
-/// Returns true if a program's arguments ask for one of the two programs.
-pub fn is_asked(arguments: &[OsString]) -> bool {
-    arguments.get(1).is_some_and(|word| word == TOP || word == size::NAME)
-}
-
-/// Runs the program and returns the exit code: 1 if a server that was asked once has not answered, and 2 if the arguments are
-/// wrong. The first two arguments are the program's name and the word `top` or `size`.
-pub fn run(arguments: &[OsString]) -> i32 {
-    if arguments[1] == size::NAME {
-        return size::run(arguments);
-    }
-    remote::run(TOP, arguments, &FLAGS, read, |(choice, is_once, is_json), servers| {
-        let has_terminal = std::io::stdin().is_terminal() && std::io::stdout().is_terminal();
-        if is_once || is_json || !has_terminal {
-            once(&servers, choice, is_json)
-        } else {
-            live::run(servers, choice)
-        }
-    })
-}
-
-/// Returns what is to be shown, whether only once, and whether as JSON.
-fn read(arguments: &Arguments) -> Result<(Choice, bool, bool), String> {
-    if let Some(word) = arguments.words.first() {
+/// Runs `etchd top` and returns the exit code, which is 1 if a server that was asked once has not answered.
+///
+/// # Errors
+/// What is wrong with the arguments.
+pub fn run(line: &CommandLine) -> Result<i32, String> {
+    if let Some(word) = line.words().first() {
         return Err(format!("unexpected argument {word:?}"));
     }
-    let choice = Choice {
-        measure: arguments.choice("sort", &MEASURES)?,
-        window: arguments.choice("window", &Window::ALL)?,
-    };
-    Ok((choice, arguments.flag("once") == Some("true"), arguments.choice("write-out", &FORMATS)?))
+    let choice =
+        Choice { measure: line.choice("sort", &MEASURES)?, window: line.choice("window", &Window::ALL)? };
+    let (is_once, is_json) = (line.is_set("once")?, line.choice("write-out", &FORMATS)?);
+    let servers = Servers::of(line, Duration::from_secs(5))?;
+    let is_live = !is_once && !is_json && std::io::stdin().is_terminal() && std::io::stdout().is_terminal();
+    Ok(if is_live { live::run(servers, choice) } else { once(&servers, choice, is_json) })
 }
 
 fn once(servers: &Servers, choice: Choice, is_json: bool) -> i32 {
@@ -79,14 +56,5 @@ fn once(servers: &Servers, choice: Choice, is_json: bool) -> i32 {
     let summary = Summary::new(&servers.endpoints, &answers, sizes.as_ref(), choice);
     let text =
         if is_json { summary.json().to_string() } else { screen::table(&summary, PRINTED_SIZE).join("\n") };
-    remote::print(&format!("{text}\n")).max(i32::from(has_failed))
-}
-
-#[cfg(test)]
-mod tests {
-    #[test]
-    fn the_help_pages_have_all_flags() {
-        crate::remote::check_help(super::TOP, &super::FLAGS);
-        crate::remote::check_help(super::size::NAME, &super::size::FLAGS);
-    }
+    print(&format!("{text}\n")).max(i32::from(has_failed))
 }

@@ -1,7 +1,6 @@
 //! `etchd size`: how many keys and bytes lie under each prefix.
 
 use std::cmp::Reverse;
-use std::ffi::OsString;
 use std::fmt::Write as _;
 use std::time::Duration;
 
@@ -9,41 +8,35 @@ use serde_json::{Value, json};
 
 use super::ask::Asker;
 use super::{FORMATS, units};
-use crate::remote::{self, Arguments, OwnFlags};
+use crate::print;
+use crate::remote::Servers;
+use etchd_member::config::command_line::CommandLine;
 use etchd_state::usage::messages::{SizeRequest, SizeResponse, SizeRow};
 use etchd_state::usage::printable;
 
-pub(super) const NAME: &str = "size";
-pub(super) const FLAGS: OwnFlags =
-    OwnFlags { values: &["depth", "write-out"], switches: &[], timeout: Duration::from_secs(300) };
-
 const DEPTHS: [(u32, &str); 4] = [(2, "2"), (1, "1"), (3, "3"), (4, "4")];
 
-/// Asks the first server that answers, because all members have the same keys.
-pub(super) fn run(arguments: &[OsString]) -> i32 {
-    remote::run(NAME, arguments, &FLAGS, read, |(request, is_json), servers| {
-        for endpoint in &servers.endpoints {
-            match Asker::new(&servers, endpoint).size(&request) {
-                Ok(sizes) if is_json => {
-                    return remote::print(&format!("{}\n", json(&request.prefix, &sizes)));
-                }
-                Ok(sizes) => return remote::print(&table(&request.prefix, &sizes)),
-                Err(failure) => eprintln!("{endpoint}: {failure}"),
-            }
-        }
-        1
-    })
-}
-
-/// Returns the request, and whether JSON is wanted.
-fn read(arguments: &Arguments) -> Result<(SizeRequest, bool), String> {
-    let prefix = match &arguments.words[..] {
+/// Asks the first server that answers, because all members have the same keys. The exit code is 1 if none does.
+///
+/// # Errors
+/// What is wrong with the arguments.
+pub fn run(line: &CommandLine) -> Result<i32, String> {
+    let prefix = match line.texts()?[..] {
         [] => Vec::new(),
-        [prefix] => prefix.clone().into_bytes(),
+        [prefix] => prefix.into(),
         [_, further, ..] => return Err(format!("unexpected argument {further:?}: there is only one prefix")),
     };
-    let request = SizeRequest { prefix, levels: arguments.choice("depth", &DEPTHS)?, counts_keys: true };
-    Ok((request, arguments.choice("write-out", &FORMATS)?))
+    let request = SizeRequest { prefix, levels: line.choice("depth", &DEPTHS)?, counts_keys: true };
+    let (is_json, servers) =
+        (line.choice("write-out", &FORMATS)?, Servers::of(line, Duration::from_secs(300))?);
+    for endpoint in &servers.endpoints {
+        match Asker::new(&servers, endpoint).size(&request) {
+            Ok(sizes) if is_json => return Ok(print(&format!("{}\n", json(&request.prefix, &sizes)))),
+            Ok(sizes) => return Ok(print(&table(&request.prefix, &sizes))),
+            Err(failure) => eprintln!("{endpoint}: {failure}"),
+        }
+    }
+    Ok(1)
 }
 
 /// The rows with their whole prefixes, and with the number of rows that include each. Each is followed by those that it

@@ -1,5 +1,5 @@
-//! The table of the programs beside the server, such as `etchd import`, from which their help pages, the manual page and
-//! the completions of shells are made.
+//! The table of the programs beside the server, such as `etchd import`, by which their arguments are read, and from
+//! which their help pages, the manual page and the completions of shells are made.
 
 use std::fmt::Write as _;
 
@@ -94,6 +94,9 @@ pub const COMMANDS: &[Command] = &[
         arguments: "DIR",
         summary: "Show what is in a data directory, and whether a start would take it.",
         rows: &[
+            Text(
+                "It only reads, and also while a server runs with the directory, whose newest writes may then be missing.",
+            ),
             Word("--wal-dir", "DIR", "Where the log is, if it is not in the data directory."),
             Word(
                 "--export",
@@ -265,11 +268,6 @@ pub fn find(name: &str) -> Option<&'static Command> {
     COMMANDS.iter().find(|command| command.name == name)
 }
 
-/// The help page of a program that is in the table.
-pub fn help(name: &str) -> String {
-    find(name).unwrap_or_else(|| unreachable!("{name} is not in the table")).help()
-}
-
 /// The meaning of a word in the table.
 pub fn meaning(word: &str, help: &str) -> String {
     let of_server = flags::find(word.trim_start_matches("--")).filter(|_| help.is_empty());
@@ -309,7 +307,8 @@ pub fn usage() -> String {
 }
 
 impl Command {
-    fn help(&self) -> String {
+    /// The program's help page.
+    pub fn help(&self) -> String {
         let call = format!("etchd {} {}", self.name, self.arguments);
         let mut page = format!("Usage:\n\n  {}\n{}", call.trim_end(), filled(self.summary, 4));
         let mut is_list = false;
@@ -355,7 +354,7 @@ mod tests {
 
     #[test]
     fn help_pages() {
-        let page = help("import");
+        let page = find("import").unwrap().help();
         assert!(
             page.starts_with("Usage:\n\n  etchd import SOURCE --data-dir DIR\n    Make a data directory"),
             "{page}"

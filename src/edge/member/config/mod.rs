@@ -12,6 +12,7 @@ pub mod addresses;
 pub mod arguments;
 pub mod changeable;
 pub mod cluster;
+pub mod command_line;
 pub mod commands;
 mod credentials;
 pub mod discovery;

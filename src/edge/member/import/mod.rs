@@ -15,16 +15,16 @@ mod target;
 #[cfg(test)]
 pub(crate) mod tests;
 
-use std::ffi::OsString;
 use std::fmt;
 use std::io;
 use std::path::Path;
 
-use self::options::{Asked, Request};
+use self::options::Request;
 pub use self::received::{has_received, prepare_received};
 use self::source::Opened;
 use self::target::Origin;
-use crate::config::{Config, commands};
+use crate::config::Config;
+use crate::config::command_line::CommandLine;
 use crate::entrance::while_unready;
 use crate::recovery::data_error;
 use crate::start::StartError;
@@ -35,14 +35,6 @@ use etchd_platform::log;
 use etchd_platform::os::system;
 use etchd_sequencer::etcd::import::{self, Import};
 use etchd_sequencer::etcd::source::{Error, Source, check_snapshot};
-
-/// The word on the command line that asks for an import.
-const NAME: &str = "import";
-
-/// Returns true if a program's arguments ask for an import.
-pub fn is_asked(arguments: &[OsString]) -> bool {
-    arguments.get(1).is_some_and(|word| word == NAME)
-}
 
 /// Imports data that a server has to start with and that is not in etchd's form yet: the state that another
 /// member has sent, or the data of an etcd. Moves the data below `member` if it is not there. `is_listening` is true if clients
@@ -93,38 +85,19 @@ pub fn prepare_data_dir(config: &Config, is_listening: bool) -> Result<(), Start
     Ok(())
 }
 
-/// Runs the program and returns the exit code. The first two arguments are the program's name and the word
-/// `import`.
-pub fn run(arguments: &[OsString]) -> i32 {
+/// Runs the program, and returns 0 if the data directory is made, and 1 if not.
+///
+/// # Errors
+/// What is wrong with the arguments.
+pub fn run(line: &CommandLine) -> Result<i32, String> {
     log::set_up_early();
-    let arguments = arguments.iter().skip(2).map(|argument| argument.to_str().map(str::to_owned));
-    let asked = match arguments.collect::<Option<Vec<String>>>() {
-        Some(arguments) => options::parse(&arguments),
-        None => Err("an argument is not UTF-8".to_owned()),
-    };
-    match asked {
-        Ok(Asked::Help) => {
-            print!("{}", commands::help(NAME));
-            0
-        }
-        Ok(Asked::Import(request)) => match carry_out(&request) {
-            Ok(report) => {
-                println!("{report}");
-                0
-            }
-            Err(Failure { what, advice }) => {
-                eprintln!("etchd import: {what}");
-                if !advice.is_empty() {
-                    eprintln!("{advice}");
-                }
-                1
-            }
-        },
-        Err(text) => {
-            eprint!("etchd import: {text}\n{}", commands::help(NAME));
-            2
-        }
+    let result = carry_out(&options::parse(line)?);
+    match &result {
+        Ok(report) => println!("{report}"),
+        Err(Failure { what, advice }) if advice.is_empty() => eprintln!("etchd import: {what}"),
+        Err(Failure { what, advice }) => eprintln!("etchd import: {what}\n{advice}"),
     }
+    Ok(i32::from(result.is_err()))
 }
 
 /// Returns why a start would refuse the data of an etcd in this directory, or the lack of it.

@@ -4,15 +4,10 @@ use std::path::PathBuf;
 
 use crate::config::Bootstrap;
 use crate::config::arguments::from_arguments;
+use crate::config::command_line::CommandLine;
 use etchd_consensus::raft::MemberId;
 use etchd_sequencer::etcd::import::ImportAs;
 use etchd_stdx::types::Revision;
-
-/// What the arguments ask for.
-pub(super) enum Asked {
-    Help,
-    Import(Box<Request>),
-}
 
 /// The settings of an import.
 pub(super) struct Request {
@@ -28,60 +23,26 @@ pub(super) struct Request {
 /// Flags that the server also has. The server's own parser checks them.
 const OF_SERVER: [&str; 5] =
     ["data-dir", "name", "initial-cluster", "initial-cluster-token", "initial-advertise-peer-urls"];
-const SWITCHES: [&str; 3] = ["force-new-cluster", "skip-hash-check", "mark-compacted"];
-const VALUES: [&str; 2] = ["source-wal-dir", "bump-revision"];
 
-/// Parses the arguments after the word `import`.
-pub(super) fn parse(arguments: &[String]) -> Result<Asked, String> {
-    let (mut sources, mut switches, mut for_server) = (Vec::new(), Vec::new(), Vec::new());
-    let (mut log, mut revision_bump, mut is_new, mut has_target) = (None, 0, false, false);
-    let mut rest = arguments.iter();
-    while let Some(argument) = rest.next() {
-        let Some(flag) = argument.strip_prefix("--").or_else(|| argument.strip_prefix('-')) else {
-            sources.push(PathBuf::from(argument));
-            continue;
-        };
-        let (name, value) =
-            flag.split_once('=').map_or((flag, None), |(name, value)| (name, Some(value.to_owned())));
-        match name {
-            "h" | "help" => return Ok(Asked::Help),
-            _ if SWITCHES.contains(&name) => match value.as_deref() {
-                None | Some("true") => switches.push(name.to_owned()),
-                Some("false") => {}
-                Some(value) => return Err(format!("invalid value {value:?} for --{name}: true or false")),
-            },
-            _ if VALUES.contains(&name) || OF_SERVER.contains(&name) => {
-                let value = value.or_else(|| rest.next().cloned());
-                let value = value.ok_or_else(|| format!("--{name} needs a value"))?;
-                match name {
-                    "source-wal-dir" => log = Some(PathBuf::from(value)),
-                    "bump-revision" => {
-                        let number = value.parse().ok().filter(|number: &Revision| *number >= 0);
-                        revision_bump =
-                            number.ok_or_else(|| format!("--bump-revision {value:?} is no number"))?;
-                    }
-                    _ => {
-                        has_target |= name == "data-dir";
-                        is_new |= name != "data-dir";
-                        for_server.push(format!("--{name}={value}"));
-                    }
-                }
-            }
-            _ => return Err(format!("it has no flag --{name}")),
-        }
+/// Reads the arguments of an import.
+pub(super) fn parse(line: &CommandLine) -> Result<Request, String> {
+    let mut for_server = Vec::new();
+    for name in OF_SERVER {
+        for_server.extend(line.text(name)?.map(|value| format!("--{name}={value}")));
     }
-    let has = |name: &str| switches.iter().any(|switch| switch == name);
-    let source = match <[PathBuf; 1]>::try_from(sources) {
-        Ok([source]) => source,
-        Err(sources) => return Err(format!("it takes one source, not {}", sources.len())),
+    let bump = line.text("bump-revision")?.unwrap_or("0");
+    let revision_bump = bump.parse().ok().filter(|number: &Revision| *number >= 0);
+    let revision_bump = revision_bump.ok_or_else(|| format!("--bump-revision {bump:?} is no number"))?;
+    let source = match line.texts()?[..] {
+        [source] => PathBuf::from(source),
+        ref sources => return Err(format!("it takes one source, not {}", sources.len())),
     };
-    if !has_target {
-        return Err("--data-dir is needed".to_owned());
-    }
-    if has("mark-compacted") != (revision_bump > 0) {
+    line.value("data-dir").ok_or("--data-dir is needed")?;
+    let (is_new, is_forced) = (for_server.len() > 1, line.is_set("force-new-cluster")?);
+    if line.is_set("mark-compacted")? != (revision_bump > 0) {
         return Err("--bump-revision and --mark-compacted go together".to_owned());
     }
-    if is_new && has("force-new-cluster") {
+    if is_new && is_forced {
         return Err(
             "--force-new-cluster keeps the member, the flags of a new cluster make another".to_owned()
         );
@@ -100,19 +61,19 @@ pub(super) fn parse(arguments: &[String]) -> Result<Asked, String> {
             ));
         }
         ImportAs::New { own: MemberId(member_id), members }
-    } else if has("force-new-cluster") {
+    } else if is_forced {
         ImportAs::ItselfAlone
     } else {
         ImportAs::Itself
     };
-    Ok(Asked::Import(Box::new(Request {
+    Ok(Request {
         source,
-        log,
+        log: line.value("source-wal-dir").map(PathBuf::from),
         data_dir: config.storage.data_dir,
         import_as,
-        skips_hash_check: has("skip-hash-check"),
+        skips_hash_check: line.is_set("skip-hash-check")?,
         revision_bump,
-    })))
+    })
 }
 
 #[cfg(test)]
@@ -120,19 +81,7 @@ mod tests {
     use super::*;
 
     fn request(line: &str) -> Result<Request, String> {
-        let arguments: Vec<String> = line.split_whitespace().map(str::to_owned).collect();
-        match parse(&arguments)? {
-            Asked::Import(request) => Ok(*request),
-            Asked::Help => Err("help".to_owned()),
-        }
-    }
-
-    #[test]
-    fn the_help_page_has_all_flags() {
-        let page = crate::config::commands::help("import");
-        for flag in OF_SERVER.iter().chain(&SWITCHES).chain(&VALUES) {
-            assert!(page.contains(&format!("\n  --{flag}")), "{flag}");
-        }
+        parse(&CommandLine::of(&format!("import {line}"))?)
     }
 
     #[test]
@@ -175,7 +124,7 @@ mod tests {
             ("a b --data-dir new", "it takes one source, not 2"),
             ("old", "--data-dir is needed"),
             ("old --data-dir", "--data-dir needs a value"),
-            ("old --data-dir new --wal-dir x", "it has no flag --wal-dir"),
+            ("old --data-dir new --wal-dir x", "unknown flag --wal-dir"),
             ("old --data-dir new --bump-revision 5", "--bump-revision and --mark-compacted go together"),
             ("old --data-dir new --bump-revision x", "--bump-revision \"x\" is no number"),
             (

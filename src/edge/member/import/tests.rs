@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use std::thread;
 use std::time::SystemTime;
 
-use super::options::{Asked, Request};
+use super::options::Request;
 use super::*;
 use crate::recovery::{self, Found};
 use etchd_consensus::raft::MemberId;
@@ -46,14 +46,14 @@ pub(crate) fn member(scratch: &Scratch) -> String {
 }
 
 fn request(scratch: &Scratch, flags: &[&str]) -> Request {
-    let source = member(scratch);
+    request_for(&member(scratch), scratch, flags)
+}
+
+fn request_for(source: &str, scratch: &Scratch, flags: &[&str]) -> Request {
     let target = format!("--data-dir={}", scratch.0.join("new").display());
-    let arguments = [&[source.as_str(), &target], flags].concat().into_iter().map(str::to_owned);
-    match options::parse(&arguments.collect::<Vec<_>>()) {
-        Ok(Asked::Import(request)) => *request,
-        Ok(Asked::Help) => panic!("no help was asked for"),
-        Err(text) => panic!("{text}"),
-    }
+    let arguments: Vec<_> = [source, &target].iter().chain(flags).map(Into::into).collect();
+    let line = CommandLine::parse(crate::config::commands::find("import").unwrap(), &arguments);
+    options::parse(&line.unwrap().expect("no help was asked for")).unwrap()
 }
 
 fn failure(request: &Request) -> String {
@@ -125,12 +125,7 @@ fn a_killed_import_goes_on() {
     let scratch = Scratch::new("import");
     let source = scratch.0.join("db");
     fs::write(&source, long_database(1)).expect("writes");
-    let arguments = [source.display().to_string(), format!("--data-dir={}", scratch.0.join("new").display())];
-    let Ok(Asked::Import(request)) =
-        options::parse(&[&arguments[..], &["--skip-hash-check".to_owned()]].concat())
-    else {
-        panic!("an import was asked for")
-    };
+    let request = request_for(&source.display().to_string(), &scratch, &["--skip-hash-check"]);
     let import = || carry_out(&request).unwrap_or_else(|failure| panic!("{}", failure.what));
     let (report, new) = (import(), &request.data_dir);
     let whole = records(new);
