@@ -22,8 +22,7 @@ import subprocess
 import sys
 import tempfile
 
-import suites
-from harness import servers
+from harness import foreign, servers
 
 PROGRAMS = os.path.join(servers.ORACLES, "bin")
 # The programs of each suite, and the folder below ORACLES in which each program has to run.
@@ -95,7 +94,7 @@ class Runner:
         self.everything = everything
         # The folder in which etcd's and Vitess' tests look for the server's program.
         os.makedirs(folder)
-        suites.install([self.server], folder)
+        foreign.install([self.server], folder)
 
     def command(self, program, *arguments):
         words = [os.path.join(PROGRAMS, program), *arguments]
@@ -143,7 +142,7 @@ class Runner:
 
 def listed(suite, server):
     """Returns patterns of the tests that suites.md exempts. When the suites run against etcd itself, nothing is exempt."""
-    return [] if servers.is_etcd(server) else [cells[1] for cells in suites.rows_about(suite, 3)]
+    return [] if servers.is_etcd(server) else [cells[1] for cells in foreign.rows_about(suite, 3)]
 
 
 def keep(folder, program, test, text):

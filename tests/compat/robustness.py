@@ -16,7 +16,6 @@ import sys
 import tempfile
 import threading
 
-import suites
 from harness import certificates, servers
 
 SUITE = os.path.join(servers.ORACLES, "bin", "robustness")
@@ -49,7 +48,7 @@ class NoFailpoints(http.server.BaseHTTPRequestHandler):
 def install(server, folder):
     """Puts the programs into the folder in which the suite looks for them."""
     extra = [] if servers.is_etcd(server) else ["--mirror-wal", *os.environ.get("ETCHD_EXTRA_ARGUMENTS", "").split()]
-    suites.install([server, *extra], folder)
+    foreign.install([server, *extra], folder)
     # The members of a cluster communicate over TLS.
     authority = certificates.Authority(folder, "ca")
     pair = authority.issue("server", "subjectAltName=DNS:localhost,IP:127.0.0.1\nextendedKeyUsage=serverAuth,clientAuth\n")

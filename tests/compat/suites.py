@@ -10,18 +10,14 @@ leases of two and three seconds, and a shared disk that is still busy with the b
 
 import argparse
 import concurrent.futures
-import json
 import os
 import re
-import shlex
-import shutil
-import stat
 import subprocess
 import sys
 import tempfile
 import xml.etree.ElementTree
 
-from harness import servers
+from harness import foreign, servers
 
 HERE = os.path.dirname(os.path.abspath(__file__))
 # The time limit for each test and each group of tests, in seconds. None of them takes nearly as long.
@@ -31,17 +27,10 @@ UNSYNCED = "--unsafe-no-fsync"
 NOT_RUN = "not run"
 
 
-def rows_about(suite, columns):
-    """Returns the cells of the rows about a suite in suites.md, from the tables with this number of columns."""
-    with open(os.path.join(HERE, "suites.md"), encoding="utf-8") as file:
-        rows = [[cell.strip().strip("`") for cell in re.split(r"(?<!\\)\|", line)[1:-1]] for line in file]
-    return [cells for cells in rows if len(cells) == columns and cells[0] == suite]
-
-
 def listed(suite, server):
     """Returns the rows of suites.md for one suite: the name of each test, where it fails, and the text of its failure."""
     rows = {}
-    for cells in rows_about(suite, 5):
+    for cells in foreign.rows_about(suite, 5):
         if cells[2] not in ("etcd", "etchd", NOT_RUN) or not cells[4] or cells[1] in rows:
             sys.exit(f"suites.md: a wrong or double row: {cells}")
         # When the suites run against etcd itself, nothing is missing there.
@@ -61,50 +50,6 @@ def start(command, **more):
     except subprocess.TimeoutExpired as e:
         return None, (e.stdout or b"").decode(errors="replace") + "\nhangs\n"
     return done.returncode, done.stdout.decode(errors="replace")
-
-
-def build_rust():
-    """Builds the shared client script for tonic and the tests of etcd-client, and returns the paths of the programs by
-    their names.
-
-    Both are built together, so that their dependencies are built only once, with the same features.
-    """
-    manifest = os.path.join(HERE, "clients", "tonic", "Cargo.toml")
-    cargo = ["--locked", "--manifest-path", manifest]
-    found = subprocess.run(["cargo", "metadata", "--format-version=1", *cargo], stdout=subprocess.PIPE, check=True)
-    package = next(p for p in json.loads(found.stdout)["packages"] if p["name"] == "etcd-client")
-    folder = os.path.join(servers.ROOT, "build", "etcd-client")
-    shutil.rmtree(folder, ignore_errors=True)
-    shutil.copytree(os.path.join(os.path.dirname(package["manifest_path"]), "tests"), folder, copy_function=lay)
-    done = subprocess.run(
-        ["cargo", "test", "--no-run", "--quiet", *cargo, "--target-dir", os.path.join(servers.ROOT, "build", "tonic"),
-         "--message-format=json-render-diagnostics"],
-        stdout=subprocess.PIPE, stderr=subprocess.PIPE, stdin=subprocess.DEVNULL, check=False, timeout=1800,
-        env=dict(os.environ, PROTOC=os.path.join(servers.ORACLES, "protoc"), ETCD_CLIENT_TESTS=folder),
-    )
-    if done.returncode:
-        raise RuntimeError(done.stderr.decode(errors="replace"))
-    made = [json.loads(line) for line in done.stdout.splitlines()]
-    made = [m for m in made if m.get("executable") and m["profile"]["test"] == ("test" in m["target"]["kind"])]
-    return {m["target"]["name"]: m["executable"] for m in made}
-
-
-def lay(source, target):
-    """Copies a file of etcd-client's tests. Their endpoint is a constant, which becomes an argument."""
-    with open(source, encoding="utf-8") as file:
-        text = file.read()
-    constant = 'pub const DEFAULT_TEST_ENDPOINT: &str = "localhost:2379";'
-    if os.path.basename(source) == "testing.rs" and constant not in text:
-        raise RuntimeError("etcd-client's tests say in another way where their server is")
-    text = text.replace(constant, (
-        "pub fn endpoint() -> &'static str {\n"
-        "    static ENDPOINT: std::sync::OnceLock<String> = std::sync::OnceLock::new();\n"
-        '    ENDPOINT.get_or_init(|| std::env::var("ETCHD_TEST_ENDPOINT").expect("a server"))\n'
-        "}"
-    ))
-    text = text.replace("DEFAULT_TEST_ENDPOINT};", "endpoint};").replace("DEFAULT_TEST_ENDPOINT", "endpoint()")
-    with open(target, "w", encoding="utf-8") as file:
-        file.write(text)
 
 
 def etcd_client(binary, programs, skipped):
@@ -163,8 +108,8 @@ def etcd3_group(binary, group):
         try:
             # Newer versions of etcdctl have no "snapshot status".
             ctl = f'case " $* " in *" snapshot "*) ctl={servers.ETCDCTL_OLD} ;; *) ctl={servers.ETCDCTL} ;; esac'
-            tool(scratch, "etcdctl", f'{ctl}\nexec $ctl --endpoints={server.endpoint} "$@"')
-            tool(scratch, "pgrep", f"echo {other.pid}")
+            foreign.tool(scratch, "etcdctl", f'{ctl}\nexec $ctl --endpoints={server.endpoint} "$@"')
+            foreign.tool(scratch, "pgrep", f"echo {other.pid}")
             with open(os.path.join(scratch, "etcd3_at_server.py"), "w", encoding="utf-8") as file:
                 file.write(ETCD3_PLUGIN)
             env = dict(
@@ -232,25 +177,11 @@ def tooz_group(binary, group):
         return reported(report, f"{group}: {text}", may_skip=True)
 
 
-def tool(folder, name, line):
-    path = os.path.join(folder, name)
-    with open(path, "w", encoding="utf-8") as file:
-        file.write(f"#!/bin/sh\n{line}\n")
-    os.chmod(path, os.stat(path).st_mode | stat.S_IXUSR)
-
-
-def install(command, folder):
-    """Puts the programs for which etcd's own suites look into a folder. `command` starts the server."""
-    tool(folder, "etcd", f'exec {shlex.join(command)} "$@"')
-    for name in ("etcdctl", "etcdutl"):
-        os.symlink(os.path.join(servers.ORACLES, "bin", name), os.path.join(folder, name))
-
-
 def run_suite(suite, server, rows):
     """Returns the results of etcd and of the server. Each test has None if it passed, and otherwise its output."""
     binaries = [servers.ETCD, server]
     if suite == "etcd-client":
-        programs = build_rust()
+        programs = foreign.build_rust()
         never = {test for test, (where, _) in rows.items() if where == NOT_RUN}
         # These tests need something that etchd does not have yet. Running them on etcd as well would only cost half a
         # minute of waiting for tokens to expire.
