@@ -36,8 +36,6 @@ impl Work {
 pub enum Step<T> {
     /// The budget was spent. The operation has to be called again with a new one.
     More,
-    /// A record is not in memory yet. The operation has to be called again when the record has been loaded.
-    Pending,
     /// The operation is complete, with this result.
     Done(T),
 }

@@ -15,8 +15,8 @@ use std::time::Duration;
 
 use etchd_reclaim::mesh::{Publisher, Reader, Sleep, mailbox, notice, published};
 use etchd_reclaim::mvcc::{
-    Access, KeyRange, KvView, LogCursor, RangeQuery, RangeResult, RangeWalk, RecordRef, Retired, SortOrder,
-    Store, Version,
+    KeyRange, KvView, LogCursor, RangeQuery, RangeResult, RangeWalk, RecordRef, Retired, SortOrder, Store,
+    Version,
 };
 use etchd_reclaim::prng::Prng;
 use etchd_reclaim::shard::slot::ShardSlot;
@@ -101,13 +101,6 @@ fn value(key: usize, main: Revision) -> Vec<u8> {
     value
 }
 
-fn ready<T>(access: Access<T>) -> T {
-    match access {
-        Access::Ready(thing) => thing,
-        Access::Pending => unreachable!("all records are in memory"),
-    }
-}
-
 fn check_record(record: &RecordRef, key: usize, known: Known) {
     assert_eq!((record.main(), record.create(), record.version()), (known.main, known.create, known.version));
     assert_eq!(record.key(), name(key));
@@ -121,7 +114,7 @@ fn check_version(view: &KvView, key: usize, version: Option<Version>, known: Opt
     let expected = known.map(|known| (known.main, known.create, known.version));
     assert_eq!(version.map(numbers), expected, "{what} of key {key}");
     if let (Some(version), Some(known)) = (version, known) {
-        check_record(&ready(view.record(version.addr)), key, known);
+        check_record(&view.record(version.addr), key, known);
     }
 }
 
@@ -194,7 +187,7 @@ impl Shard<'_> {
             let version = view.get(&name(key), revision);
             check_version(view, key, version, known, "the version");
             if let (Some(version), Some(known)) = (version, known) {
-                sending.push_back((ready(view.record(version.addr)), key, known));
+                sending.push_back((view.record(version.addr), key, known));
             }
         }
         if long_reads.len() < 4 && prng.chance(1, 3) {
@@ -209,7 +202,7 @@ impl Shard<'_> {
                     read.check(&found, history);
                     self.long_reads_done += 1;
                 }
-                Step::More | Step::Pending => long_reads.push_back(read),
+                Step::More => long_reads.push_back(read),
             }
         }
         let view = views.load();
@@ -223,7 +216,7 @@ impl Shard<'_> {
             };
             let main = *next + 1;
             for &key in &history.changes[main as usize] {
-                let record = ready(view.next_record(cursor)).expect("the log is whole from the floor on");
+                let record = view.next_record(cursor).expect("the log is whole from the floor on");
                 let at = history.keys[key].partition_point(|known| known.main < main);
                 check_record(&record, key, history.keys[key][at]);
                 let previous = view.previous(&name(key), main);

@@ -27,7 +27,7 @@ use etchd_sequencer::node::{self, View};
 use etchd_state::apply::alarms::kind;
 use etchd_stdx::limits;
 use etchd_stdx::types::{LogIndex, Revision};
-use etchd_store::mvcc::{Access, LogCursor};
+use etchd_store::mvcc::LogCursor;
 
 /// One member of the cluster.
 pub(super) struct Member {
@@ -422,7 +422,7 @@ fn name_and_part(member: &cluster::Member) -> String {
 }
 
 fn take_records(view: &View, cursor: &mut LogCursor, mut each: impl FnMut(Revision, Change)) {
-    while let Access::Ready(Some(record)) = view.kv.next_record(cursor) {
+    while let Some(record) = view.kv.next_record(cursor) {
         let copy = Bytes::copy_from_slice;
         let is_delete = record.is_tombstone();
         let kv = KeyValue {

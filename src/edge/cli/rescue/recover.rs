@@ -16,7 +16,7 @@ use etchd_member::recovery::{self, Found, append_committed, recover_error};
 use etchd_platform::disk::{DataDirectory, DiskOptions, MEMBER, OWN, Relocation, Syncs, own_folder};
 use etchd_platform::os::clock::Clock;
 use etchd_stdx::types::Revision;
-use etchd_store::mvcc::{Access, LogCursor};
+use etchd_store::mvcc::LogCursor;
 
 /// A data directory, and the directory of its log if that is elsewhere.
 type Place = (PathBuf, Option<PathBuf>);
@@ -155,7 +155,7 @@ fn look(resting: &Resting) -> Result<(Survivor, Option<Vec<u8>>), String> {
 /// Returns the first record of a revision, unless a compaction may have removed some of them.
 fn change_at(contents: &mut Contents, revision: Revision) -> Option<Vec<u8>> {
     let view = contents.state.store_mut().view();
-    let Access::Ready(record) = view.next_record(&mut LogCursor::at(revision)) else { return None };
+    let record = view.next_record(&mut LogCursor::at(revision));
     let record = record.filter(|record| record.main() == revision && revision > view.compact_revision())?;
     Some(record.stored_value().to_vec())
 }

@@ -52,7 +52,7 @@ impl Watches {
         let mut work = Work::new(limits::slice::WATCH_UNITS);
         match self.hub.pump(kv, &mut work) {
             // The hub itself reports whether more is left.
-            Step::More | Step::Pending | Step::Done(()) => {}
+            Step::More | Step::Done(()) => {}
         }
         if self.hub.next_timeout().is_some_and(|at| at <= now) {
             self.hub.handle_timeout(now, &mut work);

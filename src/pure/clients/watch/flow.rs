@@ -21,7 +21,7 @@ use super::{StreamKey, WatchBug};
 use etchd_stdx::limits::watch::{CATCH_UP_REVISIONS_MAX, MESSAGE_OVERHEAD_BYTES};
 use etchd_stdx::types::Revision;
 use etchd_stdx::work::{Step, Work};
-use etchd_store::mvcc::{Access, KvView, LogCursor, RecordRef};
+use etchd_store::mvcc::{KvView, LogCursor, RecordRef};
 
 /// A flow. For each revision it passes through these phases:
 ///
@@ -140,10 +140,8 @@ impl Flow {
                 self.seek(view.revision() + 1);
                 break;
             }
-            match self.skip_unwatched(registry, view, work) {
-                Access::Ready(true) => continue,
-                Access::Ready(false) => {}
-                Access::Pending => return Step::Pending,
+            if self.skip_unwatched(registry, view, work) {
+                continue;
             }
             match self.step(registry, view, view.revision(), work) {
                 Step::Done(()) => self.end_slice(registry, view.revision()),
@@ -206,32 +204,26 @@ impl Flow {
 
     /// Skips the next revision at the head if it has a single record, whose key has no watcher. True if it
     /// did. Most revisions are like this when there are many watchers and each has keys of its own.
-    fn skip_unwatched(&mut self, registry: &Registry, view: &KvView, work: &mut Work) -> Access<bool> {
+    fn skip_unwatched(&mut self, registry: &Registry, view: &KvView, work: &mut Work) -> bool {
         if self.is_inside() || !self.records.is_empty() {
-            return Access::Ready(false);
+            return false;
         }
-        let is_end = match self.ahead.len() {
-            0 | 1 => match self.read_ahead(registry, view) {
-                Access::Ready(is_end) => is_end,
-                Access::Pending => return Access::Pending,
-            },
-            _ => false,
-        };
-        let Some(record) = self.ahead.front() else { return Access::Ready(false) };
+        let is_end = self.ahead.len() <= 1 && self.read_ahead(registry, view);
+        let Some(record) = self.ahead.front() else { return false };
         let revision = record.main();
         let is_alone = self.ahead.get(1).map_or(is_end, |behind| behind.main() != revision);
         if !is_alone {
-            return Access::Ready(false);
+            return false;
         }
         self.matched.clear();
         registry.index.collect(record.key(), self.class, &mut self.matched);
         if !self.matched.is_empty() {
-            return Access::Ready(false);
+            return false;
         }
         work.charge(1);
         self.ahead.pop_front();
         self.next = revision + 1;
-        Access::Ready(true)
+        true
     }
 
     /// Delivers the next existing revision, if it is at most `last`.
@@ -256,7 +248,6 @@ impl Flow {
                         return Step::Done(());
                     }
                     Step::More => return Step::More,
-                    Step::Pending => return Step::Pending,
                 },
                 Phase::Matching { record } if record == self.records.len() => {
                     self.phase = Phase::Committing { at: 0 };
@@ -265,9 +256,7 @@ impl Flow {
                     if work.is_spent() {
                         return Step::More;
                     }
-                    if let Access::Pending = self.match_record(registry, view, record, work) {
-                        return Step::Pending;
-                    }
+                    self.match_record(registry, view, record, work);
                     self.phase = Phase::Matching { record: record + 1 };
                 }
                 Phase::Committing { at } if at == self.touched.len() => {
@@ -302,9 +291,7 @@ impl Flow {
                 if work.is_spent() {
                     return Step::More;
                 }
-                if let Access::Pending = self.read_ahead(registry, view) {
-                    return Step::Pending;
-                }
+                self.read_ahead(registry, view);
             }
             let record = self.ahead.pop_front();
             let revision = self.records.first().map(RecordRef::main);
@@ -341,18 +328,15 @@ impl Flow {
     }
 
     /// Reads some records ahead, or none at the end of the log. True if the last record has been read.
-    /// `Pending` if no record is available yet.
-    fn read_ahead(&mut self, registry: &Registry, view: &KvView) -> Access<bool> {
+    fn read_ahead(&mut self, registry: &Registry, view: &KvView) -> bool {
         let mut is_end = false;
         while self.ahead.len() < READ_AHEAD_RECORDS {
             match view.next_record(&mut self.cursor) {
-                Access::Ready(Some(record)) => self.ahead.push_back(record),
-                Access::Ready(None) => {
+                Some(record) => self.ahead.push_back(record),
+                None => {
                     is_end = true;
                     break;
                 }
-                Access::Pending if self.ahead.is_empty() => return Access::Pending,
-                Access::Pending => break,
             }
         }
         if self.ahead.len() > 1 && registry.index.intervals() >= PREFETCH_INTERVALS_MIN {
@@ -361,18 +345,11 @@ impl Flow {
             let revisions = self.matched.iter().map(|&number| registry.watchers[number].next_revision);
             std::hint::black_box(revisions.fold(0, Revision::wrapping_add));
         }
-        Access::Ready(is_end)
+        is_end
     }
 
-    /// Adds a record to the lists of its watchers. Changes nothing if it first has to wait for another
-    /// record.
-    fn match_record(
-        &mut self,
-        registry: &mut Registry,
-        view: &KvView,
-        at: usize,
-        work: &mut Work,
-    ) -> Access<()> {
+    /// Adds a record to the lists of its watchers.
+    fn match_record(&mut self, registry: &mut Registry, view: &KvView, at: usize, work: &mut Work) {
         let record = &self.records[at];
         let revision = record.main();
         self.matched.clear();
@@ -388,7 +365,7 @@ impl Flow {
             wanted
         });
         if self.matched.is_empty() {
-            return Access::Ready(());
+            return;
         }
         // A new key has no previous version. A compacted version is not shown either, except at the head, for
         // which the floor keeps it.
@@ -396,11 +373,7 @@ impl Flow {
         let is_shown = self.place == Place::Synced || revision > view.compact_revision();
         let version =
             if wants_prev && !is_create && is_shown { view.previous(record.key(), revision) } else { None };
-        let previous = match version.map(|version| view.record(version.addr)) {
-            Some(Access::Ready(previous)) => Some(previous),
-            Some(Access::Pending) => return Access::Pending,
-            None => None,
-        };
+        let previous = version.map(|version| view.record(version.addr));
         let (mut plain, mut with_prev) = (None, None);
         for &number in &self.matched {
             let watcher = &mut watchers[number];
@@ -422,7 +395,6 @@ impl Flow {
             }
             entry.list = self.events.extend(entry.list, event);
         }
-        Access::Ready(())
     }
 
     /// Completes the revision under way for one watcher. Either the watcher gets its events, or it falls

@@ -241,8 +241,7 @@ impl Hub {
     }
 
     /// Delivers events for one slice of work: removes watchers of closed streams, moves the head towards the
-    /// revision of the view, lets watchers that are behind catch up, and answers progress requests. Returns
-    /// `Pending` if it can't continue until a record has been read.
+    /// revision of the view, lets watchers that are behind catch up, and answers progress requests.
     pub fn pump(&mut self, view: &KvView, work: &mut Work) -> Step<()> {
         let result = loop {
             let used_before = work.used();
@@ -256,11 +255,8 @@ impl Hub {
             if steps.iter().all(|step| *step == Step::Done(())) && self.registry.released.is_empty() {
                 break Step::Done(());
             }
-            if was_spent || work.is_spent() {
+            if was_spent || work.is_spent() || work.used() == used_before {
                 break Step::More;
-            }
-            if work.used() == used_before {
-                break if steps.contains(&Step::Pending) { Step::Pending } else { Step::More };
             }
         };
         self.near.end_slice(&mut self.registry, view.revision());

@@ -155,7 +155,6 @@ impl Log {
             match self.store.clean(floor, forced, &mut Work::new(1_000)) {
                 Step::More => {}
                 Step::Done(()) => break,
-                Step::Pending => unreachable!("records live in memory"),
             }
         }
         drop(self.store.take_retired());
@@ -554,7 +553,6 @@ impl World {
 
     fn pump(&mut self, units: u32) -> Result<bool, String> {
         let step = self.hub.pump(&self.view, &mut Work::new(units));
-        check!(step != Step::Pending, "records live in memory");
         check!(step != Step::Done(()) || !self.hub.has_work(&self.view), "done, but there is work");
         for client in &mut self.clients {
             // A compaction may cancel only a watch that was behind between two slices. If its id is in use

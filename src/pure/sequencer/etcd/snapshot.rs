@@ -57,7 +57,6 @@ impl Snapshot {
         loop {
             match pairs.next(view, work) {
                 Step::More => return Step::More,
-                Step::Pending => return Step::Pending,
                 Step::Done(Next::Pair(key, value)) => plan.pair(key.as_ref().len(), value.as_ref().len()),
                 Step::Done(Next::EndOfBucket(name)) => plan.end_bucket(name.as_bytes()),
                 Step::Done(Next::End) => break,
@@ -87,7 +86,7 @@ impl Snapshot {
                 break;
             }
             match pairs.next(view, work) {
-                Step::More | Step::Pending => break,
+                Step::More => break,
                 Step::Done(Next::Pair(key, value)) => writer.pair(key.as_ref(), value),
                 Step::Done(Next::EndOfBucket(name)) => writer.end_bucket(name.as_bytes()),
                 Step::Done(Next::End) => writer.finish(),
@@ -127,7 +126,7 @@ impl Parts {
         let remaining = match self.remaining_bytes {
             Some(remaining) => remaining,
             None => match self.snapshot.measure(view, work) {
-                Step::More | Step::Pending => return None,
+                Step::More => return None,
                 Step::Done(file_bytes) => *self.remaining_bytes.insert(file_bytes),
             },
         };
@@ -242,7 +241,6 @@ impl Pairs {
         let pair = match *name {
             "key" => match self.records.next(view, work) {
                 Step::More => return Step::More,
-                Step::Pending => return Step::Pending,
                 Step::Done(record) => record.map(|record| {
                     let key = RevisionKey::new(record.main(), record.sub(), record.is_tombstone());
                     (Key::Revision(key), Stored::Record(record))

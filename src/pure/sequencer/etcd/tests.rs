@@ -382,7 +382,7 @@ fn hash_at(state: &mut Applier, revision: i64) -> u32 {
     let view = state.store_mut().view();
     match HashWalk::new(&view, revision).step(&view, &mut Work::new(u32::MAX)) {
         Step::Done(hash) => hash,
-        Step::More | Step::Pending => unreachable!("there was work enough"),
+        Step::More => unreachable!("there was work enough"),
     }
 }
 

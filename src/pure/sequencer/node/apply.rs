@@ -212,7 +212,7 @@ fn apply_at_once(core: &mut Core, caller: Caller<'_>, operation: Operation, work
             work.charge(unlimited.used());
             outcome
         }
-        Step::More | Step::Pending => unreachable!("records live in memory and the work is bounded"),
+        Step::More => unreachable!("the work is bounded"),
     }
 }
 

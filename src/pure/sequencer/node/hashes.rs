@@ -84,7 +84,7 @@ impl Hashes {
                     let (revision, compact_revision) = (walk.revision(), walk.compact_revision());
                     Ok(HistoryHash { revision, compact_revision, hash })
                 }
-                Step::More | Step::Pending => {
+                Step::More => {
                     self.walk = Some(walk);
                     return None;
                 }

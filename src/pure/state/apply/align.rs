@@ -8,7 +8,7 @@ use super::key_range;
 use crate::api::requests::{DeleteRangeRequest, Operation, PutRequest, RequestOp};
 use etchd_consensus::raft::Entry;
 use etchd_stdx::types::{LogIndex, Revision};
-use etchd_store::mvcc::{Access, KeyRange, KvView, LogCursor, RecordRef};
+use etchd_store::mvcc::{KeyRange, KvView, LogCursor, RecordRef};
 
 /// The number of revisions that are compared with the log, from the newest one back.
 const COMPARED_MAX: Revision = 200;
@@ -39,7 +39,7 @@ fn last_transactions(view: &KvView) -> VecDeque<Option<Vec<RecordRef>>> {
     let first = (view.revision() - COMPARED_MAX).max(1) + 1;
     let mut cursor = LogCursor::at(first);
     let (mut transactions, mut next) = (VecDeque::new(), first);
-    while let Access::Ready(Some(record)) = view.next_record(&mut cursor) {
+    while let Some(record) = view.next_record(&mut cursor) {
         while next <= record.main() {
             transactions.push_front(None);
             next += 1;
@@ -164,7 +164,7 @@ mod tests {
         let keys = (0..5).map(|key| format!("k{key}"));
         let pair = |key: String| {
             let version = state.store().live(key.as_bytes())?;
-            let Access::Ready(record) = state.store().record(version.addr) else { return None };
+            let record = state.store().record(version.addr);
             Some((key, record.value().to_vec()))
         };
         keys.filter_map(pair).collect()

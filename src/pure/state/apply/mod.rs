@@ -42,7 +42,7 @@ use etchd_stdx::limits;
 use etchd_stdx::types::{LeaseId, Revision};
 use etchd_stdx::work::{Step, Work};
 use etchd_store::mvcc::{
-    Access, KeyRange, LOOK_AHEAD, RangeQuery, RangeWalk, RecordRef, SortOrder, SortTarget, Store,
+    KeyRange, LOOK_AHEAD, RangeQuery, RangeWalk, RecordRef, SortOrder, SortTarget, Store,
 };
 
 /// All replicated state of a member, and the entry that is being applied to it.
@@ -325,7 +325,6 @@ impl Applier {
         let step = match &mut running {
             Running::Delete(run) => match run.step(self, work) {
                 Step::More => Step::More,
-                Step::Pending => Step::Pending,
                 Step::Done(deleted) => {
                     let revision = self.store.end_txn();
                     Step::Done(Outcome::DeleteRange {
@@ -337,7 +336,6 @@ impl Applier {
             },
             Running::Txn(run) => match run.step(self, work) {
                 Step::More => Step::More,
-                Step::Pending => Step::Pending,
                 Step::Done(Ok(outcome)) => Step::Done(Outcome::Txn(outcome)),
                 Step::Done(Err(error)) => Step::Done(Outcome::Failed(error)),
             },
@@ -374,7 +372,7 @@ impl Applier {
         }
         let before = self.store.live(put.key);
         let lease = if put.ignore_lease { before.map_or(0, |v| v.lease) } else { put.lease };
-        let record = before.map(|v| self.record(v.addr));
+        let record = before.map(|v| self.store.record(v.addr));
         let value = match &record {
             Some(record) if put.ignore_value => record.value(),
             _ => put.value,
@@ -382,15 +380,6 @@ impl Applier {
         self.store.put(put.key, value, lease);
         self.move_lease(put.key, before.map_or(0, |v| v.lease), lease);
         record.filter(|_| put.prev_kv)
-    }
-
-    /// The record at an address. All records are in memory in this version, so this never has to wait. When
-    /// records can leave memory, the operations of the callers have to be suspended instead.
-    fn record(&self, addr: etchd_store::mvcc::Addr) -> RecordRef {
-        match self.store.record(addr) {
-            Access::Ready(record) => record,
-            Access::Pending => unreachable!("records live in memory"),
-        }
     }
 
     fn move_lease(&mut self, key: &[u8], before: LeaseId, after: LeaseId) {
@@ -564,7 +553,6 @@ impl DeleteRun {
                 }
                 DeletePhase::Find(walk) => match walk.step(&applier.store.view(), work) {
                     Step::More => return Step::More,
-                    Step::Pending => return Step::Pending,
                     Step::Done(found) => {
                         let records = applier.delete_order(found.records);
                         self.phase = DeletePhase::Delete { records, done: 0 };

@@ -109,7 +109,7 @@ fn a_revoke_deletes_in_key_order_in_one_revision() {
     let view = applier.store_mut().view();
     let mut cursor = etchd_store::mvcc::LogCursor::at(6);
     let mut deleted = Vec::new();
-    while let Access::Ready(Some(record)) = view.next_record(&mut cursor) {
+    while let Some(record) = view.next_record(&mut cursor) {
         assert!(record.is_tombstone());
         deleted.push(record.key().to_vec());
     }

@@ -17,12 +17,12 @@ use crate::api::responses::{
 };
 use etchd_stdx::types::Revision;
 use etchd_stdx::work::{Step, Work};
-use etchd_store::mvcc::{Access, KvView, LOOK_AHEAD, RangeQuery, RangeWalk, RecordRef};
+use etchd_store::mvcc::{KvView, LOOK_AHEAD, RangeQuery, RangeWalk, RecordRef};
 
 /// The state on which a transaction runs.
 pub trait TxnState {
     /// The newest record of a live key, including writes of the transaction.
-    fn live_record(&self, key: &[u8]) -> Access<Option<RecordRef>>;
+    fn live_record(&self, key: &[u8]) -> Option<RecordRef>;
     /// Looks up keys that will be put next, so that these puts are faster. Changes nothing.
     fn prefetch<'a>(&self, _keys: impl Iterator<Item = &'a [u8]>) {}
     /// A view of the current state, including writes of the transaction.
@@ -48,14 +48,8 @@ pub trait TxnState {
 }
 
 impl TxnState for Applier {
-    fn live_record(&self, key: &[u8]) -> Access<Option<RecordRef>> {
-        match self.store.live(key) {
-            None => Access::Ready(None),
-            Some(version) => match self.store.record(version.addr) {
-                Access::Ready(record) => Access::Ready(Some(record)),
-                Access::Pending => Access::Pending,
-            },
-        }
+    fn live_record(&self, key: &[u8]) -> Option<RecordRef> {
+        self.store.live(key).map(|version| self.store.record(version.addr))
     }
 
     fn prefetch<'a>(&self, keys: impl Iterator<Item = &'a [u8]>) {
@@ -114,14 +108,8 @@ pub struct ReadState<'a> {
 const READ_ONLY: &str = "a read-only transaction only ranges";
 
 impl TxnState for ReadState<'_> {
-    fn live_record(&self, key: &[u8]) -> Access<Option<RecordRef>> {
-        match self.view.get(key, self.revision) {
-            None => Access::Ready(None),
-            Some(version) => match self.view.record(version.addr) {
-                Access::Ready(record) => Access::Ready(Some(record)),
-                Access::Pending => Access::Pending,
-            },
-        }
+    fn live_record(&self, key: &[u8]) -> Option<RecordRef> {
+        self.view.get(key, self.revision).map(|version| self.view.record(version.addr))
     }
 
     fn view(&mut self) -> KvView {
@@ -267,7 +255,6 @@ impl TxnRun {
             };
             match step {
                 Step::More => {}
-                Step::Pending => return Step::Pending,
                 Step::Done(()) => match &mut self.pass {
                     Pass::Compare { .. } => self.pass = Pass::Check { next: 0 },
                     Pass::Check { .. } => {
@@ -303,7 +290,6 @@ fn compare_some(
     };
     let succeeded = match run.step(state, work) {
         Step::More => return Step::More,
-        Step::Pending => return Step::Pending,
         Step::Done(holds) => {
             run.next += 1;
             if holds && run.next < run.txn.compare.len() {
@@ -336,9 +322,8 @@ impl CompareRun {
         let Some(compare) = self.txn.compare.get(self.next) else { return Step::Done(true) };
         if compare.range_end.is_empty() {
             return match state.live_record(&compare.key) {
-                Access::Pending => Step::Pending,
-                Access::Ready(None) => Step::Done(holds_for_missing(compare)),
-                Access::Ready(Some(record)) => Step::Done(holds(compare, &record)),
+                None => Step::Done(holds_for_missing(compare)),
+                Some(record) => Step::Done(holds(compare, &record)),
             };
         }
         let walk = self.walk.get_or_insert_with(|| {
@@ -347,7 +332,6 @@ impl CompareRun {
         });
         match walk.step(&state.view(), work) {
             Step::More => Step::More,
-            Step::Pending => Step::Pending,
             Step::Done(found) => {
                 self.walk = None;
                 work.charge(u32::try_from(found.records.len() / 4).unwrap_or(u32::MAX));
@@ -460,7 +444,6 @@ fn execute_one(
     if let Some(run) = op {
         return match run.step(state, work) {
             Step::More => Step::More,
-            Step::Pending => Step::Pending,
             Step::Done(outcome) => {
                 *op = None;
                 respond(open, outcome);
@@ -512,7 +495,6 @@ impl OpRun {
         match self {
             OpRun::Range { walk, values, revision } => match walk.step(&state.view(), work) {
                 Step::More => Step::More,
-                Step::Pending => Step::Pending,
                 Step::Done(found) => Step::Done(ResponseOp::Range(RangeResponse {
                     header: Some(ResponseHeader::nested(*revision)),
                     records: found.records,
@@ -523,7 +505,6 @@ impl OpRun {
             },
             OpRun::Delete(run) => match state.step_delete(run, work) {
                 Step::More => Step::More,
-                Step::Pending => Step::Pending,
                 Step::Done(deleted) => Step::Done(ResponseOp::DeleteRange(DeleteRangeResponse {
                     header: ResponseHeader::nested(state.working_revision()),
                     deleted: deleted.count,

@@ -14,9 +14,7 @@ use etchd_stdx::types::{LogIndex, Revision, Term};
 use etchd_stdx::work::{Step, Work};
 use etchd_stdx::workers::Workers;
 use etchd_store::files::{FileJob, FileName, NoSpace};
-use etchd_store::mvcc::{
-    Access, HashWalk, KeyRange, KvView, LogCursor, RangeQuery, RangeWalk, SegmentDamage, Store,
-};
+use etchd_store::mvcc::{HashWalk, KeyRange, KvView, LogCursor, RangeQuery, RangeWalk, SegmentDamage, Store};
 
 const IDENTITY: Identity = Identity { cluster_id: 3, member_id: 4 };
 
@@ -109,7 +107,7 @@ fn seen(view: &KvView) -> Vec<String> {
     let mut seen = vec![format!("{} {} {}", view.revision(), view.compact_revision(), view.live_keys())];
     let first = view.compact_revision().max(1);
     let mut cursor = LogCursor::at(first);
-    while let Access::Ready(Some(record)) = view.next_record(&mut cursor) {
+    while let Some(record) = view.next_record(&mut cursor) {
         seen.push(format!("{record:?} {}.{} {}", record.create(), record.version(), record.lease()));
     }
     for revision in [first, first.midpoint(view.revision()), view.revision()] {
@@ -155,9 +153,7 @@ fn what_is_restored_looks_and_goes_on_the_same() {
             }
             let slice = Work::new(prng.below(150) as u32);
             let floor = store.compact_revision();
-            let (Step::Done(()) | Step::More) = store.clean(floor, prng.chance(1, 4), &mut { slice }) else {
-                panic!("all records are in memory")
-            };
+            _ = store.clean(floor, prng.chance(1, 4), &mut { slice });
             drop(store.take_retired());
             if prng.chance(1, 3) {
                 continue;
@@ -260,7 +256,7 @@ fn originals_stand_in_for_segments_without_room() {
                 store.compact(store.revision());
             }
             let mut slice = Work::new(prng.below(1_500) as u32);
-            assert_ne!(store.clean(store.compact_revision(), prng.chance(1, 2), &mut slice), Step::Pending);
+            _ = store.clean(store.compact_revision(), prng.chance(1, 2), &mut slice);
             drop(store.take_retired());
             if let Some(name @ FileName::Records(file)) =
                 disk.names().into_iter().nth(prng.below(100) as usize)

@@ -9,7 +9,7 @@ use super::{Sketch, add, prefixes};
 use etchd_stdx::limits::usage::{LEVELS_MAX, SIZE_ROWS_MAX};
 use etchd_stdx::types::Revision;
 use etchd_stdx::work::{Step, Work};
-use etchd_store::mvcc::{Access, KvView, LogCursor, RecordRef};
+use etchd_store::mvcc::{KvView, LogCursor, RecordRef};
 
 /// Units of work for a look into the index, whose nodes are mostly not in the processor's cache.
 const LOOK_UP_UNITS: u32 = 4;
@@ -49,11 +49,8 @@ impl SizeWalk {
     pub fn step(&mut self, view: &KvView, work: &mut Work) -> Step<SizeResponse> {
         while !work.is_spent() {
             match view.next_record(&mut self.cursor) {
-                Access::Ready(Some(record)) if record.main() <= self.revision => {
-                    self.count(view, &record, work)
-                }
-                Access::Ready(_) => return Step::Done(self.response()),
-                Access::Pending => return Step::Pending,
+                Some(record) if record.main() <= self.revision => self.count(view, &record, work),
+                _ => return Step::Done(self.response()),
             }
         }
         Step::More

@@ -209,11 +209,7 @@ fn is_selected(view: &KvView, record: &RecordRef, compact_revision: Revision, ke
 /// True if `version` is the one that `record` holds. A transaction can change a key twice; the version is
 /// then the later change.
 pub(super) fn is_that(view: &KvView, version: &Version, record: &RecordRef) -> bool {
-    version.main == record.main()
-        && match view.record(version.addr) {
-            super::Access::Ready(kept) => kept.sub() == record.sub(),
-            super::Access::Pending => unreachable!("all records are in memory"),
-        }
+    version.main == record.main() && view.record(version.addr).sub() == record.sub()
 }
 
 /// Adds the revision key and the stored value to the hash, as they lie in etcd's `key` bucket.

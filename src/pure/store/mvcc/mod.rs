@@ -69,18 +69,6 @@ impl Version {
     }
 }
 
-/// Access to a record that may have to be read from disk first.
-#[derive(Debug)]
-#[must_use]
-pub enum Access<T> {
-    /// The record is in memory.
-    Ready(T),
-    /// The record is being read, and the caller has to ask again after the next completion. This never
-    /// happens while all records are kept in memory.
-    #[allow(dead_code, reason = "data larger than memory will need it")]
-    Pending,
-}
-
 /// The sizes of the records in memory.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Bytes {

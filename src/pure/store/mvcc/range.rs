@@ -20,7 +20,7 @@ use super::index::From;
 use super::records::RecordRef;
 use super::versions::Entry;
 use super::view::KvView;
-use super::{Access, KeyRange, LOOK_AHEAD, RangeQuery, RangeResult, SortOrder, SortTarget, Version};
+use super::{KeyRange, LOOK_AHEAD, RangeQuery, RangeResult, SortOrder, SortTarget, Version};
 
 /// A walk over a range, a slice at a time. It keeps its revision, and may continue on a newer view of the
 /// same store, but never on an older one.
@@ -111,7 +111,6 @@ impl RangeWalk {
             match self.walk(view, work) {
                 Step::Done(()) => self.walked = true,
                 Step::More => return Step::More,
-                Step::Pending => return Step::Pending,
             }
         }
         self.finish(view, work)
@@ -139,10 +138,7 @@ impl RangeWalk {
         };
         let mut records = Vec::new();
         if !self.query.count_only && self.passes(&version) {
-            match view.record(version.addr) {
-                Access::Ready(record) => records.push(record),
-                Access::Pending => return Step::Pending,
-            }
+            records.push(view.record(version.addr));
         }
         Step::Done(RangeResult { records, count: 1, more: false })
     }
@@ -174,13 +170,8 @@ impl RangeWalk {
                 return Step::More;
             }
             work.charge(1);
-            match self.visit(view, entry) {
-                Access::Ready(()) => last = Some(entry.key()),
-                Access::Pending => {
-                    self.visited = last.map(Bytes::copy_from_slice).or(self.visited.take());
-                    return Step::Pending;
-                }
-            }
+            self.visit(view, entry);
+            last = Some(entry.key());
         }
         Step::Done(())
     }
@@ -206,21 +197,17 @@ impl RangeWalk {
         self.count_known && full
     }
 
-    fn visit(&mut self, view: &KvView, entry: Entry<'_>) -> Access<()> {
+    fn visit(&mut self, view: &KvView, entry: Entry<'_>) {
         let Some(version) = entry.at(self.query.revision).filter(Version::is_live) else {
-            return Access::Ready(());
+            return;
         };
         let full = self.query.count_only || self.fetch_max.is_some_and(|max| self.fetched >= max);
         if !full && self.passes(&version) {
-            match view.record(version.addr) {
-                Access::Ready(record) => self.take(record),
-                Access::Pending => return Access::Pending,
-            }
+            self.take(view.record(version.addr));
         }
         if !self.count_known {
             self.count += 1;
         }
-        Access::Ready(())
     }
 
     /// Applies etcd's filters. A bound of 0 means that there is none.

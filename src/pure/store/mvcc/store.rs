@@ -24,7 +24,7 @@ use super::records::{Change, RecordRef};
 use super::segments::{Log, LogCursor};
 use super::versions::{EntryRef, Garbage};
 use super::view::KvView;
-use super::{Access, Addr, Bytes, KeyRange, Version, range};
+use super::{Addr, Bytes, KeyRange, Version, range};
 
 /// The writer of the key space, owned by the sequencer.
 pub struct Store {
@@ -108,8 +108,8 @@ impl Store {
     }
 
     /// The record at an address that this store has returned since the last `clean`.
-    pub fn record(&self, addr: Addr) -> Access<RecordRef> {
-        Access::Ready(self.log.record(addr))
+    pub fn record(&self, addr: Addr) -> RecordRef {
+        self.log.record(addr)
     }
 
     /// Looks up the keys that will be changed next, and changes nothing. A change waits for memory several

@@ -15,7 +15,6 @@ fn hash_at(store: &mut Store, revision: Revision, slice: u32) -> u32 {
         match walk.step(&view, &mut Work::new(slice)) {
             Step::Done(hash) => return hash,
             Step::More => {}
-            Step::Pending => unreachable!("all records are in memory"),
         }
     }
 }
@@ -28,13 +27,6 @@ fn clean_all(store: &mut Store, floor: Revision, forced: bool, slice: u32) {
 fn put(store: &mut Store, key: &str, value: &str) {
     store.put(key.as_bytes(), value.as_bytes(), 0);
     store.end_txn();
-}
-
-fn ready<T>(access: Access<T>) -> T {
-    match access {
-        Access::Ready(thing) => thing,
-        Access::Pending => unreachable!("all records are in memory"),
-    }
 }
 
 /// These numbers are from etcd 3.5.1, before and after a compaction. They do not depend on how far cleaning
@@ -132,15 +124,15 @@ fn records_hold_the_bytes_of_etcd() {
     store.end_txn();
     let view = store.view();
     let mut cursor = LogCursor::at(2);
-    let record = ready(view.next_record(&mut cursor)).expect("a put");
+    let record = view.next_record(&mut cursor).expect("a put");
     let expected = b"\x0a\x01k\x10\x02\x18\x02\x20\x01\x2a\x01v\x30\x85\x90\xde\x83\xc2\xbf\xa8\xde\x6f";
     assert_eq!(record.kv_bytes(), expected);
     assert_eq!((record.main(), record.sub(), record.create(), record.version()), (2, 0, 2, 1));
     assert_eq!((record.key(), record.value(), record.lease()), (&b"k"[..], &b"v"[..], 0x6fbc_a1fc_2077_8805));
-    let record = ready(view.next_record(&mut cursor)).expect("a delete");
+    let record = view.next_record(&mut cursor).expect("a delete");
     assert_eq!(record.kv_bytes(), b"\x0a\x01k\x18\x03");
     assert!(record.is_tombstone() && record.value().is_empty());
-    assert!(ready(view.next_record(&mut cursor)).is_none());
+    assert!(view.next_record(&mut cursor).is_none());
 }
 
 /// A version as the model stores it.
@@ -332,7 +324,6 @@ fn run_range(view: &KvView, query: &RangeQuery, slice: u32) -> RangeResult {
         match walk.step(view, &mut Work::new(slice)) {
             Step::Done(result) => return result,
             Step::More => {}
-            Step::Pending => unreachable!("all records are in memory"),
         }
     }
 }
@@ -348,7 +339,7 @@ fn check_view(view: &KvView, model: &Model, low: Revision, prng: &mut Prng) {
                 want.map(|k| (k.main, k.create, k.version))
             );
             if let (Some(got), Some(want)) = (got, want) {
-                assert!(want.same(&ready(view.record(got.addr))));
+                assert!(want.same(&view.record(got.addr)));
             }
         }
     }
@@ -361,19 +352,19 @@ fn check_view(view: &KvView, model: &Model, low: Revision, prng: &mut Prng) {
     }
     let mut cursor = LogCursor::at(low);
     for known in model.log.iter().filter(|k| k.main >= low && k.main <= high) {
-        let record = ready(view.next_record(&mut cursor)).expect("the log is complete from the floor on");
+        let record = view.next_record(&mut cursor).expect("the log is complete from the floor on");
         assert!(known.same(&record), "got {record:?}, want {known:?}");
         if known.main > low {
             let (got, want) = (view.previous(&known.key, known.main), model.at(&known.key, known.main - 1));
             assert_eq!(got.map(|v| v.main), want.map(|k| k.main));
         }
     }
-    assert!(ready(view.next_record(&mut cursor)).is_none());
+    assert!(view.next_record(&mut cursor).is_none());
     for _ in 0..4 {
         let revision = low + prng.below((high - low + 3) as u64) as Revision;
         cursor.seek(revision);
-        let jumped = ready(view.next_record(&mut cursor)).map(|record| (record.main(), record.sub()));
-        let fresh = ready(view.next_record(&mut LogCursor::at(revision)));
+        let jumped = view.next_record(&mut cursor).map(|record| (record.main(), record.sub()));
+        let fresh = view.next_record(&mut LogCursor::at(revision));
         assert_eq!(jumped, fresh.map(|record| (record.main(), record.sub())), "after a jump to {revision}");
     }
 }
@@ -431,7 +422,7 @@ impl World {
                 let mut cursor = LogCursor::at(main);
                 let view = self.store.view();
                 let mut last = None;
-                while let Some(record) = ready(view.next_record(&mut cursor)) {
+                while let Some(record) = view.next_record(&mut cursor) {
                     last = Some(record);
                 }
                 let last = last.expect("the change just made");
@@ -487,19 +478,19 @@ impl World {
                     assert_range(&result, expected, query);
                     true
                 }
-                Step::More | Step::Pending => false,
+                Step::More => false,
             },
             Held::Hash(walk, expected) => match walk.step(&now, &mut Work::new(slice)) {
                 Step::Done(hash) => {
                     assert_eq!(hash, *expected);
                     true
                 }
-                Step::More | Step::Pending => false,
+                Step::More => false,
             },
             Held::Cursor(cursor, next) => {
                 for _ in 0..slice {
                     let known = model.log.get(*next);
-                    let record = ready(now.next_record(cursor));
+                    let record = now.next_record(cursor);
                     assert_eq!(known.map(|k| k.main), record.as_ref().map(RecordRef::main));
                     let (Some(known), Some(record)) = (known, record) else { break };
                     assert!(known.same(&record));
@@ -749,10 +740,10 @@ fn views_outlive_cleaning_and_the_store() {
     assert!(store.bytes().total < 500);
     let read = |view: &KvView| {
         let version = view.get(b"a", view.revision()).expect("it is live");
-        assert_eq!(ready(view.record(version.addr)).value(), b"49");
+        assert_eq!(view.record(version.addr).value(), b"49");
         assert!(view.get(b"b7", view.revision()).is_none());
         let mut cursor = LogCursor::at(revision - 3);
-        while ready(view.next_record(&mut cursor)).is_some() {}
+        while view.next_record(&mut cursor).is_some() {}
     };
     read(&view);
     put(&mut store, "a", "later");
@@ -839,14 +830,14 @@ fn read_until_stopped(stage: &Stage, me: usize) -> u64 {
             let key = format!("key{n}");
             let Some(version) = view.get(key.as_bytes(), revision) else { continue };
             assert!(version.main <= revision);
-            let record = ready(view.record(version.addr));
+            let record = view.record(version.addr);
             assert_eq!((record.main(), record.key()), (version.main, key.as_bytes()));
             assert_eq!(record.value(), format!("{n} at {}", version.main).as_bytes());
         }
         let query = RangeQuery { revision, ..random_query(&mut prng, revision, revision) };
         run_range(&view, &query, 100);
         for _ in 0..20 {
-            let Some(record) = ready(view.next_record(&mut cursor)) else { break };
+            let Some(record) = view.next_record(&mut cursor) else { break };
             assert!(record.main() <= view.revision());
         }
         turns += 1;

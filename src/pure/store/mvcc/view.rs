@@ -17,7 +17,7 @@ use super::records::RecordRef;
 use super::segments::{self, LogCursor, Position, Table};
 use super::store::{LOOK_AHEAD, PREFETCH_KEYS_MIN};
 use super::versions::Entry;
-use super::{Access, Addr, Version};
+use super::{Addr, Version};
 
 /// Bytes of a record that are prefetched for a get. Its length is not known before it has arrived.
 const RECORD_BYTES_USUAL: usize = 384;
@@ -144,15 +144,15 @@ impl KvView {
     }
 
     /// The record at an address that came from this view, or from another one while this one was held.
-    pub fn record(&self, addr: Addr) -> Access<RecordRef> {
-        Access::Ready(segments::record_at(&self.directory, addr))
+    pub fn record(&self, addr: Addr) -> RecordRef {
+        segments::record_at(&self.directory, addr)
     }
 
     /// The next record after the cursor, in revision order, up to `self.revision()`. The cursor holds a
     /// position in the order of revisions, not an address, so cleaning may go on in the meantime. It also
     /// remembers where the record lies, so that the next call takes O(1).
-    pub fn next_record(&self, cursor: &mut LogCursor) -> Access<Option<RecordRef>> {
-        Access::Ready(self.next_until(cursor, self.revision))
+    pub fn next_record(&self, cursor: &mut LogCursor) -> Option<RecordRef> {
+        self.next_until(cursor, self.revision)
     }
 
     /// The next record after the cursor, if its main revision is at most `revision`.

@@ -92,7 +92,6 @@ impl StreamRead {
     pub fn step(&mut self, view: &KvView, header: ResponseHeader, work: &mut Work) -> Step<Chunk> {
         let found = match self.walk().step(view, work) {
             Step::More => return Step::More,
-            Step::Pending => return Step::Pending,
             Step::Done(found) => found,
         };
         if self.begin_in_key_order(&found) {
@@ -194,7 +193,7 @@ mod tests {
             let Chunk { response, is_last } = match step {
                 // The stream begins again in the order of keys.
                 Step::More if chunks.is_empty() => continue,
-                Step::More | Step::Pending => panic!("a slice is enough"),
+                Step::More => panic!("a slice is enough"),
                 Step::Done(chunk) => chunk,
             };
             read.adapt(0);

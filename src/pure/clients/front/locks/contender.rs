@@ -109,7 +109,7 @@ impl Contender {
     pub fn search(&mut self, lines: &mut WaitingLines, view: &KvView, work: &mut Work) -> bool {
         let Stage::Searching(walk) = &mut self.stage else { unreachable!("only a search has slices") };
         match lines.key_ahead(&self.name, self.created, view, work) {
-            Ok(Step::More | Step::Pending) => return false,
+            Ok(Step::More) => return false,
             Ok(Step::Done(older)) => {
                 self.stage = Stage::Found(older, view.revision());
                 return true;

@@ -85,7 +85,7 @@ pub fn read(to: &mut Responder<'_>, call: &mut Call, work: &mut Work) -> Slice {
         return to.wait_for_room();
     }
     let (leader, revision) = match observer.search(&to.view.kv, work) {
-        Step::More | Step::Pending => return Slice::More,
+        Step::More => return Slice::More,
         Step::Done(found) => found,
     };
     let header = to.header(revision);

@@ -46,7 +46,6 @@ impl Observer {
         let revision = walk.revision();
         match walk.step(view, work) {
             Step::More => Step::More,
-            Step::Pending => Step::Pending,
             Step::Done(found) => Step::Done((found.records.into_iter().next(), revision)),
         }
     }

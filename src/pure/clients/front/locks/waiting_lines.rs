@@ -14,7 +14,7 @@ use bytes::Bytes;
 use etchd_stdx::limits::locks::{LINE_BYTES_MAX, LISTED_KEYS_MAX};
 use etchd_stdx::types::Revision;
 use etchd_stdx::work::{Step, Work};
-use etchd_store::mvcc::{Access, KeyRange, KvView, LogCursor, RangeQuery, RangeWalk, RecordRef};
+use etchd_store::mvcc::{KeyRange, KvView, LogCursor, RangeQuery, RangeWalk, RecordRef};
 
 /// The bytes that a key takes in a line besides its own.
 const ENTRY_BYTES: usize = 96;
@@ -199,9 +199,8 @@ impl Line {
     /// Reads the next record of the key space, which may create a key of the lock.
     fn read_record(&mut self, name: &[u8], view: &KvView, room: &mut usize) -> Result<(), TooLong> {
         match view.next_record(self.cursor.as_mut().expect("the keys were listed")) {
-            Access::Pending => {}
-            Access::Ready(None) => self.known = view.revision(),
-            Access::Ready(Some(record)) => {
+            None => self.known = view.revision(),
+            Some(record) => {
                 // Further records of the same revision may follow.
                 self.known = record.main() - 1;
                 let is_of_lock = record.key().strip_prefix(name).is_some_and(|rest| rest.starts_with(b"/"));

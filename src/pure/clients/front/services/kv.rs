@@ -31,7 +31,7 @@ use etchd_stdx::limits;
 use etchd_stdx::limits::response::{SMALL_BYTES, WHOLE_RECORDS_MAX};
 use etchd_stdx::types::Revision;
 use etchd_stdx::work::{Step, Work};
-use etchd_store::mvcc::{Access, KvView, OutOfReach, RangeWalk, RecordRef, Version};
+use etchd_store::mvcc::{KvView, OutOfReach, RangeWalk, RecordRef, Version};
 
 pub fn range(request: &mut Request<'_>) -> HandlerResult {
     if let Some(get) = GetView::decode(request.message) {
@@ -53,14 +53,7 @@ fn get_key(request: &mut Request<'_>, key: &[u8]) -> HandlerResult {
         }
         Some(_) | None => kv.get(key, kv.revision()),
     };
-    let record = match version.map(|version| kv.record(version.addr)) {
-        None => None,
-        Some(Access::Ready(record)) => Some(record),
-        Some(Access::Pending) => {
-            let range = RangeRequest { key: Bytes::copy_from_slice(key), ..RangeRequest::default() };
-            return walk_range(admitted, &range);
-        }
-    };
+    let record = version.map(|version| kv.record(version.addr));
     let (header, count) = (Some(admitted.newest_header()), i64::from(record.is_some()));
     admitted.context.scheduler.work.charge(1);
     // The record stays outside of the response, whose list would need an allocation.
@@ -119,7 +112,7 @@ pub fn status_out_of_reach(why: OutOfReach) -> Status {
 pub fn read_range(to: &mut Responder<'_>, call: &mut Call, work: &mut Work) -> Slice {
     if let State::Range { walk, values, revision } = &mut call.state {
         let found = match walk.step(&to.view.kv, work) {
-            Step::More | Step::Pending => return Slice::More,
+            Step::More => return Slice::More,
             Step::Done(found) => found,
         };
         let response = RangeResponse {
@@ -216,7 +209,7 @@ pub fn read_range_stream(to: &mut Responder<'_>, read: &mut StreamRead, work: &m
     }
     let header = to.header(read.header_revision());
     let Chunk { response, is_last } = match read.step(&to.view.kv, header, work) {
-        Step::More | Step::Pending => return Slice::More,
+        Step::More => return Slice::More,
         Step::Done(chunk) => chunk,
     };
     let mut body = Body::with_capacity(0, capacity_for(&response.records));
@@ -329,7 +322,7 @@ pub fn read_txn(to: &mut Responder<'_>, call: &mut Call, work: &mut Work) -> Sli
     };
     let mut state = ReadState { view: &to.view.kv, revision: *revision, compact_revision: *compact_revision };
     match run.step(&mut state, work) {
-        Step::More | Step::Pending => return Slice::More,
+        Step::More => return Slice::More,
         Step::Done(Ok(mut response)) => {
             response.header = to.header(*revision);
             if is_long(&response) {

@@ -128,7 +128,7 @@ pub fn hash_kv(request: &mut Request<'_>) -> HandlerResult {
 /// Runs a slice of Hash or HashKV.
 pub fn read_hash(to: &mut Responder<'_>, walk: &mut HashWalk, revision: Revision, work: &mut Work) -> Slice {
     let hash = match walk.step(&to.view.kv, work) {
-        Step::More | Step::Pending => return Slice::More,
+        Step::More => return Slice::More,
         Step::Done(hash) => hash,
     };
     let header = to.header(revision);

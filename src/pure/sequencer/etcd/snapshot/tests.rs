@@ -112,7 +112,7 @@ fn hash_of_file(records: &[(Vec<u8>, Vec<u8>)], compacted: Revision, revision: R
 fn hash_of_store(view: &KvView, revision: Revision) -> u32 {
     match HashWalk::new(view, revision).step(view, &mut Work::new(u32::MAX)) {
         Step::Done(hash) => hash,
-        Step::More | Step::Pending => unreachable!("there was work enough"),
+        Step::More => unreachable!("there was work enough"),
     }
 }
 

@@ -95,7 +95,7 @@ impl Cleaner {
         let forced = self.is_forced();
         let pass = *self.pass.get_or_insert(Pass { floor: now, compacted, forced });
         match store.clean(pass.floor, pass.forced, work) {
-            Step::More | Step::Pending => Vec::new(),
+            Step::More => Vec::new(),
             Step::Done(()) => self.finish(pass),
         }
     }

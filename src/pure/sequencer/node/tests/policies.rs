@@ -249,7 +249,7 @@ fn hashes_of_compactions_are_taken_before_anything_goes_and_ten_are_remembered()
         let mut walk = HashWalk::new(&view, revision);
         match walk.step(&view, &mut Work::new(u32::MAX)) {
             Step::Done(hash) => HistoryHash { revision, compact_revision: walk.compact_revision(), hash },
-            Step::More | Step::Pending => panic!("it has all the time"),
+            Step::More => panic!("it has all the time"),
         }
     };
     let mut before = Vec::new();

@@ -10,7 +10,7 @@ use crate::mvcc::{Addr, Version};
 use etchd_stdx::append::Appender;
 use etchd_stdx::pool::counted;
 use etchd_stdx::prng::Prng;
-use etchd_stdx::work::{Step, Work};
+use etchd_stdx::work::Work;
 
 /// Keys with long and short parts in common, with zeros and the highest byte, and of which many begin with others.
 fn key(prng: &mut Prng) -> Vec<u8> {
@@ -99,7 +99,7 @@ fn churn(store: &mut Store, keys: &[Vec<u8>], prng: &mut Prng) {
         store.compact(store.revision() - prng.below(200) as Revision);
     }
     let mut work = Work::new(prng.below(2_500) as u32);
-    assert_ne!(store.clean(store.compact_revision(), false, &mut work), Step::Pending);
+    _ = store.clean(store.compact_revision(), false, &mut work);
 }
 
 #[test]
