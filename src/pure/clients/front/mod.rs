@@ -232,7 +232,7 @@ impl Front {
 
     /// True if [`Front::read`] has something to do.
     pub fn is_reading(&self) -> bool {
-        self.context.calls.is_reading(&self.context.scheduler)
+        self.context.calls.is_reading(|reader| self.context.scheduler.may_read(reader))
     }
 
     /// Decides whether the rest of this turn belongs to long sends and to requests that wait, or to the long reads.
@@ -245,7 +245,8 @@ impl Front {
     pub fn read(&mut self, view: &View) {
         let mut left = self.context.scheduler.take_read_units();
         while left > 0 {
-            let Some(key) = self.context.calls.next_to_read(&self.context.scheduler) else { return };
+            let Context { calls, scheduler, .. } = &mut self.context;
+            let Some(key) = calls.next_to_read(|reader| scheduler.may_read(reader)) else { return };
             let mut work = Work::new(left.min(limits::slice::RANGE_QUANTUM_UNITS));
             // The call is gone if it was cancelled.
             if let Some(call) = self.context.calls.remove(key) {

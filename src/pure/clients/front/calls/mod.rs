@@ -26,7 +26,6 @@ use crate::front::connections::watch_holding::WatchHolding;
 use crate::front::locks::contender::{self, Contender};
 use crate::front::locks::observer::{self, Observer};
 use crate::front::locks::withdrawal::Withdrawal;
-use crate::front::schedule::Scheduler;
 use crate::front::schedule::shares::ClientKey;
 use crate::watch::StreamKey;
 use etchd_protocol::session::{MemoryPurpose, Meta, StreamId};
@@ -89,14 +88,15 @@ impl Calls {
         }
     }
 
-    /// The read that gets the next slice, without the lists of clients that pause. Its call may have ended.
-    pub fn next_to_read(&mut self, scheduler: &Scheduler) -> Option<Key> {
-        self.reading.pop_of(|(client, is_list)| scheduler.may_read(client, is_list))
+    /// The read that gets the next slice, of those that `may_read`. That gets the client, and whether the read lists keys. The
+    /// call may have ended.
+    pub fn next_to_read(&mut self, may_read: impl Fn((ClientKey, bool)) -> bool) -> Option<Key> {
+        self.reading.pop_of(may_read)
     }
 
     /// True if [`Calls::next_to_read`] has a read.
-    pub fn is_reading(&self, scheduler: &Scheduler) -> bool {
-        self.reading.owners().any(|(client, is_list)| scheduler.may_read(client, is_list))
+    pub fn is_reading(&self, may_read: impl Fn((ClientKey, bool)) -> bool) -> bool {
+        self.reading.owners().any(may_read)
     }
 
     /// The clients whose lists wait for a slice.

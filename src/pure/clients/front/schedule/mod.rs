@@ -224,7 +224,7 @@ impl Scheduler {
 
     /// True if a long read of this client may get a slice. Only lists of keys pause. Operators ask for the other reads, such
     /// as a backup, which should take no longer beside modest clients.
-    pub fn may_read(&self, client: ClientKey, lists_keys: bool) -> bool {
+    pub fn may_read(&self, (client, lists_keys): (ClientKey, bool)) -> bool {
         !lists_keys || self.pause_end(client).is_none()
     }
 
