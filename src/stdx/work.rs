@@ -39,3 +39,11 @@ pub enum Step<T> {
     /// The operation is complete, with this result.
     Done(T),
 }
+
+impl<T> Step<T> {
+    /// Converts the result of an operation that is complete.
+    #[inline]
+    pub fn map<U>(self, convert: impl FnOnce(T) -> U) -> Step<U> {
+        if let Step::Done(result) = self { Step::Done(convert(result)) } else { Step::More }
+    }
+}

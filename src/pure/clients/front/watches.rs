@@ -10,7 +10,7 @@ use etchd_stdx::limits;
 use etchd_stdx::prng::Prng;
 use etchd_stdx::slab::Key;
 use etchd_stdx::time::Monotonic;
-use etchd_stdx::work::{Step, Work};
+use etchd_stdx::work::Work;
 use etchd_store::mvcc::KvView;
 
 /// The watches of a shard.
@@ -50,10 +50,8 @@ impl Watches {
     /// Reads a part of what is new in the key space, and does everything that is due.
     pub(super) fn turn(&mut self, kv: &KvView, now: Monotonic) {
         let mut work = Work::new(limits::slice::WATCH_UNITS);
-        match self.hub.pump(kv, &mut work) {
-            // The hub itself reports whether more is left.
-            Step::More | Step::Done(()) => {}
-        }
+        // The hub itself reports whether more is left.
+        _ = self.hub.pump(kv, &mut work);
         if self.hub.next_timeout().is_some_and(|at| at <= now) {
             self.hub.handle_timeout(now, &mut work);
         }

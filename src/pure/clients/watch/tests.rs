@@ -151,12 +151,7 @@ impl Log {
     }
 
     fn clean(&mut self, floor: i64, forced: bool) {
-        loop {
-            match self.store.clean(floor, forced, &mut Work::new(1_000)) {
-                Step::More => {}
-                Step::Done(()) => break,
-            }
-        }
+        while self.store.clean(floor, forced, &mut Work::new(1_000)) == Step::More {}
         drop(self.store.take_retired());
     }
 }

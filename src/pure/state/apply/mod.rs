@@ -323,22 +323,13 @@ impl Applier {
     pub fn step(&mut self, work: &mut Work) -> Step<Outcome> {
         let mut running = self.running.take().expect("step follows begin");
         let step = match &mut running {
-            Running::Delete(run) => match run.step(self, work) {
-                Step::More => Step::More,
-                Step::Done(deleted) => {
-                    let revision = self.store.end_txn();
-                    Step::Done(Outcome::DeleteRange {
-                        revision,
-                        deleted: deleted.count,
-                        previous: deleted.previous,
-                    })
-                }
-            },
-            Running::Txn(run) => match run.step(self, work) {
-                Step::More => Step::More,
-                Step::Done(Ok(outcome)) => Step::Done(Outcome::Txn(outcome)),
-                Step::Done(Err(error)) => Step::Done(Outcome::Failed(error)),
-            },
+            Running::Delete(run) => run.step(self, work).map(|deleted| {
+                let revision = self.store.end_txn();
+                Outcome::DeleteRange { revision, deleted: deleted.count, previous: deleted.previous }
+            }),
+            Running::Txn(run) => {
+                run.step(self, work).map(|result| result.map_or_else(Outcome::Failed, Outcome::Txn))
+            }
             Running::Revoke(run) => run.step(self, work),
         };
         if !matches!(step, Step::Done(_)) {
@@ -551,13 +542,11 @@ impl DeleteRun {
                     }
                     *after = last;
                 }
-                DeletePhase::Find(walk) => match walk.step(&applier.store.view(), work) {
-                    Step::More => return Step::More,
-                    Step::Done(found) => {
-                        let records = applier.delete_order(found.records);
-                        self.phase = DeletePhase::Delete { records, done: 0 };
-                    }
-                },
+                DeletePhase::Find(walk) => {
+                    let Step::Done(found) = walk.step(&applier.store.view(), work) else { return Step::More };
+                    self.phase =
+                        DeletePhase::Delete { records: applier.delete_order(found.records), done: 0 };
+                }
                 DeletePhase::Delete { records, done } => {
                     while *done < records.len() {
                         if work.is_spent() {

@@ -288,16 +288,11 @@ fn compare_some(
         }
         return Step::More;
     };
-    let succeeded = match run.step(state, work) {
-        Step::More => return Step::More,
-        Step::Done(holds) => {
-            run.next += 1;
-            if holds && run.next < run.txn.compare.len() {
-                return Step::More;
-            }
-            holds
-        }
-    };
+    let Step::Done(succeeded) = run.step(state, work) else { return Step::More };
+    run.next += 1;
+    if succeeded && run.next < run.txn.compare.len() {
+        return Step::More;
+    }
     let txn = current.take().expect("it was just stepped").txn;
     path.push(PathStep::Begin { succeeded });
     todo.push(Todo::Step(PathStep::End));
@@ -330,17 +325,13 @@ impl CompareRun {
             let keys = key_range(&compare.key, &compare.range_end);
             Box::new(RangeWalk::new(RangeQuery::plain(keys, state.working_revision())))
         });
-        match walk.step(&state.view(), work) {
-            Step::More => Step::More,
-            Step::Done(found) => {
-                self.walk = None;
-                work.charge(u32::try_from(found.records.len() / 4).unwrap_or(u32::MAX));
-                Step::Done(match found.records.is_empty() {
-                    true => holds_for_missing(compare),
-                    false => found.records.iter().all(|record| holds(compare, record)),
-                })
-            }
-        }
+        let Step::Done(found) = walk.step(&state.view(), work) else { return Step::More };
+        self.walk = None;
+        work.charge(u32::try_from(found.records.len() / 4).unwrap_or(u32::MAX));
+        Step::Done(match found.records.is_empty() {
+            true => holds_for_missing(compare),
+            false => found.records.iter().all(|record| holds(compare, record)),
+        })
     }
 }
 
@@ -442,14 +433,11 @@ fn execute_one(
     work: &mut Work,
 ) -> Step<()> {
     if let Some(run) = op {
-        return match run.step(state, work) {
-            Step::More => Step::More,
-            Step::Done(outcome) => {
-                *op = None;
-                respond(open, outcome);
-                Step::More
-            }
-        };
+        if let Step::Done(outcome) = run.step(state, work) {
+            *op = None;
+            respond(open, outcome);
+        }
+        return Step::More;
     }
     let Some(step) = path.get(*next) else { return Step::Done(()) };
     *next += 1;

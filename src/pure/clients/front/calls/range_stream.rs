@@ -90,10 +90,7 @@ impl StreamRead {
     /// Continues until a chunk is complete. After the chunk was encoded, [`StreamRead::adapt`] has to be
     /// called with its size.
     pub fn step(&mut self, view: &KvView, header: ResponseHeader, work: &mut Work) -> Step<Chunk> {
-        let found = match self.walk().step(view, work) {
-            Step::More => return Step::More,
-            Step::Done(found) => found,
-        };
+        let Step::Done(found) = self.walk().step(view, work) else { return Step::More };
         if self.begin_in_key_order(&found) {
             return Step::More;
         }

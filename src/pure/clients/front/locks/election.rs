@@ -84,10 +84,7 @@ pub fn read(to: &mut Responder<'_>, call: &mut Call, work: &mut Work) -> Slice {
     if !is_begun && to.connection.session.stream_room(to.origin.stream) == 0 {
         return to.wait_for_room();
     }
-    let (leader, revision) = match observer.search(&to.view.kv, work) {
-        Step::More => return Slice::More,
-        Step::Done(found) => found,
-    };
+    let Step::Done((leader, revision)) = observer.search(&to.view.kv, work) else { return Slice::More };
     let header = to.header(revision);
     let found =
         leader.as_ref().map(|record| LeaderResponse { header, kv: EncodedKeyValue(record.kv_bytes()) });

@@ -44,10 +44,7 @@ impl Observer {
             }))
         });
         let revision = walk.revision();
-        match walk.step(view, work) {
-            Step::More => Step::More,
-            Step::Done(found) => Step::Done((found.records.into_iter().next(), revision)),
-        }
+        walk.step(view, work).map(|found| (found.records.into_iter().next(), revision))
     }
 
     /// The bytes that the observer keeps.

@@ -111,10 +111,7 @@ pub fn status_out_of_reach(why: OutOfReach) -> Status {
 /// Runs a slice of a range. When the range was walked, it is answered at once or part by part.
 pub fn read_range(to: &mut Responder<'_>, call: &mut Call, work: &mut Work) -> Slice {
     if let State::Range { walk, values, revision } = &mut call.state {
-        let found = match walk.step(&to.view.kv, work) {
-            Step::More => return Slice::More,
-            Step::Done(found) => found,
-        };
+        let Step::Done(found) = walk.step(&to.view.kv, work) else { return Slice::More };
         let response = RangeResponse {
             header: Some(to.header(*revision)),
             records: found.records,
@@ -208,9 +205,8 @@ pub fn read_range_stream(to: &mut Responder<'_>, read: &mut StreamRead, work: &m
         }
     }
     let header = to.header(read.header_revision());
-    let Chunk { response, is_last } = match read.step(&to.view.kv, header, work) {
-        Step::More => return Slice::More,
-        Step::Done(chunk) => chunk,
+    let Step::Done(Chunk { response, is_last }) = read.step(&to.view.kv, header, work) else {
+        return Slice::More;
     };
     let mut body = Body::with_capacity(0, capacity_for(&response.records));
     range_stream_chunk(&response, &mut body);

@@ -127,10 +127,7 @@ pub fn hash_kv(request: &mut Request<'_>) -> HandlerResult {
 
 /// Runs a slice of Hash or HashKV.
 pub fn read_hash(to: &mut Responder<'_>, walk: &mut HashWalk, revision: Revision, work: &mut Work) -> Slice {
-    let hash = match walk.step(&to.view.kv, work) {
-        Step::More => return Slice::More,
-        Step::Done(hash) => hash,
-    };
+    let Step::Done(hash) = walk.step(&to.view.kv, work) else { return Slice::More };
     let header = to.header(revision);
     if to.origin.rpc == Rpc::Hash {
         to.answer(&HashResponse { header, hash: digest(hash, to.view) });
