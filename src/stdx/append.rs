@@ -137,6 +137,7 @@ unsafe impl Sync for AppendBuf {}
 
 impl AppendBuf {
     /// The bytes that have been written so far.
+    #[inline]
     pub fn bytes(&self) -> &[u8] {
         let len = self.len.load(Ordering::Acquire);
         self.lives.look(len);
