@@ -6,7 +6,7 @@
 //!
 //! The answer to a page contains the number of all keys in the interval. The index counts them first, and then
 //! the walk stops at its limit. At an older revision, the index looks at all keys near those that were created
-//! or deleted since. But the keys of successive pages are counted only once (`pages`).
+//! or deleted since. But the keys of successive pages are counted only once (`page_counts`).
 
 use std::cmp::Ordering;
 use std::collections::BTreeSet;
