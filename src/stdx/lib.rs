@@ -6,7 +6,7 @@
 //!
 //! | room | what it does | what is elsewhere |
 //! |---|---|---|
-//! | `limits.rs` | has every bound, with its unit, its reason, and what happens beyond it | |
+//! | `limits.rs` | has the bounds of queues and requests, each with its unit, its reason, and what happens beyond it | bounds that only one parser needs |
 //! | `slab.rs`, `cow.rs`, `turns.rs`, `histogram.rs` | containers: values by key, a copy-on-write map, queues that take turns, a histogram | |
 //! | `append.rs`, `pool.rs` | memory: buffers that are read while they grow, and a pool for small values | where the pages come from |
 //! | `crc.rs`, `flipped.rs`, `varint.rs`, `prefetch.rs` | checksums of short inputs, the search for a flipped bit, short varints, and hints for the processor's cache | |

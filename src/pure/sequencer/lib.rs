@@ -31,6 +31,7 @@
 //! | What does a defragmentation do? | `node/storage/cleaner.rs` removes what is dead, then `node/storage/checkpoints.rs` makes a checkpoint |
 //! | When is the memory too short for writes? | `node/storage/memory.rs`; `edge/platform/os/memory.rs` measures it, and `node/memory_use.rs` has the margin |
 //! | What is in a snapshot for a client or for another member, and what comes next in it? | `etcd/snapshot.rs`; `pure/clients/front/calls/snapshot.rs` and `edge/member/shard/snapshots.rs` send it |
+//! | How is a snapshot or a directory of etcd checked before an import? | `etcd/source.rs` |
 //! | How is data of etcd converted? | `etcd/import.rs` |
 //! | When is a change of the members refused because it could cost the quorum, and when has a learner caught up enough to get a vote? | `node/membership.rs` |
 //! | When does a new member serve? | `node/startup.rs` has the steps, and `node/mod.rs`, `publish_if`, takes them |

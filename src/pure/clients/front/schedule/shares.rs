@@ -2,12 +2,12 @@
 //!
 //! A client is a user, or else a name in a certificate together with an address, or else an address. Its connections share
 //! what it gets.
-//! Always true: a client that is alone may use the whole core, and nearly all credits. No client can take the last credits.
+//! Always true: a client that is alone may use the whole core, and nearly all credits. No client can take all of them.
 //!
 //! The log has one queue, in the order of arrival, so a share bounds what a client may have in it:
 //!
 //! - **Credits.** A client may take seven for each one that is still free, which leaves some for a newcomer. Urgent requests may
-//!   take more, but never the last ones.
+//!   take fifteen.
 //! - **A window of proposals**, while others write, too. It follows the time of the quickest recent write: a fixed one would cost
 //!   throughput on a slow disk, or add much to the wait on a fast one.
 //! - **Work for applying.** A small transaction can take long to apply. Each reply says how much work its entry was, and a
