@@ -296,6 +296,15 @@ pub(super) fn log_slow(slow: &SlowRequests) {
     );
 }
 
+/// Logs a write of the log that took more than a second, with the line for which operators of etcd search. Returns true if it did.
+pub(super) fn log_slow_sync(took: Duration) -> bool {
+    let is_slow = took > Duration::from_secs(1);
+    if is_slow {
+        tracing::warn!(took = %go_duration(took), expected_duration = "1s", "slow fdatasync");
+    }
+    is_slow
+}
+
 /// Logs that an HTTP request named a host that `--host-whitelist` does not contain, at most every 10 seconds.
 pub(super) fn log_unknown_host(host: &str, now: Monotonic) {
     static REPEATS: Repeats = Repeats::new();
@@ -397,6 +406,11 @@ mod tests {
         leaderless.note(&changed(None), at(2_000));
         assert!(leaderless.tell(at(2_100)), "nobody does");
         assert!(!leaderless.tell(at(2_200)), "once");
+    }
+
+    #[test]
+    fn only_a_sync_of_more_than_a_second_is_logged() {
+        assert_eq!([1, 1_000, 1_001].map(Duration::from_millis).map(log_slow_sync), [false, false, true]);
     }
 
     #[test]

@@ -262,7 +262,9 @@ impl Sequencer {
     }
 
     pub(super) fn log_written(&mut self, token: u64, buffer: &AlignedBuffer, now: Monotonic) {
-        self.disk.sync_seconds.observe(now.since(self.write_began).as_secs_f64());
+        let took = now.since(self.write_began);
+        self.disk.sync_seconds.observe(took.as_secs_f64());
+        reports::log_slow_sync(took);
         self.node.handle_log_written(token, buffer.len(), now);
     }
 
