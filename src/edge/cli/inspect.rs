@@ -8,6 +8,7 @@
 
 use std::path::Path;
 
+use crate::print;
 use crate::rescue::{self, Exported};
 use etchd_member::config::command_line::CommandLine;
 use etchd_member::examine::{Found, examine};
@@ -32,7 +33,6 @@ pub fn run(line: &CommandLine) -> Result<i32, String> {
     }
     let mut report = String::new();
     let found = examine(folder, log, &mut report);
-    print!("{report}");
     let (verdict, code) = match found {
         Ok(Found::Own(verdict)) => (verdict, 0),
         Ok(Found::OfEtcd) => ("the data of an etcd: a start imports it, and keeps it".to_owned(), 0),
@@ -41,25 +41,17 @@ pub fn run(line: &CommandLine) -> Result<i32, String> {
         }
         Err(problem) => (format!("a start would refuse: {problem}"), 1),
     };
-    println!("verdict      {verdict}");
-    Ok(code)
+    Ok(print(&format!("{report}verdict      {verdict}\n")).max(code))
 }
 
 /// Saves the data as a snapshot.
 fn save(folder: &Path, log: Option<&Path>, file: &Path) -> i32 {
     match rescue::export(folder, log, file) {
-        Ok(Exported { report, is_whole: true }) => {
-            print!("{report}");
-            0
-        }
-        Ok(Exported { report, is_whole: false }) => {
-            print!("{report}");
-            println!(
-                "verdict      not everything could be read. A key whose last change is lost has its former value in the snapshot, or is \
-                 missing"
-            );
-            3
-        }
+        Ok(Exported { report, is_whole: true }) => print(&report),
+        Ok(Exported { report, is_whole: false }) => 3.max(print(&format!(
+            "{report}verdict      not everything could be read. A key whose last change is lost has its former value in the snapshot, or \
+             is missing\n"
+        ))),
         Err(problem) => {
             eprintln!("etchd inspect: {problem}");
             1
