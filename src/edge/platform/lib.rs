@@ -35,7 +35,8 @@
 //! | How does etchd listen, also at socket files, and what happens when there are too many connections? | `net/mod.rs`, `net/accept.rs` |
 //! | Which certificates of clients are accepted, and where are revoked ones refused? | `tls/server.rs`; `tls/verifier.rs` checks chains and names |
 //! | Which certificates of other members are accepted, and from which addresses? | `tls/members.rs`, `tls/address.rs` |
-//! | Which certificate does the server show, and when does it read a renewed one? | `tls/identity.rs`; `tls/files.rs` notices that a file has changed, and reads it again |
+//! | Which certificate does the server show? | `tls/identity.rs` |
+//! | When is a renewed certificate read? | `tls/files.rs` |
 //! | When does the log warn that a certificate ends? | `tls/ends.rs` |
 //! | How does a log write become durable? | `disk/flush.rs` |
 //! | How do writes of other files leave the disk to the log, and which of them bypass the page cache? | `disk/aside.rs`; `pure/store/mvcc/segments.rs`, `is_short_lived`, chooses the segments |
@@ -50,6 +51,7 @@
 //! | When is a log file rotated? | `log/rotation.rs` |
 //! | What happens to log lines if an output is slow or stands still? | `log/queue.rs` |
 //! | What do signals do, and what does systemd hear? | `os/signals.rs` |
+//! | How many handshakes may be under way, and how long may one take? | `tls/shard.rs` |
 
 pub mod disk;
 pub mod grpc_client;

@@ -50,13 +50,16 @@
 //! | When do watches, other streams and waiting requests end with `no leader`? | `front/leaderless.rs` |
 //! | When does a compaction end a watch? | `watch/flow.rs`; `watch/hub.rs` refuses new ones |
 //! | How are events encoded, and when are they cut into fragments? | `watch/event.rs`; `watch/flow.rs`, `queue`, decides on fragments |
-//! | When does a watcher get a progress notification? | `watch/hub.rs` |
+//! | When does a watcher get its periodic progress notification? | `watch/hub.rs` |
+//! | When is a request for progress answered, so that the answer overtakes no event? | `watch/registry.rs`, `try_progress` |
 //! | Which id does a lease get if the client names none? | `front/services/lease.rs` |
 //! | How does a stream of keepalives keep its order, and slow a client down that does not read? | `front/services/lease.rs` |
 //! | What wakes a client that waits for a lock? | `front/locks/steps.rs` |
 //! | Which client gets a lock next? | `front/locks/contender.rs`; `front/locks/waiting_lines.rs` finds the key ahead of a waiter |
 //! | How does an observer of an election hear of leaders? | `front/locks/election.rs`; `pure/state/apply/marks.rs` has the revisions that it skips |
 //! | What becomes of the lock or the candidacy of a client that goes away? | `front/locks/withdrawal.rs` has the rule; `front/context.rs`, `withdraw`, follows it |
+//! | Which connection sends next? | `front/connections/output.rs` |
+//! | How many requests may a shard have at the sequencer? | `front/sequencer.rs` |
 #![deny(unsafe_code)]
 
 pub mod front;

@@ -33,6 +33,9 @@
 //! | Which entries are kept for members that lag? | `raft/progress.rs`, `forget_applied`; `pure/sequencer/node/memory_use.rs`, `room_for_log`, says how much memory they get |
 //! | When does a member get a snapshot instead of entries? | `raft/log.rs` tells the crate `raft` that the entries are gone |
 //! | What does `/version` say? | `cluster/mod.rs`, `versions` |
+//! | Which messages of other members are refused before Raft sees them? | `raft/check.rs` |
+//! | Which bytes and checksums does the log have? | `wal/format.rs` |
+//! | How is a message of Raft encoded? | `peer_wire/message.rs`; `peer_wire/stream.rs` has the two kinds of streams |
 #![deny(unsafe_code)]
 
 pub mod cluster;

@@ -21,7 +21,7 @@
 //! | When does the server compact by itself? | `node/auto_compaction.rs` |
 //! | Where is the revocation of an expired lease proposed? | `node/leases.rs`, `propose_revokes` |
 //! | When does a lease get more time because the server could not listen? | `node/leases.rs` says which times count; `pure/state/lease/pauses.rs` what they earn |
-//! | What becomes of the time of leases when the leader changes? | `node/leases.rs` starts all of them again; `pure/state/lease/deadlines.rs`, `promote`, computes the deadlines |
+//! | What becomes of the time of leases when the leader changes? | `pure/state/lease/deadlines.rs`, `promote`; `node/leases.rs` calls it |
 //! | What does the leader answer to a keepalive or to LeaseTimeToLive, also for a lease that is unknown or has expired? | `node/leader_queries.rs` |
 //! | When does a keepalive wait for entries that are not applied yet? | `node/pending_revokes.rs` |
 //! | When does a log write wait for more entries? | `node/storage/group_commit.rs` |
@@ -42,6 +42,8 @@
 //! | How do members compare their data? | `node/corruption.rs` |
 //! | What can be changed while the server runs? | `node/settings.rs`; `edge/cli/set.rs` asks for it |
 //! | Where is a metric counted? | where its event happens: search for `counters.NAME`. `node/mod.rs` counts changes of the leader and failed proposals, `node/apply.rs` puts and slow entries, `pure/clients/front/record/counters.rs` requests, `pure/consensus/peers/counts.rs` the traffic of members, and `edge/member/shard/sequencer.rs` the times of the disk |
+//! | How are etcd's log and its bbolt files read? | `etcd/wal.rs`, `etcd/bolt/read.rs` |
+//! | Which requests wait for their entries, and when are they proposed? | `node/requests.rs` |
 //!
 //! # When the disk is full
 //!

@@ -38,6 +38,7 @@
 //! | How are the keys of a revoked lease deleted, and which grants are refused? | `apply/mod.rs`, `RevokeRun` and `grant` |
 //! | How is an entry encoded, and how are the ids of requests made? | `api/log_payload.rs` |
 //! | Which format do the files of a checkpoint have, and how are they read? | `checkpoint/format.rs`, `checkpoint/restore.rs`; `schema/disk/` describes them |
+//! | How is a request decoded, and a response encoded? | `api/codec.rs`, `api/responses.rs` |
 #![deny(unsafe_code)]
 
 pub mod api;
