@@ -36,6 +36,7 @@
 //! | Which certificates of clients are accepted, and where are revoked ones refused? | `tls/server.rs`; `tls/verifier.rs` checks chains and names |
 //! | Which certificates of other members are accepted, and from which addresses? | `tls/members.rs`, `tls/address.rs` |
 //! | Which certificate does the server show? | `tls/identity.rs` |
+//! | How is the common name of a certificate read? | `tls/certificate.rs` |
 //! | When is a renewed certificate read? | `tls/files.rs` |
 //! | When does the log warn that a certificate ends? | `tls/ends.rs` |
 //! | How does a log write become durable? | `disk/flush.rs` |
