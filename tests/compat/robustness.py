@@ -16,7 +16,7 @@ import sys
 import tempfile
 import threading
 
-from harness import certificates, servers
+from harness import certificates, foreign, servers
 
 SUITE = os.path.join(servers.ORACLES, "bin", "robustness")
 # The kinds of traffic. Each runs with a cluster of one member, and with one of three.
