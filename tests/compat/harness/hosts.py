@@ -156,6 +156,8 @@ class Host(Place):
             yield
         finally:
             os.remove(path)
+            # Otherwise a power cut that follows at once would bring the file back.
+            run("sync", self.disk)
 
     @contextlib.contextmanager
     def filtered(self, *rules):
