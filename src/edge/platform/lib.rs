@@ -52,7 +52,7 @@
 //! | When is a log file rotated? | `log/rotation.rs` |
 //! | What happens to log lines if an output is slow or stands still? | `log/queue.rs` |
 //! | What do signals do, and what does systemd hear? | `os/signals.rs` |
-//! | How many handshakes may be under way, and how long may one take? | `tls/shard.rs` |
+//! | How long may a handshake take, and how many bytes? | `tls/shard.rs` |
 
 pub mod disk;
 pub mod grpc_client;

@@ -8,7 +8,7 @@
 //! |---|---|---|
 //! | `watch/` | the watchers of a shard and the queues of their events | connections |
 //! | `gateway/` | the JSON gateway: paths, and JSON to protobuf and back | connections |
-//! | `front/` | the clients of one shard: `connections`, the `calls` that wait or read for long, and the `services` with all RPCs | the log, other shards |
+//! | `front/` | the clients of one shard: `connections`, the `calls` that wait or read for long, the `services` and `locks` with all RPCs, whose work `schedule` orders and `record` counts | the log, other shards |
 //!
 //! # Where is it?
 //!
@@ -16,7 +16,7 @@
 //! |---|---|
 //! | Which RPCs does a learner refuse? | the column `served_by` in `pure/state/api/rpcs.rs`; `front/events.rs`, `check`, refuses them |
 //! | Which requests run, and which wait, while no leader is known? | `front/run.rs`, `begin` |
-//! | What does an RPC do, and how is it answered? | `front/services/`, one file for each service |
+//! | What does an RPC do, and how is it answered? | `front/services/`, one file for each service; `front/locks/` has Lock and Election |
 //! | Which user makes a request, and what may that user do? | `front/identity.rs` (token or certificate), `pure/state/auth/rules.rs` (permissions), `pure/state/auth/grants.rs` (keys of all roles together) |
 //! | How is an answer sent, and what is in its header? | `front/request.rs`, `Responder` |
 //! | Which long read gets the next slice? | `front/calls/mod.rs`, `next_to_read`; `front/reads.rs` runs the slice |

@@ -19,7 +19,6 @@ use etchd_consensus::cluster::context::decode_member;
 use etchd_consensus::cluster::joining::{Incompatible, Versions, check_versions};
 use etchd_consensus::cluster::{ETCD_CLUSTER_VERSION, Member, urls};
 use etchd_platform::log::progress::Waiting;
-
 use etchd_platform::net::{Deadline, DeadlineStream, dial};
 use etchd_platform::os::clock::Clock;
 use etchd_platform::tls::Members;
