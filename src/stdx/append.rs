@@ -17,8 +17,9 @@ use super::sync::{AtomicPtr, AtomicUsize, Lives, Ordering, owned};
 
 /// Bytes by which the prefetch of a buffer is ahead of its writer.
 const PREFETCH_DISTANCE: usize = 1_024;
-/// Bytes of a short-lived buffer that are populated at a time. They are whole pages on all processors that we know.
-const POPULATED_BYTES: usize = 64 * 1024;
+/// Bytes of a buffer that its source is asked to prepare at a time. At least as many are asked for ahead of the writer. They are
+/// whole pages on all processors that we know.
+const PREPARED_BYTES: usize = 256 * 1024;
 
 /// Allocates and frees memory in whole pages, for buffers that are laid out like files.
 #[derive(Clone, Copy, Debug)]
@@ -27,7 +28,7 @@ pub struct PageSource {
     unmap: fn(NonNull<u8>, usize),
     shorten: fn(NonNull<u8>, usize, usize) -> usize,
     map_short_lived: fn(usize) -> Option<NonNull<u8>>,
-    populate: fn(NonNull<u8>, usize),
+    prepare: fn(NonNull<u8>, usize),
     is_heap: bool,
 }
 
@@ -49,14 +50,7 @@ impl PageSource {
         map: fn(usize) -> Option<NonNull<u8>>,
         unmap: fn(NonNull<u8>, usize),
     ) -> PageSource {
-        PageSource {
-            map,
-            unmap,
-            shorten: keep_all,
-            map_short_lived: map,
-            populate: |_, _| {},
-            is_heap: false,
-        }
+        PageSource { map, unmap, shorten: keep_all, map_short_lived: map, prepare: |_, _| {}, is_heap: false }
     }
 
     /// Lets a buffer give back the memory that it has not used when its writer ends.
@@ -68,17 +62,20 @@ impl PageSource {
         PageSource { shorten, ..self }
     }
 
-    /// Gives the buffers of [`Appender::short_lived`] other memory. `populate(start, bytes)` is told which part of it will be
-    /// written next.
+    /// Gives the buffers of [`Appender::short_lived`] other memory.
     ///
     /// # Safety
-    /// `map` keeps the promises of [`PageSource::new`] together with the other functions. `populate` changes no byte.
-    pub const unsafe fn with_short_lived(
-        self,
-        map: fn(usize) -> Option<NonNull<u8>>,
-        populate: fn(NonNull<u8>, usize),
-    ) -> PageSource {
-        PageSource { map_short_lived: map, populate, ..self }
+    /// `map` keeps the promises of [`PageSource::new`] together with the other functions.
+    pub const unsafe fn with_short_lived(self, map: fn(usize) -> Option<NonNull<u8>>) -> PageSource {
+        PageSource { map_short_lived: map, ..self }
+    }
+
+    /// Has `prepare(start, bytes)` told which part of a buffer will be written soon.
+    ///
+    /// # Safety
+    /// `prepare` changes no byte.
+    pub const unsafe fn with_prepare(self, prepare: fn(NonNull<u8>, usize)) -> PageSource {
+        PageSource { prepare, ..self }
     }
 
     /// True for the allocator's memory.
@@ -178,8 +175,8 @@ impl Drop for AppendBuf {
 pub struct Appender {
     buffer: Arc<AppendBuf>,
     len: usize,
-    /// The bytes at the front that need not be populated any more.
-    populated: usize,
+    /// The bytes at the front that the source was asked to prepare. They may exceed the capacity.
+    prepared: usize,
 }
 
 impl Drop for Appender {
@@ -196,23 +193,23 @@ impl Appender {
         let lives = Lives::new(capacity);
         let buffer =
             AppendBuf { start, capacity, kept: OnceLock::new(), len: AtomicUsize::new(0), source, lives };
-        Appender { buffer: Arc::new(buffer), len: 0, populated: capacity }
+        Appender { buffer: Arc::new(buffer), len: 0, prepared: 0 }
     }
 
     /// Creates such a buffer for content that is rarely read before it is freed.
     pub fn short_lived(capacity: usize, source: PageSource) -> Appender {
-        let mut appender = Appender::new(capacity, PageSource { map: source.map_short_lived, ..source });
-        appender.populated = 0;
-        appender
+        Appender::new(capacity, PageSource { map: source.map_short_lived, ..source })
     }
 
-    /// Lets the source prepare the memory up to `end`, which is at most the capacity, and some more.
+    /// Asks the source to prepare the memory that follows `end`.
     #[cold]
-    fn populate(&mut self, end: usize) {
-        let end = end.next_multiple_of(POPULATED_BYTES).min(self.buffer.capacity);
-        // SAFETY: `populated <= capacity`, so the result is inside of the allocation or one past its end.
-        (self.buffer.source.populate)(unsafe { self.buffer.start.add(self.populated) }, end - self.populated);
-        self.populated = end;
+    fn prepare(&mut self, end: usize) {
+        let from = self.prepared.max(end - end % PREPARED_BYTES);
+        self.prepared = end.next_multiple_of(PREPARED_BYTES) + PREPARED_BYTES;
+        if let bytes @ 1.. = self.prepared.min(self.buffer.capacity).saturating_sub(from) {
+            // SAFETY: `from < capacity`, so the result is inside of the allocation.
+            (self.buffer.source.prepare)(unsafe { self.buffer.start.add(from) }, bytes);
+        }
     }
 
     /// The buffer, for readers.
@@ -231,8 +228,8 @@ impl Appender {
         let total: usize = parts.iter().map(|part| part.len()).sum();
         assert!(total <= self.room(), "the caller has looked at the room");
         let offset = self.len;
-        if offset + total > self.populated {
-            self.populate(offset + total);
+        if offset + total + PREPARED_BYTES > self.prepared {
+            self.prepare(offset + total);
         }
         for part in parts {
             self.buffer.lives.change(self.len, part.len());

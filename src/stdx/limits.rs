@@ -297,8 +297,11 @@ pub mod slice {
     /// Nanoseconds from one such slice to the next. The pauses keep the scheduler willing to run the loop at
     /// once. Cleaning a million revisions takes about 7 s.
     pub const CLEAN_INTERVAL_NANOSECONDS: u64 = 300_000;
-    /// Bytes of the metrics that are compressed in one turn, which takes about 100 us.
-    pub const COMPRESSED_BYTES: usize = 16 * 1024;
+    /// Bytes of entries in one message of a leader. A larger entry is sent alone. A member that has got so many gets the next ones
+    /// in a later turn.
+    pub const APPEND_BYTES: usize = 256 << 10;
+    /// Bytes of applied entries that one turn removes from the log in memory, beside two entries for each that it applies.
+    pub const FORGOTTEN_BYTES: usize = 256 << 10;
     /// Units for delivering watch events in a shard, per turn.
     pub const WATCH_UNITS: u32 = 1_000;
 }
@@ -577,7 +580,7 @@ pub mod log {
 
 /// Bounds of Raft.
 pub mod raft {
-    /// Bytes of payload in one message with entries, as in etcd. A larger entry is sent alone.
+    /// Bytes of payload in one message with forwarded proposals. A larger proposal is sent alone.
     pub const MESSAGE_BYTES_MAX: usize = 1 << 20;
     /// Messages with entries that a member may leave unanswered, as in etcd. It gets no more until
     /// it answers.
@@ -717,6 +720,8 @@ pub mod shard {
     /// that it grants. With it, a core that wakes up does not have to wait for programs that compute
     /// for long.
     pub const TURN_NANOSECONDS: u64 = 100_000;
+    /// Jobs that wait for the background thread, most of which unmap a segment. A loop does further ones itself.
+    pub const BACKGROUND_JOBS_MAX: usize = 4_096;
     /// Operations that are queued for one submission. When there are more, the queue is submitted earlier.
     pub const SUBMISSION_ENTRIES: u32 = 512;
     /// Completions that the ring has room for. The kernel keeps further ones itself, which is slower.
@@ -827,6 +832,8 @@ pub mod peers {
     pub const FORWARDING_PARTS: usize = 32;
     /// Bytes of one write, which has to be sent within `SILENCE_SECONDS`.
     pub const WRITE_BYTES_MAX: usize = 256 << 10;
+    /// Bytes of an entry's payload from which on it is sent from where it is, instead of being copied.
+    pub const SHARED_BYTES_MIN: usize = 4 << 10;
     /// Seconds of silence after which a stream, a write or an unfinished request is considered dead and its
     /// connection is closed, as in etcd.
     pub const SILENCE_SECONDS: u64 = 5;
@@ -927,8 +934,10 @@ pub mod mvcc {
     /// Microseconds of CPU time that the fault of a huge page may take while the store grows. Clearing the page takes about a
     /// tenth of this, and the faults of its small pages about half. Beyond it the store grows in small pages for a while.
     pub const HUGE_FAULT_MICROSECONDS_MAX: u64 = 2_000;
-    /// Bytes that a thread maps in small pages after such a fault, before it tries a huge page again.
+    /// Bytes that are mapped in small pages after such a fault, before a huge page is tried again.
     pub const SMALL_BYTES_AFTER_SLOW_FAULT: usize = 64 << 20;
+    /// Segments that cleaning joins into one at a time. The last step replaces all of them within a turn.
+    pub const SEGMENTS_JOINED_MAX: usize = 64;
     /// Percentage of dead bytes above which a sealed segment is rewritten.
     pub const SEGMENT_DEAD_PERCENT: u64 = 50;
 }

@@ -39,7 +39,7 @@
 //! | What is logged at a start and at a stop? | `server/announce.rs` |
 //! | Which metrics are there, and which counter does each show? | `status/metrics/mod.rs`; beside it, `peers` has those about other members, and `process` those of the kernel |
 //! | Which buckets does a histogram have? | where it is made: search for `Histogram::doubling`. `status/metrics/mod.rs` has those of the disk |
-//! | How does a scraper get the metrics, and where are they compressed? | `shard/http.rs`, `shard/compress.rs` |
+//! | How does a scraper get the metrics, and where are they compressed? | `shard/http.rs`, `shard/scrape.rs` |
 //! | What does `/health` or `/readyz` check? | `status/http.rs` |
 //! | What is at `/debug/vars`, and how is a CPU profile made? | `status/debug.rs`, `edge/platform/profile/mod.rs` |
 //! | What happens at a start? | `server/mod.rs`; `start.rs` has the errors that end it, with advice |

@@ -25,6 +25,7 @@ use etchd_stdx::time::Monotonic;
 use etchd_store::files::{FileJob, JobToken};
 
 pub use crate::os::buffer::{AlignedBuffer, ReceivedBytes};
+use crate::os::clock::Clock;
 
 /// A connection of this shard. It contains a generation, so that the id of a closed connection never finds
 /// another one.
@@ -336,6 +337,11 @@ pub trait CredentialIo {
 pub trait Io: SocketIo + LogIo + FileIo + CredentialIo {
     /// Returns the time at which the last [`Io::wait`] returned.
     fn now(&self) -> Monotonic;
+
+    /// Returns the time that has passed since then.
+    fn since_wait(&self) -> Duration {
+        Clock.now().since(self.now())
+    }
 
     /// Returns the CPU time that the loop's thread has used.
     fn cpu_time(&self) -> Duration;

@@ -19,6 +19,7 @@
 //! | `reactor/epoll/` | `Io` with epoll and a thread that writes the log | protocols |
 //! | `reactor/credentials.rs` | threads that hash and compare passwords | users |
 //! | `reactor/wake.rs` | how a loop sleeps and is woken | what there is to do |
+//! | `os/background.rs` | the thread to which loops leave what would make a turn long | work on files |
 //! | `os/buffer.rs` | aligned memory that is lent to the kernel | |
 //! | `os/heap.rs` | the program's allocator, which keeps freed blocks for the next requests | the memory of the store |
 //! | `os/memory.rs` | how much memory the process has, and how much it may have | what follows from that |

@@ -67,6 +67,10 @@ impl Io for SimIo {
         self.now
     }
 
+    fn since_wait(&self) -> Duration {
+        Duration::ZERO
+    }
+
     fn cpu_time(&self) -> Duration {
         Duration::ZERO
     }

@@ -38,6 +38,7 @@ use etchd_platform::disk::{DataDirectory, Mirror, is_in_use, keep_etcd_out};
 use etchd_platform::io::Waker;
 use etchd_platform::log::progress::{Progress, Unit, Waiting};
 use etchd_platform::net::{ListenAddress, Listener};
+use etchd_platform::os::background;
 use etchd_platform::os::clock::Clock;
 use etchd_platform::os::memory;
 use etchd_platform::os::signals::{self, Signals};
@@ -108,6 +109,10 @@ pub fn serve(config: Config) -> Result<Stop, StartError> {
     }
     // This has to come before the thread is pinned to a processor.
     let cpus = cpus(&config);
+    background::start().map_err(|error| StartError::Other {
+        what: format!("no thread can be started for work in the background: {error}"),
+        advice: "raise the limit of processes".to_owned(),
+    })?;
     if config.threads.has_profiles {
         profile::enable();
         tracing::info!(path = "/debug/pprof", "pprof is enabled");

@@ -1,4 +1,4 @@
-//! Messages between cores other than requests and replies: connections, counters, the text of metrics, and
+//! Messages between cores other than requests and replies: connections, counters, the numbers for metrics, and
 //! the stop.
 //!
 //! The first core has a line to each other core.
@@ -6,10 +6,10 @@
 //! Always true: there is reserved room for every message that must arrive. Only a connection can find a line
 //! full.
 
+use std::sync::Arc;
 use std::time::Duration;
 
-use super::http::Numbers;
-use crate::status::metrics::ShardCounts;
+use crate::status::metrics::{ShardCounts, Sources};
 use etchd_stdx::limits;
 use etchd_stdx::mesh::{Receiver, Sender, mailbox};
 
@@ -24,8 +24,8 @@ pub enum ToOther<S> {
     },
     /// Asks the core for its counters.
     Report,
-    /// The text of the metrics that the core has asked for.
-    Metrics(Numbers),
+    /// The numbers for the metrics that the core has asked for.
+    Metrics(Arc<Sources>),
     /// Asks the core to let its clients finish, and then to stop.
     Stop {
         /// The connections that are left after this time are closed.
@@ -227,7 +227,7 @@ mod tests {
         let taken = (0..10_000).take_while(|number| line.send_connection(*number, 0)).count();
         assert_eq!(taken, limits::shard::CONNECTIONS_ON_THEIR_WAY_MAX);
         line.send(ToOther::Report);
-        line.send(ToOther::Metrics(Numbers { metrics: String::new(), vars: String::new() }));
+        line.send(ToOther::Report);
         line.send(ToOther::Stop { within: Duration::ZERO });
     }
 }

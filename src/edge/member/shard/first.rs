@@ -5,12 +5,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::control::{Gathering, Line, ToFirst, ToOther};
-use super::http::Numbers;
 use super::placement::{Acceptor, FIRST};
 use super::restart::Restart;
 use super::{Links, Sequencer, ShardSlot};
-use crate::status::debug;
-use crate::status::metrics::{self, Feature, Process, ShardCounts, Sources};
+use crate::status::metrics::{Feature, ShardCounts, Sources};
 use etchd_platform::tls;
 use etchd_sequencer::node::{Event, View};
 use etchd_stdx::limits;
@@ -76,24 +74,24 @@ impl<S> FirstCore<S> {
         to_wake[1..].fill(true);
     }
 
-    /// Asks the other cores for their counters if a core wants metrics, and sends the text to those that wait for it. Returns
-    /// the text if this core is one of them. `own` gives the counters of this core.
+    /// Asks the other cores for their counters if a core wants metrics, and sends all numbers to those that wait for them.
+    /// Returns them if this core is one of these. `own` gives the counters of this core.
     pub(super) fn gather_metrics(
         &mut self,
         own: impl FnOnce() -> ShardCounts,
         to_wake: &mut [bool],
-    ) -> Option<Numbers> {
+    ) -> Option<Arc<Sources>> {
         if self.gathering.is_due() {
             let asked = self.gathering.begin(own(), &mut self.lines);
             to_wake[1..].iter_mut().zip(asked).for_each(|(wake, asked)| *wake |= asked);
         }
         let (sum, cores) = self.gathering.finish()?;
-        let numbers = self.numbers(&sum);
+        let sources = Arc::new(self.sources(sum));
         for core in cores.iter().filter(|core| **core != FIRST) {
-            self.lines[core - 1].send(ToOther::Metrics(numbers.clone()));
+            self.lines[core - 1].send(ToOther::Metrics(Arc::clone(&sources)));
             to_wake[*core] = true;
         }
-        cores.contains(&FIRST).then_some(numbers)
+        cores.contains(&FIRST).then_some(sources)
     }
 
     /// Tells the node if this core could not listen to clients: it was `blocked` by a log write of its own, or its turn begins
@@ -107,24 +105,20 @@ impl<S> FirstCore<S> {
         }
     }
 
-    pub(super) fn numbers(&mut self, sum: &ShardCounts) -> Numbers {
-        let views = self.views.enter();
+    /// Copies the numbers for a scrape. `shards` is the sum of the counters of all cores.
+    pub(super) fn sources(&mut self, shards: ShardCounts) -> Sources {
         let Sequencer { node, links, disk, .. } = &self.sequencer;
-        let peers = links.as_ref().map(Links::counts).unwrap_or_default();
-        let now = Sources {
+        Sources {
             member_id: node.identity().member_id,
-            features: &self.features,
-            certificate_ends: &self.certificate_ends.get().collect::<Vec<_>>(),
-            shards: sum,
-            view: views.load(),
-            node,
-            disk,
-            peers: &peers,
-        };
-        let process = Process::read().ok();
-        Numbers {
-            metrics: metrics::render(&now, process.as_ref()),
-            vars: debug::render(process.as_ref(), &node.status().raft_status()),
+            features: self.features.clone(),
+            certificate_ends: self.certificate_ends.get().map(|(flag, end)| (flag.to_owned(), end)).collect(),
+            shards,
+            view: self.views.enter().load().clone(),
+            counters: node.status().counters().clone(),
+            is_replaced: node.is_replaced(),
+            raft: node.status().raft_status(),
+            disk: disk.clone(),
+            peers: links.as_ref().map(Links::counts).unwrap_or_default(),
         }
     }
 }

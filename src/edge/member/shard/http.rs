@@ -3,13 +3,11 @@
 use std::collections::VecDeque;
 use std::sync::Arc;
 
-use bytes::Bytes;
-
-use super::compress::{Compressing, accepts_gzip};
 use super::reports;
+use super::scrape::{Form, Scrape, accepts_gzip};
 use crate::status::debug;
 use crate::status::http::{self, HealthCounters, Response, Step, Waiting, decide, fields};
-use crate::status::metrics::{self, ShardCounts};
+use crate::status::metrics::{ShardCounts, Sources};
 use etchd_clients::front::{AllowedOrigin, Front, HttpOrigin, NotServed, Serves};
 use etchd_platform::io::Waker;
 use etchd_platform::os::clock::Clock;
@@ -25,14 +23,14 @@ use etchd_stdx::time::Monotonic;
 pub struct Http {
     health: HealthCounters,
     /// Requests for metrics or variables that have come since these were last asked for.
-    wanting: Vec<(Asker, Wanted)>,
+    wanting: Vec<(Asker, Form)>,
     /// Requests that get the metrics or variables that were asked for last.
-    asked: Vec<(Asker, Wanted)>,
-    /// The metrics that are being compressed, and the requests that get them.
-    compressing: Option<(Compressing, Vec<Asker>)>,
+    asked: Vec<(Asker, Form)>,
+    /// The answers to these requests, while they are rendered.
+    scrape: Option<Scrape>,
     /// Requests that wait for a CPU profile.
     profiles: Vec<(Asker, Recording)>,
-    /// Wakes the loop when a profile is ready. It is set before the first request.
+    /// Wakes the loop when a profile or a scrape is ready. It is set before the first request.
     pub(super) waker: Option<Waker>,
     /// The member's figures about clients. It is set before the first request.
     pub(super) board: Arc<Board>,
@@ -40,27 +38,10 @@ pub struct Http {
     reading: VecDeque<(Asker, Waiting)>,
 }
 
-/// What a request gets of the numbers that the first core collects.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Wanted {
-    Metrics,
-    Vars,
-}
-
-/// The numbers of the member, in both forms.
-#[derive(Clone, Debug)]
-pub struct Numbers {
-    /// The answer to `/metrics`.
-    pub metrics: String,
-    /// The answer to `/debug/vars`.
-    pub vars: String,
-}
-
 /// A request that waits for its answer.
 struct Asker {
     from: HttpOrigin,
     origin: AllowedOrigin,
-    accepts_gzip: bool,
 }
 
 impl Http {
@@ -75,8 +56,7 @@ impl Http {
                 front.begin_json(from, &request, cors.chain(date).collect(), view, now);
                 continue;
             }
-            let accepts_gzip = request.field("accept-encoding").is_some_and(accepts_gzip);
-            let asker = Asker { from, origin, accepts_gzip };
+            let asker = Asker { from, origin };
             let step = match served {
                 Ok(()) => respond(&request, from.serves, view),
                 Err(reason) => {
@@ -88,8 +68,11 @@ impl Http {
             };
             match step {
                 Step::Answer(response) => self.send(front, &asker, now, &response),
-                Step::NeedsMetrics => self.wanting.push((asker, Wanted::Metrics)),
-                Step::NeedsVars => self.wanting.push((asker, Wanted::Vars)),
+                Step::NeedsMetrics if request.field("accept-encoding").is_some_and(accepts_gzip) => {
+                    self.wanting.push((asker, Form::CompressedMetrics));
+                }
+                Step::NeedsMetrics => self.wanting.push((asker, Form::Metrics)),
+                Step::NeedsVars => self.wanting.push((asker, Form::Vars)),
                 Step::NeedsProfile(time) => {
                     let waker = self.waker.clone();
                     match Recording::begin(time, move || waker.iter().for_each(Waker::wake)) {
@@ -111,6 +94,10 @@ impl Http {
         }
         if !self.profiles.is_empty() {
             self.give_profiles(front, now);
+        }
+        if let Some(answers) = self.scrape.as_ref().and_then(Scrape::poll) {
+            self.scrape = None;
+            self.asked.drain(..).for_each(|(asker, form)| send(front, &asker, now, &answers[&form]));
         }
         while let Some(result) = front.poll_read_index() {
             let (asker, waiting) = self.reading.pop_front().expect("each has asked once");
@@ -136,10 +123,10 @@ impl Http {
 
     /// True if [`Http::take_want`] would return true.
     pub(super) fn has_want(&self) -> bool {
-        self.asked.is_empty() && self.compressing.is_none() && !self.wanting.is_empty()
+        self.asked.is_empty() && !self.wanting.is_empty()
     }
 
-    /// True if metrics have to be asked for now. [`Http::give_metrics`] has to follow.
+    /// True if metrics have to be asked for now. [`Http::render`] has to follow.
     pub(super) fn take_want(&mut self) -> bool {
         let is_due = self.has_want();
         if is_due {
@@ -152,37 +139,12 @@ impl Http {
         is_due
     }
 
-    /// Sends the metrics and variables that were asked for.
-    pub(super) fn give_metrics(&mut self, front: &mut Front, numbers: Numbers, now: Monotonic) {
+    /// Has the metrics and variables rendered that were asked for. They are sent in a later turn.
+    pub(super) fn render(&mut self, sources: Arc<Sources>, now: Monotonic) {
         let has_names = self.asked.iter().all(|(asker, _)| asker.from.may_see_usage);
-        let text = Bytes::from(numbers.metrics + &metrics::render_usage(&self.board, has_names, now));
-        let (mut zipped, mut plain, mut variables) = (Vec::new(), Vec::new(), Vec::new());
-        for (asker, wanted) in std::mem::take(&mut self.asked) {
-            match wanted {
-                Wanted::Vars => variables.push(asker),
-                Wanted::Metrics if asker.accepts_gzip => zipped.push(asker),
-                Wanted::Metrics => plain.push(asker),
-            }
-        }
-        if !variables.is_empty() {
-            send_all(front, &variables, now, &debug::vars(numbers.vars));
-        }
-        if !plain.is_empty() {
-            send_all(front, &plain, now, &http::metrics(text.clone()));
-        }
-        if !zipped.is_empty() {
-            self.compressing = Some((Compressing::new(text), zipped));
-        }
-    }
-
-    /// Goes on with the compression of metrics, and sends them at its end. Returns true if more is left.
-    pub(super) fn compress(&mut self, front: &mut Front, now: Monotonic) -> bool {
-        let Some((compressing, askers)) = &mut self.compressing else { return false };
-        let Some(gzip) = compressing.turn() else { return true };
-        send_all(front, askers, now, &http::compressed_metrics(gzip));
-        self.compressing = None;
-        // Further requests may have waited for this.
-        !self.wanting.is_empty()
+        let forms = self.asked.iter().map(|(_, form)| *form).collect();
+        let waker = self.waker.clone().expect("it is set before the first request");
+        self.scrape = Some(Scrape::begin(sources, Arc::clone(&self.board), has_names, forms, waker, now));
     }
 
     /// The counters of this core.
@@ -204,6 +166,7 @@ impl Http {
             paused: gauges.paused,
             watch: gauges.watch,
             health: self.health.clone(),
+            ..ShardCounts::none()
         }
     }
 }
@@ -217,10 +180,6 @@ fn respond(request: &HttpRequest, serves: Serves, view: &View) -> Step {
         is_learner: view.is_learner,
     };
     decide(request, serves, &status)
-}
-
-fn send_all(front: &mut Front, to: &[Asker], now: Monotonic, response: &Response) {
-    to.iter().for_each(|asker| send(front, asker, now, response));
 }
 
 fn send(front: &mut Front, to: &Asker, now: Monotonic, response: &Response) {

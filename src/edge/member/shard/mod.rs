@@ -9,7 +9,6 @@
 //! Not here: the meaning of bytes, and of Raft's terms.
 
 pub mod assemble;
-mod compress;
 mod control;
 mod first;
 mod http;
@@ -18,6 +17,7 @@ mod load;
 mod placement;
 mod reports;
 mod restart;
+mod scrape;
 mod secure;
 mod sequencer;
 mod slot;
@@ -52,11 +52,12 @@ use crate::status::metrics::ShardCounts;
 use crate::traces;
 use etchd_clients::front::{Front, Outgoing, Peer, Records};
 use etchd_platform::io::{Completion, ConnId, Io, SendPieces, Waker};
-use etchd_platform::os::heap;
+use etchd_platform::os::{background, heap};
 use etchd_platform::tls;
 use etchd_protocol::session::{Bound, Part, Piece, SharedBytes, Transmit};
 use etchd_sequencer::node::{Event, FatalError, FromSequencer, ToSequencer, View};
 use etchd_state::usage::Period;
+use etchd_stdx::histogram::Histogram;
 use etchd_stdx::limits;
 use etchd_stdx::mesh::{Reader, Receiver, Sender};
 use etchd_stdx::time::Monotonic;
@@ -131,6 +132,8 @@ pub struct Loop<I: Io> {
     /// While the core stops: the time at which the remaining connections are closed.
     stop_by: Option<Monotonic>,
     load: Load,
+    /// The time from the end of each wait to the end of its turn.
+    turn_seconds: Histogram,
 }
 
 /// The time that clients have to end their connections before a stop.
@@ -159,6 +162,7 @@ impl<I: Io> Loop<I> {
             transmit,
             stop_by: None,
             load: Load::new(board),
+            turn_seconds: ShardCounts::none().turn_seconds,
         }
     }
 
@@ -187,22 +191,20 @@ impl<I: Io> Loop<I> {
     /// The text of the metrics with the counters of this core only. Only for the first core.
     #[cfg(any(test, feature = "testing"))]
     pub fn metrics(&mut self) -> String {
-        let counts =
-            self.shard.as_ref().map_or_else(ShardCounts::none, |shard| shard.http.counts(&shard.front));
-        self.role.first().numbers(&counts).metrics
+        let counts = counts(self.shard.as_ref(), &self.turn_seconds);
+        crate::status::metrics::render(&self.role.first().sources(counts), None)
     }
 
     /// Runs until the core is asked to stop or the log fails.
     pub fn run(&mut self) -> Stopped {
         let mut busy = true;
-        heap::with_free_lists(|| {
-            loop {
-                match self.turn(busy) {
-                    Ok(more) => busy = more,
-                    Err(stopped) => return stopped,
-                }
+        let turns = || loop {
+            match self.turn(busy) {
+                Ok(more) => busy = more,
+                Err(stopped) => return stopped,
             }
-        })
+        };
+        heap::with_free_lists(|| background::with_loop(turns))
     }
 
     /// Runs one turn. If `busy` is set, there is more to do, and the turn does not wait for completions.
@@ -257,6 +259,7 @@ impl<I: Io> Loop<I> {
         }
         busy |= self.end_turn_of_first(now)?;
         self.wake_others();
+        self.turn_seconds.observe_duration(self.io.since_wait());
         Ok(busy)
     }
 
@@ -446,13 +449,10 @@ impl<I: Io> Loop<I> {
                 None => return,
                 Some(ToOther::Connection { socket, listener }) => self.adopt(socket, listener, now),
                 Some(ToOther::Report) => {
-                    let counts = self.serving().counts();
+                    let counts = counts(self.shard.as_ref(), &self.turn_seconds);
                     self.tell_first(ToFirst::Counts(Box::new(counts)));
                 }
-                Some(ToOther::Metrics(numbers)) => {
-                    let shard = self.serving();
-                    shard.http.give_metrics(&mut shard.front, numbers, now);
-                }
+                Some(ToOther::Metrics(sources)) => self.serving().http.render(sources, now),
                 Some(ToOther::Stop { within }) => self.begin_to_stop(now, within),
             }
         }
@@ -516,10 +516,9 @@ impl<I: Io> Loop<I> {
         if wants {
             first.gathering.want(FIRST);
         }
-        let own = || self.shard.as_ref().map_or_else(ShardCounts::none, Shard::counts);
-        if let Some(numbers) = first.gather_metrics(own, &mut self.to_wake) {
-            let shard = self.serving();
-            shard.http.give_metrics(&mut shard.front, numbers, now);
+        let own = || counts(self.shard.as_ref(), &self.turn_seconds);
+        if let Some(sources) = first.gather_metrics(own, &mut self.to_wake) {
+            self.serving().http.render(sources, now);
         }
     }
 
@@ -586,7 +585,7 @@ impl<I: Io> Loop<I> {
                 first.sequencer.node.handle_event(Event::Stopped, now);
             }
             Role::Other(_) => {
-                let last = self.serving().counts();
+                let last = counts(self.shard.as_ref(), &self.turn_seconds);
                 self.tell_first(ToFirst::Drained(Box::new(last)));
                 self.wake_others();
                 // This submits the notice that wakes the first core.
@@ -630,10 +629,6 @@ impl Shard {
         self.with_front(|front, view| front.handle_closed(conn.0, at_once, view, now))
     }
 
-    fn counts(&self) -> ShardCounts {
-        self.http.counts(&self.front)
-    }
-
     /// Passes on replies and events of watches, and answers HTTP requests. Returns true if there is more to
     /// do.
     fn drain(&mut self, now: Monotonic) -> bool {
@@ -643,7 +638,6 @@ impl Shard {
         front.handle_replies(std::iter::from_fn(|| Some((self.replies.receive()?, views.load()))));
         let busy = front.turn(views.load(), now);
         self.http.answer(front, views.load(), now);
-        let is_compressing = self.http.compress(front, now);
         let Records { spans, lines, slow } = front.take_records(now);
         if !spans.is_empty() {
             traces::push(spans);
@@ -659,8 +653,14 @@ impl Shard {
             self.watches = watches;
             front.set_watches_elsewhere(self.slot.announce_watches(watches, &self.slots));
         }
-        busy || is_compressing
+        busy
     }
+}
+
+/// The counters of a core, which may have no clients.
+fn counts(shard: Option<&Shard>, turn_seconds: &Histogram) -> ShardCounts {
+    let of_clients = shard.map_or_else(ShardCounts::none, |shard| shard.http.counts(&shard.front));
+    ShardCounts { turn_seconds: turn_seconds.clone(), ..of_clients }
 }
 
 /// A piece of shared memory, as bytes that the kernel can read.

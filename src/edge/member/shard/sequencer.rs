@@ -9,6 +9,7 @@ use super::{ShardSlot, Stopped};
 use crate::status::metrics::DiskCounts;
 use etchd_consensus::wal::BatchBuffer;
 use etchd_platform::io::{AlignedBuffer, FileError, Io};
+use etchd_platform::os::background;
 use etchd_platform::os::clock::Clock;
 use etchd_platform::os::heap;
 use etchd_platform::os::memory::Gauge;
@@ -206,7 +207,7 @@ impl Sequencer {
                         // Searching the allocator's memory takes time, which is worth it only when there is much to return.
                         if *bytes_in_use < std::mem::replace(&mut self.bytes_in_use, *bytes_in_use) / 2 {
                             heap::empty_free_lists();
-                            system::return_freed_memory();
+                            background::run(system::return_freed_memory);
                         }
                         self.disk.compaction_milliseconds.observe(compacting.as_secs_f64() * 1_000.0);
                     }

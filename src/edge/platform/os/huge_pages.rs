@@ -7,32 +7,64 @@
 //!
 //! Requests read a large store at random, and with small pages most of their time goes into walks through page tables. Most
 //! segments and all blocks are too small for huge pages of their own, so they lie side by side. Segments of updates are rarely
-//! read, and stay in small pages: these are cheaper to get, and a request never waits while a whole huge page is cleared.
+//! read, and stay in small pages, which are cheaper to get.
 //!
-//! A huge page can also cost many times as much as its small pages: the kernel may have to compact memory for it, and a virtual
-//! machine may have given it back to its host. Requests wait for such a fault, so a growing store then pauses its use of them.
+//! Getting pages from the kernel and giving them back takes up to milliseconds, so loops leave both to the background thread. It
+//! prepares memory a little ahead of its use. A huge page can cost many times as much as its small pages: the kernel may have to
+//! compact memory for it, and a virtual machine may have given it back to its host. A growing store then pauses its use of them.
 
 use std::cell::Cell;
 use std::ptr::NonNull;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
-use crate::os::system;
+use crate::os::background;
+use crate::os::system::{self, HUGE_PAGE_BYTES};
 use etchd_stdx::append::PageSource;
 use etchd_stdx::limits::mvcc::{
     HUGE_FAULT_MICROSECONDS_MAX, HUGE_PAGES_FROM_BYTES, REGION_BYTES, SMALL_BYTES_AFTER_SLOW_FAULT,
 };
 
 /// The memory of a store.
-// SAFETY: `map_small` gives what `map` gives outside of a region, and `populate` changes no byte.
-pub const STORE_PAGES: PageSource = unsafe { LASTING_PAGES.with_short_lived(map_small, system::populate) };
-
-// SAFETY: `map` gives private memory of zeros that begins with a page. It gives each part of a region only once,
-// in whole pages, and the kernel unmaps any whole pages of a mapping. `shorten` keeps the pages that are in use.
-const LASTING_PAGES: PageSource = unsafe { PageSource::new(map, unmap).with_shorten(shorten) };
+// SAFETY: `map` gives private memory of zeros that begins with a page. It gives each part of a region only once, in whole pages,
+// and the kernel unmaps any whole pages of a mapping. `map_small` gives what `map` gives outside of a region, `shorten` keeps the
+// pages that are in use, and `prepare` changes no byte.
+pub const STORE_PAGES: PageSource = unsafe {
+    PageSource::new(map, unmap).with_shorten(shorten).with_short_lived(map_small).with_prepare(prepare)
+};
 
 /// Bytes of all mappings that are in use.
 static MAPPED_BYTES: AtomicUsize = AtomicUsize::new(0);
+
+/// The bytes that are still to be mapped in small pages because a huge page was slow.
+static SMALL_BYTES_LEFT: AtomicUsize = AtomicUsize::new(0);
+
+/// Pages on their way to the background thread.
+#[derive(Clone, Copy)]
+struct Pages(NonNull<u8>, usize);
+
+// SAFETY: the address is only passed to the kernel, for which it is the same on all threads.
+unsafe impl Send for Pages {}
+
+impl Pages {
+    /// Lets the kernel give memory to the pages, and returns the CPU time that this took. It does no harm if they were unmapped
+    /// meanwhile.
+    fn populate(self) -> Duration {
+        let before = system::thread_cpu_time();
+        system::populate(self.0, self.1);
+        system::thread_cpu_time().saturating_sub(before)
+    }
+
+    /// Unmaps the pages in steps, because no thread of the process can map memory during a step.
+    fn unmap(self) {
+        let Pages(mut start, mut left) = self;
+        while left > 0 {
+            let step = left.min(HUGE_PAGE_BYTES - start.addr().get() % HUGE_PAGE_BYTES);
+            system::unmap_pages(start, step);
+            (start, left) = (start.map_addr(|address| address.saturating_add(step)), left - step);
+        }
+    }
+}
 
 /// Mapped memory that was not given out yet.
 struct Region {
@@ -59,7 +91,8 @@ impl Region {
 impl Drop for Region {
     fn drop(&mut self) {
         if self.bytes > 0 {
-            system::unmap_pages(self.start, self.bytes);
+            let pages = Pages(self.start, self.bytes);
+            background::run(move || pages.unmap());
         }
     }
 }
@@ -67,8 +100,6 @@ impl Drop for Region {
 thread_local! {
     static IS_LOADING: Cell<bool> = const { Cell::new(false) };
     static REGION: Cell<Option<Region>> = const { Cell::new(None) };
-    /// The bytes that are still mapped in small pages because a huge page was slow.
-    static SMALL_BYTES_LEFT: Cell<usize> = const { Cell::new(0) };
 }
 
 fn whole_pages(bytes: usize) -> usize {
@@ -77,30 +108,30 @@ fn whole_pages(bytes: usize) -> usize {
 
 /// Maps zeros that begin with a page, or returns `None` if there is no memory.
 pub fn map(bytes: usize) -> Option<NonNull<u8>> {
-    map_with(bytes, fault_in)
-}
-
-/// Lets the kernel give memory to a page, and returns the CPU time that this took.
-fn fault_in(page: NonNull<u8>) -> Duration {
-    let before = system::thread_cpu_time();
-    system::populate(page, system::page_bytes());
-    system::thread_cpu_time().saturating_sub(before)
-}
-
-fn map_with(bytes: usize, fault_in: fn(NonNull<u8>) -> Duration) -> Option<NonNull<u8>> {
     let (bytes, is_loading) = (whole_pages(bytes), IS_LOADING.get());
-    let is_paused = SMALL_BYTES_LEFT.replace(SMALL_BYTES_LEFT.get().saturating_sub(bytes)) > 0;
+    let count_down = |left: usize| (left > 0).then(|| left.saturating_sub(bytes));
+    let is_paused = SMALL_BYTES_LEFT.fetch_update(Ordering::Relaxed, Ordering::Relaxed, count_down).is_ok();
     let is_huge = is_loading || !is_paused && MAPPED_BYTES.load(Ordering::Relaxed) >= HUGE_PAGES_FROM_BYTES;
     let cut = (is_huge && bytes <= REGION_BYTES).then(|| cut_from_region(bytes)).flatten();
-    let Some(start) = cut else { return map_small(bytes) };
+    let Some((start, following)) = cut else { return map_small(bytes) };
     MAPPED_BYTES.fetch_add(bytes, Ordering::Relaxed);
-    // SAFETY: the mapping has at least one page.
-    let last_page = unsafe { start.add(bytes - system::page_bytes()) };
     // No request waits for a load, and what it has loaded is read for a long time.
-    if !is_loading && fault_in(last_page) > Duration::from_micros(HUGE_FAULT_MICROSECONDS_MAX) {
-        SMALL_BYTES_LEFT.set(SMALL_BYTES_AFTER_SLOW_FAULT);
+    if !is_loading {
+        background::run(move || note_huge_fault(following.populate()));
     }
     Some(start)
+}
+
+/// Pauses the use of huge pages if the kernel took long for one.
+fn note_huge_fault(took: Duration) {
+    if took > Duration::from_micros(HUGE_FAULT_MICROSECONDS_MAX) {
+        SMALL_BYTES_LEFT.store(SMALL_BYTES_AFTER_SLOW_FAULT, Ordering::Relaxed);
+    }
+}
+
+fn prepare(start: NonNull<u8>, bytes: usize) {
+    let pages = Pages(start, bytes);
+    background::run(move || _ = pages.populate());
 }
 
 /// Maps such zeros without asking for huge pages.
@@ -110,12 +141,14 @@ fn map_small(bytes: usize) -> Option<NonNull<u8>> {
     Some(start)
 }
 
-fn cut_from_region(bytes: usize) -> Option<NonNull<u8>> {
+/// Returns the mapping, and the page with which the next one will begin.
+fn cut_from_region(bytes: usize) -> Option<(NonNull<u8>, Pages)> {
     let cut = |place: &Cell<Option<Region>>| {
         let mut region = place.take().filter(|region| region.bytes >= bytes).or_else(Region::new)?;
         let start = region.cut(bytes);
+        let following = Pages(region.start, region.bytes.min(system::page_bytes()));
         place.set(Some(region));
-        Some(start)
+        Some((start, following))
     };
     // A thread that is ending has no region any more.
     REGION.try_with(cut).ok()?
@@ -124,7 +157,8 @@ fn cut_from_region(bytes: usize) -> Option<NonNull<u8>> {
 /// Unmaps what [`map`] gave for as many bytes.
 pub(crate) fn unmap(start: NonNull<u8>, bytes: usize) {
     MAPPED_BYTES.fetch_sub(whole_pages(bytes), Ordering::Relaxed);
-    system::unmap_pages(start, bytes);
+    let pages = Pages(start, whole_pages(bytes));
+    background::run(move || pages.unmap());
 }
 
 /// Unmaps the pages after the first `used` bytes, and returns the bytes that are left. As parts of a huge page they would take
@@ -180,7 +214,6 @@ mod tests {
     #[test]
     fn a_large_store_grows_in_a_region_but_not_after_a_slow_fault() {
         let _large = Appender::new(HUGE_PAGES_FROM_BYTES, STORE_PAGES);
-        SMALL_BYTES_LEFT.set(0);
         let page = system::page_bytes();
         let room = || {
             let region = REGION.take();
@@ -188,16 +221,19 @@ mod tests {
             REGION.set(region);
             bytes
         };
-        let is_cut = |bytes, fault_in| {
+        let is_cut = |bytes| {
             let before = room();
-            unmap(map_with(bytes, fault_in).expect("there is memory"), bytes);
+            unmap(map(bytes).expect("there is memory"), bytes);
             room() != before
         };
-        let [quick, slow]: [fn(NonNull<u8>) -> Duration; 2] =
-            [|_| Duration::ZERO, |_| Duration::from_secs(1)];
-        assert!(is_cut(page, quick) && is_cut(page, slow));
-        assert!(!is_cut(SMALL_BYTES_AFTER_SLOW_FAULT - page, quick) && !is_cut(page, quick));
-        assert!(is_cut(page, quick));
+        // A fault may really be slow, and other tests map memory, too.
+        let is_cut_soon = || (0..20).any(|_| is_cut(SMALL_BYTES_AFTER_SLOW_FAULT));
+        assert!(is_cut_soon());
+        let pauses = || {
+            note_huge_fault(Duration::from_secs(1));
+            !is_cut(page)
+        };
+        assert!((0..20).filter(|_| pauses()).count() > 10 && is_cut_soon());
     }
 
     #[test]

@@ -4,6 +4,7 @@
 //! Always true: only `clock` reads time and entropy.
 //! Not here: sockets (`net`) and files (`disk`).
 
+pub mod background;
 pub mod buffer;
 pub mod clock;
 pub mod heap;

@@ -26,7 +26,7 @@ use etchd_stdx::append::PageSource;
 pub const PAGES: PageSource = unsafe { PageSource::new(map_pages, unmap_pages) };
 
 /// Bytes of a huge page on the processors that we know.
-const HUGE_PAGE_BYTES: usize = 2 << 20;
+pub(crate) const HUGE_PAGE_BYTES: usize = 2 << 20;
 
 /// Returns the bytes of a page of this machine's memory: 4 KiB, or 16 or 64 KiB on some arm64 kernels.
 pub(crate) fn page_bytes() -> usize {
@@ -399,6 +399,12 @@ pub(crate) fn make_thread_nicer(by: i32) -> io::Result<()> {
         attributes.sched_nice = (attributes.sched_nice + by).min(19);
         attributes.sched_runtime = 0;
     })
+}
+
+/// Lets the calling thread wait for its turn when it wakes, instead of taking the processor from another thread. Its share of the
+/// processors stays the same.
+pub(crate) fn never_preempt() -> io::Result<()> {
+    change_scheduling(|attributes| attributes.sched_policy = libc::SCHED_BATCH as u32)
 }
 
 /// Changes how the calling thread is scheduled, if it has the default scheduling policy.

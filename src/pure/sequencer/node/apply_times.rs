@@ -20,7 +20,7 @@ pub struct Applies {
 }
 
 /// The durations for all kinds of entries.
-#[derive(Default)]
+#[derive(Clone, Default)]
 pub struct ApplyTimes {
     /// There are only a few kinds. The most frequent ones usually come first.
     kinds: Vec<Applies>,

@@ -7,6 +7,7 @@ use etchd_state::api::responses::{ResponseOp, TxnResponse};
 use etchd_stdx::histogram::Histogram;
 
 /// Counters since the process began. They never decrease.
+#[derive(Clone)]
 pub struct Counters {
     /// Proposals that were refused for a reason of this member, and those of the member itself that were lost. The shards count
     /// those of clients that were lost.

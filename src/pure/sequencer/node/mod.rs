@@ -58,6 +58,7 @@ use std::sync::Arc;
 pub use apply_times::Applies;
 pub use config::{ClusterPolicy, Config, CorruptionChecks};
 pub use core::Core;
+pub use counters::Counters;
 pub use effects::{Effect, Event};
 pub use fatal_error::FatalError;
 #[cfg(any(test, feature = "testing"))]
@@ -77,7 +78,6 @@ pub use view::View;
 use apply::{Apply, Next};
 use auto_compaction::AutoCompactor;
 use corruption::CorruptionChecker;
-use counters::Counters;
 use hand_over::HandOver;
 use hashes::{Hashes, Requester};
 use install::SnapshotInstall;

@@ -226,7 +226,8 @@ impl Store {
             let eligible = !self.log.is_active(segment)
                 && (settled || scan.forced)
                 && (self.is_sparse(segment, scan.forced) || live * 4 <= segment_size);
-            let fits = run.is_empty() || retained + live <= segment_size;
+            let fits = run.is_empty()
+                || retained + live <= segment_size && run.len() < limits::mvcc::SEGMENTS_JOINED_MAX;
             if eligible && fits {
                 run.push((*first, segment.clone()));
                 retained += live;

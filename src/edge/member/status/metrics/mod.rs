@@ -21,8 +21,9 @@ use super::http::{Alarm, HealthCounters};
 use crate::traces;
 use etchd_clients::front::{Durations, RpcCounts};
 use etchd_consensus::peers::Counts;
+use etchd_consensus::raft::RaftStatus;
 use etchd_protocol::session::Bound;
-use etchd_sequencer::node::{Applies, Disk, Node, View};
+use etchd_sequencer::node::{Applies, Counters, Disk, View};
 use etchd_state::api::rpcs::{Kind, Rpc};
 use etchd_state::apply::alarms::kind;
 use etchd_stdx::histogram::Histogram;
@@ -77,24 +78,28 @@ pub struct Feature {
     pub is_on: bool,
 }
 
-/// The sources of the numbers in a scrape. Totals are counted since the process began.
-pub struct Sources<'a> {
+/// A copy of the numbers in a scrape, which any thread can render. Totals are counted since the process began.
+pub struct Sources {
     /// The id of this member.
     pub member_id: u64,
     /// The feature gates.
-    pub features: &'a [Feature],
+    pub features: Vec<Feature>,
     /// The flags that name certificates, and the Unix time in seconds at which each of these ends.
-    pub certificate_ends: &'a [(&'a str, u64)],
+    pub certificate_ends: Vec<(String, u64)>,
     /// The sum of the counters of all shards.
-    pub shards: &'a ShardCounts,
+    pub shards: ShardCounts,
     /// The newest view.
-    pub view: &'a View,
-    /// The node, which has the counters of the sequencer.
-    pub node: &'a Node,
+    pub view: View,
+    /// The counters of the sequencer.
+    pub counters: Counters,
+    /// True while a snapshot of the leader takes the place of this member's state.
+    pub is_replaced: bool,
+    /// What the member knows of its Raft group.
+    pub raft: RaftStatus,
     /// The measurements of the disk.
-    pub disk: &'a DiskCounts,
+    pub disk: DiskCounts,
     /// The other members, including former ones.
-    pub peers: &'a [Peer],
+    pub peers: Vec<Peer>,
 }
 
 /// The measurements of the disk that the first core makes.
@@ -127,7 +132,7 @@ fn disk_histogram() -> Histogram {
 }
 
 /// Returns the text of a scrape. `process` is `None` if `/proc` cannot be read.
-pub fn render(now: &Sources<'_>, process: Option<&Process>) -> String {
+pub fn render(now: &Sources, process: Option<&Process>) -> String {
     let mut families = Families::default();
     server(&mut families, now);
     peers::add(&mut families, now);
@@ -146,8 +151,8 @@ fn has_leader(families: &mut Families, is_known: bool) {
     families.gauge("etcd_server_has_leader", "1 when a leader is known.", flag(is_known));
 }
 
-fn server(families: &mut Families, now: &Sources<'_>) {
-    let counters = now.node.status().counters();
+fn server(families: &mut Families, now: &Sources) {
+    let counters = &now.counters;
     let id = format!("{:x}", now.member_id);
     families.labelled_gauge(
         "etcd_server_id",
@@ -213,7 +218,7 @@ fn server(families: &mut Families, now: &Sources<'_>) {
     families.gauge(
         "etcd_server_snapshot_apply_in_progress_total",
         "1 while the leader's state takes the place of this member's.",
-        flag(now.node.is_replaced()),
+        flag(now.is_replaced),
     );
     families.add(
         "etcd_server_feature_enabled",
@@ -235,13 +240,13 @@ fn server(families: &mut Families, now: &Sources<'_>) {
         counters.slow_read_indexes,
     );
     // As in etcd, this is negative without a quota, because alerts divide by it.
-    let quota = now.node.status().settings().quota_bytes.map_or(-1.0, number);
+    let quota = now.view.settings.quota_bytes.map_or(-1.0, number);
     families.gauge("etcd_server_quota_backend_bytes", "Quota of the data in bytes.", quota);
     families.add(
         "etcd_debugging_server_alarms",
         "1 for each active alarm.",
         MetricType::GAUGE,
-        now.view.shown_alarms(now.node.status().own_id().0, kind::NONE).iter().map(|alarm| {
+        now.view.shown_alarms(now.member_id, kind::NONE).iter().map(|alarm| {
             let kind = Alarm::of(alarm.alarm).name();
             gauge(&[("alarm_type", kind), ("server_id", &format!("{:x}", alarm.member_id))], 1.0)
         }),
@@ -286,8 +291,8 @@ fn applies(families: &mut Families, applies: &[Applies]) {
     );
 }
 
-fn storage(families: &mut Families, now: &Sources<'_>) {
-    let counters = now.node.status().counters();
+fn storage(families: &mut Families, now: &Sources) {
+    let counters = &now.counters;
     families.histogram(
         "etcd_disk_wal_fsync_duration_seconds",
         "Time of the log's syncs.",
@@ -368,8 +373,8 @@ fn storage(families: &mut Families, now: &Sources<'_>) {
     );
 }
 
-fn debugging(families: &mut Families, now: &Sources<'_>) {
-    let counters = now.node.status().counters();
+fn debugging(families: &mut Families, now: &Sources) {
+    let counters = &now.counters;
     let watch = now.shards.watch;
     families.gauge(
         "etcd_debugging_auth_revision",
@@ -434,7 +439,7 @@ fn labels_of(rpc: Rpc) -> [(&'static str, &'static str); 3] {
 
 /// Adds the metrics about RPCs. Every series exists from the start, because `rate()` would miss the first
 /// event of a series that begins at 1.
-fn calls(families: &mut Families, now: &Sources<'_>) {
+fn calls(families: &mut Families, now: &Sources) {
     let pairs = || Rpc::ALL.iter().zip(&now.shards.calls);
     let total = |count: fn(&RpcCounts) -> u64| {
         pairs().map(move |(rpc, counts)| counter(&labels_of(*rpc), count(counts)))
@@ -473,7 +478,12 @@ fn calls(families: &mut Families, now: &Sources<'_>) {
 }
 
 /// Adds the metrics that etcd does not have.
-fn clients(families: &mut Families, now: &Sources<'_>) {
+fn clients(families: &mut Families, now: &Sources) {
+    families.histogram(
+        "etchd_loop_turn_duration_seconds",
+        "Time of the turns of all cores. A request that arrives during a turn waits for its end.",
+        &now.shards.turn_seconds,
+    );
     families.counter(
         "etchd_client_limit_refusals_total",
         "Requests and watches that were refused because their client was over a limit.",
@@ -644,10 +654,7 @@ impl Families {
 }
 
 fn by_labels(left: &Metric, right: &Metric) -> Ordering {
-    let values = |metric: &Metric| -> Vec<String> {
-        metric.get_label().iter().map(|label| label.value().to_owned()).collect()
-    };
-    values(left).cmp(&values(right))
+    left.get_label().iter().map(LabelPair::value).cmp(right.get_label().iter().map(LabelPair::value))
 }
 
 #[cfg(test)]
@@ -661,7 +668,7 @@ mod tests {
     use etchd_consensus::cluster::{Member, RemovedMembers};
     use etchd_consensus::raft::{self, Raft};
     use etchd_consensus::wal;
-    use etchd_sequencer::node;
+    use etchd_sequencer::node::{self, Node};
     use etchd_state::api::log_payload::RequestIds;
     use etchd_state::api::responses::AlarmMember;
     use etchd_state::apply::alarms::Alarms;
@@ -708,6 +715,7 @@ mod tests {
         shards.calls[Rpc::Range as usize].started = 2;
         shards.calls[Rpc::Range as usize].handled[5] = 1;
         shards.clients = vec![ClientCount { is_unary: true, version: "3.5".to_owned(), requests: 2 }];
+        shards.turn_seconds.observe(0.0007);
         shards.watch.became_unsynced = 3;
         shards.watch.queued_bytes = 4_096;
         let mut counts = Counts { sent_bytes: 700, send_failures: 2, disconnections: 1, ..Counts::default() };
@@ -715,13 +723,15 @@ mod tests {
         let peers = [Peer { id: 0x7a, is_active: true, counts }];
         let now = Sources {
             member_id: OWN,
-            features: &[],
-            certificate_ends: &[("peer-cert-file", 1_800_000_000)],
-            shards: &shards,
-            view: &view,
-            node: &node,
-            disk: &disk,
-            peers: &peers,
+            features: Vec::new(),
+            certificate_ends: vec![("peer-cert-file".to_owned(), 1_800_000_000)],
+            shards,
+            view,
+            counters: node.status().counters().clone(),
+            is_replaced: false,
+            raft: node.status().raft_status(),
+            disk,
+            peers: peers.into(),
         };
         render(&now, Some(&Process { open_descriptors: 9, ..Process::default() }))
     }
@@ -757,6 +767,8 @@ mod tests {
             "etcd_server_version{server_version=\"3.7.4\"} 1",
             "etcd_cluster_version{cluster_version=\"3.7\"} 1",
             "etchd_watchers_turned_behind_total 3",
+            "etchd_loop_turn_duration_seconds_bucket{le=\"0.0005\"} 0",
+            "etchd_loop_turn_duration_seconds_bucket{le=\"0.001\"} 1",
             "etcd_server_quota_backend_bytes 53248",
             "etcd_debugging_server_alarms{alarm_type=\"NOSPACE\",server_id=\"7a\"} 1",
             "etchd_watch_queued_bytes 4096",

@@ -40,6 +40,8 @@ pub struct ShardCounts {
     pub watch: watch::Counts,
     /// The results of health requests.
     pub health: HealthCounters,
+    /// The lengths of the turns of the loop.
+    pub turn_seconds: Histogram,
 }
 
 impl ShardCounts {
@@ -60,6 +62,8 @@ impl ShardCounts {
             paused: Duration::ZERO,
             watch: watch::Counts::default(),
             health: HealthCounters::default(),
+            // From 16 us to half a second.
+            turn_seconds: Histogram::doubling(0.001 / 64.0, 16),
         }
     }
 
@@ -93,5 +97,6 @@ impl ShardCounts {
         self.paused += other.paused;
         self.watch.add(&other.watch);
         self.health.add(&other.health);
+        self.turn_seconds.merge(&other.turn_seconds);
     }
 }

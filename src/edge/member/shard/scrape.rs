@@ -1,0 +1,108 @@
+//! Renders and compresses the metrics in the background, because that takes milliseconds.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::io::Write;
+use std::sync::Arc;
+use std::sync::mpsc::{Receiver, channel};
+
+use bytes::Bytes;
+use flate2::Compression;
+use flate2::write::GzEncoder;
+
+use crate::status::debug;
+use crate::status::http::{self, Response};
+use crate::status::metrics::{self, Process, Sources};
+use etchd_platform::io::Waker;
+use etchd_platform::os::background;
+use etchd_state::usage::Board;
+use etchd_stdx::time::Monotonic;
+
+/// What a request gets of the numbers that the first core collects.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Form {
+    Metrics,
+    CompressedMetrics,
+    Vars,
+}
+
+/// Answers that are being rendered.
+pub(super) struct Scrape(Receiver<BTreeMap<Form, Response>>);
+
+impl Scrape {
+    /// Begins to render the answers in these forms, and wakes the loop when they are ready. `has_names` is true if the metrics may
+    /// name clients and prefixes.
+    pub(super) fn begin(
+        sources: Arc<Sources>,
+        board: Arc<Board>,
+        has_names: bool,
+        forms: BTreeSet<Form>,
+        waker: Waker,
+        now: Monotonic,
+    ) -> Scrape {
+        let (give, answers) = channel();
+        background::run(move || {
+            let process = Process::read().ok();
+            let usage = metrics::render_usage(&board, has_names, now);
+            let text = Bytes::from(metrics::render(&sources, process.as_ref()) + &usage);
+            let answer = |form| match form {
+                Form::Metrics => http::metrics(text.clone()),
+                Form::CompressedMetrics => http::compressed_metrics(compress(&text)),
+                Form::Vars => debug::vars(debug::render(process.as_ref(), &sources.raft)),
+            };
+            // This fails only if the loop has ended.
+            if give.send(forms.into_iter().map(|form| (form, answer(form))).collect()).is_ok() {
+                waker.wake();
+            }
+        });
+        Scrape(answers)
+    }
+
+    /// The answer in each form, once all are ready.
+    pub(super) fn poll(&self) -> Option<BTreeMap<Form, Response>> {
+        self.0.try_recv().ok()
+    }
+}
+
+fn compress(text: &[u8]) -> Bytes {
+    // The fastest level makes the text of metrics about an eighth larger than the usual one, in a third of the time.
+    let mut encoder = GzEncoder::new(Vec::new(), Compression::fast());
+    encoder.write_all(text).and_then(|()| encoder.finish()).expect("memory takes all").into()
+}
+
+/// True if a client accepts answers in gzip, by its field `Accept-Encoding`.
+pub(super) fn accepts_gzip(accepted: &[u8]) -> bool {
+    accepted.split(|byte| *byte == b',').any(|coding| {
+        let mut parts = coding.split(|byte| *byte == b';').map(<[u8]>::trim_ascii);
+        let is_gzip = parts.next().is_some_and(|name| name.eq_ignore_ascii_case(b"gzip"));
+        let quality = parts.find_map(|part| part.strip_prefix(b"q="));
+        is_gzip && quality.is_none_or(|quality| quality.iter().any(|digit| (b'1'..=b'9').contains(digit)))
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use std::io::Read;
+
+    use flate2::read::GzDecoder;
+
+    use super::*;
+
+    #[test]
+    fn a_compressed_text_is_gzip() {
+        let text: Vec<u8> = (0..100_000).map(|nth| b'a' + (nth % 7) as u8).collect();
+        let (compressed, mut inflated) = (compress(&text), Vec::new());
+        GzDecoder::new(&compressed[..]).read_to_end(&mut inflated).expect("it is gzip");
+        assert!(inflated == text && compressed.len() < text.len() / 10);
+    }
+
+    /// A real etcd decides in the same way.
+    #[test]
+    fn clients_say_whether_they_accept_it() {
+        for accepted in ["gzip", "deflate, gzip;q=0.5, zstd", "GZIP ; q=1.0", "br,gzip"] {
+            assert!(accepts_gzip(accepted.as_bytes()), "{accepted}");
+        }
+        for refused in ["", "*", "identity", "gzip;q=0", "gzip; q=0.000", "gzipped", "deflate"] {
+            assert!(!accepts_gzip(refused.as_bytes()), "{refused}");
+        }
+    }
+}

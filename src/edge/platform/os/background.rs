@@ -1,0 +1,74 @@
+//! A thread for work that would make a turn of a loop long: unmapping and preparing memory, and rendering metrics.
+//!
+//! Owns: the thread and its queue.
+//! Always true: each job is done once. The jobs of one loop are done in their order, unless the queue is full.
+//! Not here: work on files (`disk`), which can wait for a disk.
+
+use std::cell::Cell;
+use std::io;
+use std::sync::OnceLock;
+use std::sync::mpsc::{SyncSender, TrySendError, sync_channel};
+
+use crate::os::system;
+use etchd_stdx::limits::shard::BACKGROUND_JOBS_MAX;
+
+type Job = Box<dyn FnOnce() + Send>;
+
+static JOBS: OnceLock<SyncSender<Job>> = OnceLock::new();
+
+thread_local! {
+    static IS_LOOP: Cell<bool> = const { Cell::new(false) };
+}
+
+/// Starts the thread, which inherits the processors of the caller. Without it, loops do such work themselves.
+///
+/// # Errors
+/// No thread can be started.
+pub fn start() -> io::Result<()> {
+    let (jobs, asked) = sync_channel::<Job>(BACKGROUND_JOBS_MAX);
+    std::thread::Builder::new().name("etchd-backgr".into()).spawn(move || {
+        // Where the system refuses this, the thread may interrupt a loop when it wakes.
+        system::never_preempt().unwrap_or_default();
+        asked.into_iter().for_each(|job| job());
+    })?;
+    // A second thread ends at once, because its queue is dropped.
+    JOBS.get_or_init(|| jobs);
+    Ok(())
+}
+
+/// Runs a loop, whose jobs go to the background meanwhile.
+pub fn with_loop<T>(run: impl FnOnce() -> T) -> T {
+    IS_LOOP.set(true);
+    let result = run();
+    IS_LOOP.set(false);
+    result
+}
+
+/// Leaves a job to the background if the calling thread runs a loop. Other threads do it at once, and so does a loop that finds
+/// the queue full.
+pub fn run(job: impl FnOnce() + Send + 'static) {
+    let Some(jobs) = JOBS.get().filter(|_| IS_LOOP.get()) else { return job() };
+    if let Err(TrySendError::Full(job) | TrySendError::Disconnected(job)) = jobs.try_send(Box::new(job)) {
+        job();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::mpsc::channel;
+    use std::thread::current;
+
+    use super::*;
+
+    #[test]
+    fn only_a_loop_leaves_its_jobs_to_the_thread() {
+        start().expect("there is a thread");
+        let thread_of_job = || {
+            let (tell, told) = channel();
+            run(move || tell.send(current().id()).expect("the test waits"));
+            told.recv().expect("the job is done")
+        };
+        assert_ne!(with_loop(thread_of_job), current().id());
+        assert_eq!(thread_of_job(), current().id());
+    }
+}
