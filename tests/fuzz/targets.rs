@@ -517,8 +517,8 @@ pub fn carry_out(peers: &mut Peers) -> (Vec<ConnectionId>, Vec<u8>) {
                 dialled.push(connection);
                 peers.handle_connected(NOW, connection);
             }
-            Effect::Write { connection, bytes } => {
-                written.extend_from_slice(&bytes);
+            Effect::Write { connection, pieces } => {
+                written.extend(pieces.concat());
                 peers.handle_written(NOW, connection);
             }
             Effect::Asked { request, .. } => peers.answer(NOW, request, &Answer::InternalError),

@@ -395,7 +395,7 @@ impl Links {
                     io.dial(connection.0, &url);
                     self.dials.insert(connection, url);
                 }
-                Effect::Write { connection, bytes } => self.write(io, connection, bytes),
+                Effect::Write { connection, pieces } => self.write(io, connection, pieces),
                 Effect::Close(connection) => {
                     let is_dialled = self.dials.remove(&connection).is_some();
                     if let Some(conn) = self.sockets.get(&connection).copied() {
@@ -468,16 +468,16 @@ impl Links {
         }
     }
 
-    fn write(&mut self, io: &mut impl Io, connection: ConnectionId, bytes: Bytes) {
+    fn write(&mut self, io: &mut impl Io, connection: ConnectionId, plain: Vec<Bytes>) {
         // If the connection has just ended, its own completion reports that.
         let Some(conn) = self.sockets.get(&connection).copied() else { return };
         if self.accepted.has(conn.0) {
-            let records = self.accepted.seal(conn.0, std::iter::once(&bytes[..]));
+            let records = self.accepted.seal(conn.0, plain.iter().map(|piece| &piece[..]));
             return send(&mut self.pieces, io, conn, records);
         }
         match self.tunnels.get_mut(&conn.0) {
-            Some(tunnel) => send(&mut self.pieces, io, conn, tunnel.write(&bytes)),
-            None => send(&mut self.pieces, io, conn, Some(bytes)),
+            Some(tunnel) => send(&mut self.pieces, io, conn, tunnel.write(&plain.concat())),
+            None => send(&mut self.pieces, io, conn, plain),
         }
     }
 
@@ -491,9 +491,14 @@ impl Links {
     }
 }
 
-fn send(pieces: &mut SendPieces, io: &mut impl Io, conn: ConnId, bytes: Option<impl Into<Bytes>>) {
-    if let Some(bytes) = bytes {
-        pieces.push(bytes.into());
+fn send(
+    pieces: &mut SendPieces,
+    io: &mut impl Io,
+    conn: ConnId,
+    bytes: impl IntoIterator<Item: Into<Bytes>>,
+) {
+    bytes.into_iter().for_each(|piece| pieces.push(piece.into()));
+    if !pieces.is_empty() {
         io.send(conn, pieces);
     }
 }

@@ -21,6 +21,23 @@ pub struct Envelope {
     pub snapshot_data: Bytes,
 }
 
+/// Takes encoded bytes.
+pub trait Sink {
+    /// The buffer to which the next bytes are appended.
+    fn buffer(&mut self) -> &mut Vec<u8>;
+
+    /// Appends the payload of an entry, which need not be copied.
+    fn payload(&mut self, payload: &Bytes) {
+        self.buffer().extend_from_slice(payload);
+    }
+}
+
+impl Sink for Vec<u8> {
+    fn buffer(&mut self) -> &mut Vec<u8> {
+        self
+    }
+}
+
 /// Bytes that [`encode_message`] appends.
 pub fn message_len(message: &Message, snapshot_data: &[u8]) -> usize {
     let entries: usize = message.entries.iter().map(|entry| message_field_len(7, entry_len(entry))).sum();
@@ -33,14 +50,15 @@ pub fn message_len(message: &Message, snapshot_data: &[u8]) -> usize {
 
 /// Appends a message. `snapshot_data` is that of an [`Envelope`], and has no effect if the message has
 /// no snapshot.
-pub fn encode_message(message: &Message, snapshot_data: &[u8], out: &mut Vec<u8>) {
+pub fn encode_message(message: &Message, snapshot_data: &[u8], sink: &mut impl Sink) {
     for (number, value) in numbers(message) {
-        put_uint_field(out, number, value);
+        put_uint_field(sink.buffer(), number, value);
     }
     for entry in &message.entries {
-        put_message_head(out, 7, entry_len(entry));
-        encode_entry(entry, out);
+        put_message_head(sink.buffer(), 7, entry_len(entry));
+        encode_entry(entry, sink);
     }
+    let out = sink.buffer();
     if let Some(meta) = &message.snapshot {
         put_message_head(out, 9, snapshot_len(meta, snapshot_data));
         put_bytes_field(out, 1, snapshot_data);
@@ -127,11 +145,15 @@ pub fn entry_len(entry: &Entry) -> usize {
 }
 
 /// Appends a raftpb.Entry.
-pub fn encode_entry(entry: &Entry, out: &mut Vec<u8>) {
+pub fn encode_entry(entry: &Entry, sink: &mut impl Sink) {
+    let out = sink.buffer();
     put_uint_field(out, 1, entry.kind as u64);
     put_uint_field(out, 2, entry.term.0);
     put_uint_field(out, 3, entry.index.0);
-    put_bytes_field(out, 4, &entry.payload);
+    if !entry.payload.is_empty() {
+        put_message_head(out, 4, entry.payload.len());
+        sink.payload(&entry.payload);
+    }
 }
 
 /// Decodes a raftpb.Entry. Its payload shares `bytes`.

@@ -5,7 +5,7 @@ use bytes::{Buf, Bytes, BytesMut};
 
 use super::Error;
 use super::message::{
-    Envelope, check_entries, decode_entry, decode_message, encode_entry, encode_message, entry_len,
+    Envelope, Sink, check_entries, decode_entry, decode_message, encode_entry, encode_message, entry_len,
     message_len,
 };
 use crate::raft::{MemberId, Message, MessageKind};
@@ -59,21 +59,21 @@ impl Encoder {
     }
 
     /// Appends a message to `out`. On [`Channel::Append`] only appends are allowed.
-    pub fn encode(&mut self, message: &Message, out: &mut Vec<u8>) {
+    pub fn encode(&mut self, message: &Message, out: &mut impl Sink) {
         if self.channel == Channel::Append {
             assert_eq!(message.kind, MessageKind::Append, "this stream carries nothing else");
             let expected = Position { term: message.log_term, index: message.index };
             if self.position == expected && message.term == message.log_term {
                 return self.encode_entries(message, out);
             }
-            out.push(MESSAGE);
+            out.buffer().push(MESSAGE);
             self.position = Position::after(message);
         }
         put_framed(message, &[], out);
     }
 
-    fn encode_entries(&mut self, append: &Message, out: &mut Vec<u8>) {
-        out.push(ENTRIES);
+    fn encode_entries(&mut self, append: &Message, out: &mut impl Sink) {
+        out.buffer().push(ENTRIES);
         put_u64(out, append.entries.len() as u64);
         for entry in &append.entries {
             put_u64(out, entry_len(entry) as u64);
@@ -215,7 +215,7 @@ impl Decoder {
 }
 
 /// Appends the head of a snapshot's transfer. The unchanged database follows up to the end of the body.
-pub fn encode_snapshot_head(message: &Message, snapshot_data: &[u8], out: &mut Vec<u8>) {
+pub fn encode_snapshot_head(message: &Message, snapshot_data: &[u8], out: &mut impl Sink) {
     put_framed(message, snapshot_data, out);
 }
 
@@ -239,7 +239,7 @@ impl SnapshotHead {
     }
 }
 
-fn put_framed(message: &Message, snapshot_data: &[u8], out: &mut Vec<u8>) {
+fn put_framed(message: &Message, snapshot_data: &[u8], out: &mut impl Sink) {
     put_u64(out, message_len(message, snapshot_data) as u64);
     encode_message(message, snapshot_data, out);
 }
@@ -260,6 +260,6 @@ fn u64_at(input: &[u8], offset: usize) -> Option<u64> {
     input.get(offset..)?.first_chunk().map(|bytes| u64::from_be_bytes(*bytes))
 }
 
-fn put_u64(out: &mut Vec<u8>, value: u64) {
-    out.extend_from_slice(&value.to_be_bytes());
+fn put_u64(out: &mut impl Sink, value: u64) {
+    out.buffer().extend_from_slice(&value.to_be_bytes());
 }

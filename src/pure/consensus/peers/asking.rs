@@ -10,6 +10,7 @@ use super::calls::{Call, CallFailed, Purpose, Reply};
 use super::connections::Role;
 use super::questions::{Kind, Question};
 use super::{ConnectionId, Effect, Peers};
+use crate::peer_wire::Sink;
 use crate::raft::MemberId;
 use etchd_stdx::limits::peers::{
     CALL_IDLE_SECONDS, CALL_SECONDS, PIPELINED_BUSY, PIPELINED_MAX, QUESTION_CONNECTIONS_MAX,

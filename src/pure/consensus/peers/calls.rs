@@ -13,6 +13,7 @@ use super::questions::{HttpRequest, Kind, Question};
 use super::snapshots::Source;
 use super::{ConnectionId, DialFailed, Effect, Peers, Probe};
 use crate::cluster::urls::authority;
+use crate::peer_wire::Sink;
 use crate::raft::MemberId;
 use etchd_protocol::wire::http1::{self, Body, Refused, take_response};
 use etchd_stdx::limits::peers::{CALL_IDLE_SECONDS, CALL_SECONDS, FRAME_BYTES_MAX, REASON_BYTES_MAX};

@@ -210,11 +210,11 @@ impl Peers {
     pub(super) fn settle(&mut self, now: Monotonic, connection: ConnectionId) {
         let (dial_timeout, timeouts) = (self.dial_timeout(), self.config.timeouts);
         let Some(state) = self.connections.get_mut(&connection) else { return };
-        if let Some(bytes) = state.output.poll(now) {
+        if let Some(pieces) = state.output.poll(now) {
             if let Some(counts) = state.role.member().and_then(|to| self.counts.get_mut(&to)) {
-                counts.sent_bytes += bytes.len() as u64;
+                counts.sent_bytes += pieces.iter().map(|piece| piece.len() as u64).sum::<u64>();
             }
-            self.effects.push_back(Effect::Write { connection, bytes });
+            self.effects.push_back(Effect::Write { connection, pieces });
         }
         if let Role::Calling(call) = &mut state.role
             && state.output.waiting_bytes() == 0
@@ -236,7 +236,7 @@ impl Peers {
             Some(at) if at > now => self.wake(at),
             Some(_) => match &state.role {
                 Role::Sending(stream) if state.output.busy_since.is_none() => {
-                    stream.put_heartbeat(state.output.buffer());
+                    stream.put_heartbeat(&mut state.output);
                     self.touched.insert(connection);
                 }
                 _ => self.close(now, connection),

@@ -163,8 +163,8 @@ pub enum Effect {
     Write {
         /// The connection to write to.
         connection: ConnectionId,
-        /// The bytes to write.
-        bytes: Bytes,
+        /// The bytes to write, in at most `SEND_PIECES_MAX` pieces.
+        pieces: Vec<Bytes>,
     },
     /// Close this connection, even if something is in progress on it. No further event on it has to be
     /// reported.

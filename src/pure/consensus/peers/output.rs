@@ -1,42 +1,86 @@
 //! The outgoing bytes of one connection.
 
+use std::collections::VecDeque;
+use std::io::Write;
+
 use bytes::Bytes;
 
-use etchd_stdx::limits::peers::WRITE_BYTES_MAX;
+use crate::peer_wire::Sink;
+use etchd_stdx::limits::peers::{SHARED_BYTES_MIN, WRITE_BYTES_MAX};
+use etchd_stdx::limits::shard::SEND_PIECES_MAX;
 use etchd_stdx::time::Monotonic;
 
 /// The bytes that still have to be written. The driver has one write at a time.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(super) struct Output {
-    /// The bytes from which the next writes are cut.
-    current: Bytes,
-    /// The bytes that follow `current`.
-    waiting: Vec<u8>,
+    /// The pieces from which the next writes are cut.
+    pieces: VecDeque<Bytes>,
+    /// The bytes that follow them, except for long payloads.
+    copied: Vec<u8>,
+    /// Those payloads, each with the offset in `copied` at which it belongs.
+    shared: Vec<(usize, Bytes)>,
+    /// The bytes of `pieces` and `shared`.
+    uncopied_bytes: usize,
     /// Since when the driver has been writing or connecting.
     pub(super) busy_since: Option<Monotonic>,
     /// When the last write began.
     pub(super) written_at: Monotonic,
 }
 
+impl Sink for Output {
+    fn buffer(&mut self) -> &mut Vec<u8> {
+        &mut self.copied
+    }
+
+    fn payload(&mut self, payload: &Bytes) {
+        if payload.len() < SHARED_BYTES_MIN {
+            return self.copied.extend_from_slice(payload);
+        }
+        self.uncopied_bytes += payload.len();
+        self.shared.push((self.copied.len(), payload.clone()));
+    }
+}
+
 impl Output {
     /// Makes the output of a connection that is open.
     pub(super) fn open(now: Monotonic) -> Output {
-        Output { current: Bytes::new(), waiting: Vec::new(), busy_since: None, written_at: now }
+        Output { written_at: now, ..Output::default() }
     }
 
     /// Makes the output of a connection that is being opened. `first` is sent once it is open.
     pub(super) fn dialling(now: Monotonic, first: Vec<u8>) -> Output {
-        Output { current: Bytes::new(), waiting: first, busy_since: Some(now), written_at: now }
+        Output { copied: first, busy_since: Some(now), ..Output::open(now) }
     }
 
     /// Returns the number of bytes that the driver has not taken yet.
     pub(super) fn waiting_bytes(&self) -> usize {
-        self.current.len() + self.waiting.len()
+        self.uncopied_bytes + self.copied.len()
     }
 
-    /// Returns the buffer to which new bytes are appended.
-    pub(super) fn buffer(&mut self) -> &mut Vec<u8> {
-        &mut self.waiting
+    /// Appends what `append` writes, as a chunk (RFC 9112, section 7.1). The size is known only afterwards, so it has a fixed number
+    /// of digits.
+    pub(super) fn put_chunk(&mut self, append: impl FnOnce(&mut Output)) {
+        let size_at = self.copied.len();
+        self.copied.extend_from_slice(b"00000000\r\n");
+        let before = self.waiting_bytes();
+        append(self);
+        let size = self.waiting_bytes() - before;
+        write!(&mut self.copied[size_at..][..8], "{size:08x}").expect("frames are far shorter than 4 GiB");
+        self.copied.extend_from_slice(b"\r\n");
+        // A buffer that grew on would be moved again and again, and would take long to free.
+        if self.copied.len() >= WRITE_BYTES_MAX {
+            self.cut_pieces();
+        }
+    }
+
+    fn cut_pieces(&mut self) {
+        self.uncopied_bytes += self.copied.len();
+        let (mut rest, mut taken) = (Bytes::from(std::mem::take(&mut self.copied)), 0);
+        for (offset, payload) in self.shared.drain(..) {
+            self.pieces.extend([rest.split_to(offset - taken), payload]);
+            taken = offset;
+        }
+        self.pieces.extend((!rest.is_empty()).then_some(rest));
     }
 
     /// Notes that the driver is ready for the next write.
@@ -44,19 +88,50 @@ impl Output {
         self.busy_since = None;
     }
 
-    /// Returns the bytes of the next write.
-    pub(super) fn poll(&mut self, now: Monotonic) -> Option<Bytes> {
-        if self.busy_since.is_some() {
+    /// Returns the pieces of the next write.
+    pub(super) fn poll(&mut self, now: Monotonic) -> Option<Vec<Bytes>> {
+        if self.busy_since.is_some() || self.waiting_bytes() == 0 {
             return None;
         }
-        if self.current.is_empty() {
-            self.current = Bytes::from(std::mem::take(&mut self.waiting));
+        self.cut_pieces();
+        let (mut write, mut room) = (Vec::new(), WRITE_BYTES_MAX);
+        while room > 0 && write.len() < SEND_PIECES_MAX {
+            let Some(mut piece) = self.pieces.pop_front() else { break };
+            if piece.len() > room {
+                self.pieces.push_front(piece.split_off(room));
+            }
+            room -= piece.len();
+            write.push(piece);
         }
-        let bytes = self.current.split_to(self.current.len().min(WRITE_BYTES_MAX));
-        if bytes.is_empty() {
-            return None;
-        }
+        self.uncopied_bytes -= WRITE_BYTES_MAX - room;
         (self.busy_since, self.written_at) = (Some(now), now);
-        Some(bytes)
+        Some(write)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn long_payloads_are_not_copied_and_writes_are_bounded() {
+        let (mut output, mut expected, mut long) = (Output::open(Monotonic(0)), Vec::new(), Vec::new());
+        for (nth, length) in
+            [1, SHARED_BYTES_MIN, 300_000, 4_000].into_iter().flat_map(|one| [one; 70]).enumerate()
+        {
+            let payload = Bytes::from(vec![nth as u8; length]);
+            output.put_chunk(|out| out.payload(&payload));
+            expected.extend([format!("{length:08x}\r\n").as_bytes(), &payload, b"\r\n"].concat());
+            long.extend((length >= SHARED_BYTES_MIN).then_some(payload));
+        }
+        assert_eq!(output.waiting_bytes(), expected.len());
+        let mut written = Vec::new();
+        while let Some(write) = output.poll(Monotonic(0)) {
+            assert!(write.len() <= SEND_PIECES_MAX && write.concat().len() <= WRITE_BYTES_MAX);
+            written.extend(write);
+            output.handle_written();
+        }
+        assert!(written.concat() == expected && output.waiting_bytes() == 0);
+        assert!(long.iter().all(|payload| written.iter().any(|piece| piece.as_ptr() == payload.as_ptr())));
     }
 }

@@ -1,16 +1,16 @@
 //! Outgoing messages: which of them are sent, and in which way.
 
 use std::collections::{BTreeSet, VecDeque};
-use std::io::Write;
 use std::time::Duration;
 
 use super::answers::Response;
 use super::calls::Purpose;
 use super::connections::Role;
 use super::members::Peer;
+use super::output::Output;
 use super::questions::HttpRequest;
 use super::{ConnectionId, Effect, Peers};
-use crate::peer_wire::{Channel, Encoder, encode_message, message_len};
+use crate::peer_wire::{Channel, Encoder, Sink, encode_message, message_len};
 use crate::raft::{MemberId, Message, MessageKind};
 use etchd_stdx::limits::peers::{
     FORWARDING_PARTS, LINK_HEARTBEAT_MILLISECONDS, POSTS_AT_ONCE, POSTS_WAITING_MAX,
@@ -27,8 +27,8 @@ pub(super) struct Outbound {
 
 impl Outbound {
     /// Appends a heartbeat, which shows that the stream is alive.
-    pub(super) fn put_heartbeat(&self, out: &mut Vec<u8>) {
-        put_chunk(out, |out| self.encoder.encode_heartbeat(out));
+    pub(super) fn put_heartbeat(&self, output: &mut Output) {
+        output.put_chunk(|out| self.encoder.encode_heartbeat(out.buffer()));
     }
 }
 
@@ -91,7 +91,7 @@ impl Peers {
             return self.report_unreachable(to);
         }
         let Role::Sending(stream) = &mut state.role else { unreachable!("only streams are listed there") };
-        put_chunk(state.output.buffer(), |out| stream.encoder.encode(&message, out));
+        state.output.put_chunk(|out| stream.encoder.encode(&message, out));
     }
 
     /// Starts a stream that a member has asked for. An older stream of the same kind is closed.
@@ -183,18 +183,6 @@ fn keep_last_responses(messages: &mut Vec<Message>) {
     messages.reverse();
     messages.retain(|message| message.kind != MessageKind::AppendResponse || answered.insert(message.to));
     messages.reverse();
-}
-
-/// Appends what `append` writes, as a chunk (RFC 9112, section 7.1). The size is known only afterwards, so it
-/// has a fixed number of digits.
-pub(super) fn put_chunk(out: &mut Vec<u8>, append: impl FnOnce(&mut Vec<u8>)) {
-    let size_at = out.len();
-    out.extend_from_slice(b"00000000\r\n");
-    let from = out.len();
-    append(out);
-    let size = out.len() - from;
-    write!(&mut out[size_at..from - 2], "{size:08x}").expect("frames are far shorter than 4 GiB");
-    out.extend_from_slice(b"\r\n");
 }
 
 fn post_request(message: &Message) -> HttpRequest {

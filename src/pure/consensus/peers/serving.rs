@@ -10,6 +10,7 @@ use super::connections::{Connection, Role};
 use super::gate::Route;
 use super::snapshots::Incoming;
 use super::{ConnectionId, Effect, Peers, SnapshotEvent};
+use crate::peer_wire::Sink;
 use crate::peer_wire::decode_message;
 use crate::raft::MemberId;
 use etchd_protocol::wire::http1::{Body, Refused, Request, reason, take_request};

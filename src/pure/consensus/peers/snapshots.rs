@@ -10,10 +10,9 @@ use super::calls::{Call, Purpose};
 use super::connections::{Connection, Role};
 use super::questions::HttpRequest;
 use super::receiving::is_welcome;
-use super::sending::put_chunk;
 use super::serving::{Phase, Serving, refusal, serving};
 use super::{ConnectionId, Effect, News, Peers, SnapshotEvent};
-use crate::peer_wire::{Envelope, SnapshotHead, encode_snapshot_head};
+use crate::peer_wire::{Envelope, Sink, SnapshotHead, encode_snapshot_head};
 use crate::raft::{MemberId, Message, MessageKind};
 use etchd_protocol::wire::http1::Body;
 use etchd_stdx::limits::peers::{SNAPSHOT_BYTES_AHEAD, SNAPSHOT_STALLED_SECONDS};
@@ -131,9 +130,9 @@ impl Peers {
         let url = peer.urls.pick().to_owned();
         let mut request = self.request_head(&url, &http_request);
         request.extend_from_slice(b"\r\n");
-        put_chunk(&mut request, |out| encode_snapshot_head(message, data, out));
         let call = Call::new(Purpose::Snapshot { to, source: Source::Ready }, now);
         let connection = self.dial(now, &url, request, Role::Calling(call));
+        self.touch(connection).output.put_chunk(|out| encode_snapshot_head(message, data, out));
         self.members.get_mut(&to).expect("looked up above").snapshot = Some(connection);
         self.count(to).expect("it is known").snapshots_sent.begin();
         true
@@ -150,7 +149,7 @@ impl Peers {
         call.purpose = Purpose::Snapshot { to, source };
         match source {
             Source::Over => output.buffer().extend_from_slice(b"0\r\n\r\n"),
-            Source::Ready | Source::Asked => put_chunk(output.buffer(), |out| out.extend_from_slice(part)),
+            Source::Ready | Source::Asked => output.put_chunk(|out| out.buffer().extend_from_slice(part)),
         }
     }
 

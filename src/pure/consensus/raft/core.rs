@@ -204,7 +204,7 @@ impl Raft {
         log.set_applied(applied);
         let mut raft = Raft::new(config, log);
         raft.engine.commit_apply(applied.0);
-        raft.forget_applied();
+        while raft.forget_one() {}
         raft.settle();
         Ok(raft)
     }

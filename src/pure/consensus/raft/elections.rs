@@ -9,7 +9,7 @@ use ::raft::eraftpb::{self, MessageType};
 use super::core::{Config, Raft, Role};
 use super::log::Log;
 use super::types::MemberId;
-use etchd_stdx::limits::raft::MESSAGE_BYTES_MAX;
+use etchd_stdx::limits::slice::APPEND_BYTES;
 use etchd_stdx::prng::Prng;
 
 /// Ticks between the first campaigns of the members that survive a dead leader. They campaign one after the
@@ -71,7 +71,7 @@ pub(super) fn engine(config: &Config, log: Log) -> ::raft::Raft<Log> {
         id: config.id.0,
         election_tick: config.election_ticks.max(2) as usize,
         heartbeat_tick: 1,
-        max_size_per_msg: MESSAGE_BYTES_MAX as u64,
+        max_size_per_msg: APPEND_BYTES as u64,
         // The windows are kept in `flow`.
         max_inflight_msgs: 1,
         check_quorum: true,
@@ -112,8 +112,6 @@ impl Raft {
             }
         }
         self.settle();
-        // A member for which entries were kept may have caught up since the last one was applied.
-        self.forget_applied();
     }
 
     /// Forgets the leader on a member that could not stand for election: a learner, or a voter whose disk is behind.

@@ -3,7 +3,7 @@
 //!
 //! The engine counts only messages, and sends one more for each answer to a heartbeat. That can be hundreds of
 //! megabytes, more than the stream to a slow member holds. So the engine may send one message at a time, and
-//! only while the member's window here has room.
+//! only while the member's window here has room. A window is filled over several turns, because that takes milliseconds.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -12,10 +12,11 @@ use ::raft::eraftpb::{self, MessageType};
 
 use super::core::Raft;
 use super::message::{Message, MessageKind};
-use super::types::MemberId;
+use super::types::{Entry, MemberId};
 use etchd_stdx::limits::raft::{
     INFLIGHT_BYTES_MAX, INFLIGHT_MESSAGES_MAX, PROBE_BYTES_MAX, SNAPSHOT_PAUSE_ELECTIONS_MAX,
 };
+use etchd_stdx::limits::slice::APPEND_BYTES;
 
 /// What the leader has under way to the other members. It is empty on a member that does not lead.
 #[derive(Debug)]
@@ -25,11 +26,13 @@ pub(super) struct Flow {
     pub(super) bytes_max: usize,
     /// The number of the engine's outgoing messages that were looked at.
     pub(super) seen: usize,
+    /// True if a member has got all that one turn may send, so that [`Raft::resume`] has to go on.
+    pub(super) is_paused: bool,
 }
 
 impl Default for Flow {
     fn default() -> Flow {
-        Flow { windows: BTreeMap::new(), bytes_max: INFLIGHT_BYTES_MAX, seen: 0 }
+        Flow { windows: BTreeMap::new(), bytes_max: INFLIGHT_BYTES_MAX, seen: 0, is_paused: false }
     }
 }
 
@@ -39,6 +42,8 @@ struct Window {
     /// The last index and the bytes of each message with entries that was not acknowledged yet.
     messages: VecDeque<(u64, usize)>,
     bytes: usize,
+    /// The memory of the entries in those messages that the engine still holds.
+    uncollected: usize,
     /// Snapshots that have failed since the member last followed the log.
     failed_snapshots: u32,
     /// The tick at which the engine learns of the last failure, and tries again.
@@ -64,6 +69,12 @@ impl Flow {
     pub(super) fn restart(&mut self) {
         self.windows.clear();
     }
+
+    /// Notes that the engine's outgoing messages were taken.
+    pub(super) fn collected(&mut self) {
+        self.seen = 0;
+        self.windows.values_mut().for_each(|window| window.uncollected = 0);
+    }
 }
 
 impl Raft {
@@ -84,6 +95,7 @@ impl Raft {
                     let window = flow.windows.entry(message.to).or_default();
                     window.messages.push_back((end, bytes));
                     window.bytes += bytes;
+                    window.uncollected += bytes + message.entries.len() * size_of::<Entry>();
                 } else if bytes > PROBE_BYTES_MAX {
                     message.entries.clear();
                 }
@@ -98,7 +110,10 @@ impl Raft {
                 if follows {
                     window.failed_snapshots = 0;
                 }
-                let has_room = !window.is_full(flow.bytes_max);
+                // A message ends before the entry that would exceed the bound.
+                let is_paused = window.uncollected > APPEND_BYTES / 2;
+                flow.is_paused |= is_paused;
+                let has_room = !is_paused && !window.is_full(flow.bytes_max);
                 progress.ins.free_to(u64::MAX);
                 progress.ins.set_cap(usize::from(has_room));
                 if follows && has_room && progress.next_idx <= last {

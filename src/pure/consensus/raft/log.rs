@@ -102,15 +102,12 @@ impl Log {
         self.applied = index;
     }
 
-    /// Removes the first entry if it was applied. Returns whether it did.
-    pub(super) fn forget_first(&mut self) -> bool {
-        let Some(first) = self.entries.front().filter(|first| first.index <= self.applied) else {
-            return false;
-        };
+    /// Removes the first entry, which has to be applied.
+    pub(super) fn forget_first(&mut self) {
+        let first = self.entries.pop_front().filter(|first| first.index <= self.applied);
+        let first = first.expect("only applied entries are forgotten");
         self.before = (first.term, first.index);
-        self.bytes -= cost(first);
-        self.entries.pop_front();
-        true
+        self.bytes -= cost(&first);
     }
 
     /// Returns the number of entries in memory up to `index`.

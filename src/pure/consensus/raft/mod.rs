@@ -11,6 +11,7 @@
 //! | what happens | call |
 //! |---|---|
 //! | a message of another member arrived | [`Raft::handle_message`] |
+//! | a turn began | [`Raft::resume`] |
 //! | a heartbeat interval passed | [`Raft::handle_tick`] |
 //! | there are requests (a follower forwards them to the leader) | [`Raft::propose`] |
 //! | a change of members is requested (likewise) | [`Raft::propose_conf_change`] |

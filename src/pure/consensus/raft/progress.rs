@@ -10,6 +10,7 @@ use super::message::{Message, MessageKind};
 use super::reads;
 use super::types::{Entry, Persisted, Ticket};
 use etchd_stdx::limits::raft::LOG_BYTES_MAX;
+use etchd_stdx::limits::slice::FORGOTTEN_BYTES;
 use etchd_stdx::types::LogIndex;
 
 impl Raft {
@@ -47,7 +48,8 @@ impl Raft {
         assert!(index <= self.applying, "applied is what was given to apply");
         self.engine.raft_log.store.set_applied(index);
         self.engine.commit_apply(index.0);
-        self.forget_applied();
+        // Two entries go for each that comes, so that the log shrinks under any load.
+        _ = self.forget_one() && self.forget_one();
         if !self.leads() {
             self.campaign_if_sole();
         }
@@ -57,7 +59,6 @@ impl Raft {
     /// [`Config::catch_up_entries`](super::Config::catch_up_entries) stay.
     pub fn set_catch_up_room(&mut self, bytes: usize) {
         self.catch_up_room = bytes;
-        self.forget_applied();
     }
 
     /// Returns true if a follower has to apply entries before it takes more.
@@ -66,17 +67,40 @@ impl Raft {
         self.engine.raft_log.store.bytes().saturating_sub(beside_large_data) > LOG_BYTES_MAX
     }
 
-    /// Removes the applied entries that are no longer kept for other members.
-    pub(super) fn forget_applied(&mut self) {
-        while self.engine.raft_log.store.bytes() > self.log_bytes_kept.min(self.catch_up_room) {
-            let log = &self.engine.raft_log.store;
-            let are_few = log.last().1.0 - log.before().1.0 <= self.config.catch_up_entries;
-            let is_held = are_few && log.bytes() <= self.catch_up_room
-                || (are_few || log.bytes() <= LOG_BYTES_MAX) && self.is_wanted(log.before().1.next());
-            if is_held || !self.engine.raft_log.store.forget_first() {
-                break;
-            }
+    /// Goes on with what is too long for one turn: sends the next entries to members that catch up, and removes applied entries
+    /// that are no longer kept for other members. Call it once in each turn, before [`Raft::poll_effect`].
+    pub fn resume(&mut self) {
+        if std::mem::take(&mut self.flow.is_paused) {
+            self.settle();
         }
+        let before = self.engine.raft_log.store.bytes();
+        while before - self.engine.raft_log.store.bytes() < FORGOTTEN_BYTES && self.forget_one() {}
+    }
+
+    /// Returns true if [`Raft::resume`] has work.
+    pub fn is_busy(&self) -> bool {
+        self.flow.is_paused || self.may_forget()
+    }
+
+    /// Removes the first entry from memory if it is no longer needed. Returns whether it did.
+    pub(super) fn forget_one(&mut self) -> bool {
+        let may_forget = self.may_forget();
+        if may_forget {
+            self.engine.raft_log.store.forget_first();
+        }
+        may_forget
+    }
+
+    fn may_forget(&self) -> bool {
+        let log = &self.engine.raft_log.store;
+        let first = log.before().1.next();
+        if log.bytes() <= self.log_bytes_kept.min(self.catch_up_room) || first > log.applied() {
+            return false;
+        }
+        let are_few = log.last().1.0 - log.before().1.0 <= self.config.catch_up_entries;
+        let is_held = are_few && log.bytes() <= self.catch_up_room
+            || (are_few || log.bytes() <= LOG_BYTES_MAX) && self.is_wanted(first);
+        !is_held
     }
 
     /// Returns true if a member that is being served still lacks the entry.
@@ -204,7 +228,7 @@ impl Raft {
         if self.engine.msgs.is_empty() {
             return;
         }
-        self.flow.seen = 0;
+        self.flow.collected();
         for message in std::mem::take(&mut self.engine.msgs) {
             let mut message = convert::message_back(message);
             if message.kind == MessageKind::ReadIndexResponse {

@@ -457,6 +457,7 @@ impl Node {
         }
         !self.core.committed.is_empty()
             || self.apply.is_running()
+            || self.core.raft.is_busy()
             || self.core.requests.may_propose()
             || self.reported_alarms.is_measuring()
             || lists_wait
@@ -662,6 +663,7 @@ impl Node {
         self.auto_compactor.turn(core);
         self.storage.log.turn(core);
         self.raft_clock.turn(core);
+        core.raft.resume();
         // A leader has to apply the first entry of its term before. It may have published itself to the leader before it,
         // with whom that was lost.
         let may_publish = !core.leads() || core.applied_term == core.raft.term();

@@ -16,8 +16,8 @@ fn answer(request: &[u8]) -> String {
     let mut written = Vec::new();
     while let Some(effect) = peers.poll_effect(now) {
         match effect {
-            Effect::Write { connection: to, bytes } if to == connection => {
-                written.extend_from_slice(&bytes);
+            Effect::Write { connection: to, pieces } if to == connection => {
+                written.extend(pieces.concat());
                 peers.handle_written(now, connection);
             }
             Effect::Asked { request, question } => {

@@ -172,7 +172,9 @@ impl Network {
         while let Some(effect) = self.members[member].poll_effect(self.now) {
             match effect {
                 Effect::Dial { connection, url } => self.connect((member, connection), &url),
-                Effect::Write { connection, bytes } => self.write((member, connection), &bytes),
+                Effect::Write { connection, pieces } => {
+                    self.write((member, connection), &pieces.concat().into())
+                }
                 Effect::Close(connection) => self.close((member, connection)),
                 Effect::Pause(connection) => drop(self.paused.insert((member, connection), Vec::new())),
                 Effect::Resume(connection) => {

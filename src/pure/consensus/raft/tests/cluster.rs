@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use bytes::Bytes;
 
+use super::member::next_effect;
 use crate::raft::*;
 use etchd_stdx::types::{LogIndex, Term};
 
@@ -238,7 +239,7 @@ impl Cluster {
 
     /// Carries out a member's effects, except for those of its disk and its backlog.
     pub(super) fn drain(&mut self, id: u64) {
-        while let Some(effect) = self.raft(id).and_then(Raft::poll_effect) {
+        while let Some(effect) = self.raft(id).and_then(next_effect) {
             match effect {
                 Effect::Persist(order) => self.persist(id, order),
                 Effect::Send { message, after } => self.send(id, message, after),

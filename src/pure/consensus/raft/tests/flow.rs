@@ -20,7 +20,7 @@ fn leader_with(entries: usize) -> Raft {
 }
 
 fn sent(raft: &mut Raft, to: MemberId, kind: MessageKind) -> Vec<Message> {
-    let messages = std::iter::from_fn(|| raft.poll_effect()).filter_map(|effect| match effect {
+    let messages = std::iter::from_fn(|| next_effect(raft)).filter_map(|effect| match effect {
         Effect::Send { message, .. } | Effect::SendSnapshot { message, .. } => Some(message),
         _ => None,
     });
@@ -47,6 +47,21 @@ fn a_slow_member_is_sent_one_window_and_each_entry_once() {
     assert_eq!(appended(&mut raft), [0; 0], "answers to heartbeats make no room");
     answer(&mut raft, OTHER, MessageKind::AppendResponse, 5);
     assert_eq!(appended(&mut raft), [4 + WINDOW, 5 + WINDOW]);
+}
+
+#[test]
+fn a_turn_sends_a_member_that_catches_up_only_a_part_of_its_window() {
+    let mut raft = leader_with(40);
+    for index in 4..4 + WINDOW {
+        let entries = std::iter::from_fn(|| raft.poll_effect()).flat_map(|effect| match effect {
+            Effect::Send { message, .. } if message.to == OTHER => message.entries,
+            _ => Vec::new(),
+        });
+        assert_eq!(Vec::from_iter(entries.map(|entry| entry.index.0)), [index]);
+        assert!(raft.is_busy());
+        raft.resume();
+    }
+    assert!(!raft.is_busy(), "a full window is no reason for another turn");
 }
 
 #[test]
@@ -83,7 +98,7 @@ fn a_member_that_catches_up_needs_no_snapshot_after_a_burst_of_large_entries() {
     answer(&mut raft, THIRD, MessageKind::AppendResponse, 4);
     assert_eq!(sent(&mut raft, THIRD, MessageKind::Append).len(), 1);
     answer(&mut raft, THIRD, MessageKind::AppendResponse, last);
-    raft.handle_tick();
+    poll(&mut raft);
     assert!(
         raft.engine.raft_log.store.bytes() < LOG_BYTES_MAX,
         "the memory comes back without another write"

@@ -29,7 +29,7 @@ pub(super) fn on_disk(ticket: u64, term: u64, index: u64) -> Persisted {
 
 /// Returns one line for each effect, so that a test reads as a list.
 pub(super) fn poll(raft: &mut Raft) -> Vec<String> {
-    std::iter::from_fn(|| raft.poll_effect()).map(|effect| show(&effect)).collect()
+    std::iter::from_fn(|| next_effect(raft)).map(|effect| show(&effect)).collect()
 }
 
 fn show(effect: &Effect) -> String {
@@ -683,5 +683,15 @@ fn conf_changes_are_encoded_as_by_etcd() {
         &[8, 255, 255, 255, 255, 255, 255, 255, 255, 255, 2],
     ] {
         assert_eq!(ConfChange::decode(&Bytes::copy_from_slice(bad)), None);
+    }
+}
+
+/// Returns the next effect, of this turn or of those that follow at once.
+pub(super) fn next_effect(raft: &mut Raft) -> Option<Effect> {
+    loop {
+        match raft.poll_effect() {
+            None if raft.is_busy() => raft.resume(),
+            effect => return effect,
+        }
     }
 }
