@@ -24,7 +24,7 @@
 //! | What becomes of the time of leases when the leader changes? | `pure/state/lease/deadlines.rs`, `promote`; `node/leases.rs` calls it |
 //! | What does the leader answer to a keepalive or to LeaseTimeToLive, also for a lease that is unknown or has expired? | `node/leader_queries.rs` |
 //! | When does a keepalive wait for entries that are not applied yet? | `node/pending_revokes.rs` |
-//! | When does a log write wait for more entries? | `node/storage/group_commit.rs` |
+//! | When does the log write? | `node/storage/log.rs` |
 //! | When is a checkpoint made? | `node/storage/checkpoints.rs` |
 //! | When is the NOSPACE alarm raised? | `node/storage/quota.rs` |
 //! | What happens when a file was damaged by the disk? | `node/storage/scrubber.rs` while the server runs, `edge/member/recovery/` at a start |

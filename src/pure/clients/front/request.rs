@@ -325,8 +325,7 @@ impl Admitted<'_, '_> {
         let has_priorities = self.responder.context.config.has_priorities;
         let priority =
             if has_priorities { self.responder.origin.rpc.row().priority } else { Priority::Normal };
-        let skips_group_commit = self.responder.context.scheduler.is_spared(self.responder.origin.client);
-        Proposal { id, payload: payload.into(), priority, cost, until_clean: false, skips_group_commit }
+        Proposal { id, payload: payload.into(), priority, cost, until_clean: false }
     }
 
     /// An entry for an operation that is not itself the message of a client. It adds nothing to the data.

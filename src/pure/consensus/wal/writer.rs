@@ -269,19 +269,6 @@ impl Writer {
         self.identity
     }
 
-    /// Returns how many of the waiting entries fit into one block, and whether they fill it.
-    pub fn next_entries(&self) -> (usize, bool) {
-        let mut used = BATCH_HEADER_BYTES;
-        for (at, entry) in self.entries.queue.iter().enumerate() {
-            used += frame_bytes(entry.payload.len());
-            // The block counts as full if another entry of that size would not fit.
-            if used + frame_bytes(entry.payload.len()) > BLOCK_BYTES {
-                return (at + 1, true);
-            }
-        }
-        (self.entries.queue.len(), false)
-    }
-
     /// Returns true if something waits that has to be on disk before anybody may act on it.
     pub fn has_pending(&self) -> bool {
         let formed = &self.hard_state_formed;

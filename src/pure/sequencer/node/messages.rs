@@ -120,8 +120,6 @@ pub struct Proposal {
     pub cost: u64,
     /// The request frees space (a physical compaction), and is answered when that is back.
     pub until_clean: bool,
-    /// The log write does not wait for more entries. A modest client's request would wait for those of a paced one.
-    pub skips_group_commit: bool,
 }
 
 /// The sequencer's answer.

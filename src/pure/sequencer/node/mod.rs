@@ -406,8 +406,7 @@ impl Node {
         }
     }
 
-    /// The next log write. Returns `None` if there is nothing to write, if another write has not ended, or if
-    /// it is better to wait for more entries.
+    /// The next log write. Returns `None` if there is nothing to write, or if another write has not ended.
     pub fn poll_log_write(&mut self, buffer: &mut impl BatchBuffer, now: Monotonic) -> Option<WriteBatch> {
         self.storage.log.poll_write(buffer, now)
     }

@@ -151,10 +151,7 @@ impl Desk {
                 }
             }
         }
-        // A write that waits for more entries is polled again when the wait is over.
-        let later = self.now + Duration::from_millis(2);
-        let write = self.node.poll_log_write(&mut self.buffer, self.now);
-        if let Some(write) = write.or_else(|| self.node.poll_log_write(&mut self.buffer, later)) {
+        if let Some(write) = self.node.poll_log_write(&mut self.buffer, self.now) {
             assert!(self.in_flight.replace((write.token, write.bytes)).is_none(), "one write in flight");
         }
     }
@@ -193,14 +190,7 @@ impl Desk {
         let id = self.ids.next();
         let request = InternalRequest { id, username: String::new(), auth_revision: 0, operation };
         let payload = log_payload::encode(&request).into();
-        Proposal {
-            id,
-            payload,
-            priority: Priority::Normal,
-            cost: 0,
-            until_clean: false,
-            skips_group_commit: false,
-        }
+        Proposal { id, payload, priority: Priority::Normal, cost: 0, until_clean: false }
     }
 
     fn propose(&mut self, request: u64, operation: Operation) {

@@ -228,14 +228,6 @@ impl Scheduler {
         !lists_keys || self.pause_end(client).is_none()
     }
 
-    /// True if greedy clients pause in this turn, and this client is not one of them. They fill the log's blocks slowly then,
-    /// so its writes should not wait for a group commit.
-    #[inline]
-    pub fn is_spared(&self, client: ClientKey) -> bool {
-        self.active_pace()
-            .is_some_and(|pace| self.shares.get(client).is_some_and(|share| pace.spares(&share.totals)))
-    }
-
     /// The earliest end of a pause among the clients in the queue, and those whose lists wait for a slice.
     pub fn next_timeout(&self, listing: impl Iterator<Item = ClientKey>) -> Option<Monotonic> {
         self.active_pace()?;

@@ -109,12 +109,6 @@ impl Pace {
         (SLICE_NANOSECONDS / self.unit_nanoseconds) as u32
     }
 
-    /// True if this client is greedy on no shard.
-    #[inline]
-    pub fn spares(&self, client: &ClientTotals) -> bool {
-        !client.greedy.holds(self.now)
-    }
-
     /// Adds work to a client's bucket, and tells the other shards what kind of client it is.
     #[inline]
     pub fn charge(&mut self, bucket: &mut Bucket, client: &ClientTotals, units: u32) {

@@ -130,21 +130,6 @@ fn modest_requests_and_the_greedy_clients_keepalives_pass_a_pause() {
 }
 
 #[test]
-fn only_a_modest_clients_write_is_hurried_and_only_while_others_are_paced() {
-    let hurried = |scene: &mut Scene, connection| {
-        scene.call(connection, PUT, 1);
-        scene.run_for(40);
-        let skips_group_commit =
-            |asked: &ToSequencer| matches!(&asked.ask, Ask::Propose(put) if put.skips_group_commit);
-        scene.world.asked().iter().map(skips_group_commit).collect::<Vec<_>>()
-    };
-    let (mut paced, mut quiet) = (Scene::paced(), Scene::new(Some(PERCENT)));
-    let (greedy, modest) = (paced.greedy, paced.modest);
-    assert_eq!([hurried(&mut paced, modest), hurried(&mut paced, greedy)], [[true], [false]]);
-    assert_eq!(hurried(&mut quiet, modest), [false]);
-}
-
-#[test]
 fn a_list_is_paced_until_the_modest_client_is_silent_or_the_machine_has_room() {
     for (is_silent, milliseconds) in [(true, MODEST_MILLISECONDS), (false, CROWDED_MILLISECONDS)] {
         let mut scene = Scene::paced();

@@ -2,7 +2,6 @@
 
 use std::time::Duration;
 
-use super::group_commit::GroupCommit;
 use crate::node::core::Core;
 use etchd_consensus::raft::{Persist, Persisted};
 use etchd_consensus::wal::{BatchBuffer, NeedSegment, Poisoned, WriteBatch, Writer};
@@ -18,7 +17,6 @@ const SEGMENT_RETRY: Duration = Duration::from_secs(1);
 /// The writer of the log, with its timers.
 pub struct Log {
     pub(super) writer: Writer,
-    pub(super) group_commit: GroupCommit,
     /// The time at which the write began that is under way.
     writing_since: Option<Monotonic>,
     /// The time at which the last write ended, if there was one.
@@ -31,14 +29,7 @@ pub struct Log {
 
 impl Log {
     pub(super) fn new(writer: Writer) -> Log {
-        Log {
-            writer,
-            group_commit: GroupCommit::default(),
-            writing_since: None,
-            written_at: None,
-            idle_since: None,
-            retry_segment_at: None,
-        }
+        Log { writer, writing_since: None, written_at: None, idle_since: None, retry_segment_at: None }
     }
 
     /// Does what is due.
@@ -54,7 +45,7 @@ impl Log {
     pub(super) fn next_timeout(&self) -> Option<Monotonic> {
         let idle_since = self.idle_since.filter(|_| self.writer.needs_idle_batch());
         let idle_batch = idle_since.map(|since| since + IDLE_BATCH_AFTER);
-        [idle_batch, self.retry_segment_at, self.group_commit.next_timeout()].into_iter().flatten().min()
+        [idle_batch, self.retry_segment_at].into_iter().flatten().min()
     }
 
     /// Adds what Raft wants to have on the disk.
@@ -97,15 +88,8 @@ impl Log {
         self.retry_segment_at = self.retry_segment_at.map(|_| now);
     }
 
-    /// The next write. Returns `None` if there is nothing to write, if another write has not ended, or if it
-    /// is better to wait for more entries.
+    /// The next write. Returns `None` if there is nothing to write, or if another write has not ended.
     pub fn poll_write(&mut self, buffer: &mut impl BatchBuffer, now: Monotonic) -> Option<WriteBatch> {
-        if self.writer.write_token().is_none() {
-            let (entries, fills_block) = self.writer.next_entries();
-            if self.group_commit.waits(entries, fills_block, now) {
-                return None;
-            }
-        }
         let write = self.writer.poll_write(buffer)?;
         self.writing_since = Some(now);
         Some(write)

@@ -15,7 +15,6 @@
 
 mod checkpoints;
 mod cleaner;
-mod group_commit;
 mod log;
 mod memory;
 mod quota;
@@ -254,10 +253,7 @@ impl Storage {
     pub(super) fn propose(&mut self, core: &mut Core, ticket: Ticket, proposal: Proposal) {
         match self.may_write(core, &proposal) {
             MayWrite::Yes => {
-                let Proposal { id, payload, until_clean, skips_group_commit, .. } = proposal;
-                if skips_group_commit {
-                    self.log.group_commit.hurry();
-                }
+                let Proposal { id, payload, until_clean, .. } = proposal;
                 core.requests.push(id, payload);
                 let waiter =
                     if until_clean { Waiter::ClientAfterCleaning(ticket) } else { Waiter::Client(ticket) };
