@@ -352,6 +352,8 @@ pub struct GroundTruth {
     pub statuses: Vec<RaftStatus>,
     /// What members have told each other about their terms, votes and logs.
     pub sent_states: Vec<SentRaftState>,
+    /// The manifests that members have written.
+    pub checkpoints: Vec<WrittenCheckpoint>,
     /// Hashes of the history that members have computed.
     pub hashes: BTreeSet<HistoryHash>,
     /// If all clients but the first are greedy: the longest time that the first one may wait for an answer.
@@ -426,6 +428,17 @@ pub struct SentRaftState {
     pub last: u64,
     /// The term, and the index of the last entry, that were on the sender's disk when the message left.
     pub on_disk: (u64, u64),
+}
+
+/// A checkpoint at the moment at which its manifest was written.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct WrittenCheckpoint {
+    /// The number of the machine.
+    pub machine: usize,
+    /// The index of the last entry whose effect the checkpoint has.
+    pub applied: u64,
+    /// The index of the last entry that the log on the same disk had.
+    pub logged: u64,
 }
 
 /// An entry that a member considers committed.

@@ -36,11 +36,12 @@ pub enum InjectedBug {
     M30,
     M31,
     M32,
+    M33,
 }
 
 impl InjectedBug {
     /// All injected bugs, in the order of their numbers.
-    pub const ALL: [InjectedBug; 32] = [
+    pub const ALL: [InjectedBug; 33] = [
         InjectedBug::M1,
         InjectedBug::M2,
         InjectedBug::M3,
@@ -73,6 +74,7 @@ impl InjectedBug {
         InjectedBug::M30,
         InjectedBug::M31,
         InjectedBug::M32,
+        InjectedBug::M33,
     ];
 
     /// The name by which a run selects this bug, such as `M1`.
@@ -92,8 +94,8 @@ impl InjectedBug {
 
     /// True if the bug shows only in a cluster of several members.
     pub fn is_of_clusters(self) -> bool {
-        use InjectedBug::{M2, M3, M5, M6, M7, M12, M14, M21, M22, M27, M29, M31, M32};
-        matches!(self, M2 | M3 | M5 | M6 | M7 | M12 | M14 | M21 | M22 | M27 | M29 | M31 | M32)
+        use InjectedBug::{M2, M3, M5, M6, M7, M12, M14, M21, M22, M27, M29, M31, M32, M33};
+        matches!(self, M2 | M3 | M5 | M6 | M7 | M12 | M14 | M21 | M22 | M27 | M29 | M31 | M32 | M33)
     }
 
     /// Finds a bug by its name, as [`InjectedBug::name`] gives it.
@@ -147,6 +149,9 @@ impl InjectedBug {
             }
             InjectedBug::M31 => ("M31", "C16", "attempts to connect wait behind those to silent members"),
             InjectedBug::M32 => ("M32", "C16", "the leader sends a slow member more than its stream holds"),
+            InjectedBug::M33 => {
+                ("M33", "C9", "a checkpoint is written although the log lacks its last entries")
+            }
         }
     }
 }

@@ -1,10 +1,10 @@
 //! C9: the guarantees of Raft. Committed entries stay, a term has only one leader, and a leader commits by
 //! counting only entries of its own term. No member votes twice in a term, or acknowledges what is not on its
-//! disk.
+//! disk. No checkpoint is ahead of its member's log.
 
 use std::collections::BTreeMap;
 
-use crate::history::{Committed, RaftStatus, SentRaftState, Violation};
+use crate::history::{Committed, RaftStatus, SentRaftState, Violation, WrittenCheckpoint};
 
 /// Judges what all members knew of the log, in the order in which they learned it.
 pub fn check(statuses: &[RaftStatus]) -> Vec<Violation> {
@@ -56,4 +56,10 @@ pub fn check_sent_states(sent_states: &[SentRaftState]) -> Vec<Violation> {
         }
     }
     violations
+}
+
+/// Judges the checkpoints that members have written.
+pub fn check_checkpoints(checkpoints: &[WrittenCheckpoint]) -> Vec<Violation> {
+    let early = checkpoints.iter().filter(|checkpoint| checkpoint.applied > checkpoint.logged);
+    early.map(|checkpoint| Violation::new("C9", format!("{checkpoint:?} is ahead of the log"))).collect()
 }

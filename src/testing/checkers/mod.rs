@@ -37,6 +37,7 @@ pub fn all(history: &History, truth: &GroundTruth) -> Vec<Violation> {
     violations.extend(queues::check(&truth.queues));
     violations.extend(log::check(&truth.statuses));
     violations.extend(log::check_sent_states(&truth.sent_states));
+    violations.extend(log::check_checkpoints(&truth.checkpoints));
     violations.extend(states::check(&truth.states));
     violations.extend(states::check_hashes(&truth.hashes));
     violations

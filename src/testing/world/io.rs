@@ -10,18 +10,19 @@ use std::time::Duration;
 use super::machine::{Process, segment_name};
 use super::network::SimSocket;
 use super::{Death, Event, FIRST, LogWrite, MILLI, Phase, World};
-use crate::history::Time;
+use crate::history::{Time, WrittenCheckpoint};
 use crate::injected_bug::InjectedBug;
 use etchd_consensus::wal;
 use etchd_platform::io::{
     AlignedBuffer, Completion, ConnId, CredentialIo, FileError, FileIo, Io, LogIo, SendPieces, SocketIo,
     Wake, Waker,
 };
+use etchd_state::checkpoint::Manifest;
 use etchd_state::credentials::CredentialJob;
 use etchd_state::usage::ProcessorWaits;
 use etchd_stdx::simulated_disk::{DiskError, SECTOR_BYTES};
 use etchd_stdx::time::Monotonic;
-use etchd_store::files::{FileJob, JobToken};
+use etchd_store::files::{FileJob, FileName, JobToken};
 
 /// The longest time that a turn of the event loop takes.
 const TURN_COST: Time = MILLI / 20;
@@ -310,8 +311,16 @@ impl World {
             let done = machine.carry_out(job);
             return self.file_done(process, token, done);
         };
-        let name = name.to_string();
-        let written = content.with_bytes(|bytes| machine.write_file(&name, bytes));
+        let (is_manifest, name) = (matches!(name, FileName::Unfinished(_)), name.to_string());
+        let written = content.with_bytes(|bytes| {
+            if is_manifest {
+                let applied = Manifest::decode(bytes).expect("it was just encoded").applied.1.0;
+                let written =
+                    WrittenCheckpoint { machine: process.member, applied, logged: machine.on_disk.1 };
+                self.truth.checkpoints.push(written);
+            }
+            machine.write_file(&name, bytes)
+        });
         let most = 5 * self.plan.disk_delay;
         let delay = self.delay(MILLI / 50, most);
         self.after(delay, Event::FileSync { process, token, name, written });

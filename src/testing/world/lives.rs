@@ -124,6 +124,7 @@ fn finish(world: &Rc<RefCell<World>>, members: &mut [Member], seed: u64) -> Repo
         world.violations.extend(checkers::durable::monotone(&world.history, &world.truth));
         world.violations.extend(checkers::log::check(&world.truth.statuses));
         world.violations.extend(checkers::log::check_sent_states(&world.truth.sent_states));
+        world.violations.extend(checkers::log::check_checkpoints(&world.truth.checkpoints));
         world.violations.extend(checkers::states::check(&world.truth.states));
         world.violations.extend(checkers::states::check_hashes(&world.truth.hashes));
     } else {

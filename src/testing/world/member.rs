@@ -291,6 +291,7 @@ fn inject_bug(world: &Rc<RefCell<World>>, member: usize, cores: &mut Cores) {
         },
         revision_of_newest_key: world.injected_bug == Some(InjectedBug::M25),
         applied_lags: world.injected_bug == Some(InjectedBug::M4),
+        checkpoints_early: world.injected_bug == Some(InjectedBug::M33),
         raft: raft::RaftBugs {
             commits_alone: world.injected_bug == Some(InjectedBug::M2),
             counts_former_terms: world.injected_bug == Some(InjectedBug::M5),

@@ -521,6 +521,9 @@ impl Plan {
                 self.expect_fault(Fault::Kill);
             }
             Some(InjectedBug::M22) => self.leader_sticks = true,
+            Some(InjectedBug::M33) => {
+                (self.leader_sticks, self.checkpoint_log_bytes, self.defragments) = (true, 32 << 10, true)
+            }
             Some(InjectedBug::M6 | InjectedBug::M7 | InjectedBug::M12) => {
                 self.crowd(Fault::Part);
                 self.has_bridges = false;

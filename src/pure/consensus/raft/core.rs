@@ -49,6 +49,8 @@ pub struct Raft {
     pub(super) overrides: Option<LogIndex>,
     /// Index of the last entry that was handed out to be applied.
     pub(super) applying: LogIndex,
+    /// Entries up to this index may be applied before they are on this member's disk.
+    pub(super) early_to: LogIndex,
     /// While this member leads: payload bytes that it accepted and that are not committed yet.
     pub(super) uncommitted_bytes: usize,
     /// Entries up to this index were already subtracted as committed.
@@ -231,6 +233,7 @@ impl Raft {
             snapshot: None,
             overrides: None,
             applying: applied,
+            early_to: LogIndex(0),
             uncommitted_bytes: 0,
             news: VecDeque::new(),
             effects: VecDeque::new(),

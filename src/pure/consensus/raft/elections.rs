@@ -170,7 +170,7 @@ impl Raft {
         self.elections.draw();
     }
 
-    /// Gives up leadership if this member's disk is stuck. This leader can't answer clients meanwhile, but
+    /// Gives up leadership if this member's disk is stuck. This leader soon can't answer clients any more, but
     /// another one can. If all disks are slow, nothing is gained, and each change of the leader would fail requests
     /// and extend all leases.
     fn give_way_if_disk_is_late(&mut self) {

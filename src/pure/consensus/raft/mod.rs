@@ -16,6 +16,7 @@
 //! | there are requests (a follower forwards them to the leader) | [`Raft::propose`] |
 //! | a change of members is requested (likewise) | [`Raft::propose_conf_change`] |
 //! | a linearizable read began | [`Raft::read_index`] |
+//! | the disk is sure to take what it was given | [`Raft::allow_applying_early`] |
 //! | more is on disk, or a snapshot took effect | [`Raft::handle_persisted`] |
 //! | an applied entry changed the members | [`Raft::apply_conf_change`] |
 //! | an entry was applied (after the call above, if any) | [`Raft::handle_applied`] |
@@ -37,7 +38,7 @@
 //! keeps no entry that it has handed out to be applied; the first member that joins it gets a snapshot.
 //!
 //! Always true: there is at most one leader in a term. An entry that was applied anywhere is in the log of
-//! every later leader. Only entries that are committed and on this member's disk are applied. No message is
+//! every later leader. Only committed entries are applied, and a change of members only from this member's disk. No message is
 //! sent before the term, the vote and the entries that it depends on are on disk. A report of the disk counts
 //! only for entries that no open write overrides. Whatever a peer sends causes an error value at worst. The
 //! same seed and the same calls lead to the same effects.

@@ -8,7 +8,7 @@ use super::disk::{PersistedRefused, Write};
 use super::effects::{Effect, Persist};
 use super::message::{Message, MessageKind};
 use super::reads;
-use super::types::{Entry, Persisted, Ticket};
+use super::types::{Entry, EntryKind, Persisted, Ticket};
 use etchd_stdx::limits::raft::LOG_BYTES_MAX;
 use etchd_stdx::limits::slice::FORGOTTEN_BYTES;
 use etchd_stdx::types::LogIndex;
@@ -38,6 +38,7 @@ impl Raft {
                 return Err(PersistedRefused::OtherTerm);
             }
             self.engine.on_persist_entries(to.0, term.0);
+            self.tell_engine_applied();
         }
         self.settle();
         Ok(())
@@ -47,12 +48,29 @@ impl Raft {
     pub fn handle_applied(&mut self, index: LogIndex) {
         assert!(index <= self.applying, "applied is what was given to apply");
         self.engine.raft_log.store.set_applied(index);
-        self.engine.commit_apply(index.0);
+        self.tell_engine_applied();
         // Two entries go for each that comes, so that the log shrinks under any load.
         _ = self.forget_one() && self.forget_one();
         if !self.leads() {
             self.campaign_if_sole();
         }
+    }
+
+    /// The engine does not allow that entries are applied before they are on disk, so it learns of them later.
+    fn tell_engine_applied(&mut self) {
+        self.engine.commit_apply(self.applied().min(self.persisted()).0);
+    }
+
+    /// Lets the entries that the disk was given so far be applied as soon as they are committed, even if their write has not
+    /// ended. A majority has them on disk then. Changes of members still wait for this member's disk. The driver must not complete
+    /// a checkpoint beyond [`Raft::persisted`].
+    pub fn allow_applying_early(&mut self) {
+        self.early_to = self.given;
+    }
+
+    /// Returns the index of the last entry that is on this member's disk, and that no open write overrides.
+    pub fn persisted(&self) -> LogIndex {
+        LogIndex(self.engine.raft_log.persisted)
     }
 
     /// Sets the bytes that applied entries may take for members that are away. Beyond `LOG_BYTES_KEPT` only the last
@@ -94,7 +112,8 @@ impl Raft {
     fn may_forget(&self) -> bool {
         let log = &self.engine.raft_log.store;
         let first = log.before().1.next();
-        if log.bytes() <= self.log_bytes_kept.min(self.catch_up_room) || first > log.applied() {
+        let is_done = first <= log.applied().min(self.persisted());
+        if log.bytes() <= self.log_bytes_kept.min(self.catch_up_room) || !is_done {
             return false;
         }
         let are_few = log.last().1.0 - log.before().1.0 <= self.config.catch_up_entries;
@@ -206,6 +225,7 @@ impl Raft {
             log.store.restart((meta.term, meta.index), meta.conf_state.clone());
             (self.applying, self.given) = (meta.index, meta.index);
             // Everything that the disk has is obsolete.
+            self.early_to = LogIndex(0);
             self.overrides = Some(LogIndex(1));
             self.snapshot = Some(meta);
         }
@@ -216,6 +236,7 @@ impl Raft {
         if first <= self.given {
             self.overrides = Some(self.overrides.map_or(first, |earlier| earlier.min(first)));
             self.given = LogIndex(first.0 - 1);
+            self.early_to = self.early_to.min(self.given);
         }
         // This does the same as the engine's `stable_entries`, but without a copy of each entry.
         for entry in log.unstable.entries.drain(..) {
@@ -254,12 +275,21 @@ impl Raft {
         if speaks_for_log { self.disk.all() } else { self.disk.promise() }
     }
 
+    /// Returns the index up to which entries may be applied.
+    fn applicable(&self) -> LogIndex {
+        let (log, committed, persisted) = (&self.engine.raft_log.store, self.committed(), self.persisted());
+        let (after, to) = (persisted.max(self.applying), committed.min(self.early_to));
+        // Entries after a snapshot wait until it is installed. A member that is alone drops what it hands out.
+        if to <= after || persisted < log.before().1 || self.is_alone() {
+            return committed.min(persisted);
+        }
+        let change = log.range(after, to).find(|entry| entry.kind != EntryKind::Normal);
+        change.map_or(to, |change| LogIndex(change.index.0 - 1))
+    }
+
     fn collect_apply(&mut self) {
-        let is_alone = self.is_alone();
+        let (is_alone, to) = (self.is_alone(), self.applicable());
         let log = &mut self.engine.raft_log;
-        // An entry must be committed and on this member's own disk, because a checkpoint must never be ahead
-        // of the log.
-        let to = LogIndex(log.committed.min(log.persisted));
         if self.applying < to {
             let entries = if is_alone {
                 log.store.take(self.applying, to)

@@ -70,7 +70,7 @@ impl Raft {
                 StateRole::Leader => "StateLeader",
                 StateRole::PreCandidate => "StatePreCandidate",
             },
-            applied: engine.raft_log.applied,
+            applied: self.applied().0,
             progress,
             transferee: engine.lead_transferee.unwrap_or_default(),
         }

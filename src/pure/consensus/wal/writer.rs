@@ -477,6 +477,14 @@ impl Writer {
         }
     }
 
+    /// Returns true if the waiting entries cost at most `bytes_max`, counted by [`Writer::cost_of`], and have their place in a segment
+    /// that exists. They reach the disk then, however full it is.
+    pub fn has_place_for_pending(&self, bytes_max: u64) -> bool {
+        let next = if let Next::Ready(next) = self.next { next.bytes } else { 0 };
+        let room = next.max(self.segment.bytes - self.segment.offset).saturating_sub(ROOM_RESERVE_BYTES);
+        self.entries.cost_bytes <= room.min(bytes_max)
+    }
+
     /// Returns the bytes on disk that an entry with such a payload takes at most, which is when it is alone
     /// in its batch.
     pub fn cost_of(payload_bytes: usize) -> u64 {

@@ -18,6 +18,8 @@ pub struct InjectedBugs {
     pub revision_of_newest_key: bool,
     /// M4: a checkpoint names the entry before the last one whose effect it has.
     pub applied_lags: bool,
+    /// M33: a checkpoint is written although the log lacks its last entries.
+    pub checkpoints_early: bool,
     /// M2, M5 and M22.
     #[cfg(any(test, feature = "testing"))]
     pub raft: raft::RaftBugs,
@@ -46,6 +48,7 @@ impl InjectedBugs {
         wall_ahead: 0,
         revision_of_newest_key: false,
         applied_lags: false,
+        checkpoints_early: false,
         #[cfg(any(test, feature = "testing"))]
         raft: raft::RaftBugs { commits_alone: false, counts_former_terms: false, ignores_late_disk: false },
         sends_early: false,

@@ -7,7 +7,7 @@
 //! the floor of running reads.
 //! Gives: log writes, views, replies, messages, and memory to drop once its readers have left.
 //! Always true: a reply is sent after the view that shows its effect. Nothing is published while an entry is
-//! half applied. Only what is synced on this disk is applied here.
+//! half applied. Only what is synced on the disks of a majority is applied, and no checkpoint is ahead of this member's log.
 //! Not here: sockets, files, clocks, and the encodings for clients.
 //!
 //! [`Node`] determines the order of the steps in a turn. Each part has its state, its methods and its timers,
@@ -694,7 +694,7 @@ impl Node {
                     self.begin_install(persist.hard_state);
                     return false;
                 }
-                RaftEffect::Persist(persist) => self.storage.log.append(persist),
+                RaftEffect::Persist(persist) => self.storage.log.append(core, persist),
                 RaftEffect::Send { message, after } => self.outbox.send(core, message, after),
                 RaftEffect::SendSnapshot { message, .. } => {
                     core.effects.push_back(Effect::SendSnapshot(message));

@@ -72,7 +72,7 @@ mod tests {
         let waiting = entries(12, &[5, 6, 7]);
         assert!(may_revoke(9, 10, &waiting, 14), "entry 11 is half applied, and unknown");
         assert!(!may_revoke(9, 11, &waiting, 14));
-        assert!(may_revoke(9, 11, &waiting, 15), "entry 15 is not on this member's disk yet");
+        assert!(may_revoke(9, 11, &waiting, 15), "entry 15 was not handed out to be applied yet");
         assert!(may_revoke(7, 11, &waiting, 14) && !may_revoke(7, 11, &waiting, 13));
         let rest = entries(14, &[7]);
         assert!(

@@ -1,8 +1,8 @@
 //! Pairs for checker C9: three members that agree on their log, and one change that Raft forbids.
 
 use super::{Judged, judge_pair};
-use crate::checkers::log::{check, check_sent_states};
-use crate::history::{Committed, RaftStatus, SentRaftState};
+use crate::checkers::log::{check, check_checkpoints, check_sent_states};
+use crate::history::{Committed, RaftStatus, SentRaftState, WrittenCheckpoint};
 
 type Edit = fn(&mut Vec<RaftStatus>);
 
@@ -141,5 +141,12 @@ pub(super) fn judge() -> Vec<Judged> {
                 check_sent_states(sent_states)
             })
         };
-    PAIRS.iter().map(judge).chain(SENT_STATES.iter().map(judge_sent_states)).collect()
+    let checkpoint = judge_pair(
+        ["C9", "a checkpoint is written before its last entry", "ahead of the log"],
+        [WrittenCheckpoint { machine: 0, applied: 9, logged: 9 }],
+        &|_: &mut [WrittenCheckpoint; 1]| {},
+        &|checkpoints: &mut [WrittenCheckpoint; 1]| checkpoints[0].logged = 8,
+        |checkpoints| check_checkpoints(checkpoints),
+    );
+    PAIRS.iter().map(judge).chain(SENT_STATES.iter().map(judge_sent_states)).chain([checkpoint]).collect()
 }

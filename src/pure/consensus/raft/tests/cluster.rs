@@ -215,9 +215,9 @@ impl Cluster {
     /// Makes a checkpoint of the present state, with which the next restart begins.
     pub(super) fn checkpoint(&mut self, id: u64) {
         let member = self.members.get_mut(&id).unwrap();
-        if member.raft.is_some() {
+        if member.raft.as_ref().is_some_and(|raft| member.state.applied.1 <= raft.persisted()) {
             if member.disk.last().1 < member.state.applied.1 {
-                self.violation = Some(format!("member {id} has applied what its disk does not have"));
+                self.violation = Some(format!("member {id} has a checkpoint of what its disk does not have"));
             }
             member.checkpoint = member.state.clone();
         }
@@ -296,6 +296,10 @@ impl Cluster {
             return self.release_held(id);
         }
         member.disk.queue.push_back(order);
+        // A longer queue stands for a disk that is too far behind.
+        if member.disk.queue.len() <= 4 {
+            member.raft.as_mut().unwrap().allow_applying_early();
+        }
     }
 
     /// Lets the disk carry out its oldest order, or only some entries of it.
@@ -397,6 +401,7 @@ impl Cluster {
         assert_eq!(entry.index, member.state.applied.1.next(), "entries are applied in order, each once");
         let raft = member.raft.as_mut().unwrap();
         if entry.kind == EntryKind::ConfChange {
+            assert!(entry.index <= raft.persisted(), "a change of members is applied from the own disk");
             let change = ConfChange::decode(&entry.payload).unwrap();
             let conf = &member.state.conf;
             let leaves_none = change.kind != ConfChangeKind::AddNode && conf.voters == [change.member];

@@ -190,3 +190,33 @@ fn a_leader_keeps_leading_if_the_disks_of_the_others_are_as_slow() {
         assert_eq!(has_given_way, gives_way, "{ticks_of_other}");
     }
 }
+
+#[test]
+fn what_a_majority_has_is_applied_before_the_own_disk_has_it_but_no_change_of_members() {
+    let applied = |raft: &mut Raft| -> Vec<u64> {
+        let entries = std::iter::from_fn(|| raft.poll_effect()).flat_map(|effect| match effect {
+            Effect::Apply { entries } => entries,
+            _ => Vec::new(),
+        });
+        entries.map(|entry| entry.index.0).collect()
+    };
+    let mut raft = one_of_three();
+    let first = raft.last_index().0 + 1;
+    let (normal, change) = (EntryKind::Normal, EntryKind::ConfChange);
+    let entry = |(index, kind)| Entry { index: LogIndex(index), term: Term(1), kind, ..Entry::default() };
+    let append = Message {
+        index: raft.last_index(),
+        log_term: raft.engine.raft_log.store.last().0,
+        commit: LogIndex(first + 3),
+        entries: (first..).zip([normal, normal, change, normal]).map(entry).collect(),
+        ..from_other(MessageKind::Append, 1)
+    };
+    raft.handle_message(OTHER, append).unwrap();
+    assert!(applied(&mut raft).iter().all(|index| *index < first), "not unless the driver allows it");
+    raft.allow_applying_early();
+    assert_eq!(applied(&mut raft), [first, first + 1]);
+    raft.handle_applied(LogIndex(first + 1));
+    assert_eq!((raft.applied().0, raft.persisted().0), (first + 1, first - 1));
+    raft.handle_persisted(on_disk(1, 1, first + 3)).unwrap();
+    assert_eq!(applied(&mut raft), [first + 2, first + 3]);
+}

@@ -26,6 +26,8 @@ const PART_IN_PAUSE: u64 = 8;
 /// are none, so that an idle member does not use its disk.
 pub struct Checkpoints {
     writer: Checkpointer,
+    /// The state of the checkpoint that has begun, until the log has its last entry. A start needs the log to reach that far.
+    taken: Option<Snapshot>,
     /// The end of the log when the last checkpoint began.
     begun_at: Lsn,
     /// The last entry whose effect is in the last checkpoint.
@@ -59,6 +61,7 @@ impl Checkpoints {
     ) -> Checkpoints {
         Checkpoints {
             writer,
+            taken: None,
             begun_at,
             applied,
             records_bytes,
@@ -131,9 +134,13 @@ impl Checkpoints {
             || !self.waiting.is_empty();
         // The files that the last checkpoint has made useless are removed first. Under steady load the next
         // checkpoint is due at once, and these files would pile up.
-        let may_begin = self.retry_at.is_none_or(|at| at <= core.now) && self.writer.is_tidy();
+        let may_begin = self.retry_at.is_none_or(|at| at <= core.now) && self.is_tidy();
         if is_due && may_begin && !core.applier.is_busy() {
             self.begin(core, log);
+        }
+        let is_logged = self.applied <= core.raft.persisted() || core.bugs().checkpoints_early;
+        if let Some(taken) = self.taken.take_if(|_| is_logged) {
+            self.writer.begin(Snapshot { log: log.writer.start_after(taken.applied.1), ..taken });
         }
         if let Some(job) = self.writer.poll_job() {
             core.start_job(JobToken::Checkpoint, job);
@@ -144,9 +151,14 @@ impl Checkpoints {
             self.is_removing = true;
             core.start_job(JobToken::LogRemoval, FileJob::RemoveLogSegment { number });
         }
-        if self.writer.is_tidy() && !self.is_removing {
+        if self.is_tidy() && !self.is_removing {
             self.served.drain(..).for_each(|ticket| core.reply(ticket, Reply::Done));
         }
+    }
+
+    /// True if nothing is left to be written or removed.
+    fn is_tidy(&self) -> bool {
+        self.taken.is_none() && self.writer.is_tidy()
     }
 
     /// True if a checkpoint that begins now would make files useless, because records were cleaned or because
@@ -164,7 +176,7 @@ impl Checkpoints {
         self.is_wanted = false;
         self.served.append(&mut self.waiting);
         let applied = LogIndex(core.applied.0 - u64::from(core.bugs().applied_lags));
-        self.writer.begin(Snapshot {
+        self.taken = Some(Snapshot {
             identity: log.writer.identity(),
             applied: (core.applied_term, applied),
             kv: core.applier.store_mut().cut(),

@@ -5,6 +5,7 @@ use std::time::Duration;
 use crate::node::core::Core;
 use etchd_consensus::raft::{Persist, Persisted};
 use etchd_consensus::wal::{BatchBuffer, NeedSegment, Poisoned, WriteBatch, Writer};
+use etchd_stdx::limits::log::APPLY_LEAD_BYTES_MAX;
 use etchd_stdx::time::Monotonic;
 use etchd_store::files::{FileJob, JobToken, NoSpace};
 
@@ -48,9 +49,13 @@ impl Log {
         [idle_batch, self.retry_segment_at].into_iter().flatten().min()
     }
 
-    /// Adds what Raft wants to have on the disk.
-    pub fn append(&mut self, persist: Persist) {
+    /// Adds what Raft wants to have on the disk. While the disk is not far behind, a slow write holds up no client.
+    pub fn append(&mut self, core: &mut Core, persist: Persist) {
         self.writer.append(persist.ticket, Some(persist.hard_state), persist.entries);
+        // A checkpoint waits for the entries that were applied, so these must not wait for the room that a checkpoint makes.
+        if self.writer.has_place_for_pending(APPLY_LEAD_BYTES_MAX) {
+            core.raft.allow_applying_early();
+        }
     }
 
     /// Requests the segments that the log is going to need. `owed` gives the bytes that a new one has to leave free.
