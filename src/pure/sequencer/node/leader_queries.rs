@@ -179,7 +179,8 @@ impl Leader<'_> {
             return false;
         }
         let reply = match question {
-            // A renewal by a former leader may be lost. etcd also asks the other members first.
+            // A former leader could renew a lease whose revoke its successor has committed. etcd accepts that for three heartbeat
+            // intervals, and saves this round. Our promise that a renewed lease was not revoked rests on it.
             Question::RenewLease(_) if !self.reads.has_led_since(core, *came) => return false,
             Question::RenewLease(id) => match (deadlines.renew(*id, core.lease_time()), recipient) {
                 (Renewal::Renewed(ttl), _) => {

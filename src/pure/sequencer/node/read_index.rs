@@ -1,8 +1,8 @@
 //! ReadIndex: finds the log index from which a read is linearizable, without a write to the log.
 //!
 //! The leader confirms with a round of heartbeats that it still leads, and returns the index up to which
-//! entries are committed. Reads that wait when a round begins share it. A member that is alone needs no round
-//! (see `View::local_read_ok`).
+//! entries are committed. Reads that wait when a round begins share it. A read can't use a round that began before it came,
+//! so rounds overlap. A member that is alone needs no round (see `View::local_read_ok`).
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -14,6 +14,11 @@ use etchd_stdx::types::LogIndex;
 
 /// A round without an answer is repeated after this time, as in etcd.
 const ROUND_RETRY: Duration = Duration::from_millis(500);
+/// The least time between the beginnings of rounds that overlap. Under load each turn would begin one otherwise.
+const SPACING_MIN: Duration = Duration::from_micros(200);
+/// That time is also at least this part of the time over which the open rounds began. A read then waits for a small part of a
+/// round trip, and fewer than 64 rounds are open if none is answered.
+const SPACING_PART: u32 = 8;
 
 /// The part that needs a linearizable read.
 #[derive(Clone, Copy, Debug)]
@@ -33,7 +38,8 @@ type Waiting = (Monotonic, Reader);
 pub(super) struct ReadIndex {
     /// Readers that wait for a round, in the order of their times.
     waiting: VecDeque<Waiting>,
-    round: Option<Round>,
+    /// The rounds without an answer, oldest first.
+    rounds: VecDeque<Round>,
     /// True if a round is needed although no reader waits for it.
     is_wanted: bool,
     /// The time at which the last round began in which a majority confirmed the leader.
@@ -53,9 +59,19 @@ struct Round {
 
 impl ReadIndex {
     pub(super) fn next_timeout(&self) -> Option<Monotonic> {
-        let retry = self.round.as_ref().map(|round| round.began + ROUND_RETRY);
+        let retry = self.rounds.front().map(|round| round.began + ROUND_RETRY);
         let given_up = self.waiting.front().map(|(until, _)| *until);
-        [retry, given_up].into_iter().flatten().min()
+        [retry, given_up, self.next_round_at().filter(|_| self.needs_round())].into_iter().flatten().min()
+    }
+
+    fn needs_round(&self) -> bool {
+        self.is_wanted || !self.waiting.is_empty()
+    }
+
+    /// The earliest time for another round, or `None` if no round is open.
+    fn next_round_at(&self) -> Option<Monotonic> {
+        let (oldest, newest) = (self.rounds.front()?.began, self.rounds.back()?.began);
+        Some(newest + (newest.since(oldest) / SPACING_PART).max(SPACING_MIN))
     }
 
     pub(super) fn add(&mut self, core: &Core, reader: Reader) {
@@ -64,8 +80,8 @@ impl ReadIndex {
 
     /// Begins a round if one is due. Returns the readers whose time is over.
     pub(super) fn turn(&mut self, core: &mut Core) -> Vec<Reader> {
-        if let Some(late) = self.round.take_if(|round| core.now.since(round.began) >= ROUND_RETRY) {
-            self.wait_again(late);
+        while self.rounds.front().is_some_and(|round| core.now.since(round.began) >= ROUND_RETRY) {
+            self.wait_again(0);
         }
         // This happens between two rounds, so that rounds are not repeated for ever for the same reader.
         let mut given_up = Vec::new();
@@ -76,9 +92,8 @@ impl ReadIndex {
             self.counted_until = core.now + core.request_timeout();
             core.counters.slow_read_indexes += 1;
         }
-        let is_due = self.is_wanted || !self.waiting.is_empty();
         // Without a leader, the readers wait for one.
-        if is_due && self.round.is_none() && core.has_leader() {
+        if self.needs_round() && self.next_round_at().is_none_or(|at| at <= core.now) && core.has_leader() {
             self.begin_round(core);
         }
         given_up
@@ -86,7 +101,7 @@ impl ReadIndex {
 
     /// Counts the readers that wait while another leader is found. etcd refuses them.
     pub(super) fn leader_found(&self, core: &mut Core) {
-        core.counters.read_indexes_failed += u64::from(!self.waiting.is_empty() || self.round.is_some());
+        core.counters.read_indexes_failed += u64::from(!self.waiting.is_empty() || !self.rounds.is_empty());
     }
 
     fn begin_round(&mut self, core: &mut Core) {
@@ -99,26 +114,28 @@ impl ReadIndex {
         }
         let context = if core.bugs().reuses_rounds { core.config.member_id } else { context };
         core.raft.read_index(context).expect("there is a leader");
-        self.round = Some(Round { context, began: core.now, readers });
+        self.rounds.push_back(Round { context, began: core.now, readers });
     }
 
-    /// Handles a round in which a majority has confirmed the leader. Its readers now wait for `index`.
+    /// Handles a round in which a majority has confirmed the leader. Its readers now wait for `index`, and so do those of
+    /// earlier rounds, whose answers may be lost.
     pub(super) fn round_confirmed(&mut self, context: u64, index: LogIndex) {
-        if let Some(round) = self.round.take_if(|round| round.context == context) {
-            self.confirmed = round.began;
-            self.known.push_back((index, round.readers));
-        }
+        let Some(place) = self.rounds.iter().position(|round| round.context == context) else { return };
+        self.confirmed = self.rounds[place].began;
+        self.known.extend(self.rounds.drain(..=place).map(|round| (index, round.readers)));
     }
 
     /// Handles a round that will get no answer. Its readers wait for another one.
     pub(super) fn round_dropped(&mut self, context: u64) {
-        if let Some(round) = self.round.take_if(|round| round.context == context) {
-            self.wait_again(round);
+        if let Some(place) = self.rounds.iter().position(|round| round.context == context) {
+            self.wait_again(place);
         }
     }
 
-    fn wait_again(&mut self, round: Round) {
-        round.readers.into_iter().rev().for_each(|reader| self.waiting.push_front(reader));
+    /// Ends the round at this place among the open ones.
+    fn wait_again(&mut self, place: usize) {
+        self.waiting.extend(self.rounds.remove(place).into_iter().flat_map(|round| round.readers));
+        self.waiting.make_contiguous().sort_by_key(|(until, _)| *until);
     }
 
     /// The next readers whose index is applied.
@@ -131,15 +148,15 @@ impl ReadIndex {
     /// Removes and returns all readers, which have to be given up.
     pub(super) fn take_all(&mut self) -> Vec<Reader> {
         let known = self.known.drain(..).flat_map(|(_, readers)| readers);
-        let asked = self.round.take().into_iter().flat_map(|round| round.readers);
+        let asked = self.rounds.drain(..).flat_map(|round| round.readers);
         self.waiting.drain(..).chain(known).chain(asked).map(|(_, reader)| reader).collect()
     }
 
     /// True if this member, which leads as far as it knows, led at that time or later. Otherwise a round
-    /// begins that finds out.
+    /// finds out, which begins unless one has begun since then.
     pub(super) fn has_led_since(&mut self, core: &Core, time: Monotonic) -> bool {
         let has_led = core.is_alone || time <= self.confirmed;
-        self.is_wanted |= !has_led;
+        self.is_wanted |= !has_led && self.rounds.back().is_none_or(|newest| newest.began < time);
         has_led
     }
 }

@@ -1,6 +1,6 @@
 //! Tests of the pauses that greedy clients make on a crowded machine.
 
-use super::shares::{PUT, RANGE, calls, open_stream};
+use super::shares::{RANGE, calls, open_stream};
 use super::*;
 use etchd_state::usage::ProcessorWaits;
 use etchd_stdx::limits::pace::{
