@@ -668,6 +668,13 @@ pub const FLAGS: &[Flag] = &[
         AccessLogSettings::KEYS[0],
         "What the access log shows of a key.",
     ),
+    works(
+        Etchd,
+        "busy-poll",
+        Bool,
+        "false",
+        "Let each thread that serves poll instead of sleeping, which takes a whole core.",
+    ),
     works(Etchd, "pin", Bool, "false", "Tie each thread to a core."),
     works(
         Etchd,

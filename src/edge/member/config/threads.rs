@@ -14,6 +14,8 @@ pub struct Threads {
     pub shards: usize,
     /// Whether each thread is bound to a core (`--pin`).
     pub pin: bool,
+    /// Whether the threads poll instead of sleeping (`--busy-poll`).
+    pub polls: bool,
     /// How the kernel is called (`--io`).
     pub io: Preference,
     /// Whether the process's memory is never swapped out (`--memory-mlock`).
@@ -40,6 +42,7 @@ impl Threads {
         Threads {
             shards,
             pin: options.bool("pin"),
+            polls: options.bool("busy-poll"),
             io,
             memory_lock: options.bool("memory-mlock"),
             has_profiles: options.bool("enable-pprof"),

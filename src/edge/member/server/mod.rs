@@ -394,6 +394,7 @@ fn run_member<I: HostIo>(
         peer_listeners: peer_listeners.len(),
         has_to_stop: Some(Box::new(|| signals::received().map(announce::stop).is_some())),
         may_restart: Some(prepared(config.clone(), io.waker(), Arc::clone(&loaded))),
+        polls: config.threads.polls,
         features: GATES.iter().zip(&config.gates).map(feature).collect(),
         certificate_ends: tls::CertificateEnds::watch(used_certificates(&config)),
     };

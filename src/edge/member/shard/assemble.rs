@@ -30,6 +30,7 @@ pub struct CoreParts<S> {
     /// Only if clients can use TLS.
     pub(super) secure: Option<tls::Secure>,
     pub(super) board: Arc<Board>,
+    pub(super) polls: bool,
 }
 
 /// What connects a member's cores with each other and with the program around them.
@@ -37,6 +38,8 @@ pub struct CoreParts<S> {
 pub struct Wiring {
     /// The number of cores, at least 1.
     pub cores: usize,
+    /// True if the loops poll instead of sleeping.
+    pub polls: bool,
     /// The most client connections on all cores together.
     pub connections_max: u64,
     /// Only if clients can use TLS.
@@ -121,7 +124,14 @@ pub fn assemble<S: Send>(
     let roles = std::iter::once(Role::First(Box::new(first))).chain(channels.into_iter().map(Role::Other));
     let parts = |(core, (shard, role))| {
         let shard = placement::serves(core, cores).then_some(shard);
-        CoreParts { core, shard, role, secure: wiring.secure.clone(), board: Arc::clone(&front.board) }
+        CoreParts {
+            core,
+            shard,
+            role,
+            secure: wiring.secure.clone(),
+            board: Arc::clone(&front.board),
+            polls: wiring.polls,
+        }
     };
     shards.into_iter().zip(roles).enumerate().map(parts).collect()
 }

@@ -134,6 +134,8 @@ pub struct Loop<I: Io> {
     load: Load,
     /// The time from the end of each wait to the end of its turn.
     turn_seconds: Histogram,
+    /// True if the loop polls instead of sleeping.
+    polls: bool,
 }
 
 /// The time that clients have to end their connections before a stop.
@@ -142,7 +144,7 @@ const DRAIN: Duration = Duration::from_secs(5);
 impl<I: Io> Loop<I> {
     /// Makes the loop of a core. `wakers` are those of all cores, including this one.
     pub fn new(io: I, parts: CoreParts<I::Socket>, wakers: Vec<Waker>) -> Loop<I> {
-        let CoreParts { core, mut shard, role, secure, board } = parts;
+        let CoreParts { core, mut shard, role, secure, board, polls } = parts;
         if let Some(shard) = &mut shard {
             shard.http.waker = Some(io.waker());
             shard.http.board = Arc::clone(&board);
@@ -163,6 +165,7 @@ impl<I: Io> Loop<I> {
             stop_by: None,
             load: Load::new(board),
             turn_seconds: ShardCounts::none().turn_seconds,
+            polls,
         }
     }
 
@@ -216,7 +219,11 @@ impl<I: Io> Loop<I> {
         let timeout = if busy { Some(Duration::ZERO) } else { self.until_next_timeout() };
         let mut completions = std::mem::take(&mut self.completions);
         let due = timeout.map(|timeout| self.io.now() + timeout);
-        self.io.wait(timeout, &mut completions);
+        if self.polls {
+            poll(&mut self.io, due, &mut completions);
+        } else {
+            self.io.wait(timeout, &mut completions);
+        }
         let now = self.io.now();
         if let Some(shard) = &mut self.shard {
             let io = &self.io;
@@ -654,6 +661,18 @@ impl Shard {
             front.set_watches_elsewhere(self.slot.announce_watches(watches, &self.slots));
         }
         busy
+    }
+}
+
+/// Waits without sleeping until something has completed or `due` has come. That saves the time in which a processor wakes up.
+fn poll<I: Io>(io: &mut I, due: Option<Monotonic>, completions: &mut Vec<Completion<I::Socket>>) {
+    loop {
+        io.wait(Some(Duration::ZERO), completions);
+        if !completions.is_empty() || due.is_some_and(|due| due <= io.now()) {
+            return;
+        }
+        // On a core that is not spare after all, others must not wait for the end of a time slice.
+        std::thread::yield_now();
     }
 }
 
