@@ -51,6 +51,13 @@ pub struct Line {
     pub interrupted: bool,
 }
 
+impl Line {
+    /// Says whether the servers differ.
+    pub fn verdict(&self) -> &'static str {
+        if self.is_different { "different" } else { "noise" }
+    }
+}
+
 /// Runs a scenario against each server in turn, in so many rounds. After an interrupt the whole rounds count.
 ///
 /// # Errors

@@ -118,6 +118,16 @@ impl Members {
         Members(members)
     }
 
+    /// Their resident bytes; `None` if one of them has ended.
+    pub fn memory_bytes(&self) -> Option<u64> {
+        self.0.keys().map(|pid| Some(used(*pid)?.memory_bytes).filter(|bytes| *bytes > 0)).sum()
+    }
+
+    /// The number of processes.
+    pub fn count(&self) -> usize {
+        self.0.len()
+    }
+
     /// The command line of each, as far as this user may know it.
     pub fn commands(&self) -> Vec<String> {
         let lines = self.0.keys().filter_map(|pid| std::fs::read(format!("/proc/{pid}/cmdline")).ok());

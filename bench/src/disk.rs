@@ -6,7 +6,6 @@ use std::os::unix::fs::{FileExt, OpenOptionsExt};
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-use etchd_platform::os::buffer::AlignedBuffer;
 use hdrhistogram::Histogram;
 
 /// Bytes of each write, about as many as a server writes for a put.
@@ -43,7 +42,8 @@ fn write(file: &File, times: &mut Histogram<u64>) -> io::Result<()> {
 /// A file whose writes go past the page cache and are durable at once. No server can write faster.
 pub struct DirectFile {
     file: File,
-    block: AlignedBuffer,
+    /// One block more than the file has, so that a part of that size begins with a block.
+    zeros: Vec<u8>,
     at: u64,
 }
 
@@ -58,9 +58,7 @@ impl DirectFile {
         let file = File::options().write(true).custom_flags(libc::O_DIRECT | libc::O_DSYNC).open(&path);
         let file = remove_file(&path).and(file)?;
         file.sync_all()?;
-        let mut block = AlignedBuffer::new(WRITE_BYTES);
-        block.resize_zeroed(WRITE_BYTES);
-        Ok(DirectFile { file, block, at: 0 })
+        Ok(DirectFile { file, zeros: vec![0; FILE_BYTES as usize + WRITE_BYTES], at: 0 })
     }
 
     /// Writes the next block, and gives the time that it took.
@@ -68,10 +66,20 @@ impl DirectFile {
     /// # Errors
     /// The write fails.
     pub fn write(&mut self) -> io::Result<Duration> {
-        self.at = (self.at + WRITE_BYTES as u64) % FILE_BYTES;
         let began = Instant::now();
-        self.file.write_all_at(&self.block, self.at)?;
-        Ok(began.elapsed())
+        self.write_bytes(WRITE_BYTES).map(|()| began.elapsed())
+    }
+
+    /// Writes as many blocks as these bytes need, and at most the whole file. No bytes need no write.
+    ///
+    /// # Errors
+    /// The write fails.
+    pub fn write_bytes(&mut self, bytes: usize) -> io::Result<()> {
+        let bytes = (bytes.next_multiple_of(WRITE_BYTES) as u64).min(FILE_BYTES);
+        let at = if self.at + bytes > FILE_BYTES { 0 } else { self.at };
+        self.at = at + bytes;
+        let aligned = &self.zeros[self.zeros.as_ptr().align_offset(WRITE_BYTES)..];
+        self.file.write_all_at(&aligned[..bytes as usize], at)
     }
 }
 

@@ -15,12 +15,13 @@ pub const ALLOWANCE: &str = "allow-foreign-keys";
 
 /// The prefixes under which a scenario puts keys.
 fn written(scenario: &Scenario) -> impl Iterator<Item = &str> {
-    let Scenario { put, txn, update, lease, lock, keys, .. } = scenario;
+    let Scenario { put, txn, update, lease, lock, churn, keys, .. } = scenario;
     let names: Vec<&String> = (put.iter().map(|load| &load.keys))
         .chain(txn.iter().filter(|load| load.puts > 0).map(|load| &load.keys))
         .chain(update.iter().map(|load| &load.keys))
         .chain(lease.iter().map(|load| &load.keys))
         .chain(lock.iter().map(|load| &load.keys))
+        .chain(churn.iter().map(|load| &load.keys))
         .collect();
     keys.iter().filter(move |(name, keys)| keys.fill || names.contains(name)).map(|(_, keys)| &*keys.prefix)
 }
@@ -56,6 +57,29 @@ pub fn check(scenario: &Scenario, target: &Target) -> Result<(), String> {
         }
     }
     Ok(())
+}
+
+/// Takes the compactions out of a scenario if the store has keys of others, whose history they would destroy. Says so in that case.
+///
+/// # Errors
+/// The server can't be asked.
+pub fn spare_history(scenario: &mut Scenario, target: &Target) -> Result<Option<String>, String> {
+    let Some(endpoint) = target.endpoints.first().filter(|_| !scenario.compact.is_empty()) else {
+        return Ok(None);
+    };
+    let is_foreign = |key: &[u8]| {
+        let is_own = |prefix: &str| key.starts_with(prefix.as_bytes());
+        !is_own(OWN_PREFIX) && !scenario.keys.values().any(|keys| is_own(&keys.prefix))
+    };
+    let Some(key) = Control::open(endpoint, &target.access)?.find_key("", is_foreign)? else {
+        return Ok(None);
+    };
+    scenario.compact.clear();
+    Ok(Some(format!(
+        "the compactions are left out, because {} has keys of others, such as {}. --{ALLOWANCE} compacts their history, too",
+        endpoint.authority,
+        key.escape_ascii()
+    )))
 }
 
 /// Says how the keys below the tool's own prefix are removed, if the scenario writes any.

@@ -34,6 +34,13 @@ pub fn read(endpoint: &Endpoint, access: &Access) -> io::Result<String> {
     Ok(String::from_utf8_lossy(&text).into_owned())
 }
 
+/// `etchd` or `etcd`, as the metrics of a server show. It is empty if they can't be read, or are those of another server.
+pub fn product(endpoint: &Endpoint, access: &Access) -> &'static str {
+    let text = read(endpoint, access).unwrap_or_default();
+    let known = [("\netchd_", "etchd"), ("\netcd_server_go_version{server_go_version=\"go", "etcd")];
+    known.iter().find(|(sign, _)| text.contains(sign)).map_or("", |(_, name)| name)
+}
+
 fn by_http1(mut socket: TcpStream, authority: &str) -> io::Result<Vec<u8>> {
     write!(socket, "GET {PATH} HTTP/1.1\r\nHost: {authority}\r\nConnection: close\r\n\r\n")?;
     let mut text = Vec::new();

@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::{Receiver, Sender, channel};
 use std::time::{Duration, SystemTime};
 
@@ -31,8 +32,8 @@ const FILL_TIME: Duration = Duration::from_secs(3_600);
 const RETRY: Duration = Duration::from_millis(100);
 /// A thread that is busy for more than this part of the run may hold requests up.
 pub const BUSY_MAX: f64 = 0.9;
-/// Requests that leave later than this, in microseconds at p50, are the tool's fault.
-const DEPARTURE_MAX: f64 = 1_000.0;
+/// Requests that are made later than this, in microseconds at p50, are the tool's fault.
+const OWN_DELAY_MAX: f64 = 1_000.0;
 /// Why an interrupt has left no result.
 const TOO_EARLY: &str = "interrupted before anything was measured";
 
@@ -97,7 +98,8 @@ fn run_until(
     for endpoint in &target.endpoints {
         let mut control = Control::open(endpoint, &target.access)?;
         let version = control.version()?;
-        servers.push(Server { endpoint: endpoint.authority.clone(), version });
+        let product = crate::metrics::product(endpoint, &target.access).to_owned();
+        servers.push(Server { endpoint: endpoint.authority.clone(), version, product });
         token = control.token().map(str::to_owned);
         // Addresses that this machine can't resolve belong to others.
         let urls = control.client_urls().unwrap_or_default();
@@ -162,6 +164,7 @@ fn run_until(
         watches: Vec::new(),
         verdict,
         cost: story.used.and_then(|used| cost_of(used, answered)),
+        memory: story.memory,
         disturbances: disturbances(&faults, &ran, &story.window, &records),
         disk: None,
         warnings: Vec::new(),
@@ -174,6 +177,7 @@ fn run_until(
             unread: record.unanswered,
             delay: Distribution::from(&record.latency),
             series: record.series.iter().map(Distribution::from).collect(),
+            arrivals: record.arrivals.clone(),
             faults: *faults,
             errors: record.errors.clone(),
         });
@@ -199,6 +203,7 @@ fn run_until(
 struct Story {
     window: Window,
     used: Option<Difference>,
+    memory: Vec<u64>,
     ran: Vec<Option<Ran>>,
     commands: Vec<String>,
 }
@@ -285,6 +290,7 @@ impl Run<'_> {
         let processes = Members::find(members);
         let commands = processes.commands();
         let nanos = |time: Duration| time.as_nanos() as Nanos;
+        let has_failed = &AtomicBool::new(false);
         std::thread::scope(|scope| {
             scope.spawn(|| add_ticks(heard.into_iter(), self.shares.len(), news));
             let beside = scope.spawn(move || {
@@ -300,16 +306,41 @@ impl Run<'_> {
                     .spawn(move || timeline::run(fault, begin, window.end, self.clock, self.is_interrupted));
                 timeline::wait_until(window.begin, self.clock, self.is_interrupted);
                 let at_begin = Sample::take(&processes, &self.target.access);
-                Some((window, at_begin, ran.join().expect("the timeline's thread panicked")))
+                let memory = self.watch_memory(processes, members, window, has_failed);
+                Some((window, at_begin, memory, ran.join().expect("the timeline's thread panicked")))
             });
             let done = threads::run(workers.collect(), self.clock, &orders, &ticks);
+            has_failed.store(done.is_err(), Ordering::Relaxed);
             let at_end = Sample::take(&Members::find(members), &self.target.access);
             drop((ticks, orders));
             let done = done?;
-            let (window, at_begin, ran) =
+            let (window, at_begin, memory, ran) =
                 beside.join().expect("the timeline's thread panicked").ok_or("the run has not begun")?;
-            Ok((done, Story { window, used: at_end.since(&at_begin), ran, commands }))
+            Ok((done, Story { window, used: at_end.since(&at_begin), memory, ran, commands }))
         })
+    }
+
+    /// The resident bytes of the servers on this machine at the end of each interval, until the loads end or `has_failed` is set.
+    fn watch_memory(
+        &self,
+        mut found: Members,
+        members: &[Endpoint],
+        window: Window,
+        has_failed: &AtomicBool,
+    ) -> Vec<u64> {
+        let (count, mut memory, mut at) = (found.count(), Vec::new(), window.begin);
+        while count > 0 && at < window.end && !has_failed.load(Ordering::Relaxed) {
+            at = (at + window.interval).min(window.end);
+            if !timeline::wait_until(at, self.clock, self.is_interrupted) {
+                break;
+            }
+            // A member that was restarted is another process.
+            if found.count() < count || found.memory_bytes().is_none() {
+                found = Members::find(members);
+            }
+            memory.push(found.memory_bytes().unwrap_or(0));
+        }
+        memory
     }
 
     /// Connects to the first server that answers. After a fault some may be gone, or frozen.
@@ -454,7 +485,9 @@ fn requests(load: &plan::Load<'_>, record: &Record, seconds: f64) -> Requests {
         errors: record.errors.clone(),
         latency: Distribution::from(&record.latency),
         departure: Distribution::from(&record.departure),
+        own_delay: Distribution::from(&record.own_delay),
         unread: Distribution::from(&record.unread),
+        arrivals: record.arrivals.clone(),
         series: record.series.iter().map(Distribution::from).collect(),
     }
 }
@@ -470,9 +503,9 @@ fn interruption(seconds: f64, planned: Duration, left_out: usize) -> String {
     )
 }
 
-/// Says what the server did wrong, which commands failed, and where the tool itself was the limit.
+/// Says which requests and commands failed, what the server did wrong, and where the tool itself was the limit.
 fn warnings(report: &Report) -> Vec<String> {
-    let mut warnings = Vec::new();
+    let mut warnings = report.refusals();
     if !report.is_correct() {
         warnings.push("the server has broken a promise of etcd's API, which the lines above tell".to_owned());
     }
@@ -488,10 +521,10 @@ fn warnings(report: &Report) -> Vec<String> {
         ));
     }
     for load in &report.requests {
-        let late = load.departure.at(0.5);
-        if matches!(load.r#loop, Loop::Open(_)) && late > DEPARTURE_MAX {
+        let late = load.own_delay.at(0.5);
+        if matches!(load.r#loop, Loop::Open(_)) && late > OWN_DELAY_MAX {
             warnings.push(format!(
-                "half of the requests of `{}` left at least {:.0} ms late, so the tool's machine was a limit",
+                "half of the requests of `{}` were made at least {:.0} ms late, so the tool's machine was a limit",
                 load.name,
                 (late / 1e3).floor()
             ));
@@ -502,8 +535,6 @@ fn warnings(report: &Report) -> Vec<String> {
 
 #[cfg(test)]
 mod tests {
-    use std::sync::atomic::{AtomicBool, Ordering};
-
     use super::*;
     use crate::control::{ClientSettings, Login};
     use crate::report::Felt;
@@ -546,6 +577,17 @@ mod tests {
             table.contains("put (open loop, 200 /s)") && table.contains("get (closed loop, 4 at once)"),
             "{table}"
         );
+    }
+
+    #[test]
+    fn a_wait_for_the_server_is_not_the_tools() {
+        let server = listen(Stub::new(100_000_000, &[], None).with_streams(1));
+        let endpoints = vec![server.endpoint.parse().expect("an address")];
+        let text = "duration = '200ms'\nconnections = 1\n[keys.a]\nprefix = '/a/'\ncount = 1\n[[put]]\nkeys = 'a'\nrate = 100\n";
+        let report =
+            run_text(text, Target { endpoints, access: Access::default(), threads: 1 }).expect("it runs");
+        let Requests { departure, own_delay, .. } = &report.requests[0];
+        assert!(own_delay.count() == 20 && 2.0 * own_delay.at(0.5) < departure.at(0.5), "{}", table(&report));
     }
 
     #[test]

@@ -5,7 +5,7 @@
 use std::io;
 use std::os::fd::RawFd;
 use std::os::unix::process::CommandExt;
-use std::process::Command;
+use std::process::{Child, Command};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
@@ -45,6 +45,12 @@ pub fn end_with_this_thread(command: &mut Command) {
     };
     // SAFETY: the closure makes one system call, and neither allocates nor locks.
     unsafe { command.pre_exec(ask) };
+}
+
+/// Stops a program as SIGSTOP does.
+pub fn freeze(child: &Child) {
+    // SAFETY: the call takes no pointers. The id stays that of the child until somebody waits for it.
+    unsafe { libc::kill(child.id().cast_signed(), libc::SIGSTOP) };
 }
 
 /// Lets the calling thread, and those that it starts, give way to all others.

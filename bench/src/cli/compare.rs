@@ -8,8 +8,8 @@ use super::files;
 use super::progress::{Shown, with_progress};
 use super::run::{admit, read_scenario, scenario_options, target_of, target_options};
 use crate::compare::{Contender, ROUNDS_MIN, compare};
-use crate::report::names;
 use crate::report::table::number;
+use crate::report::{html, names};
 
 /// The options.
 pub fn command() -> Command {
@@ -39,6 +39,13 @@ pub fn command() -> Command {
                 .value_parser(value_parser!(PathBuf))
                 .help("Write the comparison to this file"),
         )
+        .arg(
+            Arg::new("html")
+                .long("html")
+                .value_name("FILE")
+                .value_parser(value_parser!(PathBuf))
+                .help("Write the comparison as a page for browsers"),
+        )
         .args(target_options().into_iter().filter(|option| option.get_id() != "endpoints"))
 }
 
@@ -47,7 +54,7 @@ pub fn command() -> Command {
 /// # Errors
 /// Says what is wrong with the scenario or a server, or that the comparison was interrupted.
 pub fn main(arguments: &ArgMatches) -> Result<(), String> {
-    let (scenario, text) = read_scenario(arguments)?;
+    let (mut scenario, text) = read_scenario(arguments)?;
     let mut contenders = Vec::new();
     for server in arguments.get_many::<String>("server").into_iter().flatten() {
         let (name, endpoints) = server
@@ -60,36 +67,43 @@ pub fn main(arguments: &ArgMatches) -> Result<(), String> {
     if contenders.len() < 2 {
         return Err("a comparison needs two `--server` or more".to_owned());
     }
-    files::check(arguments, &["json"])?;
-    admit(&scenario, contenders.iter().map(|one| &one.target), arguments)?;
+    files::check(arguments, &["json", "html"])?;
+    admit(&mut scenario, contenders.iter().map(|one| &one.target), arguments)?;
     let rounds = *arguments.get_one::<u32>("rounds").expect("it has a default");
     crate::system::note_interrupts();
+    let mut servers = Vec::new();
     let lines = with_progress(Shown::Waits, |news| {
         compare(&scenario, &text, &contenders, rounds, news, |round, name, report| {
             eprintln!("round {} of {rounds}: {name}", round + 1);
+            if round == 0 {
+                servers.push(format!("{name}: {}", report.servers[0].title()));
+            }
             report.warnings.iter().for_each(|warning| eprintln!("  warning: {warning}"));
         })
     })?;
-    println!(
-        "{:<28} {:<14} {:>12} {:>12} {:>7}  {:<16}",
-        "", "", contenders[0].name, "own", "ratio", "95 % between"
-    );
-    for line in &lines {
-        let [low, high] = line.between.map(|bound| format!("{bound:.2}"));
-        let verdict = if line.is_different { "different" } else { "no more than noise" };
-        println!(
-            "{:<28} {:<14} {:>12} {:>12} {:>7.2}  {:<16} {verdict}",
-            line.quantity,
-            line.server,
-            number(line.first),
-            number(line.own),
-            line.ratio,
-            format!("{low} and {high}")
-        );
+    let first = &contenders[0].name;
+    for Contender { name, .. } in &contenders[1..] {
+        println!("{:<23} {first:>10} {name:>10} {:>6}  95 % between", "", "ratio");
+        for line in lines.iter().filter(|line| line.server == *name) {
+            let ([low, high], quantity) = (line.between, &line.quantity);
+            // A name that is too long gets a line of its own, so that the table fits into 80 columns.
+            let quantity = if quantity.chars().count() > 23 {
+                format!("{quantity}\n{:23}", "")
+            } else {
+                format!("{quantity:<23}")
+            };
+            let (first, own, bounds) =
+                (number(line.first), number(line.own), format!("{low:.2} and {high:.2}"));
+            println!("{quantity} {first:>10} {own:>10} {:>6.2}  {bounds:<15} {}", line.ratio, line.verdict());
+        }
     }
-    if let Some(file) = arguments.get_one::<PathBuf>("json") {
-        let json = serde_json::to_string_pretty(&lines).expect("lines have only texts as keys") + "\n";
-        std::fs::write(file, json).map_err(|error| format!("{}: {error}", file.display()))?;
+    let json = serde_json::to_string_pretty(&lines).expect("lines have only texts as keys") + "\n";
+    for (option, text) in
+        [("json", json), ("html", html::comparison(&scenario.title(), first, &servers, &lines))]
+    {
+        if let Some(file) = arguments.get_one::<PathBuf>(option) {
+            std::fs::write(file, text).map_err(|error| format!("{}: {error}", file.display()))?;
+        }
     }
     if lines.iter().any(|line| line.interrupted) { Err(super::INTERRUPTED.to_owned()) } else { Ok(()) }
 }

@@ -2,6 +2,7 @@
 
 use std::fs::{self, File};
 use std::io::{self, ErrorKind};
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
 use clap::ArgMatches;
@@ -9,9 +10,15 @@ use clap::ArgMatches;
 /// Tries the files of these options, so that no measurement is lost to a typing error. Nothing is changed.
 ///
 /// # Errors
-/// Says which file can't be written, and why.
+/// Says which file can't be written, and why, or that it is the scenario.
 pub fn check(arguments: &ArgMatches, options: &[&str]) -> Result<(), String> {
+    let identity = |file: &PathBuf| fs::metadata(file).ok().map(|about| (about.dev(), about.ino()));
+    let scenario = arguments.try_get_one::<PathBuf>("scenario").ok().flatten().filter(|file| file.is_file());
+    let scenario = scenario.and_then(identity);
     options.iter().try_for_each(|option| match arguments.get_one::<PathBuf>(option) {
+        Some(file) if scenario.is_some() && identity(file) == scenario => {
+            Err(format!("--{option} {}: this is the scenario, which would be overwritten", file.display()))
+        }
         Some(file) => try_file(file).map_err(|error| format!("--{option} {}: {error}", file.display())),
         None => Ok(()),
     })
@@ -35,6 +42,19 @@ pub fn try_file(file: &Path) -> io::Result<()> {
 mod tests {
     use super::*;
     use crate::suite::folder::Folder;
+
+    #[test]
+    fn the_scenario_is_not_overwritten_under_another_name() {
+        let folder = Folder::new(&std::env::temp_dir()).expect("it can be made");
+        let named = |name: &str| folder.path().join(name).into_os_string();
+        fs::write(named("s.toml"), "").expect("it can be written");
+        let checked = |html| {
+            let words = ["run".into(), named("s.toml"), "--html".into(), named(html)];
+            check(&crate::cli::run::command().get_matches_from(words), &["html"])
+        };
+        assert!(checked("./s.toml").is_err_and(|why| why.contains("this is the scenario")));
+        assert_eq!(checked("s.html"), Ok(()));
+    }
 
     #[test]
     fn a_try_changes_nothing() {

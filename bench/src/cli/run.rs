@@ -52,7 +52,7 @@ pub fn scenario_options() -> [Arg; 3] {
         Arg::new(footprint::ALLOWANCE)
             .long(footprint::ALLOWANCE)
             .action(ArgAction::SetTrue)
-            .help("Write under /registry/ even if keys of others are there. That damages a Kubernetes"),
+            .help("Write under /registry/, and compact, even if keys of others are there. That damages a Kubernetes"),
     ]
 }
 
@@ -62,12 +62,17 @@ pub fn scenario_options() -> [Arg; 3] {
 /// # Errors
 /// As [`footprint::check`].
 pub fn admit<'a>(
-    scenario: &Scenario,
+    scenario: &mut Scenario,
     targets: impl IntoIterator<Item = &'a Target>,
     arguments: &ArgMatches,
 ) -> Result<(), String> {
     if !arguments.get_flag(footprint::ALLOWANCE) {
-        targets.into_iter().try_for_each(|target| footprint::check(scenario, target))?;
+        for target in targets {
+            footprint::check(scenario, target)?;
+            if let Some(warning) = footprint::spare_history(scenario, target)? {
+                eprintln!("warning: {warning}");
+            }
+        }
     }
     if let Some(removal) = footprint::removal(scenario) {
         eprintln!("{removal}");
@@ -163,13 +168,13 @@ pub fn threads(arguments: &ArgMatches) -> u32 {
 /// Runs the scenario, prints the table and writes the file.
 ///
 /// # Errors
-/// Says what is wrong with the scenario, an endpoint or a file, that the server was wrong, or that the run was
+/// Says what is wrong with the scenario, an endpoint or a file, that the server was wrong or refused everything, or that the run was
 /// interrupted.
 pub fn main(arguments: &ArgMatches) -> Result<(), String> {
-    let (scenario, text) = read_scenario(arguments)?;
+    let (mut scenario, text) = read_scenario(arguments)?;
     let target = target(arguments)?;
     files::check(arguments, &["html", "json", "hdr"])?;
-    admit(&scenario, [&target], arguments)?;
+    admit(&mut scenario, [&target], arguments)?;
     let file = |name: &str| arguments.get_one::<PathBuf>(name);
     let mut syncs = Histogram::new_with_max(60_000_000_000, 3).expect("the bounds are valid");
     let mut measure_disk = || match file("disk") {
@@ -197,6 +202,9 @@ pub fn main(arguments: &ArgMatches) -> Result<(), String> {
     save("hdr", hdrlog::log)?;
     if !report.is_correct() {
         return Err("the server has broken a promise of etcd's API".to_owned());
+    }
+    if report.is_all_refused() {
+        return Err("every request has failed".to_owned());
     }
     if report.interrupted { Err(super::INTERRUPTED.to_owned()) } else { Ok(()) }
 }

@@ -30,10 +30,10 @@ pub fn command() -> Command {
 /// Says what is wrong with the scenario or an endpoint, that the tool was the limit, or that the search was
 /// interrupted.
 pub fn main(arguments: &ArgMatches) -> Result<(), String> {
-    let (scenario, text) = read_scenario(arguments)?;
+    let (mut scenario, text) = read_scenario(arguments)?;
     let promise = arguments.get_one::<Promise>("promise").expect("it is required");
     let target = target(arguments)?;
-    admit(&scenario, [&target], arguments)?;
+    admit(&mut scenario, [&target], arguments)?;
     system::note_interrupts();
     let mut kept: Option<f64> = None;
     let found = with_progress(Shown::Waits, |news| {

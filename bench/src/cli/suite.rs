@@ -49,6 +49,7 @@ pub fn command() -> Command {
             option("folder", "FOLDER", "Where the servers' data are meanwhile. It should be on a real disk")
                 .default_value(".")
                 .value_parser(value_parser!(PathBuf)),
+            file("benchmark", "etcd's own `benchmark`, without which the rows `go-put` have no values"),
             file("json", "Write the values of all rounds"),
             file("markdown", "Write the result as a page, with the method and the machine"),
             file("svg", "Draw the main gains"),
@@ -112,6 +113,9 @@ fn print_figure(figure: &Figure) {
         None => {
             let gains = pairs(count).map(|(server, other)| figure.verdict(server, other));
             print_line(name, (0..count).map(|server| figure.value(server)), gains);
+            if !figure.floor.is_empty() {
+                print_line("  floor", [figure.floor_value()].into_iter(), std::iter::empty());
+            }
         }
     }
 }
@@ -131,6 +135,7 @@ pub fn main(arguments: &ArgMatches) -> Result<(), String> {
         time: *arguments.get_one("time").expect("it has a default"),
         threads: threads(arguments),
         folder: arguments.get_one::<PathBuf>("folder").expect("it has a default").clone(),
+        benchmark: arguments.get_one::<PathBuf>("benchmark").cloned(),
     };
     if arguments.get_flag("list") {
         list(settings.keys);

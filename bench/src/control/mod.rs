@@ -462,7 +462,8 @@ impl Control {
         fits: impl Fn(&[u8]) -> bool,
     ) -> Result<Option<Vec<u8>>, String> {
         self.set_timeout(LONG_TIMEOUT)?;
-        let mut from = prefix.as_bytes().to_vec();
+        // No key is empty, and a server refuses to read from there.
+        let mut from = if prefix.is_empty() { vec![0] } else { prefix.as_bytes().to_vec() };
         loop {
             let answer = match self.try_call(path::RANGE, &ask_page(prefix, &from, PAGE_KEYS, 0, true))? {
                 Ok(answer) => answer,

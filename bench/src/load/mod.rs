@@ -102,6 +102,8 @@ struct State {
     loads: Vec<Running>,
     watchers: Watchers,
     in_flight: usize,
+    /// The last time at which a request could not be made, because too many waited for the server.
+    held_at: Nanos,
     /// For how long the bytes that are handled lay in the socket, if that was measured.
     unread: Option<Nanos>,
     /// Further calls of operations.
@@ -160,6 +162,7 @@ impl Worker {
             loads: loads.collect(),
             watchers,
             in_flight: 0,
+            held_at: 0,
             unread: None,
             again: Vec::new(),
             is_over: false,
@@ -214,6 +217,7 @@ impl Worker {
                 return retry.into_iter().chain([due]).min();
             }
             if self.state.in_flight >= IN_FLIGHT_MAX {
+                self.state.held_at = now;
                 return Some(now + FULL_PAUSE);
             }
             self.begin(load, due, None);
@@ -231,6 +235,7 @@ impl Worker {
     fn begin(&mut self, load: usize, due: Nanos, link: Option<usize>) {
         let running = &mut self.state.loads[load];
         running.source.pace.begin();
+        running.record.made(&self.state.window, due.max(self.state.held_at), self.state.now);
         let link = if running.source.is_fresh {
             self.free.pop().expect("nothing is due without one")
         } else if let Some(link) = link {
@@ -316,6 +321,9 @@ impl Worker {
         self.links[link].departing.clear();
         self.links[link].connection.restart(why, &mut self.state);
         if self.links[link].role == Role::Fresh {
+            if self.free.is_empty() {
+                self.state.held_at = now;
+            }
             self.free.push(link);
         }
         // The next requests should not wait for this connection.

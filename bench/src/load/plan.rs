@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use super::keys::Picker;
-use super::kinds::{Fill, Get, Kind, Lease, Lock, Put, Range, Reads, Txn, Update};
+use super::kinds::{Churn, Compact, Fill, Get, Kind, Lease, Lock, Put, Range, Reads, Txn, Update};
 use super::order::Baseline;
 use super::{Pace, Role, Source, Values, Watchers, Worker};
 use crate::checks::Log;
@@ -118,10 +118,10 @@ pub fn loads(scenario: &Scenario) -> Vec<Load<'_>> {
         add("update", &update.common(), make);
     }
     for lease in &scenario.lease {
-        let (keys, ttl, is_kept) =
-            (scenario.keys[&lease.keys].clone(), lease.ttl.0.as_secs(), lease.keep_alive);
+        let (keys, ttl) = (scenario.keys[&lease.keys].clone(), lease.ttl.0.as_secs());
+        let (is_kept, keys_per_lease) = (lease.keep_alive, lease.keys_per_lease);
         let make: Make<'static> = Box::new(move |share, picker, log| {
-            Box::new(Lease::new(puts(&keys, picker, share, log), ttl, is_kept))
+            Box::new(Lease::new(puts(&keys, picker, share, log), ttl, is_kept, keys_per_lease))
         });
         add("lease", &lease.common(), make);
     }
@@ -137,6 +137,15 @@ pub fn loads(scenario: &Scenario) -> Vec<Load<'_>> {
             &connect.common(),
             Box::new(move |share, picker, log| gets(picker, share, log, false)),
         );
+    }
+    for churn in &scenario.churn {
+        let keys = scenario.keys[&churn.keys].clone();
+        let make: Make<'static> =
+            Box::new(move |share, picker, log| Box::new(Churn(puts(&keys, picker, share, log))));
+        add("churn", &churn.common(), make);
+    }
+    for compact in &scenario.compact {
+        add("compact", &compact.common(), Box::new(|_, picker, _| Box::new(Compact::new(picker))));
     }
     loads.iter_mut().for_each(|load| load.is_fresh = load.request == "connect");
     loads

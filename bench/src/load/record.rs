@@ -29,10 +29,14 @@ pub struct Record {
     pub latency: Histogram<u64>,
     /// From the time at which a request was due until it had left.
     pub departure: Histogram<u64>,
+    /// The part of that time before the tool had made the request. The rest may be a wait for the server.
+    pub own_delay: Histogram<u64>,
     /// How long answers lay in the socket before they were read, of a sample.
     pub unread: Histogram<u64>,
     /// The latencies by the interval in which the request was due.
     pub series: Vec<Histogram<u32>>,
+    /// The number of answers by the interval in which they came.
+    pub arrivals: Vec<u64>,
     /// Requests that failed, by the interval in which they were due.
     pub failures: Vec<u64>,
     /// How many requests ended with each error.
@@ -47,7 +51,9 @@ impl Default for Record {
         Record {
             latency: times(),
             departure: times(),
+            own_delay: times(),
             unread: times(),
+            arrivals: Vec::new(),
             series: Vec::new(),
             failures: Vec::new(),
             errors: BTreeMap::new(),
@@ -60,6 +66,9 @@ impl Record {
     /// Notes an answer, if its request counts.
     pub fn answered(&mut self, window: &Window, due: Nanos, now: Nanos) {
         self.add_times(window, due, now, 1);
+        if let Some(since) = now.checked_sub(window.begin) {
+            add_at(&mut self.arrivals, (since / window.interval) as usize, 1);
+        }
     }
 
     #[inline]
@@ -77,6 +86,13 @@ impl Record {
             .expect("it grows up to the longest time");
     }
 
+    /// Notes that the tool has made a request, if it counts. It could have done so from `possible` on.
+    pub fn made(&mut self, window: &Window, possible: Nanos, now: Nanos) {
+        if possible >= window.begin {
+            self.own_delay.saturating_record(now.saturating_sub(possible));
+        }
+    }
+
     /// Notes that a request has left, if it counts.
     pub fn left(&mut self, window: &Window, due: Nanos, now: Nanos) {
         if due >= window.begin {
@@ -87,11 +103,7 @@ impl Record {
     /// Notes a request that has failed, if it counts.
     pub fn failed(&mut self, window: &Window, due: Nanos, text: String) {
         let Some(since) = due.checked_sub(window.begin) else { return };
-        let interval = (since / window.interval) as usize;
-        if self.failures.len() <= interval {
-            self.failures.resize(interval + 1, 0);
-        }
-        self.failures[interval] += 1;
+        add_at(&mut self.failures, (since / window.interval) as usize, 1);
         let is_known = self.errors.len() < ERROR_TEXTS_MAX || self.errors.contains_key(&text);
         *self.errors.entry(if is_known { text } else { "other errors".to_owned() }).or_default() += 1;
     }
@@ -109,6 +121,7 @@ impl Record {
         let same = "histograms of records have the same bounds, or grow";
         self.latency.add(&other.latency).expect(same);
         self.departure.add(&other.departure).expect(same);
+        self.own_delay.add(&other.own_delay).expect(same);
         self.unread.add(&other.unread).expect(same);
         for (at, times) in other.series.iter().enumerate() {
             match self.series.get_mut(at) {
@@ -116,13 +129,33 @@ impl Record {
                 None => self.series.push(times.clone()),
             }
         }
-        if self.failures.len() < other.failures.len() {
-            self.failures.resize(other.failures.len(), 0);
-        }
-        self.failures.iter_mut().zip(&other.failures).for_each(|(own, more)| *own += more);
+        other.failures.iter().enumerate().for_each(|(at, more)| add_at(&mut self.failures, at, *more));
+        other.arrivals.iter().enumerate().for_each(|(at, more)| add_at(&mut self.arrivals, at, *more));
         for (text, count) in &other.errors {
             *self.errors.entry(text.clone()).or_default() += count;
         }
         self.unanswered += other.unanswered;
+    }
+}
+
+/// Adds to the count of an interval.
+fn add_at(counts: &mut Vec<u64>, interval: usize, more: u64) {
+    if counts.len() <= interval {
+        counts.resize(interval + 1, 0);
+    }
+    counts[interval] += more;
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_outage_leaves_a_gap_among_the_arrivals() {
+        let (window, mut record) = (Window { begin: 10, end: 50, interval: 10 }, Record::default());
+        for due in [10, 20, 30, 40] {
+            record.answered(&window, due, if due == 10 { 11 } else { 45 });
+        }
+        assert_eq!((record.arrivals, record.series.len()), (vec![1, 0, 0, 3], 4));
     }
 }

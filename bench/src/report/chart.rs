@@ -101,8 +101,8 @@ pub type Line = Vec<Option<(f64, f64)>>;
 /// A part of a chart, from one place of the x axis to another, that shows a text when it is pointed at.
 pub type Hint = (f64, f64, String);
 
-/// Draws a chart. `label` says what it shows, for those who can't see it.
-pub fn draw(label: &str, x: &Axis, y: &Axis, lines: &[Line], hints: &[Hint]) -> String {
+/// Draws a chart. `label` says what it shows, for those who can't see it. `marks` are places of the x axis that get a line.
+pub fn draw(label: &str, x: &Axis, y: &Axis, lines: &[Line], hints: &[Hint], marks: &[f64]) -> String {
     let across = |value| LEFT + x.place(value) * (WIDTH - LEFT - RIGHT);
     let down = |value| HEIGHT - BOTTOM - y.place(value) * (HEIGHT - TOP - BOTTOM);
     let mut svg =
@@ -121,6 +121,9 @@ pub fn draw(label: &str, x: &Axis, y: &Axis, lines: &[Line], hints: &[Hint]) -> 
         let (at, bottom) = (across(*value), HEIGHT - BOTTOM);
         add(format_args!("<path class=\"grid\" d=\"M{at:.1} {TOP}V{bottom}\"/>"));
         add(format_args!("<text x=\"{at:.1}\" y=\"{}\" text-anchor=\"middle\">{name}</text>", HEIGHT - 7.0));
+    }
+    for mark in marks {
+        add(format_args!("<path class=\"mark\" d=\"M{:.1} {TOP}V{}\"/>", across(*mark), HEIGHT - BOTTOM));
     }
     for (number, line) in lines.iter().enumerate() {
         let mut path = String::new();
@@ -193,7 +196,8 @@ mod tests {
         let line = vec![points[0], points[1], None, points[2], points[3]];
         let x = Axis::numbers(4.0, "");
         let y = Axis::times([1.0, 100.0].into_iter());
-        let svg = draw("a<b", &x, &y, &[line], &[(0.0, 1.0, "<script>".to_owned())]);
+        let svg = draw("a<b", &x, &y, &[line], &[(0.0, 1.0, "<script>".to_owned())], &[2.0]);
+        assert_eq!(svg.matches("class=\"mark\"").count(), 1);
         let path = svg.split("class=\"line c0\" d=\"").nth(1).and_then(|rest| rest.split('"').next());
         let path = path.expect("there is a line");
         assert_eq!((path.matches('M').count(), path.matches('L').count()), (2, 2), "{path}");

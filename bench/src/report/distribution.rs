@@ -14,6 +14,12 @@ const DIGITS: u8 = 3;
 #[serde(try_from = "Written", into = "Written")]
 pub struct Distribution(Histogram<u64>);
 
+impl Default for Distribution {
+    fn default() -> Distribution {
+        Distribution::sum::<u32>(&[])
+    }
+}
+
 /// A distribution in JSON.
 #[derive(Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]

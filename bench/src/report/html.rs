@@ -8,6 +8,7 @@ use super::chart::{Axis, Line, draw, key};
 use super::escape::escape;
 use super::table::{number, time};
 use super::{Distribution, Faults, Loop, Phase, Report, Requests, Watches};
+use crate::compare;
 
 const STYLE: &str = include_str!("page.css");
 const QUANTILES: [(&str, f64); 5] =
@@ -22,6 +23,7 @@ struct Part<'a> {
     per_second: f64,
     times: &'a Distribution,
     series: &'a [Distribution],
+    arrivals: &'a [u64],
 }
 
 impl<'a> From<&'a Requests> for Part<'a> {
@@ -31,7 +33,7 @@ impl<'a> From<&'a Requests> for Part<'a> {
             Loop::Closed(count) => format!("closed loop, {count} at once"),
         };
         let (per_second, times, series) = (load.per_second, &load.latency, &load.series);
-        Part { name: &load.name, how, per_second, times, series }
+        Part { name: &load.name, how, per_second, times, series, arrivals: &load.arrivals }
     }
 }
 
@@ -39,7 +41,7 @@ impl<'a> From<&'a Watches> for Part<'a> {
     fn from(watch: &'a Watches) -> Part<'a> {
         let how = format!("delay of events at {} watchers", number(watch.watchers.into()));
         let (per_second, times, series) = (watch.per_second, &watch.delay, &watch.series);
-        Part { name: &watch.name, how, per_second, times, series }
+        Part { name: &watch.name, how, per_second, times, series, arrivals: &watch.arrivals }
     }
 }
 
@@ -59,20 +61,42 @@ pub fn html(report: &Report) -> String {
         lateness(report),
         what_was_run(report),
     ];
-    let servers = report.servers.iter().map(|server| {
-        let version = if server.version.is_empty() { "unknown version" } else { &server.version };
-        format!("{} ({})", escape(&server.endpoint), escape(version))
+    let servers = report.servers.iter().map(|server| format!("{} ({})", server.endpoint, server.title()));
+    let (seconds, date) = (number(report.seconds), date(report.environment.began));
+    page(title, &format!("{seconds} s on {date} at {}", servers.collect::<Vec<_>>().join(", ")), &sections)
+}
+
+/// Makes the page of a comparison. `servers` says what each name stands for, and begins with the server `first`.
+pub fn comparison(title: &str, first: &str, servers: &[String], lines: &[compare::Line]) -> String {
+    let rows = lines.iter().map(|line| {
+        let [low, high] = line.between;
+        vec![
+            format!("{} <small>{}</small>", escape(&line.quantity), escape(&line.server)),
+            number(line.first),
+            number(line.own),
+            format!("{:.2}", line.ratio),
+            format!("{low:.2} to {high:.2}"),
+            line.verdict().to_owned(),
+        ]
     });
+    let table = table(&["", &escape(first), "own", "ratio", "95 % between", ""], rows);
+    let section = format!(
+        "<section>{table}<p class=\"note\">The servers took turns. Values are medians of the rounds, and a ratio is the mean of \
+         the rounds' ratios to the first server.</p></section>"
+    );
+    page(if title.is_empty() { "Comparison" } else { title }, &servers.join("; "), &[section])
+}
+
+/// Puts sections, which are HTML, below a title and a line of plain text.
+fn page(title: &str, about: &str, sections: &[String]) -> String {
     // The policy lets nothing run and nothing load, even if a text got past its escapes.
     format!(
         "<!doctype html>\n<html lang=\"en\">\n<head>\n<meta charset=\"utf-8\">\n\
          <meta http-equiv=\"Content-Security-Policy\" content=\"default-src 'none'; style-src 'unsafe-inline'\">\n\
          <meta name=\"viewport\" content=\"width=device-width, initial-scale=1\">\n\
          <meta name=\"color-scheme\" content=\"light dark\">\n<title>{title}</title>\n<style>\n{STYLE}</style>\n</head>\n\
-         <body>\n<header><h1>{title}</h1>\n<p>{} s on {} at {}</p></header>\n<main>\n{}\n</main>\n</body>\n</html>\n",
-        number(report.seconds),
-        date(report.environment.began),
-        servers.collect::<Vec<_>>().join(", "),
+         <body>\n<header><h1>{title}</h1>\n<p>{}</p></header>\n<main>\n{}\n</main>\n</body>\n</html>\n",
+        escape(about),
         sections.join("\n"),
         title = escape(title),
     )
@@ -142,7 +166,7 @@ fn by_percentile(parts: &[Part<'_>]) -> String {
         line
     });
     let names: Vec<&str> = parts.iter().map(|part| part.name).collect();
-    let chart = draw("Latency by percentile", &x, &y, &lines.collect::<Vec<_>>(), &[]);
+    let chart = draw("Latency by percentile", &x, &y, &lines.collect::<Vec<_>>(), &[], &[]);
     format!(
         "<section class=\"large\"><h2>Latency by percentile</h2>{}{chart}<p class=\"note\">Each line ends with its slowest \
          request.</p></section>",
@@ -152,12 +176,13 @@ fn by_percentile(parts: &[Part<'_>]) -> String {
 
 fn over_time(report: &Report, parts: &[Part<'_>]) -> String {
     let mut html = "<div class=\"charts\">".to_owned();
+    let intervals = (report.seconds / report.interval_seconds).ceil() as usize;
+    let begin = |at: usize| at as f64 * report.interval_seconds;
+    let end = |at: usize| begin(at + 1).min(report.seconds);
+    let x = Axis::numbers(report.seconds, " s");
+    let marks: Vec<f64> = report.disturbances.iter().map(|one| one.began).collect();
     for part in parts {
-        let intervals = (report.seconds / report.interval_seconds).ceil() as usize;
-        let begin = |at: usize| at as f64 * report.interval_seconds;
-        let end = |at: usize| begin(at + 1).min(report.seconds);
         let found = |at: usize| part.series.get(at).filter(|times| times.count() > 0);
-        let x = Axis::numbers(report.seconds, " s");
         let y = Axis::times(
             (0..intervals).filter_map(found).flat_map(|times| [times.at(0.5), times.at(0.99), times.at(1.0)]),
         );
@@ -165,7 +190,7 @@ fn over_time(report: &Report, parts: &[Part<'_>]) -> String {
             let point = |at| found(at).map(|times| ((begin(at) + end(at)) / 2.0, times.at(quantile)));
             (0..intervals).map(point).collect::<Line>()
         });
-        let rate = |at| found(at).map_or(0, Distribution::count) as f64 / (end(at) - begin(at)).max(1e-9);
+        let rate = |at| part.arrivals.get(at).copied().unwrap_or(0) as f64 / (end(at) - begin(at)).max(1e-9);
         let hints: Vec<_> = (0..intervals)
             .map(|at| {
                 let span =
@@ -186,15 +211,25 @@ fn over_time(report: &Report, parts: &[Part<'_>]) -> String {
         let name = escape(part.name);
         write!(
             html,
-            "<figure><figcaption>{name} <small>{}</small></figcaption>{}{}<p class=\"key\">a second</p>{}</figure>",
+            "<figure><figcaption>{name} <small>{}</small></figcaption>{}{}<p class=\"key\">answers a second</p>{}</figure>",
             part.how,
             key(&["p50", "p99", "max"]),
-            draw(&format!("{}: latency over time", part.name), &x, &y, &lines, &hints),
-            draw(&format!("{}: rate over time", part.name), &x, &rate_axis, &[rates], &hints),
+            draw(&format!("{}: latency over time", part.name), &x, &y, &lines, &hints, &marks),
+            draw(&format!("{}: rate over time", part.name), &x, &rate_axis, &[rates], &hints, &marks),
         )
         .expect("a string takes all");
     }
-    html + "</div><p class=\"note\">A time stands where its request was due. Point at a chart for the figures of an interval.</p>"
+    if !report.memory.is_empty() {
+        let mebibytes = report.memory.iter().map(|bytes| *bytes as f64 / 1_048_576.0);
+        let y = Axis::numbers(mebibytes.clone().fold(0.0, f64::max), "");
+        let line = mebibytes.enumerate().map(|(at, value)| Some((end(at), value))).collect();
+        let chart = draw("Memory of the servers over time", &x, &y, &[line], &[], &marks);
+        html += &format!(
+            "<figure><figcaption>Memory of the servers <small>MiB</small></figcaption>{chart}</figure>"
+        );
+    }
+    html + "</div><p class=\"note\">A time stands where its request was due, and an answer counts where it came. A dashed upright \
+            line marks a command. Point at a chart for the figures of an interval.</p>"
 }
 
 /// What clients felt before, during and after each command on the timeline.
@@ -284,12 +319,17 @@ fn lateness(report: &Report) -> String {
         let row = |what: &str, of: &Distribution| {
             [format!("{} <small>{what}</small>", escape(&load.name))].into_iter().chain(times(of)).collect()
         };
-        [row("left late by", &load.departure), row("answers lay unread for", &load.unread)]
+        [
+            row("made late by", &load.own_delay),
+            row("left late by", &load.departure),
+            row("answers lay unread for", &load.unread),
+        ]
     });
     let busy = report.environment.threads_busy.iter().map(|busy| format!("{:.0} %", busy * 100.0));
     format!(
         "<section><h2>The tool itself</h2>{}<p class=\"note\">These times are part of the latencies above. If they are not \
-         small beside them, the tool or its machine was measured, too. Its threads were busy for {} of the time.</p></section>",
+         small beside them, the tool or its machine was measured, too. Only a request that was made in time and left late has \
+         waited for the server. The tool's threads were busy for {} of the time.</p></section>",
         table(&["", "p50", "p90", "p99", "p99.9", "max"], rows),
         busy.collect::<Vec<_>>().join(", ")
     )
@@ -312,7 +352,7 @@ fn what_was_run(report: &Report) -> String {
         ),
     ];
     for server in &report.servers {
-        rows.push(("Server", format!("{} {}", escape(&server.endpoint), escape(&server.version))));
+        rows.push(("Server", format!("{} {}", escape(&server.endpoint), escape(&server.title()))));
     }
     rows.extend(environment.commands.iter().map(|command| ("Command", escape(command))));
     if let Some(cost) = &report.cost {
@@ -373,6 +413,8 @@ mod tests {
             "events were not read",
             "at p50 and",
             "requests were never",
+            "(etchd, as etcd ",
+            "Memory of the servers",
         ] {
             assert!(page.contains(text), "{text}: {page}");
         }

@@ -56,6 +56,9 @@ pub struct Report {
     pub verdict: Verdict,
     /// What the servers needed, if they run on the tool's machine.
     pub cost: Option<Cost>,
+    /// The resident bytes of these servers at the end of each interval.
+    #[serde(default)]
+    pub memory: Vec<u64>,
     /// The commands of the scenario.
     pub disturbances: Vec<Disturbance>,
     /// What the disk needs by itself, if that was measured.
@@ -73,6 +76,21 @@ pub struct Server {
     pub endpoint: String,
     /// The version that the server says it has. Empty if it does not answer that.
     pub version: String,
+    /// `etchd` or `etcd`, as its metrics show, since both say the same version. Empty if they don't show it.
+    #[serde(default)]
+    pub product: String,
+}
+
+impl Server {
+    /// The product and the version, as far as they are known.
+    pub fn title(&self) -> String {
+        match (self.product.as_str(), self.version.as_str()) {
+            (_, "") => "unknown version".to_owned(),
+            ("", version) => version.to_owned(),
+            ("etcd", version) => format!("etcd {version}"),
+            (product, version) => format!("{product}, as etcd {version}"),
+        }
+    }
 }
 
 /// The machine and the settings of the tool.
@@ -156,10 +174,16 @@ pub struct Requests {
     pub latency: Distribution,
     /// From the time at which a request was due until it had left the tool.
     pub departure: Distribution,
+    /// The part of that time before the tool had made the request. The rest may be a wait for the server.
+    #[serde(default)]
+    pub own_delay: Distribution,
     /// How long answers lay in the tool's sockets until they were read, of a sample.
     pub unread: Distribution,
     /// The latencies by the interval in which the request was due.
     pub series: Vec<Distribution>,
+    /// The number of answers by the interval in which they came.
+    #[serde(default)]
+    pub arrivals: Vec<u64>,
 }
 
 /// One group of watchers.
@@ -179,6 +203,9 @@ pub struct Watches {
     pub delay: Distribution,
     /// The delays by the interval in which the write was due.
     pub series: Vec<Distribution>,
+    /// The number of events by the interval in which they came.
+    #[serde(default)]
+    pub arrivals: Vec<u64>,
     /// Events that were missing, came again or came in the wrong order.
     pub faults: Faults,
     /// How many watches ended with each error.
@@ -194,6 +221,24 @@ impl Report {
     /// False if a write, a read, a lock or an event was found to be wrong.
     pub fn is_correct(&self) -> bool {
         self.verdict.is_clean() && self.watches.iter().all(|watch| watch.faults == Faults::default())
+    }
+
+    /// Says for each load with failed requests how many they are. These are the first of the warnings.
+    pub fn refusals(&self) -> Vec<String> {
+        let refusal = |load: &Requests| {
+            let failed: u64 = load.errors.values().sum();
+            let [part, all] =
+                [failed, failed + load.latency.count()].map(|count| table::number(count as f64));
+            (failed > 0).then(|| {
+                format!("{part} of {all} requests of `{}` failed, and count in no latency", load.name)
+            })
+        };
+        self.requests.iter().filter_map(refusal).collect()
+    }
+
+    /// True if there were requests, and all of them have failed.
+    pub fn is_all_refused(&self) -> bool {
+        !self.refusals().is_empty() && self.requests.iter().all(|load| load.latency.count() == 0)
     }
 
     /// Writes the report as JSON.

@@ -22,7 +22,11 @@ pub fn report() -> Report {
         format: FORMAT,
         name: EVIL.to_owned(),
         scenario: EVIL.to_owned(),
-        servers: vec![Server { endpoint: EVIL.to_owned(), version: EVIL.to_owned() }],
+        servers: vec![Server {
+            endpoint: EVIL.to_owned(),
+            version: EVIL.to_owned(),
+            product: "etchd".to_owned(),
+        }],
         environment: Environment {
             tool: "etchd-bench".to_owned(),
             began: 1_700_000_000,
@@ -45,7 +49,9 @@ pub fn report() -> Report {
             errors: errors(),
             latency: times(100),
             departure: times(2),
+            own_delay: times(2),
             unread: times(0),
+            arrivals: vec![100],
             series: vec![times(100)],
         }],
         watches: vec![Watches {
@@ -54,6 +60,7 @@ pub fn report() -> Report {
             per_second: 10.0,
             unread: 4,
             delay: times(10),
+            arrivals: vec![10],
             series: vec![times(10), times(0)],
             faults: Faults { missing: 7, ..Faults::default() },
             errors: errors(),
@@ -61,6 +68,7 @@ pub fn report() -> Report {
         disk: Some(Disk { folder: EVIL.to_owned(), syncs: times(5) }),
         verdict: Verdict { examples: vec![EVIL.to_owned()], ..Verdict::default() },
         cost: None,
+        memory: vec![1 << 20, 2 << 20],
         disturbances: Vec::new(),
         warnings: vec![EVIL.to_owned()],
     }

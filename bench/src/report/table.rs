@@ -11,13 +11,16 @@ const QUANTILES: [(&str, f64); 5] =
 
 /// Makes the table.
 pub fn table(report: &Report) -> String {
-    let mut lines = vec![row("", "a second", QUANTILES.map(|(name, _)| name.to_owned()))];
+    let refusals = report.refusals();
+    let mut lines: Vec<String> = refusals.iter().map(|refusal| format!("warning: {refusal}")).collect();
+    lines.push(row("", "a second", QUANTILES.map(|(name, _)| name.to_owned())));
     for load in &report.requests {
         let how = match load.r#loop {
             Loop::Open(rate) => format!("open loop, {} /s", number(rate)),
             Loop::Closed(concurrency) => format!("closed loop, {concurrency} at once"),
         };
         lines.push(row(&format!("{} ({how})", load.name), &number(load.per_second), times(&load.latency)));
+        lines.push(row("  made late by", "", times(&load.own_delay)));
         lines.push(row("  left late by", "", times(&load.departure)));
         lines.push(row("  answers lay unread for", "", times(&load.unread)));
         if load.unanswered > 0 {
@@ -53,7 +56,7 @@ pub fn table(report: &Report) -> String {
     }
     let verdict = &report.verdict;
     lines.push(format!(
-        "{} acknowledged writes read back: {} lost, {} altered   {} operations on sampled keys: {} contradictions",
+        "{} acknowledged writes read back: {} lost, {} altered\n{} operations on sampled keys: {} contradictions",
         number(verdict.writes as f64),
         verdict.lost,
         verdict.altered,
@@ -64,7 +67,13 @@ pub fn table(report: &Report) -> String {
         lines.push(format!("{} times two clients held the same lock", verdict.shared_locks));
     }
     lines.extend(verdict.examples.iter().map(|text| format!("  {}", printable(text))));
-    lines.extend(report.warnings.iter().map(|warning| format!("warning: {warning}")));
+    lines.extend(
+        report
+            .warnings
+            .iter()
+            .filter(|one| !refusals.contains(one))
+            .map(|warning| format!("warning: {warning}")),
+    );
     lines.join("\n") + "\n"
 }
 
@@ -76,7 +85,7 @@ fn cost(cost: &Cost) -> String {
         number(cost.memory_bytes as f64 / 1_048_576.0)
     );
     if let Some(bytes) = cost.written_bytes_per_request {
-        write!(text, ", {} bytes written a request", number(bytes)).expect("a string takes all");
+        write!(text, ",\n  {} bytes written a request", number(bytes)).expect("a string takes all");
     }
     if let Some(syncs) = cost.syncs {
         write!(text, ", {} syncs", number(syncs as f64)).expect("a string takes all");
@@ -111,9 +120,12 @@ fn errors(errors: &BTreeMap<String, u64>, lines: &mut Vec<String>) {
 }
 
 fn row(name: &str, rate: &str, cells: [String; 5]) -> String {
-    let mut line = format!("{name:<42} {rate:>9}");
+    // A name that is too long gets a line of its own, so that the table fits into 80 columns.
+    let (above, name) =
+        if name.chars().count() > 29 { (format!("{name}\n"), "") } else { (String::new(), name) };
+    let mut line = format!("{above}{name:<29} {rate:>9}");
     for cell in cells {
-        write!(line, " {cell:>9}").expect("a string takes all");
+        write!(line, " {cell:>7}").expect("a string takes all");
     }
     line
 }
@@ -153,6 +165,19 @@ pub fn number(value: f64) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn refusals_stand_first_and_the_table_fits_a_terminal() {
+        let mut report = super::super::sample::report();
+        report.requests[0].name = "put".to_owned();
+        report.warnings = report.refusals();
+        let table = table(&report);
+        assert!(table.starts_with("warning: 3 of 103 requests of `put` failed"), "{table}");
+        assert!(
+            table.lines().all(|line| line.len() <= 80) && table.matches("warning").count() == 1,
+            "{table}"
+        );
+    }
 
     #[test]
     fn numbers_for_people() {

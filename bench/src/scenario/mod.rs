@@ -69,6 +69,12 @@ pub struct Scenario {
     /// Loads of reads with a new connection each.
     #[serde(default)]
     pub connect: Vec<Connect>,
+    /// Loads that create and delete keys.
+    #[serde(default)]
+    pub churn: Vec<Churn>,
+    /// Loads of compactions.
+    #[serde(default)]
+    pub compact: Vec<Compact>,
     /// Groups of watchers.
     #[serde(default)]
     pub watch: Vec<Watch>,
@@ -217,6 +223,9 @@ loads! {
         /// True if later requests for the same key keep its lease alive. Otherwise each makes a new one.
         #[serde(default)]
         keep_alive: bool,
+        /// Keys that are put with the same lease before the next one is granted.
+        #[serde(default = "one")]
+        keys_per_lease: u32,
     }
     /// Locks that are taken, protect a put, and are given back.
     Lock {
@@ -226,6 +235,10 @@ loads! {
     }
     /// New connections, each for a read of one key.
     Connect {}
+    /// Transactions that create a key if it is not there, and delete it otherwise.
+    Churn {}
+    /// Compactions of the whole store, each up to the revision that a read of a key saw at the one before.
+    Compact {}
 }
 
 fn one() -> u32 {
@@ -303,7 +316,7 @@ impl Scenario {
         for watch in self.watch.iter_mut().filter(|watch| watch.one_key) {
             watch.watchers = (f64::from(watch.watchers) * factor).round().max(1.0) as u32;
         }
-        let Scenario { put, get, range, txn, update, lease, lock, connect, .. } = self;
+        let Scenario { put, get, range, txn, update, lease, lock, connect, churn, .. } = self;
         let rates = (put.iter_mut().map(|load| &mut load.rate))
             .chain(get.iter_mut().map(|load| &mut load.rate))
             .chain(range.iter_mut().filter(|load| !load.pages && !load.stream).map(|load| &mut load.rate))
@@ -311,6 +324,7 @@ impl Scenario {
             .chain(update.iter_mut().map(|load| &mut load.rate))
             .chain(lease.iter_mut().map(|load| &mut load.rate))
             .chain(lock.iter_mut().map(|load| &mut load.rate))
+            .chain(churn.iter_mut().map(|load| &mut load.rate))
             .chain(connect.iter_mut().map(|load| &mut load.rate));
         rates.flatten().for_each(|rate| *rate *= factor);
         self.check()
@@ -318,7 +332,7 @@ impl Scenario {
 
     /// The rate of the load with this name; `None` if there is no such load.
     pub fn rate_mut(&mut self, name: &str) -> Option<&mut Option<f64>> {
-        let Scenario { put, get, range, txn, update, lease, lock, connect, .. } = self;
+        let Scenario { put, get, range, txn, update, lease, lock, connect, churn, compact, .. } = self;
         let all = (put.iter_mut().map(|load| ("put", &load.name, &mut load.rate)))
             .chain(get.iter_mut().map(|load| ("get", &load.name, &mut load.rate)))
             .chain(range.iter_mut().map(|load| ("range", &load.name, &mut load.rate)))
@@ -326,6 +340,8 @@ impl Scenario {
             .chain(update.iter_mut().map(|load| ("update", &load.name, &mut load.rate)))
             .chain(lease.iter_mut().map(|load| ("lease", &load.name, &mut load.rate)))
             .chain(lock.iter_mut().map(|load| ("lock", &load.name, &mut load.rate)))
+            .chain(churn.iter_mut().map(|load| ("churn", &load.name, &mut load.rate)))
+            .chain(compact.iter_mut().map(|load| ("compact", &load.name, &mut load.rate)))
             .chain(connect.iter_mut().map(|load| ("connect", &load.name, &mut load.rate)));
         let mut named = all.filter(|(kind, own, _)| own.as_deref().unwrap_or(kind) == name);
         named.next().map(|(_, _, rate)| rate)
@@ -360,6 +376,8 @@ impl Scenario {
             .chain(self.update.iter().map(|load| ("update", load.common())))
             .chain(self.lease.iter().map(|load| ("lease", load.common())))
             .chain(self.lock.iter().map(|load| ("lock", load.common())))
+            .chain(self.churn.iter().map(|load| ("churn", load.common())))
+            .chain(self.compact.iter().map(|load| ("compact", load.common())))
             .chain(self.connect.iter().map(|load| ("connect", load.common())));
         let mut names = Vec::new();
         for (kind, common) in loads {
@@ -428,14 +446,25 @@ impl Scenario {
         if ttls.into_iter().any(|ttl| ttl.0 < Duration::from_secs(1)) {
             return Err("`ttl` has to be at least 1 second, which is the unit of leases".into());
         }
-        // Keys that vanish with their leases can't be told from lost ones.
-        for lease in &self.lease {
+        if self
+            .lease
+            .iter()
+            .any(|load| load.keys_per_lease == 0 || load.keys_per_lease > 1 && load.keep_alive)
+        {
+            return Err("`keys_per_lease` has to be at least 1, and with `keep_alive` it has to be 1".into());
+        }
+        if self.gateway && !(self.churn.is_empty() && self.compact.is_empty()) {
+            return Err("[[churn]] and [[compact]] can't use the gateway".into());
+        }
+        // Keys that are deleted, or vanish with their leases, can't be told from lost ones.
+        let leased = self.lease.iter().map(|load| ("lease", &load.keys));
+        for (kind, own) in leased.chain(self.churn.iter().map(|load| ("churn", &load.keys))) {
             let written = (self.put.iter().map(|load| &load.keys))
                 .chain(self.txn.iter().map(|load| &load.keys))
                 .chain(self.update.iter().map(|load| &load.keys))
                 .chain(self.lock.iter().map(|load| &load.keys));
-            if written.into_iter().any(|keys| self.keys[keys].prefix == self.keys[&lease.keys].prefix) {
-                return Err(format!("the keys `{}` of [[lease]] are put by another load, too", lease.keys));
+            if written.into_iter().any(|keys| self.keys[keys].prefix == self.keys[own].prefix) {
+                return Err(format!("the keys `{own}` of [[{kind}]] are put by another load, too"));
             }
         }
         if self.watch.iter().any(|watch| watch.slow == Some(Size(0))) {

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use serde::de::{self, Deserialize, Deserializer, Visitor};
 
-/// A time, such as `500ms`, `10s`, `2m` or `1h`. A number without a unit means seconds.
+/// A time, such as `500ms`, `10s`, `1h` or `1m30s`. A number without a unit means seconds.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Span(pub Duration);
 
@@ -40,11 +40,21 @@ fn read(text: &str, units: &[(&str, f64)]) -> Option<f64> {
     Some(number.parse::<f64>().ok()? * factor)
 }
 
+/// Reads the seconds of one time, or the sum of several that each have a unit.
+fn read_seconds(text: &str) -> Option<f64> {
+    let unit = text.find(|c: char| c.is_ascii_alphabetic()).unwrap_or(text.len());
+    let Some(next) = text[unit..].find(|c: char| c.is_ascii_digit()) else { return read(text, &TIMES) };
+    let (first, rest) = text.split_at(unit + next);
+    // The number in `1m30` could mean anything.
+    let rest = Some(rest).filter(|rest| rest.ends_with(|c: char| c.is_ascii_alphabetic()))?;
+    Some(read(first, &TIMES)? + read_seconds(rest)?)
+}
+
 impl std::str::FromStr for Span {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Span, String> {
-        read(text, &TIMES)
+        read_seconds(text)
             .and_then(|seconds| Duration::try_from_secs_f64(seconds).ok())
             .map(Span)
             .ok_or_else(|| format!("`{text}` is no time, such as `500ms`, `10s` or `2m`"))
@@ -108,9 +118,15 @@ mod tests {
 
     #[test]
     fn units() {
-        for (text, milliseconds) in
-            [("500ms", 500), ("1.5s", 1_500), ("2m", 120_000), ("3", 3_000), ("1 h", 3_600_000)]
-        {
+        for (text, milliseconds) in [
+            ("500ms", 500),
+            ("1.5s", 1_500),
+            ("2m", 120_000),
+            ("3", 3_000),
+            ("1 h", 3_600_000),
+            ("1m30s", 90_000),
+            ("1h 2m3.5s", 3_723_500),
+        ] {
             assert_eq!(text.parse(), Ok(Span(Duration::from_millis(milliseconds))));
         }
         for (text, bytes) in [("4KiB", 4_096), ("1MB", 1_000_000), ("256", 256), ("2k", 2_048)] {
@@ -120,7 +136,7 @@ mod tests {
         for (text, why) in [("100GiB", "is too large"), ("2000MB", "is too large"), ("1 ton", "is no size")] {
             assert!(text.parse::<Size>().is_err_and(|said| said.contains(why)), "{text}");
         }
-        for text in ["", "s", "5 days", "-1s", "1.2.3s"] {
+        for text in ["", "s", "5 days", "-1s", "1.2.3s", "1m30", "1e3s"] {
             assert!(text.parse::<Span>().is_err(), "{text}");
         }
     }

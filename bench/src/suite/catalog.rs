@@ -2,10 +2,12 @@
 
 use serde_derive::Serialize;
 
+use super::Settings;
 use super::certificates::Keys;
-use super::measure::{Subject, Values, beside, clients, greedy, loads, store};
-use super::servers::Security;
+use super::measure::{Subject, Values, beside, clients, greedy, loads, rates, store};
+use super::servers::{Layout, Security};
 use crate::report::escape::printable;
+use crate::run::Target;
 
 /// What the values of a row are.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
@@ -19,6 +21,8 @@ pub enum Unit {
     PerSecond,
     /// A multiple of the same figure without the other work.
     Multiple,
+    /// A time as a multiple of a round trip between members.
+    RoundTrips,
 }
 
 /// One figure.
@@ -48,6 +52,8 @@ pub enum When {
 pub struct Measurement {
     /// Takes one turn of one server.
     pub take: fn(&mut Subject<'_>) -> Values,
+    /// Takes one turn of the floor, if the rows have one.
+    pub floor: Option<fn(&Target, &Settings) -> Values>,
     /// When it is made.
     pub when: When,
     /// The rows, in the order of the values.
@@ -58,36 +64,118 @@ pub struct Measurement {
 pub struct Group {
     /// The heading in the result.
     pub title: &'static str,
-    /// The number of members.
-    pub members: usize,
-    /// How clients reach them.
-    pub security: Security,
+    /// What the servers are like.
+    pub layout: Layout,
     /// The keys that they begin with, of the number that the user has set.
     pub keys: fn(u64) -> u64,
     /// The measurements, in their order.
     pub measurements: &'static [Measurement],
 }
 
+/// Declares measurements. After an arrow stands the load that the floor gets for the same rows.
 macro_rules! measurements {
-    ($($take:path, $when:ident { $($name:literal, $unit:ident, $meaning:literal;)+ })+) => {
+    ($($take:expr, $when:ident { $($name:literal, $unit:ident, $meaning:literal;)+ } $(=> $floor:path;)?)+) => {
         &[$(Measurement {
             take: $take,
+            floor: measurements!(@floor $($floor)?),
             when: When::$when,
             rows: &[$(Row { name: $name, unit: Unit::$unit, meaning: $meaning },)+],
         },)+]
     };
+    (@floor) => { None };
+    (@floor $floor:path) => { Some($floor) };
 }
 
-const ONE_KEY: Group =
-    Group { title: "", members: 1, security: Security::Plain, keys: |_| 1, measurements: &[] };
+/// Sends a load that the floor takes, too, to the leader.
+macro_rules! at_leader {
+    ($load:path) => {
+        |subject| $load(&subject.leader()?, subject.settings)
+    };
+}
+
+const ONE_KEY: Group = Group { title: "", layout: Layout::ALONE, keys: |_| 1, measurements: &[] };
+const THREE: Layout = Layout { members: 3, ..Layout::ALONE };
+
+const fn secure(security: Security) -> Layout {
+    Layout { security, ..Layout::ALONE }
+}
 
 /// All that the suite can measure.
 pub const GROUPS: &[Group] = &[
     Group {
+        title: "Ordinary rates",
+        measurements: measurements! {
+            at_leader!(rates::get), EachRound {
+                "open-get-p50", Microseconds, "get at 1,000 a second, one member, p50";
+                "open-get-p99", Microseconds, "get at 1,000 a second, one member, p99";
+            } => rates::get;
+            at_leader!(rates::put), EachRound {
+                "open-put-p50", Microseconds, "put at 1,000 a second, one member, p50";
+                "open-put-p99", Microseconds, "put at 1,000 a second, one member, p99";
+            } => rates::put;
+            rates::put_cpu, EachRound { "open-put-cpu", Microseconds, "CPU of a put at 1,000 a second, one member"; }
+            at_leader!(rates::busy_put), EachRound {
+                "busy-put-p50", Microseconds, "put at 10,000 a second, one member, p50";
+                "busy-put-p99", Microseconds, "put at 10,000 a second, one member, p99";
+            } => rates::busy_put;
+            at_leader!(rates::large_put), EachRound {
+                "large-put-p50", Microseconds, "put of 5 KB at 1,000 a second, one member, p50";
+                "large-put-p99", Microseconds, "put of 5 KB at 1,000 a second, one member, p99";
+            } => rates::large_put;
+            rates::large_put_cpu, EachRound { "large-put-cpu", Microseconds, "CPU of a put of 5 KB, 1,024 under way"; }
+        },
+        ..ONE_KEY
+    },
+    Group {
+        title: "Ordinary rates",
+        layout: THREE,
+        measurements: measurements! {
+            at_leader!(rates::get), EachRound {
+                "cluster-open-get-p50", Microseconds, "get at 1,000 a second, three members, p50";
+                "cluster-open-get-p99", Microseconds, "get at 1,000 a second, three members, p99";
+            } => rates::get;
+            at_leader!(rates::put), EachRound {
+                "cluster-open-put-p50", Microseconds, "put at 1,000 a second, three members, p50";
+                "cluster-open-put-p99", Microseconds, "put at 1,000 a second, three members, p99";
+            } => rates::put;
+            at_leader!(rates::busy_put), EachRound {
+                "cluster-busy-put-p50", Microseconds, "put at 10,000 a second, three members, p50";
+                "cluster-busy-put-p99", Microseconds, "put at 10,000 a second, three members, p99";
+            } => rates::busy_put;
+        },
+        ..ONE_KEY
+    },
+    Group {
+        title: "Beside compactions",
+        measurements: measurements! {
+            rates::beside_compactions, Once {
+                "compactions-p99", Microseconds, "put of 5 KB at 1,000 a second beside compactions, p99";
+                "compactions-p999", Microseconds, "put of 5 KB at 1,000 a second beside compactions, p99.9";
+                "compactions-max", Microseconds, "the slowest of these puts";
+            } => rates::long_put;
+        },
+        ..ONE_KEY
+    },
+    Group {
+        title: "Round trips between members",
+        layout: Layout { is_far: true, ..THREE },
+        measurements: measurements! {
+            rates::round_trips, Once {
+                "trips-put-leader", RoundTrips, "put at the leader, 130 a second, p50";
+                "trips-put-follower", RoundTrips, "put at a follower";
+                "trips-get-leader", RoundTrips, "get at the leader";
+                "trips-get-follower", RoundTrips, "get at a follower";
+                "trips-keepalive-leader", RoundTrips, "keepalive at the leader";
+                "trips-keepalive-follower", RoundTrips, "keepalive at a follower";
+            }
+        },
+        ..ONE_KEY
+    },
+    Group {
         title: "One key",
         measurements: measurements! {
             loads::idle, Once { "idle-cpu", Microseconds, "CPU in a second without requests"; }
-            clients::lone_get, EachRound { "lone-get-p50", Microseconds, "a lone client's get, p50"; }
+            clients::lone_get, Asked { "lone-get-p50", Microseconds, "a lone client's get, p50"; }
             loads::get, EachRound {
                 "get-hot-cpu", Microseconds, "CPU of a get of one key";
                 "get-hot-rate", PerSecond, "gets of one key";
@@ -96,7 +184,7 @@ pub const GROUPS: &[Group] = &[
                 "lone-put-p50", Microseconds, "a lone client's put, p50";
                 "lone-put-p99", Microseconds, "a lone client's put, p99";
             }
-            clients::above_disk, EachRound {
+            clients::above_disk, Asked {
                 "above-disk", Microseconds, "a lone client's put above a durable write of 4 KiB, p50";
             }
             clients::second_above_disk, Asked {
@@ -104,7 +192,11 @@ pub const GROUPS: &[Group] = &[
             }
             loads::put_hot, EachRound {
                 "put-hot-cpu", Microseconds, "CPU of a put of one key";
-                "put-hot-rate", PerSecond, "puts of one key";
+                "put-hot-rate", PerSecond, "puts of one key, 1,024 under way";
+            }
+            loads::go_put, EachRound {
+                "go-put-cpu", Microseconds, "CPU of a put of etcd's `benchmark`, 1,000 clients";
+                "go-put-rate", PerSecond, "puts of etcd's `benchmark`, 1,000 clients";
             }
         },
         ..ONE_KEY
@@ -126,7 +218,7 @@ pub const GROUPS: &[Group] = &[
                 "get-random-rate", PerSecond, "gets of random keys";
             }
             loads::put_random, EachRound {
-                "put-random-cpu", Microseconds, "CPU of a put, random key of {keys}";
+                "put-random-cpu", Microseconds, "CPU of a put, random key of {keys}, 1,024 under way";
                 "put-random-rate", PerSecond, "puts of random keys";
             }
             loads::written, Once { "written", Bytes, "written for 1,000 puts of random keys, over half as many puts as keys"; }
@@ -219,7 +311,7 @@ pub const GROUPS: &[Group] = &[
     },
     Group {
         title: "Three members",
-        members: 3,
+        layout: THREE,
         measurements: measurements! {
             loads::get, EachRound {
                 "cluster-get-cpu", Microseconds, "CPU of a linearizable get, over three members";
@@ -227,15 +319,18 @@ pub const GROUPS: &[Group] = &[
             }
             loads::put_hot, EachRound {
                 "cluster-put-cpu", Microseconds, "CPU of a put, over three members";
-                "cluster-put-rate", PerSecond, "puts, three members";
+                "cluster-put-rate", PerSecond, "puts, three members, 1,024 under way";
             }
             store::failover, EachRound { "failover", Microseconds, "time without writes after kill -9 of the leader"; }
+            store::silent_failover, EachRound {
+                "silent-failover", Microseconds, "time without writes after the leader falls silent";
+            }
         },
         ..ONE_KEY
     },
     Group {
         title: "TLS",
-        security: Security::Tls,
+        layout: secure(Security::Tls),
         measurements: measurements! {
             loads::put_hot, EachRound {
                 "tls-put-cpu", Microseconds, "CPU of a put over TLS";
@@ -246,7 +341,7 @@ pub const GROUPS: &[Group] = &[
     },
     Group {
         title: "TLS",
-        security: Security::Token,
+        layout: secure(Security::Token),
         measurements: measurements! {
             loads::put_hot, EachRound {
                 "token-put-cpu", Microseconds, "CPU of a put over TLS with a token";
@@ -257,7 +352,7 @@ pub const GROUPS: &[Group] = &[
     },
     Group {
         title: "TLS",
-        security: Security::Mutual(Keys::P256),
+        layout: secure(Security::Mutual(Keys::P256)),
         measurements: measurements! {
             clients::crowd, EachRound {
                 "crowd-p256-cpu", Microseconds, "CPU for 1,000 clients that connect at once with P-256 certificates";
@@ -269,7 +364,7 @@ pub const GROUPS: &[Group] = &[
     },
     Group {
         title: "TLS",
-        security: Security::Mutual(Keys::Rsa),
+        layout: secure(Security::Mutual(Keys::Rsa)),
         measurements: measurements! {
             clients::crowd, Asked {
                 "crowd-rsa-cpu", Microseconds, "CPU for 1,000 clients that connect at once with RSA 2048 certificates";

@@ -13,7 +13,8 @@ use crate::control::Control;
 use crate::cost::{Difference, Sample};
 use crate::load::kinds::{Call, Kind, Times};
 use crate::load::plan::Share;
-use crate::load::{Nanos, Pace, Role, Source, Watchers, Worker};
+use crate::load::{Nanos, Pace, Record, Role, Source, Watchers, Worker};
+use crate::report::Distribution;
 use crate::report::escape::printable;
 use crate::run::Target;
 use crate::threads::{self, Clock, Orders};
@@ -27,6 +28,9 @@ const GRACE: Duration = Duration::from_secs(60);
 const REST: Duration = Duration::from_millis(120);
 /// The longest wait for that.
 const REST_WAIT_MAX: Duration = Duration::from_secs(30);
+
+/// Connections of an open loop.
+const OPEN_CONNECTIONS: u32 = 4;
 
 /// What etcd answers when a write takes more than seven seconds.
 const TIMED_OUT: &str = "etcdserver: request timed out";
@@ -152,22 +156,57 @@ pub fn exchange(
     shape: Shape,
     until: Until,
 ) -> Result<(u64, f64, Sample), String> {
-    let endpoint = &target.endpoints[0];
-    let token = Control::open(endpoint, &target.access)?.token().map(str::to_owned);
-    let (before, wrong) = (OnceLock::new(), AtomicU64::new(0));
-    let common = Arc::new(Common { requests: requests.clone(), pids: pids.to_vec(), before, wrong });
     let (total, duration) = match until {
         Until::Count(count) => (count, LONG),
         Until::Time(duration) => (u64::MAX, duration),
     };
-    let threads = target.threads.min(shape.connections);
+    let pace = |share: Share| Pace::closed(share.of(shape.connections) * shape.streams);
+    let Sent { answered, seconds, before, .. } =
+        run(target, pids, requests, shape.connections, (total, duration), pace)?;
+    Ok((answered, seconds, before))
+}
+
+/// Sends so many requests in an open loop, `rate` of them in a second, and gives their latencies.
+///
+/// # Errors
+/// As [`send`].
+pub fn at_rate(target: &Target, requests: &Requests, rate: f64, count: u64) -> Result<Distribution, String> {
+    let interval = 1e9 / rate;
+    let pace =
+        |share: Share| Pace::open(f64::from(share.thread) * interval, f64::from(share.threads) * interval);
+    let duration = Duration::from_secs_f64(count as f64 / rate);
+    let sent = run(target, &[], requests, OPEN_CONNECTIONS, (count, duration), pace)?;
+    Ok(Distribution::from(&sent.record.latency))
+}
+
+/// What a load has left.
+struct Sent {
+    answered: u64,
+    seconds: f64,
+    before: Sample,
+    record: Record,
+}
+
+/// Sends requests at the pace of each thread, until `total` were sent or `duration` is over.
+fn run(
+    target: &Target,
+    pids: &[u32],
+    requests: &Requests,
+    connections: u32,
+    (total, duration): (u64, Duration),
+    pace: impl Fn(Share) -> Pace,
+) -> Result<Sent, String> {
+    let endpoint = &target.endpoints[0];
+    let token = Control::open(endpoint, &target.access)?.token().map(str::to_owned);
+    let (before, wrong) = (OnceLock::new(), AtomicU64::new(0));
+    let common = Arc::new(Common { requests: requests.clone(), pids: pids.to_vec(), before, wrong });
+    let threads = target.threads.min(connections);
     let workers = (0..threads).map(|thread| {
-        let connections = Share { thread, threads, run: 0 }.of(shape.connections);
+        let share = Share { thread, threads, run: 0 };
         let headers = || Headers::new(&endpoint.authority, endpoint.is_secure, token.as_deref());
-        let links = (0..connections).map(|_| (headers(), Role::Shared)).collect();
+        let links = (0..share.of(connections)).map(|_| (headers(), Role::Shared)).collect();
         let (next, step) = (u64::from(thread), u64::from(threads));
-        let pace =
-            Pace::closed(connections * shape.streams).at_most(total.saturating_sub(next).div_ceil(step));
+        let pace = pace(share).at_most(total.saturating_sub(next).div_ceil(step));
         let kind = Box::new(Numbered { common: common.clone(), next, step });
         Worker::new(links, vec![Source { kind, pace, is_fresh: false }], Watchers::new(0, 0))
     });
@@ -187,7 +226,7 @@ pub fn exchange(
     let done = threads::run(workers.collect(), Clock::new(), &orders, &channel().0)?;
     let begin = begins.recv().map_err(|_| "the load has not begun")?;
     let seconds = (done.iter().map(|done| done.end).max().unwrap_or(begin) - begin) as f64 / 1e9;
-    let mut answered = 0;
+    let (mut answered, mut all) = (0, Record::default());
     for mut record in
         done.into_iter().flat_map(|done| done.worker.finish(done.end, &Default::default()).loads)
     {
@@ -201,12 +240,13 @@ pub fn exchange(
             return Err(format!("{} requests were never answered", record.unanswered));
         }
         answered += record.latency.len();
+        all.add(&record);
     }
     if let wrong @ 1.. = common.wrong.load(Ordering::Relaxed) {
         return Err(format!("{wrong} of {answered} answers are wrong"));
     }
     let before = common.before.get().ok_or("the time was too short for a single request")?;
-    Ok((answered, seconds, before.clone()))
+    Ok(Sent { answered, seconds, before: before.clone(), record: all })
 }
 
 /// Makes the request with this number and waits for its answer. Gives the microseconds that it took.

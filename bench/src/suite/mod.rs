@@ -9,11 +9,14 @@
 pub mod catalog;
 pub mod certificates;
 mod drive;
+mod floor;
 pub mod folder;
 pub mod machine;
 mod measure;
 pub mod page;
 pub mod picture;
+mod published;
+mod relay;
 mod requests;
 pub mod result;
 pub mod servers;
@@ -24,6 +27,8 @@ use std::time::Duration;
 use crate::report::table::number;
 use crate::system;
 use catalog::{GROUPS, Group, Measurement, Selection, When};
+use floor::with_floor;
+use folder::Folder;
 use measure::Subject;
 use result::Figure;
 use servers::{Cluster, Program};
@@ -40,6 +45,8 @@ pub struct Settings {
     pub threads: u32,
     /// Where the servers' data are.
     pub folder: PathBuf,
+    /// etcd's own `benchmark`, if it is there.
+    pub benchmark: Option<PathBuf>,
 }
 
 /// Measures the selected rows, and gives each to `look` as soon as it is known.
@@ -62,7 +69,7 @@ pub fn run(
                 subjects =
                     programs.iter().map(|one| start(one, group, settings)).collect::<Result<_, _>>()?;
             }
-            let taken = in_turns(measurement, programs, &mut subjects, settings);
+            let taken = in_turns(group, measurement, programs, &mut subjects, settings);
             check_interrupt()?;
             if taken.is_err() {
                 // Nobody knows in what state the servers are, so the next measurement gets new ones.
@@ -71,12 +78,14 @@ pub fn run(
             for (at, row) in
                 measurement.rows.iter().enumerate().filter(|(_, row)| selection.has(measurement, row))
             {
-                let of_row = |rounds: &Vec<Vec<f64>>| rounds.iter().map(|values| values[at]).collect();
+                let of_row =
+                    |rounds: &Rounds| -> Vec<f64> { rounds.iter().map(|values| values[at]).collect() };
                 let figure = Figure {
                     group: group.title,
                     row,
                     meaning: row.meaning.replace("{keys}", &number((group.keys)(settings.keys) as f64)),
-                    values: taken.iter().flatten().map(of_row).collect(),
+                    values: taken.iter().flat_map(|taken| &taken.servers).map(of_row).collect(),
+                    floor: taken.iter().flat_map(|taken| of_row(&taken.floor)).collect(),
                     error: taken.as_ref().err().cloned(),
                 };
                 look(figure);
@@ -91,20 +100,30 @@ fn check_interrupt() -> Result<(), String> {
 }
 
 fn start<'a>(program: &Program, group: &Group, settings: &'a Settings) -> Result<Subject<'a>, String> {
-    let started = Cluster::start(program, group.members, group.security, &settings.folder)
+    let started = Cluster::start(program, group.layout, &settings.folder)
         .and_then(|cluster| Subject::new(cluster, settings, (group.keys)(settings.keys)));
     check_interrupt()?;
     started.map_err(|why| format!("{}: {why}", program.name))
 }
 
-/// The values of each server in each round.
+/// The values of a measurement's rows in each round.
+type Rounds = Vec<Vec<f64>>;
+
+/// What a measurement has given.
+struct Taken {
+    servers: Vec<Rounds>,
+    /// It is empty for a measurement without a floor.
+    floor: Rounds,
+}
+
 fn in_turns(
+    group: &Group,
     measurement: &Measurement,
     programs: &[Program],
     subjects: &mut [Subject<'_>],
     settings: &Settings,
-) -> Result<Vec<Vec<Vec<f64>>>, String> {
-    let mut taken = vec![Vec::new(); subjects.len()];
+) -> Result<Taken, String> {
+    let mut taken = Taken { servers: vec![Vec::new(); subjects.len()], floor: Vec::new() };
     for round in 0..if measurement.when == When::Once { 1 } else { settings.rounds as usize } {
         for turn in 0..subjects.len() {
             check_interrupt()?;
@@ -114,7 +133,17 @@ fn in_turns(
             let values = (measurement.take)(subject);
             // The last words of a server say more than the lost connection.
             let values = subject.cluster.check().and(values);
-            taken[at].push(values.map_err(|why| format!("{}: {why}", programs[at].name))?);
+            taken.servers[at].push(values.map_err(|why| format!("{}: {why}", programs[at].name))?);
+            if measurement.floor.is_some() {
+                // What a server puts off would disturb the next one's latencies.
+                drive::at_rest(&subject.cluster.pids());
+            }
+        }
+        if let Some(load) = measurement.floor {
+            let (members, folder) = (group.layout.members, Folder::new(&settings.folder)?);
+            taken
+                .floor
+                .push(with_floor(members, folder.path(), settings.threads, |floor| load(floor, settings))?);
         }
     }
     Ok(taken)

@@ -1,18 +1,25 @@
 //! The result of the suite in Markdown.
 
-use super::result::{Figure, Results, factor};
+use super::measure::rates::{LONG_TIMES, large_keys};
+use super::published::{Gain, value};
+use super::result::{Figure, Results};
 use crate::report::table::{number, time};
 
 /// The rows that a short table and the picture show.
-const HEADLINES: [&str; 10] = [
-    "put-hot-rate",
-    "cluster-put-rate",
+const HEADLINES: [&str; 15] = [
+    "cluster-open-put-p50",
+    "cluster-open-put-p99",
+    "cluster-open-get-p50",
+    "open-put-p50",
+    "compactions-p999",
+    "failover",
+    "silent-failover",
+    "open-put-cpu",
+    "go-put-cpu",
+    "large-put-cpu",
     "put-random-cpu",
-    "put-new-cpu",
-    "get-random-cpu",
+    "cluster-put-rate",
     "list-cpu",
-    "watch-cpu",
-    "lone-put-p99",
     "start-time",
     "memory-started",
 ];
@@ -46,7 +53,9 @@ fn table(results: &Results, figures: &[&Figure], is_full: bool) -> String {
     let (count, names) = (results.servers.len(), results.servers.iter().map(|server| escape(&server.name)));
     let mut heads: Vec<String> = is_full.then(|| "row".to_owned()).into_iter().collect();
     heads.push("figure".to_owned());
-    heads.extend(names.clone().chain(names.skip(1).map(|name| format!("gain of {name}"))));
+    let has_floor = figures.iter().any(|figure| !figure.floor.is_empty());
+    heads.extend(names.clone().chain(has_floor.then(|| "floor".to_owned())));
+    heads.extend(names.skip(1).map(|name| format!("gain of {name}")));
     let mut text = line(heads.clone()) + &"|---".repeat(heads.len()) + "|\n";
     for figure in figures {
         let mut cells: Vec<String> = is_full.then(|| format!("`{}`", figure.row.name)).into_iter().collect();
@@ -54,14 +63,11 @@ fn table(results: &Results, figures: &[&Figure], is_full: bool) -> String {
             None => figure.meaning.clone(),
             Some(why) => format!("{}. **Failed:** {}", figure.meaning, escape(why)),
         });
-        cells.extend((0..count).map(|server| figure.value(server).replace(" us", " µs")));
-        cells.extend((1..count).map(|server| match figure.gain(server, 0) {
-            Some(gain) if !is_full && gain.between.is_some() && !gain.is_different() => {
-                factor(gain.mean) + " (noise)"
-            }
-            Some(gain) if !is_full => factor(gain.mean),
-            _ => figure.verdict(server, 0),
-        }));
+        let rounds = (0..count).map(|server| figure.values.get(server).map_or(&[][..], Vec::as_slice));
+        let rounds = rounds.chain(has_floor.then_some(&figure.floor[..]));
+        cells.extend(rounds.map(|rounds| value(figure.row.unit, rounds)));
+        let gains = (1..count).map(|server| Gain::of(figure, server));
+        cells.extend(gains.map(|gain| gain.map_or("-".to_owned(), |gain| gain.text(is_full))));
         text += &line(cells);
     }
     text
@@ -74,7 +80,7 @@ pub fn page(results: &Results, picture: Option<&str>) -> String {
     let mut text = format!(
         "# Figures\n\n`etchd-bench suite` wrote this page on {}. A gain says how many times better a server is than {first}.\n\
          The true gain lies between the bounds in brackets with a probability of 95 %. `noise` marks a difference that the\n\
-         rounds can't tell from none.\n",
+         rounds can't tell from none. The floor is a bare server that only receives, writes durably and answers.\n",
         machine.date
     );
     if let Some(picture) = picture {
@@ -103,11 +109,16 @@ pub fn page(results: &Results, picture: Option<&str>) -> String {
          A write of 4 KiB with its sync took {} at p50 and {} at p99. The tool and all members share this machine.\n\n\
          ## Method\n\n\
          - Each group of rows begins with new servers. Beside their addresses they get `--log-level=error` and a quota of 8 GiB.\n\
-         - The servers take turns for {rounds} rounds, and a value is the median of the rounds. A gain is the geometric mean of the\n  \
-           rounds' ratios. A gain without bounds was measured once.\n\
-         - Loads are closed loops of 64 connections with 16 requests each. Counts and pages come 4 at a time, and lists one at a\n  \
+         - The servers take turns for {rounds} rounds, and a value is the median of the rounds, with two digits. A gain is the\n  \
+           quotient of the values shown, and its bounds come from the rounds' ratios. A gain without bounds was measured once.\n  \
+           `about` marks such a gain, and one whose bounds are more than a factor of two apart. From 2 on it is cut to one digit.\n\
+         - A load with a rate is an open loop over 4 connections, whose latencies count from the moment at which a request was due.\n  \
+           It lasts {} s. Beside compactions it lasts {} s, puts {} keys, and meets three compactions, which the floor does not have.\n\
+         - The floor writes with `O_DIRECT` and `O_DSYNC`. With three members it also waits for one of two followers.\n\
+         - For the rows on round trips, relays between the members make a round trip take 20 ms. A silent leader got SIGSTOP.\n\
+         - Other loads are closed loops of 64 connections with 16 requests each. Counts and pages come 4 at a time, and lists one at a\n  \
            time. Threads of the tool: {threads}. In a cluster the loads go to the leader.\n\
-         - A load lasts {seconds} s. Loads that change a large store are the same for all servers: {} puts, or twice as many keys\n  \
+         - A closed loop lasts {seconds} s. Loads that change a large store are the same for all servers: {} puts, or twice as many keys\n  \
            in transactions.\n\
          - Keys look like `/registry/pods/ns123/pod-00001234` and come in scattered order. Values have 256 random bytes.\n\
          - CPU is that of all threads of all members, in user space and in the kernel. It counts from the first request until the\n  \
@@ -124,6 +135,9 @@ pub fn page(results: &Results, picture: Option<&str>) -> String {
         machine.busy * 100.0,
         time(machine.sync_us[0]).replace(" us", " µs"),
         time(machine.sync_us[1]).replace(" us", " µs"),
+        number(2.0 * seconds),
+        number(f64::from(LONG_TIMES) * seconds),
+        number(large_keys(*keys) as f64),
         number((keys / 5) as f64),
     )
 }
@@ -174,7 +188,7 @@ pub(super) mod tests {
     fn only_what_is_between_the_marks_changes() {
         let new = with_headlines(&format!("head\n{}\nold\n{}\ntail", MARKS[0], MARKS[1]), &results());
         let table = "| figure | a | \\<b\\>\\| | gain of \\<b\\>\\| |\n|---|---|---|---|\n\
-                     | CPU of a listed key, {keys} at once | 9.00 µs | 3.00 µs | 3.00 |\n";
+                     | CPU of a listed key, {keys} at once | 9 µs | 3 µs | about 3 |\n";
         assert_eq!(new, Ok(format!("head\n{}\n\n{table}\n{}\ntail", MARKS[0], MARKS[1])));
         assert!(with_headlines(MARKS[0], &results()).is_err());
     }
@@ -182,7 +196,7 @@ pub(super) mod tests {
     #[test]
     fn a_failure_is_told_as_text() {
         let page = page(&results(), Some("a b).svg"));
-        assert!(page.contains("| `files` | files a key | 6 B | 3 B | 2.00 |"), "{page}");
+        assert!(page.contains("| `files` | files a key | 6 B | 3 B | about 2 |"), "{page}");
         assert!(
             page.contains("**Failed:** a\\|b \\# c | - | - | - |") && page.contains("(a%20b%29.svg)"),
             "{page}"

@@ -1,13 +1,14 @@
 //! The main gains of the suite as bars, in an SVG file for light and for dark pages.
 
 use super::page::headlines;
-use super::result::{Results, factor};
+use super::published::Gain;
+use super::result::{Figure, Results};
 use crate::report::escape::escape;
 
 const WIDTH: f64 = 640.0;
 const MARGIN: f64 = 16.0;
 /// The room at the right of the longest bar, for its number.
-const NUMBER_WIDTH: f64 = 110.0;
+const NUMBER_WIDTH: f64 = 170.0;
 const LINE: f64 = 19.0;
 /// It has a background of its own, because a page may be dark where the browser is not.
 const STYLE: &str = "text{font:13px system-ui,sans-serif;fill:#1c2024}.title{font-size:15px;font-weight:600}\
@@ -18,21 +19,23 @@ const STYLE: &str = "text{font:13px system-ui,sans-serif;fill:#1c2024}.title{fon
 /// Draws a bar for each server in each row of the short table. The bar of the first server has the length 1.
 pub fn picture(results: &Results) -> String {
     let (figures, servers) = (headlines(results), &results.servers);
-    let gains = |figure: &super::result::Figure| -> Vec<(usize, f64)> {
-        (0..servers.len()).filter_map(|server| Some((server, figure.gain(server, 0)?.mean))).collect()
+    let gains = |figure: &Figure| -> Vec<(usize, Gain)> {
+        (0..servers.len()).filter_map(|server| Some((server, Gain::of(figure, server)?))).collect()
     };
-    let longest = figures.iter().flat_map(|figure| gains(figure)).fold(1.0, |most, (_, gain)| gain.max(most));
+    let longest =
+        figures.iter().flat_map(|one| gains(one)).fold(1.0, |most, (_, gain)| gain.quotient.max(most));
     let title = escape(&format!("How many times better than {}", servers[0].name));
     let mut body = format!("<text class=\"title\" x=\"{MARGIN}\" y=\"28\">{title}</text>\n");
     let mut y = 38.0;
     for figure in figures {
         y += LINE;
-        body += &format!("<text x=\"{MARGIN}\" y=\"{y}\">{}</text>\n", escape(&figure.meaning));
+        body +=
+            &format!("<text x=\"{MARGIN}\" y=\"{y}\">{}</text>\n", escape(&figure.meaning.replace('`', "")));
         y += 5.0;
         for (server, gain) in gains(figure) {
-            let width = gain / longest * (WIDTH - 2.0 * MARGIN - NUMBER_WIDTH);
+            let width = gain.quotient / longest * (WIDTH - 2.0 * MARGIN - NUMBER_WIDTH);
             let color = if server == 0 { 0 } else { 1 + (server - 1) % 3 };
-            let times = if server == 0 { "1".to_owned() } else { factor(gain) };
+            let times = if server == 0 { "1".to_owned() } else { gain.text(false) };
             body += &format!(
                 "<rect class=\"c{color}\" x=\"{MARGIN}\" y=\"{y}\" width=\"{width:.1}\" height=\"12\" rx=\"2\"/>\
                  <text x=\"{:.1}\" y=\"{}\">{times} {}</text>\n",
@@ -61,7 +64,7 @@ mod tests {
         let bars = svg.lines().filter(|line| line.starts_with("<rect class=\"c"));
         let widths: Vec<&str> =
             bars.filter_map(|bar| bar.split("width=\"").nth(1)?.split('"').next()).collect();
-        assert_eq!(widths, ["166.0", "498.0"]);
-        assert!(svg.contains(">3.00 &lt;b&gt;|<") && !svg.contains("<b>"), "{svg}");
+        assert_eq!(widths, ["146.0", "438.0"]);
+        assert!(svg.contains(">about 3 &lt;b&gt;|<") && !svg.contains("<b>"), "{svg}");
     }
 }

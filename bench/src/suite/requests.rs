@@ -55,6 +55,13 @@ pub struct Requests {
     pub may_time_out: bool,
 }
 
+impl Requests {
+    /// The same requests, for which any answer with a revision is right.
+    pub fn of_any_value(self) -> Requests {
+        Requests { is_right: Arc::new(|_, answer| revision(answer) > 0), ..self }
+    }
+}
+
 /// The key of each request.
 #[derive(Clone, Copy)]
 pub enum Which {

@@ -51,6 +51,8 @@ pub struct Figure {
     pub meaning: String,
     /// The value of each server in each round. It is empty after an error.
     pub values: Vec<Vec<f64>>,
+    /// The value of the floor in each round. It is empty for a row that has no floor.
+    pub floor: Vec<f64>,
     /// Why it could not be measured.
     pub error: Option<String>,
 }
@@ -58,7 +60,15 @@ pub struct Figure {
 impl Figure {
     /// The median of a server with its unit, or a dash if it has none.
     pub fn value(&self, server: usize) -> String {
-        let value = self.values.get(server).map_or(f64::NAN, |rounds| median(rounds));
+        self.with_unit(self.values.get(server).map_or(f64::NAN, |rounds| median(rounds)))
+    }
+
+    /// The median of the floor with its unit, or a dash if it has none.
+    pub fn floor_value(&self) -> String {
+        self.with_unit(median(&self.floor))
+    }
+
+    fn with_unit(&self, value: f64) -> String {
         match self.row.unit {
             _ if !value.is_finite() => "-".to_owned(),
             Unit::Microseconds if (0.0..1.0).contains(&value) => format!("{:.0} ns", value * 1e3),
@@ -67,6 +77,7 @@ impl Figure {
             Unit::Bytes => format!("{} B", number(value)),
             Unit::PerSecond => format!("{} /s", number(value)),
             Unit::Multiple => format!("{value:.2} x"),
+            Unit::RoundTrips => format!("{value:.2} trips"),
         }
     }
 
@@ -99,7 +110,14 @@ pub(super) mod tests {
         let mut rows = GROUPS.iter().flat_map(|group| group.measurements).flat_map(|one| one.rows);
         let row = rows.find(|row| row.name == name).expect("it is a row");
         let values = values.iter().map(|rounds| rounds.to_vec()).collect();
-        Figure { group: "Group", row, meaning: row.meaning.to_owned(), values, error: None }
+        Figure {
+            group: "Group",
+            row,
+            meaning: row.meaning.to_owned(),
+            values,
+            floor: Vec::new(),
+            error: None,
+        }
     }
 
     #[test]

@@ -16,6 +16,7 @@ use socket2::{Domain, Socket, Type};
 
 use super::certificates::{Certificates, Keys};
 use super::folder::Folder;
+use super::relay::Relay;
 use crate::control::{Access, ClientSettings, Control, Endpoint, Login};
 use crate::report::escape::printable;
 use crate::run::Target;
@@ -76,6 +77,22 @@ pub enum Security {
     Mutual(Keys),
 }
 
+/// What a cluster is like.
+#[derive(Clone, Copy)]
+pub struct Layout {
+    /// The number of members.
+    pub members: usize,
+    /// True if the members reach each other through a [`Relay`].
+    pub is_far: bool,
+    /// How clients reach them.
+    pub security: Security,
+}
+
+impl Layout {
+    /// One member without TLS.
+    pub const ALONE: Layout = Layout { members: 1, is_far: false, security: Security::Plain };
+}
+
 struct Member {
     flags: Vec<OsString>,
     endpoint: Endpoint,
@@ -120,21 +137,18 @@ pub struct Cluster {
     _certificates: Option<Certificates>,
     /// Keeps the members' ports free while a member does not run.
     _ports: Vec<Socket>,
+    _relays: Vec<Relay>,
     settings: ClientSettings,
     login: Option<Login>,
 }
 
 impl Cluster {
-    /// Starts so many members with empty data directories in `parent`, and waits until each of them serves.
+    /// Starts members with empty data directories in `parent`, and waits until each of them serves.
     ///
     /// # Errors
     /// Says why they don't.
-    pub fn start(
-        program: &Program,
-        count: usize,
-        security: Security,
-        parent: &Path,
-    ) -> Result<Cluster, String> {
+    pub fn start(program: &Program, layout: Layout, parent: &Path) -> Result<Cluster, String> {
+        let Layout { members: count, is_far, security } = layout;
         let folder = Folder::new(parent)?;
         let certificates = match security {
             Security::Plain => None,
@@ -153,7 +167,15 @@ impl Cluster {
         }
         let reserved: Result<(Vec<_>, Vec<_>), _> = (0..2 * count).map(|_| reserve_port()).collect();
         let (holders, ports) = reserved.map_err(|error| format!("no free port: {error}"))?;
-        let peer = |number: usize| format!("http://127.0.0.1:{}", ports[count + number]);
+        let relays: Result<Vec<_>, _> =
+            ports[count..].iter().filter(|_| is_far).copied().map(Relay::to).collect();
+        let relays = relays.map_err(|error| format!("no free port: {error}"))?;
+        let peer = |number: usize| {
+            format!(
+                "http://127.0.0.1:{}",
+                relays.get(number).map_or(ports[count + number], |relay| relay.port)
+            )
+        };
         let peers: Vec<String> = (0..count).map(|number| format!("m{number}={}", peer(number))).collect();
         let mut members = Vec::new();
         for (number, port) in ports[..count].iter().enumerate() {
@@ -162,7 +184,7 @@ impl Cluster {
                 format!("--name=m{number}"),
                 format!("--listen-client-urls={url}"),
                 format!("--advertise-client-urls={url}"),
-                format!("--listen-peer-urls={}", peer(number)),
+                format!("--listen-peer-urls=http://127.0.0.1:{}", ports[count + number]),
                 format!("--initial-advertise-peer-urls={}", peer(number)),
                 format!("--initial-cluster={}", peers.join(",")),
                 format!("--quota-backend-bytes={QUOTA_BYTES}"),
@@ -185,6 +207,7 @@ impl Cluster {
             folder,
             _certificates: certificates,
             _ports: holders,
+            _relays: relays,
             settings,
             login: None,
         };
@@ -201,7 +224,7 @@ impl Cluster {
     /// # Errors
     /// Says why it does not serve.
     pub fn another(&self, parent: &Path) -> Result<Cluster, String> {
-        Cluster::start(&self.program, 1, Security::Plain, parent)
+        Cluster::start(&self.program, Layout::ALONE, parent)
     }
 
     fn spawn(&mut self, member: usize) -> Result<(), String> {
@@ -258,6 +281,11 @@ impl Cluster {
     /// Ends a member as `kill -9` does.
     pub fn kill(&mut self, member: usize) {
         self.members[member].kill();
+    }
+
+    /// Stops a member without closing its connections, as if its machine had failed. Only [`Cluster::kill`] ends that.
+    pub fn freeze(&self, member: usize) {
+        self.members[member].child.iter().for_each(system::freeze);
     }
 
     /// Starts a member again that was killed, and gives the time until it serves.
@@ -332,7 +360,7 @@ mod tests {
         let parent = outer.path().join("a b$(exit 1);'");
         std::fs::create_dir(&parent).expect("it is new");
         let command = "sh -c 'shift 9; echo \"$#: ${1%/*/*}\"; exit 3' sh".to_owned();
-        let started = Cluster::start(&Program { name: "x".into(), command }, 1, Security::Plain, &parent);
+        let started = Cluster::start(&Program { name: "x".into(), command }, Layout::ALONE, &parent);
         let said = format!("1: {}", parent.display());
         let expected = format!("the server has ended with exit status: 3\n  {}", printable(&said));
         assert_eq!(started.err(), Some(expected));

@@ -17,6 +17,9 @@ pub struct Lease {
     ttl_seconds: u64,
     /// The leases by key, if they are kept alive.
     kept: Option<HashMap<u64, i64, RandomState>>,
+    keys_per_lease: u32,
+    /// The newest lease, and the number of further keys that are put with it.
+    shared: (i64, u32),
     calls: Slots<Registering>,
 }
 
@@ -36,19 +39,37 @@ enum Step {
 
 impl Lease {
     /// Leases that last for so many seconds.
-    pub fn new(put: Put, ttl_seconds: u64, is_kept: bool) -> Lease {
-        Lease { put, ttl_seconds, kept: is_kept.then(HashMap::default), calls: Slots::default() }
+    pub fn new(put: Put, ttl_seconds: u64, is_kept: bool, keys_per_lease: u32) -> Lease {
+        Lease {
+            put,
+            ttl_seconds,
+            kept: is_kept.then(HashMap::default),
+            keys_per_lease,
+            shared: (0, 0),
+            calls: Slots::default(),
+        }
     }
 
     fn grant(&self, note: u64, message: &mut Vec<u8>) -> Call {
         put_uint_field(message, 1, self.ttl_seconds);
         Call { path: path::GRANT, note }
     }
+
+    fn put_with(&self, lease: i64, (key, due): (u64, Nanos), note: u64, message: &mut Vec<u8>) -> Call {
+        self.put.write(key, due, message);
+        put_int_field(message, 3, lease);
+        Call { path: path::PUT, note }
+    }
 }
 
 impl Kind for Lease {
     fn begin(&mut self, due: Nanos, message: &mut Vec<u8>) -> Call {
         let key = self.put.picker.pick();
+        if let (lease, left @ 1..) = self.shared {
+            self.shared.1 = left - 1;
+            let note = self.calls.add(Registering { key, due, lease, step: Step::Put });
+            return self.put_with(lease, (key, due), note, message);
+        }
         let kept = self.kept.as_ref().and_then(|kept| kept.get(&key)).copied();
         let step = if kept.is_some() { Step::KeepAlive } else { Step::Grant };
         let note = self.calls.add(Registering { key, due, lease: kept.unwrap_or(0), step });
@@ -79,9 +100,8 @@ impl Kind for Lease {
         match step {
             Step::Grant if is_ok => {
                 self.calls.get(note).step = Step::Put;
-                self.put.write(key, due, message);
-                put_int_field(message, 3, lease);
-                return Some(Call { path: path::PUT, note });
+                self.shared = (lease, self.keys_per_lease - 1);
+                return Some(self.put_with(lease, (key, due), note, message));
             }
             Step::KeepAlive if is_ok && lease == 0 => {
                 self.calls.get(note).step = Step::Grant;
@@ -92,6 +112,8 @@ impl Kind for Lease {
                     kept.insert(key, lease);
                 }
             }
+            // The lease may be over.
+            Step::Put => self.shared.1 = 0,
             _ => {}
         }
         self.calls.remove(note);

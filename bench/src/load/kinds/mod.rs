@@ -6,6 +6,7 @@ mod range;
 mod single;
 pub mod slots;
 mod transactions;
+mod upkeep;
 
 use etchd_protocol::wire::protobuf::{Reader, Value};
 
@@ -18,6 +19,7 @@ pub use locks::Lock;
 pub use range::{Range, Reads};
 pub use single::{Get, Put, write_operation};
 pub use transactions::{Fill, Txn, Update};
+pub use upkeep::{Churn, Compact};
 
 /// The paths of the calls.
 pub mod path {
@@ -26,6 +28,7 @@ pub mod path {
     pub const RANGE: &str = "/etcdserverpb.KV/Range";
     pub const RANGE_STREAM: &str = "/etcdserverpb.KV/RangeStream";
     pub const TXN: &str = "/etcdserverpb.KV/Txn";
+    pub const COMPACT: &str = "/etcdserverpb.KV/Compact";
     pub const WATCH: &str = "/etcdserverpb.Watch/Watch";
     pub const GRANT: &str = "/etcdserverpb.Lease/LeaseGrant";
     pub const KEEP_ALIVE: &str = "/etcdserverpb.Lease/LeaseKeepAlive";

@@ -1,5 +1,6 @@
 //! What a server needs for many requests of one kind.
 
+use std::process::{Command, Stdio};
 use std::sync::mpsc::channel;
 use std::time::Instant;
 
@@ -46,6 +47,27 @@ pub fn idle(subject: &mut Subject<'_>) -> Values {
 /// CPU and rate of puts of one key.
 pub fn put_hot(subject: &mut Subject<'_>) -> Values {
     subject.send(&puts(Which::Hot, VALUE_BYTES), MANY, subject.a_while()).map(cpu_and_rate)
+}
+
+/// CPU and rate of the puts of etcd's own `benchmark`, which uses etcd's Go client. Without that program there are no values.
+pub fn go_put(subject: &mut Subject<'_>) -> Values {
+    let Some(program) = &subject.settings.benchmark else { return Ok(vec![f64::NAN; 2]) };
+    let (endpoint, pids) = (subject.leader()?.endpoints.remove(0).authority, subject.cluster.pids());
+    let (count, first) = (subject.batch(), subject.cluster.control(0)?.revision()?);
+    let flags = format!(
+        "--endpoints={endpoint} --conns=100 --clients=1000 put --val-size={VALUE_BYTES} --total={count}"
+    );
+    let before = drive::at_rest(&pids);
+    let said = Command::new(program).args(flags.split(' ')).stdin(Stdio::null()).output();
+    let said = said.map_err(|error| format!("{}: {error}", program.display()))?;
+    let used = drive::at_rest(&pids).since(&before).ok_or("the server is gone")?;
+    let made = subject.cluster.control(0)?.revision()? - first;
+    let text = String::from_utf8_lossy(&said.stdout);
+    let rate = text.lines().find_map(|line| line.trim().strip_prefix("Requests/sec:")?.trim().parse().ok());
+    match rate.filter(|_| made == count.cast_signed()) {
+        Some(rate) => Ok(vec![used.cpu_seconds * 1e6 / count as f64, rate]),
+        None => Err(format!("`benchmark` has made {made} of {count} puts, and ended with {}", said.status)),
+    }
 }
 
 /// CPU and rate of puts of keys that are there.

@@ -4,6 +4,7 @@ pub mod beside;
 pub mod clients;
 pub mod greedy;
 pub mod loads;
+pub mod rates;
 pub mod store;
 
 use std::ops::Range;
@@ -14,6 +15,8 @@ use super::Settings;
 use super::drive::{self, Shape, Spent, Until};
 use super::requests::{Requests, VALUE_BYTES, transactions};
 use super::servers::Cluster;
+use crate::load::kinds::path;
+use crate::run::Target;
 
 /// The values of a measurement's rows. One that a server does not have is NaN.
 pub type Values = Result<Vec<f64>, String>;
@@ -62,14 +65,21 @@ impl<'a> Subject<'a> {
         put_int_field(&mut request, 1, control.revision()?);
         // The answer comes when the old versions are gone.
         put_uint_field(&mut request, 2, 1);
-        control.call("/etcdserverpb.KV/Compact", &request).map(drop)
+        control.call(path::COMPACT, &request).map(drop)
+    }
+
+    /// How the leader is reached.
+    ///
+    /// # Errors
+    /// No member leads for a long time.
+    pub fn leader(&mut self) -> Result<Target, String> {
+        let leader = self.cluster.leader()?;
+        self.cluster.target(leader, self.settings.threads)
     }
 
     /// Sends requests to the leader.
     fn send(&mut self, requests: &Requests, shape: Shape, until: Until) -> Result<Spent, String> {
-        let leader = self.cluster.leader()?;
-        let target = self.cluster.target(leader, self.settings.threads)?;
-        drive::send(&target, &self.cluster.pids(), requests, shape, until)
+        drive::send(&self.leader()?, &self.cluster.pids(), requests, shape, until)
     }
 
     /// The end of a load whose size does not matter.

@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 use super::{Subject, Values};
 use crate::suite::drive;
 use crate::suite::requests::{List, VALUE_BYTES, Which, lists, puts};
+use crate::suite::servers::Cluster;
 
 /// The unit of a file's blocks.
 const BLOCK_BYTES: u64 = 512;
@@ -45,6 +46,15 @@ pub fn start(subject: &mut Subject<'_>) -> Values {
 
 /// The time from the kill of the leader until another member has taken a put.
 pub fn failover(subject: &mut Subject<'_>) -> Values {
+    without_leader(subject, Cluster::kill)
+}
+
+/// The same for a leader that falls silent, so that only a timeout tells the others.
+pub fn silent_failover(subject: &mut Subject<'_>) -> Values {
+    without_leader(subject, |cluster, leader| cluster.freeze(leader))
+}
+
+fn without_leader(subject: &mut Subject<'_>, fail: fn(&mut Cluster, usize)) -> Values {
     let cluster = &mut subject.cluster;
     let (requests, mut put) = (puts(Which::Hot, VALUE_BYTES), Vec::new());
     (requests.write)(0, &mut put);
@@ -53,9 +63,10 @@ pub fn failover(subject: &mut Subject<'_>) -> Values {
     drive::call(&mut control, &requests, 0)?;
     drive::at_rest(&cluster.pids());
     let began = Instant::now();
-    cluster.kill(leader);
+    fail(cluster, leader);
     control.insist(requests.path, &put, PUT_EVERY)?;
     let took = began.elapsed();
+    cluster.kill(leader);
     cluster.restart(leader)?;
     Ok(vec![took.as_secs_f64() * 1e6])
 }

@@ -1,0 +1,90 @@
+//! Requests that keep the size of a store steady: keys that come and go, and compactions.
+
+use etchd_protocol::wire::protobuf::{put_bytes_field, put_int_field, put_uint_field};
+
+use super::single::{write_get, write_operation};
+use super::{Call, Kind, Put, Times, path, revision};
+use crate::load::Nanos;
+use crate::load::keys::{Picker, write_key};
+
+/// Creates a key that is not there, and deletes one that is, with a transaction each.
+pub struct Churn(pub Put);
+
+impl Kind for Churn {
+    fn begin(&mut self, due: Nanos, message: &mut Vec<u8>) -> Call {
+        let key = self.0.picker.pick();
+        let [mut name, mut compare, mut put, mut delete, mut operation] = [const { Vec::new() }; 5];
+        write_key(&self.0.picker.prefix, key, &mut name);
+        // The revision of the last change (target 2) is 0, which a comparison without a value means.
+        put_uint_field(&mut compare, 2, 2);
+        put_bytes_field(&mut compare, 3, &name);
+        put_bytes_field(message, 1, &compare);
+        self.0.write(key, due, &mut put);
+        write_operation(2, &put, message);
+        // Otherwise (field 3) the key is deleted (operation 3).
+        put_bytes_field(&mut delete, 1, &name);
+        put_bytes_field(&mut operation, 3, &delete);
+        put_bytes_field(message, 3, &operation);
+        Call { path: path::TXN, note: 0 }
+    }
+}
+
+/// Learns the newest revision by a read, and then compacts at the one that the read before has learned, as Kubernetes does.
+pub struct Compact {
+    picker: Picker,
+    /// The revision of the last read, and that of the next compaction. They are 0 while there is none.
+    seen: i64,
+    due: i64,
+}
+
+/// The notes of the two calls.
+const READS: u64 = 0;
+const COMPACTS: u64 = 1;
+
+impl Compact {
+    /// Compactions that read the keys of `picker`.
+    pub fn new(picker: Picker) -> Compact {
+        Compact { picker, seen: 0, due: 0 }
+    }
+}
+
+impl Kind for Compact {
+    fn begin(&mut self, _due: Nanos, message: &mut Vec<u8>) -> Call {
+        let key = self.picker.pick();
+        write_get(&self.picker.prefix, key, false, message);
+        Call { path: path::RANGE, note: READS }
+    }
+
+    fn answer(&mut self, _times: Times, note: u64, message: &[u8]) {
+        // A server refuses to compact at the same revision twice.
+        if note == READS && revision(message) > self.seen {
+            self.due = std::mem::replace(&mut self.seen, revision(message));
+        }
+    }
+
+    fn next(&mut self, note: u64, _is_ok: bool, message: &mut Vec<u8>) -> Option<Call> {
+        (note == READS && self.due > 0).then(|| {
+            put_int_field(message, 1, std::mem::take(&mut self.due));
+            Call { path: path::COMPACT, note: COMPACTS }
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::load::kinds::int_field;
+    use crate::scenario::{Keys, Pick, Size};
+
+    #[test]
+    fn a_compaction_leaves_the_history_since_the_one_before() {
+        let keys = Keys { prefix: "/a/".into(), count: 1, value_size: Size(1), fill: false };
+        let mut compact = Compact::new(Picker::new(&keys, Pick::Uniform, 0, 1, 0));
+        let compacted = [5, 9, 9, 12].map(|newest| {
+            let (call, mut message) = (compact.begin(0, &mut Vec::new()), Vec::new());
+            compact.answer(Times { due: 0, began: 0, ended: 0 }, call.note, &[0x0a, 2, 0x18, newest]);
+            compact.next(call.note, true, &mut message).map(|_| int_field(&message, 1))
+        });
+        assert_eq!(compacted, [None, Some(5), None, Some(9)]);
+    }
+}

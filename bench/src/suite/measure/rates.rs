@@ -1,0 +1,116 @@
+//! How long clients wait at the rates of real clusters. Requests are due at even intervals, whatever the server does.
+
+use std::sync::mpsc::{RecvTimeoutError, channel};
+use std::time::Duration;
+
+use super::{FILLING, MANY, Subject, Values};
+use crate::report::Distribution;
+use crate::run::Target;
+use crate::suite::Settings;
+use crate::suite::drive::{self, Until};
+use crate::suite::relay::ROUND_TRIP;
+use crate::suite::requests::{self, Requests, VALUE_BYTES, Which, gets, puts};
+
+/// Requests a second of an ordinary cluster, and of a very busy one.
+const ORDINARY: f64 = 1_000.0;
+const BUSY: f64 = 10_000.0;
+/// Bytes of a large value, which is about a pod of Kubernetes.
+const LARGE_BYTES: usize = 5_000;
+/// The load beside compactions lasts for so many times `--time`, and there are so many compactions meanwhile.
+pub const LONG_TIMES: u32 = 120;
+const COMPACTIONS: u32 = 3;
+/// Requests a second between far members. Their interval is no divisor of a round trip, so they meet all of its phases.
+const FAR: f64 = 130.0;
+
+fn at_rate(target: &Target, requests: &Requests, rate: f64, time: Duration) -> Result<Distribution, String> {
+    drive::at_rate(target, requests, rate, (rate * time.as_secs_f64()).ceil() as u64)
+}
+
+fn p50_and_p99(target: &Target, settings: &Settings, requests: &Requests, rate: f64) -> Values {
+    let times = at_rate(target, requests, rate, 2 * settings.time)?;
+    Ok(vec![times.at(0.5), times.at(0.99)])
+}
+
+/// p50 and p99 of puts at an ordinary rate.
+pub fn put(target: &Target, settings: &Settings) -> Values {
+    p50_and_p99(target, settings, &puts(Which::Hot, VALUE_BYTES), ORDINARY)
+}
+
+/// p50 and p99 of puts in a very busy cluster.
+pub fn busy_put(target: &Target, settings: &Settings) -> Values {
+    p50_and_p99(target, settings, &puts(Which::Hot, VALUE_BYTES), BUSY)
+}
+
+/// p50 and p99 of large puts at an ordinary rate.
+pub fn large_put(target: &Target, settings: &Settings) -> Values {
+    p50_and_p99(target, settings, &puts(Which::Hot, LARGE_BYTES), ORDINARY)
+}
+
+/// p50 and p99 of gets at an ordinary rate. The floor has no value to return, so no value is checked.
+pub fn get(target: &Target, settings: &Settings) -> Values {
+    p50_and_p99(target, settings, &gets(Which::Hot).of_any_value(), ORDINARY)
+}
+
+/// The CPU of a put at an ordinary rate, where each put has a write and a wake-up of its own.
+pub fn put_cpu(subject: &mut Subject<'_>) -> Values {
+    let (target, pids) = (subject.leader()?, subject.cluster.pids());
+    let before = drive::at_rest(&pids);
+    let times = at_rate(&target, &puts(Which::Hot, VALUE_BYTES), ORDINARY, subject.settings.time)?;
+    let used = drive::at_rest(&pids).since(&before).ok_or("the server is gone")?;
+    Ok(vec![used.cpu_seconds * 1e6 / times.count() as f64])
+}
+
+/// The CPU of a large put in a closed loop.
+pub fn large_put_cpu(subject: &mut Subject<'_>) -> Values {
+    let count = Until::Count(subject.settings.keys / 25);
+    Ok(vec![subject.send(&puts(Which::Hot, LARGE_BYTES), MANY, count)?.cpu_us()])
+}
+
+/// The large keys that the long load puts, for so many `--keys`.
+pub fn large_keys(keys: u64) -> u64 {
+    keys * 3 / 50
+}
+
+/// p99, p99.9 and the maximum of large puts over a long time.
+pub fn long_put(target: &Target, settings: &Settings) -> Values {
+    let requests = puts(Which::Random { keys: large_keys(settings.keys), seed: 1 }, LARGE_BYTES);
+    let times = at_rate(target, &requests, ORDINARY, LONG_TIMES * settings.time)?;
+    Ok([0.99, 0.999, 1.0].map(|part| times.at(part)).to_vec())
+}
+
+/// The same, while the history is compacted now and then.
+pub fn beside_compactions(subject: &mut Subject<'_>) -> Values {
+    let (target, settings) = (subject.leader()?, subject.settings);
+    let (fill, count) = requests::transactions(0..large_keys(settings.keys), LARGE_BYTES);
+    subject.send(&fill, FILLING, Until::Count(count))?;
+    let (running, ended) = channel::<()>();
+    std::thread::scope(|scope| {
+        let load = scope.spawn(move || {
+            let _running = running;
+            long_put(&target, settings)
+        });
+        for _ in 0..COMPACTIONS {
+            if ended.recv_timeout(LONG_TIMES * settings.time / (COMPACTIONS + 1))
+                == Err(RecvTimeoutError::Timeout)
+            {
+                subject.compact()?;
+            }
+        }
+        load.join().expect("the thread of the load panicked")
+    })
+}
+
+/// The round trips between far members that a put, a get and a keepalive take, each at the leader and at a follower.
+pub fn round_trips(subject: &mut Subject<'_>) -> Values {
+    let (cluster, settings) = (&mut subject.cluster, subject.settings);
+    let leader = cluster.leader()?;
+    let keepalives = requests::keepalives(&mut cluster.control(leader)?)?;
+    let mut trips = Vec::new();
+    for requests in [puts(Which::Hot, VALUE_BYTES), gets(Which::Hot), keepalives] {
+        for member in [leader, (leader + 1) % cluster.pids().len()] {
+            let times = at_rate(&cluster.target(member, settings.threads)?, &requests, FAR, settings.time)?;
+            trips.push(times.at(0.5) / ROUND_TRIP.as_micros() as f64);
+        }
+    }
+    Ok(trips)
+}

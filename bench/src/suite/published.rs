@@ -1,0 +1,107 @@
+//! The figures as pages and pictures show them.
+//!
+//! Always true: a value has two digits, and a gain is the quotient of two such values, so that a reader can repeat the division.
+//! A gain has two digits only if the rounds support them, and rounding never flatters it by more than a twentieth.
+
+use super::catalog::Unit;
+use super::result::Figure;
+use crate::compare::median;
+use crate::report::table::number;
+
+/// A gain has two digits if its upper bound is at most so many times its lower one.
+const SPREAD_MAX: f64 = 2.0;
+
+/// Leaves so many significant digits of a positive number, as `round` chooses them.
+fn with_digits(value: f64, digits: i32, round: fn(f64) -> f64) -> f64 {
+    if value <= 0.0 {
+        return value;
+    }
+    let unit = 10_f64.powi(value.log10().floor() as i32 + 1 - digits);
+    // A quotient such as 0.6 / 0.2 is a little less than the whole number that it stands for.
+    round(value / unit + 1e-9) * unit
+}
+
+/// The median of the rounds in the unit in which it is shown, with two digits, and the size and the name of that unit.
+fn scaled(unit: Unit, rounds: &[f64]) -> (f64, f64, &'static str) {
+    let value = median(rounds);
+    let (size, name) = match (unit, value) {
+        (Unit::Microseconds, 0.0..0.995) => (1e-3, "ns"),
+        (Unit::Microseconds, ..995.0) => (1.0, "µs"),
+        (Unit::Microseconds, ..995e3) => (1e3, "ms"),
+        (Unit::Microseconds, _) => (1e6, "s"),
+        (Unit::Bytes, ..10_000.0) => (1.0, "B"),
+        (Unit::Bytes, _) => (1e3, "kB"),
+        (Unit::PerSecond, _) => (1.0, "/s"),
+        (Unit::Multiple, _) => (1.0, "x"),
+        (Unit::RoundTrips, _) => (1.0, "trips"),
+    };
+    (with_digits(value / size, 2, f64::round), size, name)
+}
+
+/// The median of the rounds with its unit, or a dash if there is none.
+pub fn value(unit: Unit, rounds: &[f64]) -> String {
+    match scaled(unit, rounds) {
+        (value, _, name) if value.is_finite() => format!("{} {name}", number(value)),
+        _ => "-".to_owned(),
+    }
+}
+
+/// How many times better a server is than the first one.
+pub struct Gain {
+    /// The quotient of the two values that are shown.
+    pub quotient: f64,
+    /// The bounds between which the true gain lies with a probability of 95 %; `None` if the rounds are too few.
+    between: Option<[f64; 2]>,
+    is_noise: bool,
+}
+
+impl Gain {
+    /// The gain of a server; `None` unless all its values and those of the first one are above 0.
+    pub fn of(figure: &Figure, server: usize) -> Option<Gain> {
+        let (ratio, unit) = (figure.gain(server, 0)?, figure.row.unit);
+        let [first, own] =
+            [0, server].map(|at| scaled(unit, &figure.values[at])).map(|(value, size, _)| value * size);
+        let quotient = if unit == Unit::PerSecond { own / first } else { first / own };
+        Some(Gain {
+            quotient,
+            between: ratio.between,
+            is_noise: ratio.between.is_some() && !ratio.is_different(),
+        })
+    }
+
+    /// The gain in words. With `has_bounds` they follow in brackets.
+    pub fn text(&self, has_bounds: bool) -> String {
+        let two_digits = |value| number(with_digits(value, 2, f64::round));
+        // One digit would turn 1.9 into 1, and so deny a difference that is there.
+        let is_exact = self.between.is_some_and(|[low, high]| high <= SPREAD_MAX * low);
+        let gain = match self.quotient {
+            quotient if is_exact => two_digits(quotient),
+            quotient @ ..2.0 => format!("about {}", two_digits(quotient)),
+            quotient => format!("about {}", number(with_digits(quotient, 1, f64::floor))),
+        };
+        let bounds = self.between.filter(|_| has_bounds).map(|bounds| bounds.map(two_digits).join(" to "));
+        let notes: Vec<String> =
+            bounds.into_iter().chain(self.is_noise.then(|| "noise".to_owned())).collect();
+        if notes.is_empty() { gain } else { format!("{gain} ({})", notes.join(", ")) }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::suite::result::tests::figure;
+
+    #[test]
+    fn a_gain_is_the_quotient_of_what_is_shown_with_the_digits_that_the_rounds_support() {
+        let shown = |name, first: &[f64], own: &[f64]| {
+            let figure = figure(name, &[first, own]);
+            let gain = Gain::of(&figure, 1).expect("all are above 0");
+            [value(figure.row.unit, first), value(figure.row.unit, own), gain.text(false)].join(" | ")
+        };
+        assert_eq!(shown("put-hot-cpu", &[1_040.0; 3], &[254.0; 3]), "1 ms | 250 µs | 4");
+        assert_eq!(shown("put-hot-rate", &[22_460.0; 3], &[466_240.0; 3]), "22,000 /s | 470,000 /s | 21");
+        assert_eq!(shown("put-hot-cpu", &[50.0, 78.0, 90.0], &[2.0; 3]), "78 µs | 2 µs | about 30");
+        assert_eq!(shown("put-hot-cpu", &[2.0, 3.0, 9.0], &[2.0; 3]), "3 µs | 2 µs | about 1.5 (noise)");
+        assert_eq!(value(Unit::Microseconds, &[]), "-");
+    }
+}

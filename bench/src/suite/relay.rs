@@ -1,0 +1,87 @@
+//! Passes TCP connections on after a delay, so that members on one machine are far from each other.
+
+use std::io::{self, Read, Write};
+use std::net::{Ipv4Addr, Shutdown, TcpListener, TcpStream};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::mpsc::channel;
+use std::time::{Duration, Instant};
+
+/// The time that a message and its answer spend in relays. Beside it, neither a disk nor a processor matters.
+pub const ROUND_TRIP: Duration = Duration::from_millis(20);
+
+/// Listens at 127.0.0.1 until it is dropped. A connection lasts as long as its two ends.
+pub struct Relay {
+    /// The port at which it listens.
+    pub port: u16,
+    is_over: Arc<AtomicBool>,
+}
+
+impl Relay {
+    /// Starts a relay to a port of 127.0.0.1.
+    ///
+    /// # Errors
+    /// No port is free.
+    pub fn to(target: u16) -> io::Result<Relay> {
+        let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0))?;
+        let relay = Relay { port: listener.local_addr()?.port(), is_over: Arc::default() };
+        let is_over = Arc::clone(&relay.is_over);
+        std::thread::spawn(move || {
+            for near in listener.incoming().take_while(|_| !is_over.load(Ordering::Relaxed)) {
+                // The member dials again if the other one does not listen yet.
+                if let (Ok(near), Ok(far)) = (near, TcpStream::connect((Ipv4Addr::LOCALHOST, target))) {
+                    let (near, far) = (Arc::new(near), Arc::new(far));
+                    pass_on(Arc::clone(&near), Arc::clone(&far));
+                    pass_on(far, near);
+                }
+            }
+        });
+        Ok(relay)
+    }
+}
+
+impl Drop for Relay {
+    fn drop(&mut self) {
+        self.is_over.store(true, Ordering::Relaxed);
+        // This wakes the thread that waits for connections.
+        drop(TcpStream::connect((Ipv4Addr::LOCALHOST, self.port)));
+    }
+}
+
+/// Delays one direction. One thread reads while the other waits, so that the delays do not add up.
+fn pass_on(from: Arc<TcpStream>, to: Arc<TcpStream>) {
+    let (sender, receiver) = channel::<(Instant, Vec<u8>)>();
+    std::thread::spawn(move || {
+        let mut buffer = vec![0; 64 << 10];
+        while let Ok(count @ 1..) = (&*from).read(&mut buffer)
+            && sender.send((Instant::now() + ROUND_TRIP / 2, buffer[..count].to_vec())).is_ok()
+        {}
+    });
+    std::thread::spawn(move || {
+        let sent = to.set_nodelay(true).and_then(|()| {
+            receiver.iter().try_for_each(|(due, bytes)| {
+                std::thread::sleep(due.saturating_duration_since(Instant::now()));
+                (&*to).write_all(&bytes)
+            })
+        });
+        to.shutdown(if sent.is_ok() { Shutdown::Write } else { Shutdown::Both })
+    });
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_answer_takes_a_round_trip_and_the_end_arrives() {
+        let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).expect("a port is free");
+        let relay = Relay::to(listener.local_addr().expect("it has one").port()).expect("a port is free");
+        let mut near = TcpStream::connect((Ipv4Addr::LOCALHOST, relay.port)).expect("it listens");
+        let (mut far, began) = (listener.accept().expect("it was dialled").0, Instant::now());
+        near.write_all(b"?").and_then(|()| far.read_exact(&mut [0])).expect("it arrives");
+        far.write_all(b"!").expect("it is connected");
+        drop(far);
+        assert_eq!(io::read_to_string(near).expect("it ends"), "!");
+        assert!(began.elapsed() >= ROUND_TRIP);
+    }
+}
