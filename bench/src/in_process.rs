@@ -264,7 +264,7 @@ impl Server {
                 Effect::File(token, _) => self.node.handle_file_done(token, Ok(()), self.now),
                 Effect::Report(_) => {}
                 Effect::Publish(view) => self.view = *view,
-                Effect::Retire(garbage) => drop(garbage),
+                Effect::Retire(_) | Effect::RetireLease(_) => {}
                 Effect::Replies(replies) => {
                     self.front.handle_replies(replies.into_iter().map(|reply| (reply, &self.view)));
                 }

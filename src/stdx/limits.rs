@@ -302,6 +302,8 @@ pub mod slice {
     pub const APPEND_BYTES: usize = 256 << 10;
     /// Bytes of applied entries that one turn removes from the log in memory, beside two entries for each that it applies.
     pub const FORGOTTEN_BYTES: usize = 256 << 10;
+    /// Keys of a revoked lease above which their set is freed outside of the loop.
+    pub const DROPPED_LEASE_KEYS_MAX: usize = 500;
     /// Units for delivering watch events in a shard, per turn.
     pub const WATCH_UNITS: u32 = 1_000;
 }

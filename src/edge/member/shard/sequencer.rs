@@ -20,7 +20,6 @@ use etchd_stdx::mesh::{Publisher, Receiver, Sender};
 use etchd_stdx::time::Monotonic;
 use etchd_stdx::types::Revision;
 use etchd_store::files::{JobToken, NoSpace};
-use etchd_store::mvcc::Retired;
 
 /// How long to wait for a shard to leave its epoch, which it does within a slice of its work.
 const EPOCH_RETRY: Duration = Duration::from_millis(1);
@@ -40,7 +39,7 @@ pub struct Sequencer {
     pub(crate) memory: Option<Gauge>,
     pub(super) is_removed: bool,
     leaderless: Leaderless,
-    publisher: Publisher<View, Vec<Retired>>,
+    publisher: Publisher<View, Box<dyn Send>>,
     requests: Vec<Receiver<ToSequencer>>,
     replies: Vec<Sender<FromSequencer>>,
     /// The compact revision of the current view, and the epoch that all readers must have left before records
@@ -68,7 +67,7 @@ impl Sequencer {
     pub fn new(
         node: Node,
         links: Option<Links>,
-        publisher: Publisher<View, Vec<Retired>>,
+        publisher: Publisher<View, Box<dyn Send>>,
         requests: Vec<Receiver<ToSequencer>>,
         replies: Vec<Sender<FromSequencer>>,
     ) -> Sequencer {
@@ -225,7 +224,10 @@ impl Sequencer {
                     self.links().ask(member, asker, question, io.now())
                 }
                 Effect::WithdrawQuestions => self.links().withdraw_questions(io.now()),
-                Effect::Retire(garbage) => self.publisher.retire(garbage),
+                Effect::Retire(garbage) => self.publisher.retire(Box::new(garbage)),
+                Effect::RetireLease(lease) => {
+                    self.publisher.retire(Box::new(background::Dropped::new(lease)))
+                }
                 Effect::Replies(replies) => {
                     for reply in replies {
                         let shard = usize::from(reply.ticket.shard);

@@ -53,6 +53,23 @@ pub fn run(job: impl FnOnce() + Send + 'static) {
     }
 }
 
+/// A value that is dropped in the background.
+pub struct Dropped<T: Send + 'static>(Option<T>);
+
+impl<T: Send> Dropped<T> {
+    /// Keeps a value until this is dropped.
+    pub fn new(value: T) -> Dropped<T> {
+        Dropped(Some(value))
+    }
+}
+
+impl<T: Send> Drop for Dropped<T> {
+    fn drop(&mut self) {
+        let value = self.0.take();
+        run(move || drop(value));
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use std::sync::mpsc::channel;

@@ -1,5 +1,7 @@
 //! The events that the loop reports to the node, and the effects that the node requests from the loop.
 
+use std::sync::Arc;
+
 use std::time::Duration;
 
 use super::messages::{Asker, FromSequencer};
@@ -7,6 +9,7 @@ use super::reports::Report;
 use super::view::View;
 use etchd_consensus::peers::{self, Answer, CallFailed, PeerRequest, Question};
 use etchd_consensus::raft::{HardState, MemberId, Message};
+use etchd_state::lease::Lease;
 use etchd_stdx::time::Monotonic;
 use etchd_store::files::{FileJob, FileName, JobToken};
 use etchd_store::mvcc::Retired;
@@ -68,6 +71,8 @@ pub enum Effect {
     Publish(Box<View>),
     /// Keep this memory until every reader has left the current epoch, and then drop it.
     Retire(Vec<Retired>),
+    /// The same for a revoked lease with many keys, which should be dropped on another thread.
+    RetireLease(Arc<Lease>),
     /// Send a message to another member.
     Send(Message),
     /// Send the state that `Node::state_for` returns to a member that lacks too much of the log.

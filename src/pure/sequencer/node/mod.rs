@@ -949,6 +949,10 @@ impl Node {
         if !is_busy && std::mem::take(&mut self.core.is_view_outdated) {
             let view = Box::new(self.view());
             self.core.effects.push_back(Effect::Publish(view));
+            // It outlives the last view that has it.
+            if let Some(lease) = self.core.applier.take_revoked() {
+                self.core.effects.push_back(Effect::RetireLease(lease));
+            }
         }
         if !retired.is_empty() {
             self.core.effects.push_back(Effect::Retire(retired));

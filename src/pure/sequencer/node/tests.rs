@@ -137,7 +137,7 @@ impl Desk {
             match effect {
                 Effect::File(token, job) => self.jobs.push((token, job)),
                 Effect::Publish(view) => self.seen.push(Seen::View(view)),
-                Effect::Retire(garbage) => drop(garbage),
+                Effect::Retire(_) | Effect::RetireLease(_) => {}
                 Effect::Send(message) => self.sent.push(message.kind),
                 Effect::SendSnapshot(_) | Effect::Restore(_) => unreachable!("nobody lacks so much"),
                 // The other members do not answer.

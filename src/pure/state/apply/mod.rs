@@ -34,7 +34,7 @@ use crate::api::requests::{
 };
 use crate::auth::{AccessKind, Auth, AuthError, Caller, rules};
 use crate::checkpoint::Replicated;
-use crate::lease::LeaseTable;
+use crate::lease::{Lease, LeaseTable};
 use etchd_consensus::cluster::change::{MembershipError, apply_change, publish};
 use etchd_consensus::cluster::{Member, RemovedMembers};
 use etchd_consensus::raft::ConfChange;
@@ -59,6 +59,8 @@ pub struct Applier {
     running: Option<Running>,
     marks: Marks,
     /// Injected bug M19: the seed of the order in which deletes walk their keys.
+    /// The last lease with many keys that was revoked, until it is taken.
+    revoked: Option<Arc<Lease>>,
     #[cfg(any(test, feature = "testing"))]
     delete_order_seed: Option<u64>,
 }
@@ -86,6 +88,7 @@ impl Applier {
             removed_members,
             ttl_seconds_min,
             running: None,
+            revoked: None,
             marks: Marks::default(),
             #[cfg(any(test, feature = "testing"))]
             delete_order_seed: None,
@@ -111,6 +114,11 @@ impl Applier {
             return records;
         }
         records
+    }
+
+    /// Takes the last revoked lease that has so many keys that freeing them would take longer than a slice.
+    pub fn take_revoked(&mut self) -> Option<Arc<Lease>> {
+        self.revoked.take()
     }
 
     /// True while an entry is partly applied. Nothing may be published then.
@@ -411,6 +419,8 @@ impl Applier {
             return Some(Outcome::Failed(ApplyError::LeaseNotFound));
         };
         let lease = Arc::clone(lease);
+        // This saves detaching each key from it.
+        self.leases.revoke(id);
         self.run(Running::Revoke(RevokeRun { lease, after: None }))
     }
 
@@ -568,8 +578,8 @@ impl DeleteRun {
 
 /// Revokes a lease: its keys are deleted in key order, in one revision.
 struct RevokeRun {
-    /// The lease as it was at the beginning. Its set of keys is walked while the one in the table shrinks.
-    lease: Arc<crate::lease::Lease>,
+    /// The lease, which has already left the table.
+    lease: Arc<Lease>,
     after: Option<Bytes>,
 }
 
@@ -592,7 +602,9 @@ impl RevokeRun {
                 work.charge(DELETE_UNITS);
             }
         }
-        applier.leases.revoke(self.lease.id);
+        if self.lease.keys.len() > limits::slice::DROPPED_LEASE_KEYS_MAX {
+            applier.revoked = Some(Arc::clone(&self.lease));
+        }
         Step::Done(Outcome::LeaseRevoke { revision: applier.store.end_txn(), id: self.lease.id })
     }
 }
