@@ -144,8 +144,8 @@ pub(super) fn judge() -> Vec<Judged> {
     let checkpoint = judge_pair(
         ["C9", "a checkpoint is written before its last entry", "ahead of the log"],
         [WrittenCheckpoint { machine: 0, applied: 9, logged: 9 }],
-        &|_: &mut [WrittenCheckpoint; 1]| {},
-        &|checkpoints: &mut [WrittenCheckpoint; 1]| checkpoints[0].logged = 8,
+        |_| {},
+        |checkpoints| checkpoints[0].logged = 8,
         |checkpoints| check_checkpoints(checkpoints),
     );
     PAIRS.iter().map(judge).chain(SENT_STATES.iter().map(judge_sent_states)).chain([checkpoint]).collect()

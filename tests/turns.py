@@ -1,0 +1,165 @@
+#!/usr/bin/env python3
+"""Fails if a request or a background job makes a turn of a loop long. It counts instructions with callgrind, and not time.
+
+Usage: tests/turns.py SERVER [JOB]...
+
+Each job works on so many keys, leases or watchers that doing it in one piece would exceed the bound.
+"""
+
+import glob
+import importlib.machinery
+import importlib.util
+import os
+import sys
+import tempfile
+import time
+import urllib.request
+
+PATH = os.path.join(os.path.dirname(os.path.abspath(__file__)), "..", "bench", "instructions")
+LOADER = importlib.machinery.SourceFileLoader("instructions", PATH)
+counting = importlib.util.module_from_spec(importlib.util.spec_from_loader(LOADER.name, LOADER))
+sys.dont_write_bytecode = True
+LOADER.exec_module(counting)
+field, key = counting.field, counting.key
+
+# About a millisecond of a processor. The server that is tested has its assertions.
+INSTRUCTIONS_MAX = 3_000_000
+KEYS = 10_000
+ALL = field(1, b"/registry/pods/") + field(2, b"/registry/pods0")
+
+
+def fields(message):
+    """The last value of each field of a protobuf message."""
+
+    def number(at):
+        end = next(end for end in range(at, len(message)) if message[end] < 0x80)
+        return sum((byte & 0x7F) << 7 * nth for nth, byte in enumerate(message[at : end + 1])), end + 1
+
+    found, at = {}, 0
+    while at < len(message):
+        tag, at = number(at)
+        value, at = number(at)
+        if tag & 7 == 2:
+            value, at = message[at : at + value], at + value
+        found[tag >> 3] = value
+    return found
+
+
+def revision(client):
+    return fields(fields(client.call("KV/Put", counting.put(b"hot"))[0])[1])[3]
+
+
+# Each job prepares the server, yields, and does what is counted.
+
+
+def list_keys(_, client):
+    yield
+    client.call("KV/Range", ALL)
+    # Sorted by the revision of the last change, and only the first of them.
+    client.call("KV/Range", ALL + field(3, 10) + field(5, 2) + field(6, 3))
+
+
+def list_in_txn(_, client):
+    yield
+    client.call("KV/Txn", field(2, field(2, counting.put(b"hot"))) + field(2, field(1, ALL + field(8, 1))))
+
+
+def old_events(server, _):
+    watcher = server.connect()
+    yield
+    watcher.socket.sendall(watcher.head("Watch/Watch"))
+    watcher.send(field(1, field(1, key("pods", KEYS - 1)) + field(3, 1)))
+    watcher.receive(2)
+
+
+def hashes(_, client):
+    yield
+    client.call("Maintenance/HashKV", b"")
+
+
+def snapshot(server, _):
+    reader = server.connect()
+    yield
+    reader.socket.sendall(reader.head("Maintenance/Snapshot") + counting.data(reader.stream, b"", counting.END_STREAM))
+    while fields(reader.receive(1)[0]).get(2):
+        pass
+
+
+def scrape(server, _):
+    yield
+    urllib.request.build_opener(urllib.request.ProxyHandler({})).open(f"http://127.0.0.1:{server.plain}/metrics").read()
+
+
+def compaction(_, client):
+    counting.fill(client, "pods", KEYS)
+    newest = revision(client)
+    yield
+    client.call("KV/Compact", field(1, newest) + field(2, 1))
+
+
+def defragmentation(_, client):
+    yield
+    client.call("Maintenance/Defragment", b"")
+
+
+def revoke(_, client):
+    client.call("Lease/LeaseGrant", field(1, 3_600) + field(2, 7))
+    for first in range(0, KEYS // 2, 100):
+        puts = (counting.put(key("events", first + at), b"") + field(3, 7) for at in range(100))
+        client.call("KV/Txn", b"".join(field(2, field(2, put)) for put in puts))
+    yield
+    client.call("Lease/LeaseRevoke", field(1, 7))
+
+
+def delete(_, client):
+    yield
+    client.call("KV/DeleteRange", ALL)
+
+
+# They run in this order on one server.
+JOBS = [list_keys, list_in_txn, old_events, hashes, snapshot, scrape, compaction, defragmentation, revoke, delete]
+
+
+def turns(server, job, client):
+    """The instructions of each turn of the first core during a job. The functions of a long one are printed."""
+    steps = job(server, client)
+    server.control("instrumentation off")
+    next(steps)
+    server.control("instrumentation on")
+    next(steps, None)
+    # The turn with the answer is written down when the next one begins.
+    revision(client)
+    server.control("instrumentation off")
+    time.sleep(0.1)
+    counts = {dump: counting.total(dump) for dump in glob.glob(f"{server.folder}/dump.*-01")}
+    for dump in [dump for dump in counts if counts[dump] > INSTRUCTIONS_MAX][:1]:
+        counting.print_parts(dump, 1, lambda _, function: function)
+    for dump in glob.glob(f"{server.folder}/dump.*"):
+        os.remove(dump)
+    return list(counts.values())
+
+
+def main(program, *names):
+    failed = False
+    with tempfile.TemporaryDirectory() as folder:
+        each_turn = ["--separate-threads=yes", "--dump-before=epoll_wait"]
+        server = counting.Server(program, folder, each_turn)
+        try:
+            server.start_counting()
+            server.control("instrumentation off")
+            client = server.connect()
+            counting.fill(client, "pods", KEYS)
+            for job in (job for job in JOBS if not names or job.__name__ in names):
+                counts = turns(server, job, client)
+                is_bounded = bool(counts) and max(counts) <= INSTRUCTIONS_MAX
+                failed |= not is_bounded
+                longest = f"the longest of {len(counts)} turns has {max(counts, default=0):,} of {sum(counts):,} instructions"
+                print(f"{job.__name__}: {longest}{'' if is_bounded else ': FAILED'}", flush=True)
+        finally:
+            server.process.kill()
+            server.process.wait()
+    return int(failed)
+
+
+if __name__ == "__main__":
+    sys.exit(main(*sys.argv[1:]) if len(sys.argv) > 1 else __doc__)
