@@ -56,7 +56,7 @@ pub struct Requests {
 }
 
 impl Requests {
-    /// The same requests, for which any answer with a revision is right.
+    /// These requests with a looser check, for which any answer with a revision is right.
     pub fn of_any_value(self) -> Requests {
         Requests { is_right: Arc::new(|_, answer| revision(answer) > 0), ..self }
     }

@@ -49,7 +49,8 @@ pub fn failover(subject: &mut Subject<'_>) -> Values {
     without_leader(subject, Cluster::kill)
 }
 
-/// The same for a leader that falls silent, so that only a timeout tells the others.
+/// The time from the moment when the leader falls silent until another member has taken a put. Only a
+/// timeout tells the others of the silence.
 pub fn silent_failover(subject: &mut Subject<'_>) -> Values {
     without_leader(subject, |cluster, leader| cluster.freeze(leader))
 }

@@ -354,7 +354,7 @@ impl Flow {
         let revision = record.main();
         self.matched.clear();
         registry.index.collect(record.key(), self.class, &mut self.matched);
-        work.charge(self.matched.len() as u32 / 8);
+        work.charge(u32::from(at % 4 == 3) + self.matched.len() as u32 / 8);
         let unwanted = if record.is_tombstone() { Flags::NO_DELETE } else { Flags::NO_PUT };
         let watchers = &mut registry.watchers;
         let mut wants_prev = false;

@@ -71,7 +71,7 @@ pub enum Effect {
     Publish(Box<View>),
     /// Keep this memory until every reader has left the current epoch, and then drop it.
     Retire(Vec<Retired>),
-    /// The same for a revoked lease with many keys, which should be dropped on another thread.
+    /// Keep this revoked lease as `Retire` keeps memory. It has many keys, so drop it on another thread.
     RetireLease(Arc<Lease>),
     /// Send a message to another member.
     Send(Message),
