@@ -515,7 +515,7 @@ pub mod log {
     /// Bytes of the blocks in which a start holds the entries that it has read. The allocator maps such a block by itself, and
     /// unmaps it when its entries are applied. Smaller ones would stay in its heap beside the records that are made of them.
     pub const REPLAY_BLOCK_BYTES: usize = super::shard::MAPPED_BLOCK_BYTES_MIN as usize;
-    /// Bytes of entries that may wait for a write while they are already applied. Each counts with whole blocks, so these are
+    /// Bytes of entries that may wait behind a write while they are already applied. Each counts with whole blocks, so these are
     /// 2,048 small entries. Beyond that, entries are applied when this member's disk has them.
     pub const APPLY_LEAD_BYTES_MAX: u64 = 8 << 20;
     /// Blocks of a batch up to which an almost empty last block is left to the next batch.

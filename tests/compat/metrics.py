@@ -29,9 +29,10 @@ SNAPSHOTS = ("--snapshot-count=50", "--snapshot-catchup-entries=10")
 # Members give up a request after this time in seconds, and count it then.
 REQUEST_SECONDS = 7
 # These depend on the member that etcdctl asks, on the leaders in between, on which end of a stream sends first, and on
-# how busy the machine was.
+# how busy the machine was. That also decides whether the member that leaves again stays long enough to be probed.
 BY_CHANCE = re.compile(
     r"Member(Add|Remove|Promote)|MoveLeader|(Canceled|OK).*LeaseKeepAlive|client_grpc_received|_slow_|heartbeat|_failed_total"
+    r'|round_trip_time_seconds.To="new"'
 )
 
 

@@ -197,6 +197,31 @@ fn one_client_on_several_shards_sees_one_order() {
     }
 }
 
+#[test]
+fn a_shard_that_polls_serves_without_sleeping_and_stops() {
+    const READS: u64 = 200;
+    let (scratch, port) = (Scratch::new("polling"), free_port());
+    let mut command = on(&scratch.0.join("data"), port);
+    let server = Server::start_with(command.args(["--shards", "2", "--busy-poll"]), port);
+    // The second connection goes to the second shard.
+    let mut clients = [server.connect(), server.connect()];
+    let put = PutRequest { key: "key".into(), ..PutRequest::default() };
+    let written = revision(&clients[1].unary(path::PUT, &put).expect("the put is done"));
+    let before = server.sleeps("shard-1")[0];
+    for _ in 0..READS {
+        std::thread::sleep(Duration::from_millis(1));
+        for client in &mut clients {
+            assert_eq!(
+                revision(&client.unary(path::RANGE, &get(b"key")).expect("the server reads")),
+                written
+            );
+        }
+    }
+    assert!(server.sleeps("shard-1")[0] - before < READS / 10);
+    drop(clients);
+    server.stop();
+}
+
 /// Counts events until it is told to stop. It fails if an event is missing or comes twice.
 fn watch(mut watcher: Client, stream: u32, upto: Arc<Mutex<Option<i64>>>) -> i64 {
     let mut last = 1;

@@ -7,7 +7,8 @@ use crate::checkers::liveness::ANSWER_MAX;
 use crate::history::{Majority, Time};
 use crate::injected_bug::InjectedBug;
 use etchd_stdx::limits::peers::STREAM_BYTES_MAX;
-use etchd_stdx::limits::raft::{INFLIGHT_BYTES_MAX, MESSAGE_BYTES_MAX};
+use etchd_stdx::limits::raft::INFLIGHT_BYTES_MAX;
+use etchd_stdx::limits::slice::APPEND_BYTES;
 use etchd_stdx::prng::Prng;
 
 /// The machines fall silent when the cluster has worked for this long.
@@ -43,7 +44,7 @@ pub struct FlowLimits {
 
 impl FlowLimits {
     pub(super) const REAL: FlowLimits =
-        FlowLimits { window: INFLIGHT_BYTES_MAX, message: MESSAGE_BYTES_MAX, stream: STREAM_BYTES_MAX };
+        FlowLimits { window: INFLIGHT_BYTES_MAX, message: APPEND_BYTES, stream: STREAM_BYTES_MAX };
 }
 
 impl Plan {

@@ -36,6 +36,9 @@ pub const STORE_PAGES: PageSource = unsafe {
 /// Bytes of all mappings that are in use.
 static MAPPED_BYTES: AtomicUsize = AtomicUsize::new(0);
 
+/// Bytes of the mappings that wait for the background thread to unmap them.
+static LEAVING_BYTES: AtomicUsize = AtomicUsize::new(0);
+
 /// The bytes that are still to be mapped in small pages because a huge page was slow.
 static SMALL_BYTES_LEFT: AtomicUsize = AtomicUsize::new(0);
 
@@ -157,8 +160,17 @@ fn cut_from_region(bytes: usize) -> Option<(NonNull<u8>, Pages)> {
 /// Unmaps what [`map`] gave for as many bytes.
 pub(crate) fn unmap(start: NonNull<u8>, bytes: usize) {
     MAPPED_BYTES.fetch_sub(whole_pages(bytes), Ordering::Relaxed);
+    LEAVING_BYTES.fetch_add(whole_pages(bytes), Ordering::Relaxed);
     let pages = Pages(start, whole_pages(bytes));
-    background::run(move || pages.unmap());
+    background::run(move || {
+        pages.unmap();
+        LEAVING_BYTES.fetch_sub(pages.1, Ordering::Relaxed);
+    });
+}
+
+/// Returns the bytes that are no longer in use, and that the kernel is about to get back.
+pub(super) fn leaving_bytes() -> u64 {
+    LEAVING_BYTES.load(Ordering::Relaxed) as u64
 }
 
 /// Unmaps the pages after the first `used` bytes, and returns the bytes that are left. As parts of a huge page they would take

@@ -8,8 +8,8 @@
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use crate::os::heap;
 use crate::os::system::{self, field};
+use crate::os::{heap, huge_pages};
 use etchd_sequencer::etcd::source::Source;
 use etchd_sequencer::node::MemoryUse;
 use etchd_stdx::time::Monotonic;
@@ -33,7 +33,9 @@ impl Gauge {
     pub fn measure(&mut self, now: Monotonic) -> MemoryUse {
         let known = self.limit.filter(|(_, at)| now.since(*at) < REFRESH);
         let (limit, _) = *self.limit.insert(known.unwrap_or_else(|| (limit_in(Path::new("/")), now)));
-        let memory = MemoryUse { limit, used: used_in(Path::new("/")) };
+        let leaving = huge_pages::leaving_bytes();
+        let measure = || MemoryUse { limit, used: used_in(Path::new("/")).saturating_sub(leaving) };
+        let memory = measure();
         if !memory.is_short() || self.returned_at.is_some_and(|at| now.since(at) < REFRESH) {
             return memory;
         }
@@ -41,7 +43,7 @@ impl Gauge {
         self.returned_at = Some(now);
         heap::empty_free_lists();
         system::return_freed_memory();
-        MemoryUse { limit, used: used_in(Path::new("/")) }
+        measure()
     }
 }
 

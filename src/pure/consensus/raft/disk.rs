@@ -123,8 +123,10 @@ impl Disk {
     pub(super) fn is_stuck(&self, now: u64, patience: u64) -> bool {
         let Some((_, oldest)) = self.open.front() else { return false };
         let Some(copied) = oldest.copied else { return false };
-        let bytes: usize = self.open.iter().map(|(_, write)| write.bytes).sum();
-        let silence = now - oldest.now.max(self.reported);
+        let began = oldest.now.max(self.reported);
+        // Later orders are not part of the write that is under way.
+        let writes = self.open.iter().map(|(_, write)| write).take_while(|write| write.now <= began);
+        let (bytes, silence) = (writes.map(|write| write.bytes).sum::<usize>(), now - began);
         silence > patience + (bytes / DISK_BYTES_PER_TICK_MIN) as u64 && silence > 2 * (copied - oldest.now)
     }
 }

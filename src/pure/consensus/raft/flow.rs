@@ -110,13 +110,15 @@ impl Raft {
                 if follows {
                     window.failed_snapshots = 0;
                 }
-                // A message ends before the entry that would exceed the bound.
-                let is_paused = window.uncollected > APPEND_BYTES / 2;
+                // A message ends before the entry that would exceed the bound. A member that has got all entries is not paused,
+                // because it would miss the news of their commit.
+                let is_behind = progress.next_idx <= last;
+                let is_paused = is_behind && window.uncollected > APPEND_BYTES / 2;
                 flow.is_paused |= is_paused;
                 let has_room = !is_paused && !window.is_full(flow.bytes_max);
                 progress.ins.free_to(u64::MAX);
                 progress.ins.set_cap(usize::from(has_room));
-                if follows && has_room && progress.next_idx <= last {
+                if follows && has_room && is_behind {
                     behind.push(*id);
                 }
             }

@@ -42,7 +42,7 @@ pub struct Core {
     pub(super) raft: Raft,
     pub(super) applier: Applier,
     pub(super) requests: Requests,
-    /// Entries in ascending order that are committed and on this disk, but not applied yet.
+    /// Entries in ascending order that are committed, but not applied yet.
     pub(super) committed: VecDeque<Entry>,
     /// The last entry that was in the log when the process began. Its effect and those of all entries before it were reported
     /// by an earlier process.

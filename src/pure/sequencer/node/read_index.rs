@@ -120,7 +120,7 @@ impl ReadIndex {
     /// Handles a round in which a majority has confirmed the leader. Its readers now wait for `index`, and so do those of
     /// earlier rounds, whose answers may be lost.
     pub(super) fn round_confirmed(&mut self, context: u64, index: LogIndex) {
-        let Some(place) = self.rounds.iter().position(|round| round.context == context) else { return };
+        let Some(place) = self.rounds.iter().rposition(|round| round.context == context) else { return };
         self.confirmed = self.rounds[place].began;
         self.known.extend(self.rounds.drain(..=place).map(|round| (index, round.readers)));
     }

@@ -19,6 +19,7 @@ use etchd_state::api::rpcs::Priority;
 use etchd_stdx::append::PageSource;
 use etchd_store::files::{FileJob, FileName};
 
+mod majority;
 mod policies;
 mod room;
 mod told;
@@ -42,6 +43,8 @@ struct Desk {
     answers: Vec<Answer>,
     /// Messages to other members, which are recorded once another member has led.
     sent: Vec<MessageKind>,
+    /// The context of the last heartbeat that was sent.
+    heartbeat_context: Bytes,
     ids: RequestIds,
     busy: bool,
 }
@@ -116,6 +119,7 @@ fn desk_among(members: &[u64], config: wal::Config, configure: impl FnOnce(&mut 
         reports: Vec::new(),
         answers: Vec::new(),
         sent: Vec::new(),
+        heartbeat_context: Bytes::new(),
         ids: ids.share(1, 2),
         busy: true,
     }
@@ -138,7 +142,12 @@ impl Desk {
                 Effect::File(token, job) => self.jobs.push((token, job)),
                 Effect::Publish(view) => self.seen.push(Seen::View(view)),
                 Effect::Retire(_) | Effect::RetireLease(_) => {}
-                Effect::Send(message) => self.sent.push(message.kind),
+                Effect::Send(message) => {
+                    self.sent.push(message.kind);
+                    if message.kind == MessageKind::Heartbeat {
+                        self.heartbeat_context = message.context;
+                    }
+                }
                 Effect::SendSnapshot(_) | Effect::Restore(_) => unreachable!("nobody lacks so much"),
                 // The other members do not answer.
                 Effect::Ask { .. } | Effect::WithdrawQuestions => {}

@@ -58,9 +58,9 @@ pub struct Applier {
     ttl_seconds_min: i64,
     running: Option<Running>,
     marks: Marks,
-    /// Injected bug M19: the seed of the order in which deletes walk their keys.
     /// The last lease with many keys that was revoked, until it is taken.
     revoked: Option<Arc<Lease>>,
+    /// Injected bug M19: the seed of the order in which deletes walk their keys.
     #[cfg(any(test, feature = "testing"))]
     delete_order_seed: Option<u64>,
 }

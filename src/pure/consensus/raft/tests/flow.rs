@@ -65,6 +65,16 @@ fn a_turn_sends_a_member_that_catches_up_only_a_part_of_its_window() {
 }
 
 #[test]
+fn a_member_that_has_got_its_last_part_learns_of_the_commit() {
+    let mut raft = leader_with(1);
+    poll(&mut raft);
+    raft.handle_persisted(on_disk(raft.disk.all().unwrap().0, 2, 4)).unwrap();
+    raft.propose([Bytes::from(vec![1; MIB])]).unwrap();
+    answer(&mut raft, THIRD, MessageKind::AppendResponse, 4);
+    assert_eq!(sent(&mut raft, OTHER, MessageKind::Append).last().unwrap().commit, LogIndex(4));
+}
+
+#[test]
 fn a_full_window_opens_again_after_a_loss_that_nobody_has_reported() {
     let mut raft = leader_with(40);
     poll(&mut raft);

@@ -418,11 +418,9 @@ fn answer(heartbeat: &Bytes) -> Message {
     Message { context: heartbeat.clone(), ..from_other(MessageKind::HeartbeatResponse, 2) }
 }
 
-/// An etcd repeats a request with the same context until it is answered. Answers to the heartbeats of the
-/// first request must not confirm the second one, because the members that sent them may follow another
-/// leader by now.
-/// Returns the ticks after which a leader whose disk does not answer asks another member to lead.
-fn ticks_until_it_gives_way(payload: Vec<u8>) -> usize {
+/// Returns the ticks after which a leader whose disk does not answer asks another member to lead. It proposes `payload`, and
+/// then `later_bytes` in each tick.
+fn ticks_until_it_gives_way(payload: Vec<u8>, later_bytes: usize) -> usize {
     let mut raft = elected({
         let config = Config { uncommitted_bytes_max: 100 << 20, ..config() };
         let entries = vec![entry(1, 1, b"a"), entry(1, 2, b"b")];
@@ -435,17 +433,24 @@ fn ticks_until_it_gives_way(payload: Vec<u8>) -> usize {
         let index = raft.last_index();
         let there = Message { index, ..from_other(MessageKind::AppendResponse, 2) };
         raft.handle_message(OTHER, there).unwrap();
-        poll(raft).iter().any(|effect| effect.starts_with("TimeoutNow"))
+        let has_asked = poll(raft).iter().any(|effect| effect.starts_with("TimeoutNow"));
+        // A leader that hands over refuses proposals.
+        raft.propose([Bytes::from(vec![0; later_bytes])]).unwrap_or_default();
+        has_asked
     };
     (1..1_000).find(|_| gives_way(&mut raft)).expect("a stuck disk is noticed")
 }
 
 #[test]
 fn a_leader_with_a_stuck_disk_gives_way_but_large_entries_have_their_time() {
-    assert_eq!(ticks_until_it_gives_way(vec![0; 100]), 7);
-    assert_eq!(ticks_until_it_gives_way(vec![0; 30 << 20]), 37);
+    assert_eq!(ticks_until_it_gives_way(vec![0; 100], 1), 7);
+    assert_eq!(ticks_until_it_gives_way(vec![0; 100], 2 << 20), 7, "later entries are not being written");
+    assert_eq!(ticks_until_it_gives_way(vec![0; 30 << 20], 1), 37);
 }
 
+/// An etcd repeats a request with the same context until it is answered. Answers to the heartbeats of the
+/// first request must not confirm the second one, because the members that sent them may follow another
+/// leader by now.
 #[test]
 fn a_late_answer_to_a_heartbeat_confirms_no_later_read() {
     let mut raft = leader_of_three();

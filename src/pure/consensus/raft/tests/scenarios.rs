@@ -165,6 +165,7 @@ impl Scenario {
             "role" => format!("{:?}", raft.role()),
             "term" => raft.term().0.to_string(),
             "committed" => raft.committed().0.to_string(),
+            "persisted" => raft.persisted().0.to_string(),
             "applied" => raft.applied().0.to_string(),
             "voters" => ids(&raft.conf_state().voters),
             "learners" => ids(&raft.conf_state().learners),

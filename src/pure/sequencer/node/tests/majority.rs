@@ -1,0 +1,59 @@
+//! Tests of what a leader of three members waits for, and what it does not wait for.
+
+use super::*;
+
+fn leader() -> Desk {
+    let mut desk = desk_among(&[MEMBER, 8, 9], wal::Config::standard(), |_| {});
+    desk.settle();
+    desk.is_elected();
+    desk.seen.clear();
+    desk
+}
+
+impl Desk {
+    /// Delivers the answer of a member that has the whole log, and runs turns without completing the current write.
+    fn is_answered_by(&mut self, member: u64, kind: MessageKind, context: Bytes) {
+        let (term, index) = (self.node.core.raft.term(), self.node.core.raft.last_index());
+        let (from, to) = (MemberId(member), MemberId(MEMBER));
+        let message = Message { kind, from, to, term, index, context, ..Message::default() };
+        self.node.handle_message(message).expect("it is a member");
+        (0..5).for_each(|_| self.turn());
+    }
+
+    /// Asks for a linearizable read a millisecond from now, and returns the context of the newest heartbeat.
+    fn read(&mut self, request: u64) -> Bytes {
+        self.now = self.now + Duration::from_millis(1);
+        self.ask(request, Ask::ReadIndex);
+        self.settle();
+        self.heartbeat_context.clone()
+    }
+}
+
+#[test]
+fn rounds_of_reads_overlap_and_none_serves_a_later_read() {
+    let mut desk = leader();
+    let [first, second, third] = [1, 2, 3].map(|request| desk.read(request));
+    assert!(first != second && second != third, "each read has begun a round");
+    desk.is_answered_by(8, MessageKind::HeartbeatResponse, first);
+    assert_eq!(desk.replies(), [1]);
+    // The answer to the second round is lost.
+    desk.is_answered_by(8, MessageKind::HeartbeatResponse, third);
+    assert_eq!(desk.replies(), [1, 2, 3]);
+}
+
+#[test]
+fn a_put_does_not_wait_for_the_own_disk_but_a_checkpoint_does() {
+    let mut desk = leader();
+    desk.put(1, "a");
+    desk.turn();
+    desk.is_answered_by(8, MessageKind::AppendResponse, Bytes::new());
+    assert!(desk.replies().is_empty(), "only one member has the entry on disk");
+    desk.is_answered_by(9, MessageKind::AppendResponse, Bytes::new());
+    assert!(matches!(desk.reply(1), Reply::Applied(_)) && desk.in_flight.is_some());
+
+    desk.node.core.config.checkpoint_entries = 1;
+    (0..5).for_each(|_| desk.turn());
+    assert!(desk.jobs.iter().all(|(token, _)| *token != JobToken::Checkpoint), "{:?}", desk.jobs);
+    desk.settle();
+    assert!(desk.files.iter().any(|job| matches!(job, Job::Written(FileName::Records(_)))));
+}
