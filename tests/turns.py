@@ -81,7 +81,7 @@ def snapshot(server, _):
     reader = server.connect()
     yield
     reader.socket.sendall(reader.head("Maintenance/Snapshot") + counting.data(reader.stream, b"", counting.END_STREAM))
-    while fields(reader.receive(1)[0]).get(2):
+    while fields(reader.receive(1)[-1]).get(2):
         pass
 
 
