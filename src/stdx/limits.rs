@@ -538,6 +538,8 @@ pub mod log {
     /// Bytes of each registered buffer. They count against RLIMIT_MEMLOCK, which is 8 MiB by default. A
     /// larger batch uses an unregistered buffer.
     pub const REGISTERED_BUFFER_BYTES: usize = 1 << 20;
+    /// Bytes of the unregistered buffer that is kept for such batches. Only the part that was ever used takes memory.
+    pub const LARGE_BUFFER_BYTES: usize = 2 * BATCH_BYTES_MAX;
     /// Milliseconds for which the server retries to lock the data directory. A killed process holds the lock
     /// for about 40 ms more.
     pub const LOCK_RETRY_MILLISECONDS: u64 = 3_000;

@@ -28,7 +28,8 @@ use crate::os::buffer::{AlignedBuffer, Pool};
 use crate::os::clock::Clock;
 use crate::os::system;
 use etchd_stdx::limits::log::{
-    BLOCK_BYTES, DSYNC_BUSY_TURNS, INTERRUPTIONS_MAX, REGISTERED_BUFFER_BYTES, REGISTERED_BUFFERS,
+    BLOCK_BYTES, DSYNC_BUSY_TURNS, INTERRUPTIONS_MAX, LARGE_BUFFER_BYTES, REGISTERED_BUFFER_BYTES,
+    REGISTERED_BUFFERS,
 };
 use etchd_stdx::time::Monotonic;
 use etchd_store::files::{FileJob, JobToken};
@@ -57,6 +58,8 @@ pub(crate) struct LogWrites {
     /// How many writes may be in progress at the same time.
     depth: usize,
     pool: Pool,
+    /// One buffer for batches that are too large for `pool`. New memory for each would cost more than the copy into it.
+    large: Pool,
     flush: Flush,
     inline_writes: InlineWrites,
     /// How long the loop spent in a write of its own in this turn.
@@ -110,6 +113,7 @@ impl LogWrites {
             first: 0,
             depth,
             pool: Pool::new(REGISTERED_BUFFERS, REGISTERED_BUFFER_BYTES),
+            large: Pool::new(1, LARGE_BUFFER_BYTES),
             flush: Flush::new(),
             inline_writes: InlineWrites::default(),
             blocked: Duration::ZERO,
@@ -131,7 +135,8 @@ impl LogWrites {
 
     /// Returns an empty buffer of at least `capacity` bytes.
     pub fn buffer(&mut self, capacity: usize) -> AlignedBuffer {
-        let pooled = if capacity <= REGISTERED_BUFFER_BYTES { self.pool.take() } else { None };
+        let pool = if capacity <= REGISTERED_BUFFER_BYTES { &mut self.pool } else { &mut self.large };
+        let pooled = if capacity <= LARGE_BUFFER_BYTES { pool.take() } else { None };
         pooled.unwrap_or_else(|| AlignedBuffer::new(capacity))
     }
 
@@ -489,6 +494,15 @@ mod tests {
         assert_eq!(submitted(&mut writes), [(3, Durability::Write)]);
         writes.completed(1, Ok(BLOCK_BYTES));
         assert_eq!(given_out(&mut writes), [2, 3]);
+    }
+
+    #[test]
+    fn large_batches_use_one_buffer_again() {
+        let scratch = Scratch::new("large");
+        let mut writes = writes(&scratch, 1, true);
+        writes.buffer(2 * REGISTERED_BUFFER_BYTES).room()[0] = 7;
+        assert_eq!(writes.buffer(3 * REGISTERED_BUFFER_BYTES).room()[0], 7);
+        assert!(writes.buffer(2 * LARGE_BUFFER_BYTES).capacity() >= 2 * LARGE_BUFFER_BYTES);
     }
 
     #[test]

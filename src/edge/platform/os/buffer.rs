@@ -153,7 +153,7 @@ impl Pool {
             Some(returned) => returned,
             None if self.made < self.count => {
                 self.made += 1;
-                (self.made - 1, Block::new(self.bytes))
+                (self.made - 1, Block::untouched(self.bytes))
             }
             None => return None,
         };

@@ -19,6 +19,7 @@ use crate::disk::{DataDirectory, Durability, Left, LogWrites};
 use crate::io::{Completion, SetupError, Waker};
 use crate::os::buffer::AlignedBuffer;
 use crate::reactor::host::Operation;
+use etchd_stdx::limits::log::REGISTERED_BUFFER_BYTES;
 
 /// The writer of one log.
 pub(super) struct LogWriter {
@@ -134,7 +135,8 @@ impl LogWriter {
             let (address, buffer) = (next.buffer.address(), &next.buffer);
             let length = u32::try_from(buffer.len()).expect("batches are far below 4 GiB");
             let flags = next.durability.write_flags();
-            let entry = match buffer.pool_number().filter(|_| self.registered) {
+            let is_registered = self.registered && buffer.capacity() == REGISTERED_BUFFER_BYTES;
+            let entry = match buffer.pool_number().filter(|_| is_registered) {
                 Some(number) => opcode::WriteFixed::new(file, address, length, number)
                     .offset(next.offset)
                     .rw_flags(flags)
