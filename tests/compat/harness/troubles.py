@@ -21,6 +21,8 @@ PROGRESS = 10 * ELECTION_TIMEOUT
 MEGABYTES_ON_FULL_DISK = 24
 # The server under test keeps 32 MiB of its log for members that are behind. etcd has flags for this.
 MEGABYTES_MISSED = 40
+# etcd gives up a proposal of its own after this many seconds.
+ETCD_REQUEST_TIMEOUT = 5 + 2 * ELECTION_TIMEOUT
 
 
 def names(members):
@@ -163,6 +165,10 @@ class Strike:
         self.bed.await_writes(self.order)
         self.may_end = []
         self.restore()
+        if self.has_sleeper:
+            # etcd proposes 16 revocations at a time. Those that are lost with its leadership delay the others
+            # until they time out.
+            time.sleep(ETCD_REQUEST_TIMEOUT + 1)
         self.witness.announce(self.order)
 
 

@@ -31,7 +31,7 @@ type Phase struct {
 	Begin Moment
 	// Healthy are members that form a majority, reach each other, and have no link to any other member.
 	Healthy []int
-	// Sleeper is set while a member of etcd may stand still. When it goes on, it may revoke any lease.
+	// Sleeper is set while a member of etcd may stand still, and for some seconds after it, in which it may revoke any lease.
 	Sleeper bool
 }
 
