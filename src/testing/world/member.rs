@@ -503,7 +503,8 @@ impl World {
         }
         let now = self.now;
         for life in self.truth.leases.iter_mut().filter(|life| life.gone.is_none()) {
-            if view.leases.get(life.id).is_none() {
+            // Between two views a lease may end, and another one get its id.
+            if view.leases.get(life.id).is_none_or(|lease| lease.ttl != life.ttl) {
                 life.gone = Some(now);
             }
         }
