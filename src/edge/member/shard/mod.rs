@@ -583,13 +583,14 @@ impl<I: Io> Loop<I> {
         match &mut self.role {
             _ if !is_late && has_clients => return false,
             Role::First(first) => {
-                // The last write shows the next start that the log is complete.
-                if !is_late
-                    && (!first.sequencer.node.is_idle(now) || first.sequencer.proves_end(&mut self.io, now))
-                {
+                if !is_late && !first.sequencer.node.is_idle(now) {
                     return false;
                 }
                 first.sequencer.node.handle_event(Event::Stopped, now);
+                // The last write shows the next start that the log is complete.
+                if !is_late && first.sequencer.proves_end(&mut self.io, now) {
+                    return false;
+                }
             }
             Role::Other(_) => {
                 let last = counts(self.shard.as_ref(), &self.turn_seconds);

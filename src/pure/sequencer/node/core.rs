@@ -60,7 +60,7 @@ pub struct Core {
     /// True if this member was the whole cluster when the last turn began, so that there is no other member
     /// to notify or to ask.
     pub(super) is_alone: bool,
-    /// True when the member is stopping and refuses proposals.
+    /// True when the member is stopping, and takes no more proposals and entries.
     pub(super) is_stopping: bool,
     /// True if something that views show has changed since the last one was published.
     pub(super) is_view_outdated: bool,

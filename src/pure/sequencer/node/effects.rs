@@ -58,7 +58,7 @@ pub enum Event {
     ApplyTimed(Duration),
     /// The server begins to stop.
     Stopping,
-    /// The server has done its last turn for clients.
+    /// The server has done its last turn for clients. It takes no more entries, or its log would never end in a busy cluster.
     Stopped,
 }
 

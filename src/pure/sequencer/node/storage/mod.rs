@@ -159,9 +159,12 @@ impl Storage {
         !core.is_alone && !core.leads() && (self.log.writer.room() == 0 || self.memory.refused_term.is_some())
     }
 
-    /// Returns false for a message that has to be dropped, because it would add data and the memory is exhausted. A leader sends its
-    /// entries again later. If this member leads, another one takes over.
+    /// Returns false for a message that has to be dropped, because it would add data while the member stops or the memory is
+    /// exhausted. A leader sends its entries again later. If this member leads and lacks memory, another one takes over.
     pub(super) fn takes(&mut self, core: &mut Core, message: &Message) -> bool {
+        if core.is_stopping && matches!(message.kind, MessageKind::Append | MessageKind::Propose) {
+            return false;
+        }
         if !self.memory.is_exhausted() {
             return true;
         }
