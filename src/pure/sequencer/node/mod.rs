@@ -679,7 +679,7 @@ impl Node {
         self.membership.ask_for_vote(core, &mut self.read_index, self.storage.is_unfit_to_vote(core));
         self.versions.turn(core);
         self.corruption.turn(core, &mut self.hashes);
-        let late = self.read_index.turn(core);
+        let late = self.read_index.turn(core, self.storage.log.writing_since());
         self.give_up_reads(late, Core::refuse);
     }
 
@@ -729,7 +729,7 @@ impl Node {
         self.leases.leader_changed(core);
         self.leader_queries.leader_changed(core);
         self.hand_over.leader_changed(leader.is_some(), core.now);
-        let late = self.read_index.turn(core);
+        let late = self.read_index.turn(core, self.storage.log.writing_since());
         self.give_up_reads(late, Core::refuse);
     }
 

@@ -78,8 +78,9 @@ impl ReadIndex {
         self.waiting.push_back((core.now + core.request_timeout(), reader));
     }
 
-    /// Begins a round if one is due. Returns the readers whose time is over.
-    pub(super) fn turn(&mut self, core: &mut Core) -> Vec<Reader> {
+    /// Begins a round if one is due. Returns the readers whose time is over. `writing_since` is the beginning of the log write
+    /// that is under way.
+    pub(super) fn turn(&mut self, core: &mut Core, writing_since: Option<Monotonic>) -> Vec<Reader> {
         while self.rounds.front().is_some_and(|round| core.now.since(round.began) >= ROUND_RETRY) {
             self.wait_again(0);
         }
@@ -87,6 +88,13 @@ impl ReadIndex {
         let mut given_up = Vec::new();
         while self.waiting.front().is_some_and(|(until, _)| *until <= core.now) {
             given_up.extend(self.waiting.pop_front().map(|(_, reader)| reader));
+        }
+        // As in etcd, a reader waits without a limit while its member catches up, but not while the disk stands still.
+        if writing_since.is_some_and(|since| core.now.since(since) >= core.request_timeout()) {
+            let is_late = |(until, _): &Waiting| *until <= core.now;
+            let late = self.known.iter().take_while(|(_, readers)| readers.iter().all(is_late)).count();
+            given_up
+                .extend(self.known.drain(..late).flat_map(|(_, readers)| readers).map(|(_, reader)| reader));
         }
         if !given_up.is_empty() && self.counted_until <= core.now {
             self.counted_until = core.now + core.request_timeout();

@@ -1,4 +1,4 @@
-//! Tests of what a leader of three members waits for, and what it does not wait for.
+//! Tests of what one of three members waits for, and what it does not wait for.
 
 use super::*;
 
@@ -56,4 +56,35 @@ fn a_put_does_not_wait_for_the_own_disk_but_a_checkpoint_does() {
     assert!(desk.jobs.iter().all(|(token, _)| *token != JobToken::Checkpoint), "{:?}", desk.jobs);
     desk.settle();
     assert!(desk.files.iter().any(|job| matches!(job, Job::Written(FileName::Records(_)))));
+}
+
+#[test]
+fn a_read_is_given_up_if_it_waits_for_a_disk_that_stands_still() {
+    let mut desk = leader();
+    // These are more entries than may be applied ahead of the disk.
+    (1..3_000).for_each(|request| desk.put(request, "a"));
+    desk.turn();
+    desk.is_answered_by(8, MessageKind::AppendResponse, Bytes::new());
+    desk.is_answered_by(9, MessageKind::AppendResponse, Bytes::new());
+    desk.now = desk.now + Duration::from_millis(100);
+    desk.ask(0, Ask::ReadIndex);
+    desk.turn();
+    desk.is_answered_by(8, MessageKind::HeartbeatResponse, desk.heartbeat_context.clone());
+    let until = desk.now + desk.node.core.request_timeout();
+    desk.now = Monotonic(until.0 - 1);
+    desk.turn();
+    assert!(!desk.replies().contains(&0));
+    desk.now = until;
+    desk.turn();
+    assert!(matches!(desk.reply(0), Reply::Refused(Refusal::TimedOut)));
+}
+
+#[test]
+fn a_member_that_stops_takes_no_more_entries() {
+    let mut desk = leader();
+    desk.is_led_by(8);
+    let last = desk.node.core.raft.last_index();
+    desk.node.handle_event(Event::Stopped, desk.now);
+    desk.is_led_by(9);
+    assert_eq!(desk.node.core.raft.last_index(), last);
 }
