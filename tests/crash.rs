@@ -26,6 +26,7 @@ mod crash {
     mod kill;
     mod leases;
     mod limited;
+    mod mapped;
     mod member;
     mod memory;
     mod options;

@@ -313,7 +313,7 @@ fn the_driven_objects_stay_small() {
 
 #[test]
 fn unsafe_stays_where_it_is_listed() {
-    const ALLOWED: [&str; 17] = [
+    const ALLOWED: [&str; 18] = [
         // Made by the compiler of flatbuffers.
         "src/pure/state/checkpoint/generated.rs",
         "src/pure/store/mvcc/versions.rs",
@@ -325,6 +325,7 @@ fn unsafe_stays_where_it_is_listed() {
         "src/edge/platform/os/buffer.rs",
         "src/edge/platform/os/heap.rs",
         "src/edge/platform/os/huge_pages.rs",
+        "src/edge/platform/os/mapped.rs",
         "src/stdx/mesh/mailbox.rs",
         "src/stdx/mesh/published.rs",
         "src/edge/platform/profile/sampler.rs",

@@ -39,6 +39,18 @@ fn write(file: &File, times: &mut Histogram<u64>) -> io::Result<()> {
     Ok(())
 }
 
+/// Reads the block at an offset of a file past the page cache, and gives the time that it took.
+///
+/// # Errors
+/// The file can't be read so.
+pub fn direct_read(path: &Path, offset: u64) -> io::Result<Duration> {
+    let (file, mut room) =
+        (File::options().read(true).custom_flags(libc::O_DIRECT).open(path)?, [0; 2 * WRITE_BYTES]);
+    let (skipped, began) = (room.as_ptr().align_offset(WRITE_BYTES), Instant::now());
+    file.read_at(&mut room[skipped..][..WRITE_BYTES], offset - offset % WRITE_BYTES as u64)
+        .map(|_| began.elapsed())
+}
+
 /// A file whose writes go past the page cache and are durable at once. No server can write faster.
 pub struct DirectFile {
     file: File,

@@ -262,6 +262,7 @@ impl Server {
         while let Some(effect) = self.node.poll_effect() {
             match effect {
                 Effect::File(token, _) => self.node.handle_file_done(token, Ok(()), self.now),
+                Effect::Fetch(fetch) => fetch.carry_out(),
                 Effect::Report(_) => {}
                 Effect::Publish(view) => self.view = *view,
                 Effect::Retire(_) | Effect::RetireLease(_) => {}

@@ -9,6 +9,7 @@
 //! [`Appender`] gives access to the unwritten part, and it is neither cloned nor shared.
 
 use std::alloc::{Layout, alloc_zeroed, dealloc, handle_alloc_error};
+use std::fmt::Debug;
 use std::ptr::NonNull;
 use std::sync::{Arc, OnceLock};
 
@@ -26,6 +27,7 @@ const PREPARED_BYTES: usize = 256 * 1024;
 pub struct PageSource {
     map: fn(usize) -> Option<NonNull<u8>>,
     unmap: fn(NonNull<u8>, usize),
+    unmap_file: fn(NonNull<u8>, usize),
     shorten: fn(NonNull<u8>, usize, usize) -> usize,
     map_short_lived: fn(usize) -> Option<NonNull<u8>>,
     prepare: fn(NonNull<u8>, usize),
@@ -50,7 +52,15 @@ impl PageSource {
         map: fn(usize) -> Option<NonNull<u8>>,
         unmap: fn(NonNull<u8>, usize),
     ) -> PageSource {
-        PageSource { map, unmap, shorten: keep_all, map_short_lived: map, prepare: |_, _| {}, is_heap: false }
+        PageSource {
+            map,
+            unmap,
+            unmap_file: unmap,
+            shorten: keep_all,
+            map_short_lived: map,
+            prepare: |_, _| {},
+            is_heap: false,
+        }
     }
 
     /// Lets a buffer give back the memory that it has not used when its writer ends.
@@ -76,6 +86,14 @@ impl PageSource {
     /// `prepare` changes no byte.
     pub const unsafe fn with_prepare(self, prepare: fn(NonNull<u8>, usize)) -> PageSource {
         PageSource { prepare, ..self }
+    }
+
+    /// Has `unmap_file` called in the place of `unmap` for a buffer that lies in a file.
+    ///
+    /// # Safety
+    /// `unmap_file` gives up no other memory than `unmap` would.
+    pub const unsafe fn with_files(self, unmap_file: fn(NonNull<u8>, usize)) -> PageSource {
+        PageSource { unmap_file, ..self }
     }
 
     /// True for the allocator's memory.
@@ -114,6 +132,25 @@ fn free_heap_pages(start: NonNull<u8>, bytes: usize) {
     unsafe { dealloc(start.as_ptr(), page_layout(bytes)) };
 }
 
+/// The file that is mapped at the address of a buffer. `bytes` is always a part of that buffer.
+pub trait Backing: Debug + Send + Sync {
+    /// True if the bytes can be read without waiting for the disk.
+    fn is_resident(&self, bytes: &[u8]) -> bool;
+
+    /// Has the disk begin to read the bytes.
+    fn announce(&self, bytes: &[u8]);
+
+    /// Waits until the bytes are in memory.
+    fn load(&self, bytes: &[u8]);
+
+    /// Ends the process, because the record at this offset of the buffer is not what was written.
+    fn damaged(&self, buffer: &[u8], offset: usize) -> !;
+
+    /// Tells the simulator that the bytes are read now.
+    #[cfg(any(test, feature = "testing"))]
+    fn touched(&self, _bytes: &[u8]) {}
+}
+
 /// A buffer of fixed capacity, whose written part never changes. [`Appender::new`] creates it.
 #[derive(Debug)]
 pub struct AppendBuf {
@@ -122,6 +159,7 @@ pub struct AppendBuf {
     /// The bytes that are left of the capacity after the writer has ended.
     kept: OnceLock<usize>,
     len: AtomicUsize,
+    backing: OnceLock<Box<dyn Backing>>,
     source: PageSource,
     lives: Lives,
 }
@@ -153,6 +191,36 @@ impl AppendBuf {
         self.len() == 0
     }
 
+    /// The file that is mapped at the buffer's address, if there is one.
+    #[inline]
+    pub fn backing(&self) -> Option<&dyn Backing> {
+        self.backing.get().map(Box::as_ref)
+    }
+
+    /// True if reading the buffer may have to wait for the disk.
+    #[inline]
+    pub fn is_in_file(&self) -> bool {
+        self.backing.get().is_some()
+    }
+
+    /// Notes that a file with the same bytes is about to be mapped at the buffer's address.
+    ///
+    /// # Panics
+    /// Panics if the buffer still has its writer, or already lies in a file.
+    pub fn set_backing(&self, backing: Box<dyn Backing>) {
+        assert!(self.kept.get().is_some(), "a buffer that grows stays in memory");
+        self.backing.set(backing).expect("a buffer moves to a file once");
+    }
+
+    /// Makes a complete buffer of memory that is already filled.
+    ///
+    /// # Safety
+    /// The `len` bytes at `start` never change, and stay valid until `source` is asked to unmap them.
+    pub unsafe fn adopt(start: NonNull<u8>, len: usize, source: PageSource) -> AppendBuf {
+        let (kept, lives, backing) = (OnceLock::from(len), Lives::new(len), OnceLock::new());
+        AppendBuf { start, capacity: len, kept, len: AtomicUsize::new(len), backing, source, lives }
+    }
+
     /// The number of bytes for which the buffer has room in all.
     pub fn capacity(&self) -> usize {
         self.capacity
@@ -166,7 +234,8 @@ impl AppendBuf {
 
 impl Drop for AppendBuf {
     fn drop(&mut self) {
-        (self.source.unmap)(self.start, self.mapped_bytes());
+        let unmap = if self.is_in_file() { self.source.unmap_file } else { self.source.unmap };
+        unmap(self.start, self.mapped_bytes());
     }
 }
 
@@ -190,9 +259,8 @@ impl Appender {
     /// Creates an empty buffer of `capacity` bytes together with its writer.
     pub fn new(capacity: usize, source: PageSource) -> Appender {
         let Some(start) = (source.map)(capacity) else { handle_alloc_error(page_layout(capacity)) };
-        let lives = Lives::new(capacity);
-        let buffer =
-            AppendBuf { start, capacity, kept: OnceLock::new(), len: AtomicUsize::new(0), source, lives };
+        let (kept, lives, backing) = (OnceLock::new(), Lives::new(capacity), OnceLock::new());
+        let buffer = AppendBuf { start, capacity, kept, len: AtomicUsize::new(0), backing, source, lives };
         Appender { buffer: Arc::new(buffer), len: 0, prepared: 0 }
     }
 

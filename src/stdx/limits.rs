@@ -641,7 +641,7 @@ pub mod files {
     pub const THREADS: usize = 3;
     /// Jobs that wait or are being done. More of them would be a bug, because the loop starts one job of each
     /// kind at a time.
-    pub const JOBS_MAX: usize = 5;
+    pub const JOBS_MAX: usize = 7;
     /// Bytes that are written to a file at a time. After each write the disk is left to the log for as long
     /// as the write took.
     pub const WRITE_BYTES: usize = 256 << 10;
@@ -922,8 +922,7 @@ pub mod mvcc {
     /// data are refused and the alarm NOSPACE is raised. Requests that are under way at that moment may still
     /// add `PROPOSAL_BYTES_OUTSTANDING_MAX` per shard.
     pub const QUOTA_BYTES_DEFAULT: u64 = 2 << 30;
-    /// Bytes from which on a quota causes a warning, as in etcd. Here the reason is that all data is
-    /// in memory.
+    /// Bytes from which on a quota causes a warning, as in etcd.
     pub const QUOTA_BYTES_ADVISED_MAX: u64 = 8 << 30;
     /// Pages of lists, of all clients, after which the number of keys that follow is remembered. When there are more,
     /// the oldest are forgotten, and the next pages of those lists at a revision that is not the newest cost as much as
@@ -969,8 +968,26 @@ pub mod memory {
     pub const MARGIN_PART: u64 = 16;
     /// Bytes of the least margin, in which a start reads the log: two segments. It is at most a quarter of a small limit.
     pub const MARGIN_BYTES_MIN: u64 = 2 * super::log::SEGMENT_BYTES;
+    /// Bytes below which `--memory-bytes` only moves values to files, and is no limit for the keys. No server can run in fewer.
+    pub const LIMIT_BYTES_MIN: u64 = 32 << 20;
     /// Bytes of the greatest margin. More would refuse writes that a large machine has room for.
     pub const MARGIN_BYTES_MAX: u64 = 256 << 20;
+}
+
+/// Bounds on reading records that lie in mapped files.
+pub mod fetch {
+    /// Threads that wait for the disk on behalf of all loops.
+    pub const THREADS: usize = 16;
+    /// Fetches for the calls of one shard that are under way. Further ones wait, and clients take turns.
+    pub const UNDER_WAY_MAX: usize = 2 * THREADS;
+    /// Those of them that one client may have, so that another one always finds a thread.
+    pub const UNDER_WAY_PER_CLIENT_MAX: usize = THREADS - 2;
+    /// Records that an operation requires at a time. The disk reads them side by side.
+    pub const RECORDS_MAX: usize = 64;
+    /// Bytes that an operation requires at a time, unless one record is longer. A write of the log may have to wait for their reads.
+    pub const BYTES_MAX: usize = 512 * 1024;
+    /// Bytes that are fetched, or whose checksum is computed, for one unit of work.
+    pub const BYTES_PER_UNIT: usize = 2_048;
 }
 
 /// Bounds on etcd's files.

@@ -1,17 +1,75 @@
 //! Work units, by which a long operation knows when to stop its current slice.
 
+use std::ops::Range;
+use std::sync::Arc;
+
+use crate::append::AppendBuf;
+use crate::fetch::{self, Extent, Fetch};
+use crate::limits::fetch::BYTES_PER_UNIT;
+
+/// Units for asking the kernel whether pages are in memory.
+const RESIDENCY_UNITS: u32 = 4;
+
 /// A budget of work units. One unit is about the work of visiting one key in memory, which takes some 100 ns.
 /// A long operation charges its work to the budget, stops when the budget is spent, and can be resumed later.
 #[derive(Debug, Default)]
 pub struct Work {
     left: u32,
     granted: u32,
+    /// What has to be fetched before the next slice. It is `None` if the caller can't put the operation aside.
+    missing: Option<Vec<Extent>>,
 }
 
 impl Work {
-    /// A budget of this many units.
+    /// A budget of this many units. The calling thread waits for what the operation needs from a file.
+    #[inline]
     pub fn new(units: u32) -> Work {
-        Work { left: units, granted: units }
+        Work { left: units, granted: units, missing: None }
+    }
+
+    /// A budget of this many units, which ends when the operation needs something from a file. The caller has to call
+    /// [`Work::take_fetch`] after the slice.
+    #[inline]
+    pub fn fetching(units: u32) -> Work {
+        Work { left: units, granted: units, missing: Some(Vec::new()) }
+    }
+
+    /// Announces that the operation is about to read a part of a buffer. It may announce further parts, and has to end its slice if
+    /// [`Work::must_fetch`] is true then. In the next slice it reads them without announcing them again.
+    #[inline]
+    pub fn require(&mut self, buffer: &Arc<AppendBuf>, range: Range<usize>) {
+        if buffer.is_in_file() {
+            self.require_from_file(buffer, range);
+        }
+    }
+
+    fn require_from_file(&mut self, buffer: &Arc<AppendBuf>, range: Range<usize>) {
+        let last = self.missing.as_mut().and_then(|missing| missing.last_mut());
+        if let Some(last) =
+            last.filter(|last| Arc::ptr_eq(&last.buffer, buffer) && last.range.end == range.start)
+        {
+            last.range.end = range.end;
+        } else if buffer.backing().is_some_and(|file| file.is_resident(&buffer.bytes()[range.clone()])) {
+            return self.charge(RESIDENCY_UNITS);
+        } else {
+            let extent = Extent { buffer: Arc::clone(buffer), range: range.clone() };
+            let Some(missing) = &mut self.missing else { return fetch::load(&[extent]) };
+            missing.push(extent);
+        }
+        let units = u32::try_from(range.len() / BYTES_PER_UNIT).unwrap_or(u32::MAX);
+        (self.left, self.granted) = (0, self.used().saturating_add(units).saturating_add(1));
+    }
+
+    /// True if something that was required is not in memory. The budget is spent then.
+    #[inline]
+    pub fn must_fetch(&self) -> bool {
+        self.missing.as_ref().is_some_and(|missing| !missing.is_empty())
+    }
+
+    /// What the operation waits for, if anything.
+    #[inline]
+    pub fn take_fetch(&mut self) -> Option<Fetch> {
+        self.missing.take_if(|missing| !missing.is_empty()).map(Fetch::new)
     }
 
     /// Charges units to the budget. The last charge may exceed what is left.
@@ -24,7 +82,7 @@ impl Work {
         self.left == 0
     }
 
-    /// The units that were charged so far, at most those of the budget.
+    /// The units that were charged so far. Only those for a fetch may exceed the budget.
     pub fn used(&self) -> u32 {
         self.granted - self.left
     }

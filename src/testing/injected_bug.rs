@@ -37,11 +37,14 @@ pub enum InjectedBug {
     M31,
     M32,
     M33,
+    M34,
+    M35,
+    M36,
 }
 
 impl InjectedBug {
     /// All injected bugs, in the order of their numbers.
-    pub const ALL: [InjectedBug; 33] = [
+    pub const ALL: [InjectedBug; 36] = [
         InjectedBug::M1,
         InjectedBug::M2,
         InjectedBug::M3,
@@ -75,6 +78,9 @@ impl InjectedBug {
         InjectedBug::M31,
         InjectedBug::M32,
         InjectedBug::M33,
+        InjectedBug::M34,
+        InjectedBug::M35,
+        InjectedBug::M36,
     ];
 
     /// The name by which a run selects this bug, such as `M1`.
@@ -94,8 +100,8 @@ impl InjectedBug {
 
     /// True if the bug shows only in a cluster of several members.
     pub fn is_of_clusters(self) -> bool {
-        use InjectedBug::{M2, M3, M5, M6, M7, M12, M14, M21, M22, M27, M29, M31, M32, M33};
-        matches!(self, M2 | M3 | M5 | M6 | M7 | M12 | M14 | M21 | M22 | M27 | M29 | M31 | M32 | M33)
+        use InjectedBug::{M2, M3, M5, M6, M7, M12, M14, M21, M22, M27, M29, M31, M32, M33, M36};
+        matches!(self, M2 | M3 | M5 | M6 | M7 | M12 | M14 | M21 | M22 | M27 | M29 | M31 | M32 | M33 | M36)
     }
 
     /// Finds a bug by its name, as [`InjectedBug::name`] gives it.
@@ -149,6 +155,9 @@ impl InjectedBug {
             }
             InjectedBug::M31 => ("M31", "C16", "attempts to connect wait behind those to silent members"),
             InjectedBug::M32 => ("M32", "C16", "the leader sends a slow member more than its stream holds"),
+            InjectedBug::M34 => ("M34", "C17", "a segment is mapped before its file is durable"),
+            InjectedBug::M35 => ("M35", "C1", "a read that waits for records in files has no floor"),
+            InjectedBug::M36 => ("M36", "C12", "a read does not go on after its fetch"),
             InjectedBug::M33 => {
                 ("M33", "C9", "a checkpoint is written although the log lacks its last entries")
             }

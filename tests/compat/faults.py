@@ -74,7 +74,9 @@ def make_cluster(options, seed):
         # With few entries between checkpoints, faults often meet one, and a member that was away needs a snapshot.
         if servers.is_etcd(binary):
             return ["--snapshot-count=500", "--snapshot-catchup-entries=100"]
-        return [f"--snapshot-count={dice.choice((300, 2000, 100_000))}", f"--io={dice.choice(('auto', 'epoll'))}"]
+        entries = dice.choice((300, 2000, 100_000))
+        # With frequent checkpoints, each segment is also mapped as soon as it has a file.
+        return [f"--snapshot-count={entries}", f"--memory-bytes={int(entries == 300)}", f"--io={dice.choice(('auto', 'epoll'))}"]
 
     kinds = " ".join(map(os.path.basename, binaries))
     print(f"seed {seed}: {kinds}, {'with' if has_peer_tls else 'without'} peer TLS", flush=True)

@@ -94,7 +94,8 @@ class Runner:
         self.everything = everything
         # The folder in which etcd's and Vitess' tests look for the server's program.
         os.makedirs(folder)
-        foreign.install([self.server], folder)
+        extra = [] if servers.is_etcd(self.server) else os.environ.get("ETCHD_EXTRA_ARGUMENTS", "").split()
+        foreign.install([self.server, *extra], folder)
 
     def command(self, program, *arguments):
         words = [os.path.join(PROGRAMS, program), *arguments]

@@ -45,9 +45,9 @@ class NoFailpoints(http.server.BaseHTTPRequestHandler):
         pass
 
 
-def install(server, folder):
+def install(server, folder, flags):
     """Puts the programs into the folder in which the suite looks for them."""
-    extra = [] if servers.is_etcd(server) else ["--mirror-wal", *os.environ.get("ETCHD_EXTRA_ARGUMENTS", "").split()]
+    extra = [] if servers.is_etcd(server) else ["--mirror-wal", *flags, *os.environ.get("ETCHD_EXTRA_ARGUMENTS", "").split()]
     foreign.install([server, *extra], folder)
     # The members of a cluster communicate over TLS.
     authority = certificates.Authority(folder, "ca")
@@ -92,12 +92,15 @@ def main():
     with (
         tempfile.TemporaryDirectory(prefix="etchd-robustness-") as folder,
         tempfile.TemporaryDirectory(prefix="etchd-robustness-") as programs,
+        tempfile.TemporaryDirectory(prefix="etchd-robustness-") as mapped,
     ):
         for address in FAILPOINTS:
             threading.Thread(target=http.server.ThreadingHTTPServer(address, NoFailpoints).serve_forever, daemon=True).start()
-        install(os.path.abspath(options.server), programs)
-        for scenario in scenarios * options.runs:
-            is_right, is_quick, text = run(scenario, options.members, programs, folder, keep)
+        install(os.path.abspath(options.server), programs, [])
+        install(os.path.abspath(options.server), mapped, servers.MAPPED)
+        for nth, scenario in enumerate(scenarios * options.runs):
+            # Every third run has its segments in mapped files.
+            is_right, is_quick, text = run(scenario, options.members, mapped if nth % 3 == 2 else programs, folder, keep)
             right += is_right
             quick += is_quick
             if options.v or not is_right:

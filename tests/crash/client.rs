@@ -338,6 +338,7 @@ pub mod path {
     pub const DELETE: &str = "/etcdserverpb.KV/DeleteRange";
     pub const TXN: &str = "/etcdserverpb.KV/Txn";
     pub const COMPACT: &str = "/etcdserverpb.KV/Compact";
+    pub const HASH_KV: &str = "/etcdserverpb.Maintenance/HashKV";
     pub const DEFRAGMENT: &str = "/etcdserverpb.Maintenance/Defragment";
     pub const WATCH: &str = "/etcdserverpb.Watch/Watch";
     pub const GRANT: &str = "/etcdserverpb.Lease/LeaseGrant";

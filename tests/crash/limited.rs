@@ -5,13 +5,14 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::{Duration, Instant};
 
-use etchd_state::api::requests::{DeleteRangeRequest, EmptyRequest};
+use etchd_state::api::requests::{DeleteRangeRequest, EmptyRequest, HashKvRequest, RangeRequest};
 use etchd_stdx::skip::skip;
 
 use super::client::{
-    Failure, PATIENCE, RESOURCE_EXHAUSTED, compaction, get, keys, nested, path, put, revision,
+    Client, Failure, PATIENCE, RESOURCE_EXHAUSTED, compaction, everything, get, integer, keys, nested, path,
+    put, revision,
 };
-use super::server::{Server, directed, refused};
+use super::server::{Server, directed, is_contained};
 use super::system::{Scratch, free_port};
 
 /// The client sends only messages that fit into the first window of a stream.
@@ -21,11 +22,17 @@ const VALUES_PER_MIB: usize = 32;
 struct Group(PathBuf);
 
 impl Group {
-    fn new() -> std::io::Result<Group> {
+    fn new(name: &str) -> std::io::Result<Group> {
         let top = Path::new("/sys/fs/cgroup");
         let top = if top.join("memory").is_dir() { top.join("memory") } else { top.to_owned() };
-        let folder = top.join(format!("etchd-test-{}", std::process::id()));
+        let folder = top.join(format!("etchd-test-{name}-{}", std::process::id()));
         fs::create_dir(&folder).map(|()| Group(folder))
+    }
+
+    /// Makes a group with this limit, or reports that the test can't run.
+    fn with_limit(name: &str, bytes: u64) -> Option<Group> {
+        let group = Group::new(name).and_then(|group| group.limit(bytes).map(|()| group));
+        group.inspect_err(|error| skip(&format!("no control group can be made here: {error}"))).ok()
     }
 
     /// Sets the limit, or lowers it. Swap space would add to it.
@@ -44,6 +51,9 @@ impl Group {
         let mut command = Command::new("sh");
         command.args(["-c", r#"echo $$ > "$0" && exec "$@""#]).arg(self.0.join("cgroup.procs"));
         command.arg(env!("CARGO_BIN_EXE_etchd"));
+        if is_contained() {
+            command.arg("--io=epoll");
+        }
         directed(command, data, port)
     }
 }
@@ -54,24 +64,65 @@ impl Drop for Group {
     }
 }
 
+const BYTES: usize = (1 << 20) / VALUES_PER_MIB;
+
+fn hash(client: &mut Client) -> i64 {
+    integer(&client.unary(path::HASH_KV, &HashKvRequest { revision: 0 }).expect("it hashes"), 2)
+}
+
 #[test]
-fn writes_are_refused_before_the_memory_ends() {
-    let group = match Group::new().and_then(|group| group.limit(128 << 20).map(|()| group)) {
-        Ok(group) => group,
-        Err(error) => return skip(&format!("no control group can be made here: {error}")),
-    };
-    let (scratch, port) = (Scratch::new("limited"), free_port());
+fn values_of_three_times_the_memory_are_served_compacted_and_kept() {
+    const COUNT: usize = 3 * 96 * VALUES_PER_MIB;
+    let Some(group) = Group::with_limit("values", 96 << 20) else { return };
+    let (scratch, port) = (Scratch::new("limited-values"), free_port());
     let data = scratch.0.join("data");
     let mut server = Server::start_with(&mut group.server(&data, port), port);
+    let (key, value) = (|nth: usize| format!("{nth:05}").into_bytes(), |nth: usize| vec![nth as u8; BYTES]);
+    let mut client = server.connect();
+    for nth in 0..COUNT {
+        let taken = client.unary(path::PUT, &put(&key(nth), &value(nth)));
+        assert!(taken.is_ok(), "{nth}: {taken:?}\n{}", server.log());
+    }
+    assert_eq!(server.log().matches("older values are read from the disk").count(), 1, "{}", server.log());
+
+    // The defragmentation has to copy nearly all values.
+    let mut newest = 0;
+    for nth in (0..COUNT).step_by(16) {
+        let delete =
+            DeleteRangeRequest { key: key(nth).into(), prev_kv: true, ..DeleteRangeRequest::default() };
+        let answer = client.unary(path::DELETE, &delete).expect("it deletes");
+        assert!(nested(nested(&answer, 3)[0], 5)[0] == value(nth), "{nth}");
+        newest = revision(&answer);
+    }
+    client.unary(path::COMPACT, &compaction(newest)).expect("it compacts");
+    client
+        .unary(path::DEFRAGMENT, &EmptyRequest)
+        .unwrap_or_else(|error| panic!("{error:?}:\n{}", server.log()));
+    let before = hash(&mut client);
+    server.kill();
+
+    let server = Server::start_with(&mut group.server(&data, port), port);
+    let mut client = server.connect();
+    assert_eq!(hash(&mut client), before);
+    let listed =
+        keys(&client.unary(path::RANGE, &everything()).expect("a list need not fit into the memory"));
+    let kept = (0..COUNT).filter(|nth| nth % 16 != 0);
     assert!(
-        server.log().contains("the quota of 2048 MiB is more than fits into the 128 MiB"),
-        "{}",
-        server.log()
+        listed.into_iter().map(|found| (found.key, found.value)).eq(kept.map(|nth| (key(nth), value(nth))))
     );
-    let (mut client, value) = (server.connect(), vec![b'v'; (1 << 20) / VALUES_PER_MIB]);
-    let key = |count: usize| format!("{count:05}").into_bytes();
+    server.stop();
+}
+
+#[test]
+fn writes_are_refused_before_the_keys_fill_the_memory() {
+    let Some(group) = Group::with_limit("keys", 128 << 20) else { return };
+    let (scratch, port) = (Scratch::new("limited-keys"), free_port());
+    let data = scratch.0.join("data");
+    let mut server = Server::start_with(&mut group.server(&data, port), port);
+    let mut client = server.connect();
+    let key = |nth: usize| [format!("{nth:05}").as_bytes(), &[b'k'; BYTES]].concat();
     let refusal = (0..200 * VALUES_PER_MIB)
-        .find_map(|count| Some((count, client.unary(path::PUT, &put(&key(count), &value)).err()?)));
+        .find_map(|count| Some((count, client.unary(path::PUT, &put(&key(count), b"")).err()?)));
     let Some((taken, Failure::Status(status))) = refusal else { panic!("{refusal:?}:\n{}", server.log()) };
     assert!(
         status.code == RESOURCE_EXHAUSTED && taken > 64 * VALUES_PER_MIB,
@@ -81,26 +132,22 @@ fn writes_are_refused_before_the_memory_ends() {
     assert!(nested(&errors, 8).iter().any(|error| error.starts_with(b"no space in memory")));
 
     // The next start fits, too.
-    client.unary(path::DEFRAGMENT, &EmptyRequest).expect("it waits for the checkpoint");
     server.kill();
     let server = Server::start_with(&mut group.server(&data, port), port);
     let mut client = server.connect();
+    let count = RangeRequest { count_only: true, ..everything() };
+    assert_eq!(integer(&client.unary(path::RANGE, &count).expect("it counts"), 4), taken as i64);
     assert_eq!(keys(&client.unary(path::RANGE, &get(&key(taken - 1))).expect("it reads")).len(), 1);
-    let delete = DeleteRangeRequest {
-        key: key(0).into(),
-        range_end: key(20 * VALUES_PER_MIB).into(),
-        ..DeleteRangeRequest::default()
-    };
-    let newest = revision(&client.unary(path::DELETE, &delete).expect("a delete adds nothing"));
-    client.unary(path::COMPACT, &compaction(newest)).expect("a compaction gives memory back");
+    for part in 1..=8 {
+        let range_end = format!("{:05}", 2 * part * VALUES_PER_MIB).into();
+        let delete = DeleteRangeRequest { key: "0".into(), range_end, ..DeleteRangeRequest::default() };
+        let newest = revision(&client.unary(path::DELETE, &delete).expect("a delete adds nothing"));
+        client.unary(path::COMPACT, &compaction(newest)).expect("a compaction gives memory back");
+    }
     let deadline = Instant::now() + PATIENCE;
-    while client.unary(path::PUT, &put(b"room", &value)).is_err() {
+    while client.unary(path::PUT, &put(b"room", b"")).is_err() {
         assert!(Instant::now() < deadline, "writes do not go on:\n{}", server.log());
         std::thread::sleep(Duration::from_millis(20));
     }
     server.stop();
-
-    group.limit(32 << 20).expect("nothing runs in the group");
-    let (code, log) = refused(&mut group.server(&data, port));
-    assert!(code == Some(1) && log.contains("MiB of memory, and this process may have 32 MiB"), "{log}");
 }

@@ -11,7 +11,7 @@ use crate::report::escape::printable;
 use crate::report::names;
 use crate::report::table::number;
 use crate::scenario::Span;
-use crate::suite::catalog::{GROUPS, Selection, When};
+use crate::suite::catalog::{GROUPS, Selection};
 use crate::suite::machine::Machine;
 use crate::suite::result::{Figure, Results, Server};
 use crate::suite::servers::Program;
@@ -30,7 +30,7 @@ pub fn command() -> Command {
     Command::new("suite")
         .about("Starts servers, and measures a fixed set of figures of each in turn")
         .arg(Arg::new("rows").value_name("ROW").action(ArgAction::Append).help(
-            "Names of rows, or their first words, such as `put-new`. `all` adds those that are left out by default",
+            "Names of rows, or their first words, such as `put-new`. `usual` selects those of the default, and `all` the others, too",
         ))
         .args([
             option("server", "NAME=COMMAND", "A program that takes etcd's flags. The shell gets the command as it is")
@@ -83,7 +83,7 @@ fn without_folder(command: &str) -> &str {
 fn list(keys: u64) {
     for group in GROUPS {
         for measurement in group.measurements {
-            let note = if measurement.when == When::Asked { " (only if asked for)" } else { "" };
+            let note = if measurement.when.is_asked() { " (only if asked for)" } else { "" };
             for row in measurement.rows {
                 println!(
                     "{:<26} {}{note}",

@@ -4,7 +4,7 @@ use serde_derive::Serialize;
 
 use super::Settings;
 use super::certificates::Keys;
-use super::measure::{Subject, Values, beside, clients, greedy, loads, rates, store};
+use super::measure::{Subject, Values, beside, clients, cold, greedy, loads, rates, store};
 use super::servers::{Layout, Security};
 use crate::report::escape::printable;
 use crate::run::Target;
@@ -23,6 +23,8 @@ pub enum Unit {
     Multiple,
     /// A time as a multiple of a round trip between members.
     RoundTrips,
+    /// A number of events.
+    Count,
 }
 
 /// One figure.
@@ -46,6 +48,20 @@ pub enum When {
     Once,
     /// In each round, but only if one of its rows is asked for.
     Asked,
+    /// Once, and only if one of its rows is asked for.
+    AskedOnce,
+}
+
+impl When {
+    /// True if it is made in one round only.
+    pub fn is_once(self) -> bool {
+        matches!(self, When::Once | When::AskedOnce)
+    }
+
+    /// True if it is left out by default.
+    pub fn is_asked(self) -> bool {
+        matches!(self, When::Asked | When::AskedOnce)
+    }
 }
 
 /// What gives the values of some rows.
@@ -68,6 +84,8 @@ pub struct Group {
     pub layout: Layout,
     /// The keys that they begin with, of the number that the user has set.
     pub keys: fn(u64) -> u64,
+    /// The limit of each server's memory in bytes, if there is one, for that number.
+    pub memory_bytes: Option<fn(u64) -> u64>,
     /// The measurements, in their order.
     pub measurements: &'static [Measurement],
 }
@@ -93,7 +111,8 @@ macro_rules! at_leader {
     };
 }
 
-const ONE_KEY: Group = Group { title: "", layout: Layout::ALONE, keys: |_| 1, measurements: &[] };
+const ONE_KEY: Group =
+    Group { title: "", layout: Layout::ALONE, keys: |_| 1, memory_bytes: None, measurements: &[] };
 const THREE: Layout = Layout { members: 3, ..Layout::ALONE };
 
 const fn secure(security: Security) -> Layout {
@@ -374,6 +393,41 @@ pub const GROUPS: &[Group] = &[
         },
         ..ONE_KEY
     },
+    Group {
+        title: "Data larger than memory",
+        keys: cold::keys,
+        memory_bytes: Some(cold::memory_bytes),
+        measurements: measurements! {
+            cold::lone_get, Asked {
+                "cold-get-p50", Microseconds, "a lone client's get of a random key of {keys} with 4 KiB each, p50";
+                "cold-get-disk-p50", Microseconds, "a read of 4 KiB from the disk between these gets, p50";
+            }
+            cold::get, Asked {
+                "cold-get-rate", PerSecond, "gets of random keys, 64 under way";
+                "cold-get-cpu", Microseconds, "CPU of such a get";
+            }
+            cold::list, Asked {
+                "cold-list-time", Microseconds, "a list of 4.8 % of the keys, which lie far apart, in 48 requests";
+                "cold-list-loud-time", Microseconds, "such a list beside a lone client's puts";
+                "cold-list-quiet-put", Microseconds, "a lone client's put, p99";
+                "cold-list-put", Microseconds, "the same beside such a list";
+                "cold-list-quiet-get", Microseconds, "a lone client's get of one key, p99";
+                "cold-list-get", Microseconds, "the same beside such a list";
+            }
+            cold::faults, AskedOnce { "cold-faults", Count, "major faults of etchd's cores for a million keys that the rows above read"; }
+            cold::start, Asked { "cold-start", Microseconds, "start after kill -9"; }
+            cold::join, AskedOnce { "cold-join", Microseconds, "a new member under the same limit, until it serves all keys"; }
+            cold::put, Asked {
+                "steady-put-cpu", Microseconds, "CPU of a put of a random key of {keys} with 4 KiB each, 1,024 under way";
+                "steady-put-written", Bytes, "written for such a put";
+                "steady-compaction", Microseconds, "a compaction after 50,000 of them";
+            }
+            cold::limit, AskedOnce {
+                "cold-limit", Bytes, "limit of memory: an eighth of the values, doubled each time that the server was killed";
+            }
+        },
+        ..ONE_KEY
+    },
 ];
 
 /// The rows that the user has asked for.
@@ -381,13 +435,13 @@ pub struct Selection(Vec<String>);
 
 impl Selection {
     /// A word selects the row with this name, and those whose names go on after it with a hyphen. `all` selects all rows,
-    /// and no word the usual ones.
+    /// and `usual` or no word those that need not be asked for.
     ///
     /// # Errors
     /// Names a word that selects nothing.
     pub fn new(words: Vec<String>) -> Result<Selection, String> {
         let rows = || GROUPS.iter().flat_map(|group| group.measurements).flat_map(|one| one.rows);
-        match words.iter().find(|word| !rows().any(|row| selects(word, row))) {
+        match words.iter().find(|word| *word != USUAL && !rows().any(|row| selects(word, row))) {
             Some(word) => Err(format!("no row is called `{}`; --list shows all rows", printable(word))),
             None => Ok(Selection(words)),
         }
@@ -395,9 +449,12 @@ impl Selection {
 
     /// True if a row of a measurement is selected.
     pub fn has(&self, measurement: &Measurement, row: &Row) -> bool {
-        self.0.iter().any(|word| selects(word, row)) || self.0.is_empty() && measurement.when != When::Asked
+        let has_usual = self.0.is_empty() || self.0.iter().any(|word| word == USUAL);
+        self.0.iter().any(|word| selects(word, row)) || has_usual && !measurement.when.is_asked()
     }
 }
+
+const USUAL: &str = "usual";
 
 fn selects(word: &str, row: &Row) -> bool {
     word == "all" || row.name.strip_prefix(word).is_some_and(|rest| rest.is_empty() || rest.starts_with('-'))

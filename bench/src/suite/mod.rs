@@ -8,6 +8,7 @@
 
 pub mod catalog;
 pub mod certificates;
+mod control_group;
 mod drive;
 mod floor;
 pub mod folder;
@@ -26,7 +27,7 @@ use std::time::Duration;
 
 use crate::report::table::number;
 use crate::system;
-use catalog::{GROUPS, Group, Measurement, Selection, When};
+use catalog::{GROUPS, Group, Measurement, Selection};
 use floor::with_floor;
 use folder::Folder;
 use measure::Subject;
@@ -100,7 +101,8 @@ fn check_interrupt() -> Result<(), String> {
 }
 
 fn start<'a>(program: &Program, group: &Group, settings: &'a Settings) -> Result<Subject<'a>, String> {
-    let started = Cluster::start(program, group.layout, &settings.folder)
+    let memory_bytes = group.memory_bytes.map(|bytes| bytes(settings.keys));
+    let started = Cluster::start(program, group.layout, &settings.folder, memory_bytes)
         .and_then(|cluster| Subject::new(cluster, settings, (group.keys)(settings.keys)));
     check_interrupt()?;
     started.map_err(|why| format!("{}: {why}", program.name))
@@ -124,7 +126,7 @@ fn in_turns(
     settings: &Settings,
 ) -> Result<Taken, String> {
     let mut taken = Taken { servers: vec![Vec::new(); subjects.len()], floor: Vec::new() };
-    for round in 0..if measurement.when == When::Once { 1 } else { settings.rounds as usize } {
+    for round in 0..if measurement.when.is_once() { 1 } else { settings.rounds as usize } {
         for turn in 0..subjects.len() {
             check_interrupt()?;
             let at = (round + turn) % subjects.len();

@@ -175,6 +175,10 @@ pub fn keepalives(control: &mut Control) -> Result<Requests, String> {
 pub enum List {
     /// The number of all keys.
     Count,
+    /// The number of all keys, from a member that need not ask its leader.
+    SerializableCount,
+    /// All keys of one namespace, another one each time.
+    Namespace,
     /// All keys of so many namespaces.
     Last(u64),
     /// A page from one namespace on, another one each time, with the number of all keys that follow.
@@ -184,7 +188,8 @@ pub enum List {
 /// Reads of many keys at a revision, or at the newest one if it is 0. So many keys have to be there at that revision.
 pub fn lists(list: List, keys: u64, at: i64) -> Requests {
     let first = move |request| match list {
-        List::Count => 0,
+        List::Count | List::SerializableCount => 0,
+        List::Namespace => request % NAMESPACES,
         List::Last(namespaces) => NAMESPACES - namespaces,
         List::Page => namespace(request),
     };
@@ -192,21 +197,28 @@ pub fn lists(list: List, keys: u64, at: i64) -> Requests {
         let mut key = Vec::new();
         write_namespace(first(request), &mut key);
         put_bytes_field(message, 1, &key);
-        put_bytes_field(message, 2, &range_end(PREFIX.as_bytes()));
+        put_bytes_field(
+            message,
+            2,
+            &range_end(if list == List::Namespace { &key } else { PREFIX.as_bytes() }),
+        );
         put_uint_field(message, 3, if list == List::Page { PAGE_KEYS } else { 0 });
         put_int_field(message, 4, at);
-        put_uint_field(message, 9, u64::from(list == List::Count));
+        put_uint_field(message, 7, u64::from(list == List::SerializableCount));
+        put_uint_field(message, 9, u64::from(matches!(list, List::Count | List::SerializableCount)));
     };
-    // The number of keys from each namespace on.
+    // The number of keys in the interval that begins with each namespace.
     let mut counts = vec![keys / NAMESPACES; NAMESPACES as usize];
     (0..keys % NAMESPACES).for_each(|number| counts[namespace(number) as usize] += 1);
-    (1..counts.len()).rev().for_each(|at| counts[at - 1] += counts[at]);
+    if list != List::Namespace {
+        (1..counts.len()).rev().for_each(|at| counts[at - 1] += counts[at]);
+    }
     let is_right = move |request, answer: &[u8]| {
         let (count, mut found) = (counts[first(request) as usize], 0);
         for_each_field(answer, |number, _| found += u64::from(number == 2));
         let expected = match list {
-            List::Count => 0,
-            List::Last(_) => count,
+            List::Count | List::SerializableCount => 0,
+            List::Last(_) | List::Namespace => count,
             List::Page => count.min(PAGE_KEYS),
         };
         (found, int_field(answer, 4)) == (expected, count.cast_signed())

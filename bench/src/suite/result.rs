@@ -76,6 +76,7 @@ impl Figure {
             Unit::Bytes if value >= 10_240.0 => format!("{} KiB", number(value / 1_024.0)),
             Unit::Bytes => format!("{} B", number(value)),
             Unit::PerSecond => format!("{} /s", number(value)),
+            Unit::Count => number(value),
             Unit::Multiple => format!("{value:.2} x"),
             Unit::RoundTrips => format!("{value:.2} trips"),
         }

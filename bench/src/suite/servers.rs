@@ -7,17 +7,20 @@
 use std::ffi::OsString;
 use std::fs::File;
 use std::net::{Ipv4Addr, SocketAddr};
+use std::os::unix::process::ExitStatusExt;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
-use etchd_protocol::wire::protobuf::put_bytes_field;
+use etchd_protocol::wire::protobuf::{put_bytes_field, put_int_field, put_uint_field};
 use socket2::{Domain, Socket, Type};
 
 use super::certificates::{Certificates, Keys};
+use super::control_group::ControlGroup;
 use super::folder::Folder;
 use super::relay::Relay;
 use crate::control::{Access, ClientSettings, Control, Endpoint, Login};
+use crate::load::kinds::{bytes_field, int_field};
 use crate::report::escape::printable;
 use crate::run::Target;
 use crate::system;
@@ -28,6 +31,12 @@ const START_TIME: Duration = Duration::from_secs(600);
 const RETRY: Duration = Duration::from_millis(2);
 /// etcd's default of 2 GiB is too little for millions of keys.
 const QUOTA_BYTES: u64 = 8 << 30;
+
+/// A server with a limit of memory gets this many times the limit as its quota.
+const QUOTA_PER_MEMORY: u64 = 64;
+
+/// A server that is killed gets more memory, up to this many times its first limit.
+const MEMORY_GROWTH_MAX: u64 = 8;
 /// The end of a server's output that is shown when it fails.
 const SHOWN_LINES: usize = 10;
 
@@ -42,9 +51,11 @@ pub struct Program {
 
 impl Program {
     /// The command, to which arguments can be added. The shell becomes the server, so that a signal reaches it.
-    fn shell(&self) -> Command {
+    fn shell(&self, group: Option<&ControlGroup>) -> Command {
         let mut shell = Command::new("/bin/sh");
-        shell.arg("-c").arg(format!("exec {} \"$@\"", self.command)).arg("sh").stdin(Stdio::null());
+        let (enter, name) =
+            group.map_or(("", "sh".into()), |group| ("echo $$ > \"$0\" && ", group.entrance()));
+        shell.arg("-c").arg(format!("{enter}exec {} \"$@\"", self.command)).arg(name).stdin(Stdio::null());
         system::end_with_this_thread(&mut shell);
         shell
     }
@@ -54,7 +65,7 @@ impl Program {
     /// # Errors
     /// The command does not run.
     pub fn version(&self) -> Result<String, String> {
-        let said = self.shell().arg("--version").output().map_err(|error| format!("/bin/sh: {error}"))?;
+        let said = self.shell(None).arg("--version").output().map_err(|error| format!("/bin/sh: {error}"))?;
         if !said.status.success() {
             let why = String::from_utf8_lossy(&said.stderr);
             let why = printable(why.lines().next().unwrap_or_default());
@@ -98,6 +109,7 @@ struct Member {
     endpoint: Endpoint,
     output: PathBuf,
     child: Option<Child>,
+    group: Option<ControlGroup>,
 }
 
 impl Member {
@@ -140,14 +152,22 @@ pub struct Cluster {
     _relays: Vec<Relay>,
     settings: ClientSettings,
     login: Option<Login>,
+    /// The limit of memory with which each member has begun, in bytes.
+    first_memory_bytes: Option<u64>,
 }
 
 impl Cluster {
-    /// Starts members with empty data directories in `parent`, and waits until each of them serves.
+    /// Starts members with empty data directories in `parent`, and waits until each of them serves. With `memory_bytes`,
+    /// each has a control group with that limit.
     ///
     /// # Errors
     /// Says why they don't.
-    pub fn start(program: &Program, layout: Layout, parent: &Path) -> Result<Cluster, String> {
+    pub fn start(
+        program: &Program,
+        layout: Layout,
+        parent: &Path,
+        memory_bytes: Option<u64>,
+    ) -> Result<Cluster, String> {
         let Layout { members: count, is_far, security } = layout;
         let folder = Folder::new(parent)?;
         let certificates = match security {
@@ -187,7 +207,10 @@ impl Cluster {
                 format!("--listen-peer-urls=http://127.0.0.1:{}", ports[count + number]),
                 format!("--initial-advertise-peer-urls={}", peer(number)),
                 format!("--initial-cluster={}", peers.join(",")),
-                format!("--quota-backend-bytes={QUOTA_BYTES}"),
+                format!(
+                    "--quota-backend-bytes={}",
+                    memory_bytes.map_or(QUOTA_BYTES, |bytes| bytes * QUOTA_PER_MEMORY)
+                ),
                 "--log-level=error".to_owned(),
             ]
             .map(OsString::from)
@@ -198,7 +221,13 @@ impl Cluster {
                 flags.extend([flag.into(), file.into()]);
             }
             let output = folder.path().join(format!("m{number}.output"));
-            members.push(Member { flags, endpoint: url.parse()?, output, child: None });
+            members.push(Member {
+                flags,
+                endpoint: url.parse()?,
+                output,
+                child: None,
+                group: memory_bytes.map(ControlGroup::new).transpose()?,
+            });
         }
         let program = program.clone();
         let mut cluster = Cluster {
@@ -210,6 +239,7 @@ impl Cluster {
             _relays: relays,
             settings,
             login: None,
+            first_memory_bytes: memory_bytes,
         };
         (0..count).try_for_each(|member| cluster.spawn(member))?;
         (0..count).try_for_each(|member| cluster.wait_for(member))?;
@@ -224,13 +254,18 @@ impl Cluster {
     /// # Errors
     /// Says why it does not serve.
     pub fn another(&self, parent: &Path) -> Result<Cluster, String> {
-        Cluster::start(&self.program, Layout::ALONE, parent)
+        Cluster::start(&self.program, Layout::ALONE, parent, None)
     }
 
     fn spawn(&mut self, member: usize) -> Result<(), String> {
         let member = &mut self.members[member];
         let child = File::create(&member.output).and_then(|output| {
-            self.program.shell().args(&member.flags).stdout(output.try_clone()?).stderr(output).spawn()
+            self.program
+                .shell(member.group.as_ref())
+                .args(&member.flags)
+                .stdout(output.try_clone()?)
+                .stderr(output)
+                .spawn()
         });
         member.child = Some(child.map_err(|error| format!("the server can't be started: {error}"))?);
         Ok(())
@@ -299,6 +334,83 @@ impl Cluster {
         Ok(began.elapsed())
     }
 
+    /// The first member's limit of memory in bytes, if it has one.
+    pub fn memory_bytes(&self) -> Option<u64> {
+        self.members[0].group.as_ref().map(|group| group.bytes)
+    }
+
+    /// If the kernel has killed a member, doubles the limit of the first one and starts it again. Returns true if it has.
+    ///
+    /// # Errors
+    /// It does not serve even with much more memory.
+    pub fn revive(&mut self) -> Result<bool, String> {
+        // Clients notice the end of a process before its parent does.
+        std::thread::sleep(Duration::from_secs(1));
+        let is_killed = |member: &mut Member| {
+            member
+                .child
+                .as_mut()
+                .and_then(|child| child.try_wait().ok()?)
+                .is_some_and(|end| end.signal() == Some(libc::SIGKILL))
+        };
+        let bytes = 2 * self.memory_bytes().unwrap_or(0);
+        if !self.members.iter_mut().any(is_killed)
+            || self.first_memory_bytes.is_none_or(|first| bytes > MEMORY_GROWTH_MAX * first)
+        {
+            return Ok(false);
+        }
+        self.members.truncate(1);
+        self.kill(0);
+        self.members[0].group.iter_mut().try_for_each(|group| group.limit(bytes))?;
+        match self.restart(0) {
+            Err(why) if !self.revive()? => Err(why),
+            _ => Ok(true),
+        }
+    }
+
+    /// Adds a learner to a single member without TLS, with the same flags and limit. Gives the time until `serves` succeeds with it,
+    /// and removes it again.
+    ///
+    /// # Errors
+    /// Says why it does not serve.
+    pub fn try_learner(
+        &mut self,
+        serves: impl Fn(&mut Control) -> Result<(), String>,
+    ) -> Result<Duration, String> {
+        let reserve = || reserve_port().map_err(|error| format!("no free port: {error}"));
+        let ([(_client, client), (_peer, peer)], folder) =
+            ([reserve()?, reserve()?], Folder::new(self.folder.path())?);
+        let [client, peer] = [client, peer].map(|port| format!("http://127.0.0.1:{port}"));
+        let mut flags = self.members[0].flags.clone();
+        let first = flags
+            .iter()
+            .find_map(|flag| flag.to_str()?.strip_prefix("--initial-cluster="))
+            .unwrap_or_default();
+        // Of two flags with one name, the later one counts.
+        let own = format!(
+            "--name=new --listen-client-urls={client} --advertise-client-urls={client} --listen-peer-urls={peer} \
+             --initial-advertise-peer-urls={peer} --initial-cluster={first},new={peer} --initial-cluster-state=existing --data-dir"
+        );
+        flags.extend(own.split(' ').map(OsString::from).chain([folder.path().join("data").into()]));
+        let (mut add, mut remove) = (Vec::new(), Vec::new());
+        put_bytes_field(&mut add, 1, peer.as_bytes());
+        put_uint_field(&mut add, 2, 1);
+        let added = self.control(0)?.call("/etcdserverpb.Cluster/MemberAdd", &add)?;
+        put_int_field(&mut remove, 1, int_field(bytes_field(&added, 2), 1));
+        let (group, began) = (self.memory_bytes().map(ControlGroup::new).transpose()?, Instant::now());
+        let output = folder.path().join("output");
+        self.members.push(Member { flags, endpoint: client.parse()?, output, child: None, group });
+        self.spawn(1)?;
+        let took = self.retry(|cluster| serves(&mut cluster.control(1)?)).map(|()| began.elapsed());
+        if took.is_ok() {
+            self.members.truncate(1);
+        }
+        let removed = self
+            .control(0)
+            .and_then(|mut control| control.call("/etcdserverpb.Cluster/MemberRemove", &remove));
+        took.and_then(|took| removed.map(|_| took))
+    }
+
     /// The number of the member that leads.
     ///
     /// # Errors
@@ -360,7 +472,7 @@ mod tests {
         let parent = outer.path().join("a b$(exit 1);'");
         std::fs::create_dir(&parent).expect("it is new");
         let command = "sh -c 'shift 9; echo \"$#: ${1%/*/*}\"; exit 3' sh".to_owned();
-        let started = Cluster::start(&Program { name: "x".into(), command }, Layout::ALONE, &parent);
+        let started = Cluster::start(&Program { name: "x".into(), command }, Layout::ALONE, &parent, None);
         let said = format!("1: {}", parent.display());
         let expected = format!("the server has ended with exit status: 3\n  {}", printable(&said));
         assert_eq!(started.err(), Some(expected));

@@ -20,10 +20,7 @@ pub const CLIENT_ADDRESS: &str = "--listen-client-urls and --advertise-client-ur
 /// The flag that sets where other members reach it.
 pub const PEER_ADDRESS: &str = "--listen-peer-urls";
 
-/// What to do about damaged data: a cluster with other members has all of it, and a lone member has only its backups.
-pub const DAMAGED_ADVICE: &str = "keep a copy of the directory, and check the disk. If the cluster has other members, replace this \
-                                  one: `etcdctl member remove`, clear its directory, `etcdctl member add`. If it is alone, restore \
-                                  a backup, or save what can be read with `etchd inspect DIR --export FILE`";
+pub use etchd_platform::os::mapped::DAMAGED_ADVICE;
 
 /// Why a running server has stopped.
 #[derive(Clone, Debug, PartialEq, Eq)]

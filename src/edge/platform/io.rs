@@ -19,6 +19,7 @@ use bytes::Bytes;
 use etchd_consensus::peers::DialFailed;
 use etchd_state::credentials::{CredentialJob, CredentialResult};
 use etchd_state::usage::ProcessorWaits;
+use etchd_stdx::fetch::Fetch;
 use etchd_stdx::limits;
 use etchd_stdx::slab::Key;
 use etchd_stdx::time::Monotonic;
@@ -323,6 +324,10 @@ pub trait FileIo {
     /// Starts a job outside of the loop. [`Completion::FileDone`] reports its end. Jobs that are in progress
     /// together may be done in any order.
     fn file_job(&mut self, token: JobToken, job: FileJob);
+
+    /// Fetches records from their files outside of the loop. Any loop may call this. When the fetch has ended, the current
+    /// [`Io::wait`] or else the next one returns.
+    fn fetch(&mut self, fetch: Fetch);
 }
 
 /// Work on passwords and tokens, which takes longer than a turn of the loop may take.

@@ -17,11 +17,13 @@
 //! | `reactor/pick.rs` | chooses between io_uring and epoll | how the kernel is tried |
 //! | `reactor/ring/` | `Io` with io_uring | protocols |
 //! | `reactor/epoll/` | `Io` with epoll and a thread that writes the log | protocols |
+//! | `reactor/fetches.rs` | threads that wait for the pages of mapped files | who waits for them |
 //! | `reactor/credentials.rs` | threads that hash and compare passwords | users |
 //! | `reactor/wake.rs` | how a loop sleeps and is woken | what there is to do |
 //! | `os/background.rs` | the thread to which loops leave what would make a turn long | work on files |
 //! | `os/buffer.rs` | aligned memory that is lent to the kernel | |
 //! | `os/heap.rs` | the program's allocator, which keeps freed blocks for the next requests | the memory of the store |
+//! | `os/mapped.rs` | maps the files of segments, and ends the process if one is damaged | which segments are mapped |
 //! | `os/memory.rs` | how much memory the process has, and how much it may have | what follows from that |
 //! | `os/huge_pages.rs` | the memory of records, entries and the index, in huge pages once the store is large, except for segments of updates | what lies in it |
 //! | `os/system.rs` | system calls that the standard library lacks | what they are for |

@@ -110,6 +110,8 @@ pub enum JobToken {
     Reserve,
     /// A file of the last checkpoint is checked.
     Check(FileName),
+    /// A segment moves from memory to its file.
+    Map,
     /// The state that another member sends is stored.
     Received,
 }
@@ -155,6 +157,14 @@ pub enum FileJob {
     Check {
         /// The file's name.
         name: FileName,
+    },
+    /// Maps the durable file of a segment at the address of its memory, which the kernel gets back. The segment stays in memory if the
+    /// file is missing or has another size, or if nothing can be mapped.
+    Map {
+        /// The file's name.
+        name: FileName,
+        /// The segment's memory.
+        image: Arc<AppendBuf>,
     },
     /// Renames a file.
     Rename {

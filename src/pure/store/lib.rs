@@ -19,6 +19,7 @@
 //! | When does the revision rise, and which version and create revision does a key get? | `mvcc/store.rs` |
 //! | Which revisions can still be read after a compaction? | `mvcc/view.rs`, `resolve` |
 //! | What may the cleaner remove after a compaction? | `mvcc/clean.rs`; `edge/member/shard/sequencer.rs` collects what readers need |
+//! | When is a record in a mapped file read and checked? | `mvcc/records.rs`, `RecordRef`; `mvcc/cursor.rs` for walks in the order of revisions |
 //! | How is the hash of the data computed? | `mvcc/hash.rs` |
 //! | How does a start make the key space from the records? | `mvcc/load.rs` has the steps; `edge/platform/disk/loading.rs` has the threads |
 //! | What counts as the size of the data, in Status, in the metrics and for the quota? | `mvcc/segments.rs`, `bytes` |

@@ -14,7 +14,7 @@ use crate::history::Time;
 use etchd_clients::front::Front;
 use etchd_member::shard::{CoreParts, Links, Loop, Stopped};
 use etchd_platform::io::Io as _;
-use etchd_sequencer::node::{Node, View};
+use etchd_sequencer::node::{MemoryUse, Node, View};
 use etchd_stdx::mesh::Reader;
 use etchd_stdx::time::Monotonic;
 
@@ -56,6 +56,17 @@ impl Cores {
     /// The node that the first core runs.
     pub(super) fn node(&mut self) -> &mut Node {
         &mut self.first().sequencer().node
+    }
+
+    /// Lets the node measure its memory, if that is due.
+    pub(super) fn watch_memory(&mut self, memory: MemoryUse) {
+        let now = self.first().io().now();
+        self.node().watch_memory(now, || memory);
+    }
+
+    /// True if a core has more work at once.
+    pub(super) fn is_busy(&self) -> bool {
+        self.0.iter().any(|core| core.busy)
     }
 
     /// The connections with other members.

@@ -20,6 +20,7 @@ use etchd_platform::io::{
 use etchd_state::checkpoint::Manifest;
 use etchd_state::credentials::CredentialJob;
 use etchd_state::usage::ProcessorWaits;
+use etchd_stdx::fetch::Fetch;
 use etchd_stdx::simulated_disk::{DiskError, SECTOR_BYTES};
 use etchd_stdx::time::Monotonic;
 use etchd_store::files::{FileJob, FileName, JobToken};
@@ -171,11 +172,19 @@ impl LogIo for SimIo {
 }
 
 impl FileIo for SimIo {
+    fn fetch(&mut self, fetch: Fetch) {
+        let core = self.core;
+        self.alive(|world, process| world.begin_fetch(process, core, fetch));
+    }
+
     fn file_job(&mut self, token: JobToken, job: FileJob) {
         self.alive(|world, process| {
             world.machines[process.member].file_jobs += 1;
             if let FileJob::Receive(_) = job {
                 world.threaten(process.member);
+            }
+            if let FileJob::Map { name, image } = &job {
+                world.check_map(process.member, *name, image);
             }
             let most = 5 * world.plan.disk_delay;
             let delay = world.delay(MILLI / 2, most);
@@ -308,7 +317,10 @@ impl World {
             return;
         }
         let FileJob::Write { name, content } = job else {
-            let done = machine.carry_out(job);
+            if let FileJob::Map { name, image } = &job {
+                self.map(process.member, *name, image);
+            }
+            let done = self.machines[process.member].carry_out(job);
             return self.file_done(process, token, done);
         };
         let (is_manifest, name) = (matches!(name, FileName::Unfinished(_)), name.to_string());

@@ -15,6 +15,7 @@ use super::operator::MemberConfig;
 use super::{Death, LogWrite, SECOND};
 use crate::history::Time;
 use etchd_platform::io::Completion;
+use etchd_stdx::fetch::cold::Cache;
 use etchd_stdx::simulated_disk::{DiskError, SimDisk};
 use etchd_stdx::slab::Slab;
 use etchd_stdx::time::Monotonic;
@@ -67,6 +68,12 @@ pub(super) struct Machine {
     pub(super) disk_stuck_until: Time,
     /// The number of file jobs under way.
     pub(super) file_jobs: u32,
+    /// The pages of mapped files.
+    pub(super) page_cache: Arc<Cache>,
+    /// The number of fetches from them that are under way, including those of earlier lives.
+    pub(super) fetches: u32,
+    /// True if a core has more work at once, or reads that wait for a slice.
+    pub(super) is_reading: bool,
     /// The number of steps after which the process dies during recovery, and how it dies.
     pub(super) fuse: Option<(u32, Death)>,
     /// The number of files that recovery can read before one is unreadable.
@@ -120,6 +127,9 @@ impl Machine {
             skip_sync: false,
             disk_stuck_until: 0,
             file_jobs: 0,
+            page_cache: Arc::default(),
+            fetches: 0,
+            is_reading: false,
             fuse: None,
             unreadable: None,
             last_write: None,
@@ -181,6 +191,8 @@ impl Machine {
             FileJob::FreeReserve => is_there(self.disk.remove(RESERVE), DiskError::NotFound),
             // Runs are shorter than the interval after which files are checked.
             FileJob::Check { .. } => Ok(()),
+            // It changes nothing on the disk.
+            FileJob::Map { .. } => Ok(()),
             FileJob::Rename { source, target } => self.disk.rename(&source.to_string(), &target.to_string()),
             FileJob::SyncNames => self.disk.sync_directory(),
             FileJob::Remove { name } => is_there(self.disk.remove(&name.to_string()), DiskError::NotFound),

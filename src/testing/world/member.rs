@@ -3,6 +3,7 @@
 use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::rc::Rc;
+use std::sync::Arc;
 
 use bytes::Bytes;
 
@@ -110,7 +111,15 @@ impl Member {
         if core == FIRST {
             repeat(&mut world.borrow_mut(), cores);
         }
+        if let Some(memory) = world.borrow().memory_use().filter(|_| core == FIRST) {
+            cores.watch_memory(memory);
+        }
+        let page_cache = Arc::clone(&world.borrow().machines[self.number].page_cache);
+        page_cache.bypass(false);
         let turned = cores.turn(world, core);
+        page_cache.bypass(true);
+        world.borrow_mut().machines[self.number].is_reading = cores.is_busy();
+        world.borrow_mut().check_faults(self.number);
         look_at_queues(world, self.number, cores);
         if world.borrow().machines[self.number].is_dead() {
             return;
@@ -292,6 +301,7 @@ fn inject_bug(world: &Rc<RefCell<World>>, member: usize, cores: &mut Cores) {
         revision_of_newest_key: world.injected_bug == Some(InjectedBug::M25),
         applied_lags: world.injected_bug == Some(InjectedBug::M4),
         checkpoints_early: world.injected_bug == Some(InjectedBug::M33),
+        maps_early: world.injected_bug == Some(InjectedBug::M34),
         raft: raft::RaftBugs {
             commits_alone: world.injected_bug == Some(InjectedBug::M2),
             counts_former_terms: world.injected_bug == Some(InjectedBug::M5),

@@ -19,6 +19,7 @@ mod lives;
 mod logs;
 mod machine;
 mod member;
+mod memory;
 mod minority;
 mod network;
 mod operator;
@@ -51,6 +52,7 @@ use etchd_consensus::cluster::Member;
 use etchd_consensus::peers::DialFailed;
 use etchd_platform::io::{AlignedBuffer, Completion};
 use etchd_state::credentials::CredentialResult;
+use etchd_stdx::fetch::Fetch;
 use etchd_stdx::prng::Prng;
 use etchd_stdx::simulated_disk::{DiskError, Faults};
 use etchd_store::files::{FileJob, JobToken};
@@ -149,6 +151,8 @@ enum Event {
     FileSync { process: Process, token: JobToken, name: String, written: Result<(), DiskError> },
     /// The result of hashing or comparing a password arrives at a core.
     CredentialDone { process: Process, core: usize, token: u64, result: CredentialResult },
+    /// Records were read from their files for a core.
+    Fetch { process: Process, core: usize, fetch: Fetch },
     /// A core notices that another one has woken it.
     Wake { process: Process, core: usize },
     /// The next fault happens.
@@ -268,6 +272,8 @@ struct Counts {
     read_errors: u64,
     repeated: u64,
     lease_times: u64,
+    mapped: u64,
+    fetches: u64,
     floods: u64,
     greedy_calls: u64,
     defragments: u64,
@@ -313,6 +319,8 @@ impl Counts {
             ("read errors", self.read_errors),
             ("messages repeated", self.repeated),
             ("lease times noted", self.lease_times),
+            ("segments mapped", self.mapped),
+            ("fetches", self.fetches),
             ("states of other members taken", self.restored),
             ("links half-open", self.half_open),
             ("links stuck", self.stuck),
@@ -350,6 +358,7 @@ fn begin(seed: u64, options: Options) -> (Prng, Plan) {
     plan.draw_greed(&mut Prng::new(seed ^ 0x0000_62EE_D000), options.injected_bug);
     plan.draw_contests(&mut Prng::new(seed ^ 0x0000_10CC_5000), options.injected_bug);
     plan.draw_outage(&mut Prng::new(seed ^ 0x0000_007A_6E00), options.injected_bug);
+    plan.draw_memory(&mut Prng::new(seed ^ 0x0000_C01D_0000), options.injected_bug);
     plan.leave_out(options.without);
     (prng, plan)
 }
@@ -491,6 +500,7 @@ impl World {
             Event::CredentialDone { process, core, token, result } => {
                 self.tell(process, core, Completion::CredentialDone { token, result });
             }
+            Event::Fetch { process, core, fetch } => self.end_fetch(process, core, fetch),
             Event::Wake { process, core } => self.tell(process, core, Completion::Woken),
             Event::Fault => self.fault(),
             Event::Silence { machines } => self.fall_silent(machines),

@@ -103,6 +103,7 @@ impl World {
         *machine = Machine {
             wall_ahead: machine.wall_ahead,
             gains: machine.gains,
+            fetches: machine.fetches,
             ..Machine::new(machine.life, cores)
         };
     }

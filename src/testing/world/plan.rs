@@ -115,6 +115,10 @@ pub struct Plan {
     pub log_bytes_kept: usize,
     /// The longest time for which a member is down. With a short log it is often long.
     pub down_time: Time,
+    /// The budget of memory in bytes, beyond which segments move to their files. With `None`, nothing is measured.
+    pub memory_budget: Option<u64>,
+    /// The longest duration of a fetch from such a file.
+    pub fetch_delay: Time,
     /// True if members compare their data, before they serve and every second.
     pub compares_data: bool,
     /// True if clients sometimes request a defragmentation.
@@ -214,6 +218,7 @@ pub const REMOVABLE_FAULTS: &[RemovableFault] = &[
     ("checkpoints", |plan| plan.checkpoint_log_bytes = 1 << 40),
     ("short-log", |plan| plan.log_bytes_kept = LOG_BYTES_KEPT),
     ("comparisons", |plan| plan.compares_data = false),
+    ("mapped-files", |plan| plan.memory_budget = None),
     ("floods", |plan| plan.flood = 0),
     ("greed", |plan| plan.greed = 0),
     ("locks", |plan| plan.has_contests = false),
@@ -295,6 +300,8 @@ impl Plan {
             checkpoint_log_bytes: [32 << 10, 256 << 10, 2 << 20][prng.below(3) as usize],
             log_bytes_kept: LOG_BYTES_KEPT,
             down_time: DOWN_TIME,
+            memory_budget: None,
+            fetch_delay: MILLI,
             compares_data: false,
             defragments: prng.chance(1, 3),
             flood: if !big && prng.chance(1, 6) { 50 + prng.below(150) as usize } else { 0 },
@@ -466,6 +473,27 @@ impl Plan {
         self.has_contests = injected_bug.map_or(prng.chance(1, 3), |bug| bug.checker() == "C15");
     }
 
+    /// Draws whether the data is larger than the memory. Only a checkpoint gives segments their files.
+    pub(super) fn draw_memory(&mut self, prng: &mut Prng, injected_bug: Option<InjectedBug>) {
+        use InjectedBug::{M34, M35, M36};
+        if !injected_bug.map_or(self.greed == 0 && prng.chance(1, 3), |bug| matches!(bug, M34 | M35 | M36)) {
+            return;
+        }
+        self.memory_budget = Some([0, 0, 16 << 10, 128 << 10][prng.below(4) as usize]);
+        self.fetch_delay = [MILLI, 10 * MILLI, 50 * MILLI][prng.below(3) as usize];
+        self.checkpoint_log_bytes = self.checkpoint_log_bytes.min(32 << 10);
+        match injected_bug {
+            // C12 gives single calls a time limit only beside a faulty minority.
+            Some(M36) => {
+                (self.memory_budget, self.lasting_faults) = (Some(0), minority::draw(prng, self.members));
+            }
+            Some(_) => {
+                (self.memory_budget, self.fetch_delay, self.compact_every) = (Some(0), 500 * MILLI, 4);
+            }
+            None => {}
+        }
+    }
+
     /// The longest time that the modest client may wait beside greedy ones: for the log write under way, for its own one, and for
     /// one more that the other client fills, besides the ways to the member and back. A log write takes up to two `disk_delay`.
     pub(super) fn modest_wait_max(&self) -> Time {
@@ -579,6 +607,9 @@ impl Plan {
                 | InjectedBug::M20
                 | InjectedBug::M24
                 | InjectedBug::M28
+                | InjectedBug::M34
+                | InjectedBug::M35
+                | InjectedBug::M36
                 | InjectedBug::M29
                 | InjectedBug::M30
                 | InjectedBug::M31

@@ -120,7 +120,7 @@ impl DataStore for Store<'_> {
         _: &mut (dyn FnMut(u64) + Send),
     ) -> Result<Vec<Result<ScannedSegment, DamageKind>>, DiskError> {
         let mut segments = Vec::new();
-        for (nth, (name, _)) in restore.segments().into_iter().enumerate() {
+        for (nth, name, _) in restore.next_segments() {
             let content = self.read(name)?;
             let (mut appender, mut scan) = (Appender::new(content.len(), Self::PAGES), restore.scan(nth));
             // Records end anywhere in these parts, as they do in the larger ones of a real start.
@@ -128,12 +128,23 @@ impl DataStore for Store<'_> {
                 appender.append(&[part]);
                 scan.advance(appender.buffer().bytes());
             }
-            segments.push(scan.finish(Arc::clone(appender.buffer())));
-            if segments[nth].is_err() {
+            let image = Arc::clone(appender.buffer());
+            drop(appender);
+            if restore.leaves_in_files() {
+                let page_cache = &self.world.borrow().machines[self.member].page_cache;
+                page_cache.bypass(true);
+                page_cache.map(&image);
+            }
+            segments.push(scan.finish(image));
+            if segments.last().is_some_and(Result::is_err) {
                 break;
             }
         }
         Ok(segments)
+    }
+
+    fn step_bytes(&self, restore: &Restore) -> Option<u64> {
+        self.world.borrow().memory_use()?.start_step(restore.bytes(), restore.keys()).map(|_| 8 << 10)
     }
 
     fn segments(&self) -> Result<Vec<(u64, u64)>, DiskError> {
@@ -310,11 +321,17 @@ pub(super) fn start(
         }
         front.set_credits(plan.credits);
         front.deny_every(if options.injected_bug == Some(InjectedBug::M24) { 7 } else { 0 });
-        front.inject_lock_bug(match options.injected_bug {
+        let fetch_bug = match options.injected_bug {
+            Some(InjectedBug::M35) => Some(front::FetchBug::NoFloor),
+            Some(InjectedBug::M36) => Some(front::FetchBug::LostWake),
+            _ => None,
+        };
+        let lock_bug = match options.injected_bug {
             Some(InjectedBug::M29) => Some(front::LockBug::DeletesUsedKey),
             Some(InjectedBug::M30) => Some(front::LockBug::TellsOldRevision),
             _ => None,
-        });
+        };
+        front.inject_bugs(lock_bug, fetch_bug);
     }
     let often = plan.compares_data.then_some(Duration::from_secs(1));
     let corruption_checks =

@@ -122,11 +122,25 @@ impl Client {
         TxnRequest { compare, success: self.ops(plan), failure: self.ops(plan) }
     }
 
+    /// A read that needs a value before it knows what to answer, so that it may wait for the disk halfway.
+    fn conditional_read(&mut self, plan: &Plan) -> TxnRequest {
+        let compare =
+            Compare { target: 3, operand: CompareOperand::Value(Bytes::new()), ..self.compare(plan) };
+        let range = RangeRequest { revision: 0, max_mod_revision: 0, ..self.range(plan) };
+        let ops = vec![RequestOp::Range(range)];
+        TxnRequest { compare: vec![compare], success: ops.clone(), failure: ops }
+    }
+
     fn request(&mut self, plan: &Plan) -> Request {
+        let has_files = plan.memory_budget.is_some();
+        if has_files && self.prng.chance(1, 6) {
+            return Request::Txn(self.conditional_read(plan));
+        }
         if plan.compact_every > 0 && self.prng.chance(1, plan.compact_every) {
             let revision = match self.prng.below(8) {
                 0 => self.latest,
                 1 => self.latest + 1_000,
+                2..=4 if has_files => self.latest,
                 _ => 1 + self.prng.below(self.latest as u64) as i64,
             };
             return Request::Compact(CompactionRequest { revision, physical: self.prng.chance(1, 3) });

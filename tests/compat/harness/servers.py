@@ -36,6 +36,11 @@ def skip(reason):
             print(f"{os.path.basename(sys.argv[0])}: {reason}", file=skips)
 
 
+# With these flags etchd makes checkpoints all the time, and maps each segment as soon as it has a file. Without the gate, compactions
+# would get no hashes then.
+MAPPED = ["--memory-bytes=1", "--snapshot-count=20", "--feature-gates=CompactHashCheck=true"]
+
+
 def template(binary):
     """Returns the command line of a server, with placeholders for the values that are chosen when it starts."""
     extra = " --unsafe-no-fsync --log-level=error" if is_etcd(binary) else os.environ.get("ETCHD_EXTRA_ARGUMENTS", "")

@@ -64,6 +64,10 @@ fn run(name: &str, test: impl FnOnce(&Path) -> Result<(), String> + Send) {
 fn server(mounted: &Path, port: u16, life: u64) -> Command {
     let mut command = on(&mounted.join("data"), port);
     command.args(["--snapshot-count", CHECKPOINT_ENTRIES[life as usize % CHECKPOINT_ENTRIES.len()]]);
+    // Some lives map each segment as soon as it has a file.
+    if life % 5 < 2 {
+        command.arg("--memory-bytes=1");
+    }
     // Epoll writes the log in its own way, so some lives use it.
     if life % 4 == 3 && std::env::var_os("ETCHD_TEST_IO").is_none() {
         command.args(["--io", "epoll"]);

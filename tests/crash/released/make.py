@@ -12,6 +12,9 @@ and a member that was added and never started.
 
 The fixture f66e28b was not made by this script, because that version had neither checkpoints nor the JSON gateway. Its
 directory has one key, and its answers are those of 41adab2.
+
+The fixture manifest-3 has a manifest of that version, which a server writes only for gigabytes of data. With that NAME, ETCHD
+has to be a build whose MARKS_BYTES_MAX is 0. The script then leaves dead records in the checkpoint.
 """
 
 import base64
@@ -45,11 +48,11 @@ def ask(path, body, token=None):
         return json.load(answer)
 
 
-def start(program, folder):
+def start(program, folder, flags):
     client, peer = f"http://127.0.0.1:{PORT}", f"http://127.0.0.1:{PORT + 1}"
     words = ["--name", "released", "--data-dir", folder, "--listen-client-urls", client, "--advertise-client-urls", client]
     words += ["--listen-peer-urls", peer, "--initial-advertise-peer-urls", peer, "--initial-cluster", f"released={peer}"]
-    server = subprocess.Popen([program, *words], stderr=subprocess.DEVNULL)
+    server = subprocess.Popen([program, *words, *flags], stderr=subprocess.DEVNULL)
     while True:
         try:
             ask("maintenance/status", {})
@@ -59,13 +62,15 @@ def start(program, folder):
             time.sleep(0.05)
 
 
-def fill(has_auth):
+def fill(has_auth, keeps_dead):
     """Writes the content that the test looks for. Returns a token if later requests need one."""
     for lease, ttl in ((11, 100_000_000), (12, 200_000_000)):
         ask("lease/grant", {"ID": lease, "TTL": ttl})
     for number in range(60):
         lease = 11 if number % 10 == 0 else 0
-        ask("kv/put", {"key": b64(f"key/{number % 25:02}"), "value": b64(f"value {number} " * 20), "lease": lease})
+        # The marks of long records are shorter as a list.
+        value = f"value {number} " * (200 if keeps_dead and number < 3 else 20)
+        ask("kv/put", {"key": b64(f"key/{number % 25:02}"), "value": b64(value), "lease": lease})
     ask("kv/deleterange", {"key": b64("key/03"), "range_end": b64("key/06")})
     ask("kv/compaction", {"revision": 30, "physical": True})
     for role, key, kind in (("reader", "key/", "READ"), ("writer", "own/", "READWRITE")):
@@ -80,8 +85,9 @@ def fill(has_auth):
     if has_auth:
         ask("auth/enable", {})
         token = ask("auth/authenticate", {"name": "root", "password": PASSWORD})["token"]
-    # Makes a checkpoint.
-    ask("maintenance/defragment", {}, token)
+    if not keeps_dead:
+        # Makes a checkpoint.
+        ask("maintenance/defragment", {}, token)
     transaction = {"success": [{"request_put": {"key": b64(f"later/{n}"), "value": b64("x")}} for n in range(5)]}
     ask("kv/txn", transaction, token)
     ask("kv/put", {"key": b64("later/leased"), "value": b64("y"), "lease": 12}, token)
@@ -134,11 +140,12 @@ def write(name, answered, password=None):
 
 def main():
     program, release = sys.argv[1:]
-    for name, has_auth in ((release, False), (f"{release}-auth", True)):
+    keeps_dead = release == "manifest-3"
+    for name, has_auth in [(release, False)] + ([] if keeps_dead else [(f"{release}-auth", True)]):
         with tempfile.TemporaryDirectory() as scratch:
             folder = f"{scratch}/data"
-            server = start(program, folder)
-            token = fill(has_auth)
+            server = start(program, folder, ["--snapshot-count=75"] if keeps_dead else [])
+            token = fill(has_auth, keeps_dead)
             answered = list(answers(token))
             server.send_signal(signal.SIGKILL if has_auth else signal.SIGTERM)
             server.wait()

@@ -25,7 +25,7 @@ fn cpu_and_rate(spent: Spent) -> Vec<f64> {
 }
 
 impl Subject<'_> {
-    fn random(&self) -> Which {
+    pub(super) fn random(&self) -> Which {
         Which::Random { keys: self.keys, seed: self.turns }
     }
 

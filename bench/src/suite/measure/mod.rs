@@ -2,6 +2,7 @@
 
 pub mod beside;
 pub mod clients;
+pub mod cold;
 pub mod greedy;
 pub mod loads;
 pub mod rates;
@@ -40,6 +41,8 @@ pub struct Subject<'a> {
     empty_bytes: u64,
     /// A revision in the past, and the number of keys at that revision.
     past: Option<(i64, u64)>,
+    /// The number of keys that were read at random from a store that is larger than the memory.
+    cold_reads: u64,
 }
 
 impl<'a> Subject<'a> {
@@ -49,8 +52,13 @@ impl<'a> Subject<'a> {
     /// Says why they can't be put.
     pub fn new(cluster: Cluster, settings: &'a Settings, keys: u64) -> Result<Subject<'a>, String> {
         let empty_bytes = drive::at_rest(&cluster.pids()).memory_bytes();
-        let mut subject = Subject { cluster, settings, turns: 0, keys, empty_bytes, past: None };
-        subject.fill(0..keys)?;
+        let mut subject =
+            Subject { cluster, settings, turns: 0, keys, empty_bytes, past: None, cold_reads: 0 };
+        if subject.cluster.memory_bytes().is_some() {
+            cold::fill(&mut subject)
+        } else {
+            subject.fill(0..keys)
+        }?;
         Ok(subject)
     }
 

@@ -10,7 +10,8 @@ use super::{Contents, lease_ttl_min};
 use etchd_consensus::wal::{self, RecoveryStart, SalvagedLog, SegmentBlock};
 use etchd_platform::disk::DataDirectory;
 use etchd_platform::os::clock::Clock;
-use etchd_platform::os::system;
+use etchd_platform::os::huge_pages::STORE_PAGES;
+use etchd_platform::os::{memory, system};
 use etchd_state::apply::Applier;
 use etchd_state::apply::align::last_applied;
 use etchd_state::apply::replay::replay;
@@ -125,8 +126,9 @@ impl Findings {
                 dead.as_deref(),
                 kept.last().map(|(image, _)| image),
                 marks.revision,
-                system::PAGES,
+                STORE_PAGES,
             );
+            leave_in_file(data, FileName::Records(file), content.as_deref().unwrap_or_default(), &salvaged);
             self.records(&path, &salvaged, content.is_none());
             kept.extend(salvaged.segment);
         }
@@ -155,8 +157,9 @@ impl Findings {
                 None,
                 None,
                 Revision::MAX,
-                system::PAGES,
+                STORE_PAGES,
             );
+            leave_in_file(data, name, &content, &salvaged);
             self.records(&path, &salvaged, false);
             found.extend(salvaged.segment.map(|segment| (name.number(), segment)));
         }
@@ -291,4 +294,16 @@ fn readable(path: &Path) -> Result<Option<Vec<u8>>, String> {
         content => content,
     };
     content.map(Some).map_err(|error| format!("{} can't be read: {error}", path.display()))
+}
+
+/// Maps the file of a segment over its memory if nothing in it is damaged, and the memory may not have room for all.
+fn leave_in_file(data: &DataDirectory, name: FileName, content: &[u8], salvaged: &SalvagedSegment) {
+    let memory = memory::measure();
+    if let Some((checked, _)) = &salvaged.segment
+        && memory.budget.is_some_and(|budget| memory.used > budget / 4)
+        && checked.image().bytes() == content
+    {
+        // A segment that can't be mapped stays in memory.
+        data.files().map(name, checked.image()).unwrap_or_default();
+    }
 }

@@ -305,7 +305,13 @@ pub const FLAGS: &[Flag] = &[
     ),
     ignored(Member, "max-snapshots", Uint, "5", "Snapshot files to keep."),
     ignored(Member, "max-wals", Uint, "5", "Log files to keep."),
-    works(Member, "memory-mlock", Bool, "false", "Never let the system swap out this process."),
+    works(
+        Member,
+        "memory-mlock",
+        Bool,
+        "false",
+        "Keep all data in memory, and never let the system swap it out.",
+    ),
     works(
         Member,
         "quota-backend-bytes",
@@ -674,6 +680,13 @@ pub const FLAGS: &[Flag] = &[
         Bool,
         "false",
         "Let each thread that serves poll instead of sleeping, which takes a whole core.",
+    ),
+    works(
+        Etchd,
+        "memory-bytes",
+        Size,
+        "0",
+        "Memory to stay within, such as 4GiB; 0 is the limit of the control group or the machine. Older values that do not fit are read from the disk.",
     ),
     works(Etchd, "pin", Bool, "false", "Tie each thread to a core."),
     works(

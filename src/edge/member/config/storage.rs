@@ -18,6 +18,10 @@ pub struct Storage {
     pub no_fsync: bool,
     /// Whether the log is also written in etcd's format (`--mirror-wal`).
     pub mirror_wal: bool,
+    /// The bytes of memory to stay within (`--memory-bytes`), unless the system's limits say that.
+    pub memory_bytes: Option<u64>,
+    /// Whether all data stays in memory that is never swapped out (`--memory-mlock`).
+    pub memory_lock: bool,
 }
 
 impl Storage {
@@ -35,6 +39,8 @@ impl Storage {
             data_dir,
             no_fsync: options.bool("unsafe-no-fsync"),
             mirror_wal: options.bool("mirror-wal"),
+            memory_bytes: Some(options.uint("memory-bytes")).filter(|bytes| *bytes > 0),
+            memory_lock: options.bool("memory-mlock"),
         }
     }
 

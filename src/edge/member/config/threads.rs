@@ -18,8 +18,6 @@ pub struct Threads {
     pub polls: bool,
     /// How the kernel is called (`--io`).
     pub io: Preference,
-    /// Whether the process's memory is never swapped out (`--memory-mlock`).
-    pub memory_lock: bool,
     /// Whether CPU profiles are served (`--enable-pprof`).
     pub has_profiles: bool,
 }
@@ -44,7 +42,6 @@ impl Threads {
             pin: options.bool("pin"),
             polls: options.bool("busy-poll"),
             io,
-            memory_lock: options.bool("memory-mlock"),
             has_profiles: options.bool("enable-pprof"),
         }
     }

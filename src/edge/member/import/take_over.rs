@@ -99,7 +99,7 @@ pub(super) fn check_memory(opened: &Opened, before: MemoryUse) -> Result<(), Fai
     let Some(needed) = memory::lacks_room_for(&source, opened.bytes(), before) else { return Ok(()) };
     let advice = format!(
         "Nothing was changed, so etcd can start here again. {}, or make the data smaller with etcd",
-        memory::ADVICE
+        memory::advice()
     );
     Err(Failure::new(memory::shortage("the data of etcd", needed, before.limit), &advice))
 }

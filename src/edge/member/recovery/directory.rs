@@ -20,6 +20,9 @@ use etchd_stdx::workers::Workers;
 use etchd_store::files::FileName;
 use etchd_store::mvcc::ScannedSegment;
 
+/// The bytes of memory that even the shortest key takes during a start.
+const KEY_BYTES_MIN: u64 = 100;
+
 /// The error for the operator if the data directory can't be used.
 pub fn data_error(error: DiskError) -> StartError {
     let advice = match &error {
@@ -102,6 +105,10 @@ impl DataStore for DataDirectory {
         self.files().read_segments(restore, on_read)
     }
 
+    fn step_bytes(&self, restore: &Restore) -> Option<u64> {
+        memory::measure().start_step(restore.bytes(), restore.keys())
+    }
+
     fn workers(bytes: u64) -> Workers {
         load_workers(bytes)
     }
@@ -129,7 +136,7 @@ pub fn open(config: &Config, data: &DataDirectory, loaded: Option<Loaded>) -> Re
     }
 }
 
-/// Refuses a checkpoint whose records alone are more than the memory, because the kernel would kill the process without a word.
+/// Refuses a checkpoint of which more has to be in memory than there is, because the kernel would kill the process without a word.
 ///
 /// # Errors
 /// Both figures.
@@ -137,8 +144,12 @@ pub fn check_memory(data: &DataDirectory) -> Result<(), StartError> {
     // The recovery reports a manifest that can't be read.
     let read = || Manifest::decode(&data.read(Restore::newest(&data.names().ok()?)?).ok()?).ok();
     let Some(manifest) = read() else { return Ok(()) };
-    let used = manifest.segments.iter().fold(0, |sum: u64, segment| sum.saturating_add(segment.bytes));
-    let records = MemoryUse { used, ..memory::measure() };
+    let memory = memory::measure();
+    let used = match memory.budget {
+        Some(_) => manifest.marks.keys.saturating_mul(KEY_BYTES_MIN),
+        None => manifest.segments.iter().fold(0, |sum: u64, segment| sum.saturating_add(segment.bytes)),
+    };
+    let records = MemoryUse { used, ..memory };
     if used <= records.limit {
         return Ok(());
     }
@@ -147,7 +158,7 @@ pub fn check_memory(data: &DataDirectory) -> Result<(), StartError> {
         records.needed(),
         records.limit,
     );
-    Err(StartError::Other { what, advice: memory::ADVICE.to_owned() })
+    Err(StartError::Other { what, advice: memory::advice().to_owned() })
 }
 
 /// The error for the operator if the data was refused.

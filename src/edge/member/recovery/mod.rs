@@ -58,13 +58,16 @@ pub trait DataStore {
     /// The content of a file.
     fn read(&self, name: FileName) -> Result<Vec<u8>, Self::Error>;
 
-    /// Reads and scans the segments of a checkpoint, and returns them in their order. Those after a damaged one may
-    /// be missing. Calls `on_read` with the bytes that were read so far, on any thread.
+    /// Reads and scans the next segments of a checkpoint, and returns them in their order. Those after a damaged one may
+    /// be missing. Calls `on_read` with the bytes that this call has read so far, on any thread.
     fn read_segments(
         &self,
         restore: &Restore,
         on_read: &mut (dyn FnMut(u64) + Send),
     ) -> Result<Vec<Result<ScannedSegment, DamageKind>>, Self::Error>;
+
+    /// If the records of a checkpoint have to stay in their files, the bytes of them that are read at a time.
+    fn step_bytes(&self, restore: &Restore) -> Option<u64>;
 
     /// The threads that make a store of so many bytes of records.
     fn workers(_bytes: u64) -> Workers {
@@ -354,11 +357,16 @@ fn load<S: DataStore>(
     names: &[FileName],
     on_progress: OnProgress<'_>,
 ) -> Result<Restored, RecoverError<S::Error>> {
-    let total = restore.bytes();
-    let segments =
-        store.read_segments(&restore, &mut |read| on_progress("reading the checkpoint", read, total));
-    for segment in segments.map_err(RecoverError::Store)? {
-        restore.add_segment(segment).map_err(RecoverError::Checkpoint)?;
+    let (total, mut done) = (restore.bytes(), 0);
+    store.step_bytes(&restore).into_iter().for_each(|bytes| restore.leave_in_files(bytes));
+    while let next @ [_, ..] = &restore.next_segments()[..] {
+        let segments = store
+            .read_segments(&restore, &mut |read| on_progress("reading the checkpoint", done + read, total));
+        for segment in segments.map_err(RecoverError::Store)? {
+            restore.add_segment(segment).map_err(RecoverError::Checkpoint)?;
+        }
+        restore.gather(S::workers(total));
+        done += next.iter().map(|(.., bytes)| bytes).sum::<u64>();
     }
     Ok(restore.finish(names, S::workers(total)))
 }

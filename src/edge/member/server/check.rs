@@ -16,8 +16,8 @@ use crate::entrance;
 use crate::examine::{Found, examine};
 use etchd_platform::disk::{MEMBER, bytes_below, has_former_layout, is_in_use};
 use etchd_platform::log::LogOutput;
-use etchd_platform::os::memory;
 use etchd_platform::os::system;
+use etchd_platform::os::{mapped, memory};
 use etchd_platform::tls;
 use etchd_stdx::limits::files::RESERVE_BYTES;
 use etchd_stdx::limits::log::SEGMENT_BYTES_FIRST;
@@ -61,12 +61,16 @@ pub(super) fn check(options: &Options, config: &Config, form: Form) -> Exit {
 }
 
 fn judge(config: &Config) -> Report {
+    config.storage.memory_bytes.into_iter().for_each(memory::choose);
+    if config.storage.memory_lock {
+        mapped::turn_off();
+    }
     let mut report = Report::default();
     let is_new = check_data(config, &mut report);
     if is_new {
         check_members(config, &mut report);
     }
-    if let Some(warning) = memory::quota_warning(config.sequencer.quota_bytes, memory::measure().limit) {
+    if let Some(warning) = memory::quota_warning(config.sequencer.quota_bytes, memory::measure()) {
         report.add(WARNING, warning);
     }
     let is_running = is_in_use(&config.storage.data_dir);

@@ -40,6 +40,7 @@ use etchd_platform::log::progress::{Progress, Unit, Waiting};
 use etchd_platform::net::{ListenAddress, Listener};
 use etchd_platform::os::background;
 use etchd_platform::os::clock::Clock;
+use etchd_platform::os::mapped;
 use etchd_platform::os::memory;
 use etchd_platform::os::signals::{self, Signals};
 use etchd_platform::os::system;
@@ -97,16 +98,7 @@ struct Kept {
 pub fn serve(config: Config) -> Result<Stop, StartError> {
     // This raises the limit of open files, so it has to come before anything that opens some.
     let connections_max = connections_max()?;
-    if config.threads.memory_lock
-        && let Err(error) = system::lock_memory()
-    {
-        tracing::warn!(
-            %error,
-            what_to_do = "raise the limit of locked memory to unlimited (systemd: LimitMEMLOCK, Docker: --ulimit memlock), or give the \
-                          capability IPC_LOCK",
-            "--memory-mlock has no effect"
-        );
-    }
+    set_up_memory(&config);
     // This has to come before the thread is pinned to a processor.
     let cpus = cpus(&config);
     background::start().map_err(|error| StartError::Other {
@@ -123,7 +115,7 @@ pub fn serve(config: Config) -> Result<Stop, StartError> {
             advice: "raise the limit of processes".to_owned(),
         })?;
     }
-    if let Some(warning) = memory::quota_warning(config.sequencer.quota_bytes, memory::measure().limit) {
+    if let Some(warning) = memory::quota_warning(config.sequencer.quota_bytes, memory::measure()) {
         tracing::warn!("{warning}");
     }
     if config.addresses.shares_ports {
@@ -574,10 +566,7 @@ fn ended<I: HostIo>(
             tracing::error!(error = REMOVED, what_to_do = REMOVED_ADVICE, "server error");
             Stop::Finished
         }
-        Stopped::Unfit(unfit) => {
-            let (what, advice) = unfit_text(&unfit);
-            Stop::Failed { what, advice }
-        }
+        Stopped::Unfit(unfit) => unfit_stop(&unfit),
         Stopped::LogFailed(error) => Stop::LogFailed {
             what: format!("a write to the data directory failed: {error}"),
             advice: "nothing was acknowledged after it; check the disk, then start again".to_owned(),
@@ -585,10 +574,32 @@ fn ended<I: HostIo>(
     })
 }
 
-/// The text and the advice for a fatal error. The text contains etcd's own, because operators search for
+/// Applies `--memory-bytes` and `--memory-mlock` to the process.
+fn set_up_memory(config: &Config) {
+    config.storage.memory_bytes.into_iter().for_each(memory::choose);
+    match config.storage.memory_lock.then(system::lock_memory) {
+        None => {}
+        Some(Ok(())) => {
+            mapped::turn_off();
+            tracing::info!("all values stay in memory, because of --memory-mlock");
+        }
+        Some(Err(error)) => tracing::warn!(
+            %error,
+            what_to_do = "raise the limit of locked memory to unlimited (systemd: LimitMEMLOCK, Docker: --ulimit memlock), or give the \
+                          capability IPC_LOCK",
+            "--memory-mlock has no effect"
+        ),
+    }
+}
+
+/// The stop for a fatal error. Its text contains etcd's own, because operators search for
 /// that.
-fn unfit_text(unfit: &FatalError) -> (String, String) {
-    match unfit {
+fn unfit_stop(unfit: &FatalError) -> Stop {
+    let (what, advice) = match unfit {
+        FatalError::Damaged { name, damage } => {
+            let what = format!("the checkpoint is damaged at {name}: {damage}");
+            return Stop::LogFailed { what, advice: DAMAGED_ADVICE.to_owned() };
+        }
         FatalError::LogLost { acknowledged: LogIndex(acknowledged), last: LogIndex(last) } => (
             format!(
                 "a part of this member's log is lost: it has acknowledged entries up to {acknowledged}, and has them up to {last} \
@@ -608,7 +619,8 @@ fn unfit_text(unfit: &FatalError) -> (String, String) {
                  `etcdctl downgrade enable`"
             ),
         ),
-    }
+    };
+    Stop::Failed { what, advice }
 }
 
 fn front_config(

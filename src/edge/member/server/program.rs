@@ -15,7 +15,7 @@ use etchd_platform::os::system;
 use etchd_stdx::limits::shard::MAPPED_BLOCK_BYTES_MIN;
 
 /// Exit code after a failed write or sync of the log (EX_IOERR of sysexits.h).
-pub const EXIT_LOG_FAILED: i32 = 74;
+pub const EXIT_LOG_FAILED: i32 = etchd_platform::os::mapped::EXIT_DISK_FAILED;
 
 /// How the process has to end after [`run_with`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -344,7 +344,7 @@ impl Links {
         if !self.messages.is_empty() {
             self.peers.send(now, std::mem::take(&mut self.messages));
         }
-        let is_busy = self.snapshots.turn(&mut self.peers, node, now);
+        let is_busy = self.snapshots.turn(io, &mut self.peers, node, now);
         self.accepted.turn(now);
         self.carry_out_accepted(io, now);
         self.peers.handle_timeout(now);

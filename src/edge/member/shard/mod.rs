@@ -52,7 +52,7 @@ use crate::status::metrics::ShardCounts;
 use crate::traces;
 use etchd_clients::front::{Front, Outgoing, Peer, Records};
 use etchd_platform::io::{Completion, ConnId, Io, SendPieces, Waker};
-use etchd_platform::os::{background, heap};
+use etchd_platform::os::{background, heap, system};
 use etchd_platform::tls;
 use etchd_protocol::session::{Bound, Part, Piece, SharedBytes, Transmit};
 use etchd_sequencer::node::{Event, FatalError, FromSequencer, ToSequencer, View};
@@ -260,6 +260,7 @@ impl<I: Io> Loop<I> {
             busy |= self.read();
             busy |= self.submit_sends(0);
         }
+        self.pass_fetches();
         self.announce_connections();
         if self.is_drained(now) {
             return Err(Stopped::Asked);
@@ -495,6 +496,12 @@ impl<I: Io> Loop<I> {
         }
     }
 
+    fn pass_fetches(&mut self) {
+        while let Some(fetch) = self.shard.as_mut().and_then(|shard| shard.front.poll_fetch()) {
+            self.io.fetch(fetch);
+        }
+    }
+
     fn turn_sequencer(&mut self, now: Monotonic) -> bool {
         let Role::First(first) = &mut self.role else { return false };
         first.sequencer.turn(&mut self.io, now, &first.slots, &mut self.to_wake)
@@ -680,7 +687,11 @@ fn poll<I: Io>(io: &mut I, due: Option<Monotonic>, completions: &mut Vec<Complet
 /// The counters of a core, which may have no clients.
 fn counts(shard: Option<&Shard>, turn_seconds: &Histogram) -> ShardCounts {
     let of_clients = shard.map_or_else(ShardCounts::none, |shard| shard.http.counts(&shard.front));
-    ShardCounts { turn_seconds: turn_seconds.clone(), ..of_clients }
+    ShardCounts {
+        turn_seconds: turn_seconds.clone(),
+        major_faults: system::thread_major_faults(),
+        ..of_clients
+    }
 }
 
 /// A piece of shared memory, as bytes that the kernel can read.

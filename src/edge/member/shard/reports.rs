@@ -190,6 +190,14 @@ pub(super) fn log(report: &Report, own: &Identity, compacting: Duration) {
             }
         ),
         Report::DiskHasRoom => tracing::info!("there is space on the disk again"),
+        Report::ReadsFromDisk { bytes, budget } => tracing::info!(
+            mib_data = bytes >> 20,
+            mib_budget = budget >> 20,
+            "older values are read from the disk from now on, because the data has outgrown its part of the memory"
+        ),
+        Report::FileDamaged { name, damage } => {
+            tracing::error!(file = %name, damage, "a file of the checkpoint is damaged on the disk: it is written again; check the disk");
+        }
         Report::MemoryFull(memory) => tracing::warn!(
             mib_used = memory.used >> 20,
             mib_limit = memory.limit >> 20,

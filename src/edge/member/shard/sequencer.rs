@@ -191,6 +191,7 @@ impl Sequencer {
         while let Some(effect) = self.node.poll_effect() {
             match effect {
                 Effect::File(token, job) => io.file_job(token, job),
+                Effect::Fetch(fetch) => io.fetch(fetch),
                 Effect::Publish(view) => {
                     let compact_revision = view.kv.compact_revision();
                     self.published = (view.kv.revision(), view.leader != 0);
@@ -297,8 +298,7 @@ impl Sequencer {
             Err(FileError::NoSpace) => Err(NoSpace),
             Err(FileError::Damaged(damage)) => {
                 let JobToken::Check(name) = token else { unreachable!("only what is read can be damaged") };
-                tracing::error!(file = %name, damage, "a file of the checkpoint is damaged on the disk: it is written again; check the disk");
-                self.node.handle_event(Event::FileDamaged(name), now);
+                self.node.handle_event(Event::FileDamaged(name, damage), now);
                 return Ok(());
             }
             Err(FileError::Failed(error)) => return Err(Stopped::LogFailed(error)),

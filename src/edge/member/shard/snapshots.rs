@@ -10,17 +10,17 @@ use etchd_consensus::cluster::ETCD_CLUSTER_VERSION;
 use etchd_consensus::peers::{ConnectionId, Peers, SnapshotEvent};
 use etchd_consensus::raft::{HardState, MemberId, Message};
 use etchd_consensus::wal::Identity;
-use etchd_platform::io::FileError;
+use etchd_platform::io::{FileError, FileIo};
 use etchd_platform::log::repeats::Repeats;
 use etchd_sequencer::etcd::received::{InstallMark, JobResult, Receiver};
 use etchd_sequencer::etcd::snap::encode_store;
 use etchd_sequencer::etcd::snapshot::{Parts, Snapshot};
-use etchd_sequencer::node::{Event, Node};
+use etchd_sequencer::node::{Event, Node, View};
+use etchd_stdx::fetch::Wait;
 use etchd_stdx::limits::slice::RANGE_UNITS;
 use etchd_stdx::time::Monotonic;
 use etchd_stdx::types::Revision;
 use etchd_stdx::work::Work;
-use etchd_store::mvcc::KvView;
 
 /// The time between the answer to the sender of a snapshot and the restart with that snapshot.
 const RESTART_DELAY: Duration = Duration::from_millis(50);
@@ -87,28 +87,28 @@ impl Snapshots {
     }
 
     /// Continues with snapshots that are sent. Returns true if there is more to do at once.
-    pub(super) fn turn(&mut self, peers: &mut Peers, node: &mut Node, now: Monotonic) -> bool {
+    pub(super) fn turn(
+        &mut self,
+        io: &mut impl FileIo,
+        peers: &mut Peers,
+        node: &mut Node,
+        now: Monotonic,
+    ) -> bool {
         self.wanted.retain(|message| {
             let Some((message, view)) = node.state_for(message) else { return true };
-            let version = view.cluster_version.as_deref().unwrap_or_default();
-            let store = encode_store(&view.members, &view.removed_members.ids, version);
-            if peers.send_snapshot(now, &message, &store) {
-                tracing::info!(
-                    to = format!("{:x}", message.to.0),
-                    "sending a snapshot: the log does not go back far enough"
-                );
-                self.outgoing.insert(message.to, Outgoing::new(Snapshot::new(&view, ETCD_CLUSTER_VERSION)));
-            } else {
+            if self.outgoing.get(&message.to).is_some_and(|former| former.head.is_none()) {
                 node.handle_event(Event::SnapshotSent { member: message.to, has_arrived: false }, now);
+            } else {
+                self.outgoing.insert(message.to, Outgoing::new(message, &view));
             }
             false
         });
         let mut is_busy = !self.wanted.is_empty();
-        for (to, outgoing) in self.outgoing.iter_mut().filter(|(_, outgoing)| outgoing.is_wanted) {
-            let part = node.keys().and_then(|view| outgoing.step(&view));
-            is_busy |= part.is_none();
-            part.iter().for_each(|part| peers.send_snapshot_part(*to, part));
-        }
+        self.outgoing.retain(|to, outgoing| {
+            let goes_on = !outgoing.has_work() || outgoing.step(*to, io, peers, node, now);
+            is_busy |= outgoing.has_work();
+            goes_on
+        });
         is_busy
     }
 
@@ -178,20 +178,64 @@ impl Snapshots {
 struct Outgoing {
     /// The floor of cleaning that the snapshot needs.
     floor: Revision,
+    /// The message and the v2 store with which the transfer begins, until the snapshot is measured. That reads all records, and
+    /// the other member would give up a connection that is silent for so long.
+    head: Option<(Message, Vec<u8>)>,
     parts: Parts,
     /// True if there is room to send the next part.
     is_wanted: bool,
+    wait: Wait,
 }
 
 impl Outgoing {
-    fn new(snapshot: Snapshot) -> Outgoing {
-        Outgoing { floor: snapshot.floor(), parts: Parts::new(snapshot), is_wanted: false }
+    fn new(message: Message, view: &View) -> Outgoing {
+        let version = view.cluster_version.as_deref().unwrap_or_default();
+        let head = Some((message, encode_store(&view.members, &view.removed_members.ids, version)));
+        let snapshot = Snapshot::new(view, ETCD_CLUSTER_VERSION);
+        Outgoing {
+            floor: snapshot.floor(),
+            head,
+            parts: Parts::new(snapshot),
+            is_wanted: false,
+            wait: Wait::default(),
+        }
     }
 
-    /// Works for a slice. Returns the next part when it is complete, and an empty one at the end.
-    fn step(&mut self, view: &KvView) -> Option<Vec<u8>> {
-        let (part, _) = self.parts.step(view, &mut Work::new(RANGE_UNITS), |_, _| {})?;
-        self.is_wanted = false;
-        Some(part)
+    fn has_work(&self) -> bool {
+        (self.is_wanted || self.head.is_some()) && self.wait.is_over()
+    }
+
+    /// Works for a slice. Returns false if the transfer can't begin.
+    fn step(
+        &mut self,
+        to: MemberId,
+        io: &mut impl FileIo,
+        peers: &mut Peers,
+        node: &mut Node,
+        now: Monotonic,
+    ) -> bool {
+        let (Some(view), mut work) = (node.keys(), Work::fetching(RANGE_UNITS)) else { return true };
+        if self.head.is_none() {
+            if let Some((part, _)) = self.parts.step(&view, &mut work, |_, _| {}) {
+                self.is_wanted = false;
+                peers.send_snapshot_part(to, &part);
+            }
+        } else if self.parts.measure(&view, &mut work).is_some()
+            && let Some((message, store)) = self.head.take()
+        {
+            if !peers.send_snapshot(now, &message, &store) {
+                node.handle_event(Event::SnapshotSent { member: to, has_arrived: false }, now);
+                return false;
+            }
+            tracing::info!(
+                to = format!("{:x}", to.0),
+                "sending a snapshot: the log does not go back far enough"
+            );
+        }
+        if let Some(fetch) = work.take_fetch() {
+            self.wait = fetch.wait();
+            io.fetch(fetch);
+        }
+        true
     }
 }

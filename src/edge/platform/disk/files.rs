@@ -1,5 +1,6 @@
 //! The files of checkpoints.
 
+use std::cell::Cell;
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Read, Write};
 use std::os::fd::AsFd;
@@ -15,7 +16,7 @@ use super::{DiskError, Syncs, load_workers};
 use crate::io::FileError;
 use crate::os::clock::Clock;
 use crate::os::huge_pages::STORE_PAGES;
-use crate::os::system;
+use crate::os::{mapped, system};
 use etchd_state::checkpoint::{DamageKind, Restore, Scan, check_file};
 use etchd_stdx::append::{AppendBuf, Appender};
 use etchd_stdx::limits::files::{READ_BYTES, WRITE_BYTES};
@@ -72,8 +73,8 @@ impl DataFiles {
         fs::read(&path).map_err(|error| DiskError::Failed { action: "read", path, error })
     }
 
-    /// Reads and scans the segments of a checkpoint on several threads, and returns them in their order, up to the
-    /// first that is damaged. Calls `on_read` with the bytes that were read so far.
+    /// Reads and scans the next segments of a checkpoint on several threads, and returns them in their order, up to the
+    /// first that is damaged. Calls `on_read` with the bytes that this call has read so far.
     ///
     /// # Errors
     /// A segment can't be read, and none before it is damaged.
@@ -83,13 +84,15 @@ impl DataFiles {
         on_read: &mut (dyn FnMut(u64) + Send),
     ) -> Result<Vec<Result<ScannedSegment, DamageKind>>, DiskError> {
         let (progress, first_failed) = (Mutex::new((0_u64, on_read)), AtomicUsize::new(usize::MAX));
-        let files = restore.segments().into_iter().enumerate();
-        let read = load_workers(restore.bytes()).map(files, |(nth, (name, bytes))| {
+        let files = restore.next_segments().into_iter();
+        let read = load_workers(restore.bytes()).map(files, |(nth, name, bytes)| {
             if nth > first_failed.load(Ordering::Relaxed) {
                 return None;
             }
             let mut scan = restore.scan(nth);
-            let segment = self.read_image(name, bytes, &mut scan).map(|image| scan.finish(image));
+            let segment = self
+                .read_image(name, bytes, restore.leaves_in_files(), &mut scan)
+                .map(|image| scan.finish(image));
             if !matches!(segment, Ok(Ok(_))) {
                 first_failed.fetch_min(nth, Ordering::Relaxed);
             }
@@ -98,15 +101,23 @@ impl DataFiles {
             on_read(*read);
             Some(segment)
         });
-        read.into_iter().take(first_failed.into_inner().saturating_add(1)).flatten().collect()
+        let mut segments = Vec::new();
+        for segment in read.into_iter().map_while(|segment| segment) {
+            segments.push(segment?);
+            if segments.last().is_some_and(Result::is_err) {
+                break;
+            }
+        }
+        Ok(segments)
     }
 
-    /// Reads a segment of records into the kind of memory from which it was written. Reads `bytes` bytes, or
+    /// Reads a segment of records into the kind of memory from which it was written, or maps it. Reads `bytes` bytes, or
     /// one more if the file is longer. `scan` gets each part while it is in the processor's cache.
     fn read_image(
         &self,
         name: FileName,
         bytes: u64,
+        maps: bool,
         scan: &mut Scan<'_>,
     ) -> Result<Arc<AppendBuf>, DiskError> {
         let path = self.path_of(name);
@@ -114,6 +125,10 @@ impl DataFiles {
             let file = File::open(&path)?;
             let bytes = usize::try_from(file.metadata()?.len().min(bytes.saturating_add(1)));
             let bytes = bytes.map_err(|_| io::ErrorKind::FileTooLarge)?;
+            let may_map = maps && bytes > 0 && mapped::is_possible();
+            if let Some(image) = may_map.then(|| mapped::open(&file, name, bytes)).flatten() {
+                return scan_file(&file, bytes, scan).map(|()| image);
+            }
             let mut appender = Appender::new(bytes, STORE_PAGES);
             while appender.room() > 0 {
                 let part = appender.room().min(READ_BYTES);
@@ -123,6 +138,25 @@ impl DataFiles {
             Ok(Arc::clone(appender.buffer()))
         };
         read().map_err(|error| DiskError::Failed { action: "read", path: path.clone(), error })
+    }
+
+    /// Maps the file of a segment over its memory, unless the file is missing or has another size. The memory has to come from
+    /// [`STORE_PAGES`].
+    ///
+    /// # Errors
+    /// The file can't be opened.
+    pub fn map(&self, name: FileName, image: &AppendBuf) -> Result<(), FileError> {
+        let map = || -> io::Result<()> {
+            let file = File::open(self.path_of(name))?;
+            if file.metadata()?.len() == image.len() as u64 {
+                mapped::replace(image, &file, name);
+            }
+            Ok(())
+        };
+        match map() {
+            Err(error) if error.kind() != io::ErrorKind::NotFound => Err(FileError::Failed(error)),
+            _ => Ok(()),
+        }
     }
 
     /// Makes a file with this content. The content is durable afterwards, the name is not. Adds the duration of
@@ -264,6 +298,22 @@ impl DataFiles {
             removed => removed.map_err(no_space),
         }
     }
+}
+
+/// Passes a file to its scan through a buffer. That is cheaper than its mapping, and an error of the disk is no signal.
+fn scan_file(mut file: &File, bytes: usize, scan: &mut Scan<'_>) -> io::Result<()> {
+    thread_local! {
+        static BUFFER: Cell<Vec<u8>> = const { Cell::new(Vec::new()) };
+    }
+    let mut buffer = BUFFER.take();
+    buffer.resize(buffer.len().max(bytes), 0);
+    for at in (0..bytes).step_by(READ_BYTES) {
+        let end = bytes.min(at + READ_BYTES);
+        file.read_exact(&mut buffer[at..end])?;
+        scan.advance(&buffer[..end]);
+    }
+    BUFFER.set(buffer);
+    Ok(())
 }
 
 #[cfg(test)]

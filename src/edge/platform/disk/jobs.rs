@@ -107,6 +107,7 @@ fn carry_out(
                 if matches!(content, Content::ShortLived(_)) { PageCache::Bypass } else { PageCache::Fill };
             content.with_bytes(|bytes| files.write(name, bytes, cache, writes))
         }
+        FileJob::Map { name, image } => files.map(name, &image),
         FileJob::Rename { source, target } => files.rename(source, target),
         FileJob::SyncNames => {
             let begun = Clock.now();

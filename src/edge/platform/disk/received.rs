@@ -88,9 +88,9 @@ impl ReceivedFiles {
     fn sync(&self) -> io::Result<()> {
         let file = File::open(self.database())?;
         self.require_room(&file, file.metadata()?.len())?;
-        let limit = memory::measure().limit;
-        let checked = check_memory(&file, limit);
-        self.outgrown.store(if checked.is_err() { limit } else { 0 }, Ordering::Relaxed);
+        let memory = memory::measure();
+        let checked = check_memory(&file, memory);
+        self.outgrown.store(if checked.is_err() { memory.limit } else { 0 }, Ordering::Relaxed);
         if let Err(error) = checked {
             self.remove()?;
             return Err(error);
@@ -147,11 +147,11 @@ impl ReceivedFiles {
 }
 
 /// Refuses a database with which each start would be killed. One that would only leave the memory short is taken.
-fn check_memory(file: &File, limit: u64) -> io::Result<()> {
+fn check_memory(file: &File, memory: MemoryUse) -> io::Result<()> {
     let database = MappedFile::new(file.as_fd())?;
     // The import reports a database that can't be read.
     let Ok(source) = Source::of_database(&database) else { return Ok(()) };
-    let before = MemoryUse { limit, used: 0 };
+    let (before, limit) = (MemoryUse { used: 0, ..memory }, memory.limit);
     match memory::lacks_room_for(&source, database.len() as u64, before) {
         Some(needed) if needed - before.margin() / 2 > limit => {
             Err(io::Error::new(io::ErrorKind::OutOfMemory, memory::shortage("the state", needed, limit)))
@@ -172,12 +172,16 @@ mod tests {
         let scratch = Scratch::new("received");
         let (path, database) = (scratch.0.join(DATABASE), etchd_sequencer::etcd::samples::long_database(1));
         fs::write(&path, &database).expect("writes");
-        let check = |limit| {
-            check_memory(&File::open(&path).expect("opens"), limit as u64).map_err(|error| error.kind())
+        let check = |limit: usize, budget| {
+            let memory = MemoryUse { limit: limit as u64, used: 0, budget };
+            check_memory(&File::open(&path).expect("opens"), memory).map_err(|error| error.kind())
         };
+        let refused = Err(io::ErrorKind::OutOfMemory);
+        assert_eq!((check(database.len() / 2, None), check(database.len() * 2, None)), (refused, Ok(())));
         assert_eq!(
-            (check(database.len() / 2), check(database.len() * 2)),
-            (Err(io::ErrorKind::OutOfMemory), Ok(()))
+            (check(100, Some(0)), check(database.len() / 2, Some(0))),
+            (refused, Ok(())),
+            "only the keys have to fit"
         );
     }
 

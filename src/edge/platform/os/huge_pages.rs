@@ -28,9 +28,13 @@ use etchd_stdx::limits::mvcc::{
 /// The memory of a store.
 // SAFETY: `map` gives private memory of zeros that begins with a page. It gives each part of a region only once, in whole pages,
 // and the kernel unmaps any whole pages of a mapping. `map_small` gives what `map` gives outside of a region, `shorten` keeps the
-// pages that are in use, and `prepare` changes no byte.
+// pages that are in use, `prepare` changes no byte, and `unmap_file` unmaps the same pages as `unmap`.
 pub const STORE_PAGES: PageSource = unsafe {
-    PageSource::new(map, unmap).with_shorten(shorten).with_short_lived(map_small).with_prepare(prepare)
+    PageSource::new(map, unmap)
+        .with_shorten(shorten)
+        .with_short_lived(map_small)
+        .with_prepare(prepare)
+        .with_files(unmap_file)
 };
 
 /// Bytes of all mappings that are in use.
@@ -166,6 +170,16 @@ pub(crate) fn unmap(start: NonNull<u8>, bytes: usize) {
         pages.unmap();
         LEAVING_BYTES.fetch_sub(pages.1, Ordering::Relaxed);
     });
+}
+
+/// Stops counting memory over which a file is mapped.
+pub(super) fn forget(bytes: usize) {
+    MAPPED_BYTES.fetch_sub(whole_pages(bytes), Ordering::Relaxed);
+}
+
+fn unmap_file(start: NonNull<u8>, bytes: usize) {
+    let pages = Pages(start, whole_pages(bytes));
+    background::run(move || pages.unmap());
 }
 
 /// Returns the bytes that are no longer in use, and that the kernel is about to get back.

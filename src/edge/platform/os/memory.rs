@@ -6,25 +6,64 @@
 //! Not here: what a member does when its memory is short (`sequencer::node`).
 
 use std::path::{Path, PathBuf};
+use std::sync::OnceLock;
 use std::time::Duration;
 
 use crate::os::system::{self, field};
-use crate::os::{heap, huge_pages};
+use crate::os::{heap, huge_pages, mapped};
 use etchd_sequencer::etcd::source::Source;
 use etchd_sequencer::node::MemoryUse;
+use etchd_stdx::limits::memory::LIMIT_BYTES_MIN;
 use etchd_stdx::time::Monotonic;
 
 /// The least time between two readings of the limits, which can change while the process runs, and between two searches for freed memory.
 const REFRESH: Duration = Duration::from_secs(1);
 
+/// The value of `--memory-bytes`.
+static CHOSEN: OnceLock<u64> = OnceLock::new();
+
+/// Overrides the limits of the machine and of the control groups for the whole process. A limit that is lower still holds.
+pub fn choose(bytes: u64) {
+    CHOSEN.get_or_init(|| bytes);
+}
+
 /// What an operator can do about data that does not fit.
-pub const ADVICE: &str = "etchd keeps all data in memory: raise the limit of memory";
+pub fn advice() -> &'static str {
+    match mapped::is_possible() {
+        true => "etchd keeps all keys in memory: raise the limit of memory",
+        false => {
+            "with --memory-mlock, etchd keeps all data in memory: raise the limit of memory or leave that flag out"
+        }
+    }
+}
+
+/// The bytes that the process may have, and those that it should stay within.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+struct Limits {
+    most: u64,
+    budget: u64,
+}
+
+impl Limits {
+    fn read() -> Limits {
+        let found = limits_in(Path::new("/"));
+        let Some(&chosen) = CHOSEN.get() else { return found };
+        Limits {
+            most: if chosen < LIMIT_BYTES_MIN { found.most } else { found.most.min(chosen) },
+            budget: chosen,
+        }
+    }
+
+    fn with(self, used: u64) -> MemoryUse {
+        MemoryUse { limit: self.most, used, budget: mapped::is_possible().then_some(self.budget) }
+    }
+}
 
 /// Measures the memory of a running member again and again.
 #[derive(Default)]
 pub struct Gauge {
-    /// The limit, and when it was read.
-    limit: Option<(u64, Monotonic)>,
+    /// The limits, and when they were read.
+    limit: Option<(Limits, Monotonic)>,
     returned_at: Option<Monotonic>,
 }
 
@@ -32,9 +71,9 @@ impl Gauge {
     /// Measures the memory. If it is short, what the allocator has kept is given back first.
     pub fn measure(&mut self, now: Monotonic) -> MemoryUse {
         let known = self.limit.filter(|(_, at)| now.since(*at) < REFRESH);
-        let (limit, _) = *self.limit.insert(known.unwrap_or_else(|| (limit_in(Path::new("/")), now)));
+        let (limit, _) = *self.limit.insert(known.unwrap_or_else(|| (Limits::read(), now)));
         let leaving = huge_pages::leaving_bytes();
-        let measure = || MemoryUse { limit, used: used_in(Path::new("/")).saturating_sub(leaving) };
+        let measure = || limit.with(used_in(Path::new("/")).saturating_sub(leaving));
         let memory = measure();
         if !memory.is_short() || self.returned_at.is_some_and(|at| now.since(at) < REFRESH) {
             return memory;
@@ -49,7 +88,7 @@ impl Gauge {
 
 /// Measures the memory once.
 pub fn measure() -> MemoryUse {
-    MemoryUse { limit: limit_in(Path::new("/")), used: used_in(Path::new("/")) }
+    Limits::read().with(used_in(Path::new("/")))
 }
 
 /// Returns the memory that a member would need with the data of a source, if that is more than the limit. `bytes` is the size of the
@@ -58,7 +97,9 @@ pub fn lacks_room_for(source: &Source<'_>, bytes: u64, before: MemoryUse) -> Opt
     /// Even the smallest keys take less than this many times their bytes in a database. Data that fits so need not be read.
     const GROWTH_MAX: u64 = 8;
     let with = |bytes| MemoryUse { used: before.used.saturating_add(bytes), ..before };
-    let after = with(bytes.saturating_mul(GROWTH_MAX)).is_short().then(|| with(source.memory_bytes()))?;
+    let after = with(bytes.saturating_mul(GROWTH_MAX))
+        .is_short()
+        .then(|| with(source.memory_bytes(before.budget.is_some())))?;
     (after.is_short() && after.is_due_to(after.used - before.used)).then(|| after.needed())
 }
 
@@ -71,14 +112,15 @@ pub fn shortage(what: &str, needed: u64, limit: u64) -> String {
     )
 }
 
-/// Returns a warning if data up to the quota could not fit into the memory.
-pub fn quota_warning(quota: Option<u64>, limit: u64) -> Option<String> {
-    let quota = quota.filter(|quota| MemoryUse { limit, used: *quota }.is_short())?;
+/// Returns a warning if data up to the quota could not fit into the memory, and has to.
+pub fn quota_warning(quota: Option<u64>, memory: MemoryUse) -> Option<String> {
+    let quota =
+        quota.filter(|quota| memory.budget.is_none() && MemoryUse { used: *quota, ..memory }.is_short())?;
     Some(format!(
-        "the quota of {} MiB is more than fits into the {} MiB of memory that this process may have, and etchd keeps all data in \
-         memory: writes will be refused before the quota is reached. Set --quota-backend-bytes to half of the memory, or raise its limit",
+        "the quota of {} MiB is more than fits into the {} MiB of memory that this process may have, and --memory-mlock keeps all data \
+         in memory: writes will be refused before the quota is reached. Set --quota-backend-bytes to half of the memory, or raise its limit",
         quota >> 20,
-        limit >> 20
+        memory.limit >> 20
     ))
 }
 
@@ -111,10 +153,10 @@ fn groups(root: &Path) -> Vec<Group> {
     groups
 }
 
-fn limit_in(root: &Path) -> u64 {
+fn limits_in(root: &Path) -> Limits {
     let machine = read(&root.join("proc/meminfo"));
     let mut memory = kilobytes(&machine, "MemTotal:").unwrap_or(u64::MAX);
-    let (mut swap, mut both) = (kilobytes(&machine, "SwapTotal:").unwrap_or(0), u64::MAX);
+    let (mut swap, mut both, mut high) = (kilobytes(&machine, "SwapTotal:").unwrap_or(0), u64::MAX, u64::MAX);
     for group in groups(root) {
         match group {
             Group::V1(folder) => {
@@ -123,11 +165,12 @@ fn limit_in(root: &Path) -> u64 {
             }
             Group::V2(folder) => {
                 memory = memory.min(limit(&folder, "memory.max"));
+                high = high.min(limit(&folder, "memory.high"));
                 swap = swap.min(limit(&folder, "memory.swap.max"));
             }
         }
     }
-    memory.saturating_add(swap).min(both)
+    Limits { most: memory.saturating_add(swap).min(both), budget: memory.min(high) }
 }
 
 fn used_in(root: &Path) -> u64 {
@@ -175,7 +218,7 @@ mod tests {
     fn the_least_limit_of_all_groups_counts() {
         let scratch = Scratch::new("groups");
         let write = |path, text| write(&scratch, path, text);
-        let found = || (available_in(&scratch.0) >> 20, limit_in(&scratch.0) >> 20);
+        let found = || (available_in(&scratch.0) >> 20, limits_in(&scratch.0).most >> 20);
         assert_eq!(found(), (u64::MAX >> 20, u64::MAX >> 20), "nothing is known");
         write("proc/meminfo", "MemTotal: 9216000 kB\nMemAvailable:    4096000 kB\n");
         assert_eq!(found(), (4_000, 9_000));
@@ -202,11 +245,17 @@ mod tests {
     fn swap_is_room_and_cached_files_take_none() {
         let scratch = Scratch::new("swap");
         let write = |path, text| write(&scratch, path, text);
-        let limit = || limit_in(&scratch.0) >> 20;
+        let limit = || limits_in(&scratch.0).most >> 20;
         write("proc/meminfo", "MemTotal: 9216000 kB\nSwapTotal: 1024000 kB\n");
         write("proc/self/cgroup", "0::/\n");
         write("sys/fs/cgroup/memory.max", "209715200\n");
-        assert_eq!(limit(), 1_200);
+        assert_eq!(
+            (limit(), limits_in(&scratch.0).budget >> 20),
+            (1_200, 200),
+            "files are better than swap space"
+        );
+        write("sys/fs/cgroup/memory.high", "104857600\n");
+        assert_eq!((limit(), limits_in(&scratch.0).budget >> 20), (1_200, 100));
         write("sys/fs/cgroup/memory.swap.max", "0\n");
         assert_eq!(limit(), 200);
         write("proc/self/cgroup", "4:memory:/\n");
@@ -223,11 +272,13 @@ mod tests {
 
     #[test]
     fn only_a_quota_that_can_not_fit_is_warned_of() {
+        let warning = |quota, limit, budget| quota_warning(quota, MemoryUse { limit, used: 0, budget });
         assert!(
-            quota_warning(Some(2 << 30), 128 << 20)
+            warning(Some(2 << 30), 128 << 20, None)
                 .is_some_and(|text| text.contains("2048 MiB") && text.contains("128 MiB"))
         );
-        assert_eq!(quota_warning(Some(2 << 30), 3 << 30), None);
-        assert_eq!(quota_warning(None, 3 << 30), None);
+        assert_eq!(warning(Some(2 << 30), 128 << 20, Some(128 << 20)), None);
+        assert_eq!(warning(Some(2 << 30), 3 << 30, None), None);
+        assert_eq!(warning(None, 3 << 30, None), None);
     }
 }

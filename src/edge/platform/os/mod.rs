@@ -9,6 +9,7 @@ pub mod buffer;
 pub mod clock;
 pub mod heap;
 pub mod huge_pages;
+pub mod mapped;
 pub mod memory;
 pub mod signals;
 pub mod system;

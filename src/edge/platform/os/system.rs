@@ -120,6 +120,15 @@ pub(crate) fn thread_cpu_time() -> std::time::Duration {
     std::time::Duration::new(time.tv_sec.unsigned_abs(), time.tv_nsec as u32)
 }
 
+/// Returns how often the calling thread has waited for the disk because it touched a page.
+pub fn thread_major_faults() -> u64 {
+    // SAFETY: all zeros are a valid rusage.
+    let mut usage: libc::rusage = unsafe { std::mem::zeroed() };
+    // SAFETY: the kernel writes one rusage into `usage`, and leaves it at zero if it fails.
+    unsafe { libc::getrusage(libc::RUSAGE_THREAD, &raw mut usage) };
+    usage.ru_majflt.unsigned_abs()
+}
+
 /// Returns how long the calling thread has waited for a processor. The numbers are zero if the kernel does not tell them.
 pub fn processor_waits() -> ProcessorWaits {
     let mut text = [0; 64];

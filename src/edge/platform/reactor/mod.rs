@@ -6,6 +6,7 @@
 
 pub(crate) mod credentials;
 pub mod epoll;
+pub mod fetches;
 pub mod host;
 pub mod pick;
 pub mod ring;

@@ -60,12 +60,15 @@ use etchd_sequencer::node::{FromSequencer, Refusal, ToSequencer, View};
 use etchd_state::api::status::{self, Status};
 use etchd_state::credentials::{CredentialJob, CredentialResult};
 use etchd_state::usage::{LogLoad, ProcessorWaits};
+use etchd_stdx::fetch::Fetch;
 use etchd_stdx::limits;
 use etchd_stdx::slab::Key;
 use etchd_stdx::time::Monotonic;
 use etchd_stdx::types::Revision;
 use etchd_stdx::work::Work;
 
+#[cfg(any(test, feature = "testing"))]
+pub use calls::FetchBug;
 pub use config::{Config, Peer, Serves, resolve};
 pub use connections::output::Outgoing;
 pub use context::HttpOrigin;
@@ -190,6 +193,12 @@ impl Front {
         }
         self.context.early_reads.handle_timeout(now, &mut self.context.steps);
         self.take_steps(view);
+        while let Some(call) = self.context.calls.take_fetched() {
+            self.visit(call.origin.connection, |context, connection| {
+                let work = &mut Work::fetching(limits::slice::READ_BEGIN_UNITS);
+                reads::resume(&mut ConnectionScope { context, connection, view }, call, work);
+            });
+        }
         self.context.watches.turn(&view.kv, now);
         while let Some(call) = self.context.watches.poll_ready() {
             let Some(connection) = self.context.calls.get(call).map(|call| call.origin.connection) else {
@@ -247,7 +256,7 @@ impl Front {
         while left > 0 {
             let Context { calls, scheduler, .. } = &mut self.context;
             let Some(key) = calls.next_to_read(|reader| scheduler.may_read(reader)) else { return };
-            let mut work = Work::new(left.min(limits::slice::RANGE_QUANTUM_UNITS));
+            let mut work = Work::fetching(left.min(limits::slice::RANGE_QUANTUM_UNITS));
             // The call is gone if it was cancelled.
             if let Some(call) = self.context.calls.remove(key) {
                 self.visit(call.origin.connection, |context, connection| {
@@ -434,6 +443,12 @@ impl Front {
     pub fn poll_credential_job(&mut self) -> Option<(u64, CredentialJob)> {
         let Context { calls, credential_jobs, .. } = &mut self.context;
         credential_jobs.pop(|token| calls.get(Key::from_u64(token)).is_some())
+    }
+
+    /// The next records to fetch from their files. [`Front::turn`] has to be called when that is done.
+    #[inline]
+    pub fn poll_fetch(&mut self) -> Option<Fetch> {
+        self.context.watches.hub.poll_fetch().or_else(|| self.context.calls.poll_fetch())
     }
 
     /// The next thing to do for a connection. The bytes to send are put into `transmit`, which has to be
@@ -633,10 +648,10 @@ impl Front {
         self.context.deny_every = writes;
     }
 
-    /// Turns on the injected bug M29 or M30.
+    /// Turns on the injected bugs of locks and of fetches.
     #[cfg(any(test, feature = "testing"))]
-    pub fn inject_lock_bug(&mut self, bug: Option<LockBug>) {
-        self.context.lock_bug = bug;
+    pub fn inject_bugs(&mut self, of_locks: Option<LockBug>, of_fetches: Option<FetchBug>) {
+        (self.context.lock_bug, self.context.calls.fetch_bug) = (of_locks, of_fetches);
     }
 
     /// How full the queues are now, for the checker of bounded memory.

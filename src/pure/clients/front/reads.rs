@@ -22,18 +22,18 @@ pub(super) fn begin(to: &mut Responder<'_>, state: State, meta: Meta, message: &
     let mut call = Call::new(to.origin, state);
     call.request_bytes = message.len();
     call.has_no_turn = !may_begin;
-    let mut work = Work::new(limits::slice::READ_BEGIN_UNITS);
+    let mut work = Work::fetching(limits::slice::READ_BEGIN_UNITS);
     let slice = services::read(to, &mut call, &mut work);
     to.context.scheduler.work.charge(work.used());
     match slice {
         Slice::Done => {}
         // Nothing of the answer has been sent.
-        Slice::More | Slice::NoRoom if call.has_no_turn && call.state.is_unsent() => {
+        _ if call.has_no_turn && call.state.is_unsent() => {
             to.wait_for_turn(meta, message.clone());
         }
-        Slice::More | Slice::NoRoom => {
+        Slice::More | Slice::NoRoom | Slice::Fetch(_) => {
             call.prefix = meter::prefix_of(to.origin.rpc, message);
-            to.scope().keep_read(call, &slice);
+            to.scope().keep_read(call, slice);
         }
     }
 }
@@ -47,6 +47,6 @@ pub(super) fn resume(scope: &mut ConnectionScope<'_>, mut call: Call, work: &mut
     scope.context.recorder.has_read(&call, scope.connection, unsent_bytes, work.used());
     match slice {
         Slice::Done => scope.connection.release(&mut call),
-        Slice::More | Slice::NoRoom => scope.keep_read(call, &slice),
+        Slice::More | Slice::NoRoom | Slice::Fetch(_) => scope.keep_read(call, slice),
     }
 }

@@ -48,13 +48,15 @@ impl ConnectionScope<'_> {
     }
 
     /// Keeps a read that its last slice has not finished.
-    pub(super) fn keep_read(&mut self, mut call: Call, slice: &Slice) {
+    pub(super) fn keep_read(&mut self, mut call: Call, slice: Slice) {
         self.connection.charge(&mut call);
         let stream = call.origin.stream;
         let key = self.context.calls.insert(call);
         self.connection.calls.insert(stream, key);
-        if matches!(slice, Slice::More) {
-            self.context.calls.read_in_turn(key);
+        match slice {
+            Slice::More => self.context.calls.read_in_turn(key),
+            Slice::Fetch(fetch) => self.context.calls.fetch_for(key, fetch),
+            Slice::NoRoom | Slice::Done => {}
         }
     }
 }

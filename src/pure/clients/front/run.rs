@@ -260,7 +260,7 @@ fn handle_reply(scope: &mut ConnectionScope<'_>, call: &mut Call, reply: Reply) 
     if matches!(call.state, State::Contender(_)) {
         let State::Contender(contender) = std::mem::replace(&mut call.state, State::Asked) else { return };
         if let Some(call) = steps::handle_reply(scope, call.origin, contender, reply) {
-            reads::resume(scope, call, &mut Work::new(limits::slice::READ_BEGIN_UNITS));
+            reads::resume(scope, call, &mut Work::fetching(limits::slice::READ_BEGIN_UNITS));
         }
         return;
     }

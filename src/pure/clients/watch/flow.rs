@@ -18,10 +18,12 @@ use super::index::Class;
 use super::registry::{Flags, NONE, Place, Registry};
 use super::stream::Queued;
 use super::{StreamKey, WatchBug};
+use etchd_stdx::fetch::Wait;
+use etchd_stdx::limits::fetch::RECORDS_MAX;
 use etchd_stdx::limits::watch::{CATCH_UP_REVISIONS_MAX, MESSAGE_OVERHEAD_BYTES};
 use etchd_stdx::types::Revision;
 use etchd_stdx::work::{Step, Work};
-use etchd_store::mvcc::{KvView, LogCursor, RecordRef};
+use etchd_store::mvcc::{KvView, LogCursor, RecordRef, require_some};
 
 /// A flow. For each revision it passes through these phases:
 ///
@@ -40,7 +42,12 @@ pub(super) struct Flow {
     records: Vec<RecordRef>,
     /// Records that were read ahead.
     ahead: VecDeque<RecordRef>,
+    /// The flow gets no slice while records are fetched for it.
+    pub wait: Wait,
     phase: Phase,
+    /// True if the events of the revision under way have their previous versions. Those that were compacted when it began are
+    /// not shown, except at the head, for which the floor keeps them.
+    shows_previous: bool,
     events: Events,
     entries: Vec<Entry>,
     /// The entries that have events of the revision under way.
@@ -53,8 +60,14 @@ pub(super) struct Flow {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Phase {
     Reading,
-    Matching { record: usize },
-    Committing { at: usize },
+    /// `has_fetched` is true if the version before that record was fetched.
+    Matching {
+        record: usize,
+        has_fetched: bool,
+    },
+    Committing {
+        at: usize,
+    },
 }
 
 /// The events that a watcher gets in this slice.
@@ -92,7 +105,9 @@ impl Flow {
             cursor: LogCursor::at(next),
             records: Vec::new(),
             ahead: VecDeque::new(),
+            wait: Wait::default(),
             phase: Phase::Reading,
+            shows_previous: false,
             events: Events::default(),
             entries: Vec::new(),
             touched: Vec::new(),
@@ -208,7 +223,7 @@ impl Flow {
         if self.is_inside() || !self.records.is_empty() {
             return false;
         }
-        let is_end = self.ahead.len() <= 1 && self.read_ahead(registry, view);
+        let is_end = self.ahead.len() <= 1 && self.read_ahead(registry, view, work);
         let Some(record) = self.ahead.front() else { return false };
         let revision = record.main();
         let is_alone = self.ahead.get(1).map_or(is_end, |behind| behind.main() != revision);
@@ -236,7 +251,9 @@ impl Flow {
                             return Step::More;
                         }
                         self.next = revision;
-                        self.phase = Phase::Matching { record: 0 };
+                        self.shows_previous =
+                            self.place == Place::Synced || revision > view.compact_revision();
+                        self.phase = Phase::Matching { record: 0, has_fetched: false };
                     }
                     Step::Done(None) => {
                         // There is nothing left up to `last`, because revision 1 has no record and compacted
@@ -249,15 +266,16 @@ impl Flow {
                     }
                     Step::More => return Step::More,
                 },
-                Phase::Matching { record } if record == self.records.len() => {
+                Phase::Matching { record, .. } if record == self.records.len() => {
                     self.phase = Phase::Committing { at: 0 };
                 }
-                Phase::Matching { record } => {
+                Phase::Matching { record, has_fetched } => {
                     if work.is_spent() {
                         return Step::More;
                     }
-                    self.match_record(registry, view, record, work);
-                    self.phase = Phase::Matching { record: record + 1 };
+                    self.match_record(registry, view, record, has_fetched, work);
+                    let has_fetched = work.must_fetch();
+                    self.phase = Phase::Matching { record: record + usize::from(!has_fetched), has_fetched };
                 }
                 Phase::Committing { at } if at == self.touched.len() => {
                     self.touched.clear();
@@ -287,11 +305,10 @@ impl Flow {
         work: &mut Work,
     ) -> Step<Option<Revision>> {
         loop {
-            if self.ahead.is_empty() {
-                if work.is_spent() {
-                    return Step::More;
-                }
-                self.read_ahead(registry, view);
+            let must_pause = self.ahead.is_empty()
+                && (work.is_spent() || !self.read_ahead(registry, view, work) && self.ahead.is_empty());
+            if must_pause {
+                return Step::More;
             }
             let record = self.ahead.pop_front();
             let revision = self.records.first().map(RecordRef::main);
@@ -327,13 +344,14 @@ impl Flow {
         false
     }
 
-    /// Reads some records ahead, or none at the end of the log. True if the last record has been read.
-    fn read_ahead(&mut self, registry: &Registry, view: &KvView) -> bool {
+    /// Reads some records ahead, or none at the end of the log or of the slice. True if the last record has been read.
+    fn read_ahead(&mut self, registry: &Registry, view: &KvView, work: &mut Work) -> bool {
         let mut is_end = false;
         while self.ahead.len() < READ_AHEAD_RECORDS {
-            match view.next_record(&mut self.cursor) {
-                Some(record) => self.ahead.push_back(record),
-                None => {
+            match view.step_record(&mut self.cursor, work) {
+                Step::Done(Some(record)) => self.ahead.push_back(record),
+                Step::More => break,
+                Step::Done(None) => {
                     is_end = true;
                     break;
                 }
@@ -348,8 +366,27 @@ impl Flow {
         is_end
     }
 
-    /// Adds a record to the lists of its watchers.
-    fn match_record(&mut self, registry: &mut Registry, view: &KvView, at: usize, work: &mut Work) {
+    /// Requires the version before the record at `at`. If that has to be fetched, so are those before the records that follow.
+    #[cold]
+    fn require_previous(&self, previous: &RecordRef, view: &KvView, at: usize, work: &mut Work) {
+        previous.require(work);
+        if work.must_fetch() {
+            let following = self.records[at + 1..].iter().chain(&self.ahead).take(RECORDS_MAX);
+            let following = following.filter(|record| record.main() > view.compact_revision());
+            let versions = following.filter_map(|record| view.previous(record.key(), record.main()));
+            require_some(versions.map(|version| view.record(version.addr)), work);
+        }
+    }
+
+    /// Adds a record to the lists of its watchers, unless something has to be fetched first.
+    fn match_record(
+        &mut self,
+        registry: &mut Registry,
+        view: &KvView,
+        at: usize,
+        has_fetched: bool,
+        work: &mut Work,
+    ) {
         let record = &self.records[at];
         let revision = record.main();
         self.matched.clear();
@@ -367,13 +404,20 @@ impl Flow {
         if self.matched.is_empty() {
             return;
         }
-        // A new key has no previous version. A compacted version is not shown either, except at the head, for
-        // which the floor keeps it.
+        // A new key has no previous version.
         let is_create = !record.is_tombstone() && record.create() == revision;
-        let is_shown = self.place == Place::Synced || revision > view.compact_revision();
-        let version =
-            if wants_prev && !is_create && is_shown { view.previous(record.key(), revision) } else { None };
+        let version = if wants_prev && !is_create && self.shows_previous {
+            view.previous(record.key(), revision)
+        } else {
+            None
+        };
         let previous = version.map(|version| view.record(version.addr));
+        if let Some(previous) = previous.as_ref().filter(|previous| previous.is_unread() && !has_fetched) {
+            self.require_previous(previous, view, at, work);
+            if work.must_fetch() {
+                return;
+            }
+        }
         let (mut plain, mut with_prev) = (None, None);
         for &number in &self.matched {
             let watcher = &mut watchers[number];

@@ -18,6 +18,7 @@ use super::registry::{Flags, NONE, Place, Registry, Watcher};
 use super::stream::{Queued, Stream};
 use super::{HubConfig, StreamKey, WatchCreate};
 use etchd_state::api::status::watch_reason;
+use etchd_stdx::fetch::Fetch;
 use etchd_stdx::limits::watch::{MESSAGE_OVERHEAD_BYTES, NEAR_REVISIONS, QUANTUM_UNITS};
 use etchd_stdx::prng::Prng;
 use etchd_stdx::time::Monotonic;
@@ -31,6 +32,8 @@ pub struct Hub {
     head: Flow,
     near: Flow,
     far: Flow,
+    /// At most one for each flow.
+    fetches: Vec<Fetch>,
     /// Watchers of closed streams that are still to be removed.
     closing: VecDeque<hash_table::IntoIter<u32>>,
     /// The time of each stream's next tick.
@@ -80,6 +83,7 @@ impl Hub {
             head: Flow::head(0),
             near: Flow::near(),
             far: Flow::far(),
+            fetches: Vec::new(),
             closing: VecDeque::new(),
             ticks: BTreeSet::new(),
         }
@@ -248,9 +252,13 @@ impl Hub {
             let was_spent = work.is_spent();
             let steps = [
                 self.quantum(work, |hub, work| hub.run_chores(work)),
-                self.quantum(work, |hub, work| hub.head.run_head(&mut hub.registry, view, work)),
-                self.quantum(work, |hub, work| hub.run_near(view, work)),
-                self.quantum(work, |hub, work| hub.run_far(view, work)),
+                self.run_flow(
+                    |hub| &mut hub.head,
+                    work,
+                    |hub, work| hub.head.run_head(&mut hub.registry, view, work),
+                ),
+                self.run_flow(|hub| &mut hub.near, work, |hub, work| hub.run_near(view, work)),
+                self.run_flow(|hub| &mut hub.far, work, |hub, work| hub.run_far(view, work)),
             ];
             if steps.iter().all(|step| *step == Step::Done(())) && self.registry.released.is_empty() {
                 break Step::Done(());
@@ -274,13 +282,14 @@ impl Hub {
 
     /// True if `pump` would do something with this view.
     pub fn has_work(&self, view: &KvView) -> bool {
-        (self.registry.synced_count > 0 && self.head.delivered() < view.revision())
+        let flows_have_work = (self.registry.synced_count > 0 && self.head.delivered() < view.revision())
             || self.head.is_inside()
-            || !self.registry.waiting.is_empty()
-            || !self.near.is_empty()
-            || !self.far.is_empty()
+            || (!self.registry.waiting.is_empty() || !self.far.is_empty()) && self.far.wait.is_over()
+            || !self.near.is_empty() && self.near.wait.is_over()
+            || !self.registry.answerable.is_empty();
+        // Sweeps and answers may wait for the head.
+        flows_have_work && self.head.wait.is_over()
             || !self.registry.released.is_empty()
-            || !self.registry.answerable.is_empty()
             || !self.closing.is_empty()
     }
 
@@ -368,10 +377,20 @@ impl Hub {
         }
     }
 
-    /// The lowest revision at which the cleaner has to keep the key space for synced watchers. It has the
+    /// The lowest revision at which the cleaner has to keep the key space for watchers. It has the
     /// previous versions for the next events.
     pub fn floor(&self) -> Option<Revision> {
-        (self.registry.synced_count > 0).then(|| self.head.delivered())
+        let head = (self.registry.synced_count > 0).then(|| self.head.delivered());
+        if !self.near.is_inside() && !self.far.is_inside() {
+            return head;
+        }
+        // A sweep ends the revision that it has begun, also if that is compacted meanwhile.
+        [&self.near, &self.far]
+            .into_iter()
+            .filter(|sweep| sweep.is_inside())
+            .map(Flow::delivered)
+            .chain(head)
+            .min()
     }
 
     /// True if a new revision may matter to a watcher. Watchers that are behind do not wait for one, because
@@ -449,10 +468,36 @@ impl Hub {
 
     /// Runs one part for a limited amount of work, which counts against the slice.
     fn quantum(&mut self, work: &mut Work, part: impl FnOnce(&mut Hub, &mut Work) -> Step<()>) -> Step<()> {
-        let mut own = Work::new(QUANTUM_UNITS);
+        let mut own = Work::fetching(QUANTUM_UNITS);
         let step = part(self, &mut own);
         work.charge(own.used());
         step
+    }
+
+    /// Gives a flow its quantum, unless records are fetched for it.
+    #[inline]
+    fn run_flow(
+        &mut self,
+        flow: fn(&mut Hub) -> &mut Flow,
+        work: &mut Work,
+        run: impl FnOnce(&mut Hub, &mut Work) -> Step<()>,
+    ) -> Step<()> {
+        if !flow(self).wait.is_over() {
+            return Step::More;
+        }
+        self.quantum(work, |hub, work| {
+            let step = run(hub, work);
+            if let Some(fetch) = work.take_fetch() {
+                flow(hub).wait = fetch.wait();
+                hub.fetches.push(fetch);
+            }
+            step
+        })
+    }
+
+    /// The next fetch that a flow waits for. `pump` has to be called when it has ended.
+    pub fn poll_fetch(&mut self) -> Option<Fetch> {
+        self.fetches.pop()
     }
 
     /// Removes watchers of closed streams, each for one unit of work.

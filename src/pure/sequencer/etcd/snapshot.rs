@@ -114,6 +114,16 @@ impl Parts {
         Parts { snapshot, remaining_bytes: None, part: Vec::new() }
     }
 
+    /// Measures the file for a slice, unless that was done. Gives the bytes that follow the last complete part.
+    pub fn measure(&mut self, view: &KvView, work: &mut Work) -> Option<u64> {
+        if self.remaining_bytes.is_none()
+            && let Step::Done(file_bytes) = self.snapshot.measure(view, work)
+        {
+            self.remaining_bytes = Some(file_bytes);
+        }
+        self.remaining_bytes
+    }
+
     /// Continues until a part is complete. Gives the part and the bytes of the file that follow it; after the
     /// last part, an empty one. `None` means that the work was spent before. `note` gets all bytes of the
     /// file once and in order.
@@ -123,13 +133,7 @@ impl Parts {
         work: &mut Work,
         mut note: impl FnMut(&[u8], &mut Work),
     ) -> Option<(Vec<u8>, u64)> {
-        let remaining = match self.remaining_bytes {
-            Some(remaining) => remaining,
-            None => match self.snapshot.measure(view, work) {
-                Step::More => return None,
-                Step::Done(file_bytes) => *self.remaining_bytes.insert(file_bytes),
-            },
-        };
+        let remaining = self.measure(view, work)?;
         let part_bytes =
             usize::try_from(remaining).map_or(SNAPSHOT_BLOB_BYTES, |left| left.min(SNAPSHOT_BLOB_BYTES));
         if self.part.capacity() == 0 {

@@ -12,6 +12,7 @@ use etchd_state::api::requests::{InternalRequest, Operation, RequestOp};
 use etchd_state::apply::Outcome;
 use etchd_state::apply::entries::{self, Content};
 use etchd_state::auth::{Caller, ROOT};
+use etchd_stdx::fetch::Wait;
 use etchd_stdx::prefetch;
 use etchd_stdx::time::Monotonic;
 use etchd_stdx::types::{LogIndex, Term};
@@ -39,6 +40,10 @@ pub(super) enum Next {
 pub(super) struct Apply {
     /// The keys of all entries up to this one were looked up.
     prefetched: LogIndex,
+    /// The last entry that has waited for its values before it began.
+    fetched: LogIndex,
+    /// No entry is applied while records are fetched for one.
+    pub(super) wait: Wait,
     /// A request that begins as soon as the state is published.
     next: Option<(LogIndex, InternalRequest)>,
     /// The entry that is half applied.
@@ -59,12 +64,24 @@ struct Running {
 
 impl Apply {
     pub(super) fn new(applied: LogIndex) -> Apply {
-        Apply { prefetched: applied, next: None, running: None, units: 0 }
+        Apply {
+            prefetched: applied,
+            fetched: applied,
+            wait: Wait::default(),
+            next: None,
+            running: None,
+            units: 0,
+        }
     }
 
     /// True while an entry is half applied.
     pub(super) fn is_running(&self) -> bool {
         self.running.is_some()
+    }
+
+    /// True if a slice would find work.
+    pub(super) fn has_work(&self, core: &Core) -> bool {
+        (self.is_running() || !core.committed.is_empty()) && self.wait.is_over()
     }
 
     /// The units of work that the entry has taken which was applied last.
@@ -104,7 +121,6 @@ impl Apply {
             prefetch::lines(payload.as_ptr(), payload.len().min(PREFETCH_BYTES_MAX));
         }
         let entry = core.committed.front().expect("it was just seen");
-        core.applied_term = entry.term;
         self.units = 0;
         work.charge(3);
         let put = match entry.kind {
@@ -112,6 +128,14 @@ impl Apply {
             EntryKind::ConfChange | EntryKind::ConfChangeV2 => None,
         };
         if let Some((header, put)) = put {
+            if put.ignore_value && index > self.fetched {
+                core.applier.require_value(put.key, work);
+                if work.must_fetch() {
+                    self.fetched = index;
+                    return None;
+                }
+            }
+            core.applied_term = entry.term;
             let outcome = core.applier.put(Caller::from(&header), &put);
             let id = Some(header.id);
             core.counters.puts += 1;
@@ -119,8 +143,18 @@ impl Apply {
             core.committed.pop_front();
             return Some(Next::Applied { index, id, outcome });
         }
+        let request =
+            (entry.kind == EntryKind::Normal).then(|| log_payload::decode(&entry.payload).ok()).flatten();
+        if let Some(request) = request.as_ref().filter(|_| index > self.fetched) {
+            core.applier.require_values(&request.operation, work);
+            if work.must_fetch() {
+                self.fetched = index;
+                return None;
+            }
+        }
+        core.applied_term = entry.term;
         let entry = core.committed.pop_front().expect("it was just seen");
-        Some(self.apply_other(core, entry, work))
+        Some(self.apply_other(core, entry, request, work))
     }
 
     /// Continues the entry that is half applied.
@@ -146,7 +180,13 @@ impl Apply {
     }
 
     /// Applies an entry that is not a plain put, if it is short.
-    fn apply_other(&mut self, core: &mut Core, entry: Entry, work: &mut Work) -> Next {
+    fn apply_other(
+        &mut self,
+        core: &mut Core,
+        entry: Entry,
+        request: Option<InternalRequest>,
+        work: &mut Work,
+    ) -> Next {
         let (index, term) = (entry.index, entry.term);
         if entry.kind != EntryKind::Normal {
             return Next::ChangeMembers(entry);
@@ -154,7 +194,7 @@ impl Apply {
         if entry.payload.is_empty() {
             return Next::TermBegins { index, term };
         }
-        let Ok(request) = log_payload::decode(&entry.payload) else {
+        let Some(request) = request else {
             return Next::Applied { index, id: None, outcome: apply_former(core, &entry, work) };
         };
         let request = with_bugs(core, request);

@@ -27,8 +27,10 @@ use etchd_state::api::log_payload;
 use etchd_state::api::requests::{InternalRequest, Operation};
 use etchd_state::apply::Applier;
 use etchd_state::auth::ROOT;
+use etchd_stdx::fetch::Wait;
 use etchd_stdx::time::Monotonic;
 use etchd_stdx::types::{LogIndex, Term};
+use etchd_stdx::work::Work;
 use etchd_store::files::{FileJob, JobToken};
 
 /// The time for a request, to which two election timeouts are added, as in etcd. A leader may be lost and
@@ -218,6 +220,15 @@ impl Core {
 
     pub(super) fn start_job(&mut self, token: JobToken, job: FileJob) {
         self.effects.push_back(Effect::File(token, job));
+    }
+
+    /// Has the records fetched that a slice has ended for, if there are any. The operation gets no slice until `wait` is over.
+    #[inline]
+    pub(super) fn fetch(&mut self, work: &mut Work, wait: &mut Wait) {
+        if let Some(fetch) = work.take_fetch() {
+            *wait = fetch.wait();
+            self.effects.push_back(Effect::Fetch(fetch));
+        }
     }
 
     /// Asks all other members, and returns their number.

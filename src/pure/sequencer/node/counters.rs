@@ -31,6 +31,10 @@ pub struct Counters {
     pub leases_expired: u64,
     /// Puts that were applied, those of transactions included.
     pub puts: u64,
+    /// The budget of memory in bytes at the last measurement, if records may move to files.
+    pub memory_budget: Option<u64>,
+    /// The bytes of records that lay in mapped files then.
+    pub bytes_in_files: u64,
     /// Deletes that were applied, those of transactions included.
     pub deletes: u64,
     /// Transactions that were applied and did more than one thing, which is how etcd counts them.
@@ -61,6 +65,8 @@ impl Default for Counters {
             leases_revoked: 0,
             leases_expired: 0,
             puts: 0,
+            memory_budget: None,
+            bytes_in_files: 0,
             deletes: 0,
             txns: 0,
             slow_applies: 0,

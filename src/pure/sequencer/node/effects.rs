@@ -10,6 +10,7 @@ use super::view::View;
 use etchd_consensus::peers::{self, Answer, CallFailed, PeerRequest, Question};
 use etchd_consensus::raft::{HardState, MemberId, Message};
 use etchd_state::lease::Lease;
+use etchd_stdx::fetch::Fetch;
 use etchd_stdx::time::Monotonic;
 use etchd_store::files::{FileJob, FileName, JobToken};
 use etchd_store::mvcc::Retired;
@@ -48,8 +49,8 @@ pub enum Event {
     RestoreSaved,
     /// The server is about to restart from the leader's snapshot.
     Restarting,
-    /// A file of the last checkpoint is damaged.
-    FileDamaged(FileName),
+    /// A file of the last checkpoint is damaged, as the text describes.
+    FileDamaged(FileName, String),
     /// The loop has not handled clients for this long.
     Blocked(Duration),
     /// Whether a shard does not read a connection that renews leases, because its earlier requests wait.
@@ -67,6 +68,8 @@ pub enum Event {
 pub enum Effect {
     /// Carry out this job on a file on another thread, and answer with `Node::handle_file_done`.
     File(JobToken, FileJob),
+    /// Fetch records from their files on another thread, and run a turn afterwards.
+    Fetch(Fetch),
     /// Publish a new view.
     Publish(Box<View>),
     /// Keep this memory until every reader has left the current epoch, and then drop it.

@@ -2,6 +2,7 @@
 //! operator has solved the problem.
 
 use etchd_stdx::types::LogIndex;
+use etchd_store::files::FileName;
 
 /// The reason why a member can't continue.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -16,4 +17,11 @@ pub enum FatalError {
     /// The cluster has decided on this version, which is above the member's own. Its log may hold entries that this member does
     /// not know.
     TooOld(String),
+    /// A file is damaged whose records are no longer in memory.
+    Damaged {
+        /// The file's name.
+        name: FileName,
+        /// What is wrong with it.
+        damage: String,
+    },
 }

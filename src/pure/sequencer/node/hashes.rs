@@ -9,6 +9,7 @@
 use std::collections::VecDeque;
 use std::sync::Arc;
 
+use super::core::Core;
 use etchd_consensus::peers::{Answer, PeerRequest};
 use etchd_stdx::types::Revision;
 use etchd_stdx::work::{Step, Work};
@@ -41,6 +42,13 @@ pub(super) enum Requester {
 pub(super) type Found = Result<HistoryHash, OutOfReach>;
 
 impl Hashes {
+    /// True if a compaction gets its hash. No member asks for those that are replayed. A hash reads all records, so with records in
+    /// files it is made only if members are to compare such hashes.
+    pub(super) fn is_wanted_for_compactions(core: &Core) -> bool {
+        core.is_ready()
+            && (core.counters.bytes_in_files == 0 || core.policy.corruption_checks.compactions.is_some())
+    }
+
     /// Begins the hash of a compaction from the first revision to the second one. While another hash is being
     /// computed, none is begun. Otherwise a client that compacts all the time would cause a walk over all
     /// keys each time.

@@ -20,6 +20,8 @@ pub struct InjectedBugs {
     pub applied_lags: bool,
     /// M33: a checkpoint is written although the log lacks its last entries.
     pub checkpoints_early: bool,
+    /// M34: the file of a segment is mapped before a durable checkpoint names it.
+    pub maps_early: bool,
     /// M2, M5 and M22.
     #[cfg(any(test, feature = "testing"))]
     pub raft: raft::RaftBugs,
@@ -49,6 +51,7 @@ impl InjectedBugs {
         revision_of_newest_key: false,
         applied_lags: false,
         checkpoints_early: false,
+        maps_early: false,
         #[cfg(any(test, feature = "testing"))]
         raft: raft::RaftBugs { commits_alone: false, counts_former_terms: false, ignores_late_disk: false },
         sends_early: false,

@@ -63,7 +63,7 @@ pub use effects::{Effect, Event};
 pub use fatal_error::FatalError;
 #[cfg(any(test, feature = "testing"))]
 pub use injected_bugs::InjectedBugs;
-pub use memory_use::MemoryUse;
+pub use memory_use::{MemoryUse, START_BYTES_PER_KEY};
 pub use messages::{Ask, Asker, FromSequencer, Proposal, Refusal, Reply, Ticket, ToSequencer};
 pub use reports::{Compared, Disk, Report};
 pub use settings::{
@@ -108,6 +108,7 @@ use etchd_state::apply::alarms::kind;
 use etchd_state::apply::{Applier, Outcome};
 use etchd_state::checkpoint::Restored;
 use etchd_state::credentials::SimpleTokens;
+use etchd_stdx::fetch::Wait;
 use etchd_stdx::limits;
 use etchd_stdx::time::Monotonic;
 use etchd_stdx::types::{LogIndex, Revision, Term};
@@ -130,6 +131,8 @@ pub struct Node {
     versions: Versions,
     corruption: CorruptionChecker,
     hashes: Hashes,
+    /// Cleaning and hashing get no slice while records are fetched for one of them.
+    cleaning_wait: Wait,
     auto_compactor: AutoCompactor,
     tokens: Tokens,
     reported_alarms: ReportedAlarms,
@@ -190,6 +193,7 @@ impl Node {
             versions: Versions::default(),
             corruption: CorruptionChecker::default(),
             hashes: Hashes::default(),
+            cleaning_wait: Wait::default(),
             auto_compactor: AutoCompactor::off(),
             reported_alarms: ReportedAlarms::new(alarms),
             install: None,
@@ -358,7 +362,7 @@ impl Node {
             }
             Event::RestoreSaved => self.install.iter_mut().for_each(|install| install.is_saved = true),
             Event::Restarting => self.install.get_or_insert_default().restart(core),
-            Event::FileDamaged(name) => self.storage.file_damaged(core, name),
+            Event::FileDamaged(name, damage) => self.storage.file_damaged(core, name, damage),
             Event::Blocked(time) => self.leases.did_not_listen(time, now),
             Event::KeepAlivesHeld(are_held) => self.leases.are_keepalives_held = are_held,
             Event::ApplyTimed(time) => core.counters.apply_times.set_short_apply(time),
@@ -426,7 +430,7 @@ impl Node {
             // Readers still see what is committed, but nothing else begins.
             self.apply_entries();
             self.flush();
-            return !self.core.committed.is_empty() || self.apply.is_running() || lists_wait;
+            return self.apply.has_work(&self.core) || lists_wait;
         }
         self.do_what_is_due();
         let still_serves = self.feed_raft();
@@ -454,8 +458,7 @@ impl Node {
         if self.core.is_view_outdated {
             self.flush();
         }
-        !self.core.committed.is_empty()
-            || self.apply.is_running()
+        self.apply.has_work(&self.core)
             || self.core.raft.is_busy()
             || self.core.requests.may_propose()
             || self.reported_alarms.is_measuring()
@@ -480,6 +483,7 @@ impl Node {
             versions,
             corruption,
             hashes: _,
+            cleaning_wait: _,
             auto_compactor,
             tokens,
             reported_alarms: _,
@@ -575,7 +579,7 @@ impl Node {
     /// True if a slice of cleaning would find work with this floor (see [`Node::clean`]).
     pub fn wants_cleaning(&self, floor: Option<Revision>) -> bool {
         let is_wanted = self.hashes.is_taking() || self.storage.wants_cleaning(&self.core, floor);
-        is_wanted && !self.core.applier.is_busy()
+        is_wanted && !self.core.applier.is_busy() && self.cleaning_wait.is_over()
     }
 
     /// Cleans for a slice. `floor` is the lowest revision that a running read or watch still needs. The
@@ -588,13 +592,17 @@ impl Node {
         let core = &mut self.core;
         assert!(!core.applier.is_busy(), "cleaning waits for the entry to end");
         let is_urgent = self.storage.cleaner.is_forced();
+        let work = &mut Work::fetching(limits::slice::CLEAN_UNITS);
         if !self.hashes.is_taking() {
-            self.storage.clean(core, floor, self.hashes.taken());
+            self.storage.clean(core, floor, self.hashes.taken(), work);
+            core.fetch(work, &mut self.cleaning_wait);
             self.flush();
             return is_urgent;
         }
         let newest = self.hashes.taken().last().copied();
-        match self.hashes.step(core.applier.store_mut(), &mut Work::new(limits::slice::CLEAN_UNITS)) {
+        let found = self.hashes.step(core.applier.store_mut(), work);
+        core.fetch(work, &mut self.cleaning_wait);
+        match found {
             Some((Requester::Member(request), found)) => {
                 // This state is no longer that of the cluster. If a compaction has left no key, a member that
                 // compares hashes may find another one, as with etcd.
@@ -661,6 +669,7 @@ impl Node {
         self.tokens.turn(core);
         self.auto_compactor.turn(core);
         self.storage.log.turn(core);
+        self.storage.release_held(core);
         self.raft_clock.turn(core);
         core.raft.resume();
         // A leader has to apply the first entry of its term before. It may have published itself to the leader before it,
@@ -755,7 +764,10 @@ impl Node {
     }
 
     fn apply_entries(&mut self) {
-        let mut work = Work::new(limits::slice::APPLY_UNITS);
+        if !self.apply.wait.is_over() {
+            return;
+        }
+        let mut work = Work::fetching(limits::slice::APPLY_UNITS);
         while let Some(next) = self.apply.next(&mut self.core, &mut work) {
             match next {
                 Next::Applied { index, id, outcome } => self.finish_entry(index, id, outcome),
@@ -776,6 +788,7 @@ impl Node {
                 }
             }
         }
+        self.core.fetch(&mut work, &mut self.apply.wait);
         self.core.counters.apply_times.end_slice();
     }
 
@@ -793,8 +806,7 @@ impl Node {
                 self.reported_alarms.changed(core, index);
                 self.leases.alarms_changed(core);
             }
-            // No member asks for hashes of compactions that are replayed.
-            Outcome::Compaction { previous, .. } if core.is_ready() => {
+            Outcome::Compaction { previous, .. } if Hashes::is_wanted_for_compactions(core) => {
                 self.hashes.compacted(*previous, core.applier.store().compact_revision());
             }
             Outcome::Txn(response) => core.counters.add_txn(response),

@@ -5,6 +5,7 @@ use super::reports::Report;
 use etchd_state::api::responses::AlarmMember;
 use etchd_state::apply::alarms::kind;
 use etchd_state::usage::SizeWalk;
+use etchd_stdx::fetch::Wait;
 use etchd_stdx::limits;
 use etchd_stdx::types::LogIndex;
 use etchd_stdx::work::{Step, Work};
@@ -16,12 +17,13 @@ pub(super) struct ReportedAlarms {
     old: Vec<AlarmMember>,
     /// The search for the largest prefixes, after the alarm NOSPACE was reported.
     largest: Option<Box<SizeWalk>>,
+    wait: Wait,
 }
 
 impl ReportedAlarms {
     /// Begins with the alarms that are active at the start.
     pub(super) fn new(active: Vec<AlarmMember>) -> ReportedAlarms {
-        ReportedAlarms { old: active.clone(), active, largest: None }
+        ReportedAlarms { old: active.clone(), active, largest: None, wait: Wait::default() }
     }
 
     /// Reports the alarms that the entry `index` has raised or ended, unless the entry is replayed.
@@ -52,15 +54,18 @@ impl ReportedAlarms {
         }
     }
 
-    /// True while the largest prefixes are searched for.
+    /// True while the search for the largest prefixes can go on.
     pub(super) fn is_measuring(&self) -> bool {
-        self.largest.is_some()
+        self.largest.is_some() && self.wait.is_over()
     }
 
     /// Continues that search for a slice, and reports its result.
     pub(super) fn turn(&mut self, core: &mut Core) {
-        let Some(walk) = self.largest.as_mut().filter(|_| !core.applier.is_busy()) else { return };
-        let mut work = Work::new(limits::slice::CLEAN_UNITS);
+        let Some(walk) = self.largest.as_mut().filter(|_| !core.applier.is_busy() && self.wait.is_over())
+        else {
+            return;
+        };
+        let mut work = Work::fetching(limits::slice::CLEAN_UNITS);
         if let Step::Done(sizes) = walk.step(&core.applier.store_mut().view(), &mut work) {
             let largest = sizes.largest().into_iter().take(limits::usage::LARGEST_LOGGED);
             core.report(Report::LargestPrefixes(
@@ -68,6 +73,7 @@ impl ReportedAlarms {
             ));
             self.largest = None;
         }
+        core.fetch(&mut work, &mut self.wait);
     }
 }
 

@@ -11,6 +11,7 @@ use etchd_consensus::raft::MemberId;
 use etchd_state::api::responses::AlarmMember;
 use etchd_state::apply::ApplyError;
 use etchd_stdx::types::{LogIndex, Revision, Term};
+use etchd_store::files::FileName;
 use etchd_store::mvcc::HistoryHash;
 
 /// An event that no client has requested.
@@ -102,6 +103,20 @@ pub enum Report {
     },
     /// There is room on the disk again.
     DiskHasRoom,
+    /// Older records lie in mapped files from now on.
+    ReadsFromDisk {
+        /// The bytes of all records.
+        bytes: u64,
+        /// The bytes of memory that the process should stay within.
+        budget: u64,
+    },
+    /// A file of the last checkpoint is damaged, and is written again.
+    FileDamaged {
+        /// The file's name.
+        name: FileName,
+        /// What is wrong with it.
+        damage: String,
+    },
     /// The memory is so short that nothing is added to the data.
     MemoryFull(MemoryUse),
     /// A delete was refused, because its tombstones do not fit into the memory.

@@ -17,8 +17,11 @@ use etchd_state::api::requests::{
 use etchd_state::api::responses::AuthAnswer;
 use etchd_state::api::rpcs::Priority;
 use etchd_stdx::append::PageSource;
+use etchd_stdx::fetch::Fetch;
+use etchd_stdx::fetch::cold::Cache;
 use etchd_store::files::{FileJob, FileName};
 
+mod files;
 mod majority;
 mod policies;
 mod room;
@@ -34,6 +37,9 @@ struct Desk {
     buffer: Vec<u8>,
     in_flight: Option<(u64, usize)>,
     jobs: Vec<(JobToken, FileJob)>,
+    /// The pages of mapped files, and the fetches that the node waits for.
+    cache: Arc<Cache>,
+    fetches: Vec<Fetch>,
     /// The file jobs that were carried out.
     files: Vec<Job>,
     /// Views and replies in their order.
@@ -114,6 +120,8 @@ fn desk_among(members: &[u64], config: wal::Config, configure: impl FnOnce(&mut 
         buffer: Vec::new(),
         in_flight: None,
         jobs: Vec::new(),
+        cache: Arc::default(),
+        fetches: Vec::new(),
         files: Vec::new(),
         seen: Vec::new(),
         reports: Vec::new(),
@@ -140,6 +148,7 @@ impl Desk {
         while let Some(effect) = self.node.poll_effect() {
             match effect {
                 Effect::File(token, job) => self.jobs.push((token, job)),
+                Effect::Fetch(fetch) => self.fetches.push(fetch),
                 Effect::Publish(view) => self.seen.push(Seen::View(view)),
                 Effect::Retire(_) | Effect::RetireLease(_) => {}
                 Effect::Send(message) => {
@@ -180,6 +189,10 @@ impl Desk {
                     FileJob::Write { name, .. } => Some(Job::Written(name)),
                     FileJob::Remove { name } => Some(Job::Removed(name)),
                     FileJob::Check { name } => Some(Job::Checked(name)),
+                    FileJob::Map { image, .. } => {
+                        self.cache.map(&image);
+                        None
+                    }
                     _ => None,
                 });
                 self.node.handle_file_done(token, Ok(()), self.now);
@@ -847,7 +860,7 @@ fn a_damaged_file_is_written_again() {
         desk.files
     );
     desk.files.clear();
-    desk.node.handle_event(Event::FileDamaged(first[0]), desk.now);
+    desk.node.handle_event(Event::FileDamaged(first[0], String::new()), desk.now);
     desk.settle();
     let second = records(&desk);
     assert_eq!(second.len(), 1, "{:?}", desk.files);

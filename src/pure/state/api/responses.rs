@@ -17,6 +17,7 @@ mod long_txn;
 mod pieces;
 mod snapshot;
 mod txn;
+mod unsent;
 
 use std::fmt;
 
@@ -36,11 +37,20 @@ pub use snapshot::SnapshotResponse;
 pub use txn::{
     DeleteRangeResponse, PutResponse, RangeResponse, ResponseOp, TxnResponse, Values, range_stream_chunk,
 };
+pub use unsent::{Required, Unsent};
 
 /// A stored version of a key, as far as responses need it.
 pub trait StoredKv: Clone {
     /// The encoded `mvccpb.KeyValue`. That of a tombstone has only the key and the mod_revision.
     fn kv_bytes(&self) -> &[u8];
+    /// The length of those bytes, for which nothing is read.
+    fn kv_len(&self) -> usize {
+        self.kv_bytes().len()
+    }
+    /// The record in the key space, which may lie in a file.
+    fn record(&self) -> Option<&mvcc::RecordRef> {
+        None
+    }
     /// True if this version deletes the key.
     #[allow(dead_code, reason = "tests tell deletes by it")]
     fn is_tombstone(&self) -> bool;
@@ -51,6 +61,16 @@ pub trait StoredKv: Clone {
 impl StoredKv for mvcc::RecordRef {
     fn kv_bytes(&self) -> &[u8] {
         mvcc::RecordRef::kv_bytes(self)
+    }
+
+    #[inline]
+    fn kv_len(&self) -> usize {
+        mvcc::RecordRef::kv_len(self)
+    }
+
+    #[inline]
+    fn record(&self) -> Option<&mvcc::RecordRef> {
+        Some(self)
     }
 
     fn is_tombstone(&self) -> bool {

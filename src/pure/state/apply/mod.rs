@@ -8,6 +8,7 @@
 
 pub mod alarms;
 pub mod align;
+mod delete;
 pub mod entries;
 mod marks;
 mod outcome;
@@ -22,15 +23,16 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 pub use alarms::Alarms;
+pub use delete::{DeleteRun, Deleted};
 pub use marks::Marks;
 pub use outcome::{ApplyError, Outcome};
 pub use statuses::status_of;
 pub use txn::{ReadState, TxnRun, TxnState};
 
+use self::delete::DELETE_UNITS;
 use crate::api::cost;
 use crate::api::requests::{
-    CompactionRequest, DeleteRangeRequest, LeaseGrantRequest, MemberAttributes, Operation, PutView, RangeEnd,
-    RangeRequest,
+    CompactionRequest, LeaseGrantRequest, MemberAttributes, Operation, PutView, RangeEnd, RangeRequest,
 };
 use crate::auth::{AccessKind, Auth, AuthError, Caller, rules};
 use crate::checkpoint::Replicated;
@@ -42,7 +44,7 @@ use etchd_stdx::limits;
 use etchd_stdx::types::{LeaseId, Revision};
 use etchd_stdx::work::{Step, Work};
 use etchd_store::mvcc::{
-    KeyRange, LOOK_AHEAD, RangeQuery, RangeWalk, RecordRef, SortOrder, SortTarget, Store,
+    KeyRange, LOOK_AHEAD, RangeQuery, Reads, RecordRef, SortOrder, SortTarget, Store, Version,
 };
 
 /// All replicated state of a member, and the entry that is being applied to it.
@@ -101,19 +103,6 @@ impl Applier {
     pub fn with_delete_order(mut self, seed: Option<u64>) -> Applier {
         self.delete_order_seed = seed;
         self
-    }
-
-    /// Puts records into the order in which a delete takes them. Without the injected bug, the order stays as
-    /// it is.
-    fn delete_order(&self, records: Vec<RecordRef>) -> Vec<RecordRef> {
-        #[cfg(any(test, feature = "testing"))]
-        if let Some(seed) = self.delete_order_seed {
-            let hasher = foldhash::fast::FixedState::with_seed(seed);
-            let mut records = records;
-            records.sort_by_cached_key(|record| std::hash::BuildHasher::hash_one(&hasher, record.key()));
-            return records;
-        }
-        records
     }
 
     /// Takes the last revoked lease that has so many keys that freeing them would take longer than a slice.
@@ -213,6 +202,18 @@ impl Applier {
         self.store.prefetch(keys);
     }
 
+    /// Requires the values of single keys that an operation may read, so that it need not wait for the disk once it has begun.
+    pub fn require_values(&self, operation: &Operation, work: &mut Work) {
+        if let Operation::Txn(txn) = operation {
+            txn::keys_of_values(txn, &mut |key| self.require_value(key, work));
+        }
+    }
+
+    /// Requires the value of a key, if it has one.
+    pub fn require_value(&self, key: &[u8], work: &mut Work) {
+        self.store.live(key).iter().for_each(|version| self.store.record(version.addr).require(work));
+    }
+
     /// Applies a put without copying its request. Most writes are puts, and one always fits into a slice.
     pub fn put(&mut self, caller: Caller<'_>, put: &PutView<'_>) -> Outcome {
         assert!(self.running.is_none(), "an entry began inside another");
@@ -243,9 +244,7 @@ impl Applier {
         }
         match operation {
             Operation::Put(put) => Some(self.put(caller, &PutView::from(&put))),
-            Operation::DeleteRange(request) => {
-                self.run(Running::Delete(DeleteRun::new(&request, &self.store)))
-            }
+            Operation::DeleteRange(request) => self.run(Running::Delete(DeleteRun::new(&request))),
             Operation::Txn(request) => self.run(Running::Txn(Box::new(TxnRun::new(request)))),
             Operation::LeaseRevoke(request) => self.begin_revoke(request.id),
             Operation::LeaseGrant(request) => Some(self.grant(request)),
@@ -393,10 +392,8 @@ impl Applier {
         }
     }
 
-    fn delete(&mut self, key: &[u8]) -> bool {
-        let Some(before) = self.store.delete(key) else { return false };
-        self.move_lease(key, before.lease, 0);
-        true
+    fn delete(&mut self, key: &[u8]) -> Option<Version> {
+        self.store.delete(key).inspect(|before| self.move_lease(key, before.lease, 0))
     }
 
     fn grant(&mut self, request: LeaseGrantRequest) -> Outcome {
@@ -461,6 +458,7 @@ pub fn range_query(request: &RangeRequest, revision: Revision) -> RangeQuery {
         revision,
         limit: request.limit,
         count_only: request.count_only,
+        reads: if request.keys_only { Reads::Keys } else { Reads::Nothing },
         sort_order: match request.sort_order {
             1 => SortOrder::Ascend,
             2 => SortOrder::Descend,
@@ -477,102 +475,6 @@ pub fn range_query(request: &RangeRequest, revision: Revision) -> RangeQuery {
         max_mod_revision: request.max_mod_revision,
         min_create_revision: request.min_create_revision,
         max_create_revision: request.max_create_revision,
-    }
-}
-
-/// Units of work for each key that is deleted.
-const DELETE_UNITS: u32 = 3;
-
-/// The result of a delete.
-pub struct Deleted {
-    /// The number of deleted keys.
-    pub count: i64,
-    /// The records of the deleted keys, if the request asked for them.
-    pub previous: Vec<RecordRef>,
-}
-
-/// Deletes an interval in slices. If the request asks for the deleted records, all of them are found first.
-pub struct DeleteRun {
-    wants_previous: bool,
-    phase: DeletePhase,
-}
-
-enum DeletePhase {
-    /// Deletes keys as it finds them. `after` is the last one that was deleted.
-    Sweep {
-        keys: KeyRange,
-        after: Option<Bytes>,
-        count: i64,
-    },
-    Find(Box<RangeWalk>),
-    Delete {
-        records: Vec<RecordRef>,
-        done: usize,
-    },
-}
-
-impl DeleteRun {
-    pub(crate) fn new(request: &DeleteRangeRequest, store: &Store) -> DeleteRun {
-        let keys = key_range(&request.key, &request.range_end);
-        let phase = match keys {
-            KeyRange::From(_) | KeyRange::Between(..) if !request.prev_kv => {
-                DeletePhase::Sweep { keys, after: None, count: 0 }
-            }
-            keys => {
-                let query = RangeQuery::plain(keys, store.working_revision());
-                DeletePhase::Find(Box::new(RangeWalk::new(query)))
-            }
-        };
-        DeleteRun { wants_previous: request.prev_kv, phase }
-    }
-
-    pub(crate) fn step(&mut self, applier: &mut Applier, work: &mut Work) -> Step<Deleted> {
-        loop {
-            match &mut self.phase {
-                #[cfg(any(test, feature = "testing"))]
-                DeletePhase::Sweep { keys, .. } if applier.delete_order_seed.is_some() => {
-                    let query = RangeQuery::plain(keys.clone(), applier.store.working_revision());
-                    self.phase = DeletePhase::Find(Box::new(RangeWalk::new(query)));
-                }
-                DeletePhase::Sweep { keys, after, count } => {
-                    if work.is_spent() {
-                        return Step::More;
-                    }
-                    let (store, leases) = (&mut applier.store, &mut applier.leases);
-                    let before = *count;
-                    let last = store.delete_some(keys, after.as_deref(), |key, deleted| {
-                        *count += 1;
-                        if deleted.lease != 0 {
-                            leases.detach(deleted.lease, key);
-                        }
-                    });
-                    work.charge(1 + DELETE_UNITS * (*count - before) as u32);
-                    if last.is_none() {
-                        return Step::Done(Deleted { count: *count, previous: Vec::new() });
-                    }
-                    *after = last;
-                }
-                DeletePhase::Find(walk) => {
-                    let Step::Done(found) = walk.step(&applier.store.view(), work) else { return Step::More };
-                    self.phase =
-                        DeletePhase::Delete { records: applier.delete_order(found.records), done: 0 };
-                }
-                DeletePhase::Delete { records, done } => {
-                    while *done < records.len() {
-                        if work.is_spent() {
-                            return Step::More;
-                        }
-                        let deleted = applier.delete(records[*done].key());
-                        assert!(deleted, "a key found live was not there to delete");
-                        *done += 1;
-                        work.charge(DELETE_UNITS);
-                    }
-                    let count = i64::try_from(records.len()).expect("fewer than 2^63 keys");
-                    let previous = if self.wants_previous { std::mem::take(records) } else { Vec::new() };
-                    return Step::Done(Deleted { count, previous });
-                }
-            }
-        }
     }
 }
 
@@ -597,7 +499,7 @@ impl RevokeRun {
                 if work.is_spent() {
                     return Step::More;
                 }
-                assert!(applier.delete(&key), "a key attached to a lease was not there to delete");
+                assert!(applier.delete(&key).is_some(), "a key attached to a lease was not there to delete");
                 self.after = Some(key);
                 work.charge(DELETE_UNITS);
             }

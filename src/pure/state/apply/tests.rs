@@ -4,7 +4,8 @@ mod permissions;
 
 use super::*;
 use crate::api::requests::{
-    Compare, CompareOperand, LeaseRevokeRequest, PutRequest, RangeRequest, RequestOp, TxnRequest,
+    Compare, CompareOperand, DeleteRangeRequest, LeaseRevokeRequest, PutRequest, RangeRequest, RequestOp,
+    TxnRequest,
 };
 use crate::api::responses::ResponseOp;
 

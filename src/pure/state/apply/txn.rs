@@ -17,12 +17,17 @@ use crate::api::responses::{
 };
 use etchd_stdx::types::Revision;
 use etchd_stdx::work::{Step, Work};
-use etchd_store::mvcc::{KvView, LOOK_AHEAD, RangeQuery, RangeWalk, RecordRef};
+use etchd_store::mvcc::{KvView, LOOK_AHEAD, RangeQuery, RangeWalk, Reads, RecordRef, Version};
+
+/// The target of a compare of values.
+const VALUE: i32 = 3;
 
 /// The state on which a transaction runs.
 pub trait TxnState {
-    /// The newest record of a live key, including writes of the transaction.
-    fn live_record(&self, key: &[u8]) -> Option<RecordRef>;
+    /// The newest version of a live key, including writes of the transaction.
+    fn live(&self, key: &[u8]) -> Option<Version>;
+    /// The record of such a version.
+    fn record(&self, version: &Version) -> RecordRef;
     /// Looks up keys that will be put next, so that these puts are faster. Changes nothing.
     fn prefetch<'a>(&self, _keys: impl Iterator<Item = &'a [u8]>) {}
     /// A view of the current state, including writes of the transaction.
@@ -47,9 +52,29 @@ pub trait TxnState {
     fn end(&mut self) -> Revision;
 }
 
+/// Calls `each` with the single keys whose values a transaction reads if it takes any of its branches.
+pub(super) fn keys_of_values(txn: &TxnRequest, each: &mut impl FnMut(&[u8])) {
+    for compare in
+        txn.compare.iter().filter(|compare| compare.target == VALUE && compare.range_end.is_empty())
+    {
+        each(&compare.key);
+    }
+    for op in txn.success.iter().chain(&txn.failure) {
+        match op {
+            RequestOp::Put(put) if put.ignore_value => each(&put.key),
+            RequestOp::Txn(nested) => keys_of_values(nested, each),
+            RequestOp::Put(_) | RequestOp::Range(_) | RequestOp::DeleteRange(_) | RequestOp::None => {}
+        }
+    }
+}
+
 impl TxnState for Applier {
-    fn live_record(&self, key: &[u8]) -> Option<RecordRef> {
-        self.store.live(key).map(|version| self.store.record(version.addr))
+    fn live(&self, key: &[u8]) -> Option<Version> {
+        self.store.live(key)
+    }
+
+    fn record(&self, version: &Version) -> RecordRef {
+        self.store.record(version.addr)
     }
 
     fn prefetch<'a>(&self, keys: impl Iterator<Item = &'a [u8]>) {
@@ -77,7 +102,7 @@ impl TxnState for Applier {
     }
 
     fn begin_delete(&mut self, request: &DeleteRangeRequest) -> DeleteRun {
-        DeleteRun::new(request, &self.store)
+        DeleteRun::new(request)
     }
 
     fn step_delete(&mut self, run: &mut DeleteRun, work: &mut Work) -> Step<Deleted> {
@@ -108,8 +133,12 @@ pub struct ReadState<'a> {
 const READ_ONLY: &str = "a read-only transaction only ranges";
 
 impl TxnState for ReadState<'_> {
-    fn live_record(&self, key: &[u8]) -> Option<RecordRef> {
-        self.view.get(key, self.revision).map(|version| self.view.record(version.addr))
+    fn live(&self, key: &[u8]) -> Option<Version> {
+        self.view.get(key, self.revision)
+    }
+
+    fn record(&self, version: &Version) -> RecordRef {
+        self.view.record(version.addr)
     }
 
     fn view(&mut self) -> KvView {
@@ -183,6 +212,8 @@ struct CompareRun {
     txn: TxnRequest,
     next: usize,
     walk: Option<Box<RangeWalk>>,
+    /// True if the value for the compare at `next` was fetched.
+    has_fetched: bool,
 }
 
 /// An operation that can need more than one slice.
@@ -284,7 +315,9 @@ fn compare_some(
         match todo.pop() {
             None => return Step::Done(()),
             Some(Todo::Step(step)) => path.push(step),
-            Some(Todo::Txn(txn)) => *current = Some(CompareRun { txn, next: 0, walk: None }),
+            Some(Todo::Txn(txn)) => {
+                *current = Some(CompareRun { txn, next: 0, walk: None, has_fetched: false })
+            }
         }
         return Step::More;
     };
@@ -316,14 +349,27 @@ impl CompareRun {
     fn step(&mut self, state: &mut impl TxnState, work: &mut Work) -> Step<bool> {
         let Some(compare) = self.txn.compare.get(self.next) else { return Step::Done(true) };
         if compare.range_end.is_empty() {
-            return match state.live_record(&compare.key) {
-                None => Step::Done(holds_for_missing(compare)),
-                Some(record) => Step::Done(holds(compare, &record)),
+            let Some(version) = state.live(&compare.key) else {
+                return Step::Done(holds_for_missing(compare));
             };
+            if compare.target != VALUE {
+                let Version { version, create, main, lease, .. } = version;
+                return Step::Done(decide(compare.result, number_of(compare, version, create, main, lease)));
+            }
+            let record = state.record(&version);
+            if !self.has_fetched {
+                record.require(work);
+            }
+            self.has_fetched = work.must_fetch();
+            return if self.has_fetched { Step::More } else { Step::Done(holds(compare, &record)) };
         }
         let walk = self.walk.get_or_insert_with(|| {
             let keys = key_range(&compare.key, &compare.range_end);
-            Box::new(RangeWalk::new(RangeQuery::plain(keys, state.working_revision())))
+            let reads = if compare.target == VALUE { Reads::Values } else { Reads::Keys };
+            Box::new(RangeWalk::new(RangeQuery {
+                reads,
+                ..RangeQuery::plain(keys, state.working_revision())
+            }))
         });
         let Step::Done(found) = walk.step(&state.view(), work) else { return Step::More };
         self.walk = None;
@@ -338,12 +384,10 @@ impl CompareRun {
 /// Compares a key that does not exist. It counts as one whose numbers are all 0, but a VALUE compare is
 /// always false for it.
 fn holds_for_missing(compare: &Compare) -> bool {
-    const VALUE: i32 = 3;
     compare.target != VALUE && decide(compare.result, number_of(compare, 0, 0, 0, 0))
 }
 
 fn holds(compare: &Compare, record: &RecordRef) -> bool {
-    const VALUE: i32 = 3;
     if compare.target == VALUE {
         let operand: &[u8] = match &compare.operand {
             CompareOperand::Value(value) => value,

@@ -22,6 +22,17 @@ const FORMAT_VERSION: u32 = 1;
 /// The format version of a state with authentication on. Releases that do not know authentication would serve
 /// everybody, so they must refuse this version.
 const AUTH_VERSION: u32 = 2;
+/// The format version of a manifest that may have its marks as lists. Earlier releases take version 2 in any file, and would revive
+/// dead keys.
+const LISTS_VERSION: u32 = 3;
+
+/// Bytes of marks above which a manifest has that version, because each checkpoint writes all of them.
+const MARKS_BYTES_MAX: usize = 8 << 20;
+
+/// The first byte of a segment's marks in that version.
+const AS_BITS: u8 = 0;
+const AS_LIST: u8 = 1;
+
 const MANIFEST_MAGIC: [u8; 8] = *b"etchdCKP";
 const STATE_MAGIC: [u8; 8] = *b"etchdSTA";
 /// The header has the magic bytes, the version, and a checksum.
@@ -90,12 +101,20 @@ impl Manifest {
 
     /// Encodes the manifest as a file.
     pub fn encode(&self) -> Vec<u8> {
+        let marks = self.segments.iter().filter_map(|segment| segment.dead.as_ref());
+        self.encode_with(marks.map(|dead| dead.as_bytes().len()).sum::<usize>() > MARKS_BYTES_MAX)
+    }
+
+    fn encode_with(&self, has_lists: bool) -> Vec<u8> {
         let mut builder = FlatBufferBuilder::with_capacity(1 << 12);
         let segments: Vec<WIPOffset<disk::Segment<'_>>> = self
             .segments
             .iter()
             .map(|segment| {
-                let dead = segment.dead.as_ref().map(|dead| builder.create_vector(dead.as_bytes()));
+                let dead = segment.dead.as_ref().map(|dead| match has_lists {
+                    true => builder.create_vector(&encode_marks(dead)),
+                    false => builder.create_vector(dead.as_bytes()),
+                });
                 let args = disk::SegmentArgs { file: segment.file, bytes: segment.bytes, dead };
                 disk::Segment::create(&mut builder, &args)
             })
@@ -119,7 +138,7 @@ impl Manifest {
             },
         );
         builder.finish_minimal(root);
-        frame(MANIFEST_MAGIC, FORMAT_VERSION, builder.finished_data())
+        frame(MANIFEST_MAGIC, if has_lists { LISTS_VERSION } else { FORMAT_VERSION }, builder.finished_data())
     }
 
     /// Decodes a manifest file.
@@ -127,7 +146,7 @@ impl Manifest {
     /// # Errors
     /// See [`FormatError`].
     pub fn decode(file: &[u8]) -> Result<Manifest, FormatError> {
-        let root: disk::Manifest<'_> = root(MANIFEST_MAGIC, file)?;
+        let (root, version) = root::<disk::Manifest<'_>>(MANIFEST_MAGIC, LISTS_VERSION, file)?;
         let damaged = FormatError::Damaged;
         let log = root.log().ok_or(damaged)?;
         let segments = root.segments().ok_or(damaged)?;
@@ -143,12 +162,14 @@ impl Manifest {
             },
             segments: segments
                 .iter()
-                .map(|segment| SegmentEntry {
-                    file: segment.file(),
-                    bytes: segment.bytes(),
-                    dead: segment.dead().map(|dead| Arc::new(DeadRecords::from_bytes(dead.bytes()))),
+                .map(|segment| {
+                    let (file, bytes) = (segment.file(), segment.bytes());
+                    let dead = segment
+                        .dead()
+                        .map(|marks| decode_marks(marks.bytes(), version, bytes).ok_or(damaged));
+                    Ok(SegmentEntry { file, bytes, dead: dead.transpose()?.map(Arc::new) })
                 })
-                .collect(),
+                .collect::<Result<_, _>>()?,
             log: RecoveryStart {
                 first_lsn: Lsn(log.first_lsn()),
                 batch_number: log.batch_number(),
@@ -223,7 +244,7 @@ impl Replicated {
     /// # Errors
     /// See [`FormatError`].
     pub fn decode(file: &[u8]) -> Result<Replicated, FormatError> {
-        let root: disk::State<'_> = root(STATE_MAGIC, file)?;
+        let (root, _) = root::<disk::State<'_>>(STATE_MAGIC, AUTH_VERSION, file)?;
         let mut leases = LeaseTable::default();
         for lease in root.leases().into_iter().flatten() {
             if lease.id() == 0 || leases.get(lease.id()).is_some() {
@@ -259,6 +280,20 @@ impl Replicated {
             auth,
             removed_members: Arc::new(removed_members),
         })
+    }
+}
+
+/// Encodes marks in the shorter of their two forms, which the first byte names.
+fn encode_marks(dead: &DeadRecords) -> Vec<u8> {
+    let (bits, list) = (dead.as_bytes(), dead.to_list());
+    if list.len() < bits.len() { [&[AS_LIST], &list[..]].concat() } else { [&[AS_BITS], bits].concat() }
+}
+
+fn decode_marks(marks: &[u8], version: u32, segment_bytes: u64) -> Option<DeadRecords> {
+    match (version, marks) {
+        (..LISTS_VERSION, bits) | (_, [AS_BITS, bits @ ..]) => Some(DeadRecords::from_bytes(bits)),
+        (_, [AS_LIST, list @ ..]) => DeadRecords::from_list(list, u32::try_from(segment_bytes).ok()?),
+        _ => None,
     }
 }
 
@@ -315,8 +350,8 @@ fn crc_of(version: u32, body: &[u8]) -> u32 {
     crc32c::crc32c_append(crc32c::crc32c(&version.to_le_bytes()), body)
 }
 
-/// Returns the flatbuffer in a file after checking the header.
-fn root<'a, T>(magic: [u8; 8], file: &'a [u8]) -> Result<T, FormatError>
+/// Returns the flatbuffer in a file and its version after checking the header.
+fn root<'a, T>(magic: [u8; 8], newest: u32, file: &'a [u8]) -> Result<(T, u32), FormatError>
 where
     T: flatbuffers::Follow<'a, Inner = T> + flatbuffers::Verifiable + 'a,
 {
@@ -325,7 +360,7 @@ where
     if header[..8] != magic || number(12) != crc_of(number(8), body) {
         return Err(FormatError::Damaged);
     }
-    if !(FORMAT_VERSION..=AUTH_VERSION).contains(&number(8)) {
+    if !(FORMAT_VERSION..=newest).contains(&number(8)) {
         return Err(FormatError::OtherVersion(number(8)));
     }
     // The checksum is right, so this is exactly what was written. It may be large, but it is never hostile.
@@ -334,5 +369,7 @@ where
         max_apparent_size: usize::MAX,
         ..VerifierOptions::default()
     };
-    flatbuffers::root_with_opts::<T>(&options, body).map_err(|_| FormatError::Damaged)
+    flatbuffers::root_with_opts::<T>(&options, body)
+        .map(|root| (root, number(8)))
+        .map_err(|_| FormatError::Damaged)
 }

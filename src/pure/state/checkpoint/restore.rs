@@ -163,7 +163,7 @@ fn last_numbers(names: &[FileName]) -> (u64, u64) {
 /// let Some(newest) = Restore::newest(&names) else { Restored::empty(..) };
 /// let mut restore = Restore::new(newest, manifest's bytes, ..)?;
 /// restore.add_state(bytes of the state with the same number)?;
-/// for (nth, (file, bytes)) in restore.segments().enumerate() {
+/// for (nth, file, bytes) in restore.next_segments() {          until there are none
 ///     let scanned = restore.scan(nth).finish(image of the file);      on any thread, in any order
 ///     restore.add_segment(scanned)?;
 /// }
@@ -176,6 +176,8 @@ pub struct Restore {
     loader: Loader,
     /// The number of segments that were added.
     added: usize,
+    /// The bytes of segments that are read at a time, if they stay in their files.
+    step_bytes: Option<u64>,
 }
 
 impl Restore {
@@ -193,7 +195,14 @@ impl Restore {
         let manifest = Manifest::decode(bytes)
             .map_err(|error| Damage { file: name, kind: DamageKind::Format(error) })?;
         let loader = Loader::new(hash_seed, pages, manifest.marks);
-        Ok(Restore { number, manifest, replicated: Replicated::default(), loader, added: 0 })
+        Ok(Restore {
+            number,
+            manifest,
+            replicated: Replicated::default(),
+            loader,
+            added: 0,
+            step_bytes: None,
+        })
     }
 
     /// All files that belong to the checkpoint.
@@ -216,9 +225,37 @@ impl Restore {
         self.manifest.log
     }
 
-    /// The files of all segments with their sizes in bytes, in the order in which they have to be added.
-    pub fn segments(&self) -> Vec<(FileName, u64)> {
-        self.manifest.segments.iter().map(|s| (FileName::Records(s.file), s.bytes)).collect()
+    /// Has the segments mapped instead of being kept in memory. They are read about `step_bytes` at a time, and the page cache should
+    /// have room for as many.
+    pub fn leave_in_files(&mut self, step_bytes: u64) {
+        self.step_bytes = Some(step_bytes);
+    }
+
+    /// True if the segments have to be mapped.
+    pub fn leaves_in_files(&self) -> bool {
+        self.step_bytes.is_some()
+    }
+
+    /// The segments that have to be added next, in this order: the place of each among all, its file, and its size in bytes.
+    pub fn next_segments(&self) -> Vec<(usize, FileName, u64)> {
+        let mut left = self.step_bytes.unwrap_or(u64::MAX).max(1);
+        let rest = self.manifest.segments.iter().enumerate().skip(self.added);
+        let next = rest.take_while(|(_, segment)| {
+            let has_room = left > 0;
+            left = left.saturating_sub(segment.bytes);
+            has_room
+        });
+        next.map(|(nth, segment)| (nth, FileName::Records(segment.file), segment.bytes)).collect()
+    }
+
+    /// Takes in the segments that were added so far. See [`Loader::gather`].
+    pub fn gather(&mut self, workers: Workers) {
+        self.loader.gather(workers);
+    }
+
+    /// The approximate number of keys.
+    pub fn keys(&self) -> u64 {
+        self.manifest.marks.keys
     }
 
     /// Bytes of the files of all segments.
@@ -226,7 +263,7 @@ impl Restore {
         self.manifest.segments.iter().fold(0, |sum, segment| sum.saturating_add(segment.bytes))
     }
 
-    /// Begins to read the `nth` of [`Restore::segments`].
+    /// Begins to read the segment at this place among all.
     pub fn scan(&self, nth: usize) -> Scan<'_> {
         let SegmentEntry { file, bytes, dead } = &self.manifest.segments[nth];
         Scan { bytes: *bytes, records: self.loader.scan(nth, *file, dead.clone()) }

@@ -47,6 +47,7 @@ impl Disk {
             | FileJob::MakeReserve { .. }
             | FileJob::FreeReserve
             | FileJob::Check { .. }
+            | FileJob::Map { .. }
             | FileJob::Receive(_) => panic!("not a checkpoint's"),
         }
     }
@@ -88,7 +89,7 @@ impl Disk {
         };
         let mut restore = Restore::new(newest, &self.0[&newest], 1, PageSource::HEAP)?;
         restore.add_state(&self.0[&FileName::State(newest.number())])?;
-        for (nth, (name, _)) in restore.segments().into_iter().enumerate() {
+        for (nth, name, _) in restore.next_segments() {
             let mut appender = Appender::new(self.0[&name].len(), PageSource::HEAP);
             appender.append(&[&self.0[&name]]);
             restore.add_segment(restore.scan(nth).finish(Arc::clone(appender.buffer())))?;
@@ -301,6 +302,28 @@ fn a_state_that_asks_for_users_has_its_own_version() {
         let file = Replicated { auth: auth(is_enabled), ..Replicated::default() }.encode();
         assert_eq!(file[8], version);
         assert_eq!(parts(&Replicated::decode(&file).expect("known").auth), parts(&auth(is_enabled)));
+    }
+}
+
+#[test]
+fn a_manifest_with_many_marks_has_them_as_lists() {
+    let segment = |file: u64, step: usize| {
+        let mut dead = etchd_store::revfile::DeadRecords::default();
+        (4_096..8 << 20).step_by(step).for_each(|offset| dead.mark(offset));
+        SegmentEntry { file, bytes: 8 << 20, dead: Some(Arc::new(dead)) }
+    };
+    let Snapshot { identity, applied, kv, log, .. } = snapshot(&mut Store::new(1), Replicated::default(), 1);
+    for (count, version, bytes) in [(100, 1, 4_000_000..4_500_000), (200, 3, 80_000..100_000)] {
+        let segments = (0..count).map(|file| segment(file, if file == 0 { 48 } else { 100_000 })).collect();
+        let manifest = Manifest { identity, applied, marks: kv.marks, segments, log };
+        let file = manifest.encode();
+        assert!(
+            file[8] == version && bytes.contains(&file.len()),
+            "version {}, {} bytes",
+            file[8],
+            file.len()
+        );
+        assert!(Manifest::decode(&file) == Ok(manifest));
     }
 }
 

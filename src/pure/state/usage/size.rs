@@ -48,9 +48,10 @@ impl SizeWalk {
     /// Walks for a slice. Returns the answer when the walk is complete.
     pub fn step(&mut self, view: &KvView, work: &mut Work) -> Step<SizeResponse> {
         while !work.is_spent() {
-            match view.next_record(&mut self.cursor) {
-                Some(record) if record.main() <= self.revision => self.count(view, &record, work),
-                _ => return Step::Done(self.response()),
+            match view.step_record(&mut self.cursor, work) {
+                Step::More => break,
+                Step::Done(Some(record)) if record.main() <= self.revision => self.count(view, &record, work),
+                Step::Done(_) => return Step::Done(self.response()),
             }
         }
         Step::More

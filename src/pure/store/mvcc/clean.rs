@@ -28,9 +28,10 @@ use etchd_stdx::limits;
 use etchd_stdx::types::Revision;
 use etchd_stdx::work::{Step, Work};
 
+use super::cursor::{LogCursor, Required};
 use super::origin::Origin;
 use super::records::RecordRef;
-use super::segments::{LogCursor, Position, Segment};
+use super::segments::{Position, Segment};
 use super::store::Store;
 use super::versions::{Chain, EntryRef, Garbage};
 use super::{Addr, Version};
@@ -73,6 +74,7 @@ struct Rewrite {
     /// The next record to look at: the index of its segment in `inputs`, and its offset there.
     input: usize,
     offset: usize,
+    required: Required,
     output: Appender,
     /// The position of the output's first record, and the number of the output's segment.
     first: Option<(Position, u32)>,
@@ -147,7 +149,8 @@ impl Store {
         let pass = self.cleaner.pass.as_mut().expect("the caller looked");
         pass.ahead = ahead.saturating_sub(1);
         let floor = pass.floor;
-        let Some((addr, record)) = pass.cursor.next(&self.log.table, self.log.end, floor) else {
+        let Step::Done(next) = pass.cursor.next(&self.log.table, self.log.end, floor, work) else { return };
+        let Some((addr, record)) = next else {
             self.cleaner.pass = None;
             self.cleaner.cleaned = floor;
             self.cleaner.scan = Some(Scan { from: Position::default(), forced: false });
@@ -155,7 +158,7 @@ impl Store {
         };
         // The record may have been marked as dead by a pass that a restart interrupted.
         if !self.log.is_dead(addr) && self.is_dead(&record, addr, floor, work) {
-            self.log.kill(addr, record.bytes().len());
+            self.log.kill(addr, record.stored_bytes());
         }
     }
 
@@ -173,7 +176,7 @@ impl Store {
                 pass.long.insert(entry);
             }
             if let Some(Version { addr, .. }) = cut.dead {
-                let length = self.log.record(addr).bytes().len();
+                let length = self.log.record(addr).stored_bytes();
                 self.log.kill(addr, length);
             }
             if !cut.kept {
@@ -204,6 +207,7 @@ impl Store {
             inputs,
             input: 0,
             offset: HEADER_BYTES,
+            required: Required::default(),
             output,
             first: None,
             file,
@@ -253,15 +257,19 @@ impl Store {
             self.rewrite_end();
             return;
         };
-        if rewrite.offset == segment.buffer.len() {
-            (rewrite.input, rewrite.offset) = (rewrite.input + 1, HEADER_BYTES);
+        if rewrite.offset == segment.buffer.len() || self.log.dead(segment) == segment.record_bytes() {
+            (rewrite.input, rewrite.offset, rewrite.required) =
+                (rewrite.input + 1, HEADER_BYTES, Required::default());
             return;
         }
-        let record = RecordRef::open(Arc::clone(&segment.buffer), rewrite.offset);
-        let from = Addr::new(segment.number, rewrite.offset);
-        rewrite.offset += record.bytes().len();
-        work.charge(1 + (record.bytes().len() / 1024) as u32);
-
+        let Step::Done(record) = rewrite.required.read(Arc::clone(&segment.buffer), rewrite.offset, work)
+        else {
+            return;
+        };
+        let length = record.stored_bytes();
+        let from = Addr::new(segment.number, rewrite.offset, length);
+        rewrite.offset += length;
+        work.charge(1 + (length / 1024) as u32);
         if self.log.is_dead(from) {
             return;
         }
@@ -274,7 +282,7 @@ impl Store {
                 number
             }
         };
-        let to = Addr::new(number, rewrite.output.append(&[record.bytes()]));
+        let to = Addr::new(number, rewrite.output.append(&[record.bytes()]), length);
         if let Some(origin) = &mut rewrite.origin {
             self.log.note_copy(segment, from.offset(), to.offset(), origin);
         }

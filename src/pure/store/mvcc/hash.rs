@@ -9,9 +9,9 @@ use etchd_stdx::types::Revision;
 use etchd_stdx::work::{Step, Work};
 
 use super::Version;
+use super::cursor::LogCursor;
 use super::index::From;
 use super::records::RecordRef;
-use super::segments::LogCursor;
 use super::store::Store;
 use super::view::{KvView, OutOfReach};
 
@@ -107,8 +107,9 @@ impl HashWalk {
             if work.is_spent() {
                 return Step::More;
             }
-            let Some(record) = view.next_until(cursor, self.revision) else { return Step::Done(self.crc) };
-            work.charge(1 + (record.kv_bytes().len() / 1024) as u32);
+            let Step::Done(next) = view.next_until(cursor, self.revision, work) else { return Step::More };
+            let Some(record) = next else { return Step::Done(self.crc) };
+            work.charge(1 + (record.kv_len() / 1024) as u32);
             let kept_at = if keep_is_empty { self.compact_revision } else { self.revision };
             if is_selected(view, &record, self.compact_revision, kept_at) {
                 self.crc = append(self.crc, &record);
@@ -146,10 +147,11 @@ impl CompactionHashWalk {
                 self.ahead = store.look_up_records(&self.cursor, compact_revision);
             }
             self.ahead = self.ahead.saturating_sub(1);
-            let Some((addr, record)) = self.cursor.next(&store.log.table, store.log.end, revision) else {
-                return Step::Done(self.hash);
+            let Step::Done(next) = self.cursor.next(&store.log.table, store.log.end, revision, work) else {
+                break;
             };
-            work.charge(1 + (record.kv_bytes().len() / 1024) as u32);
+            let Some((addr, record)) = next else { return Step::Done(self.hash) };
+            work.charge(1 + (record.kv_len() / 1024) as u32);
             let is_newest = || {
                 let entry = store.keys.find(record.key());
                 let version = entry.and_then(|entry| entry.entry().at(revision)).filter(Version::is_live);
@@ -209,7 +211,8 @@ fn is_selected(view: &KvView, record: &RecordRef, compact_revision: Revision, ke
 /// True if `version` is the one that `record` holds. A transaction can change a key twice; the version is
 /// then the later change.
 pub(super) fn is_that(view: &KvView, version: &Version, record: &RecordRef) -> bool {
-    version.main == record.main() && view.record(version.addr).sub() == record.sub()
+    let is_same = |found: RecordRef| found.is_same(record) || found.sub() == record.sub();
+    version.main == record.main() && is_same(view.record(version.addr))
 }
 
 /// Adds the revision key and the stored value to the hash, as they lie in etcd's `key` bucket.

@@ -69,7 +69,7 @@ pub struct Loader {
     marks: Marks,
     /// The memory of all segments, indexed by the number in their addresses.
     images: Vec<Arc<AppendBuf>>,
-    /// The records of each segment that are not dead.
+    /// The records that are not dead, of each segment that was not gathered yet.
     notes: Vec<NotesByTable>,
 }
 
@@ -126,11 +126,19 @@ impl Loader {
         self.add(scanned)
     }
 
+    /// Gives the keys the versions in the segments that were added since the last call. This reads some of their records again, at
+    /// random, so segments that lie in files should still be in the page cache.
+    pub fn gather(&mut self, workers: Workers) {
+        let images: Vec<&[u8]> = self.images.iter().map(|image| image.bytes()).collect();
+        gather::gather(&mut self.store.keys, std::mem::take(&mut self.notes), &images, workers);
+    }
+
     /// Returns the store once all segments were added. Calls `attached` for each live key with a lease.
-    pub fn finish(self, workers: Workers, mut attached: impl FnMut(LeaseId, &[u8])) -> Store {
-        let Loader { mut store, marks, images, notes } = self;
-        let images: Vec<&[u8]> = images.iter().map(|image| image.bytes()).collect();
-        gather::gather(&mut store.keys, notes, &images, workers);
+    pub fn finish(mut self, workers: Workers, mut attached: impl FnMut(LeaseId, &[u8])) -> Store {
+        self.gather(workers);
+        let Loader { mut store, marks, .. } = self;
+        // Keys that were created more than once were counted more than once.
+        workers.map(store.keys.tables().0, |mut table| table.shrink());
         let sorted = sort::by_key(store.keys.iter(), store.keys.len(), workers);
         let mut leased;
         (store.index, leased) = Index::from_sorted(&sorted, workers, |entry, newest| {

@@ -8,6 +8,7 @@
 use etchd_stdx::types::{LeaseId, Revision};
 
 mod clean;
+mod cursor;
 mod hash;
 mod holds;
 mod index;
@@ -30,6 +31,7 @@ mod loom {
     mod tests;
 }
 
+pub use cursor::LogCursor;
 pub use hash::{CompactionHashWalk, HashKv, HashWalk, HistoryHash};
 pub use load::{
     CheckedImage, Cut, ForeignLog, ForeignRecord, Loader, LostRecords, Marks, SalvagedSegment,
@@ -37,13 +39,13 @@ pub use load::{
 };
 pub use origin::Original;
 pub use range::RangeWalk;
-pub use records::RecordRef;
-pub use segments::{LogCursor, SealedSegment};
+pub use records::{RecordRef, require_some};
+pub use segments::SealedSegment;
 pub use snapshot::SnapshotWalk;
 pub use store::{LOOK_AHEAD, Retired, Store};
 pub use view::{KvView, OutOfReach};
 
-/// Where a record lies: the number of its segment (the high 32 bits) and its byte offset there.
+/// Where a record lies: the number of its segment, its byte offset there, and nearly always its length.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Addr(pub u64);
 
@@ -110,6 +112,17 @@ pub enum SortOrder {
     Descend,
 }
 
+/// What is read of the records that a range finds. It matters only for records that lie in files.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Reads {
+    /// Everything but the value. Such a record is made from the index, and has an empty value.
+    Keys,
+    /// Nothing yet. Whoever reads a record later has to require it.
+    Nothing,
+    /// The whole record, which the walk requires.
+    Values,
+}
+
 /// A range request that is evaluated as etcd does, including its quirks.
 #[derive(Clone, Debug)]
 #[allow(missing_docs, reason = "the fields are those of RangeRequest")]
@@ -120,6 +133,8 @@ pub struct RangeQuery {
     /// There is no limit if this is 0 or less.
     pub limit: i64,
     pub count_only: bool,
+    /// This is no field of the request.
+    pub reads: Reads,
     pub sort_order: SortOrder,
     pub sort_target: SortTarget,
     pub min_mod_revision: i64,
@@ -136,6 +151,7 @@ impl RangeQuery {
             revision,
             limit: 0,
             count_only: false,
+            reads: Reads::Nothing,
             sort_order: SortOrder::None,
             sort_target: SortTarget::Key,
             min_mod_revision: 0,

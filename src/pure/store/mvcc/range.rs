@@ -2,7 +2,7 @@
 //!
 //! Owns: the place of a walk, and what it has found.
 //! Always true: the answer is that of one moment, the query's revision, however many views the walk has used.
-//! Not here: leaving values out (`keys_only`), and whether the revision may be read.
+//! Not here: leaving values out of an answer (`keys_only`), and whether the revision may be read.
 //!
 //! The answer to a page contains the number of all keys in the interval. The index counts them first, and then
 //! the walk stops at its limit. At an older revision, the index looks at all keys near those that were created
@@ -13,14 +13,15 @@ use std::collections::BTreeSet;
 
 use bytes::Bytes;
 
+use etchd_stdx::limits::fetch::RECORDS_MAX;
 use etchd_stdx::types::Revision;
 use etchd_stdx::work::{Step, Work};
 
 use super::index::From;
-use super::records::RecordRef;
+use super::records::{RecordRef, Stubs, require_some};
 use super::versions::Entry;
 use super::view::KvView;
-use super::{KeyRange, LOOK_AHEAD, RangeQuery, RangeResult, SortOrder, SortTarget, Version};
+use super::{KeyRange, LOOK_AHEAD, RangeQuery, RangeResult, Reads, SortOrder, SortTarget, Version};
 
 /// A walk over a range, a slice at a time. It keeps its revision, and may continue on a newer view of the
 /// same store, but never on an older one.
@@ -40,7 +41,12 @@ pub struct RangeWalk {
     fetch_max: Option<usize>,
     /// True if the limit cuts off the keys that follow in key order, and nothing else is left out.
     is_page: bool,
+    /// The last key of such a page, once it is full.
+    page_end: Option<Vec<u8>>,
     fetched: usize,
+    /// The number of further keys whose records were required.
+    required: usize,
+    stubs: Stubs,
     found: Found,
     /// True if the walk is over, and sorted records are being moved to the answer.
     walked: bool,
@@ -56,14 +62,21 @@ enum Found {
 /// A record that is ordered as the query asks. Equal records stay in key order.
 struct Ranked {
     record: RecordRef,
-    target: SortTarget,
+    /// The number by which the records are ordered, or `None` if their values order them.
+    rank: Option<i64>,
     descend: bool,
     ordinal: usize,
 }
 
 impl RangeWalk {
     /// Prepares a walk for a query.
-    pub fn new(query: RangeQuery) -> RangeWalk {
+    pub fn new(mut query: RangeQuery) -> RangeWalk {
+        if query.sort_target == SortTarget::Value
+            && !query.count_only
+            && !matches!(query.keys, KeyRange::Point(_))
+        {
+            query.reads = Reads::Values;
+        }
         let filtered = [
             query.min_mod_revision,
             query.max_mod_revision,
@@ -93,7 +106,10 @@ impl RangeWalk {
             count_known: false,
             fetch_max: bounded.then(|| limit.saturating_add(1)),
             is_page,
+            page_end: None,
             fetched: 0,
+            required: 0,
+            stubs: Stubs::default(),
             found,
             walked: false,
             answer: Vec::new(),
@@ -128,7 +144,7 @@ impl RangeWalk {
             // Nodes of the tree are about two thirds full.
             Found::Sorted(set) => set.len() * size_of::<Ranked>() * 3 / 2,
         };
-        found + self.answer.capacity() * size_of::<RecordRef>()
+        found + self.answer.capacity() * size_of::<RecordRef>() + self.stubs.bytes
     }
 
     fn point(&mut self, view: &KvView, key: &[u8], work: &mut Work) -> Step<RangeResult> {
@@ -138,7 +154,14 @@ impl RangeWalk {
         };
         let mut records = Vec::new();
         if !self.query.count_only && self.passes(&version) {
-            records.push(view.record(version.addr));
+            let record = self.record(view, key, version);
+            if self.query.reads == Reads::Values && std::mem::replace(&mut self.required, 1) == 0 {
+                record.require(work);
+                if work.must_fetch() {
+                    return Step::More;
+                }
+            }
+            records.push(record);
         }
         Step::Done(RangeResult { records, count: 1, more: false })
     }
@@ -163,10 +186,9 @@ impl RangeWalk {
             if end.is_some_and(|end| entry.key() >= end) || self.is_enough() {
                 return Step::Done(());
             }
-            if work.is_spent()
-                && let Some(last) = last
-            {
-                self.visited = Some(Bytes::copy_from_slice(last));
+            let is_spent = work.is_spent() && last.is_some();
+            if is_spent || self.query.reads == Reads::Values && !self.require_values(view, entry, work) {
+                self.visited = last.map(Bytes::copy_from_slice).or(from.clone());
                 return Step::More;
             }
             work.charge(1);
@@ -174,6 +196,33 @@ impl RangeWalk {
             last = Some(entry.key());
         }
         Step::Done(())
+    }
+
+    /// Requires the record of an entry together with those that follow it. Returns false if some have to be fetched.
+    fn require_values(&mut self, view: &KvView, entry: Entry<'_>, work: &mut Work) -> bool {
+        let RangeQuery { keys, revision, .. } = &self.query;
+        if entry.at(*revision).is_none_or(|version| !version.is_live()) {
+            return true;
+        }
+        if self.required == 0 {
+            let entries = view.index.look().live_from(From { key: entry.key(), is_after: false }, *revision);
+            let entries =
+                entries.take(RECORDS_MAX).take_while(|entry| end(keys).is_none_or(|end| entry.key() < end));
+            let versions = entries.filter_map(|entry| entry.at(*revision).filter(Version::is_live));
+            self.required = require_some(versions.map(|version| view.record(version.addr)), work);
+        }
+        self.required -= usize::from(!work.must_fetch());
+        !work.must_fetch()
+    }
+
+    #[inline]
+    fn record(&mut self, view: &KvView, key: &[u8], version: Version) -> RecordRef {
+        let record = view.record(version.addr);
+        if self.query.reads == Reads::Keys && record.is_unread() {
+            self.stubs.make(key, version)
+        } else {
+            record
+        }
     }
 
     /// Lets the index count the keys of the interval, for a slice.
@@ -203,7 +252,11 @@ impl RangeWalk {
         };
         let full = self.query.count_only || self.fetch_max.is_some_and(|max| self.fetched >= max);
         if !full && self.passes(&version) {
-            self.take(view.record(version.addr));
+            let record = self.record(view, entry.key(), version);
+            self.take(record, &version);
+            if self.is_page && self.fetch_max == Some(self.fetched + 1) {
+                self.page_end = Some(entry.key().to_vec());
+            }
         }
         if !self.count_known {
             self.count += 1;
@@ -219,7 +272,7 @@ impl RangeWalk {
             && inside(version.create, q.min_create_revision, q.max_create_revision)
     }
 
-    fn take(&mut self, record: RecordRef) {
+    fn take(&mut self, record: RecordRef, version: &Version) {
         let ordinal = self.fetched;
         self.fetched += 1;
         let kept_max = usize::try_from(self.query.limit).ok().filter(|limit| *limit > 0);
@@ -230,7 +283,15 @@ impl RangeWalk {
             Found::InKeyOrder(records) => records.push(record),
             Found::Sorted(set) => {
                 let descend = self.query.sort_order == SortOrder::Descend;
-                set.insert(Ranked { record, target: self.query.sort_target, descend, ordinal });
+                let rank = match self.query.sort_target {
+                    // Records are found in key order, so their ordinals give that order.
+                    SortTarget::Key => Some(ordinal as i64),
+                    SortTarget::Version => Some(version.version),
+                    SortTarget::Create => Some(version.create),
+                    SortTarget::Mod => Some(version.main),
+                    SortTarget::Value => None,
+                };
+                set.insert(Ranked { record, rank, descend, ordinal });
                 if set.len() > kept_max {
                     set.pop_last();
                 }
@@ -256,9 +317,9 @@ impl RangeWalk {
         let limit = usize::try_from(self.query.limit).ok().filter(|limit| *limit > 0);
         let more = limit.is_some_and(|limit| records.len() > limit);
         records.truncate(limit.unwrap_or(usize::MAX));
-        if let Some(last) = records.last().filter(|_| more && self.is_page) {
+        if let Some(last) = self.page_end.as_ref().filter(|_| more) {
             let left = self.count - i64::try_from(records.len()).expect("fewer keys than 2^63");
-            view.pages.remember(self.query.revision, &self.query.keys, last.key(), left);
+            view.pages.remember(self.query.revision, &self.query.keys, last, left);
         }
         Step::Done(RangeResult { records, count: self.count, more })
     }
@@ -304,14 +365,9 @@ fn bound<'a>(keys: &'a KeyRange, last: Option<&'a Bytes>) -> From<'a> {
 
 impl Ord for Ranked {
     fn cmp(&self, other: &Ranked) -> Ordering {
-        let (a, b) = (&self.record, &other.record);
-        let order = match self.target {
-            // Records are found in key order, so their ordinals give that order.
-            SortTarget::Key => self.ordinal.cmp(&other.ordinal),
-            SortTarget::Version => a.version().cmp(&b.version()),
-            SortTarget::Create => a.create().cmp(&b.create()),
-            SortTarget::Mod => a.main().cmp(&b.main()),
-            SortTarget::Value => a.value().cmp(b.value()),
+        let order = match self.rank {
+            Some(_) => self.rank.cmp(&other.rank),
+            None => self.record.value().cmp(other.record.value()),
         };
         let order = if self.descend { order.reverse() } else { order };
         order.then(self.ordinal.cmp(&other.ordinal))

@@ -9,11 +9,15 @@
 //! message. The header holds only what has to be known without reading the message, because there is one for
 //! each change, in memory and on disk.
 
+use std::borrow::Borrow;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU32, Ordering};
 
-use etchd_stdx::append::{AppendBuf, Appender};
+use etchd_stdx::append::{AppendBuf, Appender, PageSource};
+use etchd_stdx::limits::fetch::{BYTES_MAX, RECORDS_MAX};
 use etchd_stdx::types::{LeaseId, Revision};
-use etchd_stdx::{crc, varint};
+use etchd_stdx::work::Work;
+use etchd_stdx::{crc, prefetch, varint};
 
 use super::segments::Position;
 use super::{Addr, Version};
@@ -121,27 +125,120 @@ impl Change<'_> {
 
 /// A reference to a record, which keeps the record's segment in memory. It holds the `KeyValue` message
 /// exactly as it is sent. Cloning it only increments a reference count, and it may be sent to any thread.
-#[derive(Clone)]
+///
+/// Making a reference reads nothing. If the segment lies in a file, the first read compares the checksum, and ends the process if
+/// that is wrong.
 pub struct RecordRef {
     segment: Arc<AppendBuf>,
-    start: u32,
+    /// The offset in the segment, and the bit [`CHECKED`].
+    start: AtomicU32,
     length: u32,
+    /// Whoever holds such a reference has had no reason to require the record.
+    #[cfg(any(test, feature = "testing"))]
+    was_in_memory: bool,
+}
+
+/// Set once the record was read from its file and found to be whole.
+const CHECKED: u32 = 1 << 31;
+
+impl Clone for RecordRef {
+    #[inline]
+    fn clone(&self) -> RecordRef {
+        let start = AtomicU32::new(self.start.load(Ordering::Relaxed));
+        RecordRef { segment: Arc::clone(&self.segment), start, ..*self }
+    }
 }
 
 impl RecordRef {
-    /// Refers to the record at `offset`.
+    /// Refers to the record at `offset`, and reads it.
+    #[inline]
     pub(super) fn open(segment: Arc<AppendBuf>, offset: usize) -> RecordRef {
-        let bytes = &segment.bytes()[offset..];
-        let length = u32_at(bytes, 0);
-        let bytes = &bytes[..length as usize];
+        let length = u32_at(&segment.bytes()[offset..], 0);
+        let record = RecordRef::at(segment, offset, length as usize);
+        let bytes = record.bytes();
         debug_assert_eq!(crc32c::crc32c(&bytes[SUB_AT..]), u32_at(bytes, CRC_AT), "a record is whole");
         assert!(bytes.len() >= HEADER_BYTES, "a record begins at the offset");
-        RecordRef { segment, start: offset as u32, length }
+        record
+    }
+
+    /// Refers to the record at `offset`, and reads only its length. If that is damaged, so is the record.
+    pub(super) fn unmeasured(segment: Arc<AppendBuf>, offset: usize) -> RecordRef {
+        let rest = &segment.bytes()[offset..];
+        let length = (u32_at(rest, 0) as usize).clamp(HEADER_BYTES, rest.len());
+        RecordRef::at(segment, offset, length)
+    }
+
+    /// Refers to a record whose length is known.
+    #[inline]
+    pub(super) fn at(segment: Arc<AppendBuf>, offset: usize, length: usize) -> RecordRef {
+        assert!(offset < CHECKED as usize, "a request is smaller than 2 GiB");
+        RecordRef {
+            #[cfg(any(test, feature = "testing"))]
+            was_in_memory: !segment.is_in_file(),
+            segment,
+            start: AtomicU32::new(offset as u32),
+            length: length as u32,
+        }
+    }
+
+    #[inline]
+    fn offset(&self) -> usize {
+        (self.start.load(Ordering::Relaxed) & !CHECKED) as usize
     }
 
     /// The whole record including its header, as it is copied from segment to segment.
+    #[inline]
     pub(super) fn bytes(&self) -> &[u8] {
-        &self.segment.bytes()[self.start as usize..][..self.length as usize]
+        if self.segment.is_in_file() {
+            self.check();
+        }
+        &self.segment.bytes()[self.offset()..][..self.length as usize]
+    }
+
+    /// Reads the record from its file, unless that was done before.
+    #[cold]
+    pub fn check(&self) {
+        let Some(file) = self.segment.backing().filter(|_| self.is_unread()) else { return };
+        let (segment, offset) = (self.segment.bytes(), self.offset());
+        let record = segment[offset..].get(..self.length as usize).unwrap_or_default();
+        #[cfg(any(test, feature = "testing"))]
+        if !self.was_in_memory {
+            file.touched(record);
+        }
+        if check(record).is_none_or(|checked| checked.length != record.len()) {
+            file.damaged(segment, offset);
+        }
+        self.start.fetch_or(CHECKED, Ordering::Relaxed);
+    }
+
+    /// True if the record lies in a file, and was not read through this reference yet.
+    #[inline]
+    pub fn is_unread(&self) -> bool {
+        self.segment.is_in_file() && self.start.load(Ordering::Relaxed) & CHECKED == 0
+    }
+
+    /// Announces that the record is about to be read. See [`Work::require`].
+    #[inline]
+    pub fn require(&self, work: &mut Work) {
+        work.require(&self.segment, self.offset()..self.offset() + self.length as usize);
+    }
+
+    /// Begins to load the record into the processor's cache, at most so many bytes of it.
+    #[inline]
+    pub fn prefetch(&self, bytes_max: usize) {
+        let start = self.segment.bytes().as_ptr().wrapping_add(self.offset());
+        prefetch::far_lines(start, bytes_max.min(self.length as usize));
+    }
+
+    /// True if both refer to the same place.
+    pub(super) fn is_same(&self, other: &RecordRef) -> bool {
+        Arc::ptr_eq(&self.segment, &other.segment) && self.offset() == other.offset()
+    }
+
+    /// The length of [`RecordRef::kv_bytes`], for which nothing is read.
+    #[inline]
+    pub fn kv_len(&self) -> usize {
+        self.length as usize - HEADER_BYTES
     }
 
     /// The bytes that the record takes in memory and on disk.
@@ -212,6 +309,43 @@ impl RecordRef {
     /// The attached lease, or 0.
     pub fn lease(&self) -> LeaseId {
         self.fields().lease
+    }
+}
+
+/// Requires as many of the records as are fetched at a time, and returns their number.
+pub fn require_some(records: impl Iterator<Item = impl Borrow<RecordRef>>, work: &mut Work) -> usize {
+    let (mut count, mut bytes) = (0, 0);
+    for record in records.take(RECORDS_MAX) {
+        record.borrow().require(work);
+        (count, bytes) = (count + 1, bytes + record.borrow().stored_bytes());
+        if bytes >= BYTES_MAX {
+            break;
+        }
+    }
+    count
+}
+
+/// Memory for records without values, which stand in for records in files.
+#[derive(Default)]
+pub(super) struct Stubs {
+    block: Option<Appender>,
+    /// The bytes of all blocks so far.
+    pub bytes: usize,
+}
+
+impl Stubs {
+    /// Makes a record with all that the index knows of a version.
+    pub fn make(&mut self, key: &[u8], version: Version) -> RecordRef {
+        const BLOCK_BYTES_MAX: usize = 64 * 1024;
+        let change = Change { sub: 0, version, key, value: &[] };
+        self.block.take_if(|block| block.room() < change.bytes_max());
+        let block = self.block.get_or_insert_with(|| {
+            let bytes = self.bytes.min(BLOCK_BYTES_MAX).max(change.bytes_max());
+            self.bytes += bytes;
+            Appender::new(bytes, PageSource::HEAP)
+        });
+        let (offset, length) = change.append(block);
+        RecordRef::at(Arc::clone(block.buffer()), offset, length)
     }
 }
 

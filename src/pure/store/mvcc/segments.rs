@@ -1,4 +1,4 @@
-//! The log of revisions: segments of records in memory, in revision order.
+//! The log of revisions: segments of records in revision order. Each lies in memory, or in its file that is mapped at the same address.
 //!
 //! Owns: the segments, their table, and the number of dead bytes in each.
 //! Always true: the positions of segments are disjoint and ascend, and only the last segment may grow. An
@@ -6,7 +6,7 @@
 //! Not here: which records are dead (`clean`).
 
 use std::collections::VecDeque;
-use std::sync::{Arc, Weak};
+use std::sync::Arc;
 
 use crate::revfile::{self, DeadRecords, HEADER_BYTES};
 use etchd_stdx::append::{AppendBuf, Appender, Directory, PageSource};
@@ -14,7 +14,7 @@ use etchd_stdx::cow::{Map, Weigh};
 use etchd_stdx::types::Revision;
 
 use super::origin::{Origin, Original};
-use super::records::{self, Change, RecordRef};
+use super::records::{Change, RecordRef};
 use super::versions::Garbage;
 use super::{Addr, Bytes};
 
@@ -47,138 +47,57 @@ impl Weigh for Segment {}
 /// The segments by the position of their first record.
 pub(super) type Table = Map<Position, Segment>;
 
+/// Marks an address that has the record's length, so that a record in a file can be measured and fetched without being read. Its
+/// other bits are the number, the offset and the length. Any other address has 32 bits for the offset.
+const WITH_LENGTH: u64 = 1 << 63;
+const NUMBER_BITS: u32 = 18;
+const OFFSET_BITS: u32 = 24;
+const LENGTH_BITS: u32 = 21;
+
 impl Addr {
-    pub(super) fn new(number: u32, offset: usize) -> Addr {
-        Addr(u64::from(number) << 32 | offset as u64)
+    #[inline]
+    pub(super) fn new(number: u32, offset: usize, length: usize) -> Addr {
+        let (number, offset, length) = (u64::from(number), offset as u64, length as u64);
+        if number >> NUMBER_BITS | offset >> OFFSET_BITS | length >> LENGTH_BITS != 0 {
+            return Addr(number << 32 | offset);
+        }
+        Addr(WITH_LENGTH | (number << OFFSET_BITS | offset) << LENGTH_BITS | length)
     }
 
+    #[inline]
+    fn field(self, below: u32, bits: u32) -> Option<usize> {
+        (self.0 & WITH_LENGTH != 0).then_some((self.0 >> below & ((1 << bits) - 1)) as usize)
+    }
+
+    #[inline]
     pub(super) fn number(self) -> u32 {
-        (self.0 >> 32) as u32
+        self.field(LENGTH_BITS + OFFSET_BITS, NUMBER_BITS).unwrap_or((self.0 >> 32) as usize) as u32
     }
 
+    #[inline]
     pub(super) fn offset(self) -> usize {
-        self.0 as u32 as usize
+        self.field(LENGTH_BITS, OFFSET_BITS).unwrap_or(self.0 as u32 as usize)
+    }
+
+    #[inline]
+    fn length(self) -> Option<usize> {
+        self.field(0, LENGTH_BITS)
     }
 }
 
 /// The record at an address.
 pub(super) fn record_at(directory: &Directory<AppendBuf>, addr: Addr) -> RecordRef {
     let segment = directory.get(addr.number()).expect("addresses lead to segments that are still there");
-    RecordRef::open(segment, addr.offset())
+    match addr.length() {
+        Some(length) => RecordRef::at(segment, addr.offset(), length),
+        None => RecordRef::unmeasured(segment, addr.offset()),
+    }
 }
 
 /// The number of segments that a store aims at until they reach their largest size.
 const SEGMENTS_WANTED: u64 = 64;
 /// The largest size of a segment, as a multiple of the smallest.
 const SEGMENT_GROWTH_MAX: usize = 8;
-
-/// A position in the log of revisions.
-#[derive(Clone, Debug, Default)]
-pub struct LogCursor {
-    after: Position,
-    hint: Option<Hint>,
-}
-
-/// Where the record after `after` begins. The hint is valid as long as the segment is in memory, and does not
-/// keep it there.
-#[derive(Clone, Debug)]
-struct Hint {
-    buffer: Weak<AppendBuf>,
-    number: u32,
-    offset: usize,
-}
-
-impl LogCursor {
-    /// A cursor whose next record is the first with `main >= revision`.
-    pub fn at(revision: Revision) -> LogCursor {
-        LogCursor { after: Position { main: revision.saturating_sub(1), sub: i64::MAX }, hint: None }
-    }
-
-    /// True if the next record may be below the revision.
-    pub fn is_below(&self, revision: Revision) -> bool {
-        self.after.main < revision
-    }
-
-    /// Moves forward or back to the first record with `main >= revision`. Moving forward keeps the hint, so
-    /// that many short walks along the log cost no more than one long walk.
-    pub fn seek(&mut self, revision: Revision) {
-        let target = LogCursor::at(revision);
-        if target.after < self.after {
-            *self = target;
-        } else {
-            self.after = target.after;
-        }
-    }
-
-    /// Returns the first record after the cursor, with its address, if its main revision is at most
-    /// `revision`, and moves the cursor past it. `end` is the position of the table's last record.
-    pub(super) fn next(
-        &mut self,
-        table: &Table,
-        end: Position,
-        revision: Revision,
-    ) -> Option<(Addr, RecordRef)> {
-        if self.after >= end {
-            return None;
-        }
-        let (buffer, offset) = self.locate(table)?;
-        let hint = self.hint.as_mut().expect("locate leaves a hint");
-        let addr = Addr::new(hint.number, offset);
-        let record = RecordRef::open(buffer, offset);
-        let position = record.position();
-        assert!(position > self.after, "positions ascend along the log");
-        if position.main > revision {
-            return None;
-        }
-        hint.offset = offset + record.bytes().len();
-        self.after = position;
-        Some((addr, record))
-    }
-
-    /// Finds the segment and offset of the first record after the cursor, and stores them in the hint.
-    fn locate(&mut self, table: &Table) -> Option<(Arc<AppendBuf>, usize)> {
-        let hinted = self.hint.as_ref().and_then(|hint| Some((hint.buffer.upgrade()?, hint.offset)));
-        let after = self.after;
-        if let Some((buffer, offset)) = &hinted
-            && *offset < buffer.len()
-            && records::peek(&buffer.bytes()[*offset..]).0 > after
-        {
-            return hinted;
-        }
-        // Look in the segment that contains `after`, unless it was just read to its end.
-        if let Some((_, segment)) = table.last_while(|first| *first <= after) {
-            let begin = hinted
-                .filter(|(buffer, _)| Arc::ptr_eq(buffer, &segment.buffer))
-                .map_or(HEADER_BYTES, |hinted| hinted.1);
-            if let Some(offset) = offset_after(&segment.buffer, begin, after) {
-                return Some(self.set_hint(segment, offset));
-            }
-        }
-        let (_, segment) = table.iter_from(|first| *first <= after).next()?;
-        Some(self.set_hint(segment, HEADER_BYTES))
-    }
-
-    fn set_hint(&mut self, segment: &Segment, offset: usize) -> (Arc<AppendBuf>, usize) {
-        let buffer = Arc::downgrade(&segment.buffer);
-        self.hint = Some(Hint { buffer, number: segment.number, offset });
-        (Arc::clone(&segment.buffer), offset)
-    }
-}
-
-/// The offset of the first record after a position, searched from the record at `begin` on. This reads one
-/// record header after the other, but is needed only for a cursor that starts or jumps, or whose segment was
-/// cleaned away.
-fn offset_after(buffer: &Arc<AppendBuf>, begin: usize, after: Position) -> Option<usize> {
-    let (mut offset, len) = (begin, buffer.len());
-    while offset < len {
-        let (position, length) = records::peek(&buffer.bytes()[offset..]);
-        if position > after {
-            return Some(offset);
-        }
-        offset += length;
-    }
-    None
-}
 
 /// The segment that is growing.
 struct Active {
@@ -277,7 +196,7 @@ impl Log {
         self.bytes_total += length as u64;
         self.end = position;
         self.dead[active.number as usize].update_surplus += if is_update { 1 } else { -1 };
-        Addr::new(active.number, offset)
+        Addr::new(active.number, offset, length)
     }
 
     /// True if there is a growing segment and the change does not fit into it.
@@ -310,7 +229,7 @@ impl Log {
             }
             Some(_) | None => {
                 self.dead.push(Dead::default());
-                u32::try_from(self.dead.len() - 1).expect("fewer than 2^32 segments")
+                i32::try_from(self.dead.len() - 1).expect("fewer than 2^31 segments").cast_unsigned()
             }
         };
         self.directory.set(number, Arc::clone(buffer));

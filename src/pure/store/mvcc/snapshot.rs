@@ -8,9 +8,9 @@
 use etchd_stdx::types::Revision;
 use etchd_stdx::work::{Step, Work};
 
+use super::cursor::LogCursor;
 use super::hash::is_that;
 use super::records::RecordRef;
-use super::segments::LogCursor;
 use super::view::KvView;
 
 /// A walk over the records of a snapshot. Its compact revision has to stay a floor of cleaning while it runs.
@@ -47,7 +47,7 @@ impl SnapshotWalk {
         assert!(self.revision <= view.revision(), "a walk goes on with newer views only");
         while !work.is_spent() {
             work.charge(1);
-            let record = view.next_until(&mut self.cursor, self.revision);
+            let Step::Done(record) = view.next_until(&mut self.cursor, self.revision, work) else { break };
             if record.as_ref().is_none_or(|record| self.is_kept(view, record)) {
                 return Step::Done(record);
             }

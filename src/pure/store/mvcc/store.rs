@@ -7,7 +7,7 @@
 
 use std::sync::Arc;
 
-use etchd_stdx::append::PageSource;
+use etchd_stdx::append::{AppendBuf, PageSource};
 use etchd_stdx::limits;
 use etchd_stdx::pool::Allocate;
 use etchd_stdx::prefetch;
@@ -15,13 +15,14 @@ use etchd_stdx::types::{LeaseId, Revision};
 use etchd_stdx::work::Work;
 
 use super::clean::Cleaner;
+use super::cursor::LogCursor;
 use super::holds::Holds;
 use super::index::{From, Index};
 use super::keys::{KeyHash, Keys};
 use super::load::{Cut, Marks};
 use super::page_counts::Pages;
 use super::records::{Change, RecordRef};
-use super::segments::{Log, LogCursor};
+use super::segments::Log;
 use super::versions::{EntryRef, Garbage};
 use super::view::KvView;
 use super::{Addr, Bytes, KeyRange, Version, range};
@@ -158,10 +159,10 @@ impl Store {
     }
 
     /// Looks up the keys of the next records of a walk, up to a revision. Returns the number of these
-    /// records.
+    /// records. It stops at those that lie in files.
     pub(super) fn look_up_records(&self, cursor: &LogCursor, revision: Revision) -> usize {
         let mut cursor = cursor.clone();
-        let next = || cursor.next(&self.log.table, self.log.end, revision).map(|(_, record)| record);
+        let next = || cursor.next_in_memory(&self.log.table, self.log.end, revision);
         let records: Vec<RecordRef> = std::iter::from_fn(next).take(LOOK_AHEAD).collect();
         self.look_up(records.iter().map(RecordRef::key), false);
         records.len()
@@ -320,7 +321,7 @@ impl Store {
             compact_revision: self.compact_revision,
             cleaned_revision: self.cleaner.cleaned(),
             next_file: self.log.next_file(),
-            keys: self.index.len() as u64,
+            keys: self.known_keys(),
         };
         Cut { marks, segments }
     }
@@ -346,6 +347,21 @@ impl Store {
     /// The bytes of records that a checkpoint has to write at least.
     pub fn unwritten_bytes(&self, has_file: impl Fn(u64) -> bool) -> u64 {
         self.log.unwritten_bytes(has_file)
+    }
+
+    /// The number of the file and the content of each segment, oldest first.
+    pub fn segments(&self) -> impl Iterator<Item = (u64, &Arc<AppendBuf>)> {
+        self.log.table.iter().map(|(_, segment)| (segment.file, &segment.buffer))
+    }
+
+    /// The number of the next segment's file.
+    pub fn next_file(&self) -> u64 {
+        self.log.next_file()
+    }
+
+    /// The number of keys in the index, which include deleted ones until they are compacted.
+    pub fn known_keys(&self) -> u64 {
+        self.index.len() as u64
     }
 
     /// The floor up to which cleaning is complete, -1 if there was no compaction.

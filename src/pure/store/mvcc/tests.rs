@@ -1,5 +1,7 @@
 //! Compares the key space with the numbers of a real etcd and with a plain model, also with several threads.
 
+mod files;
+
 use std::collections::BTreeMap;
 
 use super::*;
@@ -300,6 +302,7 @@ fn random_query(prng: &mut Prng, low: Revision, high: Revision) -> RangeQuery {
         revision: if prng.chance(1, 3) { high } else { low + prng.below((high - low) as u64 + 1) as i64 },
         limit: if prng.chance(1, 2) { prng.below(6) as i64 - 1 } else { 0 },
         count_only: prng.chance(1, 8),
+        reads: Reads::Nothing,
         sort_order: [O::None, O::None, O::Ascend, O::Descend][prng.below(4) as usize],
         sort_target: [T::Key, T::Key, T::Version, T::Create, T::Mod, T::Value][prng.below(6) as usize],
         min_mod_revision: bound(prng),

@@ -9,12 +9,14 @@ use std::sync::Arc;
 use etchd_stdx::append::{AppendBuf, Directory};
 use etchd_stdx::prefetch;
 use etchd_stdx::types::Revision;
+use etchd_stdx::work::{Step, Work};
 
+use super::cursor::LogCursor;
 use super::holds::Hold;
 use super::index::IndexView;
 use super::page_counts::Pages;
 use super::records::RecordRef;
-use super::segments::{self, LogCursor, Position, Table};
+use super::segments::{self, Position, Table};
 use super::store::{LOOK_AHEAD, PREFETCH_KEYS_MIN};
 use super::versions::Entry;
 use super::{Addr, Version};
@@ -151,13 +153,34 @@ impl KvView {
     /// The next record after the cursor, in revision order, up to `self.revision()`. The cursor holds a
     /// position in the order of revisions, not an address, so cleaning may go on in the meantime. It also
     /// remembers where the record lies, so that the next call takes O(1).
+    #[inline]
+    pub fn step_record(&self, cursor: &mut LogCursor, work: &mut Work) -> Step<Option<RecordRef>> {
+        self.next_until(cursor, self.revision, work)
+    }
+
+    /// Does what [`KvView::step_record`] does, in one piece. The calling thread waits for a record that lies in a file.
     pub fn next_record(&self, cursor: &mut LogCursor) -> Option<RecordRef> {
-        self.next_until(cursor, self.revision)
+        loop {
+            if let Step::Done(record) = self.step_record(cursor, &mut Work::new(u32::MAX)) {
+                return record;
+            }
+        }
     }
 
     /// The next record after the cursor, if its main revision is at most `revision`.
-    pub(super) fn next_until(&self, cursor: &mut LogCursor, revision: Revision) -> Option<RecordRef> {
-        cursor.next(&self.table, self.end, revision).map(|(_, record)| record)
+    #[inline]
+    pub(super) fn next_until(
+        &self,
+        cursor: &mut LogCursor,
+        revision: Revision,
+        work: &mut Work,
+    ) -> Step<Option<RecordRef>> {
+        cursor.next(&self.table, self.end, revision, work).map(|next| next.map(|(_, record)| record))
+    }
+
+    /// True if some records lie in files. The time grows with the number of segments.
+    pub fn has_files(&self) -> bool {
+        self.table.iter().any(|(_, segment)| segment.buffer.is_in_file())
     }
 
     /// The newest version of `key` before the revision `main`. `None` if the key did not exist or was deleted

@@ -88,6 +88,43 @@ impl DeadRecords {
         &self.bits
     }
 
+    /// Returns the marks as a list, which is shorter than the bits where records are long. For each mark it has the number of
+    /// unmarked pieces before it, as a varint.
+    pub fn to_list(&self) -> Vec<u8> {
+        let (mut list, mut next) = (Vec::new(), 0);
+        for (at, bytes) in self.bits.chunks(8).enumerate() {
+            let whole = bytes.first_chunk().map(|whole| u64::from_le_bytes(*whole));
+            let mut word =
+                whole.unwrap_or_else(|| bytes.iter().rfold(0, |word, byte| word << 8 | u64::from(*byte)));
+            while word != 0 {
+                let piece = 64 * at + word.trailing_zeros() as usize;
+                let mut gap = piece - std::mem::replace(&mut next, piece + 1);
+                while gap >= 0x80 {
+                    list.push(gap as u8 | 0x80);
+                    gap >>= 7;
+                }
+                list.push(gap as u8);
+                word &= word - 1;
+            }
+        }
+        list
+    }
+
+    /// Reads such a list. Returns `None` if it is cut, or marks something beyond a segment of `segment_bytes`.
+    pub fn from_list(list: &[u8], segment_bytes: u32) -> Option<DeadRecords> {
+        let (mut dead, mut offset, mut shift) = (DeadRecords::default(), HEADER_BYTES, 0);
+        for byte in list {
+            offset += usize::from(byte & 0x7f).checked_shl(shift).filter(|_| shift <= 28)? * RECORD_BYTES_MIN;
+            (offset < segment_bytes as usize).then_some(())?;
+            shift += 7;
+            if byte & 0x80 == 0 {
+                dead.mark(offset);
+                (offset, shift) = (offset + RECORD_BYTES_MIN, 0);
+            }
+        }
+        (shift == 0).then_some(dead)
+    }
+
     /// Marks the record that begins at `offset`.
     pub fn mark(&mut self, offset: usize) {
         let (byte, bit) = DeadRecords::place(offset);
@@ -129,6 +166,27 @@ mod tests {
         let crc = crc_of(&newer);
         newer[12..16].copy_from_slice(&crc.to_le_bytes());
         assert_eq!(check_header(&newer, 7), Err(HeaderError::OtherVersion(2)));
+    }
+
+    #[test]
+    fn a_list_has_the_same_marks_and_any_bytes_are_safe_to_read() {
+        let mut prng = etchd_stdx::prng::Prng::new(37);
+        for _ in 0..500 {
+            let (mut dead, mut offset, longest) = (DeadRecords::default(), HEADER_BYTES, 1 << prng.below(20));
+            for _ in 0..prng.below(50) {
+                if prng.chance(1, 2) {
+                    dead.mark(offset);
+                }
+                offset += RECORD_BYTES_MIN + prng.below(longest) as usize;
+            }
+            let (mut list, bytes) = (dead.to_list(), offset as u32);
+            assert_eq!(DeadRecords::from_list(&list, bytes), Some(dead));
+            list.iter_mut().filter(|_| prng.chance(1, 4)).for_each(|byte| *byte = !*byte);
+            let read = DeadRecords::from_list(&list, bytes).unwrap_or_default();
+            assert!(read.as_bytes().len() <= offset / RECORD_BYTES_MIN / 8 + 1);
+        }
+        assert_eq!(DeadRecords::from_list(&[0x80], u32::MAX), None);
+        assert_eq!(DeadRecords::from_list(&[0x80; 9], u32::MAX), None);
     }
 
     #[test]

@@ -7,6 +7,7 @@
 //!
 //! Some metrics are gauges although their names end in `_total`, because etcd defines them so.
 
+mod memory;
 mod peers;
 mod process;
 mod shards;
@@ -137,6 +138,7 @@ pub fn render(now: &Sources, process: Option<&Process>) -> String {
     server(&mut families, now);
     peers::add(&mut families, now);
     storage(&mut families, now);
+    memory::add(&mut families, now);
     debugging(&mut families, now);
     calls(&mut families, now);
     health(&mut families, &now.shards.health);

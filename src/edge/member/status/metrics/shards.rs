@@ -42,6 +42,8 @@ pub struct ShardCounts {
     pub health: HealthCounters,
     /// The lengths of the turns of the loop.
     pub turn_seconds: Histogram,
+    /// The times that the cores have waited for the disk because they touched a page that was not in memory.
+    pub major_faults: u64,
 }
 
 impl ShardCounts {
@@ -64,6 +66,7 @@ impl ShardCounts {
             health: HealthCounters::default(),
             // From 16 us to half a second.
             turn_seconds: Histogram::doubling(0.001 / 64.0, 16),
+            major_faults: 0,
         }
     }
 
@@ -98,5 +101,6 @@ impl ShardCounts {
         self.watch.add(&other.watch);
         self.health.add(&other.health);
         self.turn_seconds.merge(&other.turn_seconds);
+        self.major_faults += other.major_faults;
     }
 }

@@ -30,10 +30,12 @@ use crate::os::buffer::AlignedBuffer;
 use crate::os::clock::Clock;
 use crate::os::system::{self, Readiness};
 use crate::reactor::credentials::CredentialJobs;
+use crate::reactor::fetches::Fetches;
 use crate::reactor::host::{Fault, HostIo, HostOptions};
 use crate::reactor::wake::LoopWake;
 use etchd_state::credentials::CredentialJob;
 use etchd_state::usage::ProcessorWaits;
+use etchd_stdx::fetch::Fetch;
 use etchd_stdx::limits::shard::READINESS_PER_TURN;
 use etchd_stdx::time::Monotonic;
 use etchd_store::files::{FileJob, JobToken};
@@ -46,6 +48,7 @@ pub struct Epoll {
     sockets: Sockets,
     log: Option<LogThread>,
     credentials: CredentialJobs,
+    fetches: Fetches,
     dialler: Dialler,
     wake: Arc<LoopWake>,
     now: Monotonic,
@@ -73,6 +76,7 @@ impl Epoll {
             sockets: Sockets::new(options.receive_buffers, options.receive_buffer_bytes),
             log,
             credentials: CredentialJobs::new(wake.nudger()),
+            fetches: Fetches::new(wake.nudger()),
             dialler: Dialler::new(wake.nudger()),
             wake,
             now: Clock.now(),
@@ -273,6 +277,10 @@ impl LogIo for Epoll {
 }
 
 impl FileIo for Epoll {
+    fn fetch(&mut self, fetch: Fetch) {
+        self.fetches.ask(fetch);
+    }
+
     fn file_job(&mut self, token: JobToken, job: FileJob) {
         let log = self.log.as_mut().expect("files belong to the core with the log");
         log.writes().file_job(token, job);

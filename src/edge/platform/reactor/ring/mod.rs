@@ -46,10 +46,12 @@ use crate::os::buffer::{AlignedBuffer, Block};
 use crate::os::clock::Clock;
 use crate::os::system;
 use crate::reactor::credentials::CredentialJobs;
+use crate::reactor::fetches::Fetches;
 use crate::reactor::host::{HostIo, HostOptions, Operation};
 use crate::reactor::wake::LoopWake;
 use etchd_state::credentials::CredentialJob;
 use etchd_state::usage::ProcessorWaits;
+use etchd_stdx::fetch::Fetch;
 use etchd_stdx::limits;
 use etchd_stdx::slab::Slab;
 use etchd_stdx::time::Monotonic;
@@ -62,6 +64,7 @@ pub struct Ring {
     sockets: Sockets,
     log: Option<LogWriter>,
     credentials: CredentialJobs,
+    fetches: Fetches,
     dialler: Dialler,
     wake: Arc<LoopWake>,
     /// The kernel writes the eventfd's count here. Nothing reads it.
@@ -108,6 +111,7 @@ impl Ring {
             sockets,
             log,
             credentials: CredentialJobs::new(wake.nudger()),
+            fetches: Fetches::new(wake.nudger()),
             dialler: Dialler::new(wake.nudger()),
             wake,
             wake_count: Block::new(1),
@@ -353,6 +357,10 @@ impl LogIo for Ring {
 }
 
 impl FileIo for Ring {
+    fn fetch(&mut self, fetch: Fetch) {
+        self.fetches.ask(fetch);
+    }
+
     fn file_job(&mut self, token: JobToken, job: FileJob) {
         let log = self.log.as_mut().expect("files belong to the core with the log");
         log.writes().file_job(token, job);

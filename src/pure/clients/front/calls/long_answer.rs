@@ -1,6 +1,7 @@
-//! A long answer of a range or a transaction, which is made part by part.
+//! An answer that is made part by part, because it is long or because its records have to be fetched from files.
 
-use etchd_state::api::responses::{Body, LongList, LongTxn, RangeResponse, TxnResponse};
+use etchd_state::api::responses::{Body, LongList, LongTxn, RangeResponse, Required, TxnResponse, Unsent};
+use etchd_stdx::limits::response::PART_BYTES;
 use etchd_stdx::work::Work;
 use etchd_store::mvcc::RecordRef;
 
@@ -14,11 +15,15 @@ pub struct LongAnswer {
     kept_bytes: usize,
     /// The session knows the message's length, and a part of the answer may have been sent.
     pub announced: bool,
+    /// The parts so far, if the message has to be passed to the session as a whole.
+    gathered: Option<Body>,
+    required: Required,
 }
 
 enum Message {
     Range(LongRange),
     Txn(LongTxn),
+    Encoded(Unsent),
 }
 
 impl LongAnswer {
@@ -33,8 +38,32 @@ impl LongAnswer {
         LongAnswer::new(Message::Txn(txn), kept_bytes)
     }
 
+    /// An answer that is encoded, but for the records that it refers to.
+    pub fn of_body(body: Body) -> LongAnswer {
+        let (length, unsent) = (Some(body.message_len()), Unsent::new(body));
+        let kept_bytes = unsent.kept_bytes();
+        LongAnswer { length, ..LongAnswer::new(Message::Encoded(unsent), kept_bytes) }
+    }
+
     fn new(message: Message, kept_bytes: usize) -> LongAnswer {
-        LongAnswer { message, length: None, kept_bytes, announced: false }
+        LongAnswer {
+            message,
+            length: None,
+            kept_bytes,
+            announced: false,
+            gathered: None,
+            required: Required::default(),
+        }
+    }
+
+    /// True if the answer is a single part, and is here only for records in files.
+    pub fn is_short(&self) -> bool {
+        matches!(self.message, Message::Encoded(_)) && self.length.is_some_and(|length| length <= PART_BYTES)
+    }
+
+    /// Has the next records required again, because the kernel may take them back while the answer waits for its client.
+    pub fn pause(&mut self) {
+        self.required = Required::default();
     }
 
     /// Measures the message. This has to be done before its first part is made. Returns the number of bytes,
@@ -44,6 +73,7 @@ impl LongAnswer {
             self.length = match &mut self.message {
                 Message::Range(range) => range.measure(work),
                 Message::Txn(txn) => txn.measure(work),
+                Message::Encoded(_) => unreachable!("its length is known from the start"),
             };
         }
         self.length
@@ -56,16 +86,23 @@ impl LongAnswer {
     /// Appends about `bytes_max` bytes of the message to `body`. Returns true if they are the last ones.
     pub fn fill(&mut self, body: &mut Body, bytes_max: usize, work: &mut Work) -> bool {
         match &mut self.message {
-            Message::Range(range) => range.fill(body, bytes_max, work),
-            Message::Txn(txn) => txn.fill(body, bytes_max, work),
+            Message::Range(range) => range.fill(body, bytes_max, &mut self.required, work),
+            Message::Txn(txn) => txn.fill(body, bytes_max, &mut self.required, work),
+            Message::Encoded(unsent) => unsent.fill(body, bytes_max, &mut self.required, work),
         }
     }
 
-    /// The whole message, which must have been measured.
-    pub fn whole(&mut self) -> Body {
-        let mut body = Body::new(0);
-        while !self.fill(&mut body, usize::MAX, &mut Work::new(u32::MAX)) {}
-        body
+    /// True once [`LongAnswer::gather`] was called.
+    pub fn is_gathering(&self) -> bool {
+        self.gathered.is_some()
+    }
+
+    /// Makes a further part of a message that was measured, and returns the message when it is whole.
+    pub fn gather(&mut self, work: &mut Work) -> Option<Body> {
+        let mut body = self.gathered.take().unwrap_or_else(|| Body::new(0));
+        let is_whole = self.fill(&mut body, usize::MAX, work);
+        self.gathered = Some(body);
+        self.gathered.take_if(|_| is_whole)
     }
 }
 
@@ -84,11 +121,11 @@ impl LongRange {
         self.list.measure(work).then(|| self.list.range.encoded_len() + self.list.bytes)
     }
 
-    fn fill(&mut self, body: &mut Body, bytes_max: usize, work: &mut Work) -> bool {
+    fn fill(&mut self, body: &mut Body, bytes_max: usize, required: &mut Required, work: &mut Work) -> bool {
         if !std::mem::replace(&mut self.begun, true) {
             self.list.range.encode_head(body);
         }
-        let is_over = self.list.fill(body, bytes_max, work);
+        let is_over = self.list.fill(body, bytes_max, required, work);
         if is_over {
             self.list.range.encode_tail(body);
         }

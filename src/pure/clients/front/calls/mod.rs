@@ -7,6 +7,7 @@
 //! Not here: what a call does (`services`), and when it goes on (`run`, `reads`).
 
 pub mod early_reads;
+mod fetches;
 pub mod login;
 pub mod long_answer;
 pub mod range_stream;
@@ -16,6 +17,7 @@ use std::collections::VecDeque;
 
 use bytes::Bytes;
 
+use fetches::Fetches;
 use login::{Login, NewPassword};
 use long_answer::LongAnswer;
 use range_stream::StreamRead;
@@ -34,15 +36,27 @@ use etchd_state::api::responses::Values;
 use etchd_state::api::rpcs::Rpc;
 use etchd_state::apply::TxnRun;
 use etchd_state::usage::SizeWalk;
+use etchd_stdx::fetch::Fetch;
 use etchd_stdx::limits::account::LONG_ANSWERS_MAX;
 use etchd_stdx::slab::{Key, Slab};
 use etchd_stdx::time::Monotonic;
 use etchd_stdx::turns::Turns;
 use etchd_stdx::types::{LeaseId, Revision};
+use etchd_stdx::work::Work;
 use etchd_store::mvcc::{HashWalk, RangeWalk};
 
 /// The bytes of a call's entries in tables and of its state, without what the state refers to.
 const CALL_BYTES: usize = 512;
+
+/// A bug of reads that wait for records in files, which a test injects.
+#[cfg(any(test, feature = "testing"))]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum FetchBug {
+    /// M35: such a read has no floor.
+    NoFloor,
+    /// M36: a read does not go on after its fetch.
+    LostWake,
+}
 
 /// The calls of all clients of the shard.
 #[derive(Default)]
@@ -50,6 +64,10 @@ pub struct Calls {
     all: Slab<Call>,
     /// Long reads that wait for a slice. Clients take turns. Each has one turn for its lists of keys, and one for the rest.
     reading: Turns<(ClientKey, bool), VecDeque<Key>>,
+    /// Reads that wait for records in files.
+    fetches: Fetches,
+    #[cfg(any(test, feature = "testing"))]
+    pub fetch_bug: Option<FetchBug>,
     /// The floors of snapshots, whether these are read or wait for their clients.
     pub snapshot_floors: Floors,
 }
@@ -88,6 +106,35 @@ impl Calls {
         }
     }
 
+    /// Puts a read aside until its records were fetched.
+    pub fn fetch_for(&mut self, key: Key, fetch: Fetch) {
+        let call = self.all.get(key).expect("the call was just kept");
+        let has_floor = call.floor().is_some();
+        #[cfg(any(test, feature = "testing"))]
+        let has_floor = has_floor && self.fetch_bug != Some(FetchBug::NoFloor);
+        self.fetches.add(call.origin.client, key, has_floor, fetch);
+    }
+
+    /// The next fetch that may begin.
+    #[inline]
+    pub fn poll_fetch(&mut self) -> Option<Fetch> {
+        self.fetches.poll(|key| self.all.get(key).is_some())
+    }
+
+    /// Takes the next short answer whose records were fetched. Other reads go back into the queue for slices.
+    #[inline]
+    pub fn take_fetched(&mut self) -> Option<Call> {
+        while let Some(key) = self.fetches.take_done() {
+            match self.all.get(key).map(|call| &call.state) {
+                #[cfg(any(test, feature = "testing"))]
+                _ if self.fetch_bug == Some(FetchBug::LostWake) => {}
+                Some(State::Answering(answer)) if answer.is_short() => return self.all.remove(key),
+                _ => self.read_in_turn(key),
+            }
+        }
+        None
+    }
+
     /// The read that gets the next slice, of those that `may_read`. That gets the client, and whether the read lists keys. The
     /// call may have ended.
     pub fn next_to_read(&mut self, may_read: impl Fn((ClientKey, bool)) -> bool) -> Option<Key> {
@@ -106,7 +153,8 @@ impl Calls {
 
     /// The lowest revision that reads need.
     pub fn floor(&self) -> Option<Revision> {
-        let reads = self.reading.values().filter_map(|key| self.get(*key)).filter_map(Call::floor);
+        let reads = self.reading.values().chain(self.fetches.with_floor());
+        let reads = reads.filter_map(|key| self.get(*key)).filter_map(Call::floor);
         reads.chain(self.snapshot_floors.least()).min()
     }
 }
@@ -185,7 +233,7 @@ pub enum State {
     Renewal { lease: LeaseId, of: Key, header: ResponseHeader },
     /// Walks a range.
     Range { walk: Box<RangeWalk>, values: Values, revision: Revision },
-    /// The call sends the long answer of a range or a transaction, which needs no floor.
+    /// The call sends an answer that is long or has records in files. It needs no floor.
     Answering(Box<LongAnswer>),
     /// Runs a read-only transaction at one revision.
     Txn { run: Box<TxnRun>, revision: Revision, compact_revision: Revision },
@@ -220,8 +268,21 @@ pub enum Slice {
     More,
     /// The client has to read what it was sent before the read can go on.
     NoRoom,
+    /// The read goes on when these records were fetched.
+    Fetch(Fetch),
     /// The call is answered.
     Done,
+}
+
+impl Slice {
+    /// Takes the fetch that the slice has ended with, if there is one.
+    #[inline]
+    pub fn or_fetch(self, work: &mut Work) -> Slice {
+        match self {
+            Slice::More => work.take_fetch().map_or(Slice::More, Slice::Fetch),
+            other => other,
+        }
+    }
 }
 
 impl State {

@@ -5,7 +5,7 @@ use etchd_state::api::responses::{RangeResponse, ResponseHeader, Values};
 use etchd_state::apply::range_query;
 use etchd_stdx::types::Revision;
 use etchd_stdx::work::{Step, Work};
-use etchd_store::mvcc::{KvView, RangeResult, RangeWalk, SortTarget};
+use etchd_store::mvcc::{KvView, RangeResult, RangeWalk, RecordRef, SortTarget, require_some};
 
 /// Records of the first message of a RangeStream, as in etcd 3.7.
 const FIRST_CHUNK_RECORDS: i64 = 10;
@@ -19,6 +19,8 @@ pub struct StreamRead {
     header_revision: Revision,
     /// The chunk that is being read.
     walk: Option<Box<RangeWalk>>,
+    /// What that walk has found, while it is fetched, and the number of its records that were required.
+    found: Option<(RangeResult, usize)>,
     /// True if the chunks are in the order of keys, whatever `sort_target` the request has.
     is_in_key_order: bool,
     /// The most records of the chunk that is being read.
@@ -50,6 +52,7 @@ impl StreamRead {
             revision,
             header_revision,
             walk: None,
+            found: None,
             is_in_key_order: false,
             chunk_max: FIRST_CHUNK_RECORDS,
             sent: 0,
@@ -74,7 +77,8 @@ impl StreamRead {
 
     /// The bytes of the records in the current chunk.
     pub fn kept_bytes(&self) -> usize {
-        self.walk.as_ref().map_or(0, |walk| walk.kept_bytes())
+        let found = self.found.as_ref().map_or(0, |(found, _)| size_of_val(&found.records[..]));
+        found + self.walk.as_ref().map_or(0, |walk| walk.kept_bytes())
     }
 
     #[cfg(test)]
@@ -90,18 +94,33 @@ impl StreamRead {
     /// Continues until a chunk is complete. After the chunk was encoded, [`StreamRead::adapt`] has to be
     /// called with its size.
     pub fn step(&mut self, view: &KvView, header: ResponseHeader, work: &mut Work) -> Step<Chunk> {
-        let Step::Done(found) = self.walk().step(view, work) else { return Step::More };
-        if self.begin_in_key_order(&found) {
-            return Step::More;
+        let (found, mut required) = match self.found.take() {
+            Some(found) => found,
+            None => match self.walk(view).step(view, work) {
+                Step::Done(found) if !self.begin_in_key_order(&found) => (found, 0),
+                Step::Done(_) | Step::More => return Step::More,
+            },
+        };
+        while let Some(unread) = found.records[required..].iter().position(RecordRef::is_unread) {
+            required += unread + require_some(found.records[required + unread..].iter(), work);
+            if work.must_fetch() {
+                self.found = Some((found, required));
+                return Step::More;
+            }
         }
+        found.records.iter().for_each(RecordRef::check);
         Step::Done(self.advance(found, header))
     }
 
-    fn walk(&mut self) -> &mut RangeWalk {
-        // etcd sends everything at once when the limit is negative.
+    fn walk(&mut self, view: &KvView) -> &mut RangeWalk {
+        // etcd sends everything at once when the limit is negative. Records in files may not all fit into memory.
         let limit = match self.left() {
             Some(left) => left.min(self.chunk_max),
-            None if self.request.limit < 0 => 0,
+            None if self.request.limit < 0
+                && (self.request.sort_target != 0 || self.sent == 0 && !view.has_files()) =>
+            {
+                0
+            }
             None => self.chunk_max,
         };
         let (request, revision, is_in_key_order) = (&self.request, self.revision, self.is_in_key_order);

@@ -13,7 +13,7 @@ use etchd_protocol::session::Meta;
 use etchd_state::api::requests::{Compare, CompareOperand, RequestOp, TxnRequest};
 use etchd_stdx::types::{LeaseId, Revision};
 use etchd_stdx::work::{Step, Work};
-use etchd_store::mvcc::{KeyRange, KvView, RangeQuery, RangeWalk, SortOrder, SortTarget};
+use etchd_store::mvcc::{KeyRange, KvView, RangeQuery, RangeWalk, Reads, SortOrder, SortTarget};
 
 /// The numbers on the wire for what a compare looks at.
 pub mod target {
@@ -122,6 +122,7 @@ impl Contender {
                 sort_order: SortOrder::Descend,
                 sort_target: SortTarget::Create,
                 max_create_revision: self.created - 1,
+                reads: Reads::Keys,
                 ..RangeQuery::plain(keys_of(&self.name), view.revision())
             }))
         });

@@ -6,7 +6,7 @@ use super::contender::keys_of;
 use crate::watch::StreamKey;
 use etchd_stdx::types::Revision;
 use etchd_stdx::work::{Step, Work};
-use etchd_store::mvcc::{KvView, RangeQuery, RangeWalk, RecordRef, SortOrder, SortTarget};
+use etchd_store::mvcc::{KvView, RangeQuery, RangeWalk, Reads, RecordRef, SortOrder, SortTarget};
 
 /// A client that wants to know who leads, now or from now on.
 pub struct Observer {
@@ -40,6 +40,7 @@ impl Observer {
                 limit: 1,
                 sort_order: SortOrder::Ascend,
                 sort_target: SortTarget::Create,
+                reads: Reads::Values,
                 ..RangeQuery::plain(keys_of(&self.name), view.revision())
             }))
         });

@@ -14,7 +14,7 @@ use bytes::Bytes;
 use etchd_stdx::limits::locks::{LINE_BYTES_MAX, LISTED_KEYS_MAX};
 use etchd_stdx::types::Revision;
 use etchd_stdx::work::{Step, Work};
-use etchd_store::mvcc::{KeyRange, KvView, LogCursor, RangeQuery, RangeWalk, RecordRef};
+use etchd_store::mvcc::{KeyRange, KvView, LogCursor, RangeQuery, RangeWalk, Reads, RecordRef};
 
 /// The bytes that a key takes in a line besides its own.
 const ENTRY_BYTES: usize = 96;
@@ -181,7 +181,11 @@ impl Line {
             keys: Keys::default(),
         });
         let rest = KeyRange::Between(listing.from.clone(), prefix_end(name).into());
-        let query = RangeQuery { limit: LISTED_KEYS_MAX as i64, ..RangeQuery::plain(rest, view.revision()) };
+        let query = RangeQuery {
+            limit: LISTED_KEYS_MAX as i64,
+            reads: Reads::Keys,
+            ..RangeQuery::plain(rest, view.revision())
+        };
         let mut page = Work::new(u32::MAX);
         let Step::Done(found) = RangeWalk::new(query).step(view, &mut page) else { return Ok(()) };
         work.charge(page.used());

@@ -61,7 +61,7 @@ fn get_key(request: &mut Request<'_>, key: &[u8]) -> HandlerResult {
         RangeResponse { header, records: Vec::new(), values: Values::Included, more: false, count };
     let mut body = Body::with_capacity(0, capacity_for(record.as_slice()));
     response.encode_with(record.as_slice(), &mut body);
-    admitted.answer_body(body);
+    answer_records(&mut admitted, body);
     Ok(admitted.leave())
 }
 
@@ -138,7 +138,24 @@ pub fn read_answer(to: &mut Responder<'_>, call: &mut Call, work: &mut Work) -> 
 fn answer_range(to: &mut Responder<'_>, response: &RangeResponse) {
     let mut body = Body::with_capacity(0, capacity_for(&response.records));
     response.encode(&mut body);
-    to.answer_body(body);
+    answer_records(to, body);
+}
+
+/// Sends an answer that may have records in files. If they are not in memory, a call waits for them.
+#[inline]
+fn answer_records(to: &mut Responder<'_>, body: Body) {
+    if body.has_unread() { answer_from_files(to, body) } else { to.answer_body(body) }
+}
+
+#[cold]
+fn answer_from_files(to: &mut Responder<'_>, body: Body) {
+    let (mut answer, mut work) = (LongAnswer::of_body(body), Work::fetching(limits::slice::READ_BEGIN_UNITS));
+    let slice = send_answer(to, &mut answer, &mut work).or_fetch(&mut work);
+    to.context.scheduler.work.charge(work.used());
+    if !matches!(slice, Slice::Done) {
+        let call = Call::new(to.origin, State::Answering(Box::new(answer)));
+        to.scope().keep_read(call, slice);
+    }
 }
 
 /// Sends parts of a long answer for as long as the client has room.
@@ -146,8 +163,10 @@ fn send_answer(to: &mut Responder<'_>, answer: &mut LongAnswer, work: &mut Work)
     let Some(length) = answer.measure(work) else { return Slice::More };
     let stream = to.origin.stream;
     if !answer.announced {
-        if !to.connection.session.begin_message(stream, length) {
-            to.answer_body(answer.whole());
+        if answer.is_short() || answer.is_gathering() || !to.connection.session.begin_message(stream, length)
+        {
+            let Some(body) = answer.gather(work) else { return Slice::More };
+            to.answer_body(body);
             return Slice::Done;
         }
         answer.announced = true;
@@ -155,12 +174,15 @@ fn send_answer(to: &mut Responder<'_>, answer: &mut LongAnswer, work: &mut Work)
     loop {
         let room = to.connection.session.stream_room(stream);
         if room == 0 {
+            answer.pause();
             return to.wait_for_room();
         }
         let part = room.min(limits::response::PART_BYTES);
         let mut body = Body::with_capacity(0, part);
         let is_last = answer.fill(&mut body, part, work);
-        to.append_body(body);
+        if body.message_len() > 0 {
+            to.append_body(body);
+        }
         if is_last {
             to.record_answer(0);
             to.connection.session.send_status(stream, Status::OK.code, "");
@@ -175,7 +197,7 @@ fn send_answer(to: &mut Responder<'_>, answer: &mut LongAnswer, work: &mut Work)
 /// The capacity for a response with these records. Large records are not copied.
 fn capacity_for(records: &[RecordRef]) -> usize {
     let copied = |bytes: usize| if bytes <= limits::response::RECORD_COPIED_BYTES_MAX { bytes } else { 0 };
-    SMALL_BYTES + records.iter().map(|record| 8 + copied(record.kv_bytes().len())).sum::<usize>()
+    SMALL_BYTES + records.iter().map(|record| 8 + copied(record.kv_len())).sum::<usize>()
 }
 
 pub fn range_stream(request: &mut Request<'_>) -> HandlerResult {
@@ -235,7 +257,7 @@ pub fn answer_put(to: &mut Responder<'_>, revision: Revision, previous: Option<R
     }
     let mut body = Body::new(0);
     PutResponse { header, prev_kv: previous }.encode(&mut body);
-    to.answer_body(body);
+    answer_records(to, body);
 }
 
 pub fn delete_range(request: &mut Request<'_>) -> HandlerResult {
@@ -254,7 +276,7 @@ pub fn answer_delete_range(
 ) {
     let mut body = Body::new(0);
     DeleteRangeResponse { header: to.header(revision), deleted, prev_kvs: previous }.encode(&mut body);
-    to.answer_body(body);
+    answer_records(to, body);
 }
 
 pub fn txn(request: &mut Request<'_>) -> HandlerResult {
@@ -339,7 +361,7 @@ pub fn answer_txn(to: &mut Responder<'_>, mut response: TxnResponse) {
     if is_long(&response) {
         let state = State::Answering(Box::new(LongAnswer::of_txn(response)));
         let call = Call::new(to.origin, state);
-        to.scope().keep_read(call, &Slice::More);
+        to.scope().keep_read(call, Slice::More);
     } else {
         answer_short_txn(to, &response);
     }
@@ -364,7 +386,7 @@ fn answer_short_txn(to: &mut Responder<'_>, response: &TxnResponse) {
     });
     let mut body = Body::with_capacity(0, SMALL_BYTES + lists.sum::<usize>());
     response.encode(&mut body);
-    to.answer_body(body);
+    answer_records(to, body);
 }
 
 pub fn compact(request: &mut Request<'_>) -> HandlerResult {

@@ -169,7 +169,7 @@ fn answer_outcome(to: &mut Responder<'_>, outcome: Outcome) {
 
 /// Runs a slice of a call that reads. The last slice answers the call.
 pub fn read(to: &mut Responder<'_>, call: &mut Call, work: &mut Work) -> Slice {
-    match &mut call.state {
+    let slice = match &mut call.state {
         State::Range { .. } => kv::read_range(to, call, work),
         State::Txn { .. } => kv::read_txn(to, call, work),
         State::Answering(_) => kv::read_answer(to, call, work),
@@ -197,7 +197,8 @@ pub fn read(to: &mut Responder<'_>, call: &mut Call, work: &mut Work) -> Slice {
         | State::InnerTxn
         | State::Withdrawal(_)
         | State::Health => unreachable!("only reads have slices"),
-    }
+    };
+    slice.or_fetch(work)
 }
 
 /// Continues a contender or an observer that has waited for a turn in which the sequencer takes requests.

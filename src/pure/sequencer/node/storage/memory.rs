@@ -1,4 +1,5 @@
-//! Notices that the data approaches the memory which the process may have, before the kernel kills it.
+//! Notices that the keys approach the memory which the process may have, before the kernel kills it. Records count, too, where they
+//! can't move to files (`eviction`).
 //!
 //! ```text
 //! Enough --less than the margin is left--> Short --less than half of it is left--> Exhausted
@@ -15,7 +16,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use crate::node::memory_use::MemoryUse;
+use crate::node::memory_use::{MemoryUse, StoreUse};
 use etchd_consensus::raft::{Entry, EntryKind};
 use etchd_state::api::requests::{DeleteRangeRequest, Operation, RequestOp, TxnRequest};
 use etchd_state::api::{cost, log_payload};
@@ -42,6 +43,12 @@ enum Level {
 pub(super) struct Memory {
     level: Level,
     last: Option<Measured>,
+    /// True if something has happened that calls for another measurement.
+    pub(super) is_outdated: bool,
+    /// True if it has to be measured again and again, even while nothing is written.
+    pub(super) is_watched: bool,
+    /// True if records that wait for their files have filled half of the margin.
+    is_overrun: bool,
     /// The bytes that are left for deletes, if they are too few to delete all keys.
     room_for_tombstones: Option<u64>,
     /// The last term whose leader has sent entries that were not taken, since the memory is exhausted.
@@ -53,13 +60,17 @@ struct Measured {
     memory: MemoryUse,
     at: Monotonic,
     written: u64,
+    next_file: u64,
 }
 
 impl Memory {
     /// True if a measurement is due. `written` is the sum of the bytes of records and of the log so far.
-    pub(super) fn is_due(&self, written: u64, now: Monotonic) -> bool {
+    pub(super) fn is_due(&self, store: &Store, written: u64, now: Monotonic) -> bool {
         self.last.is_none_or(|last| {
             last.written.abs_diff(written) > last.memory.margin() / MEASUREMENTS_IN_MARGIN
+                || self.is_outdated
+                // Cleaning copies segments, and the sum stays the same.
+                || last.next_file != store.next_file()
                 || self.next_timeout().is_some_and(|at| at <= now)
                 // A delete that was refused writes nothing, and the limit may have been raised for it.
                 || self.room_for_tombstones.is_some() && last.at + INTERVAL <= now
@@ -67,15 +78,26 @@ impl Memory {
     }
 
     pub(super) fn next_timeout(&self) -> Option<Monotonic> {
-        self.last.filter(|_| self.level > Level::Enough).map(|last| last.at + INTERVAL)
+        self.last.filter(|_| self.level > Level::Enough || self.is_watched).map(|last| last.at + INTERVAL)
     }
 
     /// Takes a measurement.
-    pub(super) fn measured(&mut self, memory: MemoryUse, store: &Store, written: u64, now: Monotonic) {
+    pub(super) fn measured(
+        &mut self,
+        memory: MemoryUse,
+        store: &Store,
+        size: StoreUse,
+        written: u64,
+        now: Monotonic,
+    ) {
         let (records, room) = (store.bytes().total, memory.room_for_tombstones());
         let all = store.tombstones_bytes(&KeyRange::From(Bytes::new())).max(records);
         self.room_for_tombstones = (memory.is_due_to(all) && all > room).then_some(room);
-        self.last = Some(Measured { memory, at: now, written });
+        self.is_overrun =
+            memory.is_due_to(records) && memory.limit.saturating_sub(memory.used) < memory.margin() / 2;
+        let memory = memory.least(size);
+        (self.last, self.is_outdated) =
+            (Some(Measured { memory, at: now, written, next_file: store.next_file() }), false);
         let (left, margin) = (memory.limit.saturating_sub(memory.used), memory.margin());
         // A level ends later than it begins, so that it does not change with each request.
         let is_below = |level, bytes| left < bytes + if self.level >= level { margin / 8 } else { 0 };
@@ -108,7 +130,7 @@ impl Memory {
 
     /// True if other members may add nothing either.
     pub(super) fn is_exhausted(&self) -> bool {
-        self.level == Level::Exhausted
+        self.level == Level::Exhausted || self.is_overrun
     }
 }
 

@@ -1,8 +1,8 @@
 //! The disk and the space for data: decides whether something may be written, and what is done when there is
 //! no room.
 //!
-//! Owns: the log's writer, the checkpoints, the reserve on the disk, the quota, the lack of memory, and the cleaning after
-//! compactions.
+//! Owns: the log's writer, the checkpoints, the reserve on the disk, the quota, the lack of memory, the move of
+//! segments to their files, and the cleaning after compactions.
 //! Always true: only [`Storage::may_write`] decides whether a request may be written. A full disk refuses
 //! requests that add data and accepts those that free space. A client that is refused because there is no
 //! room finds the alarm in the next view.
@@ -15,6 +15,7 @@
 
 mod checkpoints;
 mod cleaner;
+mod eviction;
 mod log;
 mod memory;
 mod quota;
@@ -23,6 +24,7 @@ mod scrubber;
 
 use checkpoints::Checkpoints;
 use cleaner::Cleaner;
+use eviction::Eviction;
 use log::Log;
 use memory::Memory;
 use quota::Quota;
@@ -30,7 +32,8 @@ use reserve::Reserve;
 use scrubber::Scrubber;
 
 use super::core::Core;
-use super::memory_use::MemoryUse;
+use super::fatal_error::FatalError;
+use super::memory_use::{MemoryUse, StoreUse};
 use super::messages::{Proposal, Refusal, Reply, Ticket};
 use super::reports::{Disk, Report};
 use super::requests::Waiter;
@@ -55,6 +58,7 @@ pub(super) struct Storage {
     pub(super) cleaner: Cleaner,
     scrubber: Scrubber,
     memory: Memory,
+    eviction: Eviction,
     /// The compact revision up to which all dead records were removed because the memory is short.
     squeezed_to: Option<Revision>,
     /// The full disk of which the operator was last told. The next field is what the last view showed.
@@ -67,6 +71,8 @@ enum MayWrite {
     Yes,
     /// Not yet. The decision is repeated when the cleaner has freed all dead bytes.
     AfterCleaning,
+    /// Not yet. The decision is repeated when a checkpoint has made room in memory.
+    AfterCheckpoint,
     /// No, because the quota is exceeded. The client is told when the alarm was raised.
     OverQuota,
     /// No, because it deletes so many keys that their tombstones need more bytes of memory than are left.
@@ -103,6 +109,7 @@ impl Storage {
             cleaner: Cleaner::new(cleaned_to),
             scrubber: Scrubber::default(),
             memory: Memory::default(),
+            eviction: Eviction::default(),
             squeezed_to: None,
             reported_full: None,
             shown_left_behind: false,
@@ -120,6 +127,9 @@ impl Storage {
                 // The clients of a member that is alone can't go to another one.
                 let refusal = if core.is_alone { Refusal::NoSpace } else { Refusal::NotHere };
                 return MayWrite::Refused(refusal);
+            }
+            if self.eviction.is_crowded {
+                return MayWrite::AfterCheckpoint;
             }
             if self.quota.is_raising {
                 return MayWrite::OverQuota;
@@ -160,15 +170,18 @@ impl Storage {
     }
 
     /// Returns false for a message that has to be dropped, because it would add data while the member stops or the memory is
-    /// exhausted. A leader sends its entries again later. If this member leads and lacks memory, another one takes over.
+    /// crowded or exhausted. A leader sends its entries again later. If this member leads and lacks memory, another one takes over.
     pub(super) fn takes(&mut self, core: &mut Core, message: &Message) -> bool {
         if core.is_stopping && matches!(message.kind, MessageKind::Append | MessageKind::Propose) {
+            return false;
+        }
+        let is_append = message.kind == MessageKind::Append;
+        if is_append && self.eviction.is_crowded && !self.is_disk_full() {
             return false;
         }
         if !self.memory.is_exhausted() {
             return true;
         }
-        let is_append = message.kind == MessageKind::Append;
         // An answer to this leader's probe would bring a whole window of the refused entries again, at each heartbeat.
         if is_append && self.memory.refused_term == Some(message.term) {
             return false;
@@ -198,7 +211,8 @@ impl Storage {
 
     /// True if the memory should be measured now. A member that is alone takes nothing while it starts, which needs more for a moment.
     pub(super) fn wants_memory_measured(&self, core: &Core, now: Monotonic) -> bool {
-        self.memory.is_due(self.written(core), now) && (core.is_ready() || !core.raft.is_alone())
+        self.memory.is_due(core.applier.store(), self.written(core), now)
+            && (core.is_ready() || !core.raft.is_alone())
     }
 
     /// A number that changes by at least the bytes that are written.
@@ -209,12 +223,17 @@ impl Storage {
     /// Takes a measurement of the memory, and tells the operator when it has become short.
     pub(super) fn memory_measured(&mut self, core: &mut Core, memory: MemoryUse) {
         let was_short = self.memory.shortage().is_some();
-        let records = core.applier.store().bytes().total;
-        self.memory.measured(memory, core.applier.store(), self.written(core), core.now);
-        core.raft.set_catch_up_room(memory.room_for_log(records));
+        let size = StoreUse::of(core.applier.store());
+        self.memory.measured(memory, core.applier.store(), size, self.written(core), core.now);
+        self.eviction.measured(core, &self.checkpoints, memory, size);
+        self.memory.is_watched = self.eviction.is_crowded;
+        if self.eviction.is_crowded {
+            self.checkpoints.want();
+        }
+        core.raft.set_catch_up_room(memory.room_for_log(size.records));
         match (was_short, self.memory.shortage().is_some()) {
             (false, true) => {
-                core.report(Report::MemoryFull(memory));
+                core.report(Report::MemoryFull(memory.least(size)));
                 // A start has to hold the log after the last checkpoint beside the data.
                 self.checkpoints.want();
             }
@@ -266,6 +285,7 @@ impl Storage {
                 self.quota.waiting.push((ticket, proposal));
                 self.cleaner.demand_room();
             }
+            MayWrite::AfterCheckpoint => self.eviction.hold(ticket, proposal, core.now),
             MayWrite::OverQuota => self.quota.refuse(core, ticket),
             MayWrite::DeletesTooMuch { needed, left } => {
                 core.report(Report::DeleteRefused { needed, left });
@@ -278,6 +298,16 @@ impl Storage {
                 core.counters.proposals_failed += u64::from(is_failure);
                 core.refuse(ticket, refusal);
             }
+        }
+    }
+
+    /// Decides again about the requests that have waited for room in memory.
+    #[inline]
+    pub(super) fn release_held(&mut self, core: &mut Core) {
+        let is_hopeless =
+            self.eviction.is_crowded && (self.is_disk_full() || self.memory.shortage().is_some());
+        while let Some((ticket, proposal)) = self.eviction.release(core, is_hopeless) {
+            self.propose(core, ticket, proposal);
         }
     }
 
@@ -308,6 +338,7 @@ impl Storage {
             cleaner: _,
             scrubber,
             memory,
+            eviction: _,
             squeezed_to: _,
             reported_full: _,
             shown_left_behind: _,
@@ -359,7 +390,18 @@ impl Storage {
                 self.reserve.job_done(&mut self.log, &mut self.checkpoints, result, now);
                 Ok(())
             }
-            JobToken::Checkpoint => self.checkpoints.step_done(core, &mut self.log, result),
+            JobToken::Checkpoint => {
+                self.memory.is_outdated = true;
+                self.checkpoints.step_done(core, &mut self.log, result)
+            }
+            JobToken::Map => {
+                self.memory.is_outdated = true;
+                self.eviction
+                    .job_done()
+                    .into_iter()
+                    .for_each(|file| self.write_again(core, FileName::Records(file)));
+                Ok(())
+            }
             JobToken::Received => unreachable!("the links to other members have asked for it"),
         };
         if has_room == Err(NoSpace) {
@@ -367,9 +409,19 @@ impl Storage {
         }
     }
 
-    /// Handles a damaged file of the last checkpoint. The next checkpoint is due now, and replaces the file.
-    pub(super) fn file_damaged(&mut self, core: &mut Core, name: FileName) {
+    /// Handles a damaged file of the last checkpoint. The member can go on only if memory still has its content.
+    pub(super) fn file_damaged(&mut self, core: &mut Core, name: FileName, damage: String) {
         self.scrubber.file_checked();
+        if matches!(name, FileName::Records(file) if self.eviction.depends_on(core, file)) {
+            core.fatal_error = Some(FatalError::Damaged { name, damage });
+        } else {
+            core.report(Report::FileDamaged { name, damage });
+            self.write_again(core, name);
+        }
+    }
+
+    /// Has a checkpoint made now, which replaces a file.
+    fn write_again(&mut self, core: &mut Core, name: FileName) {
         if let FileName::Records(file) = name {
             core.applier.store_mut().replace_file(file);
         }
@@ -383,14 +435,20 @@ impl Storage {
 
     /// True if a compaction has left something that may be cleaned with this floor.
     pub(super) fn wants_cleaning(&self, core: &Core, floor: Option<Revision>) -> bool {
-        self.cleaner.wants(core.applier.store().compact_revision(), floor)
+        // Cleaning copies records into memory.
+        !self.eviction.is_crowded && self.cleaner.wants(core.applier.store().compact_revision(), floor)
     }
 
     /// Cleans for a slice. `hashes` are those of the newest compactions.
-    pub(super) fn clean(&mut self, core: &mut Core, floor: Option<Revision>, hashes: &[HistoryHash]) {
-        let mut work = Work::new(limits::slice::CLEAN_UNITS);
+    pub(super) fn clean(
+        &mut self,
+        core: &mut Core,
+        floor: Option<Revision>,
+        hashes: &[HistoryHash],
+        work: &mut Work,
+    ) {
         let cleaned_to = self.cleaner.cleaned_to();
-        let done = self.cleaner.clean(core.applier.store_mut(), floor, &mut work);
+        let done = self.cleaner.clean(core.applier.store_mut(), floor, work);
         if self.cleaner.cleaned_to() > cleaned_to && core.is_ready() {
             self.report_cleaned(core, hashes);
         }

@@ -1,6 +1,6 @@
 //! Reads every file of the last checkpoint once a day. A file that the disk has damaged is written again
 //! while memory still has its content. Otherwise the next start would find the damage and could not continue
-//! without the file.
+//! without the file. If the file is mapped, the member stops.
 
 use std::time::Duration;
 

@@ -24,7 +24,7 @@ impl Desk {
         let mut is_asked = false;
         self.node.watch_memory(self.now, || {
             is_asked = true;
-            MemoryUse { limit: LIMIT, used }
+            MemoryUse { limit: LIMIT, used, budget: None }
         });
         is_asked
     }
@@ -108,7 +108,10 @@ fn short_memory_refuses_puts_until_deletes_have_made_room() {
     assert!(!desk.refuses(6, Refusal::NoSpace) && !desk.view().is_full());
     let told =
         desk.reports.iter().filter(|report| matches!(report, Report::MemoryFull(_) | Report::MemoryHasRoom));
-    assert!(told.eq(&[Report::MemoryFull(MemoryUse { limit: LIMIT, used: SHORT }), Report::MemoryHasRoom]));
+    assert!(told.eq(&[
+        Report::MemoryFull(MemoryUse { limit: LIMIT, used: SHORT, budget: None }),
+        Report::MemoryHasRoom
+    ]));
 }
 
 #[test]

@@ -6,10 +6,9 @@
 use std::collections::VecDeque;
 
 use super::txn::{RangeResponse, ResponseOp, TxnResponse, Values, measure, write_op_head};
-use super::{Body, Piece, StoredKv};
+use super::{Body, Piece, Required, StoredKv, Unsent};
 use crate::api::codec::WriteField;
 use etchd_stdx::limits::response::BYTES_PER_UNIT;
-use etchd_stdx::prefetch;
 use etchd_stdx::work::Work;
 use etchd_store::mvcc::RecordRef;
 
@@ -30,7 +29,7 @@ pub struct LongTxn<R = RecordRef> {
     /// The number of lists that were measured.
     measured: usize,
     /// The parts of the message between the lists. It is empty until everything was measured.
-    between: VecDeque<Body<R>>,
+    between: VecDeque<Unsent<R>>,
 }
 
 /// The records of a long range, which are measured first and then written part by part.
@@ -67,7 +66,13 @@ impl<R: StoredKv> LongList<R> {
     }
 
     /// Appends records until the message has about `bytes_max` bytes. Returns true if no record is left.
-    pub fn fill(&mut self, body: &mut Body<R>, bytes_max: usize, work: &mut Work) -> bool {
+    pub fn fill(
+        &mut self,
+        body: &mut Body<R>,
+        bytes_max: usize,
+        required: &mut Required,
+        work: &mut Work,
+    ) -> bool {
         let (records, mut done) = (self.records.as_slice(), 0);
         let mut before = body.message_len();
         let is_over = loop {
@@ -75,9 +80,13 @@ impl<R: StoredKv> LongList<R> {
                 break false;
             }
             let Some(record) = records.get(done) else { break true };
+            let following = records[done..].iter().filter_map(R::record);
+            if record.record().is_some_and(|next| !required.read(next, following, work)) {
+                break false;
+            }
             done += 1;
-            if let Some(later) = records.get(done + PREFETCH_DISTANCE).map(R::kv_bytes) {
-                prefetch::far_lines(later.as_ptr(), later.len().min(PREFETCH_BYTES_MAX));
+            if let Some(later) = records.get(done + PREFETCH_DISTANCE).and_then(R::record) {
+                later.prefetch(PREFETCH_BYTES_MAX);
             }
             self.range.encode_record(record, body);
             let bytes = std::mem::replace(&mut before, body.message_len());
@@ -114,18 +123,26 @@ impl<R: StoredKv> LongTxn<R> {
         let mut lengths = Vec::new();
         let length =
             measure(&self.response, &mut lengths, &mut || lists.next().expect("each range has its list"));
-        self.between = write_between(&self.response, &mut lengths.into_iter());
+        self.between =
+            write_between(&self.response, &mut lengths.into_iter()).into_iter().map(Unsent::new).collect();
         Some(length)
     }
 
     /// Appends about `bytes_max` bytes of the message. Returns true if they are the last ones.
-    pub fn fill(&mut self, body: &mut Body<R>, bytes_max: usize, work: &mut Work) -> bool {
+    pub fn fill(
+        &mut self,
+        body: &mut Body<R>,
+        bytes_max: usize,
+        required: &mut Required,
+        work: &mut Work,
+    ) -> bool {
         loop {
-            if let Some(between) = self.between.front_mut() {
-                append(body, std::mem::replace(between, Body::new(0)));
+            if self.between.front_mut().is_some_and(|between| !between.fill(body, bytes_max, required, work))
+            {
+                return false;
             }
             let Some(list) = self.lists.front_mut() else { return true };
-            if !list.fill(body, bytes_max, work) {
+            if !list.fill(body, bytes_max, required, work) {
                 return false;
             }
             self.lists.pop_front();
@@ -258,7 +275,7 @@ mod tests {
                 let mut written = Vec::new();
                 loop {
                     let mut body = Body::new(0);
-                    let is_over = long.fill(&mut body, part, &mut Work::new(units));
+                    let is_over = long.fill(&mut body, part, &mut Required::default(), &mut Work::new(units));
                     assert!(
                         part > 1_000 || body.message_len() < part + 20_000,
                         "{} at once",

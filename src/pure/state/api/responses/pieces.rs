@@ -51,19 +51,25 @@ impl<R: StoredKv> Body<R> {
         &mut self.tail
     }
 
-    /// Appends a record's `KeyValue`. A long one is referenced, a short one is copied.
+    /// Appends a record's `KeyValue`. A short one is copied. A long one is referenced, and so is one that would have to be read from
+    /// its file.
     #[inline]
     pub fn push_record(&mut self, record: &R) {
-        let bytes = record.kv_bytes();
-        if bytes.len() <= RECORD_COPIED_BYTES_MAX {
-            self.tail.extend_from_slice(bytes);
+        if record.kv_len() <= RECORD_COPIED_BYTES_MAX && !record.record().is_some_and(RecordRef::is_unread) {
+            self.tail.extend_from_slice(record.kv_bytes());
             return;
         }
-        self.closed += self.tail.len() + bytes.len();
+        self.closed += self.tail.len() + record.kv_len();
         if !self.tail.is_empty() {
             self.pieces.push(Piece::Bytes(std::mem::take(&mut self.tail)));
         }
         self.pieces.push(Piece::Record(record.clone()));
+    }
+
+    /// True if a record still has to be read from its file. Such a message is sent as an [`Unsent`](super::Unsent).
+    #[inline]
+    pub fn has_unread(&self) -> bool {
+        self.pieces.iter().filter_map(Piece::record).any(RecordRef::is_unread)
     }
 
     /// All bytes, if no record is referenced.
@@ -82,6 +88,13 @@ impl<R: StoredKv> Body<R> {
 }
 
 impl<R: StoredKv> Piece<R> {
+    pub(super) fn record(&self) -> Option<&RecordRef> {
+        match self {
+            Piece::Bytes(_) => None,
+            Piece::Record(record) => record.record(),
+        }
+    }
+
     /// The piece's bytes.
     #[cfg(any(test, feature = "internals"))]
     pub fn as_bytes(&self) -> &[u8] {

@@ -127,7 +127,7 @@ impl<R: StoredKv> RangeResponse<R> {
     #[inline]
     fn record_len(&self, record: &R) -> usize {
         match self.values {
-            Values::Included => record.kv_bytes().len(),
+            Values::Included => record.kv_len(),
             Values::Omitted => record.without_value().encoded_len(),
         }
     }
@@ -142,8 +142,7 @@ pub fn range_stream_chunk<R: StoredKv>(chunk: &RangeResponse<R>, body: &mut Body
 impl<R: StoredKv> PutResponse<R> {
     /// Bytes of the encoded message.
     pub fn encoded_len(&self) -> usize {
-        let prev =
-            self.prev_kv.as_ref().map_or(0, |record| pb::message_field_len(2, record.kv_bytes().len()));
+        let prev = self.prev_kv.as_ref().map_or(0, |record| pb::message_field_len(2, record.kv_len()));
         self.header.field_len(1) + prev
     }
 
@@ -151,7 +150,7 @@ impl<R: StoredKv> PutResponse<R> {
     pub fn encode(&self, body: &mut Body<R>) {
         self.header.write(1, body.out());
         if let Some(record) = &self.prev_kv {
-            pb::put_message_head(body.out(), 2, record.kv_bytes().len());
+            pb::put_message_head(body.out(), 2, record.kv_len());
             body.push_record(record);
         }
     }
@@ -160,7 +159,7 @@ impl<R: StoredKv> PutResponse<R> {
 impl<R: StoredKv> DeleteRangeResponse<R> {
     /// Bytes of the encoded message.
     pub fn encoded_len(&self) -> usize {
-        let prev = self.prev_kvs.iter().map(|record| pb::message_field_len(3, record.kv_bytes().len()));
+        let prev = self.prev_kvs.iter().map(|record| pb::message_field_len(3, record.kv_len()));
         self.header.field_len(1) + self.deleted.field_len(2) + prev.sum::<usize>()
     }
 
@@ -169,7 +168,7 @@ impl<R: StoredKv> DeleteRangeResponse<R> {
         self.header.write(1, body.out());
         self.deleted.write(2, body.out());
         for record in &self.prev_kvs {
-            pb::put_message_head(body.out(), 3, record.kv_bytes().len());
+            pb::put_message_head(body.out(), 3, record.kv_len());
             body.push_record(record);
         }
     }

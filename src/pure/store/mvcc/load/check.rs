@@ -47,6 +47,11 @@ impl CheckedImage {
         [self.first_record(), self.last_record()].map(|record| (record.main(), record.sub()))
     }
 
+    /// The content of the file.
+    pub fn image(&self) -> &AppendBuf {
+        &self.image
+    }
+
     pub(super) fn first_record(&self) -> RecordRef {
         RecordRef::open(Arc::clone(&self.image), HEADER_BYTES)
     }

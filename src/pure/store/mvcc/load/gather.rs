@@ -18,8 +18,8 @@ const TOGETHER: usize = 32;
 /// Bytes at the front of a record that hold its header and a key of the usual length.
 const FRONT_BYTES: usize = 128;
 
-/// Puts the keys of all segments into an empty map. The segments are in revision order, and `images` are their
-/// bytes, indexed by the number in their addresses.
+/// Adds the records of further segments to the map. They are in revision order, and `images` are the bytes of all
+/// segments, indexed by the number in their addresses.
 pub(super) fn gather(keys: &mut Keys, mut segments: Vec<NotesByTable>, images: &[&[u8]], workers: Workers) {
     // The tables take the entries over, so the notes must not free them, not even after a panic.
     struct Disowned<'a>(&'a mut Vec<NotesByTable>);
@@ -37,8 +37,6 @@ pub(super) fn gather(keys: &mut Keys, mut segments: Vec<NotesByTable>, images: &
             prefetch_records(notes, images);
             notes.iter().for_each(|note| add(&mut table, *note, images, &batch));
         }
-        // Keys that were created more than once were counted more than once.
-        table.shrink();
     });
 }
 

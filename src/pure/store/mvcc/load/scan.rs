@@ -122,7 +122,7 @@ impl Noter<'_> {
             self.dead_bytes += record.length as u64;
             return;
         }
-        let (key, addr) = (record.fields.key, Addr::new(self.number, offset));
+        let (key, addr) = (record.fields.key, Addr::new(self.number, offset, record.length));
         let version = record.fields.version(record.position.main, addr);
         let hash = self.keys.hash(key);
         let (table, hash) = (hash.table() as u8, hash.kept());

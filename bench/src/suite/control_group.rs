@@ -1,0 +1,61 @@
+//! A control group that limits the memory of one server, including the page cache that it fills.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicU32, Ordering};
+
+/// A group of version 1 or 2. It is removed when it is dropped, if no process is left in it.
+pub struct ControlGroup {
+    folder: PathBuf,
+    /// Its limit in bytes.
+    pub bytes: u64,
+}
+
+impl ControlGroup {
+    /// Makes a group with this limit. In version 1 it lies in the tool's own group. Version 2 forbids that.
+    ///
+    /// # Errors
+    /// The user may not make groups.
+    pub fn new(bytes: u64) -> Result<ControlGroup, String> {
+        static MADE: AtomicU32 = AtomicU32::new(0);
+        let (top, own) =
+            (Path::new("/sys/fs/cgroup"), fs::read_to_string("/proc/self/cgroup").unwrap_or_default());
+        let own = own
+            .lines()
+            .find_map(|line| line.split_once(":memory:/"))
+            .map(|(_, path)| top.join("memory").join(path));
+        let parent =
+            own.into_iter().chain([top.join("memory")]).find(|path| path.is_dir()).unwrap_or(top.to_owned());
+        let folder = parent.join(format!(
+            "etchd-bench-{}-{}",
+            std::process::id(),
+            MADE.fetch_add(1, Ordering::Relaxed)
+        ));
+        fs::create_dir(&folder)
+            .map_err(|error| format!("no control group can be made in {}: {error}", parent.display()))?;
+        let mut group = ControlGroup { folder, bytes };
+        group.limit(bytes).map(|()| group)
+    }
+
+    /// Sets the limit.
+    ///
+    /// # Errors
+    /// The group has no controller for memory.
+    pub fn limit(&mut self, bytes: u64) -> Result<(), String> {
+        let is_v2 = self.folder.join("memory.max").exists();
+        let file = self.folder.join(if is_v2 { "memory.max" } else { "memory.limit_in_bytes" });
+        self.bytes = bytes;
+        fs::write(&file, bytes.to_string()).map_err(|error| format!("{}: {error}", file.display()))
+    }
+
+    /// The file to which a process writes its id to join the group.
+    pub fn entrance(&self) -> PathBuf {
+        self.folder.join("cgroup.procs")
+    }
+}
+
+impl Drop for ControlGroup {
+    fn drop(&mut self) {
+        drop(fs::remove_dir(&self.folder));
+    }
+}

@@ -1,0 +1,168 @@
+//! A server whose data is eight times its memory. A server that the kernel kills gets twice the memory, and tries again.
+
+use std::time::Instant;
+
+use super::beside::calls_during;
+use super::clients::{alone, repeat, warm};
+use super::{MANY, Subject, Values};
+use crate::compare::{median, quantile};
+use crate::disk::direct_read;
+use crate::suite::drive::{self, Shape, Until};
+use crate::suite::requests::{List, NAMESPACES, Requests, VALUE_BYTES, Which, gets, lists, puts};
+use etchd_stdx::prng::Prng;
+
+/// Bytes of a value.
+const COLD_VALUE_BYTES: usize = 4_096;
+
+/// Keys that are put before the tool looks whether the server still lives. Each has a request of its own, because etcd keeps its
+/// last 5,000 requests in memory.
+const FILLED_TOGETHER: u64 = 100_000;
+
+/// Namespaces that a list reads, one with each request, as clients list in pages. They have 100,000 of 2,100,000 keys.
+const LISTED_NAMESPACES: u64 = 48;
+
+/// Gets that are under way for their rate.
+const READERS: Shape = Shape { connections: 16, streams: 4 };
+
+/// The keys for `--keys`. The default gives 8 GiB of values.
+pub fn keys(set: u64) -> u64 {
+    (set << 21) / 500_000
+}
+
+/// The bytes of memory for `--keys`, which are enough for a server without data.
+pub fn memory_bytes(set: u64) -> u64 {
+    (keys(set) * COLD_VALUE_BYTES as u64 / 8).max(256 << 20)
+}
+
+/// Does something, and does it again with more memory as long as the server is killed meanwhile.
+fn surviving<'a, T>(
+    subject: &mut Subject<'a>,
+    act: impl Fn(&mut Subject<'a>) -> Result<T, String>,
+) -> Result<T, String> {
+    loop {
+        match act(subject) {
+            Err(_) if subject.cluster.revive()? => {}
+            done => return done,
+        }
+    }
+}
+
+/// Puts the keys of a server that has none.
+pub(super) fn fill(subject: &mut Subject<'_>) -> Result<(), String> {
+    (0..subject.keys).step_by(FILLED_TOGETHER as usize).try_for_each(|first| {
+        let requests = Requests { may_time_out: true, ..puts(Which::From(first), COLD_VALUE_BYTES) };
+        let count = FILLED_TOGETHER.min(subject.keys - first);
+        surviving(subject, |subject| {
+            drive::exchange(&subject.leader()?, &[], &requests, MANY, Until::Count(count)).map(drop)
+        })
+    })?;
+    drive::at_rest(&subject.cluster.pids());
+    Ok(())
+}
+
+/// The p50 of a lone client's gets of random keys, and that of reading one block of the server's files from the disk. The two
+/// alternate, so that both find the disk in the same state.
+pub fn lone_get(subject: &mut Subject<'_>) -> Values {
+    surviving(subject, |subject| {
+        let (requests, files) = (gets(subject.random()), subject.cluster.folder.files());
+        let largest = files.iter().map(|(_, about)| about.len()).max().unwrap_or(0);
+        let files: Vec<_> = files.iter().filter(|(_, about)| about.len() > largest / 4).collect();
+        let (mut control, mut prng) = (warm(subject, &gets(Which::Hot))?, Prng::new(subject.turns));
+        let pairs = repeat(subject.settings.time, || {
+            let (path, about) = files[prng.below(files.len() as u64) as usize];
+            let read = direct_read(path, prng.below(about.len()))
+                .map_err(|error| format!("{}: {error}", path.display()))?;
+            subject.cold_reads += 1;
+            Ok((drive::call(&mut control, &requests, subject.cold_reads)?, read.as_secs_f64() * 1e6))
+        })?;
+        let (gets, reads): (Vec<f64>, Vec<f64>) = pairs.into_iter().unzip();
+        Ok(vec![median(&gets), median(&reads)])
+    })
+}
+
+/// The rate of gets of random keys.
+pub fn get(subject: &mut Subject<'_>) -> Values {
+    surviving(subject, |subject| {
+        let spent = subject.send(&gets(subject.random()), READERS, Until::Time(3 * subject.settings.time))?;
+        subject.cold_reads += spent.requests as u64;
+        Ok(vec![spent.rate(), spent.cpu_us()])
+    })
+}
+
+/// Lists namespaces that no recent list has read, and gives the microseconds of all.
+fn list_some(subject: &Subject<'_>, first: u64) -> Result<f64, String> {
+    let (mut control, requests) = (subject.cluster.control(0)?, lists(List::Namespace, subject.keys, 0));
+    let began = Instant::now();
+    (first..first + LISTED_NAMESPACES)
+        .try_for_each(|number| drive::call(&mut control, &requests, number).map(drop))?;
+    Ok(began.elapsed().as_secs_f64() * 1e6)
+}
+
+/// The time of a list, alone and beside a lone client's puts, and the p99 of that client's puts and gets without and with a list.
+pub fn list(subject: &mut Subject<'_>) -> Values {
+    surviving(subject, |subject| {
+        let first = |nth: u64| (3 * subject.turns + nth) * LISTED_NAMESPACES;
+        let mut times = vec![list_some(subject, first(0))?];
+        let mut tails = Vec::new();
+        for (nth, requests) in [(1, puts(Which::Hot, VALUE_BYTES)), (2, gets(Which::Hot))] {
+            let quiet = alone(subject, &requests)?;
+            let (took, loud) = calls_during(&mut warm(subject, &requests)?, &requests, None, || {
+                list_some(subject, first(nth))
+            })?;
+            times.push(took);
+            tails.extend([quiet, loud].map(|took| quantile(&took, 0.99)));
+        }
+        subject.cold_reads += 3 * LISTED_NAMESPACES * subject.keys / NAMESPACES;
+        Ok([&times[..2], &tails].concat())
+    })
+}
+
+/// The major faults of the threads that serve, for a million keys that were read at random so far. Only etchd counts them.
+pub fn faults(subject: &mut Subject<'_>) -> Values {
+    let target = subject.leader()?;
+    let text =
+        crate::metrics::read(&target.endpoints[0], &target.access).map_err(|error| error.to_string())?;
+    let faults =
+        text.lines().find_map(|line| line.strip_prefix("etchd_core_major_faults_total ")?.parse().ok());
+    Ok(vec![faults.unwrap_or(f64::NAN) * 1e6 / subject.cold_reads as f64])
+}
+
+/// The CPU and the written bytes of a put of a random key, and the time of the compaction that follows so many puts.
+pub fn put(subject: &mut Subject<'_>) -> Values {
+    const PUTS: u64 = 50_000;
+    surviving(subject, |subject| {
+        // The first compaction has to look at all that was put before.
+        subject.fill(0..1)?;
+        subject.compact()?;
+        let requests = Requests { may_time_out: true, ..puts(subject.random(), COLD_VALUE_BYTES) };
+        let spent = subject.send(&requests, MANY, Until::Count(PUTS.min(subject.keys)))?;
+        let written = spent.used.written_bytes.map_or(f64::NAN, |bytes| bytes as f64 / spent.requests);
+        let began = Instant::now();
+        subject.compact()?;
+        Ok(vec![spent.cpu_us(), written, began.elapsed().as_secs_f64() * 1e6])
+    })
+}
+
+/// The time of a start after a kill.
+pub fn start(subject: &mut Subject<'_>) -> Values {
+    surviving(subject, |subject| {
+        subject.cluster.kill(0);
+        let took = subject.cluster.restart(0)?;
+        drive::call(&mut subject.cluster.control(0)?, &lists(List::Count, subject.keys, 0), 0)?;
+        Ok(vec![took.as_secs_f64() * 1e6])
+    })
+}
+
+/// The time until a new member under the same limit has all keys and serves them.
+pub fn join(subject: &mut Subject<'_>) -> Values {
+    let count = lists(List::SerializableCount, subject.keys, 0);
+    surviving(subject, |subject| {
+        let took = subject.cluster.try_learner(|control| drive::call(control, &count, 0).map(drop))?;
+        Ok(vec![took.as_secs_f64() * 1e6])
+    })
+}
+
+/// The memory that the server has in the end.
+pub fn limit(subject: &mut Subject<'_>) -> Values {
+    Ok(vec![subject.cluster.memory_bytes().map_or(f64::NAN, |bytes| bytes as f64)])
+}

@@ -1,0 +1,34 @@
+//! The metrics about data that is larger than the memory.
+
+use prometheus::proto::MetricType;
+
+use super::{Families, Sources, gauge, number};
+use etchd_platform::reactor::fetches::fetch_seconds;
+
+pub(super) fn add(families: &mut Families, now: &Sources) {
+    if let Some(budget) = now.counters.memory_budget {
+        families.gauge(
+            "etchd_memory_budget_bytes",
+            "Bytes of memory that the member stays within.",
+            number(budget),
+        );
+    }
+    let in_files = now.counters.bytes_in_files.min(now.view.db_bytes);
+    let places = [("memory", now.view.db_bytes - in_files), ("file", in_files)];
+    families.add(
+        "etchd_store_bytes",
+        "Bytes of the data that are kept in memory, and of those that are read from files.",
+        MetricType::GAUGE,
+        places.into_iter().map(|(place, bytes)| gauge(&[("place", place)], number(bytes))),
+    );
+    families.histogram(
+        "etchd_fetch_duration_seconds",
+        "Waits of reads for values on the disk.",
+        &fetch_seconds(),
+    );
+    families.counter(
+        "etchd_core_major_faults_total",
+        "Times that a thread which serves has waited for a page from the disk.",
+        now.shards.major_faults,
+    );
+}

@@ -1,0 +1,199 @@
+//! Files of segments that are mapped in the place of their memory.
+//!
+//! Owns: the number of such mappings, and what happens when one of them can't be read.
+//! Always true: a mapping that replaces memory has the same bytes at the same addresses, so readers notice nothing. The kernel reads
+//! no more of a file than is asked for.
+//! Not here: which segments are mapped (`sequencer::node`), and the threads that fetch their pages (`reactor::fetches`).
+
+use std::fs::File;
+use std::io;
+use std::os::fd::AsRawFd;
+use std::ptr::{self, NonNull};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::sync::{Arc, LazyLock, Once};
+
+use crate::log;
+use crate::os::huge_pages::{self, STORE_PAGES};
+use crate::os::system::{self, HUGE_PAGE_BYTES};
+use etchd_stdx::append::{AppendBuf, Backing};
+use etchd_store::files::FileName;
+
+/// The exit code when the data directory fails.
+pub const EXIT_DISK_FAILED: i32 = 74;
+
+/// What an operator can do about a damaged file.
+pub const DAMAGED_ADVICE: &str = "keep a copy of the directory, and check the disk. If the cluster has other members, replace this \
+                                  one: `etcdctl member remove`, clear its directory, `etcdctl member add`. If it is alone, restore \
+                                  a backup, or save what can be read with `etchd inspect DIR --export FILE`";
+
+/// The most bytes that one request for reading ahead is sure to cover. The kernel cuts a longer one to the disk's setting.
+const ANNOUNCED_BYTES_MAX: usize = 128 * 1024;
+
+static COUNT: AtomicUsize = AtomicUsize::new(0);
+static IS_OFF: AtomicBool = AtomicBool::new(false);
+
+/// The kernel limits the mappings of a process. A quarter of them is left for memory and threads.
+static COUNT_MAX: LazyLock<usize> = LazyLock::new(|| {
+    let allowed = std::fs::read_to_string("/proc/sys/vm/max_map_count").unwrap_or_default();
+    allowed.trim().parse().unwrap_or(65_530) / 4 * 3
+});
+
+/// Keeps all further segments in memory.
+pub fn turn_off() {
+    IS_OFF.store(true, Ordering::Relaxed);
+}
+
+/// True if a further segment may be mapped.
+pub fn is_possible() -> bool {
+    let count = COUNT.load(Ordering::Relaxed);
+    !IS_OFF.load(Ordering::Relaxed) && (count == 0 || count < *COUNT_MAX)
+}
+
+/// The file of a segment.
+#[derive(Debug)]
+struct Mapped(FileName);
+
+impl Mapped {
+    fn new(name: FileName) -> Box<Mapped> {
+        static HANDLER: Once = Once::new();
+        HANDLER.call_once(catch_unreadable_pages);
+        if COUNT.fetch_add(1, Ordering::Relaxed) + 1 == *COUNT_MAX {
+            tracing::warn!(
+                what_to_do = "raise the sysctl vm.max_map_count",
+                "no further files can be mapped: newer values stay in memory"
+            );
+        }
+        Box::new(Mapped(name))
+    }
+}
+
+impl Drop for Mapped {
+    fn drop(&mut self) {
+        COUNT.fetch_sub(1, Ordering::Relaxed);
+    }
+}
+
+/// The pages that contain the bytes, in runs of at most `run_bytes`, each with its address and its length.
+fn runs(bytes: &[u8], run_bytes: usize) -> impl Iterator<Item = (*mut libc::c_void, usize)> {
+    let before = bytes.as_ptr().addr() % system::page_bytes();
+    let (start, length) = (bytes.as_ptr().wrapping_sub(before), before + bytes.len());
+    (0..length)
+        .step_by(run_bytes)
+        .map(move |at| (start.wrapping_add(at).cast_mut().cast(), run_bytes.min(length - at)))
+}
+
+impl Backing for Mapped {
+    fn is_resident(&self, bytes: &[u8]) -> bool {
+        const PAGES_MAX: usize = 256;
+        runs(bytes, PAGES_MAX * system::page_bytes()).all(|(start, length)| {
+            let mut pages = [1_u8; PAGES_MAX];
+            // SAFETY: the kernel writes one byte for each page, and there are at most as many. If it fails, all count as resident.
+            unsafe { libc::mincore(start, length, pages.as_mut_ptr()) };
+            pages[..length.div_ceil(system::page_bytes())].iter().all(|page| page & 1 == 1)
+        })
+    }
+
+    fn announce(&self, bytes: &[u8]) {
+        for (start, length) in runs(bytes, ANNOUNCED_BYTES_MAX) {
+            // SAFETY: the call changes no content.
+            unsafe { libc::madvise(start, length, libc::MADV_WILLNEED) };
+        }
+    }
+
+    fn load(&self, bytes: &[u8]) {
+        for byte in bytes.iter().step_by(system::page_bytes()).chain(bytes.last()) {
+            // SAFETY: the pointer comes from a reference.
+            unsafe { ptr::read_volatile(byte) };
+        }
+    }
+
+    fn damaged(&self, buffer: &[u8], offset: usize) -> ! {
+        let file = file_at(buffer.as_ptr().addr()).unwrap_or_else(|| self.0.to_string());
+        fail(&format!(
+            "the checkpoint is damaged at {file}: the record at byte {offset} is damaged; it was not served"
+        ))
+    }
+}
+
+/// The present path of the file that is mapped at an address. The folder may have been renamed since it was opened.
+fn file_at(address: usize) -> Option<String> {
+    std::fs::read_to_string("/proc/self/maps").ok()?.lines().find_map(|line| {
+        let (start, end) = line.split_once(' ')?.0.split_once('-')?;
+        let range = usize::from_str_radix(start, 16).ok()?..usize::from_str_radix(end, 16).ok()?;
+        range.contains(&address).then_some(line[line.find('/')?..].to_owned())
+    })
+}
+
+/// Ends the process from any thread. The log has all that was acknowledged.
+fn fail(what: &str) -> ! {
+    static TOLD: Once = Once::new();
+    TOLD.call_once(|| {
+        if tracing::dispatcher::has_been_set() {
+            tracing::error!(target: log::FATAL, error = %what, what_to_do = DAMAGED_ADVICE, "server failed");
+            log::flush();
+        } else {
+            eprintln!("{what}: {DAMAGED_ADVICE}");
+        }
+    });
+    // SAFETY: the call ends the process, and runs nothing of it before.
+    unsafe { libc::_exit(EXIT_DISK_FAILED) }
+}
+
+/// Has the process end with a message when the disk can't deliver a page.
+fn catch_unreadable_pages() {
+    // The signal arises where a thread reads a mapped file, which is never inside of the allocator or the log. The handler may
+    // therefore use both.
+    extern "C" fn handle(_: libc::c_int, info: &libc::siginfo_t, _: *mut libc::c_void) {
+        // SAFETY: the information about this signal has an address.
+        let file = file_at(unsafe { info.si_addr() }.addr()).unwrap_or_else(|| "a mapped file".to_owned());
+        fail(&format!("{file} can't be read: the disk has failed, or the file was cut"));
+    }
+    // SAFETY: all zeros are a valid action.
+    let mut action: libc::sigaction = unsafe { std::mem::zeroed() };
+    (action.sa_sigaction, action.sa_flags) = (handle as *const () as libc::sighandler_t, libc::SA_SIGINFO);
+    // SAFETY: `action` lives through the call, and its handler has the signature that the flag asks for.
+    unsafe { libc::sigaction(libc::SIGBUS, &raw const action, ptr::null_mut()) };
+}
+
+/// Maps the first bytes of a file at a new address. If that fails, nothing is mapped from now on.
+fn map(file: &File, bytes: usize) -> Option<NonNull<u8>> {
+    // SAFETY: the call asks for new memory at an address that the kernel chooses.
+    let start =
+        unsafe { libc::mmap(ptr::null_mut(), bytes, libc::PROT_READ, libc::MAP_SHARED, file.as_raw_fd(), 0) };
+    if start == libc::MAP_FAILED {
+        let error = io::Error::last_os_error();
+        tracing::warn!(%error, "a file of the checkpoint can't be mapped: newer values stay in memory");
+        turn_off();
+        return None;
+    }
+    // SAFETY: the call changes no content.
+    unsafe { libc::madvise(start, bytes, libc::MADV_RANDOM) };
+    NonNull::new(start.cast())
+}
+
+/// Makes a segment of a file with so many bytes, unless it can't be mapped.
+pub(crate) fn open(file: &File, name: FileName, bytes: usize) -> Option<Arc<AppendBuf>> {
+    // SAFETY: nobody writes to the files of a checkpoint, and this source unmaps any pages.
+    let buffer = unsafe { AppendBuf::adopt(map(file, bytes)?, bytes, STORE_PAGES) };
+    buffer.set_backing(Mapped::new(name));
+    Some(Arc::new(buffer))
+}
+
+/// Maps the file of a segment over the segment's memory, unless it can't be mapped. The memory has to come from [`STORE_PAGES`].
+pub(crate) fn replace(image: &AppendBuf, file: &File, name: FileName) {
+    let Some(mapped) = map(file, image.len()) else { return };
+    image.set_backing(Mapped::new(name));
+    huge_pages::forget(image.mapped_bytes());
+    let (start, mut done) = (image.bytes().as_ptr(), 0);
+    // No thread of the process can map memory during a step.
+    while done < image.len() {
+        let (from, to) = (mapped.as_ptr().wrapping_add(done), start.wrapping_add(done));
+        let step = (image.len() - done).min(HUGE_PAGE_BYTES - to.addr() % HUGE_PAGE_BYTES);
+        // SAFETY: the pages at `to` belong to the segment alone, which is never written again, and those at `from` have the same
+        // records. A thread that reads them meanwhile sees the one or the other.
+        let moved =
+            unsafe { libc::mremap(from.cast(), step, step, libc::MREMAP_MAYMOVE | libc::MREMAP_FIXED, to) };
+        assert!(moved != libc::MAP_FAILED, "a mapping can be moved: {}", io::Error::last_os_error());
+        done += step;
+    }
+}

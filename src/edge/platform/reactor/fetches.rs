@@ -1,0 +1,96 @@
+//! Threads that wait for the disk when records lie in mapped files. All loops of the process share them.
+//!
+//! Owns: the threads, and the queue to them.
+//! Always true: each fetch ends, and its loop is woken afterwards. There are no threads until the first fetch, and the process ends
+//! without waiting for them.
+//! Not here: how many fetches a loop has under way, and in which order (`clients::front`).
+
+use std::collections::VecDeque;
+use std::sync::{Condvar, LazyLock, Mutex, MutexGuard, PoisonError};
+use std::thread::Builder;
+
+use crate::io::Waker;
+use crate::os::clock::Clock;
+use crate::os::system;
+use etchd_stdx::fetch::Fetch;
+use etchd_stdx::histogram::Histogram;
+use etchd_stdx::limits::fetch::THREADS;
+use etchd_stdx::time::Monotonic;
+
+struct Queue {
+    waiting: VecDeque<(Fetch, Waker, Monotonic)>,
+    threads: usize,
+    /// The threads that wait for a fetch.
+    idle: usize,
+    seconds: Histogram,
+}
+
+static QUEUE: LazyLock<Mutex<Queue>> = LazyLock::new(|| {
+    Mutex::new(Queue {
+        waiting: VecDeque::new(),
+        threads: 0,
+        idle: 0,
+        seconds: Histogram::doubling(0.001 / 16.0, 16),
+    })
+});
+static IS_ASKED: Condvar = Condvar::new();
+
+fn queue() -> MutexGuard<'static, Queue> {
+    QUEUE.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+/// The time from the start of each fetch to its end, in seconds.
+pub fn fetch_seconds() -> Histogram {
+    queue().seconds.clone()
+}
+
+/// One loop's access to the threads.
+pub(crate) struct Fetches {
+    /// The processors on which the loop's thread could run before it was bound to one of them.
+    processors: Vec<usize>,
+    nudger: Waker,
+}
+
+impl Fetches {
+    /// Makes the access for the calling thread, before the thread is bound to a processor.
+    pub fn new(nudger: Waker) -> Fetches {
+        Fetches { processors: system::allowed_cpus(), nudger }
+    }
+
+    /// Queues a fetch. If there is no thread and none can be started, the loop reads the records itself.
+    pub fn ask(&self, fetch: Fetch) {
+        let mut queue = queue();
+        if queue.waiting.len() >= queue.idle && queue.threads < THREADS {
+            let processors = self.processors.clone();
+            let thread = Builder::new().name("etchd-fetch".into()).spawn(move || work(&processors));
+            queue.threads += usize::from(thread.is_ok());
+        }
+        if queue.threads == 0 {
+            fetch.carry_out();
+            return self.nudger.wake();
+        }
+        queue.waiting.push_back((fetch, self.nudger.clone(), Clock.now()));
+        drop(queue);
+        IS_ASKED.notify_one();
+    }
+}
+
+fn work(processors: &[usize]) {
+    // Where the system refuses this, the thread shares the processor of the loop that has started it.
+    system::run_thread_on(processors).unwrap_or_default();
+    let mut locked = queue();
+    loop {
+        let Some((fetch, nudger, since)) = locked.waiting.pop_front() else {
+            locked.idle += 1;
+            locked = IS_ASKED.wait(locked).unwrap_or_else(PoisonError::into_inner);
+            locked.idle -= 1;
+            continue;
+        };
+        drop(locked);
+        fetch.carry_out();
+        let took = Clock.now().since(since);
+        nudger.wake();
+        locked = queue();
+        locked.seconds.observe_duration(took);
+    }
+}

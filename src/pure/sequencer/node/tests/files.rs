@@ -1,0 +1,160 @@
+//! Tests of a member whose data is larger than its memory.
+
+use super::*;
+use etchd_state::api::requests::{Compare, CompareOperand, RequestOp, TxnRequest};
+
+/// Its margin is a quarter, and half of the rest is for records that wait for a checkpoint.
+const LIMIT: u64 = 800_000;
+
+const VALUE_BYTES: usize = 60_000;
+
+impl Desk {
+    /// Tells the node a use of memory that consists of its records, if it asks.
+    fn measure(&mut self, budget: u64) {
+        let store = self.node.core.applier.store();
+        let used = store
+            .segments()
+            .filter(|(_, image)| !image.is_in_file())
+            .map(|(_, image)| image.len() as u64)
+            .sum();
+        self.node.watch_memory(self.now, || MemoryUse { limit: LIMIT, used, budget: Some(budget) });
+    }
+
+    fn put_large(&mut self, request: u64) {
+        let put = PutRequest {
+            key: format!("{request}").into(),
+            value: vec![b'v'; VALUE_BYTES].into(),
+            ..PutRequest::default()
+        };
+        let proposal = Proposal { cost: VALUE_BYTES as u64, ..self.proposal(Operation::Put(put)) };
+        self.ask(request, Ask::Propose(proposal));
+    }
+
+    /// Lets all records move to their files.
+    fn move_to_files(&mut self) {
+        self.node.storage.checkpoints.want();
+        while self.node.core.counters.bytes_in_files < self.view().db_bytes {
+            self.settle();
+            self.measure(0);
+        }
+        self.cache.clear();
+    }
+}
+
+fn desk_with_files() -> Desk {
+    let mut desk = desk();
+    desk.put_large(1);
+    desk.settle();
+    desk.move_to_files();
+    desk
+}
+
+fn compare(target: i32, operand: CompareOperand) -> Operation {
+    let compare = Compare { result: 0, target, key: "1".into(), operand, range_end: Bytes::new() };
+    let put = PutRequest { key: "1".into(), value: "new".into(), prev_kv: true, ..PutRequest::default() };
+    Operation::Txn(TxnRequest { compare: vec![compare], success: vec![RequestOp::Put(put)], failure: vec![] })
+}
+
+#[test]
+fn segments_move_oldest_first_and_only_beyond_half_of_the_budget() {
+    let mut desk = desk();
+    for request in 1..=3 {
+        desk.put_large(request);
+        desk.settle();
+        desk.node.storage.checkpoints.want();
+        desk.settle();
+    }
+    let mut places = |budget| {
+        for _ in 0..4 {
+            desk.node.storage.checkpoints.want();
+            desk.settle();
+            desk.measure(budget);
+        }
+        desk.node.core.applier.store().segments().map(|(_, image)| image.is_in_file()).collect::<Vec<_>>()
+    };
+    assert_eq!(places(370_000), [false, false, false]);
+    assert_eq!(places(350_000), [true, false, false]);
+    assert_eq!(places(0), [true, true, true]);
+    assert_eq!(
+        desk.reports.iter().filter(|report| matches!(report, Report::ReadsFromDisk { .. })).count(),
+        1
+    );
+}
+
+#[test]
+fn writes_wait_for_a_checkpoint_instead_of_being_refused() {
+    let mut desk = desk();
+    for request in 1..=6 {
+        desk.put_large(request);
+        desk.settle();
+    }
+    desk.measure(LIMIT);
+    desk.put_large(7);
+    desk.settle();
+    assert!(!desk.replies().contains(&7) && !desk.view().is_full());
+    desk.measure(LIMIT);
+    desk.settle();
+    assert!(matches!(desk.reply(7), Reply::Applied(Outcome::Put { .. })));
+}
+
+#[test]
+fn a_write_that_waits_for_a_disk_that_stands_still_times_out() {
+    let mut desk = desk();
+    for request in 1..=6 {
+        desk.put_large(request);
+        desk.settle();
+    }
+    desk.measure(LIMIT);
+    desk.put_large(7);
+    desk.turn();
+    assert!(desk.node.next_timeout().is_some_and(|at| at <= desk.now + Duration::from_secs(1)));
+    desk.now = desk.now + Duration::from_secs(7);
+    desk.turn();
+    assert!(matches!(desk.reply(7), Reply::Refused(Refusal::NotProposed)));
+}
+
+#[test]
+fn only_an_entry_that_reads_a_value_waits_for_it() {
+    let keep_value = PutRequest { key: "1".into(), ignore_value: true, ..PutRequest::default() };
+    let delete = DeleteRangeRequest { key: "0".into(), range_end: "9".into(), prev_kv: true };
+    let cases = [
+        (compare(2, CompareOperand::ModRevision(2)), false),
+        (Operation::DeleteRange(delete), false),
+        (compare(3, CompareOperand::Value(vec![b'v'; VALUE_BYTES].into())), true),
+        (Operation::Put(keep_value), true),
+    ];
+    for (operation, reads) in cases {
+        let mut desk = desk_with_files();
+        desk.propose(2, operation);
+        desk.settle();
+        assert_eq!((desk.fetches.len(), desk.replies().contains(&2)), (usize::from(reads), !reads));
+        desk.fetches.drain(..).for_each(Fetch::carry_out);
+        desk.settle();
+        assert!(matches!(desk.reply(2), Reply::Applied(outcome) if outcome.revision_of_write() == Some(3)));
+        assert_eq!((desk.cache.take_faults(), desk.cache.has_loaded()), (0, reads));
+    }
+}
+
+#[test]
+fn a_compaction_reads_all_records_only_if_members_compare_its_hash() {
+    for compactions in [None, Some(Duration::from_secs(60))] {
+        let mut desk = desk_with_files();
+        desk.node.core.policy.corruption_checks.compactions = compactions;
+        desk.propose(2, Operation::Compaction(CompactionRequest { revision: 2, physical: false }));
+        desk.settle();
+        while desk.node.wants_cleaning(None) {
+            desk.node.clean(None);
+            desk.settle();
+            desk.fetches.drain(..).for_each(Fetch::carry_out);
+        }
+        assert_eq!(desk.view().hashes.len(), usize::from(compactions.is_some()));
+    }
+}
+
+#[test]
+fn a_damaged_file_ends_the_member_if_it_is_the_only_copy() {
+    let mut desk = desk_with_files();
+    let (name, damage) = (FileName::Records(1), "a bit".to_owned());
+    desk.node.handle_event(Event::FileDamaged(name, damage.clone()), desk.now);
+    assert_eq!(desk.node.status().fatal_error(), Some(&FatalError::Damaged { name, damage }));
+}

@@ -1,0 +1,76 @@
+//! The rest of a message whose records may have to be fetched from their files before they are sent.
+
+use super::{Body, Piece, StoredKv};
+use etchd_stdx::limits::response::BYTES_PER_UNIT;
+use etchd_stdx::work::Work;
+use etchd_store::mvcc::{RecordRef, require_some};
+
+/// The number of a message's next records that were required.
+#[derive(Debug, Default)]
+pub struct Required(usize);
+
+impl Required {
+    /// Reads `next` from its file, if it lies in one. Returns false if it has to be fetched first, together with some of those that
+    /// follow it. `all` begins with it.
+    #[inline]
+    pub(super) fn read<'a>(
+        &mut self,
+        next: &RecordRef,
+        all: impl Iterator<Item = &'a RecordRef>,
+        work: &mut Work,
+    ) -> bool {
+        if next.is_unread() {
+            if self.0 == 0 {
+                self.0 = require_some(all, work);
+            }
+            if work.must_fetch() {
+                return false;
+            }
+            next.check();
+        }
+        self.0 = self.0.saturating_sub(1);
+        true
+    }
+}
+
+/// The pieces of a message that were not passed on yet.
+pub struct Unsent<R = RecordRef>(std::vec::IntoIter<Piece<R>>);
+
+impl<R: StoredKv> Unsent<R> {
+    /// Takes all pieces of a message.
+    pub fn new(body: Body<R>) -> Unsent<R> {
+        Unsent(body.finish().0.into_iter())
+    }
+
+    /// About the bytes of memory that the pieces take.
+    pub fn kept_bytes(&self) -> usize {
+        let owned = |piece: &Piece<R>| if let Piece::Bytes(bytes) = piece { bytes.capacity() } else { 0 };
+        self.0.as_slice().iter().map(|piece| size_of::<Piece<R>>() + owned(piece)).sum()
+    }
+
+    /// Appends pieces until `body` has about `bytes_max` bytes. Returns true if none is left.
+    pub fn fill(
+        &mut self,
+        body: &mut Body<R>,
+        bytes_max: usize,
+        required: &mut Required,
+        work: &mut Work,
+    ) -> bool {
+        while let all @ [next, ..] = self.0.as_slice() {
+            match next {
+                Piece::Bytes(bytes) => body.out().extend_from_slice(bytes),
+                Piece::Record(_) if body.message_len() >= bytes_max || work.is_spent() => return false,
+                Piece::Record(record) => {
+                    let records = all.iter().filter_map(Piece::record);
+                    if record.record().is_some_and(|next| !required.read(next, records, work)) {
+                        return false;
+                    }
+                    body.push_record(record);
+                    work.charge(1 + (record.kv_len() / BYTES_PER_UNIT) as u32);
+                }
+            }
+            self.0.next();
+        }
+        true
+    }
+}

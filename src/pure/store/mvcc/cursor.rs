@@ -1,0 +1,194 @@
+//! A position in the log of revisions, from which records are read in their order.
+
+use std::sync::{Arc, Weak};
+
+use crate::revfile::HEADER_BYTES;
+use etchd_stdx::append::AppendBuf;
+use etchd_stdx::limits::fetch::{BYTES_MAX, BYTES_PER_UNIT};
+use etchd_stdx::types::Revision;
+use etchd_stdx::work::{Step, Work};
+
+use super::Addr;
+use super::records::{self, RecordRef};
+use super::segments::{Position, Segment, Table};
+
+/// A position in the log of revisions.
+#[derive(Clone, Debug, Default)]
+pub struct LogCursor {
+    after: Position,
+    hint: Option<Hint>,
+}
+
+/// Where the record after `after` begins, or an earlier one. The hint is valid as long as the segment is in memory, and does not
+/// keep it there.
+#[derive(Clone, Debug)]
+struct Hint {
+    buffer: Weak<AppendBuf>,
+    number: u32,
+    offset: usize,
+    /// True if the cursor was moved forward since, perhaps into another segment.
+    has_jumped: bool,
+    required: Required,
+}
+
+impl LogCursor {
+    /// A cursor whose next record is the first with `main >= revision`.
+    pub fn at(revision: Revision) -> LogCursor {
+        LogCursor { after: Position { main: revision.saturating_sub(1), sub: i64::MAX }, hint: None }
+    }
+
+    /// True if the next record may be below the revision.
+    pub fn is_below(&self, revision: Revision) -> bool {
+        self.after.main < revision
+    }
+
+    /// Moves forward or back to the first record with `main >= revision`. Moving forward keeps the hint, so
+    /// that many short walks along the log cost no more than one long walk.
+    pub fn seek(&mut self, revision: Revision) {
+        let target = LogCursor::at(revision);
+        if target.after < self.after {
+            *self = target;
+        } else {
+            self.hint.iter_mut().for_each(|hint| hint.has_jumped |= target.after > self.after);
+            self.after = target.after;
+        }
+    }
+
+    /// Returns the first record after the cursor, with its address, if its main revision is at most
+    /// `revision`, and moves the cursor past it. `end` is the position of the table's last record. The slice ends only if
+    /// something has to be fetched, or if a search through a file has spent it.
+    #[inline]
+    pub(super) fn next(
+        &mut self,
+        table: &Table,
+        end: Position,
+        revision: Revision,
+        work: &mut Work,
+    ) -> Step<Option<(Addr, RecordRef)>> {
+        if self.after >= end {
+            return Step::Done(None);
+        }
+        loop {
+            let Some(buffer) = self.buffer(table) else { return Step::Done(None) };
+            let hint = self.hint.as_mut().expect("the buffer is that of the hint");
+            let is_in_file = buffer.is_in_file();
+            if !is_in_file {
+                hint.offset = offset_after(&buffer, hint.offset, self.after);
+                if hint.offset == buffer.len() {
+                    continue;
+                }
+            }
+            let Step::Done(record) = hint.required.read(buffer, hint.offset, work) else { return Step::More };
+            let (position, length) = (record.position(), record.stored_bytes());
+            if position.main > revision && position > self.after {
+                return Step::Done(None);
+            }
+            let addr = Addr::new(hint.number, hint.offset, length);
+            hint.offset += length;
+            if position > self.after {
+                self.after = position;
+                return Step::Done(Some((addr, record)));
+            }
+            work.charge(1);
+            if work.is_spent() {
+                return Step::More;
+            }
+        }
+    }
+
+    /// Returns the next record, unless it lies in a file.
+    pub(super) fn next_in_memory(
+        &mut self,
+        table: &Table,
+        end: Position,
+        revision: Revision,
+    ) -> Option<RecordRef> {
+        self.buffer(table).filter(|buffer| !buffer.is_in_file())?;
+        match self.next(table, end, revision, &mut Work::fetching(0)) {
+            Step::Done(next) => next.map(|(_, record)| record),
+            Step::More => None,
+        }
+    }
+
+    /// Returns a segment that has more after the hint's offset, and leaves the hint in it.
+    #[inline]
+    fn buffer(&mut self, table: &Table) -> Option<Arc<AppendBuf>> {
+        let hinted = self.hint.as_ref().and_then(|hint| Some((hint.buffer.upgrade()?, hint)));
+        match hinted {
+            Some((buffer, hint)) if hint.offset < buffer.len() && !hint.has_jumped => Some(buffer),
+            hinted => self.enter(table, hinted.map(|(buffer, _)| buffer)),
+        }
+    }
+
+    /// Finds the segment that contains `after`, unless it was read to its end, or else the next one.
+    fn enter(&mut self, table: &Table, hinted: Option<Arc<AppendBuf>>) -> Option<Arc<AppendBuf>> {
+        let after = self.after;
+        if let Some((_, segment)) = table.last_while(|first| *first <= after) {
+            let is_hinted = hinted.is_some_and(|hinted| Arc::ptr_eq(&hinted, &segment.buffer));
+            let Some(hint) = self.hint.as_mut().filter(|_| is_hinted) else {
+                return Some(self.set_hint(segment));
+            };
+            (hint.has_jumped, hint.required) = (false, Required::default());
+            if hint.offset < segment.buffer.len() {
+                return Some(Arc::clone(&segment.buffer));
+            }
+        }
+        let (_, segment) = table.iter_from(|first| *first <= after).next()?;
+        Some(self.set_hint(segment))
+    }
+
+    fn set_hint(&mut self, segment: &Segment) -> Arc<AppendBuf> {
+        let (buffer, required) = (Arc::downgrade(&segment.buffer), Required::default());
+        self.hint =
+            Some(Hint { buffer, number: segment.number, offset: HEADER_BYTES, has_jumped: false, required });
+        Arc::clone(&segment.buffer)
+    }
+}
+
+/// The offset of the first record after a position, searched from the record at `begin` on, or the end of the segment. This reads
+/// one record header after the other, but only for a cursor that starts or jumps, or whose segment was cleaned away.
+#[inline]
+fn offset_after(buffer: &AppendBuf, begin: usize, after: Position) -> usize {
+    let (mut offset, bytes) = (begin, buffer.bytes());
+    while offset < bytes.len() {
+        let (position, length) = records::peek(&bytes[offset..]);
+        if position > after {
+            break;
+        }
+        offset += length;
+    }
+    offset
+}
+
+/// The offset up to which a reader that goes through a segment has required it.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Required(usize);
+
+impl Required {
+    /// Reads the record at `offset`, unless it has to be fetched first.
+    #[inline]
+    pub fn read(&mut self, buffer: Arc<AppendBuf>, offset: usize, work: &mut Work) -> Step<RecordRef> {
+        if buffer.is_in_file() && !self.covers(&buffer, offset, work) {
+            return Step::More;
+        }
+        Step::Done(RecordRef::open(buffer, offset))
+    }
+
+    fn covers(&mut self, buffer: &Arc<AppendBuf>, offset: usize, work: &mut Work) -> bool {
+        let mut require = |bytes: usize| {
+            let from = self.0.max(offset);
+            if buffer.len().min(offset + bytes) > self.0 {
+                self.0 = buffer.len().min((offset + bytes).max(from + BYTES_MAX));
+                work.require(buffer, from..self.0);
+            }
+            !work.must_fetch()
+        };
+        // The length is in the header.
+        let length = || records::peek(&buffer.bytes()[offset..]).1;
+        let is_covered = require(records::HEADER_BYTES) && require(length());
+        if is_covered {
+            work.charge((length() / BYTES_PER_UNIT) as u32);
+        }
+        is_covered
+    }
+}

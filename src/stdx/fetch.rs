@@ -1,0 +1,181 @@
+//! Bytes of a buffer that lie in a mapped file, and have to be fetched from the disk before a loop may touch them.
+//!
+//! An operation names what it is about to read with [`Work::require`](crate::work::Work::require). If some of it is not in memory, the
+//! slice ends. Its caller passes the [`Fetch`] to other threads, and gives the operation no slice until the [`Wait`] is over.
+//!
+//! Always true: no result depends on a fetch. The kernel may take a page back at any time, and the thread that touches it then waits
+//! for the disk. An operation therefore requires its bytes only once, so that it can't starve.
+
+use std::ops::Range;
+use std::sync::{Arc, Weak};
+
+use crate::append::{AppendBuf, Backing};
+
+/// A part of a buffer that lies in a file. It keeps the buffer alive.
+#[derive(Debug)]
+pub(crate) struct Extent {
+    pub buffer: Arc<AppendBuf>,
+    pub range: Range<usize>,
+}
+
+impl Extent {
+    fn with(&self, act: fn(&dyn Backing, &[u8])) {
+        let backing = self.buffer.backing().expect("only files are fetched from");
+        act(backing, &self.buffer.bytes()[self.range.clone()]);
+    }
+}
+
+/// Reads all extents at the same time, and waits for them.
+pub(crate) fn load(extents: &[Extent]) {
+    extents.iter().for_each(|extent| extent.with(|backing, bytes| backing.announce(bytes)));
+    extents.iter().for_each(|extent| extent.with(|backing, bytes| backing.load(bytes)));
+}
+
+/// The bytes that an operation waits for. Dropping this value ends the wait.
+#[derive(Debug)]
+#[must_use]
+pub struct Fetch {
+    extents: Vec<Extent>,
+    is_under_way: Arc<()>,
+}
+
+impl Fetch {
+    pub(crate) fn new(extents: Vec<Extent>) -> Fetch {
+        Fetch { extents, is_under_way: Arc::default() }
+    }
+
+    /// The wait for this fetch.
+    pub fn wait(&self) -> Wait {
+        Wait(Arc::downgrade(&self.is_under_way))
+    }
+
+    /// Reads the bytes from the disk on the calling thread. The loop that has asked has to be woken afterwards.
+    pub fn carry_out(self) {
+        load(&self.extents);
+    }
+}
+
+/// The wait for a [`Fetch`]. The default is over.
+#[derive(Debug, Default)]
+pub struct Wait(Weak<()>);
+
+impl Wait {
+    /// True unless the fetch is under way.
+    #[inline]
+    pub fn is_over(&self) -> bool {
+        self.0.strong_count() == 0
+    }
+}
+
+/// Files for tests, whose pages are absent until they are fetched.
+#[cfg(any(test, feature = "testing"))]
+pub mod cold {
+    use std::sync::atomic::Ordering::Relaxed;
+    use std::sync::atomic::{AtomicBool, AtomicUsize};
+
+    use super::{AppendBuf, Arc, Backing};
+
+    /// Bytes of a page. They are few, so that small records lie in different pages.
+    const PAGE_BYTES: usize = 64;
+
+    /// The page cache of any number of such files. Its time is the number of evictions so far.
+    #[derive(Debug, Default)]
+    pub struct Cache {
+        now: AtomicUsize,
+        /// No operation has required a page before this time and may still touch it.
+        cleared: AtomicUsize,
+        loads: AtomicUsize,
+        faults: AtomicUsize,
+        is_bypassed: AtomicBool,
+    }
+
+    #[derive(Debug)]
+    struct File {
+        cache: Arc<Cache>,
+        start: usize,
+        /// For each page, the time until which it is or was resident.
+        until: Vec<AtomicUsize>,
+    }
+
+    impl Cache {
+        /// Declares that a buffer lies in a file of which nothing was read yet.
+        pub fn map(self: &Arc<Cache>, buffer: &AppendBuf) {
+            self.map_until(buffer, 0);
+        }
+
+        /// Declares that a buffer lies in a file from now on. An operation may have found its bytes in memory a moment ago.
+        pub fn map_in_use(self: &Arc<Cache>, buffer: &AppendBuf) {
+            self.map_until(buffer, self.now.load(Relaxed) + 1);
+        }
+
+        fn map_until(self: &Arc<Cache>, buffer: &AppendBuf, until: usize) {
+            let until = (0..buffer.len().div_ceil(PAGE_BYTES)).map(|_| AtomicUsize::new(until)).collect();
+            buffer.set_backing(Box::new(File {
+                cache: Arc::clone(self),
+                start: buffer.bytes().as_ptr().addr(),
+                until,
+            }));
+        }
+
+        /// Takes all pages back. An operation that has required one before may still touch it.
+        pub fn evict(&self) {
+            self.now.fetch_add(1, Relaxed);
+        }
+
+        /// Takes all pages back at a moment when no operation is under way.
+        pub fn clear(&self) {
+            self.cleared.store(self.now.fetch_add(1, Relaxed) + 1, Relaxed);
+            self.loads.store(0, Relaxed);
+        }
+
+        /// Lets all pages count as resident, for an observer that must leave no trace.
+        pub fn bypass(&self, is_bypassed: bool) {
+            self.is_bypassed.store(is_bypassed, Relaxed);
+        }
+
+        /// True if something was read from a file since the cache was cleared.
+        pub fn has_loaded(&self) -> bool {
+            self.loads.load(Relaxed) > 0
+        }
+
+        /// Takes the number of times that a page was touched which nobody had fetched.
+        pub fn take_faults(&self) -> usize {
+            self.faults.swap(0, Relaxed)
+        }
+    }
+
+    impl File {
+        fn pages(&self, bytes: &[u8]) -> &[AtomicUsize] {
+            let offset = bytes.as_ptr().addr().saturating_sub(self.start);
+            &self.until[offset / PAGE_BYTES..(offset + bytes.len()).div_ceil(PAGE_BYTES)]
+        }
+
+        fn was_resident_at(&self, bytes: &[u8], time: &AtomicUsize) -> bool {
+            self.cache.is_bypassed.load(Relaxed)
+                || self.pages(bytes).iter().all(|until| until.load(Relaxed) > time.load(Relaxed))
+        }
+    }
+
+    impl Backing for File {
+        fn is_resident(&self, bytes: &[u8]) -> bool {
+            self.was_resident_at(bytes, &self.cache.now)
+        }
+
+        fn announce(&self, _: &[u8]) {}
+
+        fn load(&self, bytes: &[u8]) {
+            self.cache.loads.fetch_add(1, Relaxed);
+            self.pages(bytes).iter().for_each(|until| until.store(self.cache.now.load(Relaxed) + 1, Relaxed));
+        }
+
+        fn damaged(&self, _: &[u8], offset: usize) -> ! {
+            panic!("the record at byte {offset} is damaged")
+        }
+
+        fn touched(&self, bytes: &[u8]) {
+            self.cache
+                .faults
+                .fetch_add(usize::from(!self.was_resident_at(bytes, &self.cache.cleared)), Relaxed);
+        }
+    }
+}

@@ -1,0 +1,77 @@
+//! Members with less memory than data: their budget, their mapped files, and checker C17.
+//!
+//! C17: only a durable file with the same bytes is mapped over a segment, and a loop touches no page of it that nobody has asked for.
+
+use std::sync::Arc;
+
+use super::machine::Process;
+use super::{Event, MILLI, World};
+use etchd_sequencer::node::MemoryUse;
+use etchd_stdx::append::AppendBuf;
+use etchd_stdx::fetch::Fetch;
+use etchd_store::files::FileName;
+use etchd_store::revfile::HEADER_BYTES;
+
+impl World {
+    /// What a member measures in a run with a budget. The limit leaves as much room for the log as the plan has.
+    pub(super) fn memory_use(&self) -> Option<MemoryUse> {
+        let full = MemoryUse { limit: 1 << 50, used: 0, budget: Some(self.plan.memory_budget?) };
+        Some(MemoryUse { used: full.limit - full.margin() - 2 * self.plan.log_bytes_kept as u64, ..full })
+    }
+
+    /// Checks a file that a member has decided to map.
+    pub(super) fn check_map(&mut self, member: usize, name: FileName, image: &AppendBuf) {
+        let (disk, name) = (&self.machines[member].disk, name.to_string());
+        let is_same =
+            disk.read(&name).is_ok_and(|file| file.get(HEADER_BYTES..) == image.bytes().get(HEADER_BYTES..));
+        if !is_same {
+            self.violation(
+                "C17",
+                format!("member {member} maps {name}, which lacks the records of its segment"),
+            );
+        }
+    }
+
+    /// Maps a file, unless it was removed meanwhile.
+    pub(super) fn map(&mut self, member: usize, name: FileName, image: &AppendBuf) {
+        let machine = &self.machines[member];
+        if machine.disk.read(&name.to_string()).is_ok() {
+            self.counts.mapped += 1;
+            match machine.is_reading || machine.fetches > 0 {
+                true => machine.page_cache.map_in_use(image),
+                false => machine.page_cache.map(image),
+            }
+        }
+    }
+
+    pub(super) fn begin_fetch(&mut self, process: Process, core: usize, fetch: Fetch) {
+        self.machines[process.member].fetches += 1;
+        let most = self.plan.fetch_delay;
+        let delay = self.delay(MILLI / 20, most);
+        self.after(delay, Event::Fetch { process, core, fetch });
+    }
+
+    /// Ends a fetch. Sometimes the kernel takes the pages back at once.
+    pub(super) fn end_fetch(&mut self, process: Process, core: usize, fetch: Fetch) {
+        let machine = &mut self.machines[process.member];
+        machine.fetches -= 1;
+        let cache = Arc::clone(&machine.page_cache);
+        self.counts.fetches += 1;
+        fetch.carry_out();
+        if self.prng.chance(1, 2) {
+            cache.evict();
+        }
+        self.after(0, Event::Wake { process, core });
+    }
+
+    /// Checks the turn of a core that has just ended.
+    pub(super) fn check_faults(&mut self, member: usize) {
+        let cache = Arc::clone(&self.machines[member].page_cache);
+        if cache.take_faults() > 0 {
+            self.violation("C17", format!("a core of member {member} has waited for the disk"));
+        }
+        if self.plan.memory_budget.is_some() && self.prng.chance(1, 16) {
+            cache.evict();
+        }
+    }
+}
