@@ -169,6 +169,8 @@ pub mod http2 {
     /// Bytes of a piece of an answer up to which it is copied together with others. Longer pieces are sent
     /// from where they are.
     pub const COPIED_PIECE_BYTES_MAX: usize = 4 * 1024;
+    /// The same for a piece that refers to shared memory. A shorter copy takes less memory than the references.
+    pub const COPIED_SHARED_PIECE_BYTES_MAX: usize = 256;
     /// Finished streams that a connection remembers, so that it still understands their late frames. DATA for
     /// older ones is skipped, and HEADERS for them end the connection.
     pub const FINISHED_STREAMS_REMEMBERED: usize = 256;
@@ -477,6 +479,9 @@ pub mod watch {
     pub const MESSAGE_OVERHEAD_BYTES: usize = 64;
     /// Bytes of a record from which on an event refers to the stored message instead of copying it.
     pub const RECORD_SHARED_BYTES_MIN: usize = 4 * 1024;
+    /// Bytes of copied events in a slice beyond which events also refer to shorter records. One revision may have more previous
+    /// values than fit into the memory.
+    pub const COPIED_BYTES_MAX: usize = 2 << 20;
     /// Revisions that a watcher may be behind the newest one to be served by the short sweep. So it never
     /// waits for a watcher that is far behind.
     pub const NEAR_REVISIONS: i64 = 2_000;
@@ -972,6 +977,10 @@ pub mod memory {
     pub const LIMIT_BYTES_MIN: u64 = 32 << 20;
     /// Bytes of the greatest margin. More would refuse writes that a large machine has room for.
     pub const MARGIN_BYTES_MAX: u64 = 256 << 20;
+    /// Bytes of tombstones from which on a lease has memory reserved for its end. Those of smaller leases fit into the margin.
+    pub const LARGE_LEASE_BYTES_MIN: u64 = 1 << 20;
+    /// Committed entries that a follower may have to apply while it takes more and is short of memory. No measurement shows their keys.
+    pub const UNAPPLIED_ENTRIES_MAX: u64 = 1_000;
 }
 
 /// Bounds on reading records that lie in mapped files.

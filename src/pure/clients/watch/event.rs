@@ -12,7 +12,8 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use super::message::{Batch, Piece, field_bytes, put_event_head, put_prev_head};
-use etchd_stdx::limits::watch::RECORD_SHARED_BYTES_MIN;
+use etchd_stdx::limits::http2::COPIED_SHARED_PIECE_BYTES_MAX;
+use etchd_stdx::limits::watch::{COPIED_BYTES_MAX, RECORD_SHARED_BYTES_MIN};
 use etchd_stdx::types::Revision;
 use etchd_store::mvcc::RecordRef;
 
@@ -99,7 +100,9 @@ impl Events {
     /// Copies a small record, and refers to a large one. `start` is the beginning of the part of the text
     /// that is not finished yet.
     fn put_record(&mut self, record: &RecordRef, start: &mut usize) {
-        if record.kv_bytes().len() < RECORD_SHARED_BYTES_MIN {
+        let bytes = record.kv_bytes().len();
+        let saves_memory = self.text.len() > COPIED_BYTES_MAX && bytes > COPIED_SHARED_PIECE_BYTES_MAX;
+        if bytes < RECORD_SHARED_BYTES_MIN && !saves_memory {
             self.text.extend_from_slice(record.kv_bytes());
             return;
         }

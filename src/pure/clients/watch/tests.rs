@@ -987,6 +987,23 @@ fn an_oversized_revision_still_arrives() {
     assert_eq!(scene.all()[0].events[0].kv.as_ref().map_or(0, |kv| kv.value.len()), 100_000);
 }
 
+#[test]
+fn a_large_delete_copies_few_of_the_previous_values() {
+    let mut scene = Scene::new(|_| {});
+    let keys: Vec<String> = (0..8_000).map(|nth| format!("{nth}")).collect();
+    scene.log.txn(&keys.iter().map(|key| Change::Put(key.as_bytes(), &[b'v'; 900])).collect::<Vec<_>>());
+    scene.create(WatchCreate { prev_kv: true, ..everything() });
+    scene.all();
+    let revision = scene.log.txn(&keys.iter().map(|key| Change::Delete(key.as_bytes())).collect::<Vec<_>>());
+    let view = scene.log.store.view();
+    while scene.hub.pump(&view, &mut Work::new(1_000)) != Step::Done(()) {}
+    let message = scene.hub.poll_message(scene.stream, 1).expect("the events");
+    let copied = message.pieces().iter().filter(|piece| matches!(piece, Piece::Bytes(_)));
+    assert!(copied.map(|piece| piece.as_slice().len()).sum::<usize>() < message.pieces_bytes() / 3);
+    let response = WatchResponse::decode(Encoder::new(IDS).whole(&message)).expect("our own encoding");
+    assert!(response.events == scene.log.history[revision as usize]);
+}
+
 /// All events of a large transaction come in one response, or in fragments below the limit if the client
 /// allows them.
 #[test]

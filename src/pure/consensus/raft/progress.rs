@@ -127,7 +127,12 @@ impl Raft {
         self.leads()
             && self.engine.prs().iter().any(|(id, progress)| {
                 let is_active = progress.recent_active || self.were_active.contains(id);
-                let is_served = is_active || progress.state != ProgressState::Probe;
+                let is_served = match progress.state {
+                    ProgressState::Probe => is_active,
+                    // A member that stands still must not take the memory that the others need to go on.
+                    ProgressState::Replicate => is_active || self.catch_up_room >= self.log_bytes_kept,
+                    ProgressState::Snapshot => true,
+                };
                 let has = progress.matched.max(progress.pending_snapshot);
                 *id != self.config.id.0 && is_served && has < index.0
             })

@@ -1,8 +1,8 @@
 //! How much memory the process has, and how close that is to its limit.
 
+use etchd_state::apply::Applier;
 use etchd_stdx::limits::memory::{MARGIN_BYTES_MAX, MARGIN_BYTES_MIN, MARGIN_PART};
 use etchd_stdx::limits::raft::LOG_BYTES_KEPT;
-use etchd_store::mvcc::Store;
 use etchd_store::revfile::HEADER_BYTES;
 
 /// About the bytes of memory that a short key takes beside its records.
@@ -33,14 +33,17 @@ pub(super) struct StoreUse {
     /// The bytes of those that lie in no mapped file.
     pub in_memory: u64,
     pub keys: u64,
+    /// The bytes that the ends of large leases will need.
+    pub reserved: u64,
 }
 
 impl StoreUse {
-    pub fn of(store: &Store) -> StoreUse {
+    pub fn of(applier: &Applier) -> StoreUse {
+        let (store, reserved) = (applier.store(), applier.leases().reserved_bytes());
         let in_files = store.segments().filter(|(_, image)| image.is_in_file());
         let in_files: u64 = in_files.map(|(_, image)| (image.len() - HEADER_BYTES) as u64).sum();
         let records = store.bytes().total;
-        StoreUse { records, in_memory: records - in_files, keys: store.known_keys() }
+        StoreUse { records, in_memory: records - in_files, keys: store.known_keys(), reserved }
     }
 }
 
@@ -72,11 +75,11 @@ impl MemoryUse {
         self.limit.saturating_sub(self.used).saturating_sub(self.margin() / 4)
     }
 
-    /// What the process would use if all records lay in files, together with what its next start needs. Keys and the rest of the
-    /// process can't leave the memory.
+    /// What the process would use if all records lay in files, together with what its next start and its leases need. Keys and the rest
+    /// of the process can't leave the memory.
     pub(super) fn least(self, store: StoreUse) -> MemoryUse {
         let least = self.used.saturating_sub(store.in_memory) + store.keys * START_BYTES_PER_KEY;
-        MemoryUse { used: self.budget.map_or(self.used, |_| least), ..self }
+        MemoryUse { used: self.budget.map_or(self.used, |_| least) + store.reserved, ..self }
     }
 
     /// Half of the bytes that everything else leaves to the records. The other half is for the page cache, or at a start for the log.
@@ -116,6 +119,13 @@ impl MemoryUse {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn what_leases_have_reserved_counts_as_used() {
+        let store = StoreUse { records: 500, in_memory: 100, keys: 0, reserved: 7 };
+        let least = |budget| MemoryUse { limit: 1_000, used: 300, budget }.least(store).used;
+        assert_eq!((least(Some(1_000)), least(None)), (207, 307));
+    }
 
     #[test]
     fn the_log_has_room_beside_large_data_until_the_memory_runs_out() {

@@ -5,7 +5,9 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use etchd_stdx::cow::{Map, Weigh};
+use etchd_stdx::limits::memory::LARGE_LEASE_BYTES_MIN;
 use etchd_stdx::types::LeaseId;
+use etchd_store::mvcc::tombstone_bytes;
 
 /// A lease, as every member knows it.
 #[derive(Clone, Debug)]
@@ -19,6 +21,15 @@ pub struct Lease {
     pub remaining_ttl: i64,
     /// The attached keys, in key order.
     pub keys: Map<Bytes, Attached>,
+    /// The bytes of memory that the tombstones of those keys will take.
+    tombstones_bytes: u64,
+}
+
+impl Lease {
+    /// What the lease adds to [`LeaseTable::reserved_bytes`].
+    fn reserved_bytes(&self) -> u64 {
+        if self.tombstones_bytes < LARGE_LEASE_BYTES_MIN { 0 } else { self.tombstones_bytes }
+    }
 }
 
 /// The value for an attached key. The key itself is the key of the map.
@@ -31,9 +42,15 @@ impl Weigh for Attached {}
 #[derive(Clone, Debug, Default)]
 pub struct LeaseTable {
     leases: Map<LeaseId, Arc<Lease>>,
+    reserved_bytes: u64,
 }
 
 impl LeaseTable {
+    /// The bytes of memory that have to stay free for the ends of large leases, because nobody can refuse or divide those.
+    pub fn reserved_bytes(&self) -> u64 {
+        self.reserved_bytes
+    }
+
     /// The lease with this id.
     pub fn get(&self, id: LeaseId) -> Option<&Arc<Lease>> {
         self.leases.get(&id)
@@ -63,15 +80,15 @@ impl LeaseTable {
     /// Adds a lease. The caller has checked that the id is free.
     pub fn grant(&mut self, id: LeaseId, ttl: i64) {
         assert!(id != 0, "id 0 means no lease");
-        let lease = Lease { id, ttl, remaining_ttl: 0, keys: Map::default() };
+        let lease = Lease { id, ttl, remaining_ttl: 0, keys: Map::default(), tombstones_bytes: 0 };
         let earlier = self.leases.insert(id, Arc::new(lease));
         assert!(earlier.is_none(), "lease {id} was granted twice");
     }
 
     /// Removes a lease, whether keys are attached to it or not.
     pub fn revoke(&mut self, id: LeaseId) {
-        let lease = self.leases.remove(&id);
-        assert!(lease.is_some(), "lease {id} was revoked but is not there");
+        let lease = self.leases.remove(&id).expect("only a lease that is there is revoked");
+        self.reserved_bytes -= lease.reserved_bytes();
     }
 
     /// Sets the recorded remaining TTL in seconds. An unknown id is ignored, as in etcd.
@@ -82,7 +99,9 @@ impl LeaseTable {
     /// Attaches a key to an existing lease.
     pub fn attach(&mut self, id: LeaseId, key: &[u8]) {
         self.change(id, |lease| {
-            lease.keys.insert(Bytes::copy_from_slice(key), Attached);
+            if lease.keys.insert(Bytes::copy_from_slice(key), Attached).is_none() {
+                lease.tombstones_bytes += tombstone_bytes(key);
+            }
         });
     }
 
@@ -90,14 +109,18 @@ impl LeaseTable {
     /// moment.
     pub fn detach(&mut self, id: LeaseId, key: &[u8]) {
         self.change(id, |lease| {
-            lease.keys.remove(&Bytes::copy_from_slice(key));
+            if lease.keys.remove(&Bytes::copy_from_slice(key)).is_some() {
+                lease.tombstones_bytes -= tombstone_bytes(key);
+            }
         });
     }
 
     fn change(&mut self, id: LeaseId, edit: impl FnOnce(&mut Lease)) {
         if let Some(lease) = self.leases.get(&id) {
             let mut lease = Lease::clone(lease);
+            self.reserved_bytes -= lease.reserved_bytes();
             edit(&mut lease);
+            self.reserved_bytes += lease.reserved_bytes();
             self.leases.insert(id, Arc::new(lease));
         }
     }
@@ -106,6 +129,22 @@ impl LeaseTable {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn memory_is_reserved_only_for_large_leases() {
+        let (mut table, long) = (LeaseTable::default(), vec![b'k'; LARGE_LEASE_BYTES_MIN as usize]);
+        [7, 8].into_iter().for_each(|id| table.grant(id, 60));
+        [7, 8].into_iter().for_each(|id| table.attach(id, b"a"));
+        assert_eq!(table.reserved_bytes(), 0);
+        [7, 7, 8].into_iter().for_each(|id| table.attach(id, &long));
+        let each = tombstone_bytes(b"a") + tombstone_bytes(&long);
+        assert_eq!(table.reserved_bytes(), 2 * each);
+        table.detach(7, &long);
+        table.detach(8, b"absent");
+        assert_eq!(table.reserved_bytes(), each);
+        table.revoke(8);
+        assert_eq!(table.reserved_bytes(), 0);
+    }
 
     #[test]
     fn a_view_of_the_table_does_not_change() {

@@ -42,7 +42,7 @@ pub use range::RangeWalk;
 pub use records::{RecordRef, require_some};
 pub use segments::SealedSegment;
 pub use snapshot::SnapshotWalk;
-pub use store::{LOOK_AHEAD, Retired, Store};
+pub use store::{LOOK_AHEAD, Retired, Store, tombstone_bytes};
 pub use view::{KvView, OutOfReach};
 
 /// Where a record lies: the number of its segment, its byte offset there, and nearly always its length.

@@ -45,8 +45,11 @@ pub struct Store {
 pub const LOOK_AHEAD: usize = 32;
 /// With fewer keys than this, the index is in the processor's cache anyway.
 pub(super) const PREFETCH_KEYS_MIN: usize = 16 * 1024;
-/// Bytes of memory that a deleted key takes beside a copy of the key: its record, its version, and its part of the copied index.
-const TOMBSTONE_BYTES: u64 = 128;
+
+/// About the bytes of memory that a deleted key takes until the next compaction: its record, its version, and its part of the copied index.
+pub fn tombstone_bytes(key: &[u8]) -> u64 {
+    128 + key.len() as u64
+}
 
 impl Store {
     /// An empty key space at revision 1 that was never compacted (-1). `hash_seed` is the seed of the private
@@ -253,8 +256,7 @@ impl Store {
                 look.count(from, range::end(keys), Revision::MAX, &mut Work::new(u32::MAX)).0
             }
         };
-        let key_bytes = look.live_from(from, Revision::MAX).next().map_or(0, |entry| entry.key().len());
-        count * (TOMBSTONE_BYTES + key_bytes as u64)
+        count * look.live_from(from, Revision::MAX).next().map_or(0, |entry| tombstone_bytes(entry.key()))
     }
 
     /// Appends the record of a change, and returns the version with its address.

@@ -138,6 +138,24 @@ fn a_member_that_was_away_gets_entries_as_far_as_there_is_room_for_them() {
 }
 
 #[test]
+fn entries_stay_for_a_silent_member_only_while_memory_is_plenty() {
+    for (room, is_silent, stay) in [(100 * MIB, true, true), (10 * MIB, false, true), (10 * MIB, true, false)]
+    {
+        let mut raft = leader_with(200);
+        answer(&mut raft, THIRD, MessageKind::AppendResponse, 3);
+        raft.set_catch_up_room(room);
+        poll(&mut raft);
+        raft.handle_persisted(on_disk(3, 2, 203)).unwrap();
+        answer(&mut raft, OTHER, MessageKind::AppendResponse, 203);
+        poll(&mut raft);
+        raft.engine.mut_prs().get_mut(THIRD.0).unwrap().recent_active = !is_silent;
+        raft.handle_applied(LogIndex(203));
+        poll(&mut raft);
+        assert_eq!(raft.engine.raft_log.store.bytes() > 190 * MIB, stay, "{room} bytes, silent: {is_silent}");
+    }
+}
+
+#[test]
 fn the_pause_between_failed_snapshots_grows() {
     let mut raft = leader_with(0);
     let rejection = Message {

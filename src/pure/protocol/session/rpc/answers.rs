@@ -10,7 +10,7 @@ use crate::wire::grpc::message::prefix;
 use crate::wire::grpc::status::{self, Code, Status, TRAILERS_OK};
 use crate::wire::h2::streams::StreamId;
 use crate::wire::h2::transmit::Piece;
-use etchd_stdx::limits::http2::COPIED_PIECE_BYTES_MAX;
+use etchd_stdx::limits::http2::{COPIED_PIECE_BYTES_MAX, COPIED_SHARED_PIECE_BYTES_MAX};
 use etchd_stdx::slab::Key;
 
 impl Rpc {
@@ -83,7 +83,11 @@ impl Rpc {
     /// Queues pieces of a message. Short ones are copied into common memory.
     fn queue_pieces(&mut self, key: Key, pieces: Vec<Piece>) {
         for piece in pieces {
-            if piece.len() <= COPIED_PIECE_BYTES_MAX {
+            let copied_max = match piece {
+                Piece::Bytes(_) => COPIED_PIECE_BYTES_MAX,
+                Piece::Shared(..) => COPIED_SHARED_PIECE_BYTES_MAX,
+            };
+            if piece.len() <= copied_max {
                 self.connection.send_copied(key, |copied| copied.extend_from_slice(piece.as_slice()));
             } else {
                 self.connection.send_piece(key, piece);

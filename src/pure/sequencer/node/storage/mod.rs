@@ -179,6 +179,13 @@ impl Storage {
         if is_append && self.eviction.is_crowded && !self.is_disk_full() {
             return false;
         }
+        let unapplied = || core.raft.committed().0.saturating_sub(core.raft.applied().0);
+        if is_append
+            && self.memory.shortage().is_some()
+            && unapplied() > limits::memory::UNAPPLIED_ENTRIES_MAX
+        {
+            return false;
+        }
         if !self.memory.is_exhausted() {
             return true;
         }
@@ -223,7 +230,7 @@ impl Storage {
     /// Takes a measurement of the memory, and tells the operator when it has become short.
     pub(super) fn memory_measured(&mut self, core: &mut Core, memory: MemoryUse) {
         let was_short = self.memory.shortage().is_some();
-        let size = StoreUse::of(core.applier.store());
+        let size = StoreUse::of(&core.applier);
         self.memory.measured(memory, core.applier.store(), size, self.written(core), core.now);
         self.eviction.measured(core, &self.checkpoints, memory, size);
         self.memory.is_watched = self.eviction.is_crowded;

@@ -38,12 +38,13 @@ impl Desk {
             && matches!(self.reply(request), Reply::Refused(found) if *found == refusal)
     }
 
-    /// Lets member 8 send a committed entry as the leader. Returns true if it was applied.
-    fn is_sent(&mut self, kind: EntryKind, payload: Bytes) -> bool {
+    /// Lets member 8 send so many committed entries as the leader. Returns the index of the last one.
+    fn gets_entries(&mut self, count: u64, kind: EntryKind, payload: Bytes) -> LogIndex {
         let raft = &self.node.core.raft;
         let (index, term) = (raft.last_index(), raft.term());
-        let entries = vec![Entry { index: index.next(), term, kind, payload }];
-        let (from, to, commit) = (MemberId(8), MemberId(MEMBER), index.next());
+        let entry = |nth| Entry { index: LogIndex(index.0 + nth), term, kind, payload: payload.clone() };
+        let entries = (1..=count).map(entry).collect();
+        let (from, to, commit) = (MemberId(8), MemberId(MEMBER), LogIndex(index.0 + count));
         let append = Message {
             kind: MessageKind::Append,
             from,
@@ -56,6 +57,12 @@ impl Desk {
             ..Message::default()
         };
         self.node.handle_message(append).expect("it leads");
+        commit
+    }
+
+    /// Returns true if an entry of the leader was applied.
+    fn is_sent(&mut self, kind: EntryKind, payload: Bytes) -> bool {
+        let commit = self.gets_entries(1, kind, payload);
         self.settle();
         self.view().applied == commit
     }
@@ -151,6 +158,19 @@ fn a_follower_without_memory_stays_behind_alone() {
     desk.sent.clear();
     assert!(!desk.is_sent(EntryKind::Normal, Bytes::new()) && desk.sent.is_empty(), "no probe is answered");
     assert!(desk.has_memory(LIMIT / 2) && desk.follows(large_put()) && !desk.view().is_left_behind);
+}
+
+#[test]
+fn a_follower_that_is_short_of_memory_applies_before_it_takes_more() {
+    for (used, takes) in [(LIMIT / 2, true), (SHORT, false)] {
+        let mut desk = follower(None);
+        assert!(desk.follows(large_put()) && desk.has_memory(used));
+        let put = Operation::Put(PutRequest { key: "b".into(), ..PutRequest::default() });
+        let payload = desk.proposal(put).payload;
+        desk.gets_entries(1_001, EntryKind::Normal, payload);
+        assert_eq!(desk.follows(large_put()), takes);
+        assert!(desk.follows(large_put()));
+    }
 }
 
 #[test]
