@@ -30,7 +30,7 @@ pub fn command() -> Command {
     Command::new("suite")
         .about("Starts servers, and measures a fixed set of figures of each in turn")
         .arg(Arg::new("rows").value_name("ROW").action(ArgAction::Append).help(
-            "Names of rows, or their first words, such as `put-new`. `usual` selects those of the default, and `all` the others, too",
+            "Names of rows, or their first words, such as `put-new`. `all` adds those that are left out by default",
         ))
         .args([
             option("server", "NAME=COMMAND", "A program that takes etcd's flags. The shell gets the command as it is")

@@ -435,13 +435,13 @@ pub struct Selection(Vec<String>);
 
 impl Selection {
     /// A word selects the row with this name, and those whose names go on after it with a hyphen. `all` selects all rows,
-    /// and `usual` or no word those that need not be asked for.
+    /// and no word the usual ones.
     ///
     /// # Errors
     /// Names a word that selects nothing.
     pub fn new(words: Vec<String>) -> Result<Selection, String> {
         let rows = || GROUPS.iter().flat_map(|group| group.measurements).flat_map(|one| one.rows);
-        match words.iter().find(|word| *word != USUAL && !rows().any(|row| selects(word, row))) {
+        match words.iter().find(|word| !rows().any(|row| selects(word, row))) {
             Some(word) => Err(format!("no row is called `{}`; --list shows all rows", printable(word))),
             None => Ok(Selection(words)),
         }
@@ -449,12 +449,9 @@ impl Selection {
 
     /// True if a row of a measurement is selected.
     pub fn has(&self, measurement: &Measurement, row: &Row) -> bool {
-        let has_usual = self.0.is_empty() || self.0.iter().any(|word| word == USUAL);
-        self.0.iter().any(|word| selects(word, row)) || has_usual && !measurement.when.is_asked()
+        self.0.iter().any(|word| selects(word, row)) || self.0.is_empty() && !measurement.when.is_asked()
     }
 }
-
-const USUAL: &str = "usual";
 
 fn selects(word: &str, row: &Row) -> bool {
     word == "all" || row.name.strip_prefix(word).is_some_and(|rest| rest.is_empty() || rest.starts_with('-'))
