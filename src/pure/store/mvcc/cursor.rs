@@ -96,18 +96,11 @@ impl LogCursor {
         }
     }
 
-    /// Returns the next record, unless it lies in a file.
-    pub(super) fn next_in_memory(
-        &mut self,
-        table: &Table,
-        end: Position,
-        revision: Revision,
-    ) -> Option<RecordRef> {
-        self.buffer(table).filter(|buffer| !buffer.is_in_file())?;
-        match self.next(table, end, revision, &mut Work::fetching(0)) {
-            Step::Done(next) => next.map(|(_, record)| record),
-            Step::More => None,
-        }
+    /// Returns the segment at which the cursor stands and the offset of its next record there, unless the segment lies in a file.
+    pub(super) fn place_in_memory(mut self, table: &Table) -> Option<(Arc<AppendBuf>, usize)> {
+        let buffer = self.buffer(table).filter(|buffer| !buffer.is_in_file())?;
+        let offset = offset_after(&buffer, self.hint?.offset, self.after);
+        Some((buffer, offset))
     }
 
     /// Returns a segment that has more after the hint's offset, and leaves the hint in it.

@@ -424,6 +424,16 @@ pub(super) fn peek(bytes: &[u8]) -> (Position, usize) {
     (Position { main: i64_at(bytes, MAIN_AT), sub }, u32_at(bytes, 0) as usize)
 }
 
+/// The keys of the records in `bytes`, up to a revision. The records are not checked.
+pub(super) fn keys_up_to(mut bytes: &[u8], revision: Revision) -> impl Iterator<Item = &[u8]> {
+    std::iter::from_fn(move || {
+        let (_, length) = (!bytes.is_empty()).then(|| peek(bytes)).filter(|(at, _)| at.main <= revision)?;
+        let record;
+        (record, bytes) = bytes.split_at(length);
+        damaged_key_at(record)
+    })
+}
+
 /// The key of the record at the front of `bytes`, which may be damaged. `None` if its length is impossible.
 pub(super) fn damaged_key_at(bytes: &[u8]) -> Option<&[u8]> {
     key_of(bytes.get(HEADER_BYTES..)?).map(|(key, _)| key)

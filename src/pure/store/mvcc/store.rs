@@ -21,7 +21,7 @@ use super::index::{From, Index};
 use super::keys::{KeyHash, Keys};
 use super::load::{Cut, Marks};
 use super::page_counts::Pages;
-use super::records::{Change, RecordRef};
+use super::records::{Change, RecordRef, keys_up_to};
 use super::segments::Log;
 use super::versions::{EntryRef, Garbage};
 use super::view::KvView;
@@ -162,13 +162,12 @@ impl Store {
     }
 
     /// Looks up the keys of the next records of a walk, up to a revision. Returns the number of these
-    /// records. It stops at those that lie in files.
+    /// records. It stays within one segment, and leaves out those that lie in files.
     pub(super) fn look_up_records(&self, cursor: &LogCursor, revision: Revision) -> usize {
-        let mut cursor = cursor.clone();
-        let next = || cursor.next_in_memory(&self.log.table, self.log.end, revision);
-        let records: Vec<RecordRef> = std::iter::from_fn(next).take(LOOK_AHEAD).collect();
-        self.look_up(records.iter().map(RecordRef::key), false);
-        records.len()
+        let Some((buffer, offset)) = cursor.clone().place_in_memory(&self.log.table) else { return 0 };
+        let keys: Vec<&[u8]> = keys_up_to(&buffer.bytes()[offset..], revision).take(LOOK_AHEAD).collect();
+        self.look_up(keys.iter().copied(), false);
+        keys.len()
     }
 
     /// Writes a version in the open transaction, which the first change opens at `revision() + 1`. Returns
