@@ -14,8 +14,9 @@ const OF_VERSION: u64 = 40;
 const OF_KEY: u64 = 90;
 
 impl Source<'_> {
-    /// The bytes of memory that the keys take, and their records unless those `stay_in_files`. The size of the database says little about that, because most of
-    /// its pages may be free. This reads all records up to the first that is damaged, which an import then reports.
+    /// The bytes of memory that the keys take, and their records unless those `stay_in_files`. The size of the database says little
+    /// about that, because most of its pages may be free. This reads all records up to the first that is damaged, which an import then
+    /// reports.
     pub fn memory_bytes(&self, stay_in_files: bool) -> u64 {
         let compacted = self.tables.scheduled_compaction.max(self.tables.finished_compaction).unwrap_or(-1);
         let mut bytes: u64 = self.entries.iter().map(|entry| entry.payload.len() as u64).sum();

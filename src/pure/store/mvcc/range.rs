@@ -62,10 +62,11 @@ enum Found {
 /// A record that is ordered as the query asks. Equal records stay in key order.
 struct Ranked {
     record: RecordRef,
-    /// The number by which the records are ordered, or `None` if their values order them.
-    rank: Option<i64>,
+    /// The number by which the records are ordered, unless their values order them.
+    rank: i64,
+    by_value: bool,
     descend: bool,
-    ordinal: usize,
+    ordinal: u32,
 }
 
 impl RangeWalk {
@@ -273,7 +274,7 @@ impl RangeWalk {
     }
 
     fn take(&mut self, record: RecordRef, version: &Version) {
-        let ordinal = self.fetched;
+        let ordinal = u32::try_from(self.fetched).unwrap_or(u32::MAX);
         self.fetched += 1;
         let kept_max = usize::try_from(self.query.limit).ok().filter(|limit| *limit > 0);
         let kept_max = kept_max.map_or(usize::MAX, |limit| limit.saturating_add(1));
@@ -285,13 +286,14 @@ impl RangeWalk {
                 let descend = self.query.sort_order == SortOrder::Descend;
                 let rank = match self.query.sort_target {
                     // Records are found in key order, so their ordinals give that order.
-                    SortTarget::Key => Some(ordinal as i64),
-                    SortTarget::Version => Some(version.version),
-                    SortTarget::Create => Some(version.create),
-                    SortTarget::Mod => Some(version.main),
-                    SortTarget::Value => None,
+                    SortTarget::Key => i64::from(ordinal),
+                    SortTarget::Version => version.version,
+                    SortTarget::Create => version.create,
+                    SortTarget::Mod => version.main,
+                    SortTarget::Value => 0,
                 };
-                set.insert(Ranked { record, rank, descend, ordinal });
+                let by_value = self.query.sort_target == SortTarget::Value;
+                set.insert(Ranked { record, rank, by_value, descend, ordinal });
                 if set.len() > kept_max {
                     set.pop_last();
                 }
@@ -365,9 +367,9 @@ fn bound<'a>(keys: &'a KeyRange, last: Option<&'a Bytes>) -> From<'a> {
 
 impl Ord for Ranked {
     fn cmp(&self, other: &Ranked) -> Ordering {
-        let order = match self.rank {
-            Some(_) => self.rank.cmp(&other.rank),
-            None => self.record.value().cmp(other.record.value()),
+        let order = match self.by_value {
+            false => self.rank.cmp(&other.rank),
+            true => self.record.value().cmp(other.record.value()),
         };
         let order = if self.descend { order.reverse() } else { order };
         order.then(self.ordinal.cmp(&other.ordinal))
