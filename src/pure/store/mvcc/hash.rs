@@ -155,7 +155,9 @@ impl CompactionHashWalk {
             let is_newest = || {
                 let entry = store.keys.find(record.key());
                 let version = entry.and_then(|entry| entry.entry().at(revision)).filter(Version::is_live);
-                version.is_some_and(|version| version.addr == addr)
+                // A rewrite that is half done has given the version the address of a copy.
+                let is_copy = |addr| store.log.record(addr).position() == record.position();
+                version.is_some_and(|it| it.addr == addr || it.main == record.main() && is_copy(it.addr))
             };
             if record.main() > compact_revision || is_newest() {
                 self.hash.hash = append(self.hash.hash, &record);

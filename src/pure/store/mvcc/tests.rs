@@ -59,6 +59,23 @@ fn hashes_equal_those_of_etcd() {
     }
 }
 
+#[test]
+fn the_hash_of_a_compaction_does_not_depend_on_how_far_cleaning_has_come() {
+    let hash_after = |slices: usize| {
+        let mut store = Store::new(1);
+        ["a", "b", "c", "a", "d", "b"].iter().for_each(|key| put(&mut store, key, "value"));
+        store.compact(7);
+        put(&mut store, "e", "value");
+        let is_done = (0..slices).any(|_| store.clean(7, true, &mut Work::new(1)) == Step::Done(()));
+        store.compact(8);
+        let hash = CompactionHashWalk::new(7, 8).step(&store, &mut Work::new(u32::MAX));
+        (hash, is_done)
+    };
+    let (expected, _) = hash_after(0);
+    (1..200).for_each(|slices| assert_eq!(hash_after(slices).0, expected, "after {slices} slices"));
+    assert!(hash_after(199).1);
+}
+
 /// These numbers are from etcd 3.5.30, where a tombstone lies at exactly the compact revision.
 #[test]
 fn hashes_skip_a_tombstone_at_the_compact_revision() {
