@@ -169,7 +169,7 @@ pub mod http2 {
     /// Bytes of a piece of an answer up to which it is copied together with others. Longer pieces are sent
     /// from where they are.
     pub const COPIED_PIECE_BYTES_MAX: usize = 4 * 1024;
-    /// The same for a piece that refers to shared memory. A shorter copy takes less memory than the references.
+    /// Bytes of a piece of shared memory up to which it is copied, too. Such a copy takes less memory than the references.
     pub const COPIED_SHARED_PIECE_BYTES_MAX: usize = 256;
     /// Finished streams that a connection remembers, so that it still understands their late frames. DATA for
     /// older ones is skipped, and HEADERS for them end the connection.

@@ -100,6 +100,19 @@ pub enum LockBug {
 }
 
 impl Context {
+    /// Takes the next call that has waited for the sequencer to take requests. Withdrawals before it are proposed.
+    pub(super) fn next_step(&mut self, view: &View) -> Option<Call> {
+        while self.sequencer.has_credit() {
+            let key = self.steps.pop_front()?;
+            if self.calls.get(key).is_some_and(|call| matches!(call.state, State::Withdrawal(_))) {
+                self.propose_withdrawal(key, view);
+            } else if let Some(call) = self.calls.remove(key) {
+                return Some(call);
+            }
+        }
+        None
+    }
+
     pub(super) fn new(config: Config) -> Context {
         Context {
             calls: Calls::default(),

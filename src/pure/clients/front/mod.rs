@@ -44,7 +44,6 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use calls::{Call, State};
 use connections::connection::Connection;
 use connections::output::Output;
 use connections::registry::Connections;
@@ -192,7 +191,11 @@ impl Front {
             self.end_streams(ending, &status);
         }
         self.context.early_reads.handle_timeout(now, &mut self.context.steps);
-        self.take_steps(view);
+        while let Some(call) = self.context.next_step(view) {
+            self.visit(call.origin.connection, |context, connection| {
+                run::resume(&mut ConnectionScope { context, connection, view }, call);
+            });
+        }
         while let Some(call) = self.context.calls.take_fetched() {
             self.visit(call.origin.connection, |context, connection| {
                 let work = &mut Work::fetching(limits::slice::READ_BEGIN_UNITS);
@@ -221,22 +224,6 @@ impl Front {
             abandoned::give_up_proposals(&mut self.context, &mut self.connections);
         }
         self.context.watches.hub.has_work(&view.kv)
-    }
-
-    /// Continues calls that have waited for the sequencer to take requests.
-    fn take_steps(&mut self, view: &View) {
-        while self.context.sequencer.has_credit()
-            && let Some(key) = self.context.steps.pop_front()
-        {
-            let is_withdrawal = |call: &Call| matches!(call.state, State::Withdrawal(_));
-            if self.context.calls.get(key).is_some_and(is_withdrawal) {
-                self.context.propose_withdrawal(key, view);
-            } else if let Some(call) = self.context.calls.remove(key) {
-                self.visit(call.origin.connection, |context, connection| {
-                    run::resume(&mut ConnectionScope { context, connection, view }, call);
-                });
-            }
-        }
     }
 
     /// True if [`Front::read`] has something to do.
