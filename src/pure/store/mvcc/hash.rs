@@ -8,12 +8,12 @@
 use etchd_stdx::types::Revision;
 use etchd_stdx::work::{Step, Work};
 
-use super::Version;
 use super::cursor::LogCursor;
 use super::index::From;
 use super::records::RecordRef;
 use super::store::Store;
 use super::view::{KvView, OutOfReach};
+use super::{Addr, Version};
 
 /// A hash, and the revisions that it covers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -156,8 +156,7 @@ impl CompactionHashWalk {
                 let entry = store.keys.find(record.key());
                 let version = entry.and_then(|entry| entry.entry().at(revision)).filter(Version::is_live);
                 // A rewrite that is half done has given the version the address of a copy.
-                let is_copy = |addr| store.log.record(addr).position() == record.position();
-                version.is_some_and(|it| it.addr == addr || it.main == record.main() && is_copy(it.addr))
+                version.is_some_and(|it| it.addr == addr || is_that(&it, &record, |at| store.record(at)))
             };
             if record.main() > compact_revision || is_newest() {
                 self.hash.hash = append(self.hash.hash, &record);
@@ -207,14 +206,18 @@ fn is_selected(view: &KvView, record: &RecordRef, compact_revision: Revision, ke
     }
     // Tombstones are never hashed here. Some releases keep one at exactly the compact revision on disk, but
     // none of them hashes it.
-    view.get(record.key(), kept_at).is_some_and(|version| is_that(view, &version, record))
+    view.get(record.key(), kept_at).is_some_and(|version| is_that(&version, record, |at| view.record(at)))
 }
 
 /// True if `version` is the one that `record` holds. A transaction can change a key twice; the version is
 /// then the later change.
-pub(super) fn is_that(view: &KvView, version: &Version, record: &RecordRef) -> bool {
+pub(super) fn is_that(
+    version: &Version,
+    record: &RecordRef,
+    record_at: impl FnOnce(Addr) -> RecordRef,
+) -> bool {
     let is_same = |found: RecordRef| found.is_same(record) || found.sub() == record.sub();
-    version.main == record.main() && is_same(view.record(version.addr))
+    version.main == record.main() && is_same(record_at(version.addr))
 }
 
 /// Adds the revision key and the stored value to the hash, as they lie in etcd's `key` bucket.

@@ -117,7 +117,7 @@ pub enum SortOrder {
 pub enum Reads {
     /// Everything but the value. Such a record is made from the index, and has an empty value.
     Keys,
-    /// Nothing yet. Whoever reads a record later has to require it.
+    /// Nothing yet. A caller that reads a record later has to require it.
     Nothing,
     /// The whole record, which the walk requires.
     Values,

@@ -133,7 +133,7 @@ pub struct RecordRef {
     /// The offset in the segment, and the bit [`CHECKED`].
     start: AtomicU32,
     length: u32,
-    /// Whoever holds such a reference has had no reason to require the record.
+    /// True if the segment was in memory when the reference was made. Its holder then had no reason to require the record.
     #[cfg(any(test, feature = "testing"))]
     was_in_memory: bool,
 }
@@ -430,12 +430,12 @@ pub(super) fn keys_up_to(mut bytes: &[u8], revision: Revision) -> impl Iterator<
         let (_, length) = (!bytes.is_empty()).then(|| peek(bytes)).filter(|(at, _)| at.main <= revision)?;
         let record;
         (record, bytes) = bytes.split_at(length);
-        damaged_key_at(record)
+        unchecked_key_at(record)
     })
 }
 
 /// The key of the record at the front of `bytes`, which may be damaged. `None` if its length is impossible.
-pub(super) fn damaged_key_at(bytes: &[u8]) -> Option<&[u8]> {
+pub(super) fn unchecked_key_at(bytes: &[u8]) -> Option<&[u8]> {
     key_of(bytes.get(HEADER_BYTES..)?).map(|(key, _)| key)
 }
 

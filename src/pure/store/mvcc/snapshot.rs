@@ -62,7 +62,7 @@ impl SnapshotWalk {
             return true;
         }
         match view.get(record.key(), self.compact_revision) {
-            Some(version) => is_that(view, &version, record),
+            Some(version) => is_that(&version, record, |at| view.record(at)),
             None => record.main() == self.compact_revision && record.is_tombstone(),
         }
     }

@@ -45,8 +45,6 @@ pub(super) struct Memory {
     last: Option<Measured>,
     /// True if something has happened that calls for another measurement.
     pub(super) is_outdated: bool,
-    /// True if it has to be measured again and again, even while nothing is written.
-    pub(super) is_watched: bool,
     /// True if records that wait for their files have filled half of the margin.
     is_overrun: bool,
     /// The bytes that are left for deletes, if they are too few to delete all keys.
@@ -65,20 +63,21 @@ struct Measured {
 
 impl Memory {
     /// True if a measurement is due. `written` is the sum of the bytes of records and of the log so far.
-    pub(super) fn is_due(&self, store: &Store, written: u64, now: Monotonic) -> bool {
+    pub(super) fn is_due(&self, store: &Store, written: u64, is_crowded: bool, now: Monotonic) -> bool {
         self.last.is_none_or(|last| {
             last.written.abs_diff(written) > last.memory.margin() / MEASUREMENTS_IN_MARGIN
                 || self.is_outdated
                 // Cleaning copies segments, and the sum stays the same.
                 || last.next_file != store.next_file()
-                || self.next_timeout().is_some_and(|at| at <= now)
+                || self.next_timeout(is_crowded).is_some_and(|at| at <= now)
                 // A delete that was refused writes nothing, and the limit may have been raised for it.
                 || self.room_for_tombstones.is_some() && last.at + INTERVAL <= now
         })
     }
 
-    pub(super) fn next_timeout(&self) -> Option<Monotonic> {
-        self.last.filter(|_| self.level > Level::Enough || self.is_watched).map(|last| last.at + INTERVAL)
+    /// The time of the next measurement while the memory is short or `is_crowded`, even if nothing is written.
+    pub(super) fn next_timeout(&self, is_crowded: bool) -> Option<Monotonic> {
+        self.last.filter(|_| self.level > Level::Enough || is_crowded).map(|last| last.at + INTERVAL)
     }
 
     /// Takes a measurement.

@@ -218,7 +218,7 @@ impl Storage {
 
     /// True if the memory should be measured now. A member that is alone takes nothing while it starts, which needs more for a moment.
     pub(super) fn wants_memory_measured(&self, core: &Core, now: Monotonic) -> bool {
-        self.memory.is_due(core.applier.store(), self.written(core), now)
+        self.memory.is_due(core.applier.store(), self.written(core), self.eviction.is_crowded, now)
             && (core.is_ready() || !core.raft.is_alone())
     }
 
@@ -233,7 +233,6 @@ impl Storage {
         let size = StoreUse::of(&core.applier);
         self.memory.measured(memory, core.applier.store(), size, self.written(core), core.now);
         self.eviction.measured(core, &self.checkpoints, memory, size);
-        self.memory.is_watched = self.eviction.is_crowded;
         if self.eviction.is_crowded {
             self.checkpoints.want();
         }
@@ -345,7 +344,7 @@ impl Storage {
             cleaner: _,
             scrubber,
             memory,
-            eviction: _,
+            eviction,
             squeezed_to: _,
             reported_full: _,
             shown_left_behind: _,
@@ -355,7 +354,7 @@ impl Storage {
             checkpoints.next_timeout(),
             reserve.next_timeout(self.lacks_room()),
             scrubber.next_timeout(),
-            memory.next_timeout(),
+            memory.next_timeout(eviction.is_crowded),
         ];
         timeouts.into_iter().flatten().min()
     }

@@ -49,6 +49,17 @@ fn desk_with_files() -> Desk {
     desk
 }
 
+/// A member with more records in memory than may wait for a checkpoint.
+fn crowded_desk() -> Desk {
+    let mut desk = desk();
+    for request in 1..=6 {
+        desk.put_large(request);
+        desk.settle();
+    }
+    desk.measure(LIMIT);
+    desk
+}
+
 fn compare(target: i32, operand: CompareOperand) -> Operation {
     let compare = Compare { result: 0, target, key: "1".into(), operand, range_end: Bytes::new() };
     let put = PutRequest { key: "1".into(), value: "new".into(), prev_kv: true, ..PutRequest::default() };
@@ -83,12 +94,7 @@ fn segments_move_oldest_first_and_only_beyond_half_of_the_budget() {
 
 #[test]
 fn writes_wait_for_a_checkpoint_instead_of_being_refused() {
-    let mut desk = desk();
-    for request in 1..=6 {
-        desk.put_large(request);
-        desk.settle();
-    }
-    desk.measure(LIMIT);
+    let mut desk = crowded_desk();
     desk.put_large(7);
     desk.settle();
     assert!(!desk.replies().contains(&7) && !desk.view().is_full());
@@ -99,12 +105,7 @@ fn writes_wait_for_a_checkpoint_instead_of_being_refused() {
 
 #[test]
 fn a_write_that_waits_for_a_disk_that_stands_still_times_out() {
-    let mut desk = desk();
-    for request in 1..=6 {
-        desk.put_large(request);
-        desk.settle();
-    }
-    desk.measure(LIMIT);
+    let mut desk = crowded_desk();
     desk.put_large(7);
     desk.turn();
     assert!(desk.node.next_timeout().is_some_and(|at| at <= desk.now + Duration::from_secs(1)));

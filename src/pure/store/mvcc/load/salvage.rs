@@ -151,7 +151,7 @@ impl Salvage<'_> {
     fn change_in(&self, record: &[u8]) -> Option<(Vec<u8>, Revision)> {
         let (position, length) = record.get(..records::HEADER_BYTES).map(records::peek)?;
         let is_possible = length == record.len() && self.end < position && position.main <= self.newest;
-        let key = records::damaged_key_at(record).filter(|key| is_possible && !key.is_empty())?;
+        let key = records::unchecked_key_at(record).filter(|key| is_possible && !key.is_empty())?;
         Some((key.to_vec(), position.main))
     }
 }
