@@ -21,7 +21,7 @@ import time
 import urllib.request
 
 from harness import servers
-from harness.clusters import PATIENCE, Cluster, Furnished, Member, Writers, import_grpc, repeated
+from harness.clusters import EVERYTHING, PATIENCE, Cluster, Furnished, Member, Writers, import_grpc, repeated
 
 # Fields that are not compared between two clusters, as a row of differences.md.
 OTHER_CLUSTER = (
@@ -136,6 +136,47 @@ def growth(server):
         cluster.join(servers.ETCD, "third")
         cluster.ctl("put", "new", "value")
         cluster.check_equal()
+
+
+def names(server):
+    """A member whose common name is not allowed can't join. Both sides log the name and the setting, and then it can."""
+
+    def logged(member, message, *texts):
+        lines = [json.loads(line) for line in member.log().split("\n")[:-1]]
+        said = [" ".join(map(str, line.values())) for line in lines if line["msg"] == message]
+        return any(all(text in line for text in texts) for line in said)
+
+    def fails(*flags):
+        new.extra = [*cluster.security, *flags]
+        new.start("existing", cluster.members)
+        assert new.process.wait(PATIENCE) == 1
+
+    flag, refusal = "--peer-cert-allowed-cn", "refused a certificate whose name is not allowed"
+    with Cluster(server, flags=[f"{flag}=root"], secure=True) as cluster:
+        old, new = cluster.members[0], Member(cluster, server, "new")
+        certificate, key = cluster.authority.issue("newcomer", EVERYTHING)
+        own = [f"--peer-cert-file={certificate}", f"--peer-key-file={key}"]
+        cluster.ctl("member", "add", "new", "--learner", f"--peer-urls={new.peer}")
+        cluster.members.append(new)
+
+        fails(*own)
+        assert logged(new, "failed to get cluster response", old.peer, "remote error: tls: bad certificate")
+        assert logged(new, "discovery failed", "cannot fetch cluster info", flag, '"newcomer"')
+        cluster.until("the old member's reason", lambda: logged(old, refusal, "newcomer", flag, "['root']"))
+
+        # Now it is the new member that does not allow the old one.
+        fails(*own, f"{flag}=newcomer")
+        assert logged(new, refusal, "root", flag, "['newcomer']")
+        assert logged(new, "discovery failed", "this member refuses the certificate of the other one")
+        cluster.until("the alert", lambda: logged(old, "rejected connection on peer endpoint", flag, '"root"'))
+
+        old.kill()
+        old.command.append(f"{flag}=root,newcomer")
+        old.again()
+        cluster.until("its return", old.status)
+        new.command.append(f"{flag}=root,newcomer")
+        new.again()
+        cluster.until("the start of the new member", new.status)
 
 
 def replacement(server):
@@ -628,7 +669,7 @@ def checkpoints(server):
 SCENES = {
     scene.__name__: scene
     for scene in (
-        kills, stops, leases, departure, restoration, growth, replacement, swap, retreat, mixture, operations, locks, corruption,
+        kills, stops, leases, departure, restoration, growth, names, replacement, swap, retreat, mixture, operations, locks, corruption,
         promotion, loss, learners, votes, minority, quota, remainder, absence, probes, checkpoints,
     )
 }  # fmt: skip

@@ -13,6 +13,7 @@ import contextlib
 import ctypes
 import errno
 import glob
+import gzip
 import json
 import os
 import re
@@ -131,7 +132,11 @@ def check_unit(name, root, prefix):
     client, peer = servers.free_port(), servers.free_port()
     environment = {**variables(client, peer), variable: value, "PATH": "/usr/local/bin:/usr/bin"}
     # unshare itself is found by its full path.
-    command = in_root(root, shlex.split(settings["ExecStart"]))
+    # systemd splits the value of such a variable into words. The server is only found where this flag says.
+    flag = f"--listen-client-urls={environment.pop('ETCD_LISTEN_CLIENT_URLS')}"
+    command = in_root(root, shlex.split(settings["ExecStart"].replace("$DAEMON_ARGS", flag)))
+    if flag not in command:
+        raise RuntimeError(f"{name}: the unit drops the DAEMON_ARGS of Debian's etcd")
     check_serves(name, [shutil.which(command[0]), *command[1:]], client, env=environment)
     if not os.path.isdir(root + value):
         raise RuntimeError(f"{name}: the server has made no {value}")
@@ -180,6 +185,14 @@ def check_manual(name, share):
     print(f"{name}: has the manual", flush=True)
 
 
+def check_offer(name, share):
+    """Looks for the offer of the sources, with the versions that have to be offered."""
+    head = read(share, "doc/etchd/copyright").partition("=" * 80)[0]
+    commit = run("git", "rev-parse", "HEAD", cwd=servers.ROOT).strip()
+    if commit not in head or not re.search(r"glibc[=-]2\.\d+", head):
+        raise RuntimeError(f"{name}: the sources are not named:\n{head}")
+
+
 def check_tarball(tarball, root):
     prefix = os.path.join(root, "usr", "local")
     os.makedirs(prefix)
@@ -191,7 +204,28 @@ def check_tarball(tarball, root):
     add_libraries(server, root)
     check_help("tarball", os.path.join(prefix, "share"), "site-functions")
     check_manual("tarball", os.path.join(prefix, "share"))
+    check_offer("tarball", os.path.join(prefix, "share"))
     check_unit("tarball", root, "/usr/local")
+
+
+def dpkg(root, *words):
+    return run("dpkg", f"--root={root}", "--force-script-chrootless", f"--log={root}/log", *words)
+
+
+def check_removal(root):
+    """Removes and purges the Debian package after its service was enabled and has made data."""
+    link = os.path.join(root, "etc/systemd/system/multi-user.target.wants/etchd.service")
+    os.makedirs(os.path.dirname(link))
+    os.symlink("/usr/lib/systemd/system/etchd.service", link)
+    dpkg(root, "--remove", "etchd")
+    if os.path.lexists(link):
+        raise RuntimeError("the service is still enabled after the removal of the Debian package")
+    said = dpkg(root, "--purge", "etchd")
+    if "is kept" not in said or not os.path.isdir(f"{root}/var/lib/etchd/data/member"):
+        raise RuntimeError(f"a purge has to keep the data, and to say so:\n{said}")
+    if left := glob.glob(f"{root}/var/lib/systemd/**/etchd*", recursive=True):
+        raise RuntimeError(f"a purge has left {left}")
+    print("Debian package: leaves only the data", flush=True)
 
 
 def check_package(package, root):
@@ -202,7 +236,7 @@ def check_package(package, root):
         for name in ("status", "available"):
             with open(os.path.join(root, "var", "lib", "dpkg", name), "x", encoding="utf-8"):
                 pass
-        run("dpkg", f"--root={root}", "--force-script-chrootless", f"--log={root}/log", "--install", package)
+        dpkg(root, "--install", package)
         if shutil.which("systemd-sysusers") and "etchd:" not in read(root, "etc", "passwd"):
             raise RuntimeError("the Debian package has made no user")
         state = os.path.join(root, "var", "lib", "etchd")
@@ -214,7 +248,16 @@ def check_package(package, root):
     run(os.path.join(root, "usr", "bin", "etchd-bench"), "--version")
     check_help("Debian package", os.path.join(root, "usr", "share"), "vendor-completions")
     check_manual("Debian package", os.path.join(root, "usr", "share"))
+    check_offer("Debian package", os.path.join(root, "usr", "share"))
+    version, maintainer = (run("dpkg-deb", "--field", package, field).strip() for field in ("Version", "Maintainer"))
+    with gzip.open(os.path.join(root, "usr/share/doc/etchd/changelog.gz"), "rt", encoding="utf-8") as file:
+        changes = file.read()
+    entry = rf"etchd \({re.escape(version)}\) .*\n\n(  .*\n)+\n -- {re.escape(maintainer)}  \w+, .* \+0000\n"
+    if not re.fullmatch(entry, changes) or not re.fullmatch(r".+ <\S+@\S+>", maintainer):
+        raise RuntimeError(f"the Debian package of {maintainer} has this changelog:\n{changes}")
     check_unit("Debian package", root, "/usr")
+    if IS_ROOT:
+        check_removal(root)
 
 
 def build_bench():
@@ -254,8 +297,74 @@ def check_bench(prefix, folder):
     print("etchd-bench: measures", flush=True)
 
 
+def check_compose(text, image, folder):
+    """Runs the members of the compose file and their health checks, each in a copy of the image.
+
+    They share this machine's addresses, so each port of each container becomes a free one.
+    """
+    service = r"^  (\w+):\n    <<: \*member\n    command:\n((?: +- .*\n)+)    ports: (.*)\n    volumes: (.*)\n"
+    services = re.findall(service, text, re.MULTILINE)
+    health = json.loads(re.search(r"^ +test: (.*)", text, re.MULTILINE)[1])
+    if len(services) != 3 or health[0] != "CMD":
+        raise RuntimeError("three members and a health check without a shell are expected in the compose file")
+    free = {f"{name}:{port}": servers.free_port() for name, *_ in services for port in (2379, 2380)}
+    published = {}
+    for name, _, ports, _ in services:
+        ((outside, _, inside),) = (port.rpartition(":") for port in json.loads(ports))
+        if not outside.startswith("127.0.0.1:") or outside in published:
+            raise RuntimeError(f"compose file: {name} publishes {outside}")
+        published[outside] = free[f"{name}:{inside}"]
+
+    def within(name, words):
+        def here(word):
+            if word.startswith("--advertise-client-urls="):
+                return re.sub(r"(?<=//).*", lambda found: f"127.0.0.1:{published[found[0]]}", word)
+            # A container is reached from outside only if it listens on all of its addresses.
+            own = r"0\.0\.0\.0" if word.startswith("--listen-") else r"127\.0\.0\.1"
+            word = re.sub(own, name, word)
+            return re.sub(r"[\w.]+:\d+", lambda found: f"127.0.0.1:{free[found[0]]}", word)
+
+        try:
+            return in_root(f"{image}-{name}", [here(word) for word in words], folder)
+        except KeyError as address:
+            raise RuntimeError(f"compose file: nobody would be reached at {address} of {name}") from None
+
+    def is_healthy(name):
+        return not subprocess.run(within(name, health[1:]), capture_output=True, timeout=60, check=False).returncode
+
+    with tempfile.TemporaryFile("a+") as log, contextlib.ExitStack() as stack:
+        try:
+            members = {}
+            for name, block, _, _ in services:
+                shutil.copytree(image, f"{image}-{name}", symlinks=True, copy_function=os.link)
+                members[name] = stack.enter_context(started(within(name, re.findall(r"- (.*)", block)), log))
+            until = time.monotonic() + 60
+            for name, member in members.items():
+                wait_for(member, free[f"{name}:2379"])
+                while not is_healthy(name):
+                    if time.monotonic() > until:
+                        raise RuntimeError(f"the health check of {name} fails")
+                    time.sleep(0.1)
+            ctl = [servers.ETCDCTL, f"--endpoints=127.0.0.1:{published['127.0.0.1:2379']}", "--command-timeout=60s"]
+            found = json.loads(run(*ctl, "endpoint", "status", "--cluster", "--write-out=json"))
+            if len({member["Status"]["header"]["member_id"] for member in found}) != 3:
+                raise RuntimeError(f"the published ports lead to {found}")
+            for name, _, _, volumes in services:
+                (volume,) = json.loads(volumes)
+                if not volume.startswith(f"{name}:") or not os.path.isdir(f"{image}-{volume.replace(':', '')}/member"):
+                    raise RuntimeError(f"the data of {name} is not in a volume of its own")
+            members[name].kill()
+            members[name].wait()
+            if is_healthy(name):
+                raise RuntimeError(f"the health check of {name} succeeds without its member")
+        except (RuntimeError, OSError, subprocess.TimeoutExpired) as error:
+            log.seek(0)
+            raise RuntimeError(f"compose file: {error}\n{log.read()[-4000:]}") from None
+    print("compose file: three members are healthy", flush=True)
+
+
 def check_containers(unpacked, image):
-    """Makes the files of the image as the container file says, and runs its command and the static pod's there."""
+    """Makes the files of the image as the container file says, and runs its command and those of the manifests."""
     steps = [line.split(maxsplit=1) for line in read(unpacked, "share/etchd/Containerfile").splitlines() if line]
     folder = "/"
     for step, words in steps:
@@ -270,6 +379,7 @@ def check_containers(unpacked, image):
         elif step not in ("#", "FROM", "EXPOSE"):
             raise RuntimeError(f"the container file has a step that this test does not know: {step}")
     add_libraries(image + command[0], image)
+    check_compose(read(unpacked, "share/etchd/compose.yaml"), image, folder)
     client, peer = servers.free_port(), servers.free_port()
     environment = {**os.environ, **variables(client, peer)}
     check_serves("container file", in_root(image, command, folder), client, env=environment)

@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
 """Saves damaged data, and goes on after a lost quorum.
 
-Usage: rescue.py --server PATH [--only damage|quorum|logs]
+Usage: rescue.py --server PATH [--only damage|quorum|moved|logs|restored|progress]
 
 Each file of a data directory is damaged in several ways. What can be read has to become a snapshot that etcd's own tools
 take, what is lost has to be named, and nothing may change in the directory. Then a cluster of three members loses two of
@@ -10,12 +10,15 @@ them, and `etchd recover` makes a new one with every write that was acknowledged
 
 import argparse
 import base64
+import contextlib
+import fcntl
 import glob
 import json
 import os
 import pty
 import re
 import shutil
+import signal
 import subprocess
 import sys
 import tempfile
@@ -251,6 +254,82 @@ def quorum(server):
     print(f"{len(written)} acknowledged writes are there after a lost quorum")
 
 
+def moved(server):
+    """The copy of one member goes on in the place of another one, by the commands of the manual and of the output."""
+    with clusters.Cluster(server, server) as two:
+        here, gone = two.members
+        two.ctl("put", "key", "value")
+        two.check_equal()
+        for member in two.members:
+            member.kill()
+        copied = f"{two.folder}/copied"
+        shutil.copytree(gone.data, copied)
+        text = succeed(server, "recover", copied, "--yes")
+        manual = read(f"{servers.ROOT}/docs/clusters.md").decode()
+        move = re.search(r"mv -T.* /var/lib/etchd/from-node2 /var/lib/etchd/data", manual)[0].split()
+        succeed(*move[:-2], copied, here.data)
+        here.again()
+        two.until("its return", here.status)
+        (update,) = re.findall(rf"^ +on {here.name}:\n +etcdctl (.*)", text, re.MULTILINE)
+        additions = re.findall(rf"^ +unless it runs on (?!{here.name}:).*\n +etcdctl (.*)", text, re.MULTILINE)
+        for command in (update, *additions):
+            two.ctl(*command.split(), endpoints=[here])
+        shutil.rmtree(gone.data)
+        gone.extra.append("--auto-promote")
+        gone.start("existing", two.members)
+        assert two.until("its return", lambda: two.ctl("get", "key", "--consistency=s", endpoints=[gone], check=False)) == "key\nvalue\n"
+        listed = {tuple(line.split(", ")[2:4]) for line in two.ctl("member", "list", endpoints=[here]).splitlines()}
+        assert listed == {(member.name, member.peer) for member in two.members}, listed
+    print("a copy went on in the place of another member, and its own machine joined again")
+
+
+def progress(server):
+    """Reading that takes long shows a bar on a terminal, and nothing elsewhere.
+
+    A lease on a file of records holds up the program that opens it, for longer than the two seconds that are not mentioned.
+    """
+    signal.signal(signal.SIGIO, signal.SIG_IGN)
+    with tempfile.TemporaryDirectory(prefix="etchd-compat-") as folder, contextlib.ExitStack() as stack:
+        with servers.Server(server, data=f"{folder}/whole") as running:
+            connect(running)("put", "key", "value")
+            connect(running)("defrag")
+        free = ["--listen-client-urls", "--advertise-client-urls", "--listen-peer-urls"]
+        commands = [
+            lambda data: ["inspect", data],
+            lambda data: ["inspect", data, f"--export={data}.db"],
+            lambda data: ["--check", f"--data-dir={data}", *(f"{flag}=http://127.0.0.1:0" for flag in free)],
+        ]
+        runs, leases = [], []
+        for command in commands:
+            for is_terminal, is_slow in ((True, True), (True, False), (False, True)):
+                data = shutil.copytree(f"{folder}/whole", f"{folder}/{len(runs)}", symlinks=True)
+                if is_slow:
+                    leases.append(os.open(glob.glob(f"{data}/member/etchd/data/*.records")[0], os.O_RDONLY))
+                    fcntl.fcntl(leases[-1], fcntl.F_SETLEASE, fcntl.F_WRLCK)
+                ours, theirs = pty.openpty() if is_terminal else os.pipe()
+                stack.callback(os.close, ours)
+                process = servers.popen([server, *command(data)], stdout=subprocess.PIPE, stderr=theirs)
+                os.close(theirs)
+                runs.append((stack.enter_context(process), ours, is_terminal and is_slow))
+        until = time.monotonic() + clusters.PATIENCE
+        while any(fcntl.fcntl(lease, fcntl.F_GETLEASE) == fcntl.F_WRLCK for lease in leases) and time.monotonic() < until:
+            time.sleep(0.02)
+        time.sleep(2.1)
+        for lease in leases:
+            os.close(lease)
+        for process, ours, has_bar in runs:
+            output, errors = process.communicate(timeout=clusters.PATIENCE)[0], b""
+            # A terminal whose other side is closed ends with an error.
+            with contextlib.suppress(OSError):
+                while part := os.read(ours, 65536):
+                    errors += part
+            assert process.returncode == 0 and b"reading the" not in output, (process.args, output, errors)
+            assert (b"reading the checkpoint" in errors) == has_bar, (process.args, errors)
+            bars = re.findall(rb"reading the checkpoint \[[^\r]*", errors)
+            assert not has_bar or (bars and max(map(len, bars)) < 80 and errors.endswith(b"\n")), (process.args, errors)
+    print("inspect, its export and --check show a bar when they take long, and only on a terminal")
+
+
 def logs(server):
     """Members have their logs in directories of their own. The copy of one must never be taken for the original."""
     with clusters.Cluster(server, server, server) as three:
@@ -316,11 +395,12 @@ def restored(server):
 
 
 def main():
+    scenes = (damage, quorum, moved, logs, restored, progress)
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--server", required=True)
-    parser.add_argument("--only", choices=["damage", "quorum", "logs", "restored"])
+    parser.add_argument("--only", choices=[scene.__name__ for scene in scenes])
     options = parser.parse_args()
-    for scene in (damage, quorum, logs, restored):
+    for scene in scenes:
         if options.only in (None, scene.__name__):
             scene(os.path.abspath(options.server))
 

@@ -144,6 +144,8 @@ fn a_full_disk_refuses_writes_until_there_is_room() {
     };
     refuses_more(&mut client);
     assert_eq!(told_of(&mut client, port), [true; 4], "everything shows it");
+    let (log, path) = (server.log(), format!("{}/member/etchd/", data.display()));
+    assert!(log.lines().any(|line| line.contains("no space on the disk") && line.contains(&path)), "{log}");
     check(&mut client, &expected, &value);
     client.unary(path::REVOKE, &LeaseRevokeRequest { id: lease }).expect("it adds nothing");
 

@@ -1,6 +1,7 @@
 //! Finds out what a start would do with a data directory, for `etchd inspect` and `etchd --check`.
 //!
 //! Always true: nothing is written and no lock is held. Every byte that a start would read is read and checked by the same code.
+//! If that takes long, a terminal shows the progress.
 
 use std::fmt::Write;
 use std::path::Path;
@@ -10,6 +11,7 @@ use crate::recovery::{self, DataStore, recover_error};
 use crate::start::DAMAGED_ADVICE;
 use etchd_consensus::wal::{self, Outcome};
 use etchd_platform::disk::{DataDirectory, DiskError, has_data_of_etcd, has_former_layout, own_folder};
+use etchd_platform::log::progress::{Progress, Unit};
 use etchd_state::checkpoint::{DamageKind, Manifest, Restore, Restored};
 use etchd_store::files::FileName;
 
@@ -75,7 +77,10 @@ fn inspect(data: &DataDirectory, report: &mut String) -> Result<String, String> 
     line(report, "log", &format!("{} segments: {}", segments.len(), sizes.join(", ")));
 
     recovery::check_memory(data).map_err(|error| error.to_string())?;
-    let found = recovery::read(wal::Config::standard(), data, 1, &mut |_, _, _| {});
+    let mut progress = Progress::on_terminal(Unit::Bytes);
+    let mut on_progress = |what, done, total| progress.note(what, done, total);
+    let found = recovery::read(wal::Config::standard(), data, 1, &mut on_progress);
+    progress.end();
     let (restored, outcome) = found.map_err(|error| {
         let error = recover_error(error, data);
         line(report, "what to do", &error.advice());

@@ -8,8 +8,9 @@ use std::path::Path;
 
 use aws_lc_rs::digest::{Context, SHA256};
 
-use super::{Contents, Resting, read};
+use super::{Contents, Resting, read, with_progress};
 use etchd_consensus::cluster::{ETCD_CLUSTER_VERSION, major_minor};
+use etchd_member::recovery::OnProgress;
 use etchd_platform::disk::sync_parent;
 use etchd_sequencer::etcd::snapshot::{Parts, Snapshot};
 use etchd_sequencer::node::View;
@@ -99,7 +100,7 @@ fn describe(contents: &Contents, saved: &str) -> String {
 /// Writes the snapshot, and returns its length in bytes. Without its last bytes, which are the checksum, no program takes it.
 fn write(view: &View, path: &Path) -> io::Result<u64> {
     let mut file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(path)?;
-    let written = fill(view, &mut file).and_then(|bytes| {
+    let written = with_progress(|on_progress| fill(view, &mut file, on_progress)).and_then(|bytes| {
         file.sync_all()?;
         sync_parent(path)?;
         Ok(bytes)
@@ -111,14 +112,14 @@ fn write(view: &View, path: &Path) -> io::Result<u64> {
     written
 }
 
-fn fill(view: &View, file: &mut File) -> io::Result<u64> {
+fn fill(view: &View, file: &mut File, on_progress: OnProgress<'_>) -> io::Result<u64> {
     // The format of a snapshot is that of the release that made the cluster's data, from the first one that notes it.
     let version = view.cluster_version.as_deref().filter(|version| major_minor(version) >= Some((3, 6)));
     let mut parts = Parts::new(Snapshot::new(view, version.unwrap_or(ETCD_CLUSTER_VERSION)));
     let (mut sum, mut bytes) = (Context::new(&SHA256), 0);
     loop {
         let part = parts.step(&view.kv, &mut Work::new(u32::MAX), |new, _| sum.update(new));
-        let Some((part, _)) = part else { continue };
+        let Some((part, remaining)) = part else { continue };
         if part.is_empty() {
             let sum = sum.finish();
             file.write_all(sum.as_ref())?;
@@ -126,5 +127,25 @@ fn fill(view: &View, file: &mut File) -> io::Result<u64> {
         }
         bytes += part.len() as u64;
         file.write_all(&part)?;
+        on_progress("saving the snapshot", bytes, bytes + remaining);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::rescue::salvage::empty;
+    use etchd_platform::disk::Scratch;
+
+    #[test]
+    fn the_progress_ends_with_the_last_byte_before_the_checksum() {
+        let scratch = Scratch::new("export-progress");
+        let mut file = File::create(scratch.0.join("saved.db")).expect("the folder is there");
+        let (view, mut notes) = (View::at_rest(&mut empty(), Default::default()), Vec::new());
+        let bytes =
+            fill(&view, &mut file, &mut |_, done, total| notes.push((done, total))).expect("it has room");
+        let total = bytes - SHA256.output_len() as u64;
+        assert_eq!(notes.last(), Some(&(total, total)));
+        assert!(notes.iter().all(|note| note.1 == total), "{notes:?}");
     }
 }

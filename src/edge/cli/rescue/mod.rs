@@ -16,7 +16,7 @@ use std::path::Path;
 pub use self::export::{Exported, export};
 pub use self::recover::run;
 use etchd_consensus::wal::{self, Identity, Outcome, Refused};
-use etchd_member::recovery::{self, RecoverError, recover_error};
+use etchd_member::recovery::{self, OnProgress, RecoverError, recover_error};
 use etchd_platform::disk::{
     DataDirectory, DiskError, ReceivedFiles, has_data_of_etcd, own_folder, share_lock, two_states,
 };
@@ -102,17 +102,25 @@ struct Contents {
     mended: Vec<String>,
 }
 
+/// Does work that counts bytes. If it takes long, a terminal shows its progress.
+fn with_progress<T>(work: impl FnOnce(OnProgress<'_>) -> T) -> T {
+    let mut progress = Progress::on_terminal(Unit::Bytes);
+    let result = work(&mut |what, done, total| progress.note(what, done, total));
+    progress.end();
+    result
+}
+
 /// Reads everything that can be read.
 fn read(data: &DataDirectory) -> Result<Contents, String> {
-    let mut progress = Progress::of(Unit::Bytes);
-    let mut on_progress = |what, done, total| progress.note(what, done, total);
-    let found = recovery::read(wal::Config::standard(), data, Clock.entropy_u64(), &mut on_progress);
-    progress.end();
+    let found = with_progress(|on_progress| {
+        recovery::read(wal::Config::standard(), data, Clock.entropy_u64(), on_progress)
+    });
+    let salvage = || with_progress(|on_progress| salvage::salvage(data, on_progress));
     let (restored, log) = match found {
         Ok((restored, Outcome::Log(log))) => (restored, log),
-        Ok((_, Outcome::NoLog(_))) => return salvage::salvage(data),
+        Ok((_, Outcome::NoLog(_))) => return salvage(),
         Err(error) if is_of_other_version(&error) => return Err(recover_error(error, data).to_string()),
-        Err(_) => return salvage::salvage(data),
+        Err(_) => return salvage(),
     };
     let mut contents = Contents {
         committed_revision: Some(restored.store.revision()),

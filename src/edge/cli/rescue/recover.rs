@@ -1,12 +1,11 @@
 //! `etchd recover` makes a new cluster out of what is left after most members of one are lost.
 
-use std::fmt::Write;
 use std::fs;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
 use super::ask::ask;
-use super::{Contents, Resting, read};
+use super::{Contents, Resting, read, with_progress};
 use etchd_consensus::cluster::survivors::{Survivor, Unfit, Verdict, judge};
 use etchd_consensus::cluster::{Member, context};
 use etchd_consensus::raft::{ConfChange, ConfChangeKind, EntryKind, MemberId};
@@ -200,8 +199,9 @@ fn leave_others(folder: &Path, log: &Path, own: &Member, others: &[&Member]) -> 
     }
     let options = DiskOptions { data_dir: folder.to_owned(), wal_dir, syncs: Syncs::On };
     let data = DataDirectory::open(&options).map_err(|error| error.to_string())?;
-    let found =
-        recovery::recover(wal::Config::standard(), &data, None, Clock.entropy_u64(), &mut |_, _, _| {});
+    let found = with_progress(|on_progress| {
+        recovery::recover(wal::Config::standard(), &data, None, Clock.entropy_u64(), on_progress)
+    });
     let Found::Log(log) = found.map_err(|error| recover_error(error, &data).to_string())? else {
         return Err(format!("{} has no log any more", folder.display()));
     };
@@ -230,35 +230,41 @@ fn wrong_owner(folder: &Path, log: &Path) -> Option<String> {
     is_wrong.then(|| format!("chown -R {}:{} {}", owner.0, owner.1, places.join(" ")))
 }
 
+/// Says how to go on. A directory does not tell on which machine it will run, so the steps cover that of each member.
 fn next_steps(folder: &Path, own: &Member, others: &[&Member], chown: Option<&str>) -> String {
-    let chown = chown.map_or_else(String::new, |command| format!(" Before that: {command}"));
+    let chown = chown.map_or_else(String::new, |command| format!("\n   Before that: {command}"));
     let scheme = if own.peer_urls.iter().any(|url| url.starts_with("https:")) { "https" } else { "http" };
-    let mut text = format!(
-        "
-{} is a cluster of its own now. Next:
-
-1. Never start the other members with their old data: together they would form the old cluster again. Move it away.
-2. Start this one with its usual flags. --force-new-cluster is not needed.{chown}
-3. If it runs at another address than before, tell it: etcdctl member update {:x} --peer-urls={scheme}://ADDRESS:2380
-4. Add the others again, one after the other:
-",
-        folder.display(),
-        own.id
-    );
-    for member in others {
-        let name = if member.name.is_empty() { "NAME" } else { &member.name };
-        writeln!(
-            text,
-            "   etcdctl member add {} --learner --peer-urls={}",
-            quoted(name),
-            quoted(&member.peer_urls.join(","))
+    let name = |member: &Member| quoted(if member.name.is_empty() { "NAME" } else { &member.name });
+    let urls = |member: &Member| quoted(&member.peer_urls.join(","));
+    let update = |place: &str, urls: &str| {
+        format!("   on {place}:\n     etcdctl member update {:x} --peer-urls={urls}\n", own.id)
+    };
+    let add = |member: &Member| {
+        format!(
+            "   unless it runs on {0}:\n     etcdctl member add {0} --learner --peer-urls={1}\n",
+            name(member),
+            urls(member)
         )
-        .expect("a string takes everything");
-    }
-    text.push_str(
-        "   Start each with an empty data directory, the settings that this prints, and --auto-promote.\n",
-    );
-    text
+    };
+    let updates: String = others.iter().map(|member| update(&name(member), &urls(member))).collect();
+    let elsewhere = update("a new machine", &format!("{scheme}://ADDRESS:2380"));
+    let additions: String = others.iter().copied().chain([own]).map(add).collect();
+    format!(
+        "
+{folder} is a cluster of its own now. Next:
+
+1. Move the old data of all members away, except this directory. Never start
+   them with it: together they would form the old cluster again.
+2. Make this directory the data directory of one machine, and start the server
+   there with that machine's usual flags. --force-new-cluster is not needed.{chown}
+3. The data is that of {own}. If it runs on another machine, tell it the address:
+{updates}{elsewhere}4. Add the other machines again, one after the other:
+{additions}   Start each with an empty data directory, the settings that this prints, and
+   --auto-promote.
+",
+        folder = folder.display(),
+        own = name(own)
+    )
 }
 
 /// The name of a member and its id.

@@ -8,6 +8,7 @@ use std::path::Path;
 
 use super::{Contents, lease_ttl_min};
 use etchd_consensus::wal::{self, RecoveryStart, SalvagedLog, SegmentBlock};
+use etchd_member::recovery::OnProgress;
 use etchd_platform::disk::DataDirectory;
 use etchd_platform::os::clock::Clock;
 use etchd_platform::os::huge_pages::STORE_PAGES;
@@ -23,6 +24,9 @@ use etchd_stdx::types::{LogIndex, Revision, Term};
 use etchd_store::files::FileName;
 use etchd_store::mvcc::{CheckedImage, LostRecords, Marks, SalvagedSegment, salvage_segment};
 use etchd_store::revfile::DeadRecords;
+
+/// The work, as the display of progress names it.
+const SALVAGING: &str = "reading what is left";
 
 /// What was found while the files were read.
 #[derive(Default)]
@@ -42,7 +46,7 @@ struct Checkpoint {
 }
 
 /// Reads what is left.
-pub(super) fn salvage(data: &DataDirectory) -> Result<Contents, String> {
+pub(super) fn salvage(data: &DataDirectory, on_progress: OnProgress<'_>) -> Result<Contents, String> {
     let mut findings = Findings::default();
     let names = data.files().names().map_err(|error| error.to_string())?;
     let segments = log_segments(data)?;
@@ -52,12 +56,12 @@ pub(super) fn salvage(data: &DataDirectory) -> Result<Contents, String> {
     };
     let has_checkpoint = names.iter().any(|name| matches!(name, FileName::State(_)));
     let checkpoint = match manifest {
-        Some((number, manifest)) => findings.checkpoint(data, number, manifest)?,
+        Some((number, manifest)) => findings.checkpoint(data, number, manifest, on_progress)?,
         None => {
             // A log that begins with the first entry needs no checkpoint.
             let log = wal::salvage(RecoveryStart::WHOLE, segments.clone());
             if has_checkpoint && !log.entries.contains_key(&LogIndex(1)) {
-                findings.files(data, &names)?
+                findings.files(data, &names, on_progress)?
             } else {
                 Checkpoint {
                     state: empty(),
@@ -75,7 +79,8 @@ pub(super) fn salvage(data: &DataDirectory) -> Result<Contents, String> {
     Ok(findings.go_on(data, checkpoint, &log))
 }
 
-fn empty() -> Applier {
+/// The state before the first entry.
+pub(super) fn empty() -> Applier {
     let marks = Marks { revision: 1, compact_revision: -1, cleaned_revision: 0, next_file: 1, keys: 0 };
     let (store, replicated) =
         rebuild(marks, Vec::new(), Some(Replicated::default()), Clock.entropy_u64(), system::PAGES);
@@ -113,10 +118,15 @@ impl Findings {
         data: &DataDirectory,
         number: u64,
         manifest: Manifest,
+        on_progress: OnProgress<'_>,
     ) -> Result<Checkpoint, String> {
         let Manifest { applied, marks, segments, log: start, .. } = manifest;
         let mut kept: Vec<(CheckedImage, DeadRecords)> = Vec::new();
+        let total = segments.iter().fold(0, |sum: u64, segment| sum.saturating_add(segment.bytes));
+        let mut done = 0_u64;
         for SegmentEntry { file, bytes, dead } in segments {
+            on_progress(SALVAGING, done, total);
+            done = done.saturating_add(bytes);
             let path = data.files().path_of(FileName::Records(file));
             let content = readable(&path)?;
             let salvaged = salvage_segment(
@@ -140,14 +150,24 @@ impl Findings {
     }
 
     /// Reads the files of a checkpoint without its manifest.
-    fn files(&mut self, data: &DataDirectory, names: &[FileName]) -> Result<Checkpoint, String> {
+    fn files(
+        &mut self,
+        data: &DataDirectory,
+        names: &[FileName],
+        on_progress: OnProgress<'_>,
+    ) -> Result<Checkpoint, String> {
         self.lost.push(format!(
             "the manifest of the checkpoint in {}: keys that were deleted before the last compaction may be there again, and \
              the history is gone",
             data.files().path().display()
         ));
         let mut found = Vec::new();
-        for name in names.iter().copied().filter(|name| matches!(name, FileName::Records(_))) {
+        let records = names.iter().copied().filter(|name| matches!(name, FileName::Records(_)));
+        let size = |name| fs::metadata(data.files().path_of(name)).map_or(0, |file| file.len());
+        let (total, mut done) = (records.clone().map(size).sum(), 0);
+        for name in records {
+            on_progress(SALVAGING, done, total);
+            done += size(name);
             let path = data.files().path_of(name);
             let content = readable(&path)?.unwrap_or_default();
             let salvaged = salvage_segment(

@@ -358,6 +358,7 @@ fn load<S: DataStore>(
     on_progress: OnProgress<'_>,
 ) -> Result<Restored, RecoverError<S::Error>> {
     let (total, mut done) = (restore.bytes(), 0);
+    on_progress("reading the checkpoint", 0, total);
     store.step_bytes(&restore).into_iter().for_each(|bytes| restore.leave_in_files(bytes));
     while let next @ [_, ..] = &restore.next_segments()[..] {
         let segments = store

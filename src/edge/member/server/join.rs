@@ -2,7 +2,7 @@
 //!
 //! It comes before anything else is served, so these requests simply wait for their answers.
 
-use std::io::{Read, Write};
+use std::io::{self, ErrorKind, Read, Write};
 use std::net::TcpStream;
 use std::thread::sleep;
 use std::time::Duration;
@@ -18,10 +18,11 @@ use crate::start::StartError;
 use etchd_consensus::cluster::context::decode_member;
 use etchd_consensus::cluster::joining::{Incompatible, Versions, check_versions};
 use etchd_consensus::cluster::{ETCD_CLUSTER_VERSION, Member, urls};
+use etchd_consensus::peers::DialFailed;
 use etchd_platform::log::progress::Waiting;
-use etchd_platform::net::{Deadline, DeadlineStream, dial};
+use etchd_platform::net::{Deadline, DeadlineStream, dial, reason};
 use etchd_platform::os::clock::Clock;
-use etchd_platform::tls::Members;
+use etchd_platform::tls::{Failure, Members};
 use etchd_protocol::wire::http1::{Response, take_response};
 use etchd_stdx::limits::peers::FRAME_BYTES_MAX;
 
@@ -75,7 +76,7 @@ pub(super) fn discover_members(config: &mut Config, entrance: &mut Entrance) -> 
 /// # Errors
 /// Returns an error if another member knows this one.
 fn check_new(bootstrap: &Bootstrap, secure: Option<&Members>) -> Result<(), StartError> {
-    let found = urls_of_others(bootstrap).iter().find_map(|url| ask(url, secure, TIMEOUT_OF_NEW));
+    let found = urls_of_others(bootstrap).iter().find_map(|url| ask(url, secure, TIMEOUT_OF_NEW).ok());
     if found.is_some_and(|(_, members)| has_started(bootstrap.member_id, &members)) {
         return Err(bootstrapped(
             bootstrap.member_id,
@@ -95,7 +96,7 @@ fn check_return(found: &Bootstrap, secure: Option<&Members>, election: Duration)
     // Only the leader knows that a lease does not exist. An empty request names the lease 0, which never does.
     let leads = |url: &&String| {
         let answer = request("POST", url, "/leases", secure, TIMEOUT_OF_NEW);
-        answer.is_some_and(|(head, body)| head.status == 404 && body.starts_with(b"lease not found"))
+        answer.is_ok_and(|(head, body)| head.status == 404 && body.starts_with(b"lease not found"))
     };
     let until = Clock.now() + election * ELECTIONS_AWAITED;
     while !urls_of_others(found).iter().any(leads) {
@@ -138,22 +139,35 @@ fn urls_of_others(bootstrap: &Bootstrap) -> Vec<&String> {
 /// Returns an error if none of them answers, or if they do not have the members that `--initial-cluster`
 /// names.
 fn find_cluster(bootstrap: Bootstrap, secure: Option<&Members>) -> Result<Bootstrap, StartError> {
-    let mut refusal = refused(
-        "cannot fetch cluster info from peer urls: could not retrieve cluster information from the given URLs",
-        "look whether the members that --initial-cluster names can be reached from here",
-    );
+    let (mut mismatch, mut advice) = (None, None);
     // One of them may not have heard of this member yet.
-    for (cluster_id, members) in urls_of_others(&bootstrap).iter().filter_map(|url| ask(url, secure, TIMEOUT))
-    {
+    for url in urls_of_others(&bootstrap) {
+        let (cluster_id, members) = match ask(url, secure, TIMEOUT) {
+            Ok(answer) => answer,
+            Err(failure) => {
+                tracing::warn!(
+                    address = format!("{url}/members"),
+                    error = failure.error,
+                    "failed to get cluster response"
+                );
+                advice = advice.or(failure.advice);
+                continue;
+            }
+        };
         match find_own(&bootstrap, &members) {
             Ok(member_id) => {
                 check_compatible(member_id, &members, secure)?;
                 return Ok(Bootstrap { cluster_id, member_id, members, ..bootstrap });
             }
-            Err(what) => refusal = refused(what, ADVICE),
+            Err(what) => mismatch = Some(refused(what, ADVICE)),
         }
     }
-    Err(refusal)
+    Err(mismatch.unwrap_or_else(|| {
+        refused(
+            "cannot fetch cluster info from peer urls: could not retrieve cluster information from the given URLs",
+            advice.as_deref().unwrap_or("look whether the members that --initial-cluster names can be reached from here"),
+        )
+    }))
 }
 
 /// Asks all members that can be reached which version the cluster has.
@@ -163,7 +177,7 @@ fn find_cluster(bootstrap: Bootstrap, secure: Option<&Members>) -> Result<Bootst
 fn check_compatible(member_id: u64, members: &[Member], secure: Option<&Members>) -> Result<(), StartError> {
     let others = members.iter().filter(|member| member.id != member_id);
     let ask = |member: &Member, path| {
-        let mut answers = member.peer_urls.iter().filter_map(|url| get(url, path, secure, TIMEOUT));
+        let mut answers = member.peer_urls.iter().filter_map(|url| get(url, path, secure, TIMEOUT).ok());
         answers.find_map(|(_, body)| serde_json::from_slice::<Json>(&body).ok())
     };
     let answers: Vec<Json> = others.clone().filter_map(|member| ask(member, "/version")).collect();
@@ -198,18 +212,28 @@ fn refused(what: &str, advice: &str) -> StartError {
 }
 
 /// Asks a member for the id of the cluster and its members.
-fn ask(url: &str, secure: Option<&Members>, timeout: Duration) -> Option<(u64, Vec<Member>)> {
+fn ask(url: &str, secure: Option<&Members>, timeout: Duration) -> Result<(u64, Vec<Member>), Failure> {
     let (response, members) = get(url, "/members", secure, timeout)?;
+    decode_cluster(&response, &members).ok_or_else(not_a_member)
+}
+
+fn decode_cluster(response: &Response, members: &[u8]) -> Option<(u64, Vec<Member>)> {
     let cluster = std::str::from_utf8(response.field("x-etcd-cluster-id")?).ok()?;
     let cluster = u64::from_str_radix(cluster, 16).ok()?;
-    let Json::Array(members) = serde_json::from_slice(&members).ok()? else { return None };
+    let Json::Array(members) = serde_json::from_slice(members).ok()? else { return None };
     let members = members.iter().map(|member| decode_member(member.get("id")?.as_u64()?, &[member]));
     Some((cluster, members.collect::<Option<Vec<Member>>>()?))
 }
 
-/// Requests a path from a member. Returns `None` unless the answer has the status 200.
-fn get(url: &str, path: &str, secure: Option<&Members>, timeout: Duration) -> Option<(Response, Vec<u8>)> {
-    request("GET", url, path, secure, timeout).filter(|(head, _)| head.status == 200)
+/// Requests a path from a member. An answer without the status 200 is a failure.
+fn get(
+    url: &str,
+    path: &str,
+    secure: Option<&Members>,
+    timeout: Duration,
+) -> Result<(Response, Vec<u8>), Failure> {
+    let (head, body) = request("GET", url, path, secure, timeout)?;
+    if head.status == 200 { Ok((head, body)) } else { Err(not_a_member()) }
 }
 
 /// Sends a request without a body to a member, and returns the head and the body of the answer.
@@ -219,20 +243,35 @@ fn request(
     path: &str,
     secure: Option<&Members>,
     timeout: Duration,
-) -> Option<(Response, Vec<u8>)> {
+) -> Result<(Response, Vec<u8>), Failure> {
+    let socket = dial(url, timeout).map_err(|why| match why {
+        DialFailed::Refused => "connection refused".to_owned(),
+        _ => "the host is unknown, or does not answer".to_owned(),
+    })?;
     // The functions that are called here work for Unix sockets, too.
-    let stream = TcpStream::from(dial(url, timeout).ok()?);
-    let mut stream = DeadlineStream { stream, end: Deadline::after(timeout) };
+    let mut stream = DeadlineStream { stream: TcpStream::from(socket), end: Deadline::after(timeout) };
     let (host, is_secure) = (urls::authority(url), urls::is_secure(url));
     let request = format!("{method} {path} HTTP/1.1\r\nHost: {host}\r\nConnection: close\r\n\r\n");
-    let mut tunnel = if is_secure { Some(secure?.connect(url).ok()?) } else { None };
+    let mut tunnel = match secure.filter(|_| is_secure) {
+        Some(secure) => Some(secure.connect(url)?),
+        None if is_secure => {
+            return Err(advised(
+                "this member has no certificate for other members",
+                "give it --peer-cert-file, --peer-key-file and --peer-trusted-ca-file",
+            ));
+        }
+        None => None,
+    };
     let first = tunnel.as_mut().map_or(Some(request.clone().into_bytes()), |tunnel| tunnel.records(false));
-    stream.write_all(&first?).ok()?;
+    stream.write_all(&first.unwrap_or_default()).map_err(broken)?;
     let (mut input, mut content, mut head) = (Vec::new(), Vec::new(), None);
     // The connection may stay open behind the answer.
     let response = loop {
         let mut part = [0; 4_096];
-        let length = stream.read(&mut part).ok().filter(|length| *length > 0)?;
+        let length = stream.read(&mut part).map_err(broken)?;
+        if length == 0 {
+            return Err(broken(ErrorKind::UnexpectedEof.into()));
+        }
         // Only silence ends the wait, because TLS needs several round trips on a slow link.
         stream.end = Deadline::after(timeout);
         match &mut tunnel {
@@ -240,23 +279,53 @@ fn request(
             Some(tunnel) => {
                 // All that was sent before has left: this thread waited for it.
                 tunnel.sent();
-                let received = tunnel.receive(&part[..length]).ok()?;
-                received.records.iter().try_for_each(|records| stream.write_all(records)).ok()?;
+                let received = tunnel.receive(&part[..length]).map_err(|failure| {
+                    // The alert puts the reason into the other member's log, if that still listens.
+                    drop(stream.write_all(&tunnel.records(false).unwrap_or_default()));
+                    Failure { advice: failure.advice.or_else(|| Some(TLS_ADVICE.to_owned())), ..failure }
+                })?;
+                received.records.iter().try_for_each(|records| stream.write_all(records)).map_err(broken)?;
                 if received.has_opened {
                     tunnel.sent();
-                    stream.write_all(&tunnel.write(request.as_bytes())?).ok()?;
+                    stream
+                        .write_all(&tunnel.write(request.as_bytes()).unwrap_or_default())
+                        .map_err(broken)?;
                 }
                 input.extend(received.plain);
             }
         }
         if head.is_none() {
-            head = take_response(&mut input).ok()?;
+            head = take_response(&mut input).map_err(|_| not_a_member())?;
         }
         let Some((_, body)) = &mut head else { continue };
         let room = FRAME_BYTES_MAX - content.len();
-        if body.take(&mut input, room, |part| content.extend_from_slice(part)).ok()? {
+        if body.take(&mut input, room, |part| content.extend_from_slice(part)).map_err(|_| not_a_member())? {
             break head.take().expect("it has come").0;
         }
     };
-    Some((response, content))
+    Ok((response, content))
+}
+
+const TLS_ADVICE: &str = "the members can be reached, but TLS fails, as the warnings before this say: compare --peer-cert-file and --peer-trusted-ca-file with theirs";
+
+fn advised(error: &str, advice: &str) -> Failure {
+    Failure { error: error.to_owned(), advice: Some(advice.to_owned()) }
+}
+
+fn not_a_member() -> Failure {
+    advised(
+        "the answer is not that of a member",
+        "--initial-cluster has to name the peer URLs of the members, with the scheme that `etcdctl member list` shows",
+    )
+}
+
+/// The failure of a connection that was made. A member ends it without an alert if it refuses a certificate after the handshake.
+fn broken(error: io::Error) -> Failure {
+    match error.kind() {
+        ErrorKind::UnexpectedEof | ErrorKind::ConnectionReset | ErrorKind::BrokenPipe => advised(
+            "the connection was closed without an answer",
+            "the members can be reached, but close the connection: look for `rejected connection on peer endpoint` in their logs",
+        ),
+        _ => reason(&error).into(),
+    }
 }

@@ -393,6 +393,9 @@ fn run_member<I: HostIo>(
     let (mut core, others) = threads.assign(io, assemble(log, raft, node_config, front_config, wiring));
     core.sequencer().node.set_policy(config.sequencer.policy(has_data, leaves_others));
     core.sequencer().memory = Some(memory::Gauge::default());
+    let storage = &config.storage;
+    core.sequencer().folders =
+        (&DataDirectory::unlocked(&storage.data_dir, storage.wal_dir.as_deref())).into();
     if let Some(unsaved) = unsaved {
         core.sequencer().node.keep_tokens(unsaved.tokens);
     }

@@ -22,7 +22,7 @@ use etchd_consensus::raft::{MemberId, Message};
 use etchd_consensus::wal::Identity;
 use etchd_platform::io::{ConnId, FileError, Io, SendPieces};
 use etchd_platform::log::repeats::Repeats;
-use etchd_platform::tls::{Clients, Event, Members, Received, Tunnel};
+use etchd_platform::tls::{Clients, Event, Failure, Members, Received, Tunnel};
 use etchd_sequencer::node::{Asker, Event as NodeEvent, Node};
 use etchd_state::credentials::jwt::Jwt;
 use etchd_stdx::slab::Key;
@@ -173,12 +173,12 @@ impl Links {
                     self.peers.handle_bytes(now, connection, &plain);
                 }
             }
-            Err(error) => {
+            Err(Failure { error, advice }) => {
                 let remote_addr = io.peer_address(conn).map(|remote| remote.to_string()).unwrap_or_default();
                 // The connection is tried again several times a second.
                 if let Some(repeated) = self.failures.count(format!("{remote_addr} {error}"), now) {
                     let repeated = (repeated > 0).then_some(repeated);
-                    tracing::warn!(%remote_addr, error, repeated, "no secure connection to another member");
+                    tracing::warn!(%remote_addr, error, repeated, what_to_do = advice, "no secure connection to another member");
                 }
                 match tunnel.records(false) {
                     None => self.fail(io, conn, now),

@@ -1,5 +1,6 @@
 //! Writes the node's reports to the log, with the texts that etcd has for the same events.
 
+use std::path::PathBuf;
 use std::time::Duration;
 
 use crate::status::metrics::CODES;
@@ -7,6 +8,7 @@ use etchd_clients::front::{AccessLine, SlowRequests};
 use etchd_consensus::cluster::major_minor;
 use etchd_consensus::peers::News;
 use etchd_consensus::wal::Identity;
+use etchd_platform::disk::DataDirectory;
 use etchd_platform::log::repeats::Repeats;
 use etchd_sequencer::node::{AutoCompaction, Compared, Disk, Report};
 use etchd_state::apply::status_of;
@@ -66,8 +68,23 @@ pub(super) fn log_link(news: &News, own: &Identity) {
     }
 }
 
+/// The folders that reports about a disk name.
+#[derive(Default)]
+pub(crate) struct Folders {
+    log: PathBuf,
+    data: PathBuf,
+}
+
+impl From<&DataDirectory> for Folders {
+    /// Makes the paths absolute, because the reader of the log does not know the server's working directory.
+    fn from(directory: &DataDirectory) -> Folders {
+        let absolute = |path| std::path::absolute(path).unwrap_or_else(|_| PathBuf::from(path));
+        Folders { log: absolute(directory.log().path()), data: absolute(directory.files().path()) }
+    }
+}
+
 /// Logs a report. `compacting` is the duration of the last compaction so far.
-pub(super) fn log(report: &Report, own: &Identity, compacting: Duration) {
+pub(super) fn log(report: &Report, own: &Identity, folders: &Folders, compacting: Duration) {
     let (own, cluster) = (format!("{:x}", own.member_id), format!("{:x}", own.cluster_id));
     match report {
         Report::Checkpointed { applied } => tracing::info!(snapshot_index = applied.0, "saved snapshot"),
@@ -180,6 +197,10 @@ pub(super) fn log(report: &Report, own: &Identity, compacting: Duration) {
             disk = match disk {
                 Disk::Log => "that of the log (--wal-dir, if it is given)",
                 Disk::Data => "that of the data directory",
+            },
+            path = %match disk {
+                Disk::Log => folders.log.display(),
+                Disk::Data => folders.data.display(),
             },
             mib_needed = ROOM_AGAIN_BYTES >> 20,
             "no space on the disk: {}",

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use super::links::{Links, Removed};
-use super::reports::{self, Leaderless};
+use super::reports::{self, Folders, Leaderless};
 use super::slot::mark_interested;
 use super::{ShardSlot, Stopped};
 use crate::status::metrics::DiskCounts;
@@ -37,6 +37,8 @@ pub struct Sequencer {
     pub links: Option<Links>,
     /// Measures the memory. A member that shares its process with others has none.
     pub(crate) memory: Option<Gauge>,
+    /// Where the member's files are, for the log.
+    pub(crate) folders: Folders,
     pub(super) is_removed: bool,
     leaderless: Leaderless,
     publisher: Publisher<View, Box<dyn Send>>,
@@ -75,6 +77,7 @@ impl Sequencer {
             node,
             links,
             memory: None,
+            folders: Folders::default(),
             is_removed: false,
             leaderless: Leaderless::default(),
             publisher,
@@ -212,7 +215,7 @@ impl Sequencer {
                         self.disk.compaction_milliseconds.observe(compacting.as_secs_f64() * 1_000.0);
                     }
                     self.leaderless.note(&report, io.now());
-                    reports::log(&report, &self.node.identity(), compacting);
+                    reports::log(&report, &self.node.identity(), &self.folders, compacting);
                 }
                 Effect::Send(message) => self.links().send(message),
                 Effect::SendSnapshot(message) => self.links().snapshots.wanted.push(message),

@@ -15,7 +15,8 @@ use etchd_stdx::time::Monotonic;
 const SILENT: Duration = Duration::from_secs(2);
 const LINE_EVERY: Duration = Duration::from_secs(5);
 const BAR_EVERY: Duration = Duration::from_millis(100);
-const BAR_WIDTH: usize = 30;
+/// With the text around it, the bar has to fit into 80 columns, or each update would take a new line.
+const BAR_WIDTH: usize = 15;
 
 /// The unit in which progress is counted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -44,6 +45,8 @@ pub struct Progress {
     from: u64,
     shown: Option<Monotonic>,
     on_terminal: bool,
+    /// True if lines in the log take the place of the bar where there is no terminal.
+    is_logged: bool,
     /// The time of the last message to systemd, and how much was done then.
     told: (Monotonic, u64),
 }
@@ -59,8 +62,14 @@ impl Progress {
             from: 0,
             shown: None,
             on_terminal: stderr().is_terminal(),
+            is_logged: true,
             told: (now, 0),
         }
+    }
+
+    /// A display for a program whose output scripts may read. Without a terminal it shows nothing.
+    pub fn on_terminal(unit: Unit) -> Progress {
+        Progress { is_logged: false, ..Progress::of(unit) }
     }
 
     /// Shows that `done` of `total` units of the work `what` are done.
@@ -71,7 +80,7 @@ impl Progress {
         if done != self.told.1 {
             self.tell_systemd(what, done, now);
         }
-        if !is_due || total == 0 {
+        if !is_due || total == 0 || !(self.on_terminal || self.is_logged) {
             return;
         }
         self.shown = Some(now);

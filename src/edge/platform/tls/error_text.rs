@@ -1,6 +1,47 @@
 //! The texts of handshake errors. They are those of Go's TLS library, which operators and etcd's tests know.
+//! Advice stands beside them, so that they stay as they are.
 
 use rustls::{AlertDescription, CertificateError, Error, InvalidMessage, PeerIncompatible};
+
+use super::identity::Identity;
+
+/// Why a connection can't be used.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Failure {
+    /// What happened, with Go's text.
+    pub error: String,
+    /// What the operator can do, if more is known than the error says.
+    pub advice: Option<String>,
+}
+
+impl Failure {
+    /// The failure of a connection between this member, which has shown the certificate of `own`, and another one.
+    pub(super) fn of_member(error: &Error, own: &Identity) -> Failure {
+        let advice = match error {
+            // The alert does not say which rule of the other side was broken. The list of names is the one that has to
+            // change when a cluster grows.
+            Error::AlertReceived(AlertDescription::BadCertificate) => Some(format!(
+                "the other member refuses the certificate of this one, and its log says why. If it has \
+                 --peer-cert-allowed-cn (allowed-cn in a file), add the common name {:?} there on all members, and restart \
+                 them one at a time",
+                own.common_name()
+            )),
+            Error::InvalidCertificate(CertificateError::NotValidForName) => Some(
+                "this member refuses the certificate of the other one: add its name to --peer-cert-allowed-cn or \
+                 --peer-cert-allowed-hostname here. An earlier warning has the name"
+                    .to_owned(),
+            ),
+            _ => None,
+        };
+        Failure { error: of(error), advice }
+    }
+}
+
+impl From<String> for Failure {
+    fn from(error: String) -> Failure {
+        Failure { error, advice: None }
+    }
+}
 
 /// The text of an error for the log.
 pub(super) fn of(error: &Error) -> String {

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use rustls::Error;
 use rustls::server::UnbufferedServerConnection;
 
-use super::error_text;
+use super::error_text::Failure;
 use super::records::{self, Run};
 use super::server::Server;
 use etchd_stdx::slab::Key;
@@ -44,7 +44,7 @@ pub(super) enum State {
         common_name: Option<Arc<str>>,
     },
     /// The handshake has failed for this reason.
-    Failed(String),
+    Failed(Failure),
 }
 
 impl Handshake {
@@ -53,7 +53,7 @@ impl Handshake {
         let mut output = Vec::new();
         let state = match self.try_advance(server, &mut output) {
             Ok(state) => state,
-            Err(error) => State::Failed(error_text::of(&error)),
+            Err(error) => State::Failed(server.failure(&error)),
         };
         Step { output, state }
     }
@@ -88,7 +88,7 @@ impl Handshake {
                 Ok(name) => *common_name = name,
                 Err(refusal) => {
                     records::close(connection, &mut step.output);
-                    step.state = State::Failed(refusal.into_text());
+                    step.state = State::Failed(refusal.into_text().into());
                 }
             }
         }

@@ -43,6 +43,12 @@ impl Identity {
         Ok(Identity { files, paths, good })
     }
 
+    /// The common name of the certificate that was shown last.
+    pub(super) fn common_name(&self) -> String {
+        let good = self.good.lock().unwrap_or_else(PoisonError::into_inner);
+        good.cert.first().map(|leaf| certificate::common_name(leaf)).unwrap_or_default()
+    }
+
     fn newest(&self) -> Arc<CertifiedKey> {
         let (pair, is_news) = self.files.get();
         let mut good = self.good.lock().unwrap_or_else(PoisonError::into_inner);

@@ -6,8 +6,8 @@
 use std::io::{Read, Write};
 use std::sync::Arc;
 
-use rustls::client::WantsClientCert;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
+use rustls::client::{ResolvesClientCert, WantsClientCert};
 use rustls::crypto::{CryptoProvider, verify_tls12_signature, verify_tls13_signature};
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
@@ -16,10 +16,11 @@ use rustls::{
     SignatureScheme, WantsVerifier,
 };
 
+use super::error_text::Failure;
 use super::identity::Identity;
 use super::outbox::Outbox;
 use super::server::{Server, versions};
-use super::settings::Settings;
+use super::settings::{Callers, Settings};
 use super::verifier::{Allowed, Chains, authorities};
 use super::x509::{Purpose, Trusted};
 use super::{certificate, error_text, suites};
@@ -29,6 +30,8 @@ use etchd_consensus::cluster::urls;
 pub struct Members {
     server: Arc<Server>,
     client: Arc<ClientConfig>,
+    /// What this member shows when it connects.
+    identity: Arc<Identity>,
     /// The name that the certificates of all members have to contain; `None` if each has to contain its own
     /// host.
     name: Option<ServerName<'static>>,
@@ -41,21 +44,22 @@ impl Members {
     /// # Errors
     /// The reason why a file can't be used, with the text of etcd or of Go.
     pub fn new(settings: &Settings, is_generated: bool) -> Result<Members, String> {
-        let server = Server::for_members(settings)?;
+        let server = Server::of(settings, Callers::Members)?;
         let provider = suites::provider(&settings.suites)?;
         let [certificate, key] = if settings.outgoing[0].as_os_str().is_empty() {
             [settings.certificate.clone(), settings.key.clone()]
         } else {
             settings.outgoing.clone()
         };
-        let identity = Identity::new(certificate, key, Arc::clone(&provider))?;
+        let identity = Arc::new(Identity::new(certificate, key, Arc::clone(&provider))?);
         let builder = ClientConfig::builder_with_provider(Arc::clone(&provider))
             .with_protocol_versions(&versions(settings))
             .map_err(|error| format!("tls: {error}"))?;
         let trusted = if is_generated { None } else { Some(authorities(settings.authorities.as_deref())?) };
-        let builder = verify_with(builder, provider, trusted.as_deref(), Some(Allowed::new(settings)));
-        let client = builder.with_client_cert_resolver(Arc::new(identity));
-        Ok(Members { server: Arc::new(server), client: Arc::new(client), name: None })
+        let allowed = Allowed::new(settings, Callers::Members);
+        let builder = verify_with(builder, provider, trusted.as_deref(), Some(allowed));
+        let client = builder.with_client_cert_resolver(Arc::clone(&identity) as Arc<dyn ResolvesClientCert>);
+        Ok(Members { server: Arc::new(server), client: Arc::new(client), identity, name: None })
     }
 
     /// The configuration for connections from other members.
@@ -86,13 +90,19 @@ impl Members {
             ClientConnection::new(Arc::clone(&self.client), name).map_err(|error| error_text::of(&error))?;
         // The callers limit what they write.
         session.set_buffer_limit(None);
-        Ok(Tunnel { session, outbox: Outbox::default(), is_open: false })
+        Ok(Tunnel {
+            session,
+            identity: Arc::clone(&self.identity),
+            outbox: Outbox::default(),
+            is_open: false,
+        })
     }
 }
 
 /// One connection. It turns data into records, and records into data.
 pub struct Tunnel {
     session: ClientConnection,
+    identity: Arc<Identity>,
     outbox: Outbox,
     is_open: bool,
 }
@@ -128,12 +138,12 @@ impl Tunnel {
     /// Processes received bytes.
     ///
     /// # Errors
-    /// The reason why the connection can't be used any more, with Go's text.
-    pub fn receive(&mut self, mut bytes: &[u8]) -> Result<Received, String> {
+    /// The reason why the connection can't be used any more.
+    pub fn receive(&mut self, mut bytes: &[u8]) -> Result<Received, Failure> {
         let mut received = Received::default();
         while !bytes.is_empty() {
             self.session.read_tls(&mut bytes).map_err(|error| error.to_string())?;
-            self.session.process_new_packets().map_err(|error| error_text::of(&error))?;
+            self.session.process_new_packets().map_err(|error| Failure::of_member(&error, &self.identity))?;
             // This returns an error when no more data is available yet, which is expected.
             drop(self.session.reader().read_to_end(&mut received.plain));
         }

@@ -37,7 +37,7 @@ mod x509;
 pub use certificate::proves_itself;
 pub use client::{Client, ClientSettings, ClientStream};
 pub use ends::{CertificateEnds, Used, warnings};
-pub use error_text::quoted;
+pub use error_text::{Failure, quoted};
 pub use generated::generate;
 pub use members::{Members, Received, Tunnel};
 pub use server::Server;

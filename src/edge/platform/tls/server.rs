@@ -8,21 +8,24 @@ use std::sync::Arc;
 
 use rustls::pki_types::{CertificateDer, UnixTime};
 use rustls::server::danger::ClientCertVerifier;
-use rustls::server::{ProducesTickets, UnbufferedServerConnection, WebPkiClientVerifier};
+use rustls::server::{ProducesTickets, ResolvesServerCert, UnbufferedServerConnection, WebPkiClientVerifier};
 use rustls::{CommonState, Error, HandshakeKind, ServerConfig, SupportedProtocolVersion, version};
 
 use super::address;
 use super::certificate;
+use super::error_text::Failure;
 use super::files::Files;
 use super::identity::Identity;
-use super::settings::{Settings, Version};
+use super::settings::{Callers, Settings, Version};
 use super::tickets::Tickets;
-use super::verifier::{Verifier, authorities};
+use super::verifier::{Allowed, Verifier, authorities};
 use super::{error_text, suites};
 
 /// The TLS configuration of one kind of listener.
 pub struct Server {
     config: Arc<ServerConfig>,
+    callers: Callers,
+    identity: Arc<Identity>,
     /// Verifies the certificates of clients; `None` if clients show none.
     verifier: Option<Arc<Verifier>>,
     /// The serial numbers of revoked certificates.
@@ -33,11 +36,19 @@ pub struct Server {
 }
 
 impl Server {
-    /// Reads the files.
+    /// Reads the files for the listeners of clients.
     ///
     /// # Errors
     /// The reason why a file can't be used, with the text of etcd or of Go.
     pub fn new(settings: &Settings) -> Result<Server, String> {
+        Server::of(settings, Callers::Clients)
+    }
+
+    /// Reads the files.
+    ///
+    /// # Errors
+    /// As for [`Server::new`].
+    pub(super) fn of(settings: &Settings, callers: Callers) -> Result<Server, String> {
         let Settings { certificate, key, outgoing: [client_certificate, client_key], .. } = settings;
         let is_empty = |path: &PathBuf| path.as_os_str().is_empty();
         if is_empty(certificate) || is_empty(key) {
@@ -48,7 +59,7 @@ impl Server {
             ));
         }
         let provider = suites::provider(&settings.suites)?;
-        let identity = Identity::new(certificate.clone(), key.clone(), Arc::clone(&provider))?;
+        let identity = Arc::new(Identity::new(certificate.clone(), key.clone(), Arc::clone(&provider))?);
         if is_empty(client_certificate) != is_empty(client_key) {
             return Err(format!(
                 "ClientKeyFile and ClientCertFile must both be present or both absent: key: {}, cert: {}]",
@@ -62,7 +73,7 @@ impl Server {
         let verifier = if settings.asks_clients() {
             Some(Arc::new(Verifier::new(
                 &authorities(settings.authorities.as_deref())?,
-                settings,
+                Allowed::new(settings, callers),
                 &provider,
             )?))
         } else {
@@ -77,9 +88,12 @@ impl Server {
             .with_protocol_versions(&versions(settings))
             .map_err(error)?
             .with_client_cert_verifier(of_clients)
-            .with_cert_resolver(Arc::new(identity));
-        // A proxy that offers both may carry gRPC, which needs HTTP/2. Everything else is served by both.
-        config.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
+            .with_cert_resolver(Arc::clone(&identity) as Arc<dyn ResolvesServerCert>);
+        // Members don't negotiate a protocol.
+        if callers == Callers::Clients {
+            // A proxy that offers both may carry gRPC, which needs HTTP/2. Everything else is served by both.
+            config.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
+        }
         // If the processor has no instructions for AES, the client's preference for another cipher is
         // followed.
         config.ignore_client_order = suites::aes_is_fast();
@@ -93,6 +107,8 @@ impl Server {
             .map(|path| Files::new(vec![path], |contents| certificate::revoked(&contents[0])));
         Ok(Server {
             config: Arc::new(config),
+            callers,
+            identity,
             verifier,
             revoked,
             names_clients: settings.names_clients,
@@ -101,14 +117,12 @@ impl Server {
         })
     }
 
-    /// The configuration for connections from other members, who don't negotiate a protocol.
-    ///
-    /// # Errors
-    /// As for [`Server::new`].
-    pub(super) fn for_members(settings: &Settings) -> Result<Server, String> {
-        let mut server = Server::new(settings)?;
-        Arc::make_mut(&mut server.config).alpn_protocols.clear();
-        Ok(server)
+    /// Describes the error of a handshake for the log.
+    pub(super) fn failure(&self, error: &Error) -> Failure {
+        match self.callers {
+            Callers::Clients => error_text::of(error).into(),
+            Callers::Members => Failure::of_member(error, &self.identity),
+        }
     }
 
     /// Begins a handshake.

@@ -11,6 +11,13 @@ pub enum Version {
     Tls13,
 }
 
+/// Who connects to a kind of listener.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Callers {
+    Clients,
+    Members,
+}
+
 /// Files, names and bounds, as the flags give them. Relative paths are relative to the working directory.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Settings {

@@ -14,7 +14,7 @@ use std::time::Duration;
 
 use rustls::server::UnbufferedServerConnection;
 
-use super::error_text;
+use super::error_text::{self, Failure};
 use super::handshake::{Handshake, State, Step};
 use super::outbox::Outbox;
 use super::records;
@@ -253,7 +253,11 @@ impl Clients {
             self.events.push_back(Event::Received(key, input));
             return;
         }
-        reject(self.endpoint, address, "tls: first record does not look like a TLS handshake");
+        reject(
+            self.endpoint,
+            address,
+            "tls: first record does not look like a TLS handshake".to_owned().into(),
+        );
         let answer = if looks_like_http(&input) { HTTP_TO_HTTPS } else { b"" };
         if let Some(answer) = client.outbox.push(answer.to_vec(), false) {
             self.events.push_back(Event::Send(key, answer));
@@ -364,8 +368,8 @@ impl Clients {
                     self.events.push_back(Event::Ended(key, false));
                 }
             }
-            State::Failed(error) => {
-                reject(self.endpoint, handshake.client, &error);
+            State::Failed(failure) => {
+                reject(self.endpoint, handshake.client, failure);
                 self.end(key);
             }
         }
@@ -536,7 +540,7 @@ fn keep_early(input: &mut Vec<u8>, bytes: &[u8], is_paused: &mut bool) -> bool {
     input.len() > HANDSHAKE_BYTES_MAX && !mem::replace(is_paused, true)
 }
 
-fn reject(endpoint: &str, client: Option<SocketAddr>, error: &str) {
+fn reject(endpoint: &str, client: Option<SocketAddr>, Failure { error, advice }: Failure) {
     // A member that is refused tries again several times a second.
     static REPEATS: Repeats = Repeats::new();
     let reason = format!("{endpoint} {:?} {error}", client.map(|client| client.ip()));
@@ -544,7 +548,7 @@ fn reject(endpoint: &str, client: Option<SocketAddr>, error: &str) {
     let Some(repeated) = repeated else { return };
     let remote_addr = client.map(|client| client.to_string()).unwrap_or_default();
     let repeated = (repeated > 0).then_some(repeated);
-    tracing::warn!(%remote_addr, server_name = "", %error, repeated, "rejected connection on {endpoint} endpoint");
+    tracing::warn!(%remote_addr, server_name = "", %error, repeated, what_to_do = advice, "rejected connection on {endpoint} endpoint");
 }
 
 /// The length of the type, the version and the length of a record.

@@ -18,6 +18,7 @@ use rustls::{CertificateError, ClientConfig, ClientConnection, Error, HandshakeK
 
 use self::made::{Authority, Form, Made};
 use super::members::verify_with;
+use super::settings::Callers;
 use super::verifier::Allowed;
 use super::{Clients, Event, HandshakeThreads, Members, Secure, Security, Server, Settings};
 use crate::disk::Scratch;
@@ -406,7 +407,7 @@ fn dialling(trusted: &[u8], settings: &Settings) -> Arc<ClientConfig> {
     let builder = ClientConfig::builder_with_provider(Arc::clone(&provider))
         .with_safe_default_protocol_versions()
         .expect("versions");
-    let allowed = Some(Allowed::new(settings));
+    let allowed = Some(Allowed::new(settings, Callers::Members));
     let mut config = verify_with(builder, provider, Some(trusted), allowed).with_no_client_auth();
     config.alpn_protocols = vec![b"h2".to_vec()];
     Arc::new(config)

@@ -24,8 +24,10 @@ use webpki::{EndEntityCert, RawPublicKeyEntity};
 
 use super::certificate;
 use super::files::open_error;
-use super::settings::Settings;
+use super::settings::{Callers, Settings};
 use super::x509::{Purpose, Trusted, VerifyError};
+use crate::log::repeats::Repeats;
+use crate::os::clock::Clock;
 use etchd_state::credentials::pem::{Mistake, Wanted};
 
 /// Verifies chains of certificates with a fixed set of authorities.
@@ -101,7 +103,7 @@ impl Verifier {
     /// One of them can't be read. The text is that of Go.
     pub(super) fn new(
         authorities: &[u8],
-        settings: &Settings,
+        allowed: Allowed,
         provider: &CryptoProvider,
     ) -> Result<Verifier, String> {
         let authorities: Vec<_> =
@@ -112,7 +114,7 @@ impl Verifier {
             chains: Chains::new(&authorities, &subjects).map_err(|_| malformed())?,
             subjects: subjects.into_iter().map(DistinguishedName::from).collect(),
             algorithms: provider.signature_verification_algorithms,
-            allowed: Allowed::new(settings),
+            allowed,
         })
     }
 }
@@ -123,24 +125,58 @@ pub(super) struct Allowed {
     /// Common names.
     names: Vec<String>,
     hosts: Vec<String>,
+    callers: Callers,
 }
 
 impl Allowed {
-    pub(super) fn new(settings: &Settings) -> Allowed {
-        Allowed { names: settings.allowed_names.clone(), hosts: settings.allowed_hosts.clone() }
+    pub(super) fn new(settings: &Settings, callers: Callers) -> Allowed {
+        Allowed { names: settings.allowed_names.clone(), hosts: settings.allowed_hosts.clone(), callers }
     }
 
     /// Checks that the certificate has one of the required names.
     ///
     /// # Errors
-    /// The certificate has none of them.
+    /// The certificate has none of them. Its names are logged then.
     pub(super) fn check(&self, certificate: &CertificateDer<'_>) -> Result<(), Error> {
         let is_for = |host: &String| certificate::names_host(certificate, host);
         let is_allowed = match self.names.is_empty() {
             true => self.hosts.is_empty() || self.hosts.iter().any(is_for),
             false => self.names.contains(&certificate::common_name(certificate)),
         };
-        if is_allowed { Ok(()) } else { Err(Error::InvalidCertificate(CertificateError::NotValidForName)) }
+        if is_allowed {
+            return Ok(());
+        }
+        self.log_refusal(certificate);
+        Err(Error::InvalidCertificate(CertificateError::NotValidForName))
+    }
+
+    /// The names are logged here, because an error of rustls that carries a text would send the other side another alert
+    /// than etcd does.
+    fn log_refusal(&self, certificate: &CertificateDer<'_>) {
+        static REPEATS: Repeats = Repeats::new();
+        let whose = match self.callers {
+            Callers::Clients => "client",
+            Callers::Members => "peer",
+        };
+        let (kind, allowed) =
+            if self.names.is_empty() { ("hostname", &self.hosts) } else { ("cn", &self.names) };
+        let setting = format!("--{whose}-cert-allowed-{kind}");
+        let common_name = certificate::common_name(certificate);
+        let Some(repeated) = REPEATS.count(format!("{setting} {common_name}"), Clock.now()) else { return };
+        let (addresses, names) = certificate::hosts(certificate);
+        let hosts: Vec<String> = addresses.iter().map(ToString::to_string).chain(names).collect();
+        tracing::warn!(
+            common_name,
+            ?hosts,
+            setting,
+            ?allowed,
+            repeated = (repeated > 0).then_some(repeated),
+            what_to_do = format!(
+                "if it should be let in, add its name to {setting} (in a file: allowed-{kind} under \
+                 {whose}-transport-security) on all members, and restart them one at a time"
+            ),
+            "refused a certificate whose name is not allowed"
+        );
     }
 }
 
