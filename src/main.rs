@@ -2,7 +2,7 @@
 
 use std::ffi::OsString;
 
-use etchd_cli::{inspect, manual, print, rescue, set, top};
+use etchd_cli::{complain, inspect, keys, manual, print, rescue, set, top};
 use etchd_member::config::command_line::CommandLine;
 use etchd_member::config::commands::{self, Command};
 use etchd_member::{import, server};
@@ -27,6 +27,10 @@ pub(crate) fn main() {
 /// Runs a program of the table, and returns its exit code. That is 2 if its arguments are wrong.
 fn run(command: &Command, arguments: &[OsString]) -> i32 {
     let program = match command.name {
+        "get" => keys::get,
+        "put" => keys::put,
+        "del" => keys::del,
+        "watch" => keys::watch,
         "import" => import::run,
         "inspect" => inspect::run,
         "recover" => rescue::run,
@@ -35,12 +39,19 @@ fn run(command: &Command, arguments: &[OsString]) -> i32 {
         "size" => top::size::run,
         "completion" => manual::print_script,
         "man" => manual::print_page,
+        "version" => version,
+        "help" => manual::print_help,
         name => unreachable!("{name} has no program"),
     };
     let run =
         |line: Option<CommandLine>| line.map_or_else(|| Ok(print(&command.help())), |line| program(&line));
     CommandLine::parse(command, arguments).and_then(run).unwrap_or_else(|problem| {
-        eprintln!("etchd {0}: {problem}; etchd {0} --help tells more", command.name);
+        complain(&format!("etchd {0}: {problem}; etchd {0} --help tells more", command.name));
         2
     })
+}
+
+/// Runs `etchd version`, which is another spelling of `etchd --version`.
+fn version(_: &CommandLine) -> Result<i32, String> {
+    Ok(server::run(vec!["etchd".into(), "--version".into()], etchd_commit::commit!(), server::serve))
 }

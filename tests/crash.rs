@@ -23,6 +23,7 @@ mod crash {
     mod disk;
     mod edges;
     mod fault;
+    mod first_steps;
     mod kill;
     mod leases;
     mod limited;

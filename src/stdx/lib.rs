@@ -14,6 +14,7 @@
 //! | `time.rs`, `work.rs`, `prng.rs` | types for time and for slices of work, and a seeded random generator | the clock |
 //! | `workers.rs`, `sync.rs` | work that is spread over threads, and atomics that the model checker can replace | |
 //! | `simulated_disk.rs`, `skip.rs` | for tests: a disk that loses power, and the report that a test can't run | |
+//! | `text.rs` | text for terminals: lines of 80 columns, and escapes for control characters | |
 //! | `types.rs` | the number types: revision, term, log index, lease id | |
 //! | `mesh/` | the mailboxes, the published view, and the epochs that say when old memory can go | what is sent |
 //!
@@ -43,6 +44,7 @@ pub mod simulated_disk;
 pub mod skip;
 pub mod slab;
 pub mod sync;
+pub mod text;
 pub mod time;
 pub mod turns;
 #[warn(dead_code)]

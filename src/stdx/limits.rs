@@ -1016,6 +1016,21 @@ pub mod logging {
     pub const REASONS_MAX: usize = 64;
 }
 
+/// Bounds of `etchd get`, `put`, `del` and `watch`.
+pub mod keys {
+    /// Bytes of an answer, as many as etcdctl takes. A longer answer is an error.
+    pub const ANSWER_BYTES_MAX: usize = i32::MAX as usize;
+    /// Bytes of a value from the standard input, far more than a server takes by default. A longer value is an error.
+    pub const VALUE_BYTES_MAX: usize = 256 << 20;
+    /// Attempts while all servers refuse the connection, because the command before may just have started one.
+    pub const CONNECT_ROUNDS_MAX: usize = 20;
+    /// Milliseconds between two of these attempts.
+    pub const CONNECT_PAUSE_MILLISECONDS: u64 = 50;
+    /// Seconds without a message after which a watch pings its server. Proxies often close connections after a minute of
+    /// silence, and servers by default allow a ping every five seconds.
+    pub const QUIET_SECONDS_MAX: u64 = 25;
+}
+
 /// Bounds on how a new member finds its cluster before it serves.
 pub mod discovery {
     /// Bytes of a name server's datagram, few enough to pass every network in one piece (as in Go, and as

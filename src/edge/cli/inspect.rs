@@ -1,4 +1,4 @@
-//! `etchd inspect DIR` describes a data directory for an operator who has to find a problem quickly.
+//! `etchd inspect DIR` describes a data directory for an operator who has to find a problem quickly. It also checks a snapshot.
 //!
 //! Owns: nothing.
 //! Takes: a directory. A server may be running with it.
@@ -6,15 +6,21 @@
 //! Always true: an inspection writes nothing and holds no lock.
 //! Not here: how the directory is read (`member::examine`), and how damaged data is saved (`cli::rescue`).
 
+use std::fs::File;
+use std::io::IsTerminal as _;
+use std::os::fd::AsFd as _;
 use std::path::Path;
 
-use crate::print;
 use crate::rescue::{self, Exported};
 use etchd_member::config::command_line::CommandLine;
 use etchd_member::examine::{Found, examine};
+use etchd_platform::net::reason;
+use etchd_platform::os::system::MappedFile;
+use etchd_sequencer::etcd::source::{Source, check_snapshot};
+use etchd_stdx::text::wrapped;
 
-/// Runs the program and returns the exit code. An inspection gives 0 if a start would continue with the data, and 1 if not. An
-/// export gives 0 if it has saved everything, 1 if it has saved nothing, and 3 if something is lost.
+/// Runs the program and returns the exit code. An inspection gives 0 if a start would continue with the data or the snapshot is good, and
+/// 1 if not. An export gives 0 if it has saved everything, 1 if it has saved nothing, and 3 if something is lost.
 ///
 /// # Errors
 /// What is wrong with the arguments.
@@ -28,6 +34,12 @@ pub fn run(line: &CommandLine) -> Result<i32, String> {
         value => Ok(value.map(Path::new)),
     };
     let log = path("wal-dir")?;
+    if folder.is_file() {
+        if log.is_some() || path("export")?.is_some() {
+            return Err(format!("{} is a file, and the flags are for a data directory", folder.display()));
+        }
+        return Ok(inspect_snapshot(folder));
+    }
     if let Some(file) = path("export")? {
         return Ok(save(folder, log, file));
     }
@@ -42,6 +54,34 @@ pub fn run(line: &CommandLine) -> Result<i32, String> {
         Err(problem) => (format!("a start would refuse: {problem}"), 1),
     };
     Ok(print(&format!("{report}verdict      {verdict}\n")).max(code))
+}
+
+/// Says whether a file is a whole snapshot, and returns the exit code.
+fn inspect_snapshot(path: &Path) -> i32 {
+    let file = File::open(path).and_then(|file| MappedFile::new(file.as_fd()));
+    let file = file.map_err(|error| format!("the file can't be read: {}", reason(&error)));
+    let report = file.and_then(|file| {
+        let source = check_snapshot(&file).and_then(Source::of_database);
+        let tables = source.map_err(|error| format!("this file is no good snapshot: {error}"))?.tables;
+        Ok(format!(
+            "snapshot     {} bytes, up to entry {} of the log, with {} leases\n\
+             verdict      good: its checksum matches\n\
+             to restore   etchd import {} --data-dir DIR\n",
+            file.len(),
+            tables.consistent_index.0,
+            tables.leases.len(),
+            path.display()
+        ))
+    });
+    match report {
+        Ok(report) => print(&report),
+        Err(problem) => print(&format!("verdict      {problem}\n")).max(1),
+    }
+}
+
+/// Prints a report, and returns the exit code. In a terminal, long texts stay in their column.
+fn print(report: &str) -> i32 {
+    if std::io::stdout().is_terminal() { crate::print(&wrapped(report, 13)) } else { crate::print(report) }
 }
 
 /// Saves the data as a snapshot.

@@ -29,6 +29,8 @@
 //! | What happens at a start on the data directory of an etcd? | `import/take_over.rs` |
 //! | May this server join the cluster, and may it start again without its data? | `server/join.rs`; `pure/consensus/cluster/joining.rs` compares versions |
 //! | How does a new member find the others? | `discovery/`; `pure/consensus/cluster/records.rs` and `pure/consensus/cluster/registry.rs` have the rules |
+//! | Where does "did you mean" come from? | `config/hints.rs` |
+//! | When is the log written for people, and how? | `server/program.rs` decides it; `edge/platform/log/terminal.rs` has the form |
 //! | Which flags are there? | `config/flags.rs` |
 //! | Which other programs does `etchd` have, and what do their help pages say? | `config/commands.rs`; `config/command_line.rs` reads their arguments, and `main.rs` starts them |
 //! | How are arguments, variables and the configuration file read, and which one counts? | `config/options.rs`, `config/file.rs` |

@@ -1,7 +1,7 @@
 //! Calls to other gRPC servers by programs that have nothing else to do meanwhile, such as `etchd set`.
 //!
 //! Owns: one connection, on which the user has logged in.
-//! Always true: every call has a time limit.
+//! Always true: every call has a time limit, and a stream ends if its server falls silent.
 //! Not here: the client's side of HTTP/2 (`protocol::wire::client`), and the meaning of messages.
 
 use std::fmt;
@@ -9,7 +9,7 @@ use std::io::{Read, Write};
 use std::net::TcpStream;
 use std::time::Duration;
 
-use crate::net::{Deadline, DeadlineStream, dial, finish_call};
+use crate::net::{Deadline, DeadlineStream, NO_ANSWER, dial, finish_call};
 use crate::tls;
 use etchd_consensus::cluster::urls;
 use etchd_consensus::peers::DialFailed;
@@ -122,9 +122,52 @@ impl Connection {
     /// # Errors
     /// Returns the reason why the connection can't be used any more.
     pub fn call(&mut self, path: &str, request: &[u8]) -> Result<Answer, String> {
-        let end = Deadline::after(self.timeout);
         let token = self.token.as_deref().map(|token| ("token", token));
         self.client.call(path, token.as_slice(), request)?;
+        self.wait(self.timeout)
+    }
+
+    /// Changes the bound on the bytes of an answer, which is 1 MiB at first.
+    pub fn accept_answers_of(&mut self, bytes_max: usize) {
+        self.client.accept_answers_of(bytes_max);
+    }
+
+    /// Makes a call that has a stream of answers, and waits for the first one. The server ends the stream with a refusal if it
+    /// loses its leader, because it may hear of no more changes then.
+    ///
+    /// # Errors
+    /// Returns the reason why the connection can't be used any more.
+    pub fn open_stream(&mut self, path: &str, request: &[u8]) -> Result<Answer, String> {
+        let mut metadata = vec![("hasleader", "true")];
+        metadata.extend(self.token.as_deref().map(|token| ("token", token)));
+        self.client.open_stream(path, &metadata, request)?;
+        self.wait(self.timeout)
+    }
+
+    /// Waits for the next answer of the stream, for as long as the server lives. Whenever there was none for the time `quiet`,
+    /// the server is pinged, and has the time of a call to react.
+    ///
+    /// # Errors
+    /// Returns the reason why the connection can't be used any more.
+    pub fn next_message(&mut self, quiet: Duration) -> Result<Answer, String> {
+        if let Some(answer) = self.client.receive(&[])? {
+            return Ok(answer);
+        }
+        loop {
+            match self.wait(quiet) {
+                Err(why) if why == NO_ANSWER => self.client.ping(),
+                other => return other,
+            }
+            match self.wait(self.timeout) {
+                Err(why) if why == NO_ANSWER && !self.client.is_silent() => {}
+                Err(why) if why == NO_ANSWER => return Err("the server has fallen silent".to_owned()),
+                other => return other,
+            }
+        }
+    }
+
+    fn wait(&mut self, time: Duration) -> Result<Answer, String> {
+        let end = Deadline::after(time);
         let stream: &mut dyn ReadWrite = match &mut self.stream {
             Stream::Plain(stream) => {
                 stream.end = end;

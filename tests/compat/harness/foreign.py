@@ -73,6 +73,10 @@ def tool(folder, name, line):
 
 def install(command, folder):
     """Puts the programs for which etcd's own suites look into a folder. `command` starts the server."""
-    tool(folder, "etcd", f'exec {shlex.join(command)} "$@"')
+    # The suites give the server a terminal, in which it logs as etcd does only if it is called so.
+    called = os.path.join(os.path.abspath(folder), "server", "etcd")
+    os.makedirs(os.path.dirname(called))
+    os.symlink(os.path.abspath(command[0]), called)
+    tool(folder, "etcd", f'exec {shlex.join([called, *command[1:]])} "$@"')
     for name in ("etcdctl", "etcdutl"):
         os.symlink(os.path.join(servers.ORACLES, "bin", name), os.path.join(folder, name))

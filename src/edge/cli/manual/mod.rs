@@ -1,4 +1,4 @@
-//! `etchd completion` and `etchd man`: what shells and `man` tell about the arguments of the program.
+//! `etchd help`, `etchd completion` and `etchd man`: what they tell about the arguments of the program.
 //!
 //! Owns: the scripts for shells, and the form of the manual page.
 //! Takes: the tables of flags and commands (`member::config`).
@@ -15,6 +15,7 @@ use std::ffi::OsString;
 
 use crate::print;
 use etchd_member::config::command_line::CommandLine;
+use etchd_member::config::{commands, hints};
 use etchd_platform::os::clock::Clock;
 use etchd_stdx::time::civil_date;
 
@@ -32,6 +33,16 @@ const SCRIPTS: [(&str, &str); 3] = [
 pub fn complete(words: &[OsString]) -> i32 {
     let words: Vec<_> = words.iter().map(|word| word.to_string_lossy()).collect();
     print(&complete::complete(&words.iter().map(|word| &**word).collect::<Vec<_>>()).to_string())
+}
+
+/// Runs `etchd help`, and returns the exit code.
+///
+/// # Errors
+/// What is wrong with the arguments.
+pub fn print_help(line: &CommandLine) -> Result<i32, String> {
+    let Some(word) = line.texts()?.first().copied() else { return Ok(print(&commands::overview())) };
+    let unknown = || format!("there is no command {word:?} ({})", hints::for_word(word, None));
+    Ok(print(&commands::find(word).ok_or_else(unknown)?.help()))
 }
 
 /// Runs `etchd completion`, and returns the exit code.

@@ -53,7 +53,7 @@ pub(super) fn page(date: &str) -> String {
     page.section("EXIT STATUS");
     for (code, meaning) in [
         (0, "The program has done what it was asked for."),
-        (1, "The server can't start, or can't go on. The last line of its log says why."),
+        (1, "The server can't start or can't go on, or another program has failed. The last lines say why."),
         (2, "The arguments are wrong."),
         (EXIT_LOG_FAILED, "The disk has failed while the log was written."),
     ] {

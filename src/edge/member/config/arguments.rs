@@ -11,7 +11,7 @@ pub fn from_arguments(arguments: &[String]) -> Result<Config, String> {
     let options = match options::parse(arguments, &[], &Files::none()) {
         Ok(Command::Serve(options, _)) => options,
         Ok(Command::Version | Command::Help | Command::Check(..)) => unreachable!("none was asked for"),
-        Err(OptionsError::Usage(text)) => return Err(text),
+        Err(OptionsError::Usage(text) | OptionsError::Word { text, .. }) => return Err(text),
         Err(OptionsError::Refused(texts, _)) => return Err(texts.join("; ")),
         Err(OptionsError::Conflict { variable, .. }) => unreachable!("{variable}: there are no variables"),
     };

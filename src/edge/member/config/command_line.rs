@@ -7,6 +7,7 @@ use std::ffi::{OsStr, OsString};
 use std::os::unix::ffi::OsStrExt;
 
 use super::commands::{Command, Row};
+use super::hints::nearest;
 
 /// The flags that have a short name.
 const SHORT: [(&str, &str); 3] = [("h", "help"), ("w", "write-out"), ("y", "yes")];
@@ -25,7 +26,7 @@ impl CommandLine {
         while let Some(argument) = rest.next() {
             let flag = match argument.as_bytes() {
                 b"--" => break,
-                [b'-', b'-', flag @ ..] | [b'-', flag @ ..] => flag,
+                [b'-', b'-', flag @ ..] | [b'-', flag @ ..] if !flag.is_empty() => flag,
                 _ => {
                     given.push((None, argument.clone()));
                     continue;
@@ -42,12 +43,7 @@ impl CommandLine {
             });
             let (name, value) = match row {
                 None if name == "help" => return Ok(None),
-                None => {
-                    return Err(format!(
-                        "unknown flag {}",
-                        argument.to_string_lossy().split('=').next().unwrap_or_default()
-                    ));
-                }
+                None => return Err(unknown(command, argument, name)),
                 Some((name, "")) => (name, value.unwrap_or("true".as_ref())),
                 Some((name, _)) => (
                     name,
@@ -121,6 +117,25 @@ impl CommandLine {
     }
 }
 
+/// The error for a flag that the program does not have. It leaves out the value, which may be a password.
+fn unknown(command: &Command, argument: &OsStr, name: &str) -> String {
+    let argument = argument.to_string_lossy();
+    let flag = argument.split('=').next().unwrap_or_default();
+    let known = command.rows.iter().filter_map(|row| match row {
+        Row::Word(word, ..) => word.strip_prefix("--"),
+        Row::Text(_) => None,
+    });
+    let hint = match nearest(name, known) {
+        Some(known) => format!(" (did you mean --{known}?)"),
+        None if !command.is_of_etcdctl() => String::new(),
+        None if flag.starts_with("--") || name.len() == 1 && !name.starts_with(char::is_numeric) => {
+            format!(" (etcdctl {} has more flags, and works with etchd)", command.name)
+        }
+        None => " (write -- before a key or a value that begins with a dash)".to_owned(),
+    };
+    format!("unknown flag {flag}{hint}")
+}
+
 fn text(argument: &OsStr) -> Result<&str, String> {
     argument.to_str().ok_or_else(|| "an argument is not UTF-8".to_owned())
 }
@@ -159,7 +174,9 @@ mod tests {
     #[test]
     fn errors_name_the_argument_without_its_value() {
         for (line, text) in [
-            ("top --pasword=secret", "unknown flag --pasword"),
+            ("top --pasword=secret", "unknown flag --pasword (did you mean --password?)"),
+            ("put a b --lease=1", "unknown flag --lease (etcdctl put has more flags, and works with etchd)"),
+            ("put a -1", "unknown flag -1 (write -- before a key or a value that begins with a dash)"),
             ("top -x", "unknown flag -x"),
             ("top -y", "unknown flag -y"),
             ("set --log-level=debug", "unknown flag --log-level"),

@@ -4,6 +4,7 @@
 use std::fmt::Write as _;
 
 use super::flags;
+use etchd_stdx::text::wrapped;
 
 /// A program that is started by a word after `etchd`.
 #[derive(Clone, Copy, Debug)]
@@ -19,7 +20,7 @@ pub struct Command {
 }
 
 /// A part of a help page.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Row {
     /// A paragraph.
     Text(&'static str),
@@ -48,8 +49,116 @@ const TIMEOUT: Row =
 const WRITE_OUT: Row =
     Word("--write-out", "table|json", "The form of the output, also as -w. JSON is printed once.");
 
+// The rows that the programs share which etcdctl has, too.
+const PREFIX: Row = Word("--prefix", "", "Take all keys that begin with KEY. With \"\" these are all keys.");
+const ANY_ENDPOINT: Row = Word(
+    "--endpoints",
+    "HOST:PORT,...",
+    "The servers; the first that answers is enough. The default is 127.0.0.1:2379.",
+);
+const ANY_USER: Row = Word("--user", "NAME[:PASSWORD]", "The user, if authentication is on.");
+const SEE_ETCDCTL: Row = Text(
+    "etcdctl, which comes with etcd, has more flags and commands: for ranges, leases, transactions, members and users.",
+);
+
 /// All programs, in the order of the help page.
 pub const COMMANDS: &[Command] = &[
+    Command {
+        name: "get",
+        arguments: "KEY",
+        summary: "Print a key and its value.",
+        rows: &[
+            Text(
+                "The exit code is 0 if a server has answered, also if there is no such key, and 1 if none has. An answer needs a \
+                 majority of the cluster, so etchd get health is a health check.",
+            ),
+            PREFIX,
+            Word("--rev", "REVISION", "Read what was there at this revision."),
+            Word("--limit", "NUMBER", "Print at most so many keys."),
+            Word("--keys-only", "", "Print empty lines instead of the values."),
+            Word("--print-value-only", "", "Leave out the keys."),
+            Word(
+                "--consistency",
+                "l|s",
+                "With s (serializable) a member answers by itself, and may be behind. The default is l (linearizable).",
+            ),
+            REMOTE,
+            ANY_ENDPOINT,
+            ANY_USER,
+            PASSWORD,
+            CACERT,
+            CERT,
+            KEY,
+            SKIP_VERIFY,
+            TIMEOUT,
+            SEE_ETCDCTL,
+        ],
+    },
+    Command {
+        name: "put",
+        arguments: "KEY [VALUE]",
+        summary: "Give a key a value.",
+        rows: &[
+            Text(
+                "Without VALUE, the value is all of the standard input. Write -- before a key or a value that begins with a dash.",
+            ),
+            REMOTE,
+            ANY_ENDPOINT,
+            ANY_USER,
+            PASSWORD,
+            CACERT,
+            CERT,
+            KEY,
+            SKIP_VERIFY,
+            TIMEOUT,
+            SEE_ETCDCTL,
+        ],
+    },
+    Command {
+        name: "del",
+        arguments: "KEY",
+        summary: "Delete a key, and print how many keys were deleted.",
+        rows: &[
+            PREFIX,
+            REMOTE,
+            ANY_ENDPOINT,
+            ANY_USER,
+            PASSWORD,
+            CACERT,
+            CERT,
+            KEY,
+            SKIP_VERIFY,
+            TIMEOUT,
+            SEE_ETCDCTL,
+        ],
+    },
+    Command {
+        name: "watch",
+        arguments: "KEY",
+        summary: "Print each change of a key, until Ctrl-C is pressed.",
+        rows: &[
+            Text(
+                "A change has three lines: PUT or DELETE, the key, and the value. If the server stops, falls silent or loses its \
+                 leader, the watch ends with exit code 1, and names the revision at which another one can go on.",
+            ),
+            PREFIX,
+            Word(
+                "--rev",
+                "REVISION",
+                "Begin with the changes from this revision on. The first revision is 1.",
+            ),
+            REMOTE,
+            ANY_ENDPOINT,
+            ANY_USER,
+            PASSWORD,
+            CACERT,
+            CERT,
+            KEY,
+            SKIP_VERIFY,
+            TIMEOUT,
+            SEE_ETCDCTL,
+        ],
+    },
     Command {
         name: "import",
         arguments: "SOURCE --data-dir DIR",
@@ -95,7 +204,8 @@ pub const COMMANDS: &[Command] = &[
         summary: "Show what is in a data directory, and whether a start would take it.",
         rows: &[
             Text(
-                "It only reads, and also while a server runs with the directory, whose newest writes may then be missing.",
+                "It only reads, and also while a server runs with the directory, whose newest writes may then be missing. \
+                 If DIR is a file, it says whether that is a good snapshot.",
             ),
             Word("--wal-dir", "DIR", "Where the log is, if it is not in the data directory."),
             Word(
@@ -251,6 +361,13 @@ pub const COMMANDS: &[Command] = &[
         ],
     },
     Command { name: "man", arguments: "", summary: "Print the manual page: etchd man | man -l -", rows: &[] },
+    Command { name: "version", arguments: "", summary: "Show the version.", rows: &[] },
+    Command {
+        name: "help",
+        arguments: "[COMMAND]",
+        summary: "List the commands, or explain one.",
+        rows: &[],
+    },
 ];
 
 /// What the flags of the server do that start none.
@@ -293,20 +410,36 @@ pub fn calls() -> impl Iterator<Item = (String, &'static str)> {
     std::iter::once(("[flags]".to_owned(), "Start a server.")).chain(commands).chain(others)
 }
 
-/// The text that follows an invalid flag of the server, and begins its help page.
+/// The list of all programs that `etchd help` prints. It fits on one screen.
+pub fn overview() -> String {
+    let mut page = "Usage: etchd [flags] starts a server; etchd --help lists its flags.\n\n".to_owned();
+    for Command { name, summary, .. } in COMMANDS {
+        writeln!(page, "  {name:<11} {summary}").expect("a String takes everything");
+    }
+    wrapped(&page, 14)
+}
+
+/// The text that begins the help page of the server.
 pub fn usage() -> String {
     let mut page = "Usage:\n".to_owned();
     for (arguments, summary) in calls() {
-        write!(page, "\n  etchd {arguments}\n    {summary}\n").expect("a String takes everything");
+        write!(page, "\n  etchd {arguments}\n{}", filled(summary, 4)).expect("a String takes everything");
     }
-    page.push_str(
-        "\n  The other programs have help pages of their own, such as etchd import --help.\n  Every flag of the server is also \
-         an environment variable: --data-dir is ETCD_DATA_DIR.\n",
-    );
+    page.push('\n');
+    page.push_str(&filled(
+        "The other programs have help pages of their own, such as etchd import --help. Every flag of the server is also an \
+         environment variable: --data-dir is ETCD_DATA_DIR.",
+        2,
+    ));
     page
 }
 
 impl Command {
+    /// True if etcdctl has a command of this name, which can do more.
+    pub fn is_of_etcdctl(&self) -> bool {
+        self.rows.contains(&SEE_ETCDCTL)
+    }
+
     /// The program's help page.
     pub fn help(&self) -> String {
         let call = format!("etchd {} {}", self.name, self.arguments);
@@ -328,24 +461,9 @@ impl Command {
     }
 }
 
-/// The text in lines of at most 100 characters, each of which begins with this many spaces.
+/// The text in lines that fit a terminal, each of which begins with this many spaces.
 fn filled(text: &str, indent: usize) -> String {
-    const WIDTH: usize = 100;
-    let (mut lines, mut length) = (String::new(), WIDTH);
-    for word in text.split_whitespace() {
-        if length + 1 + word.len() > WIDTH {
-            lines.push_str(if lines.is_empty() { "" } else { "\n" });
-            lines.push_str(&" ".repeat(indent));
-            length = indent;
-        } else {
-            lines.push(' ');
-            length += 1;
-        }
-        lines.push_str(word);
-        length += word.len();
-    }
-    lines.push('\n');
-    lines
+    wrapped(&format!("{:indent$}{text}\n", ""), indent)
 }
 
 #[cfg(test)]
@@ -363,7 +481,12 @@ mod tests {
             page.contains("\n  --name NAME\n    Name of this member. The default is 'default'.\n"),
             "{page}"
         );
-        assert!(page.lines().all(|line| line.len() <= 100 && line.trim_end() == line), "{page}");
+        let pages =
+            COMMANDS.iter().map(Command::help).chain([usage(), overview(), crate::config::options::help()]);
+        for line in pages.collect::<String>().lines() {
+            assert!(line.len() <= 80 && line.trim_end() == line, "{line:?}");
+        }
+        assert!(overview().lines().count() < 24, "{}", overview());
         assert!(usage().contains("\n  etchd inspect DIR\n    Show what is in a data directory"));
     }
 }

@@ -2,8 +2,23 @@
 
 use super::ConfigError;
 use super::error::Findings;
+use super::flags::FLAGS;
 use super::options::Options;
 use etchd_platform::log::{LogConfig, LogFormat, LogLevel, LogOutput, Rotation};
+
+/// True if the operator has said anything about the log. `options` may be those of a start that was refused before all
+/// arguments and variables were read, so these count, too.
+pub fn has_setting(options: &Options, arguments: &[String], environment: &[(String, String)]) -> bool {
+    let is_about_log = |name: &str| name.split('-').any(|word| ["log", "logger", "debug"].contains(&word));
+    FLAGS.iter().filter(|flag| is_about_log(flag.name)).any(|flag| {
+        let is_given = |argument: &String| {
+            argument.starts_with('-') && argument.trim_start_matches('-').split('=').next() == Some(flag.name)
+        };
+        options.is_set(flag.name)
+            || arguments.iter().any(is_given)
+            || environment.iter().any(|(name, value)| *name == flag.variable() && !value.is_empty())
+    })
+}
 
 /// Reads `--log-level`, `--log-format`, `--log-outputs` and the flags for rotation.
 pub(super) fn read(options: &Options, found: &mut Findings) -> LogConfig {

@@ -10,12 +10,15 @@ use std::time::Duration;
 
 use super::file;
 use super::flags::{self, Class, FLAGS, Flag, GATES, Gate, Group, Kind, STAGES};
+use super::hints;
 use super::values::{
     ValueError, parse_bool, parse_duration, parse_int, parse_signed_size, parse_size, parse_uint,
     parse_uint32,
 };
 use etchd_consensus::cluster::urls::{self, Url};
+use etchd_platform::log::{self, ROUTINE};
 use etchd_platform::net::reason;
+use etchd_stdx::text::{visible, wrapped};
 
 /// A value that was parsed.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -84,10 +87,17 @@ impl Files<'static> {
 /// Why the arguments do not start a server.
 #[derive(Debug, PartialEq, Eq)]
 pub enum OptionsError {
-    /// Go's parser would stop here. The usage goes to standard error, and the exit code is 2.
+    /// Go's parser would stop here. The text goes to standard error, and the exit code is 2. Its first line is etcd's.
     Usage(String),
     /// etcd would log these errors and exit with code 1.
     Refused(Vec<String>, Vec<Notice>),
+    /// An argument is no flag. etcd would log this and exit with code 1.
+    Word {
+        /// etcd's error, which names the argument.
+        text: String,
+        /// What the operator may have meant.
+        hint: String,
+    },
     /// A flag and its variable are both set.
     Conflict {
         /// The name of the variable.
@@ -131,10 +141,13 @@ impl Notice {
                 tracing::warn!(key = "ETCD_VERSION", %value, "cannot set special environment variable");
             }
             Notice::UnknownVariable(variable) => {
-                tracing::warn!(environment_variable = %variable, "unrecognized environment variable");
+                let name = variable.split('=').next().filter(|_| log::is_for_people());
+                let what_to_do = name.and_then(hints::for_variable);
+                tracing::warn!(environment_variable = %variable, what_to_do, "unrecognized environment variable");
             }
             Notice::UsedVariable { variable, value } => {
                 tracing::info!(
+                    target: ROUTINE,
                     variable_name = %variable,
                     variable_value = %value,
                     "recognized and used environment variable"
@@ -276,8 +289,21 @@ pub fn parse(
     environment: &[(String, String)],
     files: &Files<'_>,
 ) -> Result<Command, OptionsError> {
-    let mut options = Options::default();
-    let rest = match parse_arguments(arguments, &mut options)? {
+    parse_into(&mut Options::default(), arguments, environment, files)
+}
+
+/// Works like [`parse`], and leaves in `options` what was read, also after an error.
+///
+/// # Errors
+///
+/// Those of [`parse`].
+pub fn parse_into(
+    options: &mut Options,
+    arguments: &[String],
+    environment: &[(String, String)],
+    files: &Files<'_>,
+) -> Result<Command, OptionsError> {
+    let rest = match parse_arguments(arguments, options)? {
         Parsed::Help => return Ok(Command::Help),
         Parsed::Rest(rest) => rest,
     };
@@ -289,7 +315,9 @@ pub fn parse(
         ));
     }
     if let Some(positional) = rest.first() {
-        return refused(format!("{positional:?} is not a valid flag"));
+        let before = arguments[..arguments.len() - rest.len()].last().map(String::as_str);
+        let text = format!("{positional:?} is not a valid flag");
+        return Err(OptionsError::Word { text, hint: hints::for_word(positional, before) });
     }
     if options.bool("version") {
         return Ok(Command::Version);
@@ -311,8 +339,8 @@ pub fn parse(
     };
     let named = without_quotes("config-file", named, files, &mut notices);
     let errors = if named.is_empty() {
-        let errors = read_environment(environment, &mut options, &mut notices)?;
-        resolve_aliases(&mut options, &mut notices);
+        let errors = read_environment(environment, options, &mut notices)?;
+        resolve_aliases(options, &mut notices);
         errors
     } else {
         let bytes = match (files.read)(&named) {
@@ -322,7 +350,7 @@ pub fn parse(
         notices.push(Notice::File(named));
         let (settings, errors) = read_settings(&bytes, &mut notices)
             .map_err(|text| OptionsError::Refused(vec![text], Vec::new()))?;
-        options = settings;
+        *options = settings;
         errors
     };
     for (name, value) in &mut options.set {
@@ -330,7 +358,7 @@ pub fn parse(
             *path = without_quotes(name, std::mem::take(path), files, &mut notices);
         }
     }
-    judge_all(&options, notices, errors).map(|notices| command(options, notices))
+    judge_all(options, notices, errors).map(|notices| command(options.clone(), notices))
 }
 
 /// Takes off quotes that enclose a whole path. `docker --env-file` and some supervisors hand them on as a part of
@@ -395,7 +423,8 @@ fn parse_arguments<'a>(mut rest: &'a [String], options: &mut Options) -> Result<
             if matches!(name, "h" | "help") {
                 return Ok(Parsed::Help);
             }
-            return usage(format!("flag provided but not defined: -{name}"));
+            let hint = hints::for_flag(name).map(|hint| format!("\n{hint}")).unwrap_or_default();
+            return usage(format!("flag provided but not defined: -{}{hint}", visible(name.as_bytes())));
         };
         if flag.kind == Kind::Bool {
             let text = inline.unwrap_or("true");
@@ -647,7 +676,7 @@ pub fn help() -> String {
             });
         }
     }
-    page
+    wrapped(&page, 4)
 }
 
 #[cfg(test)]
@@ -751,6 +780,7 @@ mod tests {
     fn refused(words: &[&str], pairs: &[(&str, &str)]) -> String {
         match parse(&strings(words), &variables(pairs)) {
             Err(OptionsError::Refused(texts, _)) => texts.join("; "),
+            Err(OptionsError::Word { text, .. }) => text,
             other => panic!("{words:?} {pairs:?} gave {other:?}"),
         }
     }

@@ -16,6 +16,7 @@ use crate::config::security::{Generated, Tls};
 use crate::config::{Config, ListenTarget};
 use crate::start::{CLIENT_ADDRESS, StartError};
 use etchd_clients::front::Serves;
+use etchd_platform::log;
 use etchd_platform::net::{self, ListenAddress, ListenError, Listener};
 use etchd_platform::os::clock::Clock;
 use etchd_platform::os::system;
@@ -123,10 +124,7 @@ pub(crate) fn listen<'a>(
 ) -> Result<Vec<Listener>, StartError> {
     let mut bind = |address: &ListenAddress| {
         let place = kept.iter().position(|kept| kept.address() == address);
-        place.map_or_else(
-            || Listener::bind_within(address, shares_ports, BIND_PATIENCE),
-            |place| Ok(kept.swap_remove(place)),
-        )
+        place.map_or_else(|| bind_patiently(address, shares_ports), |place| Ok(kept.swap_remove(place)))
     };
     let mut listeners = Vec::new();
     for target in targets {
@@ -143,6 +141,21 @@ pub(crate) fn listen<'a>(
         listeners.push(bound.map_err(|failed| address_error(failed, flags))?);
     }
     Ok(listeners)
+}
+
+/// Binds an address. A person at a terminal is told if this takes long enough to notice.
+fn bind_patiently(address: &ListenAddress, shares_ports: bool) -> Result<Listener, ListenError> {
+    const UNNOTICED: Duration = Duration::from_millis(100);
+    match Listener::bind_within(address, shares_ports, UNNOTICED) {
+        Err(failed) if failed.error.kind() == std::io::ErrorKind::AddrInUse => {
+            if log::is_for_people() {
+                let seconds = BIND_PATIENCE.as_secs();
+                tracing::info!("{address} is in use; waiting up to {seconds} seconds for it to become free");
+            }
+            Listener::bind_within(address, shares_ports, BIND_PATIENCE - UNNOTICED)
+        }
+        other => other,
+    }
 }
 
 fn address_error(failed: ListenError, flags: &'static str) -> StartError {

@@ -7,6 +7,7 @@ use crate::config::{Config, Listen, ListenTarget, PEER_URL_DEFAULT};
 use etchd_clients::front::Serves;
 use etchd_consensus::cluster::{Member, urls};
 use etchd_consensus::wal::Identity;
+use etchd_platform::log::{self, ROUTINE, SUMMARY};
 use etchd_platform::os::signals::Signal;
 use etchd_platform::reactor::pick::Kind;
 use etchd_platform::tls;
@@ -41,7 +42,7 @@ fn urls<'a>(config: &'a Config, serves: &[Serves]) -> Vec<&'a str> {
 pub fn io(kind: Kind, fast_paths: &[(&'static str, bool)]) {
     let named =
         |used| -> Vec<&str> { fast_paths.iter().filter(|path| path.1 == used).map(|path| path.0).collect() };
-    tracing::info!(io = kind.name(), in_use = ?named(true), not_in_use = ?named(false), "fast paths of the kernel");
+    tracing::info!(target: ROUTINE, io = kind.name(), in_use = ?named(true), not_in_use = ?named(false), "fast paths of the kernel");
 }
 
 /// Logs that all addresses are bound. Monitoring is answered at the addresses in `monitoring`, and clients
@@ -157,19 +158,66 @@ pub fn ready(config: &Config, addresses: &[String]) {
             tracing::info!(traffic, address = %address, "serving client traffic securely");
         }
     }
-    let data_dir =
-        std::path::absolute(&config.storage.data_dir).unwrap_or_else(|_| config.storage.data_dir.clone());
-    tracing::info!("data is in {}", data_dir.display());
+    tracing::info!(target: ROUTINE, "data is in {}", data_dir(config));
+}
+
+fn data_dir(config: &Config) -> String {
+    let given = &config.storage.data_dir;
+    std::path::absolute(given).as_ref().unwrap_or(given).display().to_string()
 }
 
 /// Logs a command with which an operator can try a new cluster. `addresses` are those of [`ready`].
 pub fn first_command(config: &Config, addresses: &[String]) {
+    if let Some(options) = any_client_options(config, addresses) {
+        tracing::info!(target: ROUTINE, "try it: etcdctl {options} put hello world");
+    }
+}
+
+/// The addresses that are bound, in the form that [`ready`] describes.
+pub struct Bound<'a> {
+    pub clients: &'a [String],
+    pub peers: &'a [String],
+    pub monitoring: &'a [String],
+}
+
+/// Tells a person at a terminal where the server listens, where its data is, and what to try next. A write is suggested only
+/// for a new cluster.
+pub fn summary(config: &Config, bound: &Bound<'_>, is_new: bool) {
+    if !log::is_for_people() {
+        return;
+    }
+    let program = shell_word(super::program::name());
+    let commands: &[&str] =
+        if is_new { &["put greeting hello", "watch greeting --rev=1"] } else { &["size", "top"] };
+    let mut tries = match any_client_options(config, bound.clients).as_deref() {
+        Some("--endpoints=127.0.0.1:2379") => {
+            commands.iter().map(|words| format!("{program} {words}")).collect()
+        }
+        Some(options) => commands.iter().map(|words| format!("{program} {words} {options}")).collect(),
+        None => Vec::new(),
+    };
+    tries.push(format!("{program} help"));
+    let mut text = String::new();
+    for (subject, lines) in [
+        ("clients", bound.clients),
+        ("members", bound.peers),
+        ("metrics", bound.monitoring),
+        ("data", &[data_dir(config)]),
+        ("try", &tries),
+        ("stop", &[format!("Ctrl-C, or kill {}", std::process::id())]),
+    ] {
+        for (position, line) in lines.iter().enumerate() {
+            text.push_str(&format!("\n  {:<9}{line}", if position == 0 { subject } else { "" }));
+        }
+    }
+    tracing::info!(target: SUMMARY, "{text}\n");
+}
+
+/// The options with which etcdctl reaches one of the addresses of [`ready`].
+fn any_client_options(config: &Config, addresses: &[String]) -> Option<String> {
     let listens = config.addresses.listen_client.iter().filter(|listen| listen.serves != Serves::Metrics);
     let mut served = listens.zip(addresses).filter(|(listen, _)| listen.serves != Serves::Http);
-    let options = served.find_map(|(listen, address)| client_options(config, listen, address));
-    if let Some(options) = options {
-        tracing::info!("try it: etcdctl {options} put hello world");
-    }
+    served.find_map(|(listen, address)| client_options(config, listen, address))
 }
 
 /// The options with which etcdctl reaches an address. `None` if it needs files that this server does not know.

@@ -4,6 +4,7 @@
 //! names in `--initial-cluster`. Everything is judged by the code that a start runs.
 
 use std::fs::File;
+use std::io::IsTerminal as _;
 use std::os::fd::AsFd;
 use std::path::Path;
 
@@ -21,6 +22,7 @@ use etchd_platform::os::{mapped, memory};
 use etchd_platform::tls;
 use etchd_stdx::limits::files::RESERVE_BYTES;
 use etchd_stdx::limits::log::SEGMENT_BYTES_FIRST;
+use etchd_stdx::text::wrapped;
 
 /// The subject of what does not prevent a start.
 const WARNING: &str = "warning";
@@ -52,6 +54,7 @@ pub(super) fn check(options: &Options, config: &Config, form: Form) -> Exit {
     let report = judge(config);
     let text = match form {
         Form::Json => json_of(options, config, &report),
+        Form::Text if std::io::stdout().is_terminal() => wrapped(&text_of(options, &report), 13),
         Form::Text => text_of(options, &report),
     };
     match print(&text) {

@@ -399,6 +399,7 @@ fn run_member<I: HostIo>(
     if let Some(unsaved) = unsaved {
         core.sequencer().node.keep_tokens(unsaved.tokens);
     }
+    let peer_addresses = addresses(&peer_listeners);
     core.io().listen(peer_listeners);
     // As with etcd, monitoring is served from now on. Clients are served when the member has replayed its log
     // and published itself.
@@ -432,6 +433,9 @@ fn run_member<I: HostIo>(
         announce::first_command(&config, &client_addresses);
     }
     program::announce_to_init();
+    let bound =
+        announce::Bound { clients: &client_addresses, peers: &peer_addresses, monitoring: &monitored };
+    announce::summary(&config, &bound, begins_cluster);
     let stopped = core.run();
     Ok(ended(stopped, core, others, Vec::new(), &loaded))
 }

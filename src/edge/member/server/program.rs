@@ -1,18 +1,20 @@
 //! The program `etchd` as a server: arguments in, exit code out.
 
 use std::ffi::OsString;
-use std::io::Write as _;
+use std::io::{IsTerminal as _, Write as _};
+use std::path::Path;
 use std::sync::OnceLock;
 
 use super::{announce, check};
-use crate::config::options::{self, Command, Files, Notice, OptionsError};
-use crate::config::{Config, Host, commands};
+use crate::config::options::{self, Command, Files, Notice, Options, OptionsError};
+use crate::config::{self, Config, Host, commands};
 use crate::start::{StartError, Stop};
 use etchd_consensus::cluster::ETCD_VERSION;
 use etchd_platform::log::{self, FATAL};
 use etchd_platform::os::signals;
 use etchd_platform::os::system;
 use etchd_stdx::limits::shard::MAPPED_BLOCK_BYTES_MIN;
+use etchd_stdx::text::wrapped;
 
 /// Exit code after a failed write or sync of the log (EX_IOERR of sysexits.h).
 pub const EXIT_LOG_FAILED: i32 = etchd_platform::os::mapped::EXIT_DISK_FAILED;
@@ -28,6 +30,14 @@ pub enum Exit {
 
 /// The commit that the program is built from. Tests run without one.
 static COMMIT: OnceLock<&str> = OnceLock::new();
+
+/// The word with which the program was started, such as `bin/etchd`.
+static NAME: OnceLock<String> = OnceLock::new();
+
+/// The word that starts this program once more in the shell that has started it.
+pub(super) fn name() -> &'static str {
+    NAME.get().map_or("etchd", String::as_str)
+}
 
 /// The version of etchd and its commit, such as `etchd-0.1.0-1a2b3c4d5`.
 pub(super) fn build() -> String {
@@ -60,6 +70,9 @@ pub fn run_with(
     environment: Vec<(OsString, OsString)>,
     serve: impl FnOnce(Config) -> Result<Stop, StartError>,
 ) -> Exit {
+    NAME.get_or_init(|| {
+        arguments.first().map(|name| name.to_string_lossy().into_owned()).unwrap_or_default()
+    });
     let arguments: Result<Vec<String>, OsString> =
         arguments.into_iter().skip(1).map(OsString::into_string).collect();
     let arguments = match arguments {
@@ -71,14 +84,27 @@ pub fn run_with(
         .into_iter()
         .filter_map(|(name, value)| Some((name.into_string().ok()?, value.to_string_lossy().into_owned())))
         .collect();
-    match options::parse(&arguments, &environment, &Files::of_this_machine()) {
+    let mut given = Options::default();
+    let command = options::parse_into(&mut given, &arguments, &environment, &Files::of_this_machine());
+    // Whoever calls the program etcd, reads its log from a pipe, or has set something about the log, expects etcd's form.
+    if Path::new(name()).ends_with("etchd")
+        && std::io::stderr().is_terminal()
+        && !config::log::has_setting(&given, &arguments, &environment)
+    {
+        log::write_for_people();
+    }
+    match command {
         Ok(Command::Version) => print(&version()),
         Ok(Command::Help) => print(&format!("{}{}", commands::usage(), options::help())),
         Err(OptionsError::Usage(text)) => usage(&text),
         Err(OptionsError::Refused(texts, notices)) => {
             log::set_up_early();
             notices.iter().for_each(Notice::log);
-            refuse(texts.iter())
+            refuse(texts.iter(), None)
+        }
+        Err(OptionsError::Word { text, hint }) => {
+            log::set_up_early();
+            refuse([text].iter(), Some(&hint))
         }
         Err(OptionsError::Conflict { variable, notices }) => {
             log::set_up_early();
@@ -106,7 +132,7 @@ pub fn run_with(
 }
 
 /// Makes the configuration. If the options are refused, this is logged.
-fn configure(options: &options::Options, notices: &mut Vec<Notice>) -> Result<Config, Exit> {
+fn configure(options: &Options, notices: &mut Vec<Notice>) -> Result<Config, Exit> {
     system::look_names_up_without_modules();
     match Config::new(options, &Host::of_this_machine()) {
         Ok((config, more)) => {
@@ -116,13 +142,13 @@ fn configure(options: &options::Options, notices: &mut Vec<Notice>) -> Result<Co
         Err(errors) => {
             log::set_up_early();
             notices.iter().for_each(Notice::log);
-            Err(refuse(errors.iter()))
+            Err(refuse(errors.iter(), None))
         }
     }
 }
 
 fn start(
-    options: &options::Options,
+    options: &Options,
     mut notices: Vec<Notice>,
     serve: impl FnOnce(Config) -> Result<Stop, StartError>,
 ) -> Exit {
@@ -133,7 +159,7 @@ fn start(
     if let Err(error) = log::set_up(&config.log) {
         log::set_up_early();
         notices.iter().for_each(Notice::log);
-        return refuse([error].iter());
+        return refuse([error].iter(), None);
     }
     notices.iter().for_each(Notice::log);
     if let Err(error) = signals::ignore_harmless() {
@@ -168,15 +194,21 @@ pub fn announce_to_init() {
     }
 }
 
-fn refuse(texts: impl Iterator<Item = impl std::fmt::Display>) -> Exit {
+fn refuse(texts: impl Iterator<Item = impl std::fmt::Display>, what_to_do: Option<&str>) -> Exit {
     for error in texts {
-        tracing::warn!(%error, "failed to verify flags");
+        if log::is_for_people() {
+            tracing::error!(what_to_do, "{error}");
+        } else {
+            tracing::warn!(%error, what_to_do, "failed to verify flags");
+        }
     }
     Exit::Code(1)
 }
 
+/// Refuses a flag. The list of all flags is left out, because it would push the error off the screen.
 fn usage(text: &str) -> Exit {
-    print_error(&format!("{text}\n{}", commands::usage()));
+    let text = format!("{text}\nUsage: etchd [flags]; etchd --help lists the flags and the commands.\n");
+    print_error(&if log::is_for_people() { wrapped(&format!("error: {text}"), 2) } else { text });
     Exit::Code(2)
 }
 

@@ -9,6 +9,7 @@ use etchd_consensus::cluster::major_minor;
 use etchd_consensus::peers::News;
 use etchd_consensus::wal::Identity;
 use etchd_platform::disk::DataDirectory;
+use etchd_platform::log::ROUTINE;
 use etchd_platform::log::repeats::Repeats;
 use etchd_sequencer::node::{AutoCompaction, Compared, Disk, Report};
 use etchd_state::apply::status_of;
@@ -97,11 +98,12 @@ pub(super) fn log(report: &Report, own: &Identity, folders: &Folders, compacting
             "finished scheduled compaction"
         ),
         Report::LeaderChanged { leader: Some(leader), term } => {
-            tracing::info!(leader = %format_args!("{:x}", leader.0), term = term.0, "elected leader");
+            tracing::info!(target: ROUTINE, leader = %format_args!("{:x}", leader.0), term = term.0, "elected leader");
         }
         // The next leader may follow at once, so [`Leaderless`] decides about the warning.
         Report::LeaderChanged { leader: None, .. } => {}
         Report::MemberAdded(member) => tracing::info!(
+            target: ROUTINE,
             cluster_id = cluster,
             local_member_id = own,
             added_peer_id = %format_args!("{:x}", member.id),
@@ -132,6 +134,7 @@ pub(super) fn log(report: &Report, own: &Identity, folders: &Folders, compacting
             "promote member"
         ),
         Report::ClusterVersion { from: None, to } => tracing::info!(
+            target: ROUTINE,
             cluster_id = cluster,
             local_member_id = own,
             cluster_version = minor(to),

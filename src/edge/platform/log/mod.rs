@@ -1,4 +1,4 @@
-//! The server's log. Its lines have the form that etcd gives them with the library zap.
+//! The server's log. Its lines have the form that etcd gives them with the library zap, or one for people at a terminal.
 //!
 //! Owns: the form of a line, the outputs of the log with their queues and threads, and the display of
 //! progress.
@@ -15,6 +15,7 @@ mod queue;
 pub mod repeats;
 mod rotation;
 mod sink;
+mod terminal;
 
 use std::fmt::{self, Write as _};
 use std::sync::OnceLock;
@@ -34,12 +35,32 @@ use tracing_subscriber::{Registry, reload};
 pub use self::outputs::LogOutput;
 use self::outputs::Outputs;
 pub use self::rotation::Rotation;
+use self::terminal::Terminal;
 use crate::os::clock::Clock;
 pub use etchd_sequencer::node::LogLevel;
 use etchd_stdx::time::civil_date;
 
 /// The target of events that end the process.
 pub const FATAL: &str = "fatal";
+
+/// The target of steps of a start that a person at a terminal need not read, and that no program waits for.
+pub const ROUTINE: &str = "routine";
+
+/// The target of the lines that end a start in a terminal. They are written as they are, and only if [`is_for_people`].
+pub const SUMMARY: &str = "summary";
+
+/// The state of the log, if it has the form for people.
+static TERMINAL: OnceLock<Terminal> = OnceLock::new();
+
+/// From now on the log has the form for people at a terminal, whatever its settings say.
+pub fn write_for_people() {
+    TERMINAL.get_or_init(Terminal::default);
+}
+
+/// True after [`write_for_people`].
+pub fn is_for_people() -> bool {
+    TERMINAL.get().is_some()
+}
 
 /// The settings of the log.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -165,8 +186,10 @@ where
         event.record(&mut fields);
         let now = Clock.unix_time();
         let time = timestamp(now.as_secs(), now.subsec_micros());
-        let line = line(self.format, &time, level_name(metadata), &caller(metadata), &fields);
-        writer.write_str(&line)
+        writer.write_str(&match TERMINAL.get() {
+            Some(terminal) => terminal.lines(&time, level_name(metadata), metadata.target(), &fields),
+            None => line(self.format, &time, level_name(metadata), &caller(metadata), &fields),
+        })
     }
 }
 

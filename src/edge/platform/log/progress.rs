@@ -10,13 +10,12 @@ use std::time::Duration;
 
 use crate::os::clock::Clock;
 use crate::os::signals;
+use etchd_stdx::text::COLUMNS;
 use etchd_stdx::time::Monotonic;
 
 const SILENT: Duration = Duration::from_secs(2);
 const LINE_EVERY: Duration = Duration::from_secs(5);
 const BAR_EVERY: Duration = Duration::from_millis(100);
-/// With the text around it, the bar has to fit into 80 columns, or each update would take a new line.
-const BAR_WIDTH: usize = 15;
 
 /// The unit in which progress is counted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -92,11 +91,11 @@ impl Progress {
             tracing::info!(percent, %per_second, seconds_left, %done, %total, "{what}");
             return;
         }
-        let filled = BAR_WIDTH * percent as usize / 100;
-        let bar = "#".repeat(filled);
-        let bar = format!(
-            "\r{what} [{bar:<BAR_WIDTH$}] {percent:>3} %, {per_second} a second, {seconds_left} s left "
-        );
+        let figures = format!("{percent:>3} %, {per_second} a second, {seconds_left} s left ");
+        // A line that the terminal has to break can't be written over.
+        let width = (COLUMNS - 1).saturating_sub(what.len() + " [] ".len() + figures.len());
+        let bar = "#".repeat(width * percent as usize / 100);
+        let bar = format!("\r{what} [{bar:<width$}] {figures}");
         // A terminal that is gone is no reason not to start.
         drop(stderr().write_all(bar.as_bytes()));
     }

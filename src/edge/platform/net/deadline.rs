@@ -75,11 +75,13 @@ pub fn is_over(error: &io::Error) -> bool {
     matches!(error.kind(), io::ErrorKind::TimedOut | io::ErrorKind::WouldBlock)
 }
 
+/// The error of [`finish_call`] if the time is over. After this error alone, the wait for the answer can be continued.
+pub const NO_ANSWER: &str = "no answer in time";
+
 /// Sends a call that `client` has begun, and waits for its answer. An error means that the connection cannot be used any
 /// more.
 pub fn finish_call(client: &mut Client, stream: &mut (impl Read + Write + ?Sized)) -> Result<Answer, String> {
-    let failed =
-        |error: io::Error| if is_over(&error) { "no answer in time".to_owned() } else { reason(&error) };
+    let failed = |error: io::Error| if is_over(&error) { NO_ANSWER.to_owned() } else { reason(&error) };
     loop {
         stream.write_all(&client.take_output()).and_then(|()| stream.flush()).map_err(failed)?;
         let mut part = [0; 16 << 10];

@@ -31,7 +31,7 @@ use etchd_stdx::limits::shard::{
 };
 
 pub(crate) use accept::Acceptors;
-pub use deadline::{Deadline, DeadlineStream, finish_call, is_over};
+pub use deadline::{Deadline, DeadlineStream, NO_ANSWER, finish_call, is_over};
 pub(crate) use dial::Dialler;
 pub use dial::dial;
 pub(crate) use progress::SendProgress;

@@ -1,5 +1,5 @@
 //! The client's side of gRPC over HTTP/2. It makes one call after the other on a connection, each with one
-//! message in both directions.
+//! request, and with one answer or a stream of them.
 //!
 //! Owns: the HPACK table of the responses, the answer that is being received, and the windows in which the
 //! server accepts data.
@@ -7,11 +7,16 @@
 //! and after an error the connection cannot be used any more.
 //! Not here: sockets and time, and the meaning of a message.
 
-use crate::wire::grpc::message::{self, Assembler, PREFIX_BYTES};
+use std::collections::VecDeque;
+
+use crate::wire::grpc::message::{self, Assembler};
 use crate::wire::h2::frame::{self, FrameHead, HEAD_BYTES, INITIAL_WINDOW, PREFACE, flag, kind, setting};
 use crate::wire::hpack::{Decoder, FieldSink, encoder};
 use etchd_stdx::limits::discovery::ANSWER_BYTES_MAX;
 use etchd_stdx::limits::http2::{FRAME_BYTES_MAX, HEADER_BLOCK_BYTES_MAX};
+
+/// Bytes that the server may send before it has to wait for the client, on the connection and on a stream.
+const WINDOW_BYTES: u32 = 4 << 20;
 
 /// The result of a call: a message, or the status which says why there is none.
 pub type Answer = Result<Box<[u8]>, Refusal>;
@@ -40,8 +45,21 @@ pub struct Client {
     /// True until the last call is answered. Only then do frames on its stream count, because a server may
     /// reset the stream after its answer (RFC 9113, section 8.1).
     is_waiting: bool,
-    /// Bytes that the server accepts: on the connection, and on every new stream.
+    /// True if the last call has a stream of answers.
+    is_streaming: bool,
+    /// Bytes that the server accepts: on the connection, and on the stream of the last call.
     windows: [i64; 2],
+    /// Bytes that the server accepts on a new stream.
+    initial_window: i64,
+    /// The part of the request that waits for room in the windows.
+    unsent: VecDeque<u8>,
+    /// Bytes that were received, and for which the server has got no new room yet: on the connection, and on the stream.
+    unreturned: [u32; 2],
+    answer_bytes_max: usize,
+    /// The answers that are complete, and that the caller has not got yet.
+    answers: VecDeque<Answer>,
+    /// True from a ping until the server sends anything.
+    is_silent: bool,
     /// True if the server will not answer further calls.
     is_leaving: bool,
     reading: Reading,
@@ -85,13 +103,12 @@ impl FieldSink for Fields {
 impl Client {
     /// A new connection. `authority` is the name of the server, for example `example.com:2379`.
     pub fn new(authority: String, is_secure: bool) -> Client {
-        let answer = u32::try_from(ANSWER_BYTES_MAX + PREFIX_BYTES).expect("a bound of some MiB");
         let mut output = PREFACE.to_vec();
         frame::write_settings(
             &mut output,
-            &[(setting::ENABLE_PUSH, 0), (setting::INITIAL_WINDOW_SIZE, answer)],
+            &[(setting::ENABLE_PUSH, 0), (setting::INITIAL_WINDOW_SIZE, WINDOW_BYTES)],
         );
-        frame::write_window_update(&mut output, 0, answer);
+        frame::write_window_update(&mut output, 0, WINDOW_BYTES);
         Client {
             authority,
             is_secure,
@@ -100,10 +117,22 @@ impl Client {
             input: Vec::new(),
             stream: 0,
             is_waiting: false,
+            is_streaming: false,
             windows: [i64::from(INITIAL_WINDOW); 2],
+            initial_window: i64::from(INITIAL_WINDOW),
+            unsent: VecDeque::new(),
+            unreturned: [0; 2],
+            answer_bytes_max: ANSWER_BYTES_MAX,
+            answers: VecDeque::new(),
+            is_silent: false,
             is_leaving: false,
             reading: Reading::default(),
         }
+    }
+
+    /// Changes the bound on the bytes of an answer, which is [`ANSWER_BYTES_MAX`] at first.
+    pub fn accept_answers_of(&mut self, bytes_max: usize) {
+        self.answer_bytes_max = bytes_max;
     }
 
     /// Starts a call. The call before it must have got its answer.
@@ -116,13 +145,33 @@ impl Client {
         metadata: &[(&str, &str)],
         message: &[u8],
     ) -> Result<(), ConnectionError> {
-        let length = PREFIX_BYTES + message.len();
-        let room = self.windows[0].min(self.windows[1]);
-        if self.is_leaving || length as i64 > room {
+        self.start(path, metadata, message, false)
+    }
+
+    /// Starts a call that has a stream of answers, and is the last one on the connection. A refusal is its last answer.
+    ///
+    /// # Errors
+    /// The connection accepts no further calls, but a new connection will.
+    pub fn open_stream(
+        &mut self,
+        path: &str,
+        metadata: &[(&str, &str)],
+        message: &[u8],
+    ) -> Result<(), ConnectionError> {
+        self.start(path, metadata, message, true)
+    }
+
+    fn start(
+        &mut self,
+        path: &str,
+        metadata: &[(&str, &str)],
+        message: &[u8],
+        is_streaming: bool,
+    ) -> Result<(), ConnectionError> {
+        if self.is_leaving {
             return Err("the server takes no more on this connection");
         }
         self.stream += if self.stream == 0 { 1 } else { 2 };
-        self.windows[0] -= length as i64;
         let mut block = Vec::new();
         let scheme = if self.is_secure { "https" } else { "http" };
         let fields = [
@@ -140,17 +189,38 @@ impl Client {
             return Err("the call's metadata is too long");
         }
         frame::write_headers(&mut self.output, self.stream, &block, false);
-        let body = [&message::prefix(false, message.len())[..], message].concat();
-        let mut rest = &body[..];
-        while !rest.is_empty() {
-            let part;
-            (part, rest) = rest.split_at(rest.len().min(FRAME_BYTES_MAX));
-            frame::write_data_head(&mut self.output, self.stream, part.len(), rest.is_empty());
-            self.output.extend_from_slice(part);
-        }
+        self.unsent = [&message::prefix(false, message.len())[..], message].concat().into();
+        (self.windows[1], self.unreturned[1]) = (self.initial_window, 0);
         self.reading = Reading::default();
-        self.is_waiting = true;
+        (self.is_waiting, self.is_streaming) = (true, is_streaming);
+        self.send();
         Ok(())
+    }
+
+    /// Sends as much of the request as the windows allow, unless the server has answered without the rest.
+    fn send(&mut self) {
+        while self.is_waiting {
+            let room = usize::try_from(self.windows[0].min(self.windows[1])).unwrap_or(0);
+            let length = self.unsent.len().min(room).min(FRAME_BYTES_MAX);
+            if length == 0 {
+                return;
+            }
+            let ends = length == self.unsent.len() && !self.is_streaming;
+            frame::write_data_head(&mut self.output, self.stream, length, ends);
+            self.output.extend(self.unsent.drain(..length));
+            self.windows = self.windows.map(|window| window - length as i64);
+        }
+    }
+
+    /// Asks the server for a sign of life.
+    pub fn ping(&mut self) {
+        frame::write_ping(&mut self.output, [0; 8]);
+        self.is_silent = true;
+    }
+
+    /// True if the server has sent nothing since the last ping.
+    pub fn is_silent(&self) -> bool {
+        self.is_silent
     }
 
     /// Takes the bytes that have to be sent.
@@ -158,25 +228,29 @@ impl Client {
         std::mem::take(&mut self.output)
     }
 
-    /// Handles received bytes. Gives the answer when it is complete.
+    /// Handles received bytes. Gives the next answer that is complete. The bytes may have completed several answers of a
+    /// stream, so call this without bytes until there is none, before more are read.
     ///
     /// # Errors
     /// The server breaks the protocol, or gives up the call.
     pub fn receive(&mut self, bytes: &[u8]) -> Result<Option<Answer>, ConnectionError> {
+        self.is_silent &= bytes.is_empty();
         self.input.extend_from_slice(bytes);
         let input = std::mem::take(&mut self.input);
-        let (mut rest, mut answer) = (&input[..], None);
+        let mut rest = &input[..];
         while let Some((head, tail)) = rest.split_first_chunk::<HEAD_BYTES>() {
             let head = FrameHead::parse(head);
             if head.length as usize > FRAME_BYTES_MAX {
                 return Err("the server sends a frame that is too long");
             }
             let Some((payload, after)) = tail.split_at_checked(head.length as usize) else { break };
-            answer = self.handle(head, payload)?.or(answer);
+            let last = self.handle(head, payload)?;
+            self.answers.extend(last);
             rest = after;
         }
         self.input = rest.to_vec();
-        Ok(answer)
+        self.send();
+        Ok(self.answers.pop_front())
     }
 
     fn handle(&mut self, head: FrameHead, payload: &[u8]) -> Result<Option<Answer>, ConnectionError> {
@@ -190,7 +264,9 @@ impl Client {
             kind::SETTINGS if !head.has(flag::ACK) => {
                 for one in payload.chunks_exact(6) {
                     if one[..2] == setting::INITIAL_WINDOW_SIZE.to_be_bytes() {
-                        self.windows[1] = number(&one[2..]).map_or(0, i64::from);
+                        let initial = number(&one[2..]).map_or(0, i64::from);
+                        self.windows[1] = self.windows[1].saturating_add(initial - self.initial_window);
+                        self.initial_window = initial;
                     }
                 }
                 frame::write_settings_ack(&mut self.output);
@@ -198,8 +274,9 @@ impl Client {
             kind::PING if !head.has(flag::ACK) => {
                 frame::write_ping_ack(&mut self.output, payload.try_into().map_err(|_| MALFORMED)?);
             }
-            kind::WINDOW_UPDATE if head.stream == 0 => {
-                self.windows[0] += i64::from(number(payload).ok_or(MALFORMED)?);
+            kind::WINDOW_UPDATE if head.stream == 0 || is_ours => {
+                let window = &mut self.windows[usize::from(head.stream != 0)];
+                *window = window.saturating_add(i64::from(number(payload).ok_or(MALFORMED)?));
             }
             // Calls that the server has already received may still be answered.
             kind::GOAWAY if number(payload).is_some_and(|last| last & 0x7fff_ffff >= self.stream) => {
@@ -208,16 +285,22 @@ impl Client {
             kind::GOAWAY => return Err("the server closes the connection"),
             kind::RST_STREAM if is_ours => return Err("the server gives the call up"),
             kind::DATA => {
-                if head.length > 0 {
-                    frame::write_window_update(&mut self.output, 0, head.length);
-                }
+                self.make_room(0, head.length);
                 // This bit means priority in HEADERS, but nothing in DATA.
                 let head = FrameHead { flags: head.flags & !flag::PRIORITY, ..head };
                 let mut body = frame::without_padding(head, payload).map_err(|_| MALFORMED)?;
                 if is_ours {
-                    let whole = self.reading.body.feed(&mut body, ANSWER_BYTES_MAX);
-                    if let Some(message) = whole.map_err(|_| "the server's answer is too long")? {
-                        self.reading.message = Some(message.bytes).filter(|_| message.flag == 0);
+                    self.make_room(head.stream, head.length);
+                    while !body.is_empty() {
+                        let whole = self.reading.body.feed(&mut body, self.answer_bytes_max);
+                        match whole.map_err(|_| "the server's answer is too long")? {
+                            None => break,
+                            Some(message) if message.flag != 0 => {
+                                return Err("the server's answer is compressed");
+                            }
+                            Some(message) if self.is_streaming => self.answers.push_back(Ok(message.bytes)),
+                            Some(message) => self.reading.message = Some(message.bytes),
+                        }
                     }
                     if head.has(flag::END_STREAM) {
                         return Err("the server's answer ends without a status");
@@ -228,6 +311,15 @@ impl Client {
             _ => {}
         }
         Ok(None)
+    }
+
+    /// Lets the server send these bytes again, on the connection (0) or on the stream. Few updates do for many frames.
+    fn make_room(&mut self, stream: u32, bytes: u32) {
+        let unreturned = &mut self.unreturned[usize::from(stream != 0)];
+        *unreturned += bytes;
+        if *unreturned >= WINDOW_BYTES / 4 {
+            frame::write_window_update(&mut self.output, stream, std::mem::take(unreturned));
+        }
     }
 
     fn is_ours(&self, head: FrameHead) -> bool {
@@ -273,6 +365,7 @@ impl Client {
         let code = std::str::from_utf8(&status).ok().and_then(|digits| digits.parse().ok());
         Ok(Some(match (code, message) {
             (Some(0), Some(message)) => Ok(message),
+            (Some(0), None) if self.is_streaming => return Err("the server has ended the stream"),
             (Some(0), None) => return Err("the server's answer has no message"),
             (code, _) => Err(Refusal { code: code.ok_or(MALFORMED)?, text: plain(&fields.text) }),
         }))

@@ -143,18 +143,39 @@ fn what_the_server_asks_for() {
     assert_eq!(client.receive(&asked), Ok(None));
     let expected = [raw(kind::SETTINGS, flag::ACK, 0, b""), raw(kind::PING, flag::ACK, 0, b"12345678")];
     assert_eq!(client.take_output(), expected.concat());
-    assert!(client.call("/x", &[], b"123456").is_err(), "a stream takes ten bytes, five are the prefix");
-    client.call("/x", &[], b"12345").expect("there is room");
+    client.call("/x", &[], b"123456").expect("the server stays");
+    let fits = [&prefix(false, 6)[..], b"12345"].concat();
+    assert!(client.take_output().ends_with(&data(1, false, &fits)), "a stream takes ten bytes");
+    assert_eq!(client.receive(&raw(kind::WINDOW_UPDATE, 0, 1, &[0, 0, 0, 9])), Ok(None));
+    assert_eq!(client.take_output(), data(1, true, b"6"));
     let mut leaving = Vec::new();
     write_goaway(&mut leaving, 1, ResetCode::NoError, b"");
     assert_eq!(client.receive(&leaving), Ok(None), "the call is still answered");
     assert!(client.call("/x", &[], b"").is_err());
 }
 
-/// A server that never returns the window gets a new connection in time.
 #[test]
-fn the_window_of_the_connection() {
+fn a_request_waits_for_the_window_of_the_connection() {
     let mut client = Client::new("x:1".to_owned(), true);
-    let taken = (0..9).take_while(|_| client.call("/x", &[], &[0; 16_000]).is_ok()).count();
-    assert_eq!(taken, 4);
+    let mut wide = Vec::new();
+    write_settings(&mut wide, &[(setting::INITIAL_WINDOW_SIZE, 1 << 20)]);
+    assert_eq!(client.receive(&wide), Ok(None));
+    client.call("/x", &[], &[7; 65_531]).expect("the server stays");
+    client.take_output();
+    assert_eq!(client.receive(&raw(kind::WINDOW_UPDATE, 0, 0, &[0, 0, 0, 9])), Ok(None));
+    assert_eq!(client.take_output(), data(1, true, &[7]));
+}
+
+#[test]
+fn a_stream_gives_all_its_answers_in_order_and_then_its_status() {
+    let mut client = Client::new("x:1".to_owned(), true);
+    client.open_stream("/x", &[], b"").expect("the server stays");
+    assert!(client.take_output().ends_with(&data(1, false, &prefix(false, 0))), "the stream stays open");
+    let messages = [&prefix(false, 1)[..], b"a", &prefix(false, 1), b"b"].concat();
+    let status = block(&[("grpc-status", "14")]);
+    let end = raw(kind::HEADERS, flag::END_HEADERS | flag::END_STREAM, 1, &status);
+    assert_eq!(client.receive(&[data(1, false, &messages), end].concat()), Ok(Some(Ok(b"a"[..].into()))));
+    assert_eq!(client.receive(&[]), Ok(Some(Ok(b"b"[..].into()))));
+    assert!(matches!(client.receive(&[]), Ok(Some(Err(refusal))) if refusal.code == 14));
+    assert_eq!(client.receive(&[]), Ok(None));
 }

@@ -1,0 +1,152 @@
+//! `etchd get`, `put`, `del` and `watch`: enough of etcdctl for the first steps and for a health check.
+//!
+//! Owns: the arguments of these programs, and what they print.
+//! Always true: a pipe gets the bytes that etcdctl prints, and a terminal gets no control character of a key or a value. A change
+//! is sent only once. The exit code is 0 only if a server has done what was asked.
+//! Not here: everything else that etcdctl can do, and how a server is reached (`remote.rs`).
+
+mod messages;
+mod server;
+mod watch;
+
+use std::io::{IsTerminal, Read, stdin, stdout};
+use std::os::unix::ffi::OsStrExt;
+
+use self::messages::{DeleteRangeResponse, PutResponse, RangeResponse};
+use self::server::ask;
+pub use self::watch::watch;
+use crate::print_bytes;
+use etchd_member::config::command_line::CommandLine;
+use etchd_state::api::requests::{DeleteRangeRequest, PutRequest, RangeRequest};
+use etchd_state::api::rpcs::Rpc;
+use etchd_stdx::limits::keys::VALUE_BYTES_MAX;
+use etchd_stdx::text::visible;
+
+/// Runs `etchd get`, and returns the exit code: 0 if a server has answered, even without a key, and otherwise 1.
+///
+/// # Errors
+/// What is wrong with the arguments.
+pub fn get(line: &CommandLine) -> Result<i32, String> {
+    let (key, range_end) = range(line)?;
+    let request = RangeRequest {
+        key: key.into(),
+        range_end: range_end.into(),
+        limit: number(line, "limit")?,
+        revision: number(line, "rev")?,
+        serializable: line.choice("consistency", &[(false, "l"), (true, "s")])?,
+        keys_only: line.is_set("keys-only")?,
+        ..RangeRequest::default()
+    };
+    let first = usize::from(line.is_set("print-value-only")?);
+    ask(line, Rpc::Range, &request, |answer: RangeResponse| {
+        let lines = answer.kvs.iter().flat_map(|kv| [&kv.key[..], &kv.value[..]].into_iter().skip(first));
+        print_bytes(&shown(lines))
+    })
+}
+
+/// Runs `etchd put`, and returns the exit code: 0 if the key was written, and otherwise 1.
+///
+/// # Errors
+/// What is wrong with the arguments.
+pub fn put(line: &CommandLine) -> Result<i32, String> {
+    let (key, value) = match line.words()[..] {
+        [key, value] => (key, value.as_bytes().to_vec()),
+        // This comes before the question for a password, which would take the first line of the value.
+        [key] => (key, read_value()?),
+        [] => return Err("it takes a key and a value".to_owned()),
+        _ => return Err("it takes one key and one value: put quotes around a value with spaces".to_owned()),
+    };
+    let request =
+        PutRequest { key: key.as_bytes().to_vec().into(), value: value.into(), ..PutRequest::default() };
+    ask(line, Rpc::Put, &request, |PutResponse {}| print_bytes(b"OK\n"))
+}
+
+/// Runs `etchd del`, and returns the exit code: 0 if a server has answered, even if there was no such key, and otherwise 1.
+///
+/// # Errors
+/// What is wrong with the arguments.
+pub fn del(line: &CommandLine) -> Result<i32, String> {
+    let (key, range_end) = range(line)?;
+    let request = DeleteRangeRequest { key: key.into(), range_end: range_end.into(), prev_kv: false };
+    ask(line, Rpc::DeleteRange, &request, |answer: DeleteRangeResponse| {
+        print_bytes(format!("{}\n", answer.deleted).as_bytes())
+    })
+}
+
+/// Reads all of the standard input. As with etcdctl, none at all is an error, because the command before a pipe may have failed.
+fn read_value() -> Result<Vec<u8>, String> {
+    if stdin().is_terminal() {
+        eprintln!("Type the value, and end it with Ctrl-D.");
+    }
+    let mut value = Vec::new();
+    match stdin().take(VALUE_BYTES_MAX as u64 + 1).read_to_end(&mut value) {
+        Ok(0) => Err("there is no value, neither after the key nor in the standard input".to_owned()),
+        Ok(1..=VALUE_BYTES_MAX) => Ok(value),
+        Ok(_) => Err(format!("the value is longer than {} MiB", VALUE_BYTES_MAX >> 20)),
+        Err(error) => Err(format!("the value can't be read: {error}")),
+    }
+}
+
+/// The first key and the end of the range that the arguments name, as etcd's API takes them.
+fn range(line: &CommandLine) -> Result<(Vec<u8>, Vec<u8>), String> {
+    let key = match line.words()[..] {
+        [key] => key.as_bytes().to_vec(),
+        [] => return Err("it takes a key; \"\" --prefix stands for all keys".to_owned()),
+        _ => return Err("it takes one key, or a prefix with --prefix; use etcdctl for more".to_owned()),
+    };
+    if line.is_set("prefix")? {
+        return Ok(range_of_prefix(key));
+    }
+    if key.is_empty() {
+        return Err("the key is empty; with --prefix it stands for all keys".to_owned());
+    }
+    Ok((key, Vec::new()))
+}
+
+fn range_of_prefix(prefix: Vec<u8>) -> (Vec<u8>, Vec<u8>) {
+    let end = match prefix.iter().rposition(|byte| *byte < u8::MAX) {
+        Some(last) => [&prefix[..last], &[prefix[last] + 1]].concat(),
+        // This stands for a range without an end.
+        None => vec![0],
+    };
+    (if prefix.is_empty() { vec![0] } else { prefix }, end)
+}
+
+/// The value of a flag with a count or a revision, or 0 without the flag.
+fn number(line: &CommandLine, flag: &str) -> Result<i64, String> {
+    let text = line.text(flag)?.unwrap_or("0");
+    let number = text.parse().ok().filter(|number| *number >= 0);
+    number.ok_or_else(|| format!("invalid value {text:?} for --{flag}: a whole number from 0 on"))
+}
+
+/// Keys and values as lines for the standard output.
+fn shown<'a>(lines: impl Iterator<Item = &'a [u8]>) -> Vec<u8> {
+    let (is_terminal, mut output) = (stdout().is_terminal(), Vec::new());
+    for line in lines {
+        if is_terminal {
+            output.extend_from_slice(visible(line).as_bytes());
+        } else {
+            output.extend_from_slice(line);
+        }
+        output.push(b'\n');
+    }
+    output
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_prefix_ends_before_the_next_one() {
+        let table: [[&[u8]; 3]; 4] = [
+            [b"a/", b"a/", b"a0"],
+            [b"a\xff\xff", b"a\xff\xff", b"b"],
+            [b"\xff", b"\xff", b"\0"],
+            [b"", b"\0", b"\0"],
+        ];
+        for [prefix, key, end] in table {
+            assert_eq!(range_of_prefix(prefix.to_vec()), (key.to_vec(), end.to_vec()));
+        }
+    }
+}

@@ -1,0 +1,75 @@
+//! `etchd watch` prints changes until it is interrupted, or says why it can't go on and at which revision another watch can.
+
+use std::io::{ErrorKind, IsTerminal, Write, stdout};
+use std::time::Duration;
+
+use super::messages::WatchResponse;
+use super::server::{Failure, decode, with_any};
+use super::{number, range, shown};
+use crate::complain;
+use etchd_member::config::command_line::CommandLine;
+use etchd_platform::grpc_client::Connection;
+use etchd_state::api::codec::encode;
+use etchd_state::api::requests::{WatchCreateRequest, WatchRequest};
+use etchd_state::api::rpcs::Rpc;
+use etchd_state::api::status::COMPACTED;
+use etchd_stdx::limits::keys::QUIET_SECONDS_MAX;
+use etchd_stdx::types::Revision;
+
+/// Runs the program, and returns the exit code: 0 if the reader of the output has gone, and 1 if the watch has ended.
+///
+/// # Errors
+/// What is wrong with the arguments.
+pub fn watch(line: &CommandLine) -> Result<i32, String> {
+    let (key, range_end) = range(line)?;
+    let start_revision = number(line, "rev")?;
+    let request = encode(&WatchRequest::Create(WatchCreateRequest {
+        key: key.into(),
+        range_end: range_end.into(),
+        start_revision,
+        ..WatchCreateRequest::default()
+    }));
+    with_any(line, |connection| follow(connection, &request, start_revision))
+}
+
+fn follow(connection: &mut Connection, request: &[u8], start: Revision) -> Result<i32, Failure> {
+    // The first revision that is not printed yet. There is none before the server has created the watch.
+    let mut next = None;
+    let mut message = connection.open_stream(Rpc::Watch.row().path, request);
+    loop {
+        let answer = message.and_then(|answer| answer.map_err(|refusal| refusal.text));
+        let answer: WatchResponse = answer.and_then(|answer| decode(&answer)).map_err(|why| match next {
+            None => Failure::OfServer(why),
+            Some(next) => {
+                Failure::Final(format!("the watch has ended: {why}; --rev={next} goes on without a gap"))
+            }
+        })?;
+        if answer.compact_revision != 0 {
+            let (text, oldest) = (COMPACTED.message, answer.compact_revision);
+            return Err(Failure::Final(format!("{text}; the oldest that is left is --rev={oldest}")));
+        }
+        if answer.canceled {
+            return Err(Failure::Final(format!(
+                "the server has canceled the watch: {}",
+                answer.cancel_reason
+            )));
+        }
+        if answer.created {
+            next = Some(if start > 0 { start } else { answer.header.revision.saturating_add(1) });
+            if stdout().is_terminal() {
+                complain("Watching for changes. Ctrl-C ends this.");
+            }
+        }
+        next = answer.events.last().map(|event| event.kv.mod_revision.saturating_add(1)).or(next);
+        let lines = answer.events.iter().flat_map(|event| {
+            let kind: &[u8] = if event.is_delete { b"DELETE" } else { b"PUT" };
+            [kind, &event.kv.key[..], &event.kv.value[..]]
+        });
+        match stdout().write_all(&shown(lines)) {
+            Ok(()) => {}
+            Err(error) if error.kind() == ErrorKind::BrokenPipe => return Ok(0),
+            Err(error) => return Err(Failure::Final(format!("failed to write the output: {error}"))),
+        }
+        message = connection.next_message(Duration::from_secs(QUIET_SECONDS_MAX));
+    }
+}

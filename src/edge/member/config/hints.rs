@@ -1,0 +1,120 @@
+//! What somebody may have meant by an argument or a variable that `etchd` does not know.
+
+use super::commands::{self, COMMANDS, Row};
+use super::flags::{self, Class, FLAGS, Flag, Group, Kind};
+
+/// The commands of etcdctl and of etcdutl that `etchd` does not have.
+const OF_ETCDCTL: [&str; 18] = [
+    "alarm",
+    "auth",
+    "check",
+    "compaction",
+    "defrag",
+    "downgrade",
+    "elect",
+    "endpoint",
+    "hashkv",
+    "lease",
+    "lock",
+    "make-mirror",
+    "member",
+    "move-leader",
+    "role",
+    "snapshot",
+    "txn",
+    "user",
+];
+
+/// The known word that is closest to a typed one, if few letters differ or one of them begins with the other.
+pub fn nearest<T: AsRef<str>>(typed: &str, known: impl IntoIterator<Item = T>) -> Option<T> {
+    // Shorter beginnings say too little.
+    const BEGINNING_MIN: usize = 3;
+    let rank = |word: T| {
+        let text = word.as_ref();
+        let distance = strsim::osa_distance(typed, text);
+        let is_typo = distance <= (typed.len() / 3).min(3);
+        let begins = typed.len().min(text.len()) >= BEGINNING_MIN
+            && (text.starts_with(typed) || typed.starts_with(text));
+        (is_typo || begins).then_some((distance, word))
+    };
+    known.into_iter().filter_map(rank).min_by_key(|(distance, _)| *distance).map(|(_, word)| word)
+}
+
+/// The flags of the server that are worth a suggestion.
+fn current_flags() -> impl Iterator<Item = &'static Flag> {
+    FLAGS.iter().filter(|flag| flag.class == Class::Works && flag.group != Group::Deprecated)
+}
+
+/// What to do about a flag that the server does not have. `name` has no dashes before it.
+pub fn for_flag(name: &str) -> Option<String> {
+    let has_it = |row: &Row| matches!(row, Row::Word(word, ..) if word.strip_prefix("--") == Some(name));
+    if let Some(command) = COMMANDS.iter().find(|command| command.rows.iter().any(has_it)) {
+        let command = command.name;
+        return Some(format!("--{name} follows a command, as in: etchd {command} --{name} ..."));
+    }
+    nearest(name, current_flags().map(|flag| flag.name)).map(|name| format!("did you mean --{name}?"))
+}
+
+/// What to do about a variable that belongs to no flag.
+pub fn for_variable(variable: &str) -> Option<String> {
+    let name = variable.strip_prefix("ETCD_")?.to_lowercase().replace('_', "-");
+    // An empty variable of a known flag is reported, too.
+    flags::find(&name).is_none().then_some(())?;
+    let flag = flags::find(nearest(&name, current_flags().map(|flag| flag.name))?)?;
+    Some(format!("did you mean {}?", flag.variable()))
+}
+
+/// What to do about a word that is no flag. `before` is the argument before it.
+pub fn for_word(word: &str, before: Option<&str>) -> String {
+    let switch = before.and_then(|flag| flags::find(flag.trim_start_matches('-')));
+    if let Some(Flag { name, .. }) =
+        switch.filter(|flag| flag.kind == Kind::Bool && flag.class != Class::Legacy)
+    {
+        return format!("--{name} takes a value only after an equals sign: --{name}=true or --{name}=false");
+    }
+    if commands::find(word).is_some() {
+        return format!("a command comes before its flags: etchd {word} ...");
+    }
+    if OF_ETCDCTL.contains(&word) {
+        return format!(
+            "run etcdctl {word}, which comes with etcd and works with etchd; of its commands, etchd has only get, put, del \
+             and watch"
+        );
+    }
+    if flags::find(word).is_some() {
+        return format!("did you mean --{word}?");
+    }
+    match nearest(word, COMMANDS.iter().map(|command| command.name)) {
+        Some(name) => format!("did you mean etchd {name}?"),
+        None => {
+            "etchd without a command starts a server; etchd --help lists the commands and flags".to_owned()
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_hint_fits_the_mistake() {
+        for (word, before, expected) in [
+            ("tpo", None, "did you mean etchd top?"),
+            ("delete", None, "did you mean etchd del?"),
+            ("member", None, "run etcdctl member,"),
+            ("data-dir", None, "did you mean --data-dir?"),
+            ("top", Some("x"), "a command comes before its flags"),
+            ("false", Some("--pre-vote"), "--pre-vote takes a value only after an equals sign"),
+            ("start", None, "etchd without a command starts a server"),
+            ("", None, "etchd without a command starts a server"),
+        ] {
+            assert!(for_word(word, before).starts_with(expected), "{word}: {}", for_word(word, before));
+        }
+        assert_eq!(for_flag("data-dri").unwrap(), "did you mean --data-dir?");
+        assert_eq!(for_flag("listen-client-url").unwrap(), "did you mean --listen-client-urls?");
+        assert!(for_flag("endpoints").unwrap().starts_with("--endpoints follows a command"));
+        assert_eq!(for_flag("bogus"), None);
+        assert_eq!(for_variable("ETCD_DATADIR").unwrap(), "did you mean ETCD_DATA_DIR?");
+        assert_eq!((for_variable("ETCD_PORT"), for_variable("ETCD_WAL_DIR")), (None, None));
+    }
+}

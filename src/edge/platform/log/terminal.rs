@@ -1,0 +1,97 @@
+//! The form of the log for a person who has started the server in a terminal.
+//!
+//! While the server starts, a line that only informs is its bare message, and [`ROUTINE`] ones are left out. After the
+//! [`SUMMARY`], every line has its time and its fields. Warnings and errors always have their fields. Messages keep their
+//! words, because programs wait for them on terminals, too.
+
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use serde_json::Value;
+
+use super::{Fields, ROUTINE, SUMMARY};
+use etchd_stdx::text::{visible, wrapped};
+
+/// These fields are the same in every line of a server.
+const CONSTANT: [&str; 3] = ["local-member-id", "cluster-id", "local-member-cluster-id"];
+
+/// The state of the log in a terminal.
+#[derive(Default)]
+pub(super) struct Terminal {
+    has_started: AtomicBool,
+}
+
+impl Terminal {
+    /// The lines of an event, which may be none. `time` is a [`timestamp`](super::timestamp).
+    pub(super) fn lines(&self, time: &str, level: &str, target: &str, fields: &Fields) -> String {
+        if target == SUMMARY {
+            self.has_started.store(true, Ordering::Relaxed);
+            // These lines have commands, which could not be copied if they were broken.
+            return fields.message.split('\n').map(|line| visible(line.as_bytes()) + "\n").collect();
+        }
+        let has_started = self.has_started.load(Ordering::Relaxed);
+        let mut message = visible(fields.message.as_bytes());
+        let mut others: Vec<(&str, String)> =
+            fields.others.iter().map(|(name, value)| (name.as_str(), shown(value))).collect();
+        others.retain(|(name, _)| !CONSTANT.contains(name));
+        let mut take = |wanted: &str| {
+            let position = others.iter().position(|(name, _)| *name == wanted)?;
+            Some(others.remove(position).1)
+        };
+        let advice = take("what-to-do");
+        // etcd's message is the same for every failed start, and blames the discovery.
+        if level == "fatal" {
+            message = take("error").unwrap_or(message);
+        }
+        let label = match level {
+            "fatal" | "error" => "error: ",
+            "warn" => "warning: ",
+            _ if has_started => "",
+            _ if target == ROUTINE => return String::new(),
+            _ => return wrapped(&format!("{message}\n"), 2),
+        };
+        let clock =
+            time.get(11..19).filter(|_| has_started).map_or_else(String::new, |time| format!("{time}Z "));
+        let mut text = format!("{clock}{label}{message}");
+        if label.is_empty() {
+            text.extend(others.iter().map(|(name, value)| format!(" {name}={value}")));
+        } else {
+            text.extend(others.iter().map(|(name, value)| format!("\n  {name}: {value}")));
+        }
+        text.extend(advice.map(|advice| format!("\n  what to do: {advice}")));
+        wrapped(&text, 2) + "\n"
+    }
+}
+
+fn shown(value: &Value) -> String {
+    match value {
+        Value::String(text) => visible(text.as_bytes()),
+        Value::Array(list) => list.iter().map(shown).collect::<Vec<_>>().join(", "),
+        other => other.to_string(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn fields(message: &str, others: &[(&str, &str)]) -> Fields {
+        let others = others.iter().map(|(name, value)| ((*name).to_owned(), Value::from(*value))).collect();
+        Fields { message: message.to_owned(), others }
+    }
+
+    #[test]
+    fn a_start_is_brief_and_later_lines_are_whole() {
+        let terminal = Terminal::default();
+        let lines = |level, target, fields: &Fields| {
+            terminal.lines("2026-11-21T12:10:13.699000Z", level, target, fields)
+        };
+        let added = fields("added member", &[("cluster-id", "c"), ("name", "a\x1b[2J\nerror: b")]);
+        assert_eq!(lines("info", "", &added), "added member\n");
+        assert_eq!(lines("info", ROUTINE, &added), "");
+        assert_eq!(lines("warn", "", &added), "warning: added member\n  name: a\\x1b[2J\\nerror: b\n");
+        let failed = fields("discovery failed", &[("what-to-do", "wait"), ("error", "it is in use")]);
+        assert_eq!(lines("fatal", "", &failed), "error: it is in use\n  what to do: wait\n");
+        assert_eq!(lines("info", SUMMARY, &fields("a\nb\x07", &[])), "a\nb\\x07\n");
+        assert_eq!(lines("info", ROUTINE, &added), "12:10:13Z added member name=a\\x1b[2J\\nerror: b\n");
+    }
+}
