@@ -1057,10 +1057,15 @@ pub mod traces {
     pub const BATCH_BYTES: usize = 24 << 10;
     /// Milliseconds between two looks at the spans that wait.
     pub const INTERVAL_MILLISECONDS: u64 = 200;
-    /// Seconds that the collector has for an answer, as in OpenTelemetry's exporters.
+    /// Seconds that the collector has for an answer, unless `OTEL_EXPORTER_OTLP_TIMEOUT` is set.
     pub const ANSWER_SECONDS: u64 = 10;
-    /// Milliseconds until a collector that took no spans is tried again.
+    /// Milliseconds until a collector that can't be reached is tried again.
     pub const PAUSE_MILLISECONDS: u64 = 5_000;
+    /// Seconds for which a batch is sent again that the collector does not take, as in OpenTelemetry's exporters. It is dropped
+    /// then, so that later spans get their turn. No pause that the collector asks for is longer.
+    pub const RETRY_SECONDS_MAX: u64 = 60;
+    /// Characters of a collector's message that are logged.
+    pub const REASON_CHARACTERS_MAX: usize = 512;
     /// Seconds that the last spans have when the server stops.
     pub const STOP_SECONDS: u64 = 2;
     /// Bytes of `tracestate`. A longer one is dropped, although the trace goes on.

@@ -27,7 +27,8 @@ pub fn wrapped(text: &str, indent: usize) -> String {
 
 /// The bytes as one line of text. Control characters, those that change the direction of writing, and bytes that are not UTF-8
 /// become escapes such as `\n`, `\x1b` and `\u{202e}`.
-pub fn visible(bytes: &[u8]) -> String {
+pub fn visible(bytes: impl AsRef<[u8]>) -> String {
+    let bytes = bytes.as_ref();
     let mut text = String::with_capacity(bytes.len());
     for chunk in bytes.utf8_chunks() {
         for letter in chunk.valid().chars() {

@@ -1,6 +1,6 @@
 //! What the programs have in common that ask running members: `etchd set`, `etchd top` and `etchd size`.
 //!
-//! They take the flags and variables with which etcdctl reaches a server.
+//! They take the flags and variables with which etcdctl reaches a server. When TLS fails, the error names the flag that helps.
 
 use std::io::IsTerminal as _;
 use std::path::PathBuf;
@@ -11,7 +11,8 @@ use termion::input::TermRead;
 use etchd_member::config::command_line::{CommandLine, is_true};
 use etchd_member::config::values::parse_duration;
 use etchd_platform::grpc_client::{Access, Connection, Login, OpenError};
-use etchd_platform::tls;
+use etchd_platform::tls::{self, Mismatch};
+use etchd_stdx::text::visible;
 
 const SKIP_VERIFY: &str = "insecure-skip-tls-verify";
 
@@ -36,6 +37,11 @@ fn read(
         authorities: Some(path("cacert")?).filter(|path| !path.as_os_str().is_empty()),
         trusts_all: is_true(SKIP_VERIFY, &flag(SKIP_VERIFY)?)?,
     };
+    match security.identity.each_ref().map(|path| path.as_os_str().is_empty()) {
+        [false, true] => return Err("--cert needs --key, the file with its private key".to_owned()),
+        [true, false] => return Err("--key needs --cert, the file with its certificate".to_owned()),
+        _ => {}
+    }
     let (user, password) = (flag("user")?, flag("password")?);
     let (user, password) = match user.split_once(':').filter(|_| password.is_empty()) {
         Some((user, password)) => (user.to_owned(), password.to_owned()),
@@ -78,16 +84,68 @@ impl Servers {
         if let Some(login) = access.login.as_mut().filter(|login| login.password.is_empty()) {
             login.password = ask_password()?;
         }
-        Ok(Servers { endpoints, tls: tls::Client::new(&access.security)?, access })
+        let tls = tls::Client::new(&access.security).map_err(|why| with_flag(&why, &access.security))?;
+        Ok(Servers { endpoints, tls, access })
     }
 
     /// Connects to one of them, and logs in.
     ///
     /// # Errors
-    /// Returns the reason why there is no connection.
+    /// Returns the reason why there is no connection, as text that is safe in a terminal.
     pub(crate) fn connect(&self, endpoint: &str) -> Result<Connection, String> {
-        Connection::open(&self.access, &self.tls, endpoint)
-            .map_err(|(OpenError::LoginRefused(why) | OpenError::Failed(why))| why)
+        Connection::open(&self.access, &self.tls, endpoint).map_err(|error| match error {
+            OpenError::LoginRefused(why) | OpenError::Failed(why) => visible(why),
+            OpenError::Tls(mismatch, why) => {
+                visible(advice(&mismatch, &why, endpoint, &self.access.security))
+            }
+        })
+    }
+}
+
+/// Puts the flags in front of the reason why one of their files can't be used.
+fn with_flag(why: &str, security: &tls::ClientSettings) -> String {
+    let is_about = |path: &PathBuf| why.contains(&format!(" {}:", path.display()));
+    let flags =
+        if security.authorities.as_ref().is_some_and(is_about) { "--cacert" } else { "--cert and --key" };
+    format!("{flags}: {why}")
+}
+
+/// Says what does not fit, and which flag mends it. `why` is what has happened on the connection.
+fn advice(mismatch: &Mismatch, why: &str, endpoint: &str, security: &tls::ClientSettings) -> String {
+    let (scheme, address) = endpoint.split_once("://").unwrap_or(("", endpoint));
+    let plain = if scheme.starts_with("unix") { "unix" } else { "http" };
+    match (mismatch, &security.authorities) {
+        (Mismatch::ServerIsPlain, _) => {
+            format!("the server does not answer with TLS: try --endpoints {plain}://{address}")
+        }
+        (Mismatch::ServerIsEncrypted, authorities) => {
+            let more = if authorities.is_none() && !security.trusts_all { " --cacert FILE" } else { "" };
+            format!("the server seems to expect TLS: try --endpoints {plain}s://{address}{more}")
+        }
+        (Mismatch::UnknownAuthority, None) => {
+            "the server's certificate is signed by an unknown authority: name its file with --cacert"
+                .to_owned()
+        }
+        (Mismatch::UnknownAuthority, Some(file)) => {
+            format!("no authority in --cacert {} has signed the server's certificate", file.display())
+        }
+        (Mismatch::OtherHosts(hosts), _) if hosts.is_empty() => {
+            "the server's certificate names no host: it needs that of --endpoints as a subjectAltName"
+                .to_owned()
+        }
+        (Mismatch::OtherHosts(hosts), _) => {
+            format!(
+                "the server's certificate is only for {}: use such a host in --endpoints",
+                hosts.join(", ")
+            )
+        }
+        (Mismatch::ClientRefused, _) if security.identity[0].as_os_str().is_empty() => {
+            "the server wants a certificate of its client: add --cert and --key".to_owned()
+        }
+        (Mismatch::ClientRefused, _) => format!(
+            "the server does not accept --cert {} ({why}); its log says why",
+            security.identity[0].display()
+        ),
     }
 }
 
@@ -125,5 +183,11 @@ mod tests {
             parse("top --command-timeout 5").unwrap_err(),
             "--command-timeout: \"5\" is no time such as 5s"
         );
+    }
+
+    #[test]
+    fn half_an_identity_names_the_other_flag() {
+        assert!(parse("size --cert a").unwrap_err().starts_with("--cert needs --key"));
+        assert!(parse("size --key a").unwrap_err().starts_with("--key needs --cert"));
     }
 }

@@ -13,6 +13,7 @@ use etchd_member::config::changeable::{SETTINGS, words};
 use etchd_member::config::command_line::CommandLine;
 use etchd_state::api::codec::{decode, encode};
 use etchd_state::api::requests::SettingsMessage;
+use etchd_stdx::text::visible;
 
 const CHANGE: &str = "/etchdpb.Settings/Change";
 
@@ -25,7 +26,7 @@ pub fn run(line: &CommandLine) -> Result<i32, String> {
     let each = |endpoint: &String| match send(&servers, endpoint, &change) {
         Ok(settings) => print(&show(endpoint, &settings)),
         Err(error) => {
-            eprintln!("{endpoint}: {error}");
+            eprintln!("{endpoint}: {}", visible(error));
             1
         }
     };

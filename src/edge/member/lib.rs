@@ -13,7 +13,7 @@
 //! | `entrance/` | the listeners with their certificates, and the answers that clients get before the server is ready | the connections of a server that is ready |
 //! | `shard/` | the loop of a thread, and how the threads are connected | decisions |
 //! | `server/` | the life of a server from its start to its stop | what a thread does |
-//! | `traces.rs` | sends the spans of requests to OpenTelemetry's collector | which requests have one |
+//! | `traces/` | sends the spans of requests to OpenTelemetry's collector | which requests have one |
 //! | `discovery/` | asks DNS or a discovery service for the first members | what the answers mean |
 //! | `import/` | `etchd import`, and starts on data of etcd or on a snapshot of the leader | formats |
 //! | `examine.rs` | what a start would do with a data directory | how it is shown |

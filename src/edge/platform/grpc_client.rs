@@ -5,12 +5,12 @@
 //! Not here: the client's side of HTTP/2 (`protocol::wire::client`), and the meaning of messages.
 
 use std::fmt;
-use std::io::{Read, Write};
+use std::io::{self, Read, Write};
 use std::net::TcpStream;
 use std::time::Duration;
 
-use crate::net::{Deadline, DeadlineStream, NO_ANSWER, dial, finish_call};
-use crate::tls;
+use crate::net::{Deadline, DeadlineStream, NO_ANSWER, dial, finish_call, is_over, reason};
+use crate::tls::{self, Mismatch};
 use etchd_consensus::cluster::urls;
 use etchd_consensus::peers::DialFailed;
 use etchd_protocol::wire::client::{Answer, Client};
@@ -54,6 +54,8 @@ impl fmt::Debug for Login {
 pub enum OpenError {
     /// The server refuses the user or the password, with this text.
     LoginRefused(String),
+    /// The settings for TLS do not fit the server. The text says what has happened.
+    Tls(Mismatch, String),
     /// A later attempt may succeed.
     Failed(String),
 }
@@ -63,11 +65,49 @@ enum Stream {
     Tls(Box<tls::ClientStream<DeadlineStream>>),
 }
 
+impl Stream {
+    /// The stream, whose reads and writes fail from `end` on.
+    fn until(&mut self, end: Deadline) -> &mut dyn ReadWrite {
+        match self {
+            Stream::Plain(stream) => {
+                stream.end = end;
+                stream
+            }
+            Stream::Tls(stream) => {
+                stream.sock.end = end;
+                stream
+            }
+        }
+    }
+
+    /// Explains an error that has come before the server's first bytes.
+    fn explain(&self, error: &io::Error) -> OpenError {
+        let (mismatch, text) = match self {
+            Stream::Plain(_) => ((!is_over(error)).then_some(Mismatch::ServerIsEncrypted), None),
+            Stream::Tls(stream) => Mismatch::find(stream, error),
+        };
+        let text = text.unwrap_or_else(|| match error.kind() {
+            _ if is_over(error) => NO_ANSWER.to_owned(),
+            io::ErrorKind::UnexpectedEof => "the server closed the connection".to_owned(),
+            _ => reason(error),
+        });
+        match mismatch {
+            Some(mismatch) => OpenError::Tls(mismatch, text),
+            None => OpenError::Failed(text),
+        }
+    }
+}
+
+fn pairs(metadata: &[(String, String)]) -> Vec<(&str, &str)> {
+    metadata.iter().map(|(name, value)| (&name[..], &value[..])).collect()
+}
+
 /// A connection on which the user has logged in.
 pub struct Connection {
     client: Client,
     stream: Stream,
-    token: Option<String>,
+    /// The names and values that each call sends, such as the user's token.
+    metadata: Vec<(String, String)>,
     timeout: Duration,
 }
 
@@ -95,18 +135,61 @@ impl Connection {
         } else {
             Stream::Plain(stream)
         };
-        let client = Client::new(url.authority.clone(), is_secure);
-        let mut connection = Connection { client, stream, token: None, timeout: access.request_timeout };
+        let authority = if url.scheme.is_unix() && url.authority.is_empty() { host } else { &url.authority };
+        let client = Client::new(authority.to_owned(), is_secure);
+        let mut connection =
+            Connection { client, stream, metadata: Vec::new(), timeout: access.request_timeout };
+        connection.greet()?;
         if let Some(login) = &access.login {
             connection.log_in(login)?;
         }
         Ok(connection)
     }
 
+    /// Sends these names and values with each further call.
+    pub fn add_metadata(&mut self, metadata: impl IntoIterator<Item = (String, String)>) {
+        self.metadata.extend(metadata);
+    }
+
+    /// The message `google.rpc.Status` that came with the last refusal; empty if there was none.
+    pub fn details(&self) -> Vec<u8> {
+        self.client.details()
+    }
+
+    /// True if the connection is encrypted.
+    pub fn is_secure(&self) -> bool {
+        matches!(self.stream, Stream::Tls(_))
+    }
+
+    /// Sends the preface of HTTP/2 and waits for the server's first bytes. Only these show that both sides agree about TLS,
+    /// because in TLS 1.3 a server refuses a client after the handshake.
+    fn greet(&mut self) -> Result<(), OpenError> {
+        /// The first bytes of a record of TLS with an alert. No frame of HTTP/2 is that long.
+        const ALERT: [u8; 2] = [21, 3];
+        let (preface, mut first) = (self.client.take_output(), [0; 5]);
+        let stream = self.stream.until(Deadline::after(self.timeout));
+        let sent = stream.write_all(&preface).and_then(|()| stream.flush());
+        if let Err(error) = sent.and_then(|()| stream.read_exact(&mut first)) {
+            return Err(self.stream.explain(&error));
+        }
+        if first.starts_with(&ALERT) && !self.is_secure() {
+            return Err(OpenError::Tls(
+                Mismatch::ServerIsEncrypted,
+                "the server answers with TLS".to_owned(),
+            ));
+        }
+        if first == *b"HTTP/" {
+            return Err(OpenError::Failed("the server does not speak gRPC at this port".to_owned()));
+        }
+        self.client.receive(&first).map(drop).map_err(|why| OpenError::Failed(why.to_owned()))
+    }
+
     fn log_in(&mut self, user: &Login) -> Result<(), OpenError> {
         let request = login::ask_token(&user.user, &user.password);
         match self.call(AUTHENTICATE, &request).map_err(OpenError::Failed)? {
-            Ok(answer) => self.token = login::read_token(&answer).ok(),
+            Ok(answer) => {
+                self.add_metadata(login::read_token(&answer).map(|token| ("token".to_owned(), token)))
+            }
             // Authentication is off, so the server accepts everybody.
             Err(refusal) if refusal.text == AUTH_NOT_ENABLED.message => {}
             Err(refusal) if refusal.text == AUTH_FAILED.message => {
@@ -122,8 +205,7 @@ impl Connection {
     /// # Errors
     /// Returns the reason why the connection can't be used any more.
     pub fn call(&mut self, path: &str, request: &[u8]) -> Result<Answer, String> {
-        let token = self.token.as_deref().map(|token| ("token", token));
-        self.client.call(path, token.as_slice(), request)?;
+        self.client.call(path, &pairs(&self.metadata), request)?;
         self.wait(self.timeout)
     }
 
@@ -138,8 +220,8 @@ impl Connection {
     /// # Errors
     /// Returns the reason why the connection can't be used any more.
     pub fn open_stream(&mut self, path: &str, request: &[u8]) -> Result<Answer, String> {
-        let mut metadata = vec![("hasleader", "true")];
-        metadata.extend(self.token.as_deref().map(|token| ("token", token)));
+        let mut metadata = pairs(&self.metadata);
+        metadata.push(("hasleader", "true"));
         self.client.open_stream(path, &metadata, request)?;
         self.wait(self.timeout)
     }
@@ -167,18 +249,7 @@ impl Connection {
     }
 
     fn wait(&mut self, time: Duration) -> Result<Answer, String> {
-        let end = Deadline::after(time);
-        let stream: &mut dyn ReadWrite = match &mut self.stream {
-            Stream::Plain(stream) => {
-                stream.end = end;
-                stream
-            }
-            Stream::Tls(stream) => {
-                stream.sock.end = end;
-                stream
-            }
-        };
-        finish_call(&mut self.client, stream)
+        finish_call(&mut self.client, self.stream.until(Deadline::after(time)))
     }
 }
 

@@ -23,7 +23,7 @@
 //! | How are the headers of a request read, and when is a repeated head recognised? | `wire/grpc/head.rs`; `wire/hpack/outline.rs` says which heads are the same |
 //! | How are messages of gRPC taken apart and compressed? | `wire/grpc/message.rs`, `wire/grpc/gzip.rs` |
 //! | When does a long message get its window? | `session/rpc/long.rs` |
-//! | Which spans do traces have, and where do they go? | `wire/otlp.rs`, `edge/member/traces.rs` |
+//! | Which spans do traces have, and where do they go? | `wire/otlp.rs`, `edge/member/traces/` |
 #![deny(unsafe_code)]
 
 pub mod session;

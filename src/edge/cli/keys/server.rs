@@ -93,7 +93,7 @@ pub(super) fn with_any(
 /// Prints why each server has failed, and returns the exit code.
 fn report(failures: &[(&String, String)]) -> i32 {
     for (endpoint, why) in failures {
-        complain(&visible(format!("etchd: {endpoint}: {why}").as_bytes()));
+        complain(&visible(format!("etchd: {endpoint}: {why}")));
     }
     if failures.iter().any(|(_, why)| why.contains(&*USER_EMPTY.message)) {
         complain("Authentication is on: log in with --user NAME.");

@@ -1,35 +1,56 @@
-//! Calls of the service Usage.
+//! Calls of one server: the service Usage, and the two calls of etcd that tell about members.
 
 use std::fmt;
 
 use prost::Message;
 
+use super::state::{Header, Status};
 use crate::remote::Servers;
 use etchd_platform::grpc_client::Connection;
 use etchd_state::api::rpcs::Rpc;
-use etchd_state::api::status::Code;
+use etchd_state::api::status::{Code, NOT_LOCAL};
 use etchd_state::usage::Window;
-use etchd_state::usage::messages::{SizeRequest, SizeResponse, TopRequest, TopResponse};
+use etchd_state::usage::messages::{ListedMember, SizeRequest, SizeResponse, TopRequest, TopResponse};
+use etchd_stdx::text::visible;
 
 /// Why a server has given no figures.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Failure {
     /// The server does not know the service.
     IsEtcd,
+    /// Authentication is off, and the server is on another machine.
+    NotLocal,
+    /// The member was added, but has not published an address for clients.
+    NotStarted,
     /// Any other reason, which may have text from the server.
     Other(String),
+}
+
+impl Failure {
+    /// False if there are no figures that the server could have given.
+    pub(super) fn is_error(&self) -> bool {
+        !matches!(self, Failure::IsEtcd | Failure::NotStarted)
+    }
 }
 
 impl fmt::Display for Failure {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Failure::IsEtcd => formatter.write_str("etcd, which keeps no such figures"),
-            Failure::Other(why) => why.chars().try_for_each(|letter| match letter {
-                ' '..='~' => write!(formatter, "{letter}"),
-                _ => write!(formatter, "{}", letter.escape_default()),
-            }),
+            Failure::NotLocal => formatter.write_str(&NOT_LOCAL.message),
+            Failure::NotStarted => formatter.write_str("not started yet"),
+            Failure::Other(why) => formatter.write_str(&visible(why)),
         }
     }
+}
+
+/// The fields of etcd's `MemberListResponse` and of its header that are needed.
+#[derive(Clone, PartialEq, Message)]
+pub(super) struct MemberList {
+    #[prost(message, optional, tag = "1")]
+    pub(super) header: Option<Header>,
+    #[prost(message, repeated, tag = "2")]
+    pub(super) members: Vec<ListedMember>,
 }
 
 /// Asks one server, on one connection for as long as that works.
@@ -52,6 +73,20 @@ impl<'a> Asker<'a> {
         self.call(Rpc::UsageSize, request)
     }
 
+    pub(super) fn status(&mut self) -> Result<Status, Failure> {
+        self.call(Rpc::Status, &())
+    }
+
+    /// The members as this server knows them, which needs no quorum.
+    pub(super) fn members(&mut self) -> Result<MemberList, Failure> {
+        self.call(Rpc::MemberList, &())
+    }
+
+    /// True if the last call has left a connection, and that is encrypted.
+    pub(super) fn is_secure(&self) -> bool {
+        self.connection.as_ref().is_some_and(Connection::is_secure)
+    }
+
     fn call<A: Message + Default>(&mut self, rpc: Rpc, request: &impl Message) -> Result<A, Failure> {
         let connection = self.connection.take().map_or_else(|| self.servers.connect(self.endpoint), Ok);
         let mut connection = connection.map_err(Failure::Other)?;
@@ -60,6 +95,7 @@ impl<'a> Asker<'a> {
                 Ok(answer) => A::decode(&answer[..])
                     .map_err(|error| Failure::Other(format!("the answer can't be read: {error}"))),
                 Err(refusal) if refusal.code == Code::Unimplemented as u32 => Err(Failure::IsEtcd),
+                Err(refusal) if refusal.text == NOT_LOCAL.message => Err(Failure::NotLocal),
                 // The token may have expired, so the next call logs in again.
                 Err(refusal) => return Err(Failure::Other(refusal.text)),
             };

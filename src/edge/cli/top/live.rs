@@ -10,16 +10,17 @@ use termion::event::Key;
 use termion::input::TermRead as _;
 use termion::raw::IntoRawMode as _;
 use termion::screen::IntoAlternateScreen as _;
-use termion::{clear, cursor, style};
+use termion::{clear, color, cursor, style};
 
 use super::ask::{Asker, Failure};
-use super::screen;
+use super::members::{Answer, Probe, Target};
 use super::summary::{Choice, MEASURES, Summary};
+use super::{screen, text};
 use crate::remote::Servers;
 use etchd_platform::os::clock::Clock;
 use etchd_platform::os::signals::{self, Signals};
 use etchd_state::usage::Window;
-use etchd_state::usage::messages::{SizeRequest, SizeResponse, TopResponse};
+use etchd_state::usage::messages::{SizeRequest, SizeResponse};
 
 /// The time between two questions to a member.
 const REFRESH: Duration = Duration::from_secs(1);
@@ -30,22 +31,24 @@ const SIZES_PAUSE_MAX: Duration = Duration::from_secs(60);
 const RESIZE_CHECK: Duration = Duration::from_millis(100);
 
 enum News {
-    Answer(usize, Box<Result<TopResponse, Failure>>),
+    Answer(usize, Box<Answer>),
     Sizes(SizeResponse),
     Key(Key),
 }
 
 /// Shows the view until the user ends it, and returns the exit code.
-pub(super) fn run(servers: Servers, choice: Choice) -> i32 {
+pub(super) fn run(servers: Servers, targets: Vec<Target>, choice: Choice) -> i32 {
     let (servers, (sender, news)) = (Arc::new(servers), channel());
-    let begin = |member| {
+    let begin = |(member, target): (usize, Target)| {
         let (servers, sender, (ask, asked)) = (Arc::clone(&servers), sender.clone(), channel());
-        thread::spawn(move || poll(&servers, member, choice.window, &asked, &sender));
+        thread::spawn(move || poll(Probe::new(&servers, &target), member, choice.window, &asked, &sender));
         ask
     };
-    let windows: Vec<Sender<Window>> = (0..servers.endpoints.len()).map(begin).collect();
+    let windows: Vec<Sender<Window>> = targets.iter().cloned().enumerate().map(begin).collect();
+    let waiting = |target: &Target| target.unanswered(Failure::Other("no answer yet".to_owned()));
+    let answers = targets.iter().map(waiting).collect();
     let (for_sizes, sizes) = (Arc::clone(&servers), sender.clone());
-    thread::spawn(move || poll_sizes(&for_sizes, &sizes));
+    thread::spawn(move || poll_sizes(&for_sizes, &targets, &sizes));
     let for_signal = sender.clone();
     thread::spawn(move || {
         let keys = io::stdin().keys().map_while(Result::ok).chain([Key::Char('q')]);
@@ -54,7 +57,7 @@ pub(super) fn run(servers: Servers, choice: Choice) -> i32 {
     // A signal ends the view as a key does, so that the terminal is given back.
     let shown = Signals::install().and_then(|mut signals| {
         signals.on_signal(move || _ = for_signal.send(News::Key(Key::Char('q'))))?;
-        show(&servers.endpoints, choice, &windows, &news)
+        show(answers, choice, &windows, &news)
     });
     match shown {
         Ok(()) => signals::received().map_or(0, signals::end_by),
@@ -66,9 +69,14 @@ pub(super) fn run(servers: Servers, choice: Choice) -> i32 {
 }
 
 /// Asks a member again and again, and at once when the user has chosen another window.
-fn poll(servers: &Servers, member: usize, mut window: Window, asked: &Receiver<Window>, news: &Sender<News>) {
-    let mut asker = Asker::new(servers, &servers.endpoints[member]);
-    while news.send(News::Answer(member, Box::new(asker.top(window)))).is_ok() {
+fn poll(
+    mut probe: Probe<'_>,
+    member: usize,
+    mut window: Window,
+    asked: &Receiver<Window>,
+    news: &Sender<News>,
+) {
+    while news.send(News::Answer(member, Box::new(probe.look(window)))).is_ok() {
         match asked.recv_timeout(REFRESH) {
             Ok(other) => window = other,
             Err(RecvTimeoutError::Timeout) => {}
@@ -77,12 +85,12 @@ fn poll(servers: &Servers, member: usize, mut window: Window, asked: &Receiver<W
     }
 }
 
-fn poll_sizes(servers: &Servers, news: &Sender<News>) {
+fn poll_sizes(servers: &Servers, targets: &[Target], news: &Sender<News>) {
     loop {
         let began = Clock.now();
         let ask = |endpoint: &String| Asker::new(servers, endpoint).size(&SizeRequest::for_largest()).ok();
-        if servers.endpoints.iter().find_map(ask).is_some_and(|sizes| news.send(News::Sizes(sizes)).is_err())
-        {
+        let mut endpoints = targets.iter().flat_map(|target| &target.endpoints);
+        if endpoints.find_map(ask).is_some_and(|sizes| news.send(News::Sizes(sizes)).is_err()) {
             return;
         }
         thread::sleep(REFRESH.max(SIZES_PAUSE_FACTOR * Clock.now().since(began)).min(SIZES_PAUSE_MAX));
@@ -90,17 +98,16 @@ fn poll_sizes(servers: &Servers, news: &Sender<News>) {
 }
 
 fn show(
-    endpoints: &[String],
+    mut answers: Vec<Answer>,
     mut choice: Choice,
     windows: &[Sender<Window>],
     news: &Receiver<News>,
 ) -> io::Result<()> {
     let mut terminal = cursor::HideCursor::from(io::stdout().into_raw_mode()?.into_alternate_screen()?);
-    let (mut answers, mut sizes) =
-        (vec![Err(Failure::Other("no answer yet".to_owned())); endpoints.len()], None);
+    let mut sizes = None;
     loop {
         let size = terminal_size();
-        draw(&mut terminal, &Summary::new(endpoints, &answers, sizes.as_ref(), choice), size)?;
+        draw(&mut terminal, &Summary::new(&answers, sizes.as_ref(), choice), size)?;
         let mut next = news.recv_timeout(RESIZE_CHECK);
         while matches!(next, Err(RecvTimeoutError::Timeout)) && terminal_size() == size {
             next = news.recv_timeout(RESIZE_CHECK);
@@ -127,7 +134,7 @@ fn show(
 }
 
 /// The columns and lines of the terminal. A serial line has no size, and gets the usual one.
-fn terminal_size() -> (u16, u16) {
+pub(super) fn terminal_size() -> (u16, u16) {
     termion::terminal_size().ok().filter(|(width, height)| *width > 0 && *height > 0).unwrap_or((80, 24))
 }
 
@@ -139,7 +146,9 @@ fn draw(terminal: &mut impl Write, summary: &Summary<'_>, (width, height): (u16,
     for (line, row) in lines.iter().zip(1..) {
         write!(frame, "{}{}", cursor::Goto(1, row), clear::CurrentLine)?;
         if screen::is_heading(line) {
-            write!(frame, "{}{line:width$}{}", style::Invert, style::Reset)?;
+            write!(frame, "{}{}{}", style::Invert, text::pad(line, width), style::Reset)?;
+        } else if screen::is_warning(line) {
+            write!(frame, "{}{}{line}{}", style::Bold, color::Fg(color::Red), style::Reset)?;
         } else {
             frame.extend(line.as_bytes());
         }

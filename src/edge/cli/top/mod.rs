@@ -6,15 +6,19 @@
 
 mod ask;
 mod live;
+mod members;
 mod screen;
 pub mod size;
+mod state;
 mod summary;
+mod text;
 mod units;
 
 use std::io::IsTerminal as _;
 use std::time::Duration;
 
 use self::ask::Asker;
+use self::members::{Probe, Target};
 use self::summary::{Choice, MEASURES, Summary};
 use crate::print;
 use crate::remote::Servers;
@@ -24,7 +28,7 @@ use etchd_state::usage::messages::SizeRequest;
 
 /// The values of `--write-out`, with true for JSON.
 const FORMATS: [(bool, &str); 2] = [(false, "table"), (true, "json")];
-/// Columns and lines of a table that is not for a terminal.
+/// Columns and lines of a table that is printed once. A terminal gives its own columns.
 const PRINTED_SIZE: (usize, usize) = (120, 40);
 
 /// Runs `etchd top` and returns the exit code, which is 1 if a server that was asked once has not answered.
@@ -38,23 +42,37 @@ pub fn run(line: &CommandLine) -> Result<i32, String> {
     let choice =
         Choice { measure: line.choice("sort", &MEASURES)?, window: line.choice("window", &Window::ALL)? };
     let (is_once, is_json) = (line.is_set("once")?, line.choice("write-out", &FORMATS)?);
-    let servers = Servers::of(line, Duration::from_secs(5))?;
+    let (is_cluster, servers) = (line.is_set("cluster")?, Servers::of(line, Duration::from_secs(5))?);
+    let targets = match if is_cluster { members::list(&servers) } else { Ok(Target::given(&servers)) } {
+        Ok(targets) => targets,
+        Err(failures) => {
+            eprintln!("{failures}");
+            return Ok(1);
+        }
+    };
     let is_live = !is_once && !is_json && std::io::stdin().is_terminal() && std::io::stdout().is_terminal();
-    Ok(if is_live { live::run(servers, choice) } else { once(&servers, choice, is_json) })
+    Ok(if is_live { live::run(servers, targets, choice) } else { once(&servers, &targets, choice, is_json) })
 }
 
-fn once(servers: &Servers, choice: Choice, is_json: bool) -> i32 {
+fn once(servers: &Servers, targets: &[Target], choice: Choice, is_json: bool) -> i32 {
     let answers: Vec<_> = std::thread::scope(|scope| {
-        let ask = |endpoint| scope.spawn(move || Asker::new(servers, endpoint).top(choice.window));
-        let threads: Vec<_> = servers.endpoints.iter().map(|endpoint| ask(endpoint.as_str())).collect();
+        let ask = |target| scope.spawn(move || Probe::new(servers, target).look(choice.window));
+        let threads: Vec<_> = targets.iter().map(ask).collect();
         threads.into_iter().map(|thread| thread.join().expect("asking does not panic")).collect()
     });
-    let answering = servers.endpoints.iter().zip(&answers).find(|(_, answer)| answer.is_ok());
+    let answering = answers.iter().find(|answer| answer.figures.is_ok());
     let sizes = answering
-        .and_then(|(endpoint, _)| Asker::new(servers, endpoint).size(&SizeRequest::for_largest()).ok());
-    let has_failed = answers.iter().any(|answer| matches!(answer, Err(ask::Failure::Other(_))));
-    let summary = Summary::new(&servers.endpoints, &answers, sizes.as_ref(), choice);
-    let text =
-        if is_json { summary.json().to_string() } else { screen::table(&summary, PRINTED_SIZE).join("\n") };
+        .and_then(|answer| Asker::new(servers, &answer.endpoint).size(&SizeRequest::for_largest()).ok());
+    let has_failed = answers.iter().any(|answer| answer.figures.as_ref().is_err_and(ask::Failure::is_error));
+    let summary = Summary::new(&answers, sizes.as_ref(), choice);
+    let (mut width, height) = PRINTED_SIZE;
+    if std::io::stdout().is_terminal() {
+        width = live::terminal_size().0.into();
+    }
+    let text = if is_json {
+        summary.json().to_string()
+    } else {
+        screen::table(&summary, (width, height)).join("\n")
+    };
     print(&format!("{text}\n")).max(i32::from(has_failed))
 }

@@ -1,9 +1,13 @@
 //! Lays a summary out in lines of text.
 
+use super::ask::Failure;
+use super::members::Answer;
+use super::state::Trouble;
 use super::summary::{self, Row, Summary};
-use super::units::{self, fit};
+use super::text::{self, columns, fit, pad, readable};
+use super::units;
+use etchd_state::usage::Window;
 use etchd_state::usage::messages::{Latency, TopResponse};
-use etchd_state::usage::{Window, printable};
 
 /// The line of the live view that names its keys.
 pub(super) const KEYS: &str =
@@ -13,16 +17,25 @@ pub(super) const KEYS: &str =
 const MEASURE_HEADINGS: [&str; 5] = ["REQ/S", "BYTES/S", "CPU", "WATCH/S", "EVENT/S"];
 /// Columns of the numbers of a client, and those of a member without and with the further ones of a wide terminal.
 const ROW_COLUMNS: usize = 47;
-const MEMBER_COLUMNS: [usize; 2] = [35, 55];
+const MEMBER_COLUMNS: [usize; 2] = [48, 68];
 /// Columns from which on a terminal counts as wide.
 const WIDE: usize = 110;
+/// Columns of the size with the quota, which stand between a member's name and its other numbers.
+const SIZE_COLUMNS: usize = 11;
+/// What a line begins with that explains a trouble.
+const WARNING: &str = "! ";
 
 /// True for the lines of a [`table`] that are headings.
 pub(super) fn is_heading(line: &str) -> bool {
     ["MEMBER ", "CLIENT ", "PREFIX "].iter().any(|heading| line.starts_with(heading))
 }
 
-/// The lines of a summary, for so many columns and lines. They consist of printable ASCII.
+/// True for the lines of a [`table`] that say why a member refuses requests.
+pub(super) fn is_warning(line: &str) -> bool {
+    line.starts_with(WARNING)
+}
+
+/// The lines of a summary, for so many columns and lines. They have no control characters.
 pub(super) fn table(summary: &Summary<'_>, (width, height): (usize, usize)) -> Vec<String> {
     let window = match summary.choice.window {
         Window::Now => "the last seconds",
@@ -31,6 +44,7 @@ pub(super) fn table(summary: &Summary<'_>, (width, height): (usize, usize)) -> V
     };
     let mut lines = vec![format!("etchd top: {window}, sorted by {}", summary.choice.measure_name())];
     members(summary, width, &mut lines);
+    notes(summary, width, &mut lines);
     lines.push(largest(summary, width));
     let rows = height.saturating_sub(lines.len() + 4);
     let clients = summary.clients.len().min(rows.saturating_sub(summary.prefixes.len()).max(rows / 2));
@@ -51,8 +65,8 @@ pub(super) fn table(summary: &Summary<'_>, (width, height): (usize, usize)) -> V
                 units::count(events),
             ];
             let (name, open) = match is_client {
-                true => (printable(&row.name), units::count(row.open_watches as f64)),
-                false => (units::prefix(&row.name), String::new()),
+                true => (readable(&row.name), units::count(row.open_watches as f64)),
+                false => (text::prefix(&row.name), String::new()),
             };
             lines.push(row_line(&format!(" {}", fit(&name, names - 1)), names, numbers, &open));
         }
@@ -60,7 +74,7 @@ pub(super) fn table(summary: &Summary<'_>, (width, height): (usize, usize)) -> V
     section("CLIENT", &summary.clients, clients);
     section("PREFIX", &summary.prefixes, rows - clients);
     lines.truncate(height);
-    lines.iter_mut().for_each(|line| line.truncate(line.trim_end().len().min(width)));
+    lines.iter_mut().for_each(|line| line.truncate(text::head(line.trim_end(), width).len()));
     lines
 }
 
@@ -70,48 +84,80 @@ fn row_line(
     [requests, bytes, cores, watches, events]: [String; 5],
     open: &str,
 ) -> String {
-    format!("{name:width$}{requests:>7}{bytes:>10}{cores:>6}{watches:>9}{events:>9}{open:>6}")
+    format!("{}{requests:>7}{bytes:>10}{cores:>6}{watches:>9}{events:>9}{open:>6}", pad(name, width))
 }
 
+/// A member's name, with its role and its troubles.
+fn label(answer: &Answer) -> (String, String) {
+    let name = answer.name.as_ref().filter(|name| !name.is_empty());
+    let name = match (name, answer.id) {
+        (Some(name), _) => readable(name.as_bytes()),
+        (None, Some(id)) if answer.endpoint.is_empty() => format!("{id:x}"),
+        (None, _) => readable(answer.endpoint.as_bytes()),
+    };
+    let is_learner = answer.state.is_some_and(|state| state.is_learner);
+    let roles = [answer.is_leader().then_some("leader"), is_learner.then_some("learner")];
+    let words: Vec<&str> = roles.into_iter().flatten().chain(answer.troubles().map(Trouble::name)).collect();
+    (name, if words.is_empty() { String::new() } else { format!(" ({})", words.join(", ")) })
+}
+
+/// Adds a line for each member. A label that is wider than its column gets a line of its own, so that no trouble is cut off.
 fn members(summary: &Summary<'_>, width: usize, lines: &mut Vec<String>) {
     let is_wide = width >= WIDE;
-    let name = |(endpoint, answer): &(&str, &Result<TopResponse, _>)| match answer {
-        Ok(report) => format!(
-            "{}{}",
-            printable(report.member_name.as_bytes()),
-            if report.is_leader { " (leader)" } else { "" }
-        ),
-        Err(_) => printable(endpoint.as_bytes()),
-    };
+    let labels: Vec<_> = summary.members.iter().map(label).collect();
+    let reports = summary.members.iter().flat_map(|answer| &answer.figures);
+    let most_cores = reports.map(|report| report.core_nanoseconds.len()).fold(2, usize::max);
     let free = width.saturating_sub(MEMBER_COLUMNS[usize::from(is_wide)]).max(20);
-    let names =
-        summary.members.iter().map(|member| name(member).len() + 3).fold(8, usize::max).min(free * 3 / 5);
-    let most_cores = summary
-        .members
-        .iter()
-        .flat_map(|(_, answer)| *answer)
-        .map(|report| report.core_nanoseconds.len())
-        .max();
-    let cores = (free - names).min(5 * most_cores.unwrap_or(0).max(2));
-    let line = |name: &str, loads: &str, [log, requests, reads, writes, syncs, logged]: [String; 6]| {
+    let names = labels.iter().map(|(name, words)| columns(name) + words.len() + 2);
+    let names = names.filter(|wanted| *wanted <= free * 3 / 4).fold(8, usize::max);
+    let cores = (free - names).min(5 * most_cores);
+    let numbers = |loads: &str, [log, requests, errors, reads, writes, syncs, logged]: [String; 7]| {
         let further = if is_wide { format!("{syncs:>9}{logged:>11}") } else { String::new() };
-        format!("{name:names$}{loads:cores$}{log:>5}{requests:>7}{reads:>11}{writes:>12}{further}")
+        format!("{loads:cores$}{log:>4}{requests:>7}{errors:>6}{reads:>10}{writes:>10}{further}")
     };
-    lines.push(line(
-        "MEMBER",
-        "CORES",
-        ["LOG", "REQ/S", "READ MS", "WRITE MS", "SYNC/S", "LOGGED/S"].map(str::to_owned),
-    ));
-    for member in &summary.members {
-        let name = format!(" {}", fit(&name(member), names - 2));
-        lines.push(match member.1 {
-            Ok(report) => line(&name, &core_loads(report, cores), member_numbers(report)),
-            Err(failure) => format!("{name:names$}{failure}"),
+    let line =
+        |label: &str, size: &str, rest: &str| format!("{}{size:SIZE_COLUMNS$}{rest}", pad(label, names));
+    let headings = ["LOG", "REQ/S", "ERR/S", "READ MS", "WRITE MS", "SYNC/S", "LOGGED/S"];
+    lines.push(line("MEMBER", "SIZE/QUOTA", &numbers("CORES", headings.map(str::to_owned))));
+    for (answer, (name, words)) in summary.members.iter().zip(labels) {
+        let mut label = format!(" {}{words}", fit(&name, width.saturating_sub(words.len() + 1)));
+        if columns(&label) >= names {
+            lines.push(std::mem::take(&mut label));
+        }
+        let size = answer.state.map_or("?".to_owned(), |state| match state.quota_bytes {
+            0 => units::short_bytes(state.size_bytes),
+            quota => format!("{}/{}", units::short_bytes(state.size_bytes), units::short_bytes(quota)),
         });
+        let why = match &answer.figures {
+            Ok(report) => {
+                lines.push(line(&label, &size, &numbers(&core_loads(report, cores), member_numbers(report))));
+                continue;
+            }
+            Err(Failure::NotLocal) => "its load is shown only on its machine".to_owned(),
+            Err(failure @ Failure::Other(_)) if answer.name.is_some() => {
+                format!("{}: {failure}", readable(answer.endpoint.as_bytes()))
+            }
+            Err(failure) => failure.to_string(),
+        };
+        let start = if answer.state.is_some() { line(&label, &size, "") } else { pad(&label, names) };
+        lines.extend(text::wrap(&start, &why, width));
     }
 }
 
-fn member_numbers(report: &TopResponse) -> [String; 6] {
+/// Explains each trouble that some member has, once.
+fn notes(summary: &Summary<'_>, width: usize, lines: &mut Vec<String>) {
+    for trouble in Trouble::ALL {
+        if summary.members.iter().flat_map(Answer::troubles).any(|had| had == trouble) {
+            lines.push(format!("{WARNING}{}: {}", trouble.name(), trouble.meaning()));
+        }
+    }
+    if summary.members.iter().any(|answer| answer.figures == Err(Failure::NotLocal)) {
+        let note = "Members on other machines show their load only while authentication is on.";
+        lines.extend(text::wrap("", note, width));
+    }
+}
+
+fn member_numbers(report: &TopResponse) -> [String; 7] {
     let latency = |latency: Option<Latency>| match latency {
         Some(Latency { p50_nanoseconds: p50, p99_nanoseconds: p99 }) => {
             format!("{}/{}", units::milliseconds(p50), units::milliseconds(p99))
@@ -121,6 +167,7 @@ fn member_numbers(report: &TopResponse) -> [String; 6] {
     [
         units::percent(summary::load(report, report.log_nanoseconds)),
         units::count(summary::total_rates(report)[0]),
+        report.errors.map_or("?".to_owned(), |errors| units::count(summary::per_second(report, errors))),
         latency(report.reads),
         latency(report.writes),
         units::count(summary::per_second(report, report.log_writes)),
@@ -142,8 +189,8 @@ fn largest(summary: &Summary<'_>, width: usize) -> String {
     let Some(largest) = &summary.largest else { return "largest: not known".to_owned() };
     let mut line = "largest:".to_owned();
     for (prefix, bytes) in largest {
-        let next = format!(" {} {}", fit(&units::prefix(prefix), width / 2), units::bytes(*bytes as f64));
-        if line.len() + next.len() > width {
+        let next = format!(" {} {}", fit(&text::prefix(prefix), width / 2), units::bytes(*bytes as f64));
+        if columns(&line) + columns(&next) > width {
             break;
         }
         line += &(next + ",");
@@ -156,24 +203,23 @@ mod tests {
     use super::*;
     use crate::top::summary::Choice;
     use etchd_state::usage::Measure;
+    use etchd_state::usage::messages::{MemberState, UsageRow};
+
+    const CHOICE: Choice = Choice { measure: Measure::Requests, window: Window::Now };
 
     #[test]
     fn every_terminal_gets_printable_lines_that_fit() {
-        let (endpoints, answers) = summary::tests::cluster();
-        let summary = Summary::new(
-            &endpoints,
-            &answers,
-            None,
-            Choice { measure: Measure::Requests, window: Window::Now },
-        );
+        let mut answers = summary::tests::cluster();
+        answers[2].name = Some("東京".repeat(60));
+        answers[2].state = Some(MemberState { has_corrupt_alarm: true, ..MemberState::default() });
+        let report = answers[2].figures.as_mut().expect("it has answered");
+        report.prefixes.push(UsageRow::new(format!("/{}/", "é東".repeat(40)).as_bytes(), [1, 0, 0, 0, 0]));
+        let summary = Summary::new(&answers, None, CHOICE);
         for (width, height) in [(0, 0), (1, 1), (30, 9), (80, 23), (110, 14), (300, 90)] {
             let lines = table(&summary, (width, height));
             assert!(lines.len() <= height);
             for line in &lines {
-                assert!(
-                    line.len() <= width && line.bytes().all(|byte| (b' '..=b'~').contains(&byte)),
-                    "{line:?}"
-                );
+                assert!(columns(line) <= width && !line.contains(char::is_control), "{line:?}");
             }
         }
         let lines = table(&summary, (80, 23));
@@ -190,5 +236,32 @@ mod tests {
             "{lines:#?}"
         );
         assert_eq!(lines.iter().filter(|line| is_heading(line)).count(), 3);
+        let wide = lines.iter().find(|line| line.starts_with(" /é東")).expect("it is shown as it is");
+        assert_eq!(columns(wide), columns(below("PREFIX")), "{lines:#?}");
+    }
+
+    #[test]
+    fn troubles_stand_beside_the_names_and_are_explained_in_80_columns() {
+        let mut answers = summary::tests::cluster();
+        let well = answers[0].state.expect("it has one");
+        let full = MemberState { has_no_space_alarm: true, is_disk_full: true, ..well };
+        let lost = MemberState {
+            leader_id: 0,
+            is_learner: true,
+            is_memory_full: true,
+            has_corrupt_alarm: true,
+            ..well
+        };
+        answers[1].figures = Err(Failure::NotLocal);
+        for (nth, (name, state)) in
+            [("a", well), ("b", well), ("c", full), ("d", lost)].into_iter().enumerate()
+        {
+            let answer = &mut answers[nth];
+            (answer.name, answer.id, answer.state) =
+                (Some(name.to_owned()), Some(nth as u64 + 1), Some(state));
+        }
+        answers[4].figures = Err(Failure::Other("word ".repeat(20)));
+        let lines = table(&Summary::new(&answers, None, CHOICE), (80, 24));
+        assert_eq!(lines[1..17].join("\n"), "");
     }
 }

@@ -7,7 +7,7 @@ use std::time::Duration;
 use serde_json::{Value, json};
 
 use super::ask::Asker;
-use super::{FORMATS, units};
+use super::{FORMATS, text, units};
 use crate::print;
 use crate::remote::Servers;
 use etchd_member::config::command_line::CommandLine;
@@ -60,10 +60,10 @@ fn tree<'a>(prefix: &[u8], sizes: &'a SizeResponse) -> Vec<(Vec<u8>, usize, &'a 
 }
 
 fn table(prefix: &[u8], sizes: &SizeResponse) -> String {
-    let mut text = format!("{:>9} {:>9} {:>10} {:>10}  PREFIX\n", "BYTES", "CURRENT", "KEYS", "VERSIONS");
+    let mut table = format!("{:>9} {:>9} {:>10} {:>10}  PREFIX\n", "BYTES", "CURRENT", "KEYS", "VERSIONS");
     let mut line = |name: String, SizeRow { bytes, live_bytes, keys, versions, .. }: &SizeRow| {
         let (bytes, live_bytes) = (units::bytes(*bytes as f64), units::bytes(*live_bytes as f64));
-        writeln!(text, "{bytes:>9} {live_bytes:>9} {keys:>10} {versions:>10}  {name}")
+        writeln!(table, "{bytes:>9} {live_bytes:>9} {keys:>10} {versions:>10}  {name}")
             .expect("a String takes everything");
     };
     for (whole, depth, row) in tree(prefix, sizes) {
@@ -72,7 +72,7 @@ fn table(prefix: &[u8], sizes: &SizeResponse) -> String {
             format!(
                 "{}{}{}",
                 "  ".repeat(depth),
-                units::prefix(&whole),
+                text::prefix(&whole),
                 if is_rest { " (no further level)" } else { "" }
             ),
             row,
@@ -80,9 +80,9 @@ fn table(prefix: &[u8], sizes: &SizeResponse) -> String {
     }
     line(format!("(total at revision {})", sizes.revision), &sizes.total.clone().unwrap_or_default());
     if !sizes.is_complete {
-        text += "There are more prefixes. Only the largest are shown, and their numbers may be too low.\n";
+        table += "There are more prefixes. Only the largest are shown, and their numbers may be too low.\n";
     }
-    text
+    table
 }
 
 fn json(prefix: &[u8], sizes: &SizeResponse) -> Value {

@@ -5,6 +5,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde_json::{Value, json};
 
 use super::ask::Failure;
+use super::members::Answer;
+use super::state::Trouble;
 use etchd_state::usage::messages::{Latency, SizeResponse, TopResponse, UsageRow};
 use etchd_state::usage::{Measure, Window, prefixes, printable};
 
@@ -45,7 +47,7 @@ pub(super) struct Row {
 /// All that is shown.
 pub(super) struct Summary<'a> {
     pub(super) choice: Choice,
-    pub(super) members: Vec<(&'a str, &'a Result<TopResponse, Failure>)>,
+    pub(super) members: &'a [Answer],
     pub(super) clients: Vec<Row>,
     pub(super) prefixes: Vec<Row>,
     /// The largest prefixes and their bytes, if they are known.
@@ -53,17 +55,14 @@ pub(super) struct Summary<'a> {
 }
 
 impl<'a> Summary<'a> {
-    /// There is one answer for each endpoint.
-    pub(super) fn new(
-        endpoints: &'a [String],
-        answers: &'a [Result<TopResponse, Failure>],
-        sizes: Option<&'a SizeResponse>,
-        choice: Choice,
-    ) -> Summary<'a> {
+    pub(super) fn new(answers: &'a [Answer], sizes: Option<&'a SizeResponse>, choice: Choice) -> Summary<'a> {
         // A member may have several of the addresses.
         let mut seen = BTreeSet::new();
-        let reports: Vec<&TopResponse> =
-            answers.iter().flatten().filter(|report| seen.insert(report.member_id)).collect();
+        let reports: Vec<&TopResponse> = answers
+            .iter()
+            .flat_map(|answer| &answer.figures)
+            .filter(|report| seen.insert(report.member_id))
+            .collect();
         let open = |row: &Row| if choice.measure == Measure::Watches { row.open_watches as f64 } else { 0.0 };
         let weight = |row: &Row| row.rates[choice.measure as usize] + open(row);
         let mut clients = add_up(&reports, |report| &report.clients);
@@ -74,7 +73,7 @@ impl<'a> Summary<'a> {
         };
         Summary {
             choice,
-            members: endpoints.iter().map(String::as_str).zip(answers).collect(),
+            members: answers,
             clients,
             prefixes: prefixes::most_telling(&prefixes, |row| &row.name, weight)
                 .into_iter()
@@ -98,7 +97,7 @@ impl<'a> Summary<'a> {
         json!({
             "window": Window::ALL[self.choice.window as usize].1,
             "sort": self.choice.measure_name(),
-            "members": self.members.iter().map(|(endpoint, answer)| member_json(endpoint, answer)).collect::<Value>(),
+            "members": self.members.iter().map(member_json).collect::<Value>(),
             "clients": self.clients.iter().map(|client| row("client", client)).collect::<Value>(),
             "prefixes": self.prefixes.iter().map(|prefix| row("prefix", prefix)).collect::<Value>(),
             "largest": self.largest.as_ref().map(|largest| largest.iter().map(size).collect::<Value>()),
@@ -144,20 +143,36 @@ fn rates_json([requests, bytes, cores, watches, events]: [f64; 5]) -> Value {
     })
 }
 
-fn member_json(endpoint: &str, answer: &Result<TopResponse, Failure>) -> Value {
-    let report = match answer {
-        Ok(report) => report,
-        Err(Failure::IsEtcd) => return json!({ "endpoint": endpoint, "server": "etcd" }),
-        Err(failure) => return json!({ "endpoint": endpoint, "error": failure.to_string() }),
+fn member_json(answer: &Answer) -> Value {
+    let mut object = match &answer.figures {
+        Ok(report) => figures_json(report),
+        Err(Failure::IsEtcd) => json!({ "server": "etcd" }),
+        Err(failure) => json!({ "error": failure.to_string() }),
     };
+    object["endpoint"] = answer.endpoint.as_str().into();
+    if let Some(id) = answer.id {
+        object["id"] = format!("{id:x}").into();
+    }
+    if let Some(name) = &answer.name {
+        object["name"] = printable(name.as_bytes()).into();
+    }
+    if answer.figures.is_ok() || answer.state.is_some() {
+        object["is_leader"] = answer.is_leader().into();
+    }
+    if let Some(state) = &answer.state {
+        object["is_learner"] = state.is_learner.into();
+        object["size_bytes"] = state.size_bytes.into();
+        object["quota_bytes"] = (state.quota_bytes > 0).then_some(state.quota_bytes).into();
+        object["troubles"] = answer.troubles().map(Trouble::name).collect();
+    }
+    object
+}
+
+fn figures_json(report: &TopResponse) -> Value {
     let seconds = |nanoseconds: u64| nanoseconds as f64 / 1e9;
     let latency = |latency: Latency| json!({ "p50": seconds(latency.p50_nanoseconds), "p99": seconds(latency.p99_nanoseconds) });
     json!({
-        "endpoint": endpoint,
         "server": "etchd",
-        "id": format!("{:x}", report.member_id),
-        "name": printable(report.member_name.as_bytes()),
-        "is_leader": report.is_leader,
         "window_seconds": seconds(report.nanoseconds),
         "core_loads": report.core_nanoseconds.iter().map(|time| load(report, *time)).collect::<Value>(),
         "log": {
@@ -167,6 +182,7 @@ fn member_json(endpoint: &str, answer: &Result<TopResponse, Failure>) -> Value {
         },
         "read_seconds": report.reads.map(latency),
         "write_seconds": report.writes.map(latency),
+        "errors_per_second": report.errors.map(|errors| per_second(report, errors)),
         "total": rates_json(total_rates(report)),
     })
 }
@@ -174,12 +190,21 @@ fn member_json(endpoint: &str, answer: &Result<TopResponse, Failure>) -> Value {
 #[cfg(test)]
 pub(super) mod tests {
     use super::*;
+    use etchd_state::usage::messages::MemberState;
 
     /// Two members, one of them at two addresses, an etcd, and a server that fails.
-    pub fn cluster() -> (Vec<String>, Vec<Result<TopResponse, Failure>>) {
+    pub fn cluster() -> Vec<Answer> {
         let member = |member_id: u64, seconds: u64, requests: [u64; 2]| TopResponse {
             member_id,
             member_name: format!("m{member_id}\x1b[2J"),
+            errors: Some(6),
+            state: Some(MemberState {
+                leader_id: 1,
+                size_bytes: 3 << 19,
+                quota_bytes: 2 << 30,
+                ..MemberState::default()
+            }),
+            is_leader: member_id == 1,
             nanoseconds: seconds * 1_000_000_000,
             core_nanoseconds: vec![500_000_000; 1 << (3 * member_id - 2)],
             clients: vec![
@@ -199,21 +224,28 @@ pub(super) mod tests {
             Err(Failure::IsEtcd),
             Err(Failure::Other("no\r\u{9b}".into())),
         ];
-        ((0..answers.len()).map(|host| format!("10.0.0.{host}:2379")).collect(), answers)
+        answers
+            .into_iter()
+            .zip(0..)
+            .map(|(figures, host)| Answer::new(&format!("10.0.0.{host}:2379"), figures, None))
+            .collect()
     }
 
     #[test]
     fn rates_are_added_over_the_members_and_sorted_by_the_chosen_measure() {
-        let (endpoints, answers) = cluster();
-        let json = |measure| {
-            Summary::new(&endpoints, &answers, None, Choice { measure, window: Window::Now }).json()
-        };
+        let mut answers = cluster();
+        answers[2].state.as_mut().expect("it has one").is_disk_full = true;
+        let json = |measure| Summary::new(&answers, None, Choice { measure, window: Window::Now }).json();
         let by_requests = json(Measure::Requests);
         assert_eq!(by_requests["clients"][0]["client"], "user:hog\\n");
         assert_eq!(by_requests["clients"][0]["requests_per_second"], 40.0);
         assert_eq!(by_requests["prefixes"].as_array().map(Vec::len), Some(1));
         assert_eq!(by_requests["members"][2]["core_loads"][0], 0.25);
-        assert_eq!(by_requests["members"][3]["server"], "etcd");
+        assert_eq!(by_requests["members"][2]["errors_per_second"], 3.0);
+        assert_eq!(by_requests["members"][2]["troubles"], json!(["DISK FULL"]));
+        assert_eq!(by_requests["members"][2]["quota_bytes"], 2_u64 << 30);
+        assert_eq!(by_requests["members"][0]["is_leader"], true);
+        assert_eq!(by_requests["members"][3], json!({ "endpoint": "10.0.0.3:2379", "server": "etcd" }));
         assert_eq!(json(Measure::Bytes)["clients"][0]["client"], "modest");
         assert_eq!(json(Measure::Watches)["clients"][0]["open_watches"], 2);
     }

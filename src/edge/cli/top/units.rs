@@ -1,6 +1,4 @@
-//! Numbers and names in the short forms that tables show. All of it is ASCII, so that a byte takes one column.
-
-use etchd_state::usage::printable;
+//! Numbers in the short forms that tables show. All of it is ASCII, so that a byte takes one column.
 
 /// A number with three digits at most, after it was divided by `step` until it fits, with the unit that it has then.
 fn scaled(mut number: f64, step: f64, units: &[&str]) -> String {
@@ -22,6 +20,11 @@ pub(super) fn bytes(number: f64) -> String {
     scaled(number, 1_024.0, &[" B", " KiB", " MiB", " GiB", " TiB"])
 }
 
+/// Bytes in at most four columns, such as `1.5M`, with the powers of 1,024 that `--quota-backend-bytes` takes.
+pub(super) fn short_bytes(number: u64) -> String {
+    scaled(number as f64, 1_024.0, &["B", "K", "M", "G", "T", "P", "E"])
+}
+
 /// A part of 1, such as `35%`.
 pub(super) fn percent(part: f64) -> String {
     format!("{:.0}%", 100.0 * part)
@@ -32,32 +35,17 @@ pub(super) fn milliseconds(nanoseconds: u64) -> String {
     if nanoseconds < 100_000 { "<0.1".to_owned() } else { count(nanoseconds as f64 / 1e6) }
 }
 
-/// A prefix for people.
-pub(super) fn prefix(bytes: &[u8]) -> String {
-    if bytes.is_empty() { "(no prefix)".to_owned() } else { printable(bytes) }
-}
-
-/// Cuts the middle out of an ASCII text that is wider than `width`, because both ends of a name tell most.
-pub(super) fn fit(text: &str, width: usize) -> String {
-    if text.len() <= width {
-        return text.to_owned();
-    }
-    let kept = width.saturating_sub(2);
-    let whole = format!("{}..{}", &text[..kept / 2], &text[text.len() - kept.div_ceil(2)..]);
-    whole[..width].to_owned()
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
 
     #[test]
-    fn numbers_are_short_and_names_keep_their_ends() {
+    fn numbers_are_short() {
         assert_eq!(
             [0.0, 0.34, 7.0, 9.96, 999.4, 999.6, 12_345.0].map(count),
             ["0", "0.3", "7", "10", "999", "1k", "12k"]
         );
         assert_eq!([512.0, 1_536.0, 1e9].map(bytes), ["512 B", "1.5 KiB", "954 MiB"]);
-        assert_eq!([9, 7, 1, 0].map(|width| fit("abcdefghi", width)), ["abcdefghi", "ab..ghi", ".", ""]);
+        assert_eq!([0, 100_000, 2 << 30, u64::MAX].map(short_bytes), ["0B", "98K", "2G", "16E"]);
     }
 }

@@ -300,6 +300,7 @@ pub const COMMANDS: &[Command] = &[
                 "now|minute|hour",
                 "The time that is shown. The default is now, which is the last three seconds.",
             ),
+            Word("--cluster", "", "Show all members of the cluster that --endpoints belongs to."),
             Word("--once", "", "Print the figures once, as without a terminal."),
             WRITE_OUT,
             REMOTE,

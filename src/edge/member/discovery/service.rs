@@ -159,7 +159,7 @@ impl DiscoveryClient<'_> {
 
 fn not_open(error: OpenError) -> RequestError {
     match error {
-        OpenError::Failed(why) => RequestError::Transient(why),
+        OpenError::Failed(why) | OpenError::Tls(_, why) => RequestError::Transient(why),
         OpenError::LoginRefused(why) => {
             let advice = "look at --discovery-user and --discovery-password".to_owned();
             RequestError::Permanent(refused(&why, advice))

@@ -107,10 +107,14 @@ impl Http {
         }
     }
 
-    /// Sends the profiles that are ready, and ends those whose clients have gone.
+    /// Sends the profiles that are ready, and ends those whose clients have gone. As in Go, a client that has only closed
+    /// its own side of the connection gets what was recorded until then.
     fn give_profiles(&mut self, front: &mut Front, now: Monotonic) {
-        self.profiles.retain(|(asker, recording)| {
-            let Some(result) = recording.poll() else { return front.has_connection(asker.from.connection) };
+        self.profiles.retain_mut(|(asker, recording)| {
+            if !front.is_awaited(asker.from) {
+                recording.end_early();
+            }
+            let Some(result) = recording.poll() else { return true };
             send(front, asker, now, &debug::profile(result));
             false
         });

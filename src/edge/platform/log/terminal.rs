@@ -26,10 +26,10 @@ impl Terminal {
         if target == SUMMARY {
             self.has_started.store(true, Ordering::Relaxed);
             // These lines have commands, which could not be copied if they were broken.
-            return fields.message.split('\n').map(|line| visible(line.as_bytes()) + "\n").collect();
+            return fields.message.split('\n').map(|line| visible(line) + "\n").collect();
         }
         let has_started = self.has_started.load(Ordering::Relaxed);
-        let mut message = visible(fields.message.as_bytes());
+        let mut message = visible(&fields.message);
         let mut others: Vec<(&str, String)> =
             fields.others.iter().map(|(name, value)| (name.as_str(), shown(value))).collect();
         others.retain(|(name, _)| !CONSTANT.contains(name));
@@ -64,7 +64,7 @@ impl Terminal {
 
 fn shown(value: &Value) -> String {
     match value {
-        Value::String(text) => visible(text.as_bytes()),
+        Value::String(text) => visible(text),
         Value::Array(list) => list.iter().map(shown).collect::<Vec<_>>().join(", "),
         other => other.to_string(),
     }

@@ -1,6 +1,6 @@
 //! Connections whose reads and writes share one time limit, and calls of other servers on them.
 
-use std::io::{self, Read, Write};
+use std::io::{self, IoSlice, Read, Write};
 use std::net::TcpStream;
 use std::time::Duration;
 
@@ -61,8 +61,16 @@ impl Read for DeadlineStream {
 
 impl Write for DeadlineStream {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        self.end
-            .wait(|rest| self.stream.set_write_timeout(Some(rest)).and_then(|()| self.stream.write(bytes)))
+        self.write_vectored(&[IoSlice::new(bytes)])
+    }
+
+    /// Sends the records of a TLS handshake together. If the server refuses the first one and closes, a second write
+    /// would fail before its alert is read.
+    fn write_vectored(&mut self, parts: &[IoSlice<'_>]) -> io::Result<usize> {
+        self.end.wait(|rest| {
+            self.stream.set_write_timeout(Some(rest))?;
+            self.stream.write_vectored(parts)
+        })
     }
 
     fn flush(&mut self) -> io::Result<()> {

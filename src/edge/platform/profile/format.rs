@@ -81,12 +81,12 @@ pub(super) fn encode(stacks: &Stacks, period: Duration, begun: Duration, took: D
             put_uint_field(out, 7, 1);
         });
     }
-    let mut functions: HashMap<String, u64> = HashMap::new();
+    let mut functions: HashMap<&[u8], u64> = HashMap::new();
     for (address, number) in locations {
         let code = stacks.code.iter().zip(1..).find(|(code, _)| code.addresses.contains(&address));
-        let function = code.and_then(|(code, _)| code.function(address)).map(|name| {
+        let function = code.and_then(|(code, _)| code.symbol(address)).map(|symbol| {
             let next = functions.len() as u64 + 1;
-            *functions.entry(name).or_insert(next)
+            *functions.entry(symbol).or_insert(next)
         });
         message(&mut out, 4, |out| {
             put_uint_field(out, 1, number);
@@ -97,12 +97,16 @@ pub(super) fn encode(stacks: &Stacks, period: Duration, begun: Duration, took: D
             }
         });
     }
-    for (name, number) in functions {
-        let name = texts.number(&name);
+    for (symbol, number) in functions {
+        let symbol = String::from_utf8_lossy(symbol);
+        // This form of the name has no hash at its end.
+        let name = texts.number(&format!("{:#}", rustc_demangle::demangle(&symbol)));
+        // pprof takes a name that equals its system name for one of C++, and cuts out the types in angle brackets.
+        let system_name = texts.number(&symbol);
         message(&mut out, 5, |out| {
             put_uint_field(out, 1, number);
             put_uint_field(out, 2, name);
-            put_uint_field(out, 3, name);
+            put_uint_field(out, 3, system_name);
         });
     }
     for text in &texts.all {

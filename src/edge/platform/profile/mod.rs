@@ -26,6 +26,8 @@ use crate::os::clock::Clock;
 const PERIOD: Duration = Duration::from_millis(10);
 /// How often the samples are collected. The sampler has room for many more.
 const COLLECT_INTERVAL: Duration = Duration::from_millis(50);
+/// How long a profile waits for the one before it, whose client may just have left.
+const HAND_OVER: Duration = Duration::from_millis(500);
 
 static IS_ENABLED: AtomicBool = AtomicBool::new(false);
 
@@ -42,7 +44,7 @@ pub fn is_enabled() -> bool {
 /// A profile that is being recorded. If this is dropped, the recording ends.
 pub struct Recording {
     result: Receiver<Result<Vec<u8>, String>>,
-    _wanted: Arc<()>,
+    wanted: Option<Arc<()>>,
 }
 
 impl Recording {
@@ -59,7 +61,12 @@ impl Recording {
             drop(give.send(record(time, &is_wanted)));
             tell();
         })?;
-        Ok(Recording { result, _wanted: wanted })
+        Ok(Recording { result, wanted: Some(wanted) })
+    }
+
+    /// Ends the recording before its time. The profile of what was recorded still follows.
+    pub fn end_early(&mut self) {
+        self.wanted = None;
     }
 
     /// The profile, or why there is none; `None` while it is being recorded.
@@ -74,6 +81,10 @@ impl Recording {
 
 fn record(time: Duration, is_wanted: &Weak<()>) -> Result<Vec<u8>, String> {
     let mut stacks = Stacks::new();
+    let asked = Clock.now();
+    while sampler::is_in_use() && Clock.now().since(asked) < HAND_OVER {
+        sleep(PERIOD);
+    }
     let (begun, begun_unix) = (Clock.now(), Clock.unix_time());
     let mut sampler = Sampler::start(PERIOD)?;
     let mut sample = TakenSample::default();

@@ -53,6 +53,11 @@ pub(super) struct TakenSample {
     pub stack: Vec<u8>,
 }
 
+/// True while there is a [`Sampler`].
+pub(super) fn is_in_use() -> bool {
+    IS_RECORDING.load(Ordering::SeqCst)
+}
+
 /// The only profiler of the process, while there is one.
 pub(super) struct Sampler {
     period: Duration,

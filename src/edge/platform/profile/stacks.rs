@@ -28,11 +28,9 @@ pub(super) struct Code {
 }
 
 impl Code {
-    /// The name of the function with the instruction at this address.
-    pub fn function(&self, address: u64) -> Option<String> {
-        let name = self.functions.name(address.wrapping_sub(self.bias))?;
-        // This form of the name has no hash at its end.
-        Some(format!("{:#}", rustc_demangle::demangle(&String::from_utf8_lossy(name))))
+    /// The symbol of the function with the instruction at this address, as it is in the file.
+    pub fn symbol(&self, address: u64) -> Option<&[u8]> {
+        self.functions.name(address.wrapping_sub(self.bias))
     }
 }
 

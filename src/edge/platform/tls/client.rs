@@ -1,16 +1,17 @@
 //! Encrypted connections to other servers, for code that waits for their answers.
 
-use std::io::{Read, Write};
+use std::io::{self, Read, Write};
 use std::path::PathBuf;
 use std::sync::Arc;
 
 use rustls::pki_types::ServerName;
-use rustls::{ClientConfig, ClientConnection, StreamOwned};
+use rustls::{AlertDescription, CertificateError, ClientConfig, ClientConnection, Error, StreamOwned};
 
 use super::identity::Identity;
 use super::members::verify_with;
-use super::suites;
 use super::verifier::authorities;
+use super::{error_text, suites};
+use crate::net::is_over;
 
 /// The certificate that is shown to servers, and the authorities that are trusted.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -71,5 +72,61 @@ impl Client {
         let name = ServerName::try_from(host.to_owned()).map_err(|error| format!("{host}: {error}"))?;
         let session = ClientConnection::new(Arc::clone(&self.0), name).map_err(|error| error.to_string())?;
         Ok(StreamOwned::new(session, stream))
+    }
+}
+
+/// The way in which a client's settings for TLS do not fit a server.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Mismatch {
+    /// The server has answered the handshake with something else, or has closed the connection instead.
+    ServerIsPlain,
+    /// The server has answered a plain connection with an alert of TLS, or has closed it without a word.
+    ServerIsEncrypted,
+    /// None of the trusted authorities has signed the server's certificate.
+    UnknownAuthority,
+    /// The server's certificate is not for the host, but for these names and addresses. They may have any characters.
+    OtherHosts(Vec<String>),
+    /// The server does not accept the client's certificate, or that it has none.
+    ClientRefused,
+}
+
+impl Mismatch {
+    /// Explains an error that a stream has given before the server's first data. Returns Go's text if it is an error of TLS.
+    pub(crate) fn find<S: Read + Write>(
+        stream: &ClientStream<S>,
+        error: &io::Error,
+    ) -> (Option<Mismatch>, Option<String>) {
+        use AlertDescription::{
+            AccessDenied, BadCertificate, CertificateExpired, CertificateRequired, CertificateRevoked,
+            CertificateUnknown, DecryptError, HandshakeFailure, UnknownCA, UnsupportedCertificate,
+        };
+        let has_hello = stream.conn.protocol_version().is_some();
+        let of_tls = error.get_ref().and_then(|inner| inner.downcast_ref::<Error>());
+        let mismatch = match of_tls {
+            None if is_over(error) => None,
+            None | Some(Error::InvalidMessage(_)) if !has_hello => Some(Mismatch::ServerIsPlain),
+            // Servers look at names and at lists of revoked certificates after the handshake, and then just close.
+            None => Some(Mismatch::ClientRefused),
+            Some(Error::InvalidCertificate(CertificateError::UnknownIssuer)) => {
+                Some(Mismatch::UnknownAuthority)
+            }
+            Some(Error::InvalidCertificate(CertificateError::NotValidForNameContext {
+                presented, ..
+            })) => Some(Mismatch::OtherHosts(presented.clone())),
+            Some(Error::AlertReceived(
+                AccessDenied
+                | BadCertificate
+                | CertificateExpired
+                | CertificateRequired
+                | CertificateRevoked
+                | CertificateUnknown
+                | DecryptError
+                | HandshakeFailure
+                | UnknownCA
+                | UnsupportedCertificate,
+            )) if has_hello => Some(Mismatch::ClientRefused),
+            Some(_) => None,
+        };
+        (mismatch, of_tls.map(error_text::of))
     }
 }

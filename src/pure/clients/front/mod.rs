@@ -272,9 +272,11 @@ impl Front {
         self.context.calls.floor().into_iter().chain(self.context.watches.hub.floor()).min()
     }
 
-    /// True if the connection is still there.
-    pub fn has_connection(&mut self, key: Key) -> bool {
-        self.connections.get_mut(key).is_some()
+    /// True until an HTTP request is answered, or its client has reset it or has closed its side of the connection.
+    pub fn is_awaited(&mut self, origin: HttpOrigin) -> bool {
+        let connection = self.connections.get_mut(origin.connection);
+        connection
+            .is_some_and(|connection| !connection.ended && connection.session.is_unanswered(origin.stream))
     }
 
     /// Begins a graceful stop: open requests are finished, and no new ones begin.

@@ -557,6 +557,15 @@ impl Session {
         }
     }
 
+    /// True if a request is neither answered nor reset.
+    pub fn is_unanswered(&mut self, stream: StreamId) -> bool {
+        match &mut self.protocol {
+            Protocol::Http2(rpc) => rpc.find_unanswered(stream).is_some(),
+            Protocol::Http1(http1) => http1.last_stream == stream && http1.is_answering(),
+            Protocol::Sniffing { .. } | Protocol::Closed => false,
+        }
+    }
+
     /// Answers an HTTP request. The session adds the fields that depend on the connection and on the length of
     /// the body.
     pub fn respond(

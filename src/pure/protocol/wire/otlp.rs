@@ -4,12 +4,15 @@
 //! it ended. It has nothing of the request itself: no key, value, user or token.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use super::grpc::status::Code;
-use super::protobuf::{put_bytes_field, put_key, put_message_head, put_uint_field};
+use super::protobuf::{
+    Reader, Value, find_bytes, put_bytes_field, put_key, put_message_head, put_uint_field,
+};
 use etchd_stdx::time::Monotonic;
 
-/// The RPC that takes spans. Its answer says nothing that matters here.
+/// The RPC that takes spans.
 pub const EXPORT: &str = "/opentelemetry.proto.collector.trace.v1.TraceService/Export";
 
 /// One request, from its first bytes to its last answer.
@@ -117,6 +120,48 @@ pub fn span(out: &mut Vec<u8>, span: &Span, unix_nanos: impl Fn(Monotonic) -> u6
     });
 }
 
+/// The number of spans that an answer to [`EXPORT`] rejects, and the collector's message, which may also be a mere warning.
+/// Returns `None` if it has taken all spans without a word.
+pub fn partial_success(answer: &[u8]) -> Option<(u64, String)> {
+    let partial = find_bytes(answer, 1)?;
+    let (rejected, text) = (count(partial, 1), find_bytes(partial, 2).unwrap_or_default());
+    (rejected > 0 || !text.is_empty()).then(|| (rejected, String::from_utf8_lossy(text).into_owned()))
+}
+
+/// Decides whether a refused request may be sent again, and returns the least time to wait then. `details` is the
+/// `google.rpc.Status` of the refusal, in which a `RetryInfo` may name that time.
+pub fn retry_delay(code: u32, details: &[u8]) -> Option<Duration> {
+    use Code::{Aborted, Canceled, DataLoss, DeadlineExceeded, OutOfRange, ResourceExhausted, Unavailable};
+    let asked = values(details, 3).find_map(|detail| {
+        let Value::Bytes(any) = detail else { return None };
+        find_bytes(any, 1).filter(|kind| kind.ends_with(b"/google.rpc.RetryInfo"))?;
+        let delay = find_bytes(any, 2).and_then(|info| find_bytes(info, 1)).unwrap_or_default();
+        Some(Duration::from_secs(count(delay, 1)).saturating_add(Duration::from_nanos(count(delay, 2))))
+    });
+    let passing = [Canceled, DeadlineExceeded, Aborted, OutOfRange, Unavailable, DataLoss];
+    if passing.iter().any(|passing| *passing as u32 == code) {
+        return Some(asked.unwrap_or_default());
+    }
+    // Without the collector's word that this will pass, the request may simply be too large.
+    asked.filter(|_| code == ResourceExhausted as u32)
+}
+
+/// The values of a field, as far as the message can be read.
+fn values(message: &[u8], number: u32) -> impl Iterator<Item = Value<'_>> {
+    let mut reader = Reader::new(message);
+    std::iter::from_fn(move || reader.next().ok()?)
+        .filter(move |field| field.number == number)
+        .map(|field| field.value)
+}
+
+/// A signed number of a message; 0 if it is missing or negative.
+fn count(message: &[u8], number: u32) -> u64 {
+    match values(message, number).last() {
+        Some(Value::Varint(count)) if count.cast_signed() > 0 => count,
+        _ => 0,
+    }
+}
+
 const FIXED64: u8 = 1;
 const FIXED32: u8 = 5;
 
@@ -167,5 +212,39 @@ fn code_name(code: Code) -> &'static str {
         Code::Unavailable => "UNAVAILABLE",
         Code::DataLoss => "DATA_LOSS",
         Code::Unauthenticated => "UNAUTHENTICATED",
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn details(kind: &str, seconds: u64) -> Vec<u8> {
+        let mut status = Vec::new();
+        message(&mut status, 3, |any| put_bytes_field(any, 1, b"type.googleapis.com/google.rpc.Help"));
+        message(&mut status, 3, |any| {
+            put_bytes_field(any, 1, format!("type.googleapis.com/google.rpc.{kind}").as_bytes());
+            message(any, 2, |info| message(info, 1, |delay| put_uint_field(delay, 1, seconds)));
+        });
+        status
+    }
+
+    #[test]
+    fn exhausted_resources_pass_only_if_the_collector_says_so() {
+        let seconds =
+            |code: Code, details: &[u8]| retry_delay(code as u32, details).map(|delay| delay.as_secs());
+        assert_eq!(seconds(Code::ResourceExhausted, b""), None);
+        assert_eq!(seconds(Code::ResourceExhausted, &details("QuotaFailure", 7)), None);
+        assert_eq!(seconds(Code::ResourceExhausted, &details("RetryInfo", 7)), Some(7));
+        assert_eq!(seconds(Code::ResourceExhausted, &details("RetryInfo", u64::MAX)), Some(0));
+        assert_eq!(seconds(Code::Unavailable, b"\x1a\xff"), Some(0));
+        assert_eq!(seconds(Code::Unavailable, &details("RetryInfo", 7)), Some(7));
+        assert_eq!(seconds(Code::InvalidArgument, &details("RetryInfo", 7)), None);
+    }
+
+    #[test]
+    fn an_empty_partial_success_is_a_whole_one() {
+        assert_eq!([&b""[..], b"\x0a\x00", b"\x0a\x09"].map(partial_success), [None, None, None]);
+        assert_eq!(partial_success(b"\x0a\x07\x08\x02\x12\x03old"), Some((2, "old".to_owned())));
     }
 }

@@ -55,6 +55,8 @@ pub struct Period {
     pub reads: Latencies,
     /// The durations of puts, deletes and transactions.
     pub writes: Latencies,
+    /// The requests that have failed.
+    pub errors: u64,
     /// What the log has done.
     pub log: LogLoad,
     /// The nanoseconds of CPU time of each core.
@@ -69,6 +71,7 @@ impl Default for Period {
             total: Usage::default(),
             reads: Latencies::default(),
             writes: Latencies::default(),
+            errors: 0,
             log: LogLoad::default(),
             cores: Vec::new(),
         }
@@ -87,6 +90,7 @@ impl Period {
         add(&mut self.total, &convert(other.total));
         self.reads.merge(&other.reads);
         self.writes.merge(&other.writes);
+        self.errors += other.errors;
         self.log.nanoseconds += other.log.nanoseconds;
         self.log.writes += other.log.writes;
         self.log.bytes += other.log.bytes;
@@ -272,6 +276,7 @@ impl Board {
                 .collect(),
             reads: Latency::of(&sum.reads),
             writes: Latency::of(&sum.writes),
+            errors: Some(sum.errors),
             log_nanoseconds: sum.log.nanoseconds,
             log_writes: sum.log.writes,
             log_bytes: sum.log.bytes,

@@ -39,6 +39,42 @@ pub struct TopResponse {
     pub clients: Vec<UsageRow>,
     #[prost(message, repeated, tag = "13")]
     pub prefixes: Vec<UsageRow>,
+    #[prost(uint64, optional, tag = "14")]
+    pub errors: Option<u64>,
+    #[prost(message, optional, tag = "15")]
+    pub state: Option<MemberState>,
+    #[prost(message, repeated, tag = "16")]
+    pub members: Vec<ListedMember>,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Message)]
+pub struct MemberState {
+    #[prost(uint64, tag = "1")]
+    pub leader_id: u64,
+    #[prost(bool, tag = "2")]
+    pub is_learner: bool,
+    #[prost(uint64, tag = "3")]
+    pub size_bytes: u64,
+    #[prost(uint64, tag = "4")]
+    pub quota_bytes: u64,
+    #[prost(bool, tag = "5")]
+    pub has_no_space_alarm: bool,
+    #[prost(bool, tag = "6")]
+    pub has_corrupt_alarm: bool,
+    #[prost(bool, tag = "7")]
+    pub is_disk_full: bool,
+    #[prost(bool, tag = "8")]
+    pub is_memory_full: bool,
+}
+
+#[derive(Clone, PartialEq, Eq, Message)]
+pub struct ListedMember {
+    #[prost(uint64, tag = "1")]
+    pub id: u64,
+    #[prost(string, tag = "2")]
+    pub name: String,
+    #[prost(string, repeated, tag = "4")]
+    pub client_urls: Vec<String>,
 }
 
 #[derive(Clone, Copy, PartialEq, Message)]

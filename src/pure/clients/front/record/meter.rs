@@ -8,6 +8,7 @@ use std::time::Duration;
 use crate::front::connections::connection::Connection;
 use etchd_protocol::wire::protobuf::{find_bytes, first_bytes};
 use etchd_state::api::rpcs::Rpc;
+use etchd_state::api::status::Code;
 use etchd_state::usage::{Measure, Period, Usage, add, prefixes};
 use etchd_stdx::limits::slice::PROPOSAL_UNITS;
 use etchd_stdx::limits::usage::{LEVELS_MAX, REPORT_MILLISECONDS, SAMPLES_PER_REPORT};
@@ -117,9 +118,10 @@ impl Meter {
         }
     }
 
-    /// Counts the duration of a request.
+    /// Counts the duration of a request, and whether it has failed. A client that gives up is no failure.
     #[inline]
-    pub fn ended(&mut self, rpc: Rpc, nanoseconds: u64) {
+    pub fn ended(&mut self, rpc: Rpc, code: Code, nanoseconds: u64) {
+        self.period.errors += u64::from(!matches!(code, Code::Ok | Code::Canceled));
         match rpc {
             Rpc::Range => self.period.reads.observe(nanoseconds),
             Rpc::Put | Rpc::DeleteRange | Rpc::Txn => self.period.writes.observe(nanoseconds),

@@ -229,7 +229,7 @@ impl Recorder {
     /// A request has ended.
     pub fn ended(&mut self, origin: &Origin, status: &Status, now: Monotonic) {
         self.counters.ended(origin.rpc, status.code, now.since(origin.begun));
-        self.meter.ended(origin.rpc, now.0.saturating_sub(origin.begun.0));
+        self.meter.ended(origin.rpc, status.code, now.0.saturating_sub(origin.begun.0));
         self.left(origin, status, now);
     }
 

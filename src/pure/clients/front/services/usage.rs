@@ -5,9 +5,11 @@ use prost::Message;
 use crate::front::admission::Wanted;
 use crate::front::calls::{Slice, State};
 use crate::front::request::{HandlerResult, Request, Responder};
+use etchd_sequencer::node::View;
 use etchd_state::api::responses::Body;
 use etchd_state::api::status::{Code, Status};
-use etchd_state::usage::messages::{TopRequest, TopResponse};
+use etchd_state::apply::alarms::kind;
+use etchd_state::usage::messages::{ListedMember, MemberState, TopRequest, TopResponse};
 use etchd_state::usage::{SizeWalk, Window};
 use etchd_stdx::limits::usage::NAMES_KEPT;
 use etchd_stdx::work::{Step, Work};
@@ -27,10 +29,34 @@ pub fn top(request: &mut Request<'_>) -> HandlerResult {
         member_id: config.member_id,
         member_name: own.map(|member| member.name.clone()).unwrap_or_default(),
         is_leader: view.leader == config.member_id,
+        state: Some(state(view)),
+        members: if view.is_learner { members(view) } else { Vec::new() },
         ..config.board.report(window, NAMES_KEPT, admitted.context.now)
     };
     answer(&mut admitted, &response);
     Ok(admitted.leave())
+}
+
+fn state(view: &View) -> MemberState {
+    MemberState {
+        leader_id: view.leader,
+        is_learner: view.is_learner,
+        size_bytes: view.db_bytes,
+        quota_bytes: view.settings.quota_bytes.unwrap_or(0),
+        has_no_space_alarm: view.alarms.has(kind::NO_SPACE),
+        has_corrupt_alarm: view.alarms.has(kind::CORRUPT),
+        is_disk_full: view.full_disk.is_some(),
+        is_memory_full: view.full_memory.is_some(),
+    }
+}
+
+fn members(view: &View) -> Vec<ListedMember> {
+    let listed = view.members.iter().map(|member| ListedMember {
+        id: member.id,
+        name: member.name.clone(),
+        client_urls: member.client_urls.clone(),
+    });
+    listed.collect()
 }
 
 pub fn size(request: &mut Request<'_>) -> HandlerResult {

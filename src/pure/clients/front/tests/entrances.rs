@@ -2,8 +2,8 @@
 
 use super::*;
 use etchd_protocol::session::Pressure;
-use etchd_protocol::wire::h2::frame::flag;
-use etchd_protocol::wire::h2::testkit::fields;
+use etchd_protocol::wire::h2::frame::{self, flag};
+use etchd_protocol::wire::h2::testkit::{self, fields};
 use etchd_protocol::wire::websocket::masked;
 use etchd_state::api::requests::{WatchCancelRequest, WatchCreateRequest, WatchRequest};
 use etchd_state::usage::Held;
@@ -47,6 +47,20 @@ fn a_stream_that_lasts_until_its_deadline_counts_as_cancelled() {
         assert_eq!((handled[Code::Canceled as usize], handled[Code::DeadlineExceeded as usize]), (1, 0));
     }
     assert_eq!(world.ended(client), [1, 3]);
+}
+
+#[test]
+fn a_request_over_http_is_awaited_until_its_client_leaves() {
+    let mut world = World::new(usize::MAX);
+    let (second, first) = (world.connect(), world.accept(0, Peer::default()));
+    let get = [(":method", "GET"), (":scheme", "http"), (":path", "/a"), (":authority", "a")];
+    world.send(first, b"GET /a HTTP/1.1\r\nHost: a\r\n\r\n");
+    world.send(second, &[headers(1, true, &get), headers(3, true, &get)].concat());
+    let origins = [(); 3].map(|()| world.front.poll_http().expect("a request has come").0);
+    assert_eq!(origins.map(|origin| world.front.is_awaited(origin)), [true; 3]);
+    assert!(!world.front.handle_closed(first, false, &world.view, world.now), "it may still read");
+    world.send(second, &testkit::raw(frame::kind::RST_STREAM, 0, 1, &[0, 0, 0, 8]));
+    assert_eq!(origins.map(|origin| world.front.is_awaited(origin)), [false, false, true]);
 }
 
 #[test]

@@ -9,6 +9,9 @@
 
 use std::collections::VecDeque;
 
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD_NO_PAD;
+
 use crate::wire::grpc::message::{self, Assembler};
 use crate::wire::h2::frame::{self, FrameHead, HEAD_BYTES, INITIAL_WINDOW, PREFACE, flag, kind, setting};
 use crate::wire::hpack::{Decoder, FieldSink, encoder};
@@ -63,6 +66,8 @@ pub struct Client {
     /// True if the server will not answer further calls.
     is_leaving: bool,
     reading: Reading,
+    /// The field `grpc-status-details-bin` of the last answer.
+    details: Vec<u8>,
 }
 
 /// The answer that is being received.
@@ -81,6 +86,7 @@ struct Fields {
     http_status: Vec<u8>,
     status: Option<Vec<u8>>,
     text: Vec<u8>,
+    details: Vec<u8>,
 }
 
 impl FieldSink for Fields {
@@ -95,6 +101,7 @@ impl FieldSink for Fields {
             b":status" => self.http_status = value.to_vec(),
             b"grpc-status" => self.status = Some(value.to_vec()),
             b"grpc-message" => self.text = value.to_vec(),
+            b"grpc-status-details-bin" => self.details = value.to_vec(),
             _ => {}
         }
     }
@@ -127,6 +134,7 @@ impl Client {
             is_silent: false,
             is_leaving: false,
             reading: Reading::default(),
+            details: Vec::new(),
         }
     }
 
@@ -221,6 +229,13 @@ impl Client {
     /// True if the server has sent nothing since the last ping.
     pub fn is_silent(&self) -> bool {
         self.is_silent
+    }
+
+    /// The message `google.rpc.Status` that came with the last refusal. It is empty if there was none that can be read.
+    pub fn details(&self) -> Vec<u8> {
+        // Servers may pad the value or not.
+        let digits = self.details.split(|byte| *byte == b'=').next().unwrap_or_default();
+        STANDARD_NO_PAD.decode(digits).unwrap_or_default()
     }
 
     /// Takes the bytes that have to be sent.
@@ -355,6 +370,7 @@ impl Client {
         }
         self.is_waiting = false;
         let Reading { message, fields, .. } = std::mem::take(&mut self.reading);
+        self.details = fields.details;
         let Some(status) = fields.status else {
             return Err(if fields.http_status == b"200" {
                 "the server's answer ends without a status"
@@ -372,8 +388,18 @@ impl Client {
     }
 }
 
-/// Decodes gRPC's percent-encoding. Invalid escapes are left unchanged.
+/// The value of metadata whose name ends with `-bin`, as it is sent.
+pub fn binary_value(bytes: &[u8]) -> String {
+    STANDARD_NO_PAD.encode(bytes)
+}
+
+/// Decodes gRPC's percent-encoding of a text.
 pub fn plain(encoded: &[u8]) -> String {
+    String::from_utf8_lossy(&unescaped(encoded)).into_owned()
+}
+
+/// Decodes percent-encoding. Invalid escapes are left unchanged.
+pub fn unescaped(encoded: &[u8]) -> Vec<u8> {
     let (mut plain, mut rest) = (Vec::new(), encoded);
     while let Some((&byte, after)) = rest.split_first() {
         let digits =
@@ -382,7 +408,7 @@ pub fn plain(encoded: &[u8]) -> String {
         plain.push(decoded.unwrap_or(byte));
         rest = if decoded.is_some() { &after[2..] } else { after };
     }
-    String::from_utf8_lossy(&plain).into_owned()
+    plain
 }
 
 #[cfg(test)]

@@ -1,0 +1,200 @@
+//! Which members `etchd top` shows, where each is reached, and what it has answered.
+
+use super::ask::{Asker, Failure};
+use super::state::{Status, Trouble};
+use crate::remote::Servers;
+use etchd_state::api::status::NOT_SUPPORTED_FOR_LEARNER;
+use etchd_state::usage::Window;
+use etchd_state::usage::messages::{ListedMember, MemberState, TopResponse};
+
+/// A member that gets a line.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) struct Target {
+    /// Its addresses, in the order in which they are tried. A member that has never run has none.
+    pub(super) endpoints: Vec<String>,
+    /// Its id and name, if the cluster has listed it.
+    listed: Option<(u64, String)>,
+}
+
+impl Target {
+    /// One for each of `--endpoints`.
+    pub(super) fn given(servers: &Servers) -> Vec<Target> {
+        servers
+            .endpoints
+            .iter()
+            .map(|endpoint| Target { endpoints: vec![endpoint.clone()], listed: None })
+            .collect()
+    }
+
+    /// What is known about it without an answer.
+    pub(super) fn unanswered(&self, failure: Failure) -> Answer {
+        self.name(Answer::new(self.endpoints.first().map_or("", String::as_str), Err(failure), None))
+    }
+
+    fn name(&self, answer: Answer) -> Answer {
+        match self.listed.clone() {
+            Some((id, name)) => Answer { id: Some(id), name: Some(name), ..answer },
+            None => answer,
+        }
+    }
+}
+
+/// The members that the first of `--endpoints` that answers knows.
+///
+/// # Errors
+/// A line for each endpoint, which says why it has given no list.
+pub(super) fn list(servers: &Servers) -> Result<Vec<Target>, String> {
+    let mut failures = Vec::new();
+    for endpoint in &servers.endpoints {
+        let mut asker = Asker::new(servers, endpoint);
+        match ask_for_members(&mut asker) {
+            Ok((own, members)) => return Ok(targets(members, own, endpoint, asker.is_secure())),
+            Err(failure) => failures.push(format!("{endpoint}: {failure}")),
+        }
+    }
+    Err(failures.join("\n"))
+}
+
+/// The id of the member that is asked, and all members.
+fn ask_for_members(asker: &mut Asker<'_>) -> Result<(u64, Vec<ListedMember>), Failure> {
+    let other = |why: &str| Failure::Other(why.to_owned());
+    match asker.members() {
+        Ok(list) if !list.members.is_empty() => Ok((list.header.unwrap_or_default().member_id, list.members)),
+        Ok(_) | Err(Failure::IsEtcd) => Err(other("this server lists no members")),
+        Err(Failure::Other(why)) if why == NOT_SUPPORTED_FOR_LEARNER.message => {
+            match asker.top(Window::Now) {
+                Ok(report) if !report.members.is_empty() => Ok((report.member_id, report.members)),
+                _ => Err(other("this learner lists no members: name a voter in --endpoints")),
+            }
+        }
+        Err(failure) => Err(failure),
+    }
+}
+
+/// The members in the order of their names. The one with the id `own` has answered at `endpoint`, with TLS if `is_secure`.
+fn targets(mut members: Vec<ListedMember>, own: u64, endpoint: &str, is_secure: bool) -> Vec<Target> {
+    members.sort_by(|a, b| (a.name.is_empty(), &a.name, a.id).cmp(&(b.name.is_empty(), &b.name, b.id)));
+    let target = |ListedMember { id, name, client_urls: mut endpoints }| {
+        // The flags were chosen for one kind of address, and a password must not go to a plain one because TLS has failed.
+        let is_alike = |url: &String| (url.starts_with("https:") || url.starts_with("unixs:")) == is_secure;
+        if endpoints.iter().any(is_alike) {
+            endpoints.retain(is_alike);
+        }
+        // The published addresses may be out of reach from here, as behind a tunnel.
+        if id == own {
+            endpoints.insert(0, endpoint.to_owned());
+        }
+        Target { endpoints, listed: Some((id, name)) }
+    };
+    members.into_iter().map(target).collect()
+}
+
+/// What is known about a member at one moment.
+#[derive(Clone, Debug, PartialEq)]
+pub(super) struct Answer {
+    /// Where it was asked; empty if it has no address.
+    pub(super) endpoint: String,
+    pub(super) id: Option<u64>,
+    pub(super) name: Option<String>,
+    pub(super) state: Option<MemberState>,
+    pub(super) figures: Result<TopResponse, Failure>,
+}
+
+impl Answer {
+    /// `status` stands in for what the figures do not tell.
+    pub(super) fn new(
+        endpoint: &str,
+        figures: Result<TopResponse, Failure>,
+        status: Option<Status>,
+    ) -> Answer {
+        let (report, status) = (figures.as_ref().ok(), status.as_ref());
+        Answer {
+            endpoint: endpoint.to_owned(),
+            id: report.map(|report| report.member_id).or_else(|| Some(status?.header?.member_id)),
+            name: report.map(|report| report.member_name.clone()),
+            state: report.and_then(|report| report.state).or_else(|| status.map(Status::state)),
+            figures,
+        }
+    }
+
+    pub(super) fn is_leader(&self) -> bool {
+        match &self.figures {
+            Ok(report) => report.is_leader,
+            Err(_) => self.state.is_some_and(|state| Some(state.leader_id) == self.id),
+        }
+    }
+
+    pub(super) fn troubles(&self) -> impl Iterator<Item = Trouble> {
+        Trouble::ALL.into_iter().filter(|trouble| self.state.is_some_and(|state| trouble.is_in(&state)))
+    }
+}
+
+/// Asks one member again and again, and stays with the address at which it has answered.
+pub(super) struct Probe<'a> {
+    target: &'a Target,
+    /// One for each address, beginning with the one that is tried first.
+    askers: Vec<(&'a str, Asker<'a>)>,
+}
+
+impl<'a> Probe<'a> {
+    pub(super) fn new(servers: &'a Servers, target: &'a Target) -> Probe<'a> {
+        let askers =
+            target.endpoints.iter().map(|endpoint| (endpoint.as_str(), Asker::new(servers, endpoint)));
+        Probe { target, askers: askers.collect() }
+    }
+
+    /// The member's figures and state. If no address answers, this has the failure of the first one.
+    pub(super) fn look(&mut self, window: Window) -> Answer {
+        let mut failed = None;
+        for _ in 0..self.askers.len() {
+            let (endpoint, asker) = &mut self.askers[0];
+            let figures = asker.top(window);
+            // etcd, older members and those on other machines still tell their state.
+            let needs_status = match &figures {
+                Ok(report) => report.state.is_none(),
+                Err(failure) => matches!(failure, Failure::IsEtcd | Failure::NotLocal),
+            };
+            let status = needs_status.then(|| asker.status().ok()).flatten();
+            let mut answer = Answer::new(endpoint, figures, status);
+            match (answer.id, &self.target.listed) {
+                (None, _) => {}
+                // Members that keep the default of --advertise-client-urls all have the same address.
+                (Some(id), Some((listed, _))) if id != *listed => {
+                    let why = "another member answers there; look at --advertise-client-urls";
+                    answer = Answer::new(endpoint, Err(Failure::Other(why.to_owned())), None);
+                }
+                (Some(_), _) if answer.name.is_some() => return answer,
+                (Some(_), _) => return self.target.name(answer),
+            }
+            failed.get_or_insert(answer);
+            self.askers.rotate_left(1);
+        }
+        failed.map_or_else(|| self.target.unanswered(Failure::NotStarted), |answer| self.target.name(answer))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn each_member_is_tried_at_the_addresses_that_fit_the_flags() {
+        let member = |id, name: &str, urls: &[&str]| ListedMember {
+            id,
+            name: name.to_owned(),
+            client_urls: urls.iter().map(ToString::to_string).collect(),
+        };
+        let members = vec![
+            member(1, "", &[]),
+            member(2, "c", &["http://c:1"]),
+            member(3, "b", &["http://b:1", "https://b:2", "https://b:3"]),
+            member(4, "a", &["https://a:2"]),
+        ];
+        let found = |is_secure| {
+            let targets = targets(members.clone(), 4, "tunnel:9", is_secure);
+            targets.iter().map(|target| target.endpoints.join(" ")).collect::<Vec<_>>()
+        };
+        assert_eq!(found(true), ["tunnel:9 https://a:2", "https://b:2 https://b:3", "http://c:1", ""]);
+        assert_eq!(found(false)[1], "http://b:1");
+    }
+}

@@ -1,0 +1,119 @@
+//! The states in which a member refuses requests, and how they are read from a server that tells only its `Status`.
+
+use prost::Message;
+
+use etchd_state::usage::messages::MemberState;
+
+/// Why a member refuses requests.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Trouble {
+    NoLeader,
+    Corrupt,
+    DiskFull,
+    MemoryFull,
+    NoSpace,
+}
+
+impl Trouble {
+    pub(super) const ALL: [Trouble; 5] =
+        [Trouble::NoLeader, Trouble::Corrupt, Trouble::DiskFull, Trouble::MemoryFull, Trouble::NoSpace];
+
+    pub(super) fn is_in(self, state: &MemberState) -> bool {
+        match self {
+            Trouble::NoLeader => state.leader_id == 0,
+            Trouble::Corrupt => state.has_corrupt_alarm,
+            Trouble::DiskFull => state.is_disk_full,
+            Trouble::MemoryFull => state.is_memory_full,
+            Trouble::NoSpace => state.has_no_space_alarm,
+        }
+    }
+
+    /// Its name in tables and in JSON.
+    pub(super) fn name(self) -> &'static str {
+        match self {
+            Trouble::NoLeader => "NO LEADER",
+            Trouble::Corrupt => "CORRUPT",
+            Trouble::DiskFull => "DISK FULL",
+            Trouble::MemoryFull => "MEMORY FULL",
+            Trouble::NoSpace => "NOSPACE",
+        }
+    }
+
+    /// What it means and what helps. With the name it fits into 80 columns.
+    pub(super) fn meaning(self) -> &'static str {
+        match self {
+            Trouble::NoLeader => "no writes until most members run and reach each other",
+            Trouble::Corrupt => "no writes; compare the members with etcdctl endpoint hashkv",
+            Trouble::DiskFull => "the member takes no puts until there is room on its disk",
+            Trouble::MemoryFull => "the member takes no puts; delete and compact, or add memory",
+            Trouble::NoSpace => "no puts; compact or raise the quota, then etcdctl alarm disarm",
+        }
+    }
+}
+
+/// The field of etcd's `ResponseHeader` that says who has answered.
+#[derive(Clone, Copy, PartialEq, Message)]
+pub(super) struct Header {
+    #[prost(uint64, tag = "2")]
+    pub(super) member_id: u64,
+}
+
+/// The fields of etcd's `StatusResponse` that are needed. etcd 3.5 has no quota there.
+#[derive(Clone, PartialEq, Message)]
+pub(super) struct Status {
+    #[prost(message, optional, tag = "1")]
+    pub(super) header: Option<Header>,
+    #[prost(int64, tag = "3")]
+    db_size: i64,
+    #[prost(uint64, tag = "4")]
+    leader: u64,
+    #[prost(string, repeated, tag = "8")]
+    errors: Vec<String>,
+    #[prost(bool, tag = "10")]
+    is_learner: bool,
+    #[prost(int64, tag = "12")]
+    db_size_quota: i64,
+}
+
+impl Status {
+    pub(super) fn state(&self) -> MemberState {
+        let count = |words: &str| self.errors.iter().filter(|error| error.contains(words)).count();
+        let (is_disk_full, is_memory_full) =
+            (count("no space on the disk") > 0, count("no space in memory") > 0);
+        MemberState {
+            leader_id: self.leader,
+            is_learner: self.is_learner,
+            size_bytes: self.db_size.try_into().unwrap_or(0),
+            quota_bytes: self.db_size_quota.try_into().unwrap_or(0),
+            // A member that is full shows that as such an alarm, too.
+            has_no_space_alarm: count("alarm:NOSPACE") > usize::from(is_disk_full || is_memory_full),
+            has_corrupt_alarm: count("alarm:CORRUPT") > 0,
+            is_disk_full,
+            is_memory_full,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_errors_of_a_status_are_told_apart() {
+        let troubles = |leader, errors: &[&str]| {
+            let errors = errors.iter().map(ToString::to_string).collect();
+            let state = Status { leader, errors, db_size_quota: -1, ..Status::default() }.state();
+            assert_eq!(state.quota_bytes, 0);
+            Trouble::ALL.into_iter().filter(|trouble| trouble.is_in(&state)).collect::<Vec<_>>()
+        };
+        let (alarm, disk) = ("memberID:1 alarm:NOSPACE ", "no space on the disk of the log: at least 40 MiB");
+        assert_eq!(troubles(1, &[]), []);
+        assert_eq!(troubles(0, &["memberID:1 alarm:CORRUPT"]), [Trouble::NoLeader, Trouble::Corrupt]);
+        assert_eq!(troubles(1, &[alarm]), [Trouble::NoSpace]);
+        assert_eq!(troubles(1, &[alarm, disk]), [Trouble::DiskFull]);
+        assert_eq!(
+            troubles(1, &[alarm, alarm, "no space in memory: "]),
+            [Trouble::MemoryFull, Trouble::NoSpace]
+        );
+    }
+}

@@ -1,0 +1,133 @@
+//! Keys and names as a terminal may get them, and their layout in columns.
+
+use unicode_width::UnicodeWidthChar as _;
+
+use etchd_state::usage::printable;
+
+/// A key or a name for people. Printable UTF-8 stays, and all other bytes are escaped as by [`printable`].
+pub(super) fn readable(bytes: &[u8]) -> String {
+    let mut text = String::new();
+    for chunk in bytes.utf8_chunks() {
+        let mut follows_letter = false;
+        for letter in chunk.valid().chars() {
+            let is_kept = !letter.is_ascii() && is_harmless(letter, follows_letter);
+            if is_kept {
+                text.push(letter);
+            } else {
+                text += &printable(letter.encode_utf8(&mut [0; 4]).as_bytes());
+            }
+            follows_letter = is_kept || letter.is_ascii_alphabetic();
+        }
+        text += &printable(chunk.invalid());
+    }
+    text
+}
+
+/// True if a character can be seen, and leaves the rest of its line as it is. An accent needs a letter to stand on.
+fn is_harmless(letter: char, follows_letter: bool) -> bool {
+    match letter {
+        // After a letter of a script that runs from right to left, some terminals reverse the order of a row's numbers.
+        '\u{590}'..='\u{8ff}'
+        | '\u{fb1d}'..='\u{fdff}'
+        | '\u{fe70}'..='\u{feff}'
+        | '\u{10800}'..='\u{10fff}'
+        | '\u{1e800}'..='\u{1efff}' => false,
+        // These letters and marks have no shape, so two keys would look alike.
+        '\u{34f}'
+        | '\u{115f}'
+        | '\u{1160}'
+        | '\u{17b4}'
+        | '\u{17b5}'
+        | '\u{180b}'..='\u{180f}'
+        | '\u{3164}'
+        | '\u{fe00}'..='\u{fe0f}'
+        | '\u{ffa0}'
+        | '\u{e0000}'..='\u{e0fff}' => false,
+        // The standard library escapes controls, formats, separators and unassigned codes, and accents only at the beginning.
+        _ if follows_letter => format!("a{letter}").escape_debug().count() == 2,
+        _ => letter.escape_debug().len() == 1,
+    }
+}
+
+/// A prefix for people.
+pub(super) fn prefix(bytes: &[u8]) -> String {
+    if bytes.is_empty() { "(no prefix)".to_owned() } else { readable(bytes) }
+}
+
+/// The columns that a terminal takes for a text. Most terminals know no ligatures, so each character counts by itself.
+pub(super) fn columns(text: &str) -> usize {
+    text.chars().map(|letter| letter.width().unwrap_or(0)).sum()
+}
+
+/// Fills a text up with spaces to `width` columns.
+pub(super) fn pad(text: &str, width: usize) -> String {
+    format!("{text}{}", " ".repeat(width.saturating_sub(columns(text))))
+}
+
+/// The bytes of the first of these characters that fit into `width` columns.
+fn fitting(letters: impl Iterator<Item = char>, width: usize) -> usize {
+    let lengths = letters.scan(width, |left, letter| {
+        *left = left.checked_sub(letter.width().unwrap_or(0))?;
+        Some(letter.len_utf8())
+    });
+    lengths.sum()
+}
+
+/// The beginning of a text that fits into `width` columns.
+pub(super) fn head(text: &str, width: usize) -> &str {
+    &text[..fitting(text.chars(), width)]
+}
+
+/// Cuts the middle out of a text that is wider than `width`, because both ends of a name tell most.
+pub(super) fn fit(text: &str, width: usize) -> String {
+    if columns(text) <= width {
+        return text.to_owned();
+    }
+    let kept = width.saturating_sub(2);
+    let tail = &text[text.len() - fitting(text.chars().rev(), kept.div_ceil(2))..];
+    head(&format!("{}..{tail}", head(text, kept / 2)), width).to_owned()
+}
+
+/// Breaks a message into lines at its spaces. The first one begins with `start`, and the others are indented as far. What
+/// does not fit into four lines is left out.
+pub(super) fn wrap(start: &str, message: &str, width: usize) -> Vec<String> {
+    const LINES_MAX: usize = 4;
+    let (mut lines, room) = (Vec::<String>::new(), width.saturating_sub(columns(start)));
+    for word in message.split_whitespace() {
+        match lines.last_mut().filter(|line| columns(line) + 1 + columns(word) <= room) {
+            Some(line) => *line += &format!(" {word}"),
+            None => lines.push(fit(word, room)),
+        }
+    }
+    lines.resize(lines.len().clamp(1, LINES_MAX), String::new());
+    let starts = std::iter::once(start.to_owned()).chain(std::iter::repeat(pad("", columns(start))));
+    starts.zip(lines).map(|(start, line)| start + &line).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn printable_utf8_stays_and_nothing_else() {
+        for kept in ["/größe/東京/ключ/", "e\u{301}", "हिन्दी", "🔑"] {
+            assert_eq!(readable(kept.as_bytes()), kept);
+        }
+        assert_eq!(readable(b"\xc3\xa4\x1b\xc3\"\n\xff"), r#"ä\x1b\xc3\"\n\xff"#);
+        let controls = "\u{7f}\u{85}\u{9b}\u{2028}";
+        let directions = "\u{61c}\u{200e}\u{200f}\u{202a}\u{202e}\u{2066}\u{2069}א";
+        let unseen = "\u{a0}\u{ad}\u{200b}\u{200d}\u{3164}\u{fe0f}\u{feff}\u{e000}\u{e0041}";
+        for letter in [controls, directions, unseen].concat().chars() {
+            let key = format!("a{letter}");
+            assert_eq!(readable(key.as_bytes()), printable(key.as_bytes()), "{letter:?}");
+        }
+        assert_eq!(readable("/\u{301}".as_bytes()), r"/\xcc\x81");
+    }
+
+    #[test]
+    fn names_keep_their_ends() {
+        assert_eq!([9, 7, 1, 0].map(|width| fit("abcdefghi", width)), ["abcdefghi", "ab..ghi", ".", ""]);
+        assert_eq!([8, 7, 5].map(|width| fit("東西南北", width)), ["東西南北", "東..北", "..北"]);
+        assert_eq!(pad("東", 3), "東 ");
+    }
+}

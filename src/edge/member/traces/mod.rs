@@ -1,0 +1,156 @@
+//! Sends the spans of requests to OpenTelemetry's collector (`--enable-distributed-tracing`).
+//!
+//! Owns: the queue of finished spans, the thread that sends them, and OpenTelemetry's variables.
+//! Always true: the thread looks for spans some times a second, so no shard ever wakes it or waits for it. Spans that find no
+//! room in the queue, or that no collector takes, are dropped and counted. No value of a header reaches the log.
+//! Not here: which requests have a span (`clients::front::record`), and the format of spans (`protocol::wire::otlp`).
+
+mod exporter;
+mod settings;
+
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
+use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, channel};
+use std::sync::{Mutex, OnceLock, PoisonError};
+use std::thread::Builder;
+use std::time::Duration;
+
+use self::exporter::Exporter;
+use self::settings::Settings;
+use crate::config::traces::Traces;
+use etchd_protocol::wire::otlp::Span;
+use etchd_stdx::limits::traces::{STOP_SECONDS, WAITING_BYTES_MAX};
+
+/// The shards' end of the queue.
+struct Queue {
+    sender: Sender<Box<[Span]>>,
+    /// The bytes of memory that the spans in the queue take.
+    waiting: AtomicUsize,
+    /// The number of spans that were dropped.
+    dropped: AtomicU64,
+    /// Tells the thread to send what is left. Its end of the second channel is closed when it is done.
+    stop: Mutex<Option<(Sender<()>, Receiver<()>)>>,
+}
+
+impl Queue {
+    fn push(&self, spans: Vec<Span>) {
+        let bytes = spans.iter().map(Span::memory).sum();
+        if self.waiting.fetch_add(bytes, Ordering::Relaxed) + bytes > WAITING_BYTES_MAX {
+            self.waiting.fetch_sub(bytes, Ordering::Relaxed);
+            self.dropped.fetch_add(spans.len() as u64, Ordering::Relaxed);
+            return;
+        }
+        // A list of exact size keeps no spare capacity in the queue. The thread has ended if the server stops, and the spans
+        // of its last moments are lost.
+        drop(self.sender.send(spans.into_boxed_slice()));
+    }
+}
+
+/// Empty unless requests are traced.
+static QUEUE: OnceLock<Queue> = OnceLock::new();
+
+/// Starts the thread that sends spans. It does not matter whether the collector can be reached.
+///
+/// # Errors
+/// No thread can be started.
+pub fn start(config: &Traces) -> std::io::Result<()> {
+    let (sender, spans) = channel();
+    let (stop, stopped) = channel();
+    let (done, is_done) = channel();
+    let queue = Queue {
+        sender,
+        waiting: AtomicUsize::new(0),
+        dropped: AtomicU64::new(0),
+        stop: Mutex::new(Some((stop, is_done))),
+    };
+    if QUEUE.set(queue).is_err() {
+        return Ok(());
+    }
+    let (settings, ignored) = Settings::new(config, &|name| std::env::var(name).ok());
+    for what in ignored {
+        tracing::warn!(%what, "ignored a setting of traces that can't be read");
+    }
+    let mut exporter = Exporter::new(settings);
+    Builder::new().name("etchd-traces".into()).spawn(move || {
+        exporter.run(QUEUE.get().expect("it was just set"), &spans, &stopped);
+        drop(done);
+    })?;
+    tracing::info!(
+        address = %config.address,
+        service_name = %config.service_name,
+        service_instance_id = %config.instance_id,
+        sampling_rate = config.per_million,
+        "distributed tracing setup enabled"
+    );
+    Ok(())
+}
+
+/// True if requests are traced.
+pub fn is_started() -> bool {
+    QUEUE.get().is_some()
+}
+
+/// Queues spans to be sent.
+pub fn push(spans: Vec<Span>) {
+    if let Some(queue) = QUEUE.get() {
+        queue.push(spans);
+    }
+}
+
+/// The number of spans that were dropped.
+pub fn dropped() -> u64 {
+    QUEUE.get().map_or(0, |queue| queue.dropped.load(Ordering::Relaxed))
+}
+
+/// Sends the spans that wait, before the process ends. A collector that does not take them delays the end only a little.
+pub fn finish() {
+    let Some(queue) = QUEUE.get() else { return };
+    let stop = queue.stop.lock().unwrap_or_else(PoisonError::into_inner).take();
+    if let Some((stop, is_done)) = stop {
+        drop(stop);
+        if is_done.recv_timeout(Duration::from_secs(STOP_SECONDS)) == Err(RecvTimeoutError::Timeout) {
+            tracing::warn!("the last spans are not sent, because the collector of traces does not take them");
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use etchd_protocol::wire::grpc::status::Code;
+    use etchd_stdx::limits::traces::STATE_BYTES_MAX;
+    use etchd_stdx::time::Monotonic;
+
+    pub(super) fn queue() -> (Queue, Receiver<Box<[Span]>>) {
+        let (sender, spans) = channel();
+        let (waiting, dropped, stop) = Default::default();
+        (Queue { sender, waiting, dropped, stop }, spans)
+    }
+
+    pub(super) fn span() -> Span {
+        Span {
+            trace_id: [1; 16],
+            span_id: [1; 8],
+            parent: None,
+            flags: 1,
+            state: Box::default(),
+            path: "/a/b",
+            server: None,
+            begun: Monotonic(0),
+            ended: Monotonic(0),
+            code: Code::Ok,
+            fault: Box::default(),
+        }
+    }
+
+    #[test]
+    fn long_states_do_not_make_the_queue_larger() {
+        let ((queue, spans), span) = (queue(), Span { state: "s".repeat(STATE_BYTES_MAX).into(), ..span() });
+        (0..4_000).for_each(|_| queue.push(vec![span.clone()]));
+        let queued = spans.try_iter().count();
+        assert!(
+            (WAITING_BYTES_MAX / 2..=WAITING_BYTES_MAX).contains(&(queued * STATE_BYTES_MAX)),
+            "{queued}"
+        );
+        assert_eq!(queue.dropped.load(Ordering::Relaxed), 4_000 - queued as u64);
+    }
+}
