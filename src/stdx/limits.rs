@@ -646,7 +646,7 @@ pub mod files {
     pub const THREADS: usize = 3;
     /// Jobs that wait or are being done. More of them would be a bug, because the loop starts one job of each
     /// kind at a time.
-    pub const JOBS_MAX: usize = 7;
+    pub const JOBS_MAX: usize = 8;
     /// Bytes that are written to a file at a time. After each write the disk is left to the log for as long
     /// as the write took.
     pub const WRITE_BYTES: usize = 256 << 10;

@@ -40,11 +40,13 @@ pub enum InjectedBug {
     M34,
     M35,
     M36,
+    M37,
+    M38,
 }
 
 impl InjectedBug {
     /// All injected bugs, in the order of their numbers.
-    pub const ALL: [InjectedBug; 36] = [
+    pub const ALL: [InjectedBug; 38] = [
         InjectedBug::M1,
         InjectedBug::M2,
         InjectedBug::M3,
@@ -81,6 +83,8 @@ impl InjectedBug {
         InjectedBug::M34,
         InjectedBug::M35,
         InjectedBug::M36,
+        InjectedBug::M37,
+        InjectedBug::M38,
     ];
 
     /// The name by which a run selects this bug, such as `M1`.
@@ -100,8 +104,11 @@ impl InjectedBug {
 
     /// True if the bug shows only in a cluster of several members.
     pub fn is_of_clusters(self) -> bool {
-        use InjectedBug::{M2, M3, M5, M6, M7, M12, M14, M21, M22, M27, M29, M31, M32, M33, M36};
-        matches!(self, M2 | M3 | M5 | M6 | M7 | M12 | M14 | M21 | M22 | M27 | M29 | M31 | M32 | M33 | M36)
+        use InjectedBug::{M2, M3, M5, M6, M7, M12, M14, M21, M22, M27, M29, M31, M32, M33, M36, M37, M38};
+        matches!(
+            self,
+            M2 | M3 | M5 | M6 | M7 | M12 | M14 | M21 | M22 | M27 | M29 | M31 | M32 | M33 | M36 | M37 | M38
+        )
     }
 
     /// Finds a bug by its name, as [`InjectedBug::name`] gives it.
@@ -158,6 +165,8 @@ impl InjectedBug {
             InjectedBug::M34 => ("M34", "C17", "a segment is mapped before its file is durable"),
             InjectedBug::M35 => ("M35", "C1", "a read that waits for records in files has no floor"),
             InjectedBug::M36 => ("M36", "C12", "a read does not go on after its fetch"),
+            InjectedBug::M37 => ("M37", "C18", "a shadow applies some puts with another value"),
+            InjectedBug::M38 => ("M38", "C18", "a shadow that is over its quota raises the alarm"),
             InjectedBug::M33 => {
                 ("M33", "C9", "a checkpoint is written although the log lacks its last entries")
             }

@@ -41,6 +41,7 @@
 //! | Which version does the cluster have, and may it go back to an older one? | `node/versions.rs`; `pure/clients/front/services/downgrade.rs` accepts or refuses a downgrade |
 //! | How often does a member tick, send heartbeats, and count late ones? | `node/raft_clock.rs` |
 //! | How do members compare their data? | `node/corruption.rs` |
+//! | What does a shadow compare, and when? | `node/shadow.rs`; `edge/cli/migrate/` reads its verdict |
 //! | What can be changed while the server runs? | `node/settings.rs`; `edge/cli/set.rs` asks for it |
 //! | Where is a metric counted? | where its event happens: search for `counters.NAME`. `node/mod.rs` counts changes of the leader and failed proposals, `node/apply.rs` puts and slow entries, `pure/clients/front/record/counters.rs` requests, `pure/consensus/peers/counts.rs` the traffic of members, and `edge/member/shard/sequencer.rs` the times of the disk |
 //! | How are etcd's log and its bbolt files read? | `etcd/wal.rs`, `etcd/bolt/read.rs` |

@@ -12,6 +12,7 @@
 //! | `lease/` | the leases and their keys, which are replicated, and their deadlines, which only the leader keeps | the key space |
 //! | `checkpoint/` | how the state is written to disk and read back | when a checkpoint is due |
 //! | `apply/` | the only code that changes replicated state | clients, disks |
+//! | `shadow.rs` | the verdict of a shadow, as a message and as a file | how it is found (`sequencer`) |
 //! | `usage/` | the heaviest clients and prefixes, the sizes of prefixes, and what each client has open | who is served next |
 //!
 //! # Where is it?
@@ -47,4 +48,5 @@ pub mod auth;
 pub mod checkpoint;
 pub mod credentials;
 pub mod lease;
+pub mod shadow;
 pub mod usage;

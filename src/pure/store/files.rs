@@ -114,6 +114,8 @@ pub enum JobToken {
     Map,
     /// The state that another member sends is stored.
     Received,
+    /// The verdict of a shadow is stored.
+    Verdict,
 }
 
 /// A job on a file.
@@ -182,6 +184,8 @@ pub enum FileJob {
     },
     /// Carries out a step in storing the state that another member sends.
     Receive(ReceiveJob),
+    /// Replaces the verdict of a shadow by this text. After a crash the file has either text, whole.
+    WriteVerdict(String),
 }
 
 /// A step in storing the state of another member. The state has a folder of its own, which is ignored until

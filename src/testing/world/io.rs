@@ -320,6 +320,9 @@ impl World {
             if let FileJob::Map { name, image } = &job {
                 self.map(process.member, *name, image);
             }
+            if let FileJob::WriteVerdict(text) = &job {
+                self.write_verdict(process.member, text);
+            }
             let done = self.machines[process.member].carry_out(job);
             return self.file_done(process, token, done);
         };

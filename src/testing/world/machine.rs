@@ -15,6 +15,7 @@ use super::operator::MemberConfig;
 use super::{Death, LogWrite, SECOND};
 use crate::history::Time;
 use etchd_platform::io::Completion;
+use etchd_state::shadow::Verdict;
 use etchd_stdx::fetch::cold::Cache;
 use etchd_stdx::simulated_disk::{DiskError, SimDisk};
 use etchd_stdx::slab::Slab;
@@ -91,6 +92,8 @@ pub(super) struct Machine {
     pub(super) on_disk: (u64, u64),
     /// The damaged places: the file, the offset, and the bytes that were there before.
     pub(super) rotten: Vec<(String, usize, Vec<u8>)>,
+    /// The content of the file in which a shadow keeps its verdict.
+    pub(super) verdict: Verdict,
     /// The life and the applied index of the view that was last examined.
     pub(super) seen_applied: (usize, u64),
     /// Nanoseconds by which the wall clock is ahead of true time.
@@ -138,6 +141,7 @@ impl Machine {
             applied: 0,
             on_disk: (0, 0),
             rotten: Vec::new(),
+            verdict: Verdict::default(),
             seen_applied: (usize::MAX, 0),
             wall_ahead: 0,
             gains: 0,
@@ -191,8 +195,8 @@ impl Machine {
             FileJob::FreeReserve => is_there(self.disk.remove(RESERVE), DiskError::NotFound),
             // Runs are shorter than the interval after which files are checked.
             FileJob::Check { .. } => Ok(()),
-            // It changes nothing on the disk.
-            FileJob::Map { .. } => Ok(()),
+            // They change nothing on the simulated disk.
+            FileJob::Map { .. } | FileJob::WriteVerdict(_) => Ok(()),
             FileJob::Rename { source, target } => self.disk.rename(&source.to_string(), &target.to_string()),
             FileJob::SyncNames => self.disk.sync_directory(),
             FileJob::Remove { name } => is_there(self.disk.remove(&name.to_string()), DiskError::NotFound),

@@ -132,7 +132,14 @@ impl Member {
             let text = format!("member {} started with other data than the rest", self.number);
             world.borrow_mut().violation("C6", text);
         }
-        if !self.is_ready && cores.is_ready() {
+        let is_shadow = world.borrow().is_shadow(self.number);
+        if is_shadow {
+            world.borrow_mut().see_verdict(cores.views().enter().load());
+        }
+        if is_shadow && world.borrow().injected_bug == Some(InjectedBug::M37) {
+            // The shadow has to find the difference by itself.
+            self.is_ready = cores.is_ready();
+        } else if !self.is_ready && cores.is_ready() {
             self.becomes_ready(&mut world.borrow_mut());
         } else if self.is_ready && turned.is_ok() && core == FIRST {
             self.observe(&mut world.borrow_mut());
@@ -198,6 +205,9 @@ impl Member {
         let before = std::mem::replace(&mut self.known, known);
         if known == before {
             return;
+        }
+        if world.plan.has_shadows && known.1 {
+            raft.committed_since(before.2).for_each(|entry| world.check_author(entry));
         }
         let committed = raft.committed_since(before.2).map(|entry| Committed {
             index: entry.index.0,
@@ -315,6 +325,8 @@ fn inject_bug(world: &Rc<RefCell<World>>, member: usize, cores: &mut Cores) {
         skips_nested: world.injected_bug == Some(InjectedBug::M20),
         reads_for_own_only: world.injected_bug == Some(InjectedBug::M14),
         forgets_removed: world.injected_bug == Some(InjectedBug::M21),
+        shadow_changes_values: world.injected_bug == Some(InjectedBug::M37) && world.is_shadow(member),
+        shadow_raises_alarm: world.injected_bug == Some(InjectedBug::M38),
     });
 }
 

@@ -26,6 +26,7 @@ mod operator;
 mod outages;
 mod plan;
 mod received;
+mod shadow;
 mod start;
 mod wire;
 mod workload;
@@ -272,6 +273,7 @@ struct Counts {
     read_errors: u64,
     repeated: u64,
     lease_times: u64,
+    equal_shadows: u64,
     mapped: u64,
     fetches: u64,
     floods: u64,
@@ -321,6 +323,7 @@ impl Counts {
             ("lease times noted", self.lease_times),
             ("segments mapped", self.mapped),
             ("fetches", self.fetches),
+            ("equal comparisons of shadows", self.equal_shadows),
             ("states of other members taken", self.restored),
             ("links half-open", self.half_open),
             ("links stuck", self.stuck),
@@ -359,6 +362,7 @@ fn begin(seed: u64, options: Options) -> (Prng, Plan) {
     plan.draw_contests(&mut Prng::new(seed ^ 0x0000_10CC_5000), options.injected_bug);
     plan.draw_outage(&mut Prng::new(seed ^ 0x0000_007A_6E00), options.injected_bug);
     plan.draw_memory(&mut Prng::new(seed ^ 0x0000_C01D_0000), options.injected_bug);
+    plan.draw_shadows(&mut Prng::new(seed ^ 0x0000_5AD0_0000), options.injected_bug);
     plan.leave_out(options.without);
     (prng, plan)
 }

@@ -38,6 +38,10 @@ pub struct Plan {
     pub has_bridges: bool,
     /// True if new members stay learners, and no member is removed.
     pub only_learners_join: bool,
+    /// True if those learners are shadows.
+    pub has_shadows: bool,
+    /// True if a shadow is over its quota from the first key on.
+    pub is_shadow_over_quota: bool,
     /// The number of clients.
     pub clients: usize,
     /// The number of cores of each member.
@@ -219,6 +223,7 @@ pub const REMOVABLE_FAULTS: &[RemovableFault] = &[
     ("short-log", |plan| plan.log_bytes_kept = LOG_BYTES_KEPT),
     ("comparisons", |plan| plan.compares_data = false),
     ("mapped-files", |plan| plan.memory_budget = None),
+    ("shadows", |plan| plan.has_shadows = false),
     ("floods", |plan| plan.flood = 0),
     ("greed", |plan| plan.greed = 0),
     ("locks", |plan| plan.has_contests = false),
@@ -263,6 +268,8 @@ impl Plan {
             flow: FlowLimits::REAL,
             has_bridges: true,
             only_learners_join: false,
+            has_shadows: false,
+            is_shadow_over_quota: false,
             clients: 1 + prng.below(5) as usize,
             cores: [1, 1, 2, 3, 5][prng.below(5) as usize],
             wake_delay: (1 << prng.below(12)) * MILLI / 1_000,
@@ -610,6 +617,8 @@ impl Plan {
                 | InjectedBug::M34
                 | InjectedBug::M35
                 | InjectedBug::M36
+                | InjectedBug::M37
+                | InjectedBug::M38
                 | InjectedBug::M29
                 | InjectedBug::M30
                 | InjectedBug::M31

@@ -252,6 +252,9 @@ pub(super) fn start(
         let fails = world.plan.read_errors && world.phase == Phase::Faults && world.later.chance(1, 4);
         let unreadable = fails.then(|| u32::try_from(world.later.below(12)).expect("few"));
         let machine = &mut world.machines[number];
+        if machine.is_marked() {
+            machine.verdict = machine.verdict.after_snapshot(1);
+        }
         machine.unreadable = unreadable;
         (machine.dying, machine.fuse, machine.stop_asked) = (None, fuse, Arc::new(AtomicBool::new(false)));
         machine.completions.iter_mut().for_each(Vec::clear);
@@ -282,7 +285,8 @@ pub(super) fn start(
         (EPOCH + world.now).saturating_add_signed(world.machines[number].wall_ahead)
     };
     let ids = RequestIds::new(identity.member_id, wall / MILLI);
-    let node_config = node::Config {
+    let is_shadow = world.borrow().is_shadow(number);
+    let mut node_config = node::Config {
         name: format!("member{number}"),
         client_urls: vec!["http://localhost:2379".to_owned()],
         election_timeout: ELECTION,
@@ -294,6 +298,9 @@ pub(super) fn start(
         delete_order_seed: (options.injected_bug == Some(InjectedBug::M19)).then_some(options.entropy),
         ..node::Config::standard(identity.member_id)
     };
+    if is_shadow && plan.is_shadow_over_quota {
+        node_config.settings.quota_bytes = Some(1);
+    }
     let front = front_config(&world.borrow(), identity, ids, &mut seeds);
     let asked = {
         let machine = &mut world.borrow_mut().machines[number];
@@ -339,6 +346,9 @@ pub(super) fn start(
     let notes_lease_times = plan.notes_lease_times.map(Duration::from_nanos);
     let policy = ClusterPolicy { corruption_checks, notes_lease_times, ..ClusterPolicy::default() };
     cores.node().set_policy(policy);
+    if is_shadow {
+        world.borrow().start_shadow(number, cores.node());
+    }
     cores.node().testing().log_messages();
     cores.node().testing().set_record_segment_bytes(plan.record_segment_bytes);
     cores.node().testing().keep_log_bytes(plan.log_bytes_kept);

@@ -706,6 +706,14 @@ pub const FLAGS: &[Flag] = &[
     ),
     works(
         Etchd,
+        "shadow",
+        Bool,
+        "false",
+        "For a member that was added as a learner: compare the data with the others' and report differences, but never change \
+         data or raise an alarm. etchd migrate prints the commands.",
+    ),
+    works(
+        Etchd,
         "keep-cluster-version",
         Bool,
         "false",

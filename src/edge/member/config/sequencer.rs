@@ -15,6 +15,9 @@ use etchd_stdx::limits::raft::CATCH_UP_ENTRIES;
 /// The longest election timeout, so that a split vote does not last for minutes.
 const ELECTION_MS_MAX: u64 = 50_000;
 
+/// How often a shadow compares its present data if no compaction can be compared, unless `--corrupt-check-time` is given.
+const SHADOW_INTERVAL: Duration = Duration::from_secs(3_600);
+
 /// The settings of the sequencer.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Sequencer {
@@ -39,6 +42,8 @@ pub struct Sequencer {
     pub keeps_version: bool,
     /// Whether a member that joins as a learner asks for its vote (`--auto-promote`).
     pub auto_promote: bool,
+    /// With `--shadow`: the delay and the interval of [`node::ShadowConfig`].
+    pub shadow: Option<(Duration, Duration)>,
     /// Whether changes of members that would lose the quorum are refused (`--strict-reconfig-check`).
     pub strict_reconfig_check: bool,
     /// The most learners at a time (`--max-learners`).
@@ -73,6 +78,7 @@ impl Sequencer {
             keeps_lease_times: options.is_on("LeaseCheckpoint", "experimental-enable-lease-checkpoint"),
             keeps_version: options.bool("keep-cluster-version"),
             auto_promote: options.bool("auto-promote") && options.text("initial-cluster-state") == "existing",
+            shadow: shadow(options, found),
             strict_reconfig_check: options.bool("strict-reconfig-check"),
             learners_max: usize::try_from(options.int("max-learners")).unwrap_or_default(),
             quota_bytes: quota(options, &mut found.notices),
@@ -111,6 +117,7 @@ impl Sequencer {
             keeps_lease_times: _,
             keeps_version: _,
             auto_promote: _,
+            shadow: _,
             strict_reconfig_check: _,
             learners_max: _,
             corruption_checks: _,
@@ -231,6 +238,24 @@ fn go_duration(text: &str) -> Result<i64, ConfigError> {
         let expected = "a duration such as 30m or 8h, or a number of hours or of revisions";
         ConfigError(format!("error parsing CompactionRetention: time: {what} {text:?} (expected {expected})"))
     })
+}
+
+/// The times of a shadow. The flags that would give it a vote are refused.
+fn shadow(options: &Options, found: &mut Findings) -> Option<(Duration, Duration)> {
+    if !options.bool("shadow") {
+        return None;
+    }
+    if options.text("initial-cluster-state") != "existing" {
+        found.refuse(
+            "--shadow needs --initial-cluster-state=existing; etchd migrate prints the commands for a shadow",
+        );
+    }
+    for flag in ["auto-promote", "force-new-cluster"].into_iter().filter(|flag| options.bool(flag)) {
+        found.refuse(format!("--shadow and --{flag} exclude each other, because a shadow has no vote"));
+    }
+    // With half of the time, a compaction is compared within that time.
+    let delay = options.positive("compact-hash-check-time")?.max(Duration::from_millis(2)) / 2;
+    Some((delay, options.positive("corrupt-check-time").unwrap_or(SHADOW_INTERVAL)))
 }
 
 fn corruption_checks(options: &Options, found: &mut Findings) -> CorruptionChecks {

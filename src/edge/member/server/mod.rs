@@ -9,6 +9,7 @@ mod announce;
 mod check;
 mod join;
 mod program;
+mod shadow;
 mod threads;
 
 use std::cell::Cell;
@@ -128,6 +129,7 @@ pub fn serve(config: Config) -> Result<Stop, StartError> {
         entrance = Some(Entrance::resume(&process.config, connections_max, Vec::new(), false)?);
     }
     loop {
+        shadow::note_snapshot(&process.config)?;
         import::prepare_data_dir(&process.config, entrance.is_some())?;
         match run_until_restart(&mut process, entrance, loaded)? {
             Ended::Stopped(stop) => {
@@ -392,6 +394,7 @@ fn run_member<I: HostIo>(
     };
     let (mut core, others) = threads.assign(io, assemble(log, raft, node_config, front_config, wiring));
     core.sequencer().node.set_policy(config.sequencer.policy(has_data, leaves_others));
+    shadow::start(&config, &mut core.sequencer().node)?;
     core.sequencer().memory = Some(memory::Gauge::default());
     let storage = &config.storage;
     core.sequencer().folders =

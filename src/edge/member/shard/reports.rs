@@ -11,12 +11,13 @@ use etchd_consensus::wal::Identity;
 use etchd_platform::disk::DataDirectory;
 use etchd_platform::log::ROUTINE;
 use etchd_platform::log::repeats::Repeats;
-use etchd_sequencer::node::{AutoCompaction, Compared, Disk, Report};
+use etchd_sequencer::node::{AutoCompaction, Compared, Disk, Finding, Report};
 use etchd_state::apply::status_of;
 use etchd_state::usage::printable;
 use etchd_stdx::limits::files::ROOM_AGAIN_BYTES;
 use etchd_stdx::time::Monotonic;
 use etchd_stdx::types::Term;
+use etchd_store::mvcc::HistoryHash;
 
 /// Logs an event about the connection to another member.
 pub(super) fn log_link(news: &News, own: &Identity) {
@@ -81,6 +82,42 @@ impl From<&DataDirectory> for Folders {
     fn from(directory: &DataDirectory) -> Folders {
         let absolute = |path| std::path::absolute(path).unwrap_or_else(|_| PathBuf::from(path));
         Folders { log: absolute(directory.log().path()), data: absolute(directory.files().path()) }
+    }
+}
+
+/// Logs the result of a shadow's comparison.
+fn log_finding(own: &HistoryHash, finding: Finding) {
+    let HistoryHash { revision, compact_revision, hash } = *own;
+    match finding {
+        Finding::Equal { members: 1 } => {
+            tracing::info!("the data equals that of 1 member up to revision {revision}")
+        }
+        Finding::Equal { members } => {
+            tracing::info!("the data equals that of {members} members up to revision {revision}");
+        }
+        Finding::Different { member, hash: peer_hash } => tracing::error!(
+            revision,
+            compact_revision,
+            hash,
+            peer_id = %format_args!("{:x}", member.0),
+            peer_hash,
+            what_to_do = "do not migrate, and keep the shadow's data directory as evidence; the cluster is not affected",
+            "the data of the shadow differs from that of the cluster"
+        ),
+        Finding::Disputed { member, hash: peer_hash } => tracing::error!(
+            revision,
+            compact_revision,
+            hash,
+            peer_id = %format_args!("{:x}", member.0),
+            peer_hash,
+            what_to_do = "find the damaged member with `etcdctl endpoint hashkv --cluster --rev REVISION`, and replace it",
+            "the voters differ among themselves: some have the hash of the shadow, and this one has not"
+        ),
+        Finding::Unknown => tracing::info!(
+            revision,
+            compact_revision,
+            "the data could not be compared, because no member has given a hash of the same revisions; it is tried again"
+        ),
     }
 }
 
@@ -177,6 +214,11 @@ pub(super) fn log(report: &Report, own: &Identity, folders: &Folders, compacting
             peer_id = %format_args!("{:x}", member.0),
             peer_hash = theirs.hash,
             "found different hash values from remote peer"
+        ),
+        Report::ShadowCompared { own, finding } => log_finding(own, *finding),
+        Report::ShadowHasVote => tracing::error!(
+            what_to_do = "if that was not meant, remove it with `etcdctl member remove` before you stop it",
+            "the shadow has a vote, so it is an ordinary member now and compares nothing"
         ),
         Report::AlarmRaised(alarm) => {
             tracing::warn!(alarm = alarm.kind(), from = %format_args!("{:x}", alarm.member_id), "alarm raised");

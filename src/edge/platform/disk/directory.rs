@@ -13,7 +13,7 @@ use super::layout::{MEMBER, OWN, UNFINISHED_IMPORT, home, is_there, make_link, r
 use super::lock::{LOCK, take_lock};
 use super::relocate::remove_leftovers;
 use super::segments::{LogFiles, segment_number};
-use super::{DataFiles, Mirror, ReceivedFiles, has_data_of_etcd};
+use super::{DataFiles, Mirror, ReceivedFiles, VerdictFile, has_data_of_etcd};
 use crate::io::FileError;
 use etchd_stdx::limits::log::LOCK_RETRY_MILLISECONDS;
 use etchd_store::files::FileName;
@@ -49,6 +49,7 @@ pub struct DataDirectory {
     log: LogFiles,
     files: DataFiles,
     received: ReceivedFiles,
+    pub(super) verdict: VerdictFile,
     /// The file that says where the log is, once there is one.
     log_note: PathBuf,
     mirror: Option<Mirror>,
@@ -219,6 +220,7 @@ impl DataDirectory {
             log: LogFiles { path, syncs: options.syncs, refuses_direct: false, assumed_kind: None },
             files: DataFiles::new(own.join("data"), options.syncs),
             received: ReceivedFiles::new(&options.data_dir),
+            verdict: VerdictFile::new(&options.data_dir),
             log_note: own.join(LOG_NOTE),
             mirror: None,
             warnings: Vec::new(),

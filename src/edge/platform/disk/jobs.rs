@@ -13,7 +13,8 @@ use std::thread::{Builder, JoinHandle};
 use std::time::Duration;
 
 use super::aside::PageCache;
-use super::{DataDirectory, DataFiles, LogFiles, ReceivedFiles};
+use super::directory::no_space;
+use super::{DataDirectory, DataFiles, LogFiles, ReceivedFiles, VerdictFile};
 use crate::io::{FileError, Waker};
 use crate::os::clock::Clock;
 use etchd_stdx::limits::files::{JOBS_MAX, THREADS};
@@ -43,12 +44,13 @@ impl FileThreads {
         for _ in 0..THREADS {
             let (asked, answer, waker) = (Arc::clone(&asked), answer.clone(), waker.clone());
             let (log, files, received) = (data.log().clone(), data.files().clone(), data.received().clone());
+            let verdict = data.verdict.clone();
             let work = move || {
                 // The thread that holds the lock waits for the next job, and the others wait for the lock.
                 let next = || asked.lock().unwrap_or_else(PoisonError::into_inner).recv();
                 while let Ok((token, job)) = next() {
                     let mut writes = Vec::new();
-                    let result = carry_out(job, &log, &files, &received, &mut writes);
+                    let result = carry_out(job, &log, &files, &received, &verdict, &mut writes);
                     if answer.send((token, result, writes)).is_err() {
                         return;
                     }
@@ -90,6 +92,7 @@ fn carry_out(
     log: &LogFiles,
     files: &DataFiles,
     received: &ReceivedFiles,
+    verdict: &VerdictFile,
     writes: &mut Vec<Duration>,
 ) -> Result<(), FileError> {
     match job {
@@ -117,5 +120,6 @@ fn carry_out(
         }
         FileJob::Remove { name } => files.remove(name),
         FileJob::Receive(job) => received.carry_out(job),
+        FileJob::WriteVerdict(text) => verdict.write(&text).map_err(no_space),
     }
 }

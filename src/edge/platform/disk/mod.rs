@@ -26,6 +26,7 @@ mod relocate;
 #[cfg(any(test, feature = "testing"))]
 mod scratch;
 mod segments;
+mod verdict;
 mod writes;
 
 pub use directory::{DataDirectory, DiskError, DiskOptions, Syncs};
@@ -48,4 +49,5 @@ pub use relocate::{Relocated, Relocation, bytes_below, outlives_member, outlives
 pub use scratch::Scratch;
 pub use segments::LogFiles;
 pub(crate) use segments::SegmentFile;
+pub use verdict::VerdictFile;
 pub(crate) use writes::{Left, LogWrites};

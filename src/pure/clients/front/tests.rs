@@ -96,6 +96,8 @@ fn view(store: &mut Store) -> View {
         others_wrote_at: None,
         marks: Default::default(),
         others_mark_locks: true,
+        verdict: None,
+        keeps_version: false,
     }
 }
 

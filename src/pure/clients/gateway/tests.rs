@@ -206,6 +206,7 @@ fn paths_and_methods_are_etcds() {
             "/etchdpb.Settings/Change",
             "/etchdpb.Usage/Top",
             "/etchdpb.Usage/Size",
+            "/etchdpb.Shadow/Report",
         ]
     );
 }

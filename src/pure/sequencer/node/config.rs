@@ -5,6 +5,7 @@ use std::time::Duration;
 use super::settings::Settings;
 use etchd_consensus::cluster::ETCD_CLUSTER_VERSION;
 use etchd_stdx::limits;
+use etchd_stdx::time::Monotonic;
 
 /// The configuration of a member.
 #[derive(Clone, Debug)]
@@ -112,4 +113,15 @@ pub struct CorruptionChecks {
     pub present: Option<Duration>,
     /// The leader compares what was compacted at this interval: gate `CompactHashCheck` and `--compact-hash-check-time`.
     pub compactions: Option<Duration>,
+}
+
+/// The times of a shadow (`--shadow`).
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct ShadowConfig {
+    /// How long the voters get to finish a compaction before they are asked for its hash. It is above zero.
+    pub delay: Duration,
+    /// The present data is compared if nothing else could be for this long.
+    pub present_interval: Duration,
+    /// The start of the member, and the Unix time then.
+    pub began: (Monotonic, Duration),
 }

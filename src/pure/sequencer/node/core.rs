@@ -41,6 +41,8 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 pub struct Core {
     pub(super) config: Config,
     pub(super) policy: ClusterPolicy,
+    /// True if the member was started as a shadow; see [`Core::is_shadow`].
+    pub(super) started_as_shadow: bool,
     pub(super) raft: Raft,
     pub(super) applier: Applier,
     pub(super) requests: Requests,
@@ -181,6 +183,11 @@ impl Core {
     /// The id of this member.
     pub fn own_id(&self) -> MemberId {
         MemberId(self.config.member_id)
+    }
+
+    /// True while this member is a shadow. One that has got a vote is an ordinary member, because the quorum counts on it.
+    pub(super) fn is_shadow(&self) -> bool {
+        self.started_as_shadow && !self.raft.conf_state().voters.contains(&self.own_id())
     }
 
     /// How long a request may take.

@@ -84,7 +84,8 @@ impl CorruptionChecker {
 
     /// True if this member may serve. If it has to compare its data before that, this begins the comparison.
     pub(super) fn may_serve(&mut self, core: &mut Core, hashes: &mut Hashes) -> bool {
-        if !core.policy.corruption_checks.at_start || !has_others(core) {
+        // A shadow has to serve most of all when its data differs, in order to report that.
+        if !core.policy.corruption_checks.at_start || !has_others(core) || core.is_shadow() {
             return true;
         }
         if !self.is_start_same && self.running.is_none() {

@@ -27,6 +27,8 @@ pub(super) struct Hashes {
     /// The requested hashes. The first one may have begun.
     asked: VecDeque<(Requester, Revision)>,
     walk: Option<Box<HashWalk>>,
+    /// True if a key is known to be live at the revision of the last hash that was found.
+    pub(super) had_keys: bool,
 }
 
 /// The requester of a hash.
@@ -36,6 +38,8 @@ pub(super) enum Requester {
     Member(PeerRequest),
     /// The comparison of the members' data.
     Comparison,
+    /// The comparison that a shadow makes.
+    Shadow,
 }
 
 /// A hash, or the reason why the revision can't be read.
@@ -45,8 +49,8 @@ impl Hashes {
     /// True if a compaction gets its hash. No member asks for those that are replayed. A hash reads all records, so with records in
     /// files it is made only if members are to compare such hashes.
     pub(super) fn is_wanted_for_compactions(core: &Core) -> bool {
-        core.is_ready()
-            && (core.counters.bytes_in_files == 0 || core.policy.corruption_checks.compactions.is_some())
+        let are_compared = core.policy.corruption_checks.compactions.is_some() || core.is_shadow();
+        core.is_ready() && (core.counters.bytes_in_files == 0 || are_compared)
     }
 
     /// Begins the hash of a compaction from the first revision to the second one. While another hash is being
@@ -72,6 +76,7 @@ impl Hashes {
     pub(super) fn step(&mut self, store: &mut Store, work: &mut Work) -> Option<(Requester, Found)> {
         if let Some(walk) = &mut self.taking {
             if let Step::Done(hash) = walk.step(store, work) {
+                self.had_keys = walk.has_keys();
                 self.taking = None;
                 let taken = Arc::make_mut(&mut self.taken);
                 taken.push(hash);
@@ -89,6 +94,7 @@ impl Hashes {
         let found = match begun {
             Ok(HashKv::Walk(mut walk)) => match walk.step(&view, work) {
                 Step::Done(hash) => {
+                    self.had_keys = walk.has_keys();
                     let (revision, compact_revision) = (walk.revision(), walk.compact_revision());
                     Ok(HistoryHash { revision, compact_revision, hash })
                 }
@@ -97,7 +103,10 @@ impl Hashes {
                     return None;
                 }
             },
-            Ok(HashKv::Known(hash)) => Ok(hash),
+            Ok(HashKv::Known(hash)) => {
+                self.had_keys = false;
+                Ok(hash)
+            }
             Err(why) => Err(why),
         };
         self.asked.pop_front();

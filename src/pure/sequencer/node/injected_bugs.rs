@@ -42,6 +42,11 @@ pub struct InjectedBugs {
     pub reads_for_own_only: bool,
     /// M21: the member has forgotten which members were removed.
     pub forgets_removed: bool,
+    /// M37: a shadow applies some puts with another value.
+    #[cfg(any(test, feature = "testing"))]
+    pub shadow_changes_values: bool,
+    /// M38: a shadow that is over its quota raises the alarm.
+    pub shadow_raises_alarm: bool,
 }
 
 impl InjectedBugs {
@@ -63,6 +68,9 @@ impl InjectedBugs {
         skips_nested: false,
         reads_for_own_only: false,
         forgets_removed: false,
+        #[cfg(any(test, feature = "testing"))]
+        shadow_changes_values: false,
+        shadow_raises_alarm: false,
     };
 }
 

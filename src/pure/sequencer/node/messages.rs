@@ -31,6 +31,8 @@ pub enum Asker {
     Version,
     /// The comparison of the members' data.
     Comparison,
+    /// The comparison that a shadow makes.
+    Shadow,
 }
 
 /// The recipient of an answer that only the leader can give.

@@ -41,6 +41,7 @@ mod reports;
 mod request_timeouts;
 mod requests;
 mod settings;
+mod shadow;
 mod stages;
 mod startup;
 mod storage;
@@ -56,7 +57,7 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 
 pub use apply_times::Applies;
-pub use config::{ClusterPolicy, Config, CorruptionChecks};
+pub use config::{ClusterPolicy, Config, CorruptionChecks, ShadowConfig};
 pub use core::Core;
 pub use counters::Counters;
 pub use effects::{Effect, Event};
@@ -65,7 +66,7 @@ pub use fatal_error::FatalError;
 pub use injected_bugs::InjectedBugs;
 pub use memory_use::{MemoryUse, START_BYTES_PER_KEY};
 pub use messages::{Ask, Asker, FromSequencer, Proposal, Refusal, Reply, Ticket, ToSequencer};
-pub use reports::{Compared, Disk, Report};
+pub use reports::{Compared, Disk, Finding, Report};
 pub use settings::{
     AccessLogSettings, AutoCompaction, LogLevel, Operator, Settings, SettingsChange, SettingsChanged,
 };
@@ -90,6 +91,7 @@ use raft_clock::RaftClock;
 use read_index::{ReadIndex, Reader};
 use reported_alarms::ReportedAlarms;
 use requests::{Requests, Waiter};
+use shadow::Shadow;
 use stages::Timeline;
 use startup::Startup;
 use storage::Storage;
@@ -108,6 +110,7 @@ use etchd_state::apply::alarms::kind;
 use etchd_state::apply::{Applier, Outcome};
 use etchd_state::checkpoint::Restored;
 use etchd_state::credentials::SimpleTokens;
+use etchd_state::shadow::Verdict;
 use etchd_stdx::fetch::Wait;
 use etchd_stdx::limits;
 use etchd_stdx::time::Monotonic;
@@ -130,6 +133,8 @@ pub struct Node {
     hand_over: HandOver,
     versions: Versions,
     corruption: CorruptionChecker,
+    /// It is there if the member was started as a shadow.
+    shadow: Option<Box<Shadow>>,
     hashes: Hashes,
     /// Cleaning and hashing get no slice while records are fetched for one of them.
     cleaning_wait: Wait,
@@ -158,6 +163,7 @@ impl Node {
             core: Core {
                 config,
                 policy: ClusterPolicy::default(),
+                started_as_shadow: false,
                 raft,
                 applier,
                 requests: Requests::new(ids),
@@ -192,6 +198,7 @@ impl Node {
             hand_over: HandOver::default(),
             versions: Versions::default(),
             corruption: CorruptionChecker::default(),
+            shadow: None,
             hashes: Hashes::default(),
             cleaning_wait: Wait::default(),
             auto_compactor: AutoCompactor::off(),
@@ -212,6 +219,12 @@ impl Node {
         if policy.leaves_others {
             self.membership.leave_others(&self.core);
         }
+    }
+
+    /// Makes the member a shadow, which goes on with the verdict of earlier processes. This has to be called before the first turn.
+    pub fn set_shadow(&mut self, config: ShadowConfig, verdict: Verdict) {
+        self.core.started_as_shadow = true;
+        self.shadow = Some(Box::new(Shadow::new(config, verdict)));
     }
 
     /// Takes the simple tokens of a member that is about to restart from a leader's snapshot.
@@ -325,6 +338,13 @@ impl Node {
                 }
                 self.ask_leader(Recipient::Member(request), question.clone());
             }
+            // A leader raises the alarm CORRUPT for a hash that differs, and skips a member that gives none.
+            Question::HashKv { .. } if core.is_shadow() => {
+                return Some(Answer::Failed {
+                    status: 400,
+                    text: "etchd: a shadow shows no hash".to_owned(),
+                });
+            }
             Question::HashKv { revision } => self.hashes.ask(Requester::Member(request), *revision),
             Question::Clock | Question::Members | Question::Versions | Question::IsDowngradeEnabled => {
                 return Some(leader_queries::answer_at_once(core, question));
@@ -349,6 +369,10 @@ impl Node {
             Event::Answered { asker: Asker::Comparison, member, answer } => {
                 self.corruption.handle_hash(core, &mut self.read_index, member, answer.ok().as_ref());
                 self.publish_if(Startup::DataCompared);
+            }
+            Event::Answered { asker: Asker::Shadow, member, answer } => {
+                let shadow = self.shadow.as_mut().expect("it has asked");
+                shadow.handle_hash(core, member, answer.ok().as_ref());
             }
             Event::Connected(connected) => self.membership.set_connected(connected),
             Event::OthersMarkLocks(all) => {
@@ -399,7 +423,10 @@ impl Node {
     /// Handles the result of a file job. Errors other than a full disk end the process.
     pub fn handle_file_done(&mut self, token: JobToken, result: Result<(), NoSpace>, now: Monotonic) {
         self.core.now = now;
-        self.storage.file_done(&mut self.core, token, result);
+        match self.shadow.as_mut().filter(|_| token == JobToken::Verdict) {
+            Some(shadow) => shadow.written(&mut self.core, result),
+            None => self.storage.file_done(&mut self.core, token, result),
+        }
     }
 
     /// Calls `measure` if the memory of the process has to be measured. Without such calls the memory counts as endless.
@@ -482,6 +509,7 @@ impl Node {
             hand_over: _,
             versions,
             corruption,
+            shadow,
             hashes: _,
             cleaning_wait: _,
             auto_compactor,
@@ -503,6 +531,7 @@ impl Node {
             membership.next_timeout(),
             versions.next_timeout(),
             corruption.next_timeout(),
+            shadow.as_ref().and_then(|shadow| shadow.next_timeout(core)),
             auto_compactor.next_timeout(),
             tokens.next_timeout(),
         ];
@@ -550,6 +579,8 @@ impl Node {
             others_wrote_at: core.others_wrote_at,
             marks: core.applier.marks().clone(),
             others_mark_locks: core.others_mark_locks,
+            verdict: self.shadow.as_ref().map(|shadow| Arc::clone(shadow.verdict())),
+            keeps_version: core.policy.keeps_version,
         }
     }
 
@@ -614,7 +645,17 @@ impl Node {
                 self.corruption.compare(core, found.expect("the present is there"));
                 self.publish_if(Startup::DataCompared);
             }
-            None => core.is_view_outdated |= self.hashes.taken().last().copied() != newest,
+            Some((Requester::Shadow, found)) => {
+                let shadow = self.shadow.as_mut().expect("it has asked");
+                shadow.present_hashed(core, found.expect("the present is there"), self.hashes.had_keys);
+            }
+            None => {
+                let new = self.hashes.taken().last().copied().filter(|last| Some(*last) != newest);
+                core.is_view_outdated |= new.is_some();
+                if let Some((shadow, hash)) = self.shadow.as_mut().zip(new) {
+                    shadow.compaction_hashed(core, hash, self.hashes.had_keys);
+                }
+            }
         }
         self.flush();
         is_urgent
@@ -622,7 +663,8 @@ impl Node {
 
     /// True if no request is waiting, and no other member needs this one for the hand-over of the leadership.
     pub fn is_idle(&self, now: Monotonic) -> bool {
-        let has_work = !self.core.requests.is_empty() || self.apply.is_running();
+        let is_writing = self.shadow.as_ref().is_some_and(|shadow| shadow.is_writing());
+        let has_work = !self.core.requests.is_empty() || self.apply.is_running() || is_writing;
         !has_work && !self.hand_over.is_under_way(&self.core, now)
     }
 
@@ -688,6 +730,9 @@ impl Node {
         self.membership.ask_for_vote(core, &mut self.read_index, self.storage.is_unfit_to_vote(core));
         self.versions.turn(core);
         self.corruption.turn(core, &mut self.hashes);
+        if let Some(shadow) = &mut self.shadow {
+            shadow.turn(core, &mut self.hashes);
+        }
         let late = self.read_index.turn(core, self.storage.log.writing_since());
         self.give_up_reads(late, Core::refuse);
     }
@@ -704,6 +749,11 @@ impl Node {
                     return false;
                 }
                 RaftEffect::Persist(persist) => self.storage.log.append(core, persist),
+                // All proposals of a member that does not lead pass here, whoever has made them.
+                RaftEffect::Send { message, .. }
+                    if core.is_shadow()
+                        && !shadow::may_send(&message)
+                        && !core.bugs().shadow_raises_alarm => {}
                 RaftEffect::Send { message, after } => self.outbox.send(core, message, after),
                 RaftEffect::SendSnapshot { message, .. } => {
                     core.effects.push_back(Effect::SendSnapshot(message));
@@ -712,6 +762,8 @@ impl Node {
                     if let Some(last) = entries.last().filter(|_| core.config.settings.access_log.is_on()) {
                         self.timeline.committed(last.index, core.now);
                     }
+                    #[cfg(any(test, feature = "testing"))]
+                    let entries = core.change_values_by_bug(entries);
                     core.committed.extend(entries);
                 }
                 RaftEffect::ReadReady { context, index } => self.read_index.round_confirmed(context, index),

@@ -86,6 +86,15 @@ pub enum Report {
         /// The hash of the other member.
         theirs: HistoryHash,
     },
+    /// A shadow has compared its data.
+    ShadowCompared {
+        /// The hash of the shadow.
+        own: HistoryHash,
+        /// The result.
+        finding: Finding,
+    },
+    /// A member that was started as a shadow has a vote, and is an ordinary member.
+    ShadowHasVote,
     /// An alarm was raised.
     AlarmRaised(AlarmMember),
     /// An alarm that was raised before this process began is still active.
@@ -173,4 +182,30 @@ pub enum Compared {
     Present,
     /// The compactions since the last one that was the same everywhere. Their hashes are known, so that this costs little.
     Compactions,
+}
+
+/// The result of a shadow's comparison.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Finding {
+    /// All voters that could answer have the shadow's hash.
+    Equal {
+        /// Their number, which is at least 1.
+        members: usize,
+    },
+    /// None of the voters that could answer has the shadow's hash.
+    Different {
+        /// One of them.
+        member: MemberId,
+        /// Its hash.
+        hash: u32,
+    },
+    /// Some voters have the shadow's hash, and some have another one.
+    Disputed {
+        /// One of the latter.
+        member: MemberId,
+        /// Its hash.
+        hash: u32,
+    },
+    /// No voter has given a hash that proves anything.
+    Unknown,
 }

@@ -3,7 +3,9 @@
 use super::core::Core;
 use super::injected_bugs::InjectedBugs;
 use super::startup::Startup;
-use etchd_consensus::raft::{Message, Raft};
+use etchd_consensus::raft::{Entry, EntryKind, Message, Raft};
+use etchd_state::api::log_payload;
+use etchd_state::api::requests::Operation;
 
 /// A member that is controlled by a test.
 pub struct Testing<'a> {
@@ -89,6 +91,19 @@ impl<'a> Testing<'a> {
 }
 
 impl Core {
+    /// Applies the injected bug M37 to committed entries.
+    pub(super) fn change_values_by_bug(&self, mut entries: Vec<Entry>) -> Vec<Entry> {
+        let is_hit = |entry: &&mut Entry| entry.kind == EntryKind::Normal && entry.index.0.is_multiple_of(16);
+        for entry in entries.iter_mut().filter(|_| self.bugs.shadow_changes_values).filter(is_hit) {
+            let Ok(mut request) = log_payload::decode(&entry.payload) else { continue };
+            if let Operation::Put(put) = &mut request.operation {
+                put.value = put.value.iter().map(|byte| byte ^ 1).collect();
+                entry.payload = log_payload::encode(&request).into();
+            }
+        }
+        entries
+    }
+
     /// Applies the injected bug M25.
     pub(super) fn forget_revision_by_bug(&mut self) {
         if self.bugs.revision_of_newest_key && self.startup == Startup::Replaying {

@@ -25,6 +25,7 @@ mod files;
 mod majority;
 mod policies;
 mod room;
+mod shadow;
 mod told;
 
 const PEER_REQUEST: PeerRequest = PeerRequest { connection: peers::ConnectionId(1), number: 0 };
@@ -47,6 +48,8 @@ struct Desk {
     reports: Vec<Report>,
     /// The answers to other members.
     answers: Vec<Answer>,
+    /// The members that a shadow has asked for a hash, with the revision.
+    asked: Vec<(u64, Revision)>,
     /// Messages to other members, which are recorded once another member has led.
     sent: Vec<MessageKind>,
     /// The context of the last heartbeat that was sent.
@@ -61,6 +64,7 @@ enum Job {
     Written(FileName),
     Removed(FileName),
     Checked(FileName),
+    Verdict(Verdict),
 }
 
 enum Seen {
@@ -126,6 +130,7 @@ fn desk_among(members: &[u64], config: wal::Config, configure: impl FnOnce(&mut 
         seen: Vec::new(),
         reports: Vec::new(),
         answers: Vec::new(),
+        asked: Vec::new(),
         sent: Vec::new(),
         heartbeat_context: Bytes::new(),
         ids: ids.share(1, 2),
@@ -158,6 +163,9 @@ impl Desk {
                     }
                 }
                 Effect::SendSnapshot(_) | Effect::Restore(_) => unreachable!("nobody lacks so much"),
+                Effect::Ask { member, asker: Asker::Shadow, question: Question::HashKv { revision } } => {
+                    self.asked.push((member.0, revision));
+                }
                 // The other members do not answer.
                 Effect::Ask { .. } | Effect::WithdrawQuestions => {}
                 Effect::Answer(_, answer) => self.answers.push(answer),
@@ -189,6 +197,7 @@ impl Desk {
                     FileJob::Write { name, .. } => Some(Job::Written(name)),
                     FileJob::Remove { name } => Some(Job::Removed(name)),
                     FileJob::Check { name } => Some(Job::Checked(name)),
+                    FileJob::WriteVerdict(text) => Verdict::parse(&text).map(Job::Verdict),
                     FileJob::Map { image, .. } => {
                         self.cache.map(&image);
                         None

@@ -12,6 +12,7 @@ use etchd_state::apply::{Alarms, Applier, Marks};
 use etchd_state::auth::Auth;
 use etchd_state::credentials::TokenTable;
 use etchd_state::lease::LeaseTable;
+use etchd_state::shadow::Verdict;
 use etchd_stdx::time::Monotonic;
 use etchd_stdx::types::{LogIndex, Term};
 use etchd_store::mvcc::{HistoryHash, KvView};
@@ -71,6 +72,10 @@ pub struct View {
     pub marks: Marks,
     /// True if all other voters are known to mark the key of a lock for a repeated call.
     pub others_mark_locks: bool,
+    /// What the member has found, if it was started as a shadow.
+    pub verdict: Option<Arc<Verdict>>,
+    /// True with `--keep-cluster-version`.
+    pub keeps_version: bool,
 }
 
 impl View {
@@ -103,6 +108,8 @@ impl View {
             others_wrote_at: None,
             marks: Marks::default(),
             others_mark_locks: false,
+            verdict: None,
+            keeps_version: false,
         }
     }
 

@@ -231,6 +231,7 @@ rpcs! {
     ChangeSettings: "etchdpb.Settings", "Change", Unary, Operator, Normal, Unlimited, Voters, untimed, [];
     UsageTop: "etchdpb.Usage", "Top", Unary, Operator, Normal, Unlimited, All, untimed, [];
     UsageSize: "etchdpb.Usage", "Size", Unary, Operator, Normal, Unlimited, All, untimed, [];
+    ShadowReport: "etchdpb.Shadow", "Report", Unary, User, Normal, Plain, All, untimed, [];
 }
 
 impl Rpc {

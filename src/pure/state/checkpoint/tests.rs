@@ -48,6 +48,7 @@ impl Disk {
             | FileJob::FreeReserve
             | FileJob::Check { .. }
             | FileJob::Map { .. }
+            | FileJob::WriteVerdict(_)
             | FileJob::Receive(_) => panic!("not a checkpoint's"),
         }
     }

@@ -11,4 +11,4 @@ mod pauses;
 mod table;
 
 pub use deadlines::{CHECKPOINT_INTERVAL, Deadlines, Renewal};
-pub use table::{Attached, Lease, LeaseTable};
+pub use table::{Attached, Lease, LeaseTable, digest_of};

@@ -6,6 +6,7 @@ use bytes::Bytes;
 
 use etchd_stdx::cow::{Map, Weigh};
 use etchd_stdx::limits::memory::LARGE_LEASE_BYTES_MIN;
+use etchd_stdx::prng::Prng;
 use etchd_stdx::types::LeaseId;
 use etchd_store::mvcc::tombstone_bytes;
 
@@ -43,9 +44,20 @@ impl Weigh for Attached {}
 pub struct LeaseTable {
     leases: Map<LeaseId, Arc<Lease>>,
     reserved_bytes: u64,
+    digest: u64,
+}
+
+/// A digest of the ids of leases, for which their order does not matter.
+pub fn digest_of(ids: impl IntoIterator<Item = LeaseId>) -> u64 {
+    ids.into_iter().map(|id| Prng::new(id.cast_unsigned()).next_u64()).fold(0, u64::wrapping_add)
 }
 
 impl LeaseTable {
+    /// [`digest_of`] all ids, without a walk over them.
+    pub fn digest(&self) -> u64 {
+        self.digest
+    }
+
     /// The bytes of memory that have to stay free for the ends of large leases, because nobody can refuse or divide those.
     pub fn reserved_bytes(&self) -> u64 {
         self.reserved_bytes
@@ -83,12 +95,14 @@ impl LeaseTable {
         let lease = Lease { id, ttl, remaining_ttl: 0, keys: Map::default(), tombstones_bytes: 0 };
         let earlier = self.leases.insert(id, Arc::new(lease));
         assert!(earlier.is_none(), "lease {id} was granted twice");
+        self.digest = self.digest.wrapping_add(digest_of([id]));
     }
 
     /// Removes a lease, whether keys are attached to it or not.
     pub fn revoke(&mut self, id: LeaseId) {
         let lease = self.leases.remove(&id).expect("only a lease that is there is revoked");
         self.reserved_bytes -= lease.reserved_bytes();
+        self.digest = self.digest.wrapping_sub(digest_of([id]));
     }
 
     /// Sets the recorded remaining TTL in seconds. An unknown id is ignored, as in etcd.
@@ -164,5 +178,6 @@ mod tests {
         assert_eq!(table.iter().map(|l| l.id).collect::<Vec<_>>(), [-3, 7]);
         table.revoke(7);
         assert!(table.get(7).is_none() && before.get(7).is_some());
+        assert_eq!((table.digest(), before.digest()), (digest_of([-3]), digest_of([7])));
     }
 }

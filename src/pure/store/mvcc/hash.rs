@@ -92,6 +92,11 @@ impl HashWalk {
         self.compact_revision
     }
 
+    /// True if a key is live at the revision. This is known when the walk is complete.
+    pub fn has_keys(&self) -> bool {
+        matches!(self.stage, Stage::Hash { keep_is_empty: false, .. })
+    }
+
     /// Hashes for a slice. Returns the hash when the walk is complete.
     pub fn step(&mut self, view: &KvView, work: &mut Work) -> Step<u32> {
         assert!(self.revision <= view.revision(), "a walk goes on with newer views only");
@@ -126,13 +131,19 @@ pub struct CompactionHashWalk {
     cursor: LogCursor,
     /// Number of records from the cursor on whose keys were already looked up together.
     ahead: usize,
+    has_keys: bool,
 }
 
 impl CompactionHashWalk {
     /// Hashes for a compaction to `revision`, where `previous` is the compact revision before it.
     pub fn new(previous: Revision, revision: Revision) -> CompactionHashWalk {
         let hash = HistoryHash { revision, compact_revision: previous, hash: crc32c::crc32c(b"key") };
-        CompactionHashWalk { hash, cursor: LogCursor::default(), ahead: 0 }
+        CompactionHashWalk { hash, cursor: LogCursor::default(), ahead: 0, has_keys: false }
+    }
+
+    /// True if a key is live at the revision. This is known when the walk is complete.
+    pub fn has_keys(&self) -> bool {
+        self.has_keys
     }
 
     /// Hashes for a slice. Returns the hash when the walk is complete.
@@ -158,7 +169,10 @@ impl CompactionHashWalk {
                 // A rewrite that is half done has given the version the address of a copy.
                 version.is_some_and(|it| it.addr == addr || is_that(&it, &record, |at| store.record(at)))
             };
-            if record.main() > compact_revision || is_newest() {
+            let is_old = record.main() <= compact_revision;
+            let is_kept = (is_old || !self.has_keys) && is_newest();
+            self.has_keys |= is_kept;
+            if !is_old || is_kept {
                 self.hash.hash = append(self.hash.hash, &record);
             }
         }

@@ -10,6 +10,7 @@
 mod memory;
 mod peers;
 mod process;
+mod shadow;
 mod shards;
 mod usage;
 
@@ -139,6 +140,7 @@ pub fn render(now: &Sources, process: Option<&Process>) -> String {
     peers::add(&mut families, now);
     storage(&mut families, now);
     memory::add(&mut families, now);
+    shadow::add(&mut families, now);
     debugging(&mut families, now);
     calls(&mut families, now);
     health(&mut families, &now.shards.health);

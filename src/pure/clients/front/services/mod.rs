@@ -15,6 +15,7 @@ pub mod kv;
 pub mod lease;
 pub mod maintenance;
 pub mod settings;
+mod shadow;
 mod usage;
 pub mod watch;
 
@@ -117,6 +118,7 @@ pub fn handler(rpc: Rpc) -> Handler {
         Rpc::ChangeSettings => Call(settings::change),
         Rpc::UsageTop => Call(usage::top),
         Rpc::UsageSize => Call(usage::size),
+        Rpc::ShadowReport => Call(shadow::report),
     }
 }
 

@@ -42,6 +42,8 @@ fn view(store: &mut Store, leases: &LeaseTable) -> View {
         others_wrote_at: None,
         marks: Default::default(),
         others_mark_locks: true,
+        verdict: None,
+        keeps_version: false,
     }
 }
 

@@ -408,7 +408,7 @@ impl Storage {
                     .for_each(|file| self.write_again(core, FileName::Records(file)));
                 Ok(())
             }
-            JobToken::Received => unreachable!("the links to other members have asked for it"),
+            JobToken::Received | JobToken::Verdict => unreachable!("another part has asked for it"),
         };
         if has_room == Err(NoSpace) {
             self.reserve.spend(core);

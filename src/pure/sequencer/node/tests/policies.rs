@@ -70,7 +70,7 @@ impl Desk {
         self.settle();
     }
 
-    fn clean(&mut self) {
+    pub(super) fn clean(&mut self) {
         while self.node.wants_cleaning(None) {
             self.node.clean(None);
         }

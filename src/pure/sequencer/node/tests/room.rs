@@ -61,19 +61,19 @@ impl Desk {
     }
 
     /// Returns true if an entry of the leader was applied.
-    fn is_sent(&mut self, kind: EntryKind, payload: Bytes) -> bool {
+    pub(super) fn is_sent(&mut self, kind: EntryKind, payload: Bytes) -> bool {
         let commit = self.gets_entries(1, kind, payload);
         self.settle();
         self.view().applied == commit
     }
 
-    fn follows(&mut self, operation: Operation) -> bool {
+    pub(super) fn follows(&mut self, operation: Operation) -> bool {
         let payload = self.proposal(operation).payload;
         self.is_sent(EntryKind::Normal, payload)
     }
 }
 
-fn follower(quota_bytes: Option<u64>) -> Desk {
+pub(super) fn follower(quota_bytes: Option<u64>) -> Desk {
     let mut desk = desk_among(&[MEMBER, 8, 9], wal::Config::standard(), |config| {
         config.settings.quota_bytes = quota_bytes
     });

@@ -8,8 +8,9 @@ use super::super::rpcs::{Kind, Rpc};
 use super::{API_FILES, Schema};
 use etchd_protocol::wire::protobuf::{self as pb, Reader, Value};
 
-const OTHERS: [&str; 5] = [
+const OTHERS: [&str; 6] = [
     include_str!("../../../../../schema/etchd/usage.proto"),
+    include_str!("../../../../../schema/etchd/shadow.proto"),
     include_str!("../../../../../schema/etchd/settings.proto"),
     include_str!("../../../../../schema/etcd/membership.proto"),
     include_str!("../../../../../schema/etcd/raft_internal.proto"),

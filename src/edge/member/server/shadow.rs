@@ -1,0 +1,66 @@
+//! The start of a shadow: its verdict is read from its file, and follows a snapshot from the leader.
+
+use std::io;
+
+use crate::config::Config;
+use crate::import;
+use crate::start::StartError;
+use etchd_platform::disk::VerdictFile;
+use etchd_platform::os::clock::Clock;
+use etchd_sequencer::node::{Node, ShadowConfig};
+use etchd_state::shadow::Verdict;
+
+/// Makes the node a shadow if the flag says so.
+///
+/// # Errors
+/// The verdict can't be read.
+pub(super) fn start(config: &Config, node: &mut Node) -> Result<(), StartError> {
+    let Some((delay, present_interval)) = config.sequencer.shadow else { return Ok(()) };
+    let verdict = read(&VerdictFile::new(&config.storage.data_dir))?;
+    tracing::info!("this member is a shadow: it compares its data with the others', and changes nothing");
+    if verdict.different > 0 {
+        tracing::error!(
+            revision = verdict.different_revision,
+            what_to_do = "do not migrate; etchd migrate tells more",
+            "the shadow has found a difference before this start"
+        );
+    }
+    node.set_shadow(
+        ShadowConfig { delay, present_interval, began: (Clock.now(), Clock.unix_time()) },
+        verdict,
+    );
+    Ok(())
+}
+
+/// Ends the agreement so far if the leader's snapshot is about to replace the data. This comes first, so that no kill leaves
+/// the new data with the verdict about the old.
+///
+/// # Errors
+/// The verdict can't be read or written.
+pub(super) fn note_snapshot(config: &Config) -> Result<(), StartError> {
+    if config.sequencer.shadow.is_none() || !import::has_received(config) {
+        return Ok(());
+    }
+    let file = VerdictFile::new(&config.storage.data_dir);
+    let before = read(&file)?;
+    if before.equal == 0 {
+        return Ok(());
+    }
+    tracing::warn!("a snapshot from the leader replaces the data of the shadow, so its count begins again");
+    file.write(&before.after_snapshot(Clock.unix_time().as_secs()).text()).map_err(failed("write", &file))
+}
+
+fn read(file: &VerdictFile) -> Result<Verdict, StartError> {
+    let Some(text) = file.read().map_err(failed("read", file))? else { return Ok(Verdict::default()) };
+    Verdict::parse(&text).ok_or_else(|| StartError::Other {
+        what: format!("the verdict of the shadow in {:?} is damaged, or of a later release", file.path()),
+        advice:
+            "remove that file to begin the comparisons anew; earlier logs say whether there was a difference"
+                .to_owned(),
+    })
+}
+
+fn failed(doing: &'static str, file: &VerdictFile) -> impl FnOnce(io::Error) -> StartError {
+    let path = file.path().to_owned();
+    move |error| StartError::Data { doing, path, error }
+}

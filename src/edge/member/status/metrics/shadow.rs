@@ -1,0 +1,26 @@
+//! The metrics of a shadow. Other members do not have them.
+
+use prometheus::proto::MetricType;
+
+use super::{Families, Sources, counter, number};
+
+pub(super) fn add(families: &mut Families, now: &Sources) {
+    let Some(verdict) = &now.view.verdict else { return };
+    let results = [("equal", verdict.equal), ("different", verdict.different), ("unknown", verdict.unknown)];
+    families.add(
+        "etchd_shadow_comparisons_total",
+        "Comparisons of the shadow's data with that of the voters, also those before a restart.",
+        MetricType::COUNTER,
+        results.into_iter().map(|(result, count)| counter(&[("result", result)], count)),
+    );
+    families.gauge(
+        "etchd_shadow_equal_revision",
+        "The highest revision at which the data was found equal.",
+        number(verdict.equal_revision),
+    );
+    families.gauge(
+        "etchd_shadow_last_equal_timestamp_seconds",
+        "Unix time at which the data was last found equal.",
+        number(verdict.last_equal_time),
+    );
+}

@@ -1,0 +1,28 @@
+//! The service Shadow, which only etchd has: what `etchd migrate` has to know about this member.
+
+use prost::Message;
+
+use crate::front::admission::Wanted;
+use crate::front::request::{HandlerResult, Request};
+use etchd_state::api::codec::decode_request;
+use etchd_state::api::requests::EmptyRequest;
+use etchd_state::api::responses::Body;
+use etchd_state::shadow::ShadowReport;
+
+pub fn report(request: &mut Request<'_>) -> HandlerResult {
+    let EmptyRequest = decode_request(request.message)?;
+    let mut admitted = request.admit(Wanted::Nothing)?;
+    let view = admitted.view;
+    let report = ShadowReport {
+        verdict: view.verdict.as_deref().copied(),
+        keys: view.kv.live_keys(),
+        auth_revision: view.auth.revision(),
+        leases_digest: view.leases.digest(),
+        cluster_version: view.cluster_version.as_deref().unwrap_or_default().to_owned(),
+        keeps_cluster_version: view.keeps_version,
+    };
+    let mut body = Body::new(0);
+    body.out().extend(report.encode_to_vec());
+    admitted.answer_body(body);
+    Ok(admitted.leave())
+}

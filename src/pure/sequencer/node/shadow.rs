@@ -1,0 +1,330 @@
+//! A shadow: a learner that compares its data with that of the voters, and can't disturb them.
+//!
+//! Always true: a comparison that could not be made never counts as equal, and a difference stays in the verdict.
+//! Not here: how hashes are computed (`hashes`), and the comparisons that raise alarms (`corruption`).
+//!
+//! etcd stores the hashes of its last compactions, so comparing those costs it nothing. For the present data it has to read
+//! its whole database. That is therefore compared seldom, and with one follower.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use super::config::ShadowConfig;
+use super::core::Core;
+use super::effects::Effect;
+use super::hashes::{Hashes, Requester};
+use super::messages::Asker;
+use super::reports::{Finding, Report};
+use etchd_consensus::peers::{Question, Reply};
+use etchd_consensus::raft::{EntryKind, MemberId, Message, MessageKind};
+use etchd_state::api::log_payload;
+use etchd_state::api::requests::Operation;
+use etchd_state::shadow::Verdict;
+use etchd_stdx::time::Monotonic;
+use etchd_stdx::types::Revision;
+use etchd_store::files::{FileJob, JobToken, NoSpace};
+use etchd_store::mvcc::HistoryHash;
+
+/// The most hashes of compactions that wait. etcd keeps ten, so with so many the oldest one is compared at once.
+const WAITING_MAX: usize = 5;
+
+/// The comparisons of a shadow, and their verdict.
+pub(super) struct Shadow {
+    config: ShadowConfig,
+    verdict: Arc<Verdict>,
+    /// The hashes of compactions that the voters may not have finished yet, the oldest first.
+    compactions: Vec<Own>,
+    present: Present,
+    /// The shortest time between two comparisons of the present data. It grows while they fail.
+    pause: Duration,
+    running: Option<Running>,
+    /// The last equal comparison of this process.
+    equal_at: Option<Monotonic>,
+    /// When the verdict has to be written, if its file is outdated.
+    write_at: Option<Monotonic>,
+    is_writing: bool,
+    has_reported_vote: bool,
+}
+
+/// A hash of this member.
+#[derive(Clone, Copy)]
+struct Own {
+    hash: HistoryHash,
+    /// If no key is live at the revision, etcd has two different hashes of it, and may answer with either.
+    has_keys: bool,
+    /// When the voters are asked.
+    due: Monotonic,
+}
+
+/// The steps of comparing the present data.
+#[derive(Clone, Copy)]
+enum Present {
+    /// The last comparison has ended at the first time, and the next one begins at the second.
+    Paused(Monotonic, Monotonic),
+    Hashing,
+    Hashed(Own),
+    Asked,
+}
+
+/// A comparison whose questions are under way.
+struct Running {
+    own: Own,
+    is_of_present: bool,
+    /// The voters that are asked only if the first one has another hash.
+    spared: Vec<MemberId>,
+    awaited: usize,
+    /// The hashes that can be compared with the own one.
+    answers: Vec<(MemberId, u32)>,
+}
+
+/// False for a message that a shadow must not send, which is any proposal but that of its name and addresses.
+pub(super) fn may_send(message: &Message) -> bool {
+    let is_publication = |payload| {
+        log_payload::decode(payload)
+            .is_ok_and(|it| matches!(it.operation, Operation::ClusterMemberAttrSet(_)))
+    };
+    message.kind != MessageKind::Propose
+        || message
+            .entries
+            .iter()
+            .all(|entry| entry.kind == EntryKind::Normal && is_publication(&entry.payload))
+}
+
+impl Shadow {
+    /// Continues with the verdict of earlier processes. The first comparison waits, so that a shadow which is started again and
+    /// again does not keep a follower reading.
+    pub(super) fn new(config: ShadowConfig, verdict: Verdict) -> Shadow {
+        let began = config.began.0;
+        Shadow {
+            config,
+            verdict: Arc::new(verdict),
+            compactions: Vec::new(),
+            present: Present::Paused(began, began + config.delay),
+            pause: config.delay,
+            running: None,
+            equal_at: None,
+            write_at: None,
+            is_writing: false,
+            has_reported_vote: false,
+        }
+    }
+
+    pub(super) fn verdict(&self) -> &Arc<Verdict> {
+        &self.verdict
+    }
+
+    /// True while the verdict is on its way to the disk.
+    pub(super) fn is_writing(&self) -> bool {
+        self.is_writing
+    }
+
+    pub(super) fn next_timeout(&self, core: &Core) -> Option<Monotonic> {
+        let present = match self.present {
+            Present::Paused(_, at) | Present::Hashed(Own { due: at, .. }) => Some(at),
+            Present::Hashing | Present::Asked => None,
+        };
+        let comparison = [present, self.compactions.first().map(|own| own.due)].into_iter().flatten().min();
+        let comparison = comparison.filter(|_| self.running.is_none() && core.is_shadow());
+        [comparison, self.write_at.filter(|_| !self.is_writing)].into_iter().flatten().min()
+    }
+
+    /// Begins what is due.
+    pub(super) fn turn(&mut self, core: &mut Core, hashes: &mut Hashes) {
+        self.write(core);
+        if !core.is_shadow() {
+            if !std::mem::replace(&mut self.has_reported_vote, true) {
+                core.report(Report::ShadowHasVote);
+            }
+            return;
+        }
+        if self.running.is_some() {
+            return;
+        }
+        match self.present {
+            Present::Paused(_, at) if at <= core.now && core.is_ready() => {
+                self.present = Present::Hashing;
+                hashes.ask(Requester::Shadow, 0);
+            }
+            Present::Paused(ended, at) if at <= core.now => {
+                self.present = Present::Paused(ended, core.now + self.config.delay);
+            }
+            Present::Hashed(own) if own.due <= core.now => {
+                self.present = Present::Asked;
+                return self.compare(core, own, true);
+            }
+            _ => {}
+        }
+        if self.compactions.first().is_some_and(|own| own.due <= core.now) {
+            let own = self.compactions.remove(0);
+            self.compare(core, own, false);
+        }
+    }
+
+    /// Takes the hash of the present data. A follower learns what is committed with the next heartbeat at the latest.
+    pub(super) fn present_hashed(&mut self, core: &Core, hash: HistoryHash, has_keys: bool) {
+        self.present = Present::Hashed(Own { hash, has_keys, due: core.now + 2 * core.config.heartbeat });
+    }
+
+    /// Takes the hash of a compaction.
+    pub(super) fn compaction_hashed(&mut self, core: &Core, hash: HistoryHash, has_keys: bool) {
+        if self.compactions.len() == WAITING_MAX {
+            self.compactions.remove(0);
+        }
+        self.compactions.push(Own { hash, has_keys, due: core.now + self.config.delay });
+        if self.compactions.len() == WAITING_MAX {
+            self.compactions[0].due = core.now;
+        }
+    }
+
+    fn compare(&mut self, core: &mut Core, own: Own, is_of_present: bool) {
+        let mut voters: Vec<MemberId> = voters(core).collect();
+        let mut spared = Vec::new();
+        if is_of_present && voters.len() > 1 {
+            // The followers take turns, so that one which is away does not fail every comparison.
+            let followers: Vec<_> = voters.iter().copied().filter(|id| Some(*id) != core.leader()).collect();
+            let made = self.verdict.equal.wrapping_add(self.verdict.unknown);
+            let chosen = followers[(made % followers.len() as u64) as usize];
+            (voters, spared) = voters.into_iter().partition(|id| *id == chosen);
+        }
+        self.running = Some(Running { own, is_of_present, spared, awaited: 0, answers: Vec::new() });
+        self.ask(core, voters);
+    }
+
+    fn ask(&mut self, core: &mut Core, voters: Vec<MemberId>) {
+        let running = self.running.as_mut().expect("a comparison asks");
+        running.awaited = voters.len();
+        let question = Question::HashKv { revision: asked_revision(running.own.hash) };
+        let asks = voters.into_iter().map(|member| Effect::Ask {
+            member,
+            asker: Asker::Shadow,
+            question: question.clone(),
+        });
+        core.effects.extend(asks);
+        if running.awaited == 0 {
+            self.end(core);
+        }
+    }
+
+    /// Handles the answer of a voter, or the failure to ask it.
+    pub(super) fn handle_hash(&mut self, core: &mut Core, member: MemberId, answer: Option<&Reply>) {
+        let running = self.running.as_mut().expect("a comparison has asked");
+        let own = running.own.hash;
+        let theirs = answer.and_then(|answer| answer.hash_kv(own.revision)).filter(|(present, theirs)| {
+            theirs.compact_revision == own.compact_revision
+                && (asked_revision(own) > 0 || *present == own.revision)
+        });
+        running.answers.extend(theirs.map(|(_, theirs)| (member, theirs.hash)));
+        running.awaited -= 1;
+        if running.awaited > 0 {
+            return;
+        }
+        // It may be that one follower whose data is wrong.
+        if !running.spared.is_empty()
+            && matches!(judge(running.own, &running.answers), Finding::Different { .. })
+        {
+            let others = std::mem::take(&mut running.spared);
+            return self.ask(core, others);
+        }
+        self.end(core);
+    }
+
+    fn end(&mut self, core: &mut Core) {
+        let Running { own, is_of_present, answers, .. } =
+            self.running.take().expect("it has not ended before");
+        let finding = judge(own, &answers);
+        self.record(core, own.hash, finding);
+        self.plan_present(core.now, is_of_present, finding != Finding::Unknown);
+        core.report(Report::ShadowCompared { own: own.hash, finding });
+        core.is_view_outdated = true;
+        self.write_at = Some(core.now);
+        self.write(core);
+    }
+
+    fn record(&mut self, core: &Core, own: HistoryHash, finding: Finding) {
+        let (verdict, revision) = (Arc::make_mut(&mut self.verdict), own.revision.unsigned_abs());
+        let (began, began_unix) = self.config.began;
+        let time = (began_unix + core.now.since(began)).as_secs();
+        match finding {
+            Finding::Equal { members } => {
+                let covered_from = verdict.equal_revision.max(own.compact_revision.max(0).unsigned_abs());
+                let span = self.equal_at.replace(core.now).map_or(Duration::ZERO, |at| core.now.since(at));
+                verdict.equal += 1;
+                verdict.equal_revisions += revision.saturating_sub(covered_from);
+                verdict.equal_revision = verdict.equal_revision.max(revision);
+                verdict.equal_milliseconds +=
+                    u64::try_from(span.as_millis()).expect("no process runs so long");
+                verdict.last_equal_time = time;
+                if members == voters(core).count() {
+                    verdict.disputed_revision = 0;
+                }
+            }
+            Finding::Different { .. } => {
+                if verdict.different == 0 {
+                    (verdict.different_revision, verdict.different_time) = (revision, time);
+                }
+                verdict.different += 1;
+            }
+            Finding::Disputed { .. } => {
+                verdict.unknown += 1;
+                verdict.disputed_revision = revision;
+            }
+            Finding::Unknown => verdict.unknown += 1,
+        }
+    }
+
+    /// Sets the time for the next comparison of the present data. It stands in for compactions that can't be compared: older
+    /// releases of etcd store no hashes, and newer ones lose them by a restart.
+    fn plan_present(&mut self, now: Monotonic, is_of_present: bool, is_decided: bool) {
+        let ShadowConfig { delay, present_interval, .. } = self.config;
+        self.present = match (self.present, is_of_present, is_decided) {
+            (_, true, true) => {
+                self.pause = delay;
+                Present::Paused(now, now + present_interval)
+            }
+            (_, true, false) => {
+                self.pause = (2 * self.pause).min(present_interval);
+                Present::Paused(now, now + self.pause)
+            }
+            (Present::Paused(ended, _), false, true) => Present::Paused(ended, now + present_interval),
+            (Present::Paused(ended, at), false, false) => Present::Paused(ended, at.min(ended + self.pause)),
+            (under_way, false, _) => under_way,
+        };
+    }
+
+    fn write(&mut self, core: &mut Core) {
+        if !self.is_writing && self.write_at.take_if(|at| *at <= core.now).is_some() {
+            self.is_writing = true;
+            core.start_job(JobToken::Verdict, FileJob::WriteVerdict(self.verdict.text()));
+        }
+    }
+
+    /// Handles the end of a write. One that had no room is repeated later.
+    pub(super) fn written(&mut self, core: &mut Core, result: Result<(), NoSpace>) {
+        self.is_writing = false;
+        if result.is_err() {
+            self.write_at = Some(core.now + self.config.delay);
+        }
+        self.write(core);
+    }
+}
+
+fn voters(core: &Core) -> impl Iterator<Item = MemberId> {
+    core.members().iter().filter(|member| !member.is_learner).map(|member| MemberId(member.id))
+}
+
+/// The revision that the voters are asked for. For their compact revision they would answer with the hash that the compaction has
+/// stored, or with an error, so they are asked for the present then.
+fn asked_revision(own: HistoryHash) -> Revision {
+    if own.revision == own.compact_revision { 0 } else { own.revision }
+}
+
+fn judge(own: Own, answers: &[(MemberId, u32)]) -> Finding {
+    let same = answers.iter().filter(|(_, hash)| *hash == own.hash.hash).count();
+    match (same, answers.iter().copied().find(|(_, hash)| *hash != own.hash.hash)) {
+        (0, None) => Finding::Unknown,
+        (members, None) => Finding::Equal { members },
+        (_, Some(_)) if !own.has_keys => Finding::Unknown,
+        (0, Some((member, hash))) => Finding::Different { member, hash },
+        (_, Some((member, hash))) => Finding::Disputed { member, hash },
+    }
+}

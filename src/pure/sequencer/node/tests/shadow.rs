@@ -1,0 +1,191 @@
+//! Tests of a shadow beside the voters 8, 9 and 10, of which 8 leads.
+
+use super::*;
+use etchd_state::api::requests::AlarmRequest;
+use etchd_state::apply::alarms::action;
+use etchd_store::mvcc::HistoryHash;
+
+const DELAY: Duration = Duration::from_secs(30);
+const HOUR: Duration = Duration::from_secs(3_600);
+const VOTERS: [u64; 3] = [8, 9, 10];
+
+fn shadow() -> Desk {
+    let mut desk = desk_among(&[8, 9, 10], wal::Config::standard(), |_| {});
+    let began = (desk.now, Duration::from_secs(1_000));
+    desk.node.set_shadow(ShadowConfig { delay: DELAY, present_interval: HOUR, began }, Verdict::default());
+    desk.settle();
+    desk.is_led_by(8);
+    let member =
+        Member { id: MEMBER, is_learner: true, peer_urls: vec!["http://s:1".into()], ..Member::default() };
+    desk.changes(ConfChangeKind::AddLearnerNode, context::encode(&member));
+    assert!(desk.sent.contains(&MessageKind::Propose), "it publishes its name");
+    desk.node.core.requests.forget_published();
+    desk.node.core.startup = Startup::Ready;
+    desk.sent.clear();
+    assert!(desk.follows(put("a")));
+    desk
+}
+
+fn put(key: &'static str) -> Operation {
+    Operation::Put(PutRequest { key: key.into(), value: "v".into(), ..PutRequest::default() })
+}
+
+impl Desk {
+    fn changes(&mut self, kind: ConfChangeKind, context: Vec<u8>) {
+        let change = ConfChange { id: 0, kind, member: MemberId(MEMBER), context: context.into() };
+        assert!(self.is_sent(EntryKind::ConfChange, change.encode()));
+    }
+
+    /// Lets time pass, and returns whom the shadow has asked meanwhile, and for which revision.
+    fn asks_within(&mut self, time: Duration) -> Vec<(u64, Revision)> {
+        for step in [time, Duration::from_secs(1)] {
+            self.now = self.now + step;
+            self.settle();
+            self.hear(MessageKind::Heartbeat);
+            self.clean();
+        }
+        std::mem::take(&mut self.asked)
+    }
+
+    /// Compacts to the present revision, and returns the hash of that.
+    fn compacts(&mut self) -> HistoryHash {
+        let revision = self.view().kv.revision();
+        assert!(self.follows(Operation::Compaction(CompactionRequest { revision, physical: false })));
+        self.clean();
+        *self.view().hashes.last().expect("it was taken")
+    }
+
+    fn is_told(&mut self, member: u64, hash: Option<HistoryHash>) {
+        let answer = hash.ok_or(peers::CallFailed::Lost).map(|HistoryHash { revision, compact_revision, hash }| {
+            let body = serde_json::json!({"header": {"revision": revision}, "hash": hash, "compact_revision": compact_revision});
+            peers::Reply { status: 200, cluster: None, body: body.to_string().into() }
+        });
+        self.node.handle_event(
+            Event::Answered { member: MemberId(member), asker: Asker::Shadow, answer },
+            self.now,
+        );
+        self.settle();
+    }
+
+    /// Fails the question for the present data that follows the start, and returns the shadow's hash.
+    fn fails_first_comparison(&mut self) -> HistoryHash {
+        assert_eq!(self.asks_within(DELAY), [(9, 2)], "one follower is asked");
+        self.is_told(9, None);
+        let own = self.reports.iter().find_map(|report| match report {
+            Report::ShadowCompared { own, finding: Finding::Unknown } => Some(*own),
+            _ => None,
+        });
+        own.expect("it is reported")
+    }
+
+    /// Makes the present data equal, so that only compactions are compared for an hour.
+    fn passes_comparison(&mut self) {
+        let own = self.fails_first_comparison();
+        assert_eq!(self.asks_within(2 * DELAY), [(10, 2)], "the other follower is asked");
+        self.is_told(10, Some(own));
+    }
+
+    /// Compacts, and answers the comparison with what `told` makes of the shadow's hash for each voter.
+    fn compares_compaction(&mut self, told: [fn(HistoryHash) -> Option<HistoryHash>; 3]) -> Verdict {
+        let own = self.compacts();
+        assert_eq!(self.asks_within(DELAY), VOTERS.map(|id| (id, own.revision)));
+        VOTERS.into_iter().zip(told).for_each(|(id, told)| self.is_told(id, told(own)));
+        self.verdict()
+    }
+
+    /// The verdict, which has to be the same in the view and in the file.
+    fn verdict(&self) -> Verdict {
+        let shown = **self.view().verdict.as_ref().expect("it is a shadow");
+        assert_eq!(self.files.iter().rfind(|job| matches!(job, Job::Verdict(_))), Some(&Job::Verdict(shown)));
+        shown
+    }
+}
+
+fn other(own: HistoryHash) -> Option<HistoryHash> {
+    Some(HistoryHash { hash: !own.hash, ..own })
+}
+
+fn results(verdict: Verdict) -> [u64; 3] {
+    [verdict.equal, verdict.different, verdict.unknown]
+}
+
+#[test]
+fn a_shadow_proposes_nothing_and_shows_no_hash_until_it_has_a_vote() {
+    let mut desk = shadow();
+    let disturbs = |desk: &mut Desk| {
+        let alarm = AlarmRequest { action: action::ACTIVATE, member_id: MEMBER, alarm: kind::CORRUPT };
+        desk.node.core.propose(Operation::Alarm(alarm), None);
+        desk.put(1, "a");
+        desk.settle();
+        let refusal =
+            desk.node.answer_member(PEER_REQUEST, &Question::HashKv { revision: 0 }, None, desk.now);
+        desk.clean();
+        (desk.sent.contains(&MessageKind::Propose), refusal.is_none() && !desk.answers.is_empty())
+    };
+    assert_eq!(disturbs(&mut desk), (false, false));
+    desk.changes(ConfChangeKind::AddNode, context::encode_promotion(MEMBER));
+    assert_eq!(disturbs(&mut desk), (true, true));
+    assert_eq!(desk.asks_within(HOUR), []);
+    assert_eq!(desk.reports.iter().filter(|report| **report == Report::ShadowHasVote).count(), 1);
+}
+
+#[test]
+fn a_difference_stays_and_a_failed_comparison_is_not_equal() {
+    let mut desk = shadow();
+    desk.passes_comparison();
+    assert_eq!(results(desk.verdict()), [1, 0, 1]);
+    assert!(desk.follows(put("b")));
+    let verdict = desk.compares_compaction([Some, |_| None, Some]);
+    assert_eq!((results(verdict), verdict.equal_revision, verdict.equal_revisions), ([2, 0, 1], 3, 3));
+    assert_eq!((verdict.equal_milliseconds, verdict.last_equal_time), (31_000, 1_123));
+    assert!(desk.follows(put("c")));
+    assert_eq!(results(desk.compares_compaction([other; 3])), [2, 1, 1]);
+    assert!(desk.follows(put("d")));
+    let verdict = desk.compares_compaction([Some; 3]);
+    assert_eq!((results(verdict), verdict.different_revision), ([3, 1, 1], 4));
+    assert_eq!(desk.asks_within(HOUR / 2), [], "the compactions have made the present needless");
+}
+
+#[test]
+fn voters_that_differ_among_themselves_are_no_difference_of_the_shadow() {
+    let mut desk = shadow();
+    let own = desk.fails_first_comparison();
+    assert_eq!(desk.asks_within(2 * DELAY), [(10, 2)]);
+    desk.is_told(10, other(own));
+    assert_eq!(std::mem::take(&mut desk.asked), [(8, 2), (9, 2)], "the others are asked, too");
+    [8, 9].into_iter().for_each(|id| desk.is_told(id, Some(own)));
+    assert_eq!((results(desk.verdict()), desk.verdict().disputed_revision), ([0, 0, 2], 2));
+    assert_eq!(desk.compares_compaction([Some, Some, |_| None]).disputed_revision, 2);
+    assert!(desk.follows(put("b")));
+    assert_eq!(desk.compares_compaction([Some; 3]).disputed_revision, 0);
+}
+
+#[test]
+fn the_present_stands_in_for_a_compaction_that_proves_nothing() {
+    let mut desk = shadow();
+    desk.passes_comparison();
+    let delete = DeleteRangeRequest { key: "a".into(), ..DeleteRangeRequest::default() };
+    assert!(desk.follows(Operation::DeleteRange(delete)));
+    assert_eq!(results(desk.compares_compaction([other; 3])), [1, 0, 2], "no key is left");
+    let [(asked, 0)] = desk.asks_within(Duration::ZERO)[..] else { panic!("the present is compacted") };
+    desk.is_told(asked, Some(HistoryHash { revision: 4, compact_revision: 3, hash: crc32c::crc32c(b"key") }));
+    assert_eq!(results(desk.verdict()), [1, 0, 3], "the voter has another revision");
+    assert!(desk.follows(put("b")));
+    let compacted_further = |own| Some(HistoryHash { compact_revision: 99, ..own });
+    assert_eq!(results(desk.compares_compaction([compacted_further; 3])), [1, 0, 4]);
+}
+
+#[test]
+fn a_verdict_is_written_again_when_the_disk_has_room() {
+    let mut desk = shadow();
+    assert_eq!(desk.asks_within(DELAY).len(), 1);
+    let answer = Err(peers::CallFailed::Lost);
+    desk.node.handle_event(Event::Answered { member: MemberId(9), asker: Asker::Shadow, answer }, desk.now);
+    desk.turn();
+    assert!(
+        desk.jobs.pop().is_some_and(|(token, _)| token == JobToken::Verdict) && !desk.node.is_idle(desk.now)
+    );
+    desk.node.handle_file_done(JobToken::Verdict, Err(NoSpace), desk.now);
+    desk.asks_within(DELAY);
+    assert_eq!(results(desk.verdict()), [0, 0, 1]);
+}

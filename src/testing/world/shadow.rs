@@ -1,0 +1,80 @@
+//! Shadows, and checker C18: a shadow proposes nothing but its name, finds no difference where there is none, and forgets none.
+//!
+//! That a shadow's hash never makes a leader raise an alarm is checked by C6, under the injected bug M37.
+
+use std::time::Duration;
+
+use super::World;
+use super::plan::Plan;
+use crate::injected_bug::InjectedBug;
+use etchd_consensus::raft::Entry;
+use etchd_sequencer::node::{Node, ShadowConfig, View};
+use etchd_state::api::log_payload;
+use etchd_state::api::requests::Operation;
+use etchd_state::shadow::Verdict;
+use etchd_stdx::prng::Prng;
+
+impl Plan {
+    /// Draws whether the learners that stay learners are shadows.
+    pub(super) fn draw_shadows(&mut self, prng: &mut Prng, injected_bug: Option<InjectedBug>) {
+        if matches!(injected_bug, Some(InjectedBug::M37 | InjectedBug::M38)) {
+            (self.spares, self.only_learners_join, self.has_shadows) = (1, true, true);
+            (self.is_shadow_over_quota, self.compares_data, self.compact_every) = (true, true, 100);
+        } else if self.only_learners_join {
+            (self.has_shadows, self.is_shadow_over_quota) = (prng.chance(2, 3), prng.chance(1, 2));
+        }
+    }
+}
+
+impl World {
+    /// True if the member of this machine is a shadow.
+    pub(super) fn is_shadow(&self, machine: usize) -> bool {
+        self.plan.has_shadows && machine >= self.plan.members
+    }
+
+    /// Makes a node a shadow, with the verdict of its file.
+    pub(super) fn start_shadow(&self, machine: usize, node: &mut Node) {
+        let machine = &self.machines[machine];
+        let began = (machine.clock(self.now), Duration::from_nanos(self.now));
+        let (delay, present_interval) = (Duration::from_millis(200), Duration::from_secs(2));
+        node.set_shadow(ShadowConfig { delay, present_interval, began }, machine.verdict);
+    }
+
+    /// Checks a verdict on its way to the file, and stores it.
+    pub(super) fn write_verdict(&mut self, machine: usize, text: &str) {
+        let verdict = Verdict::parse(text).expect("it was just written");
+        let before = std::mem::replace(&mut self.machines[machine].verdict, verdict);
+        self.counts.equal_shadows += verdict.equal.saturating_sub(before.equal);
+        if verdict.different < before.different || verdict.equal < before.equal {
+            self.violation("C18", format!("the verdict {before:?} was replaced by {verdict:?}"));
+        }
+    }
+
+    /// Checks what a shadow shows. All members have the same data, unless a bug is injected.
+    pub(super) fn see_verdict(&mut self, view: &View) {
+        if let Some(verdict) = view.verdict.as_ref().filter(|it| it.different > 0 || it.disputed_revision > 0)
+        {
+            self.violation("C18", format!("a shadow has found other data: {verdict:?}"));
+        }
+    }
+
+    /// Checks that a committed entry is not a shadow's, unless it has the shadow's name. The id of a request begins with the
+    /// lowest 16 bits of the id of its member.
+    pub(super) fn check_author(&mut self, entry: &Entry) {
+        let Ok(request) = log_payload::decode(&entry.payload) else { return };
+        let may_be_of = |machine: &usize| {
+            self.machines[*machine]
+                .member_config
+                .as_ref()
+                .is_some_and(|it| it.id & 0xFFFF == request.id >> 48)
+        };
+        let authors: Vec<usize> = (0..self.machines.len()).filter(may_be_of).collect();
+        let is_of_shadow = !authors.is_empty() && authors.iter().all(|machine| self.is_shadow(*machine));
+        if is_of_shadow && !matches!(request.operation, Operation::ClusterMemberAttrSet(_)) {
+            self.violation(
+                "C18",
+                format!("entry {} comes from a shadow: {:?}", entry.index.0, request.operation),
+            );
+        }
+    }
+}
