@@ -6,7 +6,8 @@
 //!
 //! | room | what it does | what is elsewhere |
 //! |---|---|---|
-//! | `remote.rs` | how the programs reach running servers | what they ask |
+//! | `remote.rs`, `messages.rs` | how the programs reach running servers, and read their answers | what they ask |
+//! | `units.rs` | short forms of numbers | |
 //! | `keys/` | `etchd get`, `put`, `del` and `watch` | all else that etcdctl can do |
 //! | `top/` | `etchd top` and `etchd size` | how the figures are counted |
 //! | `set.rs` | `etchd set`, which changes settings of a running server | what a change does |
@@ -25,10 +26,12 @@
 pub mod inspect;
 pub mod keys;
 pub mod manual;
-pub(crate) mod remote;
+mod messages;
+mod remote;
 pub mod rescue;
 pub mod set;
 pub mod top;
+mod units;
 
 use std::io::{IsTerminal as _, Write as _};
 

@@ -1,17 +1,22 @@
-//! What the programs have in common that ask running members: `etchd set`, `etchd top` and `etchd size`.
+//! What the programs have in common that ask running members.
 //!
 //! They take the flags and variables with which etcdctl reaches a server. When TLS fails, the error names the flag that helps.
 
+use std::fmt;
 use std::io::IsTerminal as _;
 use std::path::PathBuf;
 use std::time::Duration;
 
+use prost::Message;
 use termion::input::TermRead;
 
 use etchd_member::config::command_line::{CommandLine, is_true};
 use etchd_member::config::values::parse_duration;
 use etchd_platform::grpc_client::{Access, Connection, Login, OpenError};
 use etchd_platform::tls::{self, Mismatch};
+use etchd_protocol::wire::client::{Answer, Refusal};
+use etchd_state::api::rpcs::Rpc;
+use etchd_state::api::status::Code;
 use etchd_stdx::text::visible;
 
 const SKIP_VERIFY: &str = "insecure-skip-tls-verify";
@@ -99,6 +104,61 @@ impl Servers {
                 visible(advice(&mismatch, &why, endpoint, &self.access.security))
             }
         })
+    }
+}
+
+/// The addresses of a member that are tried. The flags were chosen for one kind of address, and a password must not go to a plain
+/// one because TLS has failed.
+pub(crate) fn usable_urls(urls: &[String], is_secure: bool) -> Vec<String> {
+    let is_alike = |url: &&String| (url.starts_with("https:") || url.starts_with("unixs:")) == is_secure;
+    let has_alike = urls.iter().any(|url| is_alike(&url));
+    urls.iter().filter(|url| !has_alike || is_alike(url)).cloned().collect()
+}
+
+/// Why a call has no answer.
+#[derive(Debug)]
+pub(crate) enum CallError {
+    /// The connection can't be used any more. The server may have done what was asked.
+    Failed(String),
+    Refused(Refusal),
+    /// The server does not know the call.
+    Unimplemented,
+}
+
+impl fmt::Display for CallError {
+    /// Writes text that is safe in a terminal.
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            CallError::Failed(why) | CallError::Refused(Refusal { text: why, .. }) => {
+                formatter.write_str(&visible(why))
+            }
+            CallError::Unimplemented => formatter.write_str("the server does not know this call"),
+        }
+    }
+}
+
+/// Makes a call, and reads its answer.
+///
+/// # Errors
+/// Why there is no answer.
+pub(crate) fn call<A: Message + Default>(
+    connection: &mut Connection,
+    rpc: Rpc,
+    request: &[u8],
+) -> Result<A, CallError> {
+    decode(connection.call(rpc.row().path, request))
+}
+
+/// Reads what a connection has returned for a call, or for a stream.
+///
+/// # Errors
+/// Why there is no answer.
+pub(crate) fn decode<A: Message + Default>(answer: Result<Answer, String>) -> Result<A, CallError> {
+    match answer.map_err(CallError::Failed)? {
+        Ok(answer) => A::decode(&answer[..])
+            .map_err(|error| CallError::Failed(format!("the answer can't be read: {error}"))),
+        Err(refusal) if refusal.code == Code::Unimplemented as u32 => Err(CallError::Unimplemented),
+        Err(refusal) => Err(CallError::Refused(refusal)),
     }
 }
 

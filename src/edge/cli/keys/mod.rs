@@ -5,16 +5,15 @@
 //! is sent only once. The exit code is 0 only if a server has done what was asked.
 //! Not here: everything else that etcdctl can do, and how a server is reached (`remote.rs`).
 
-mod messages;
 mod server;
 mod watch;
 
 use std::io::{IsTerminal, Read, stdin, stdout};
 use std::os::unix::ffi::OsStrExt;
 
-use self::messages::{DeleteRangeResponse, PutResponse, RangeResponse};
 use self::server::ask;
 pub use self::watch::watch;
+use crate::messages::{DeleteRangeResponse, PutResponse, RangeResponse};
 use crate::print_bytes;
 use etchd_member::config::command_line::CommandLine;
 use etchd_state::api::requests::{DeleteRangeRequest, PutRequest, RangeRequest};

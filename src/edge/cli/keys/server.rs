@@ -6,7 +6,7 @@ use std::time::Duration;
 use prost::Message;
 
 use crate::complain;
-use crate::remote::Servers;
+use crate::remote::{CallError, Servers, call};
 use etchd_member::config::command_line::CommandLine;
 use etchd_platform::grpc_client::Connection;
 use etchd_state::api::codec::{Encode, encode};
@@ -41,16 +41,14 @@ pub(super) fn ask<A: Message + Default>(
         Rpc::Range => Failure::OfServer(why),
         _ => Failure::Final(format!("{why}; the change may or may not have been made")),
     };
-    with_any(line, |connection| match connection.call(rpc.row().path, &request).map_err(unanswered)? {
-        Ok(answer) => decode(&answer).map(&show).map_err(unanswered),
-        Err(refusal) if refusal.code == Code::Unavailable as u32 => Err(unanswered(refusal.text)),
-        Err(refusal) => Err(Failure::Final(refusal.text)),
+    with_any(line, |connection| match call(connection, rpc, &request) {
+        Ok(answer) => Ok(show(answer)),
+        Err(CallError::Failed(why)) => Err(unanswered(why)),
+        Err(CallError::Refused(refusal)) if refusal.code == Code::Unavailable as u32 => {
+            Err(unanswered(refusal.text))
+        }
+        Err(error) => Err(Failure::Final(error.to_string())),
     })
-}
-
-/// Reads an answer.
-pub(super) fn decode<A: Message + Default>(answer: &[u8]) -> Result<A, String> {
-    A::decode(answer).map_err(|error| format!("the answer can't be read: {error}"))
 }
 
 /// Tries the work with one server after the other. Returns its exit code, or says what has failed and returns 1.

@@ -3,10 +3,11 @@
 use std::io::{ErrorKind, IsTerminal, Write, stdout};
 use std::time::Duration;
 
-use super::messages::WatchResponse;
-use super::server::{Failure, decode, with_any};
+use super::server::{Failure, with_any};
 use super::{number, range, shown};
 use crate::complain;
+use crate::messages::WatchResponse;
+use crate::remote::decode;
 use etchd_member::config::command_line::CommandLine;
 use etchd_platform::grpc_client::Connection;
 use etchd_state::api::codec::encode;
@@ -37,9 +38,8 @@ fn follow(connection: &mut Connection, request: &[u8], start: Revision) -> Resul
     let mut next = None;
     let mut message = connection.open_stream(Rpc::Watch.row().path, request);
     loop {
-        let answer = message.and_then(|answer| answer.map_err(|refusal| refusal.text));
-        let answer: WatchResponse = answer.and_then(|answer| decode(&answer)).map_err(|why| match next {
-            None => Failure::OfServer(why),
+        let answer: WatchResponse = decode(message).map_err(|why| match next {
+            None => Failure::OfServer(why.to_string()),
             Some(next) => {
                 Failure::Final(format!("the watch has ended: {why}; --rev={next} goes on without a gap"))
             }

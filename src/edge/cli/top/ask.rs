@@ -4,13 +4,13 @@ use std::fmt;
 
 use prost::Message;
 
-use super::state::{Header, Status};
-use crate::remote::Servers;
+use crate::messages::{MemberListResponse, StatusResponse};
+use crate::remote::{CallError, Servers, call};
 use etchd_platform::grpc_client::Connection;
 use etchd_state::api::rpcs::Rpc;
-use etchd_state::api::status::{Code, NOT_LOCAL};
+use etchd_state::api::status::NOT_LOCAL;
 use etchd_state::usage::Window;
-use etchd_state::usage::messages::{ListedMember, SizeRequest, SizeResponse, TopRequest, TopResponse};
+use etchd_state::usage::messages::{SizeRequest, SizeResponse, TopRequest, TopResponse};
 use etchd_stdx::text::visible;
 
 /// Why a server has given no figures.
@@ -44,15 +44,6 @@ impl fmt::Display for Failure {
     }
 }
 
-/// The fields of etcd's `MemberListResponse` and of its header that are needed.
-#[derive(Clone, PartialEq, Message)]
-pub(super) struct MemberList {
-    #[prost(message, optional, tag = "1")]
-    pub(super) header: Option<Header>,
-    #[prost(message, repeated, tag = "2")]
-    pub(super) members: Vec<ListedMember>,
-}
-
 /// Asks one server, on one connection for as long as that works.
 pub(super) struct Asker<'a> {
     servers: &'a Servers,
@@ -73,12 +64,12 @@ impl<'a> Asker<'a> {
         self.call(Rpc::UsageSize, request)
     }
 
-    pub(super) fn status(&mut self) -> Result<Status, Failure> {
+    pub(super) fn status(&mut self) -> Result<StatusResponse, Failure> {
         self.call(Rpc::Status, &())
     }
 
     /// The members as this server knows them, which needs no quorum.
-    pub(super) fn members(&mut self) -> Result<MemberList, Failure> {
+    pub(super) fn members(&mut self) -> Result<MemberListResponse, Failure> {
         self.call(Rpc::MemberList, &())
     }
 
@@ -90,15 +81,13 @@ impl<'a> Asker<'a> {
     fn call<A: Message + Default>(&mut self, rpc: Rpc, request: &impl Message) -> Result<A, Failure> {
         let connection = self.connection.take().map_or_else(|| self.servers.connect(self.endpoint), Ok);
         let mut connection = connection.map_err(Failure::Other)?;
-        let answer =
-            match connection.call(rpc.row().path, &request.encode_to_vec()).map_err(Failure::Other)? {
-                Ok(answer) => A::decode(&answer[..])
-                    .map_err(|error| Failure::Other(format!("the answer can't be read: {error}"))),
-                Err(refusal) if refusal.code == Code::Unimplemented as u32 => Err(Failure::IsEtcd),
-                Err(refusal) if refusal.text == NOT_LOCAL.message => Err(Failure::NotLocal),
-                // The token may have expired, so the next call logs in again.
-                Err(refusal) => return Err(Failure::Other(refusal.text)),
-            };
+        let answer = match call(&mut connection, rpc, &request.encode_to_vec()) {
+            Ok(answer) => Ok(answer),
+            Err(CallError::Unimplemented) => Err(Failure::IsEtcd),
+            Err(CallError::Refused(refusal)) if refusal.text == NOT_LOCAL.message => Err(Failure::NotLocal),
+            // The token may have expired, so the next call logs in again.
+            Err(error) => return Err(Failure::Other(error.to_string())),
+        };
         self.connection = Some(connection);
         answer
     }

@@ -1,8 +1,9 @@
 //! Which members `etchd top` shows, where each is reached, and what it has answered.
 
 use super::ask::{Asker, Failure};
-use super::state::{Status, Trouble};
-use crate::remote::Servers;
+use super::state::Trouble;
+use crate::messages::StatusResponse;
+use crate::remote::{Servers, usable_urls};
 use etchd_state::api::status::NOT_SUPPORTED_FOR_LEARNER;
 use etchd_state::usage::Window;
 use etchd_state::usage::messages::{ListedMember, MemberState, TopResponse};
@@ -59,7 +60,7 @@ pub(super) fn list(servers: &Servers) -> Result<Vec<Target>, String> {
 fn ask_for_members(asker: &mut Asker<'_>) -> Result<(u64, Vec<ListedMember>), Failure> {
     let other = |why: &str| Failure::Other(why.to_owned());
     match asker.members() {
-        Ok(list) if !list.members.is_empty() => Ok((list.header.unwrap_or_default().member_id, list.members)),
+        Ok(list) if !list.members.is_empty() => Ok((list.header.member_id, list.members)),
         Ok(_) | Err(Failure::IsEtcd) => Err(other("this server lists no members")),
         Err(Failure::Other(why)) if why == NOT_SUPPORTED_FOR_LEARNER.message => {
             match asker.top(Window::Now) {
@@ -74,12 +75,8 @@ fn ask_for_members(asker: &mut Asker<'_>) -> Result<(u64, Vec<ListedMember>), Fa
 /// The members in the order of their names. The one with the id `own` has answered at `endpoint`, with TLS if `is_secure`.
 fn targets(mut members: Vec<ListedMember>, own: u64, endpoint: &str, is_secure: bool) -> Vec<Target> {
     members.sort_by(|a, b| (a.name.is_empty(), &a.name, a.id).cmp(&(b.name.is_empty(), &b.name, b.id)));
-    let target = |ListedMember { id, name, client_urls: mut endpoints }| {
-        // The flags were chosen for one kind of address, and a password must not go to a plain one because TLS has failed.
-        let is_alike = |url: &String| (url.starts_with("https:") || url.starts_with("unixs:")) == is_secure;
-        if endpoints.iter().any(is_alike) {
-            endpoints.retain(is_alike);
-        }
+    let target = |ListedMember { id, name, client_urls, .. }| {
+        let mut endpoints = usable_urls(&client_urls, is_secure);
         // The published addresses may be out of reach from here, as behind a tunnel.
         if id == own {
             endpoints.insert(0, endpoint.to_owned());
@@ -105,14 +102,14 @@ impl Answer {
     pub(super) fn new(
         endpoint: &str,
         figures: Result<TopResponse, Failure>,
-        status: Option<Status>,
+        status: Option<StatusResponse>,
     ) -> Answer {
         let (report, status) = (figures.as_ref().ok(), status.as_ref());
         Answer {
             endpoint: endpoint.to_owned(),
-            id: report.map(|report| report.member_id).or_else(|| Some(status?.header?.member_id)),
+            id: report.map(|report| report.member_id).or_else(|| Some(status?.header.member_id)),
             name: report.map(|report| report.member_name.clone()),
-            state: report.and_then(|report| report.state).or_else(|| status.map(Status::state)),
+            state: report.and_then(|report| report.state).or_else(|| status.map(StatusResponse::state)),
             figures,
         }
     }
@@ -183,6 +180,7 @@ mod tests {
             id,
             name: name.to_owned(),
             client_urls: urls.iter().map(ToString::to_string).collect(),
+            ..ListedMember::default()
         };
         let members = vec![
             member(1, "", &[]),

@@ -12,7 +12,6 @@ pub mod size;
 mod state;
 mod summary;
 mod text;
-mod units;
 
 use std::io::IsTerminal as _;
 use std::time::Duration;

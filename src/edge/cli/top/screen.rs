@@ -5,7 +5,7 @@ use super::members::Answer;
 use super::state::Trouble;
 use super::summary::{self, Row, Summary};
 use super::text::{self, columns, fit, pad, readable};
-use super::units;
+use crate::units;
 use etchd_state::usage::Window;
 use etchd_state::usage::messages::{Latency, TopResponse};
 

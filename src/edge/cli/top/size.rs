@@ -7,9 +7,9 @@ use std::time::Duration;
 use serde_json::{Value, json};
 
 use super::ask::Asker;
-use super::{FORMATS, text, units};
-use crate::print;
+use super::{FORMATS, text};
 use crate::remote::Servers;
+use crate::{print, units};
 use etchd_member::config::command_line::CommandLine;
 use etchd_state::usage::messages::{SizeRequest, SizeResponse, SizeRow};
 use etchd_state::usage::printable;

@@ -1,7 +1,6 @@
 //! The states in which a member refuses requests, and how they are read from a server that tells only its `Status`.
 
-use prost::Message;
-
+use crate::messages::StatusResponse;
 use etchd_state::usage::messages::MemberState;
 
 /// Why a member refuses requests.
@@ -51,31 +50,7 @@ impl Trouble {
     }
 }
 
-/// The field of etcd's `ResponseHeader` that says who has answered.
-#[derive(Clone, Copy, PartialEq, Message)]
-pub(super) struct Header {
-    #[prost(uint64, tag = "2")]
-    pub(super) member_id: u64,
-}
-
-/// The fields of etcd's `StatusResponse` that are needed. etcd 3.5 has no quota there.
-#[derive(Clone, PartialEq, Message)]
-pub(super) struct Status {
-    #[prost(message, optional, tag = "1")]
-    pub(super) header: Option<Header>,
-    #[prost(int64, tag = "3")]
-    db_size: i64,
-    #[prost(uint64, tag = "4")]
-    leader: u64,
-    #[prost(string, repeated, tag = "8")]
-    errors: Vec<String>,
-    #[prost(bool, tag = "10")]
-    is_learner: bool,
-    #[prost(int64, tag = "12")]
-    db_size_quota: i64,
-}
-
-impl Status {
+impl StatusResponse {
     pub(super) fn state(&self) -> MemberState {
         let count = |words: &str| self.errors.iter().filter(|error| error.contains(words)).count();
         let (is_disk_full, is_memory_full) =
@@ -102,7 +77,8 @@ mod tests {
     fn the_errors_of_a_status_are_told_apart() {
         let troubles = |leader, errors: &[&str]| {
             let errors = errors.iter().map(ToString::to_string).collect();
-            let state = Status { leader, errors, db_size_quota: -1, ..Status::default() }.state();
+            let state =
+                StatusResponse { leader, errors, db_size_quota: -1, ..StatusResponse::default() }.state();
             assert_eq!(state.quota_bytes, 0);
             Trouble::ALL.into_iter().filter(|trouble| trouble.is_in(&state)).collect::<Vec<_>>()
         };

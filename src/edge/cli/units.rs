@@ -11,27 +11,27 @@ fn scaled(mut number: f64, step: f64, units: &[&str]) -> String {
 }
 
 /// A count or a rate, such as `12k`.
-pub(super) fn count(number: f64) -> String {
+pub(crate) fn count(number: f64) -> String {
     scaled(number, 1_000.0, &["", "k", "M", "G"])
 }
 
 /// Bytes, such as `1.5 MiB`.
-pub(super) fn bytes(number: f64) -> String {
+pub(crate) fn bytes(number: f64) -> String {
     scaled(number, 1_024.0, &[" B", " KiB", " MiB", " GiB", " TiB"])
 }
 
 /// Bytes in at most four columns, such as `1.5M`, with the powers of 1,024 that `--quota-backend-bytes` takes.
-pub(super) fn short_bytes(number: u64) -> String {
+pub(crate) fn short_bytes(number: u64) -> String {
     scaled(number as f64, 1_024.0, &["B", "K", "M", "G", "T", "P", "E"])
 }
 
 /// A part of 1, such as `35%`.
-pub(super) fn percent(part: f64) -> String {
+pub(crate) fn percent(part: f64) -> String {
     format!("{:.0}%", 100.0 * part)
 }
 
 /// Nanoseconds as milliseconds. A member measures from turn to turn, so it can't tell the shortest times apart.
-pub(super) fn milliseconds(nanoseconds: u64) -> String {
+pub(crate) fn milliseconds(nanoseconds: u64) -> String {
     if nanoseconds < 100_000 { "<0.1".to_owned() } else { count(nanoseconds as f64 / 1e6) }
 }
 

@@ -1,0 +1,88 @@
+//! The fields of etcd's answers that the programs read. `schema/etcd` describes the whole messages.
+
+use prost::Message;
+
+use etchd_state::usage::messages::ListedMember;
+
+#[derive(Message)]
+pub(crate) struct ResponseHeader {
+    #[prost(uint64, tag = "2")]
+    pub member_id: u64,
+    #[prost(int64, tag = "3")]
+    pub revision: i64,
+}
+
+#[derive(Message)]
+pub(crate) struct KeyValue {
+    #[prost(bytes = "vec", tag = "1")]
+    pub key: Vec<u8>,
+    #[prost(int64, tag = "3")]
+    pub mod_revision: i64,
+    #[prost(bytes = "vec", tag = "5")]
+    pub value: Vec<u8>,
+}
+
+#[derive(Message)]
+pub(crate) struct RangeResponse {
+    #[prost(message, repeated, tag = "2")]
+    pub kvs: Vec<KeyValue>,
+}
+
+#[derive(Message)]
+pub(crate) struct PutResponse {}
+
+#[derive(Message)]
+pub(crate) struct DeleteRangeResponse {
+    #[prost(int64, tag = "2")]
+    pub deleted: i64,
+}
+
+#[derive(Message)]
+pub(crate) struct Event {
+    /// The field is an enumeration of PUT and DELETE.
+    #[prost(bool, tag = "1")]
+    pub is_delete: bool,
+    #[prost(message, required, tag = "2")]
+    pub kv: KeyValue,
+}
+
+#[derive(Message)]
+pub(crate) struct WatchResponse {
+    #[prost(message, required, tag = "1")]
+    pub header: ResponseHeader,
+    #[prost(bool, tag = "3")]
+    pub created: bool,
+    #[prost(bool, tag = "4")]
+    pub canceled: bool,
+    #[prost(int64, tag = "5")]
+    pub compact_revision: i64,
+    #[prost(string, tag = "6")]
+    pub cancel_reason: String,
+    #[prost(message, repeated, tag = "11")]
+    pub events: Vec<Event>,
+}
+
+#[derive(Message)]
+pub(crate) struct MemberListResponse {
+    #[prost(message, required, tag = "1")]
+    pub header: ResponseHeader,
+    #[prost(message, repeated, tag = "2")]
+    pub members: Vec<ListedMember>,
+}
+
+/// etcd 3.5 has no quota here.
+#[derive(Message)]
+pub(crate) struct StatusResponse {
+    #[prost(message, required, tag = "1")]
+    pub header: ResponseHeader,
+    #[prost(int64, tag = "3")]
+    pub db_size: i64,
+    #[prost(uint64, tag = "4")]
+    pub leader: u64,
+    #[prost(string, repeated, tag = "8")]
+    pub errors: Vec<String>,
+    #[prost(bool, tag = "10")]
+    pub is_learner: bool,
+    #[prost(int64, tag = "12")]
+    pub db_size_quota: i64,
+}
