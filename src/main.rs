@@ -2,7 +2,7 @@
 
 use std::ffi::OsString;
 
-use etchd_cli::{complain, inspect, keys, manual, print, rescue, set, top};
+use etchd_cli::{complain, inspect, keys, manual, migrate, print, rescue, set, top};
 use etchd_member::config::command_line::CommandLine;
 use etchd_member::config::commands::{self, Command};
 use etchd_member::{import, server};
@@ -31,6 +31,7 @@ fn run(command: &Command, arguments: &[OsString]) -> i32 {
         "put" => keys::put,
         "del" => keys::del,
         "watch" => keys::watch,
+        "migrate" => migrate::run,
         "import" => import::run,
         "inspect" => inspect::run,
         "recover" => rescue::run,

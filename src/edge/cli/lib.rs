@@ -10,6 +10,7 @@
 //! | `units.rs` | short forms of numbers | |
 //! | `keys/` | `etchd get`, `put`, `del` and `watch` | all else that etcdctl can do |
 //! | `top/` | `etchd top` and `etchd size` | how the figures are counted |
+//! | `migrate/` | `etchd migrate`, which leads from etcd to etchd and back | how a shadow compares its data |
 //! | `set.rs` | `etchd set`, which changes settings of a running server | what a change does |
 //! | `manual/` | `etchd help`, `etchd completion` and `etchd man`: what they tell about the arguments | what the arguments mean |
 //! | `inspect.rs` | `etchd inspect` | formats |
@@ -27,6 +28,7 @@ pub mod inspect;
 pub mod keys;
 pub mod manual;
 mod messages;
+pub mod migrate;
 mod remote;
 pub mod rescue;
 pub mod set;

@@ -75,14 +75,48 @@ pub(crate) struct MemberListResponse {
 pub(crate) struct StatusResponse {
     #[prost(message, required, tag = "1")]
     pub header: ResponseHeader,
+    #[prost(string, tag = "2")]
+    pub version: String,
     #[prost(int64, tag = "3")]
     pub db_size: i64,
     #[prost(uint64, tag = "4")]
     pub leader: u64,
+    #[prost(uint64, tag = "5")]
+    pub raft_index: u64,
+    #[prost(uint64, tag = "7")]
+    pub raft_applied_index: u64,
     #[prost(string, repeated, tag = "8")]
     pub errors: Vec<String>,
+    #[prost(int64, tag = "9")]
+    pub db_size_in_use: i64,
     #[prost(bool, tag = "10")]
     pub is_learner: bool,
     #[prost(int64, tag = "12")]
     pub db_size_quota: i64,
+    #[prost(message, required, tag = "13")]
+    pub downgrade_info: DowngradeInfo,
+}
+
+#[derive(Message)]
+pub(crate) struct DowngradeInfo {
+    #[prost(bool, tag = "1")]
+    pub enabled: bool,
+}
+
+#[derive(Message)]
+pub(crate) struct LeaseStatus {
+    #[prost(int64, tag = "1")]
+    pub id: i64,
+}
+
+#[derive(Message)]
+pub(crate) struct LeaseLeasesResponse {
+    #[prost(message, repeated, tag = "2")]
+    pub leases: Vec<LeaseStatus>,
+}
+
+#[derive(Message)]
+pub(crate) struct AuthStatusResponse {
+    #[prost(uint64, tag = "3")]
+    pub auth_revision: u64,
 }

@@ -12,7 +12,7 @@ use termion::input::TermRead;
 
 use etchd_member::config::command_line::{CommandLine, is_true};
 use etchd_member::config::values::parse_duration;
-use etchd_platform::grpc_client::{Access, Connection, Login, OpenError};
+use etchd_platform::grpc_client::{Access, Connection, Login, OpenError, TOKEN};
 use etchd_platform::tls::{self, Mismatch};
 use etchd_protocol::wire::client::{Answer, Refusal};
 use etchd_state::api::rpcs::Rpc;
@@ -93,12 +93,30 @@ impl Servers {
         Ok(Servers { endpoints, tls, access })
     }
 
+    /// Connects to one of them with the token of another connection, if that has one.
+    ///
+    /// # Errors
+    /// As for [`Servers::connect`].
+    pub(crate) fn connect_with_token(
+        &self,
+        endpoint: &str,
+        token: Option<String>,
+    ) -> Result<Connection, String> {
+        let mut connection = self.open(&Access { login: None, ..self.access.clone() }, endpoint)?;
+        connection.add_metadata(token.map(|token| (TOKEN.to_owned(), token)));
+        Ok(connection)
+    }
+
     /// Connects to one of them, and logs in.
     ///
     /// # Errors
     /// Returns the reason why there is no connection, as text that is safe in a terminal.
     pub(crate) fn connect(&self, endpoint: &str) -> Result<Connection, String> {
-        Connection::open(&self.access, &self.tls, endpoint).map_err(|error| match error {
+        self.open(&self.access, endpoint)
+    }
+
+    fn open(&self, access: &Access, endpoint: &str) -> Result<Connection, String> {
+        Connection::open(access, &self.tls, endpoint).map_err(|error| match error {
             OpenError::LoginRefused(why) | OpenError::Failed(why) => visible(why),
             OpenError::Tls(mismatch, why) => {
                 visible(advice(&mismatch, &why, endpoint, &self.access.security))

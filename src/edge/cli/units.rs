@@ -1,5 +1,7 @@
 //! Numbers in the short forms that tables show. All of it is ASCII, so that a byte takes one column.
 
+use std::time::Duration;
+
 /// A number with three digits at most, after it was divided by `step` until it fits, with the unit that it has then.
 fn scaled(mut number: f64, step: f64, units: &[&str]) -> String {
     let mut unit = 0;
@@ -33,6 +35,17 @@ pub(crate) fn percent(part: f64) -> String {
 /// Nanoseconds as milliseconds. A member measures from turn to turn, so it can't tell the shortest times apart.
 pub(crate) fn milliseconds(nanoseconds: u64) -> String {
     if nanoseconds < 100_000 { "<0.1".to_owned() } else { count(nanoseconds as f64 / 1e6) }
+}
+
+/// A time in its largest fitting unit, rounded down, such as `47 hours`.
+pub(crate) fn span(time: Duration) -> String {
+    let (number, unit) = match time.as_secs() {
+        seconds @ ..120 => (seconds, "second"),
+        seconds @ ..7_200 => (seconds / 60, "minute"),
+        seconds @ ..259_200 => (seconds / 3_600, "hour"),
+        seconds => (seconds / 86_400, "day"),
+    };
+    format!("{number} {unit}{}", if number == 1 { "" } else { "s" })
 }
 
 #[cfg(test)]

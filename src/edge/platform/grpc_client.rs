@@ -17,6 +17,8 @@ use etchd_protocol::wire::client::{Answer, Client};
 use etchd_state::api::login;
 use etchd_state::api::status::{AUTH_FAILED, AUTH_NOT_ENABLED};
 
+/// The name of the metadata with the token of a user.
+pub const TOKEN: &str = "token";
 const AUTHENTICATE: &str = "/etcdserverpb.Auth/Authenticate";
 
 /// How a server is reached, whatever its address.
@@ -151,6 +153,11 @@ impl Connection {
         self.metadata.extend(metadata);
     }
 
+    /// The token of the user who has logged in.
+    pub fn token(&self) -> Option<&str> {
+        self.metadata.iter().find(|(name, _)| name == TOKEN).map(|(_, token)| &token[..])
+    }
+
     /// The message `google.rpc.Status` that came with the last refusal; empty if there was none.
     pub fn details(&self) -> Vec<u8> {
         self.client.details()
@@ -188,7 +195,7 @@ impl Connection {
         let request = login::ask_token(&user.user, &user.password);
         match self.call(AUTHENTICATE, &request).map_err(OpenError::Failed)? {
             Ok(answer) => {
-                self.add_metadata(login::read_token(&answer).map(|token| ("token".to_owned(), token)))
+                self.add_metadata(login::read_token(&answer).map(|token| (TOKEN.to_owned(), token)))
             }
             // Authentication is off, so the server accepts everybody.
             Err(refusal) if refusal.text == AUTH_NOT_ENABLED.message => {}

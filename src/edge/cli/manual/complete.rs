@@ -118,7 +118,10 @@ mod tests {
     #[test]
     fn the_server() {
         for (line, expected) in [
-            ("", "get put del watch import inspect recover set top size completion man version help 4"),
+            (
+                "",
+                "get put del watch migrate import inspect recover set top size completion man version help 4",
+            ),
             ("ins", "inspect 4"),
             ("--heartbeat", "--heartbeat-interval 4"),
             ("-heartbeat", "-heartbeat-interval 4"),

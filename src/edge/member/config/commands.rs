@@ -160,6 +160,42 @@ pub const COMMANDS: &[Command] = &[
         ],
     },
     Command {
+        name: "migrate",
+        arguments: "",
+        summary: "Say how to go on from a cluster of etcd to one of etchd.",
+        rows: &[
+            Text(
+                "It says where the migration stands, what is in the way, and which commands come next. It changes nothing. The \
+                 exit code is 0 if the next step is safe or none is left, 3 if it is too early, and 1 if something is in the way.",
+            ),
+            Word("--back", "", "Lead from etchd back to etcd."),
+            Word(
+                "--after",
+                "TIME",
+                "For how long the data of the shadow has to be equal. The default is 24h.",
+            ),
+            Word(
+                "--voters",
+                "NUMBER",
+                "With --back, how many voters the cluster should have. The default is an odd number.",
+            ),
+            Word("--write-out", "table|json", "The form of the output, also as -w."),
+            REMOTE,
+            Word(
+                "--endpoints",
+                "HOST:PORT,...",
+                "Some members; the others are found. The default is 127.0.0.1:2379.",
+            ),
+            USER,
+            PASSWORD,
+            CACERT,
+            CERT,
+            KEY,
+            SKIP_VERIFY,
+            TIMEOUT,
+        ],
+    },
+    Command {
         name: "import",
         arguments: "SOURCE --data-dir DIR",
         summary: "Make a data directory out of one of etcd, or out of a snapshot.",

@@ -14,6 +14,12 @@ pub const START_BYTES_PER_KEY: u64 = 32;
 /// Records have to take this part of the limit before writes are refused. Otherwise they are not what fills the memory.
 const RECORDS_PART: u64 = 8;
 
+/// About the bytes of memory in which so many bytes of records with so many keys stay, instead of moving to their files.
+pub fn memory_to_hold(records: u64, keys: u64) -> u64 {
+    let keys = keys.saturating_mul(KEY_BYTES + START_BYTES_PER_KEY);
+    records.saturating_mul(2).saturating_add(keys).saturating_add(MARGIN_BYTES_MAX / 2)
+}
+
 /// A measurement of the process's memory.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct MemoryUse {

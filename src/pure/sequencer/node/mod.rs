@@ -64,7 +64,7 @@ pub use effects::{Effect, Event};
 pub use fatal_error::FatalError;
 #[cfg(any(test, feature = "testing"))]
 pub use injected_bugs::InjectedBugs;
-pub use memory_use::{MemoryUse, START_BYTES_PER_KEY};
+pub use memory_use::{MemoryUse, START_BYTES_PER_KEY, memory_to_hold};
 pub use messages::{Ask, Asker, FromSequencer, Proposal, Refusal, Reply, Ticket, ToSequencer};
 pub use reports::{Compared, Disk, Finding, Report};
 pub use settings::{

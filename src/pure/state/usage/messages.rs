@@ -73,8 +73,12 @@ pub struct ListedMember {
     pub id: u64,
     #[prost(string, tag = "2")]
     pub name: String,
+    #[prost(string, repeated, tag = "3")]
+    pub peer_urls: Vec<String>,
     #[prost(string, repeated, tag = "4")]
     pub client_urls: Vec<String>,
+    #[prost(bool, tag = "5")]
+    pub is_learner: bool,
 }
 
 #[derive(Clone, Copy, PartialEq, Message)]

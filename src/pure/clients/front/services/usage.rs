@@ -54,7 +54,9 @@ fn members(view: &View) -> Vec<ListedMember> {
     let listed = view.members.iter().map(|member| ListedMember {
         id: member.id,
         name: member.name.clone(),
+        peer_urls: member.peer_urls.clone(),
         client_urls: member.client_urls.clone(),
+        is_learner: member.is_learner,
     });
     listed.collect()
 }

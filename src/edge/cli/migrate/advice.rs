@@ -1,0 +1,168 @@
+//! Finds the stage of a migration and its next step.
+
+use std::time::Duration;
+
+use super::facts::{Facts, Member};
+use super::obstacles::{obstacles, warnings};
+use super::steps::{Step, Steps};
+use crate::units::span;
+use etchd_state::shadow::Verdict;
+
+/// An older result says too little about the data of now. A shadow compares at least once an hour.
+const RESULT_AGE_MAX: Duration = Duration::from_secs(2 * 3_600);
+
+/// What the arguments ask for.
+pub(super) struct Wishes {
+    /// True for the way from etchd to etcd.
+    pub goes_back: bool,
+    /// For how long the shadow's data has to be equal.
+    pub trial: Duration,
+    /// The number of voters that the cluster is meant to have, if it is given.
+    pub voters: Option<usize>,
+    /// The names and values of the flags that etcdctl needs.
+    pub etcdctl_flags: Vec<(&'static str, String)>,
+}
+
+/// Where a migration stands.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Stage {
+    NoShadow,
+    CatchingUp,
+    Comparing,
+    /// The first voter may be replaced.
+    Ready,
+    /// Some voters are replaced, or all are and the shadow is left.
+    Mixed,
+    Done,
+}
+
+impl Stage {
+    pub fn name(self) -> &'static str {
+        match self {
+            Stage::NoShadow => "no-shadow",
+            Stage::CatchingUp => "catching-up",
+            Stage::Comparing => "comparing",
+            Stage::Ready => "ready",
+            Stage::Mixed => "mixed",
+            Stage::Done => "done",
+        }
+    }
+}
+
+/// What the operator is told.
+pub(super) struct Advice {
+    pub stage: Stage,
+    /// What has to be mended first. While there is any, there is no next step.
+    pub obstacles: Vec<String>,
+    /// What should be known before the next step.
+    pub warnings: Vec<String>,
+    /// Why it is too early, if it is.
+    pub wait: Option<String>,
+    /// While it is too early, this is only the start of a learner that may have been forgotten.
+    pub next: Option<Step>,
+}
+
+impl Advice {
+    pub fn new(facts: &Facts, wishes: &Wishes) -> Advice {
+        let steps = Steps::new(facts, &wishes.etcdctl_flags);
+        let (mut advice, awaited) =
+            if wishes.goes_back { back(facts, wishes, &steps) } else { forth(facts, wishes, &steps) };
+        advice.obstacles.extend(obstacles(facts, awaited, wishes.goes_back));
+        if let Some(member) = facts.members.iter().find(|member| member.is_behind()) {
+            (advice.wait, advice.next) = (Some(format!("{} is catching up.", member.name())), None);
+        }
+        if !advice.obstacles.is_empty() {
+            (advice.wait, advice.next) = (None, None);
+        }
+        advice.warnings = warnings(facts, advice.stage, wishes.goes_back);
+        advice
+    }
+
+    fn at(stage: Stage, wait: Option<String>, next: Option<Step>) -> Advice {
+        Advice { stage, obstacles: Vec::new(), warnings: Vec::new(), wait, next }
+    }
+
+    pub fn exit_code(&self) -> i32 {
+        match (self.obstacles.is_empty(), &self.wait) {
+            (false, _) => 1,
+            (true, Some(_)) => 3,
+            (true, None) => 0,
+        }
+    }
+}
+
+/// The voter that is replaced next. The leader is the last, so that the cluster changes its leader only once.
+fn next_voter(facts: &Facts, is_etchd: bool) -> Option<&Member> {
+    facts.voters().filter(|member| member.is_etchd() == is_etchd).min_by_key(|member| facts.leads(member))
+}
+
+fn not_started(learner: &Member) -> Option<String> {
+    Some(format!("The learner {} has not started, or is still catching up.", learner.name()))
+}
+
+/// The advice on the way to etchd, and the learner that belongs to this step although it is no shadow.
+fn forth<'a>(facts: &'a Facts, wishes: &Wishes, steps: &Steps<'_>) -> (Advice, Option<&'a Member>) {
+    let has_begun = facts.voters().any(Member::is_etchd);
+    let advice = match (next_voter(facts, false), facts.shadow()) {
+        (None, None) => Advice::at(Stage::Done, None, None),
+        (None, Some((shadow, _))) => Advice::at(Stage::Mixed, None, Some(steps.remove_shadow(shadow))),
+        (Some(voter), _) if has_begun => Advice::at(Stage::Mixed, None, Some(steps.take_over(voter))),
+        (Some(_), Some((shadow, _))) if shadow.is_behind() => Advice::at(Stage::CatchingUp, None, None),
+        (Some(voter), Some((_, verdict))) => match too_early(verdict, wishes.trial, facts.now) {
+            None => Advice::at(Stage::Ready, None, Some(steps.take_over(voter))),
+            wait => Advice::at(Stage::Comparing, wait, None),
+        },
+        (Some(_), None) => match facts.other_learners().find(|learner| !learner.has_run()) {
+            Some(new) => {
+                return (
+                    Advice::at(Stage::CatchingUp, not_started(new), Some(steps.start_shadow(new))),
+                    Some(new),
+                );
+            }
+            None => Advice::at(Stage::NoShadow, None, Some(steps.add_shadow())),
+        },
+    };
+    (advice, None)
+}
+
+/// Says what the evidence lacks.
+fn too_early(verdict: Verdict, trial: Duration, now: u64) -> Option<String> {
+    let age = Duration::from_secs(now.saturating_sub(verdict.last_equal_time));
+    let left = trial.saturating_sub(Duration::from_millis(verdict.equal_milliseconds));
+    if verdict.equal == 0 {
+        Some("No comparison has found equal data yet. The first one comes within a minute after the shadow's start.".to_owned())
+    } else if age > RESULT_AGE_MAX {
+        Some(format!("No comparison could be made for {}. The shadow's log has the attempts.", span(age)))
+    } else {
+        (!left.is_zero())
+            .then(|| format!("The data has to be equal for another {}. --after sets this time.", span(left)))
+    }
+}
+
+/// The advice on the way to etcd, and the learner that replaces a voter.
+fn back<'a>(facts: &'a Facts, wishes: &Wishes, steps: &Steps<'_>) -> (Advice, Option<&'a Member>) {
+    let voters = facts.voters().count();
+    // A voter is away between two commands. If the next one were named then, the cluster would shrink.
+    let is_short = voters < wishes.voters.unwrap_or(voters | 1);
+    let stage = if facts.voters().all(Member::is_etchd) && !is_short { Stage::Ready } else { Stage::Mixed };
+    let advice = match (next_voter(facts, true), facts.shadow(), facts.other_learners().next()) {
+        (_, Some((shadow, _)), _) => Advice::at(stage, None, Some(steps.remove_shadow(shadow))),
+        (_, _, Some(new)) if is_short && new.has_run() => {
+            return (Advice::at(stage, None, Some(steps.promote(new))), Some(new));
+        }
+        (_, _, Some(new)) if is_short => {
+            return (Advice::at(stage, not_started(new), Some(steps.start_etcd(new))), Some(new));
+        }
+        _ if is_short => {
+            let missing = format!(
+                "A voter seems to be missing. If you have removed it, go on with `etcdctl member add NAME --learner \
+                 --peer-urls=URL`. If {voters} are right, say so with --voters {voters}."
+            );
+            Advice { obstacles: vec![missing], ..Advice::at(stage, None, None) }
+        }
+        (None, ..) => Advice::at(Stage::Done, None, None),
+        (Some(voter), ..) if voters == 1 => Advice::at(stage, None, Some(steps.restore_etcd(voter))),
+        (Some(voter), ..) => Advice::at(stage, None, Some(steps.replace_by_etcd(voter))),
+    };
+    (advice, None)
+}

@@ -1,0 +1,117 @@
+//! What is known about a cluster at one moment.
+
+use crate::messages::StatusResponse;
+use etchd_state::shadow::{ShadowReport, Verdict};
+use etchd_state::usage::messages::ListedMember;
+use etchd_stdx::text::visible;
+
+/// The cluster.
+pub(super) struct Facts {
+    /// The members in the order of their names.
+    pub members: Vec<Member>,
+    /// The id of the leader, or 0 if there is none.
+    pub leader: u64,
+    /// The names of programs whose keys show that they manage the cluster.
+    pub managers: Vec<&'static str>,
+    /// Whether the shadow has the leases of the voters. HashKV covers neither these nor the users.
+    pub leases: Agreement,
+    pub users: Agreement,
+    /// Seconds of Unix time.
+    pub now: u64,
+}
+
+/// The result of a comparison.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Agreement {
+    Equal,
+    Different,
+    Unknown,
+}
+
+/// A member, and what it has answered.
+pub(super) struct Member {
+    pub listed: ListedMember,
+    /// The error says why there is no answer.
+    pub answer: Result<Answer, String>,
+}
+
+/// What a member says about itself.
+pub(super) struct Answer {
+    pub endpoint: String,
+    pub status: StatusResponse,
+    /// Only etchd has one.
+    pub report: Option<ShadowReport>,
+    /// True if it has not applied what was committed a moment before it was asked.
+    pub is_behind: bool,
+}
+
+impl Member {
+    /// Its name as safe text, or its id if it has never run.
+    pub fn name(&self) -> String {
+        if self.has_run() { visible(&self.listed.name) } else { format!("{:x}", self.listed.id) }
+    }
+
+    pub fn has_run(&self) -> bool {
+        !self.listed.name.is_empty()
+    }
+
+    pub fn status(&self) -> Option<&StatusResponse> {
+        self.answer.as_ref().ok().map(|answer| &answer.status)
+    }
+
+    pub fn report(&self) -> Option<&ShadowReport> {
+        self.answer.as_ref().ok()?.report.as_ref()
+    }
+
+    pub fn is_etchd(&self) -> bool {
+        self.report().is_some()
+    }
+
+    /// The verdict, if it was started as a shadow.
+    pub fn verdict(&self) -> Option<Verdict> {
+        self.report()?.verdict
+    }
+
+    pub fn is_shadow(&self) -> bool {
+        self.listed.is_learner && self.verdict().is_some()
+    }
+
+    pub fn is_behind(&self) -> bool {
+        self.answer.as_ref().is_ok_and(|answer| answer.is_behind)
+    }
+}
+
+impl Facts {
+    pub fn voters(&self) -> impl Iterator<Item = &Member> {
+        self.members.iter().filter(|member| !member.listed.is_learner)
+    }
+
+    /// The learners that are not known to be shadows.
+    pub fn other_learners(&self) -> impl Iterator<Item = &Member> {
+        self.members.iter().filter(|member| member.listed.is_learner && !member.is_shadow())
+    }
+
+    /// The shadow. Of several, this is one that has found a difference.
+    pub fn shadow(&self) -> Option<(&Member, Verdict)> {
+        let shadows = self.members.iter().filter(|member| member.is_shadow());
+        shadows
+            .filter_map(|member| Some((member, member.verdict()?)))
+            .max_by_key(|(_, verdict)| verdict.different)
+    }
+
+    pub fn leads(&self, member: &Member) -> bool {
+        member.listed.id == self.leader
+    }
+
+    /// The bytes that the data of a voter takes without the unused room in its files.
+    pub fn data_bytes(&self) -> u64 {
+        let sizes = self.voters().filter_map(Member::status).map(|status| status.db_size_in_use);
+        sizes.max().unwrap_or(0).max(0).unsigned_abs()
+    }
+
+    /// The cluster's version, such as `3.5`. Only etchd tells it over gRPC.
+    pub fn cluster_version(&self) -> Option<(u64, u64)> {
+        let mut reports = self.members.iter().filter_map(Member::report);
+        reports.find_map(|report| etchd_consensus::cluster::major_minor(&report.cluster_version))
+    }
+}

@@ -1,0 +1,84 @@
+//! `etchd migrate`, which says where a cluster stands on its way from etcd to etchd or back, and what to do next.
+//!
+//! Owns: the arguments of the program, its judgement, and what it prints.
+//! Always true: it only reads, and keeps no state. The stage follows from the members. No member is named for a replacement
+//! while another one is unhealthy.
+//! Not here: how a shadow compares its data (`sequencer::node`).
+//!
+//! `survey` asks the cluster, `advice` judges what it has found, `obstacles` and `steps` have the words and the commands for
+//! that, and `output` prints them.
+
+mod advice;
+mod facts;
+mod obstacles;
+mod output;
+mod steps;
+mod survey;
+#[cfg(test)]
+mod tests;
+
+use std::time::Duration;
+
+use self::advice::{Advice, Wishes};
+use crate::remote::Servers;
+use crate::{complain, print};
+use etchd_member::config::command_line::CommandLine;
+use etchd_member::config::values::parse_duration;
+
+/// The default of `--after`.
+const TRIAL: Duration = Duration::from_secs(24 * 3_600);
+
+/// Runs the program and returns the exit code: 0 if the next step is safe or none is left, 3 if it is too early, and 1 if
+/// something is in the way or the cluster can't be read.
+///
+/// # Errors
+/// What is wrong with the arguments.
+pub fn run(line: &CommandLine) -> Result<i32, String> {
+    let (wishes, is_json) = (wishes(line)?, line.choice("write-out", &[(false, "table"), (true, "json")])?);
+    let facts = match survey::survey(&Servers::of(line, Duration::from_secs(5))?) {
+        Ok(facts) => facts,
+        Err(failures) if is_json => return Ok(print(&output::json_of_failures(&failures)).max(1)),
+        Err(failures) => {
+            complain(&format!("etchd migrate: no voter of the cluster answers\n{}", failures.join("\n")));
+            return Ok(1);
+        }
+    };
+    let advice = Advice::new(&facts, &wishes);
+    let text = if is_json { output::json(&facts, &advice) } else { output::text(&facts, &advice) };
+    Ok(if print(&text) == 0 { advice.exit_code() } else { 1 })
+}
+
+fn wishes(line: &CommandLine) -> Result<Wishes, String> {
+    if let Some(word) = line.words().first() {
+        return Err(format!("unexpected argument {word:?}"));
+    }
+    let time = |text: &str| {
+        let nanoseconds = parse_duration(text).ok().and_then(|nanoseconds| u64::try_from(nanoseconds).ok());
+        nanoseconds
+            .map(Duration::from_nanos)
+            .ok_or_else(|| format!("--after: {text:?} is no time such as 72h"))
+    };
+    let count = |text: &str| {
+        text.parse()
+            .ok()
+            .filter(|count| *count > 0)
+            .ok_or_else(|| format!("--voters: {text:?} is no number such as 3"))
+    };
+    Ok(Wishes {
+        goes_back: line.is_set("back")?,
+        trial: line.text("after")?.map_or(Ok(TRIAL), time)?,
+        voters: line.text("voters")?.map(count).transpose()?,
+        etcdctl_flags: etcdctl_flags(line)?,
+    })
+}
+
+/// The flags with which etcdctl reaches the cluster as this program has. A password is never printed: etcdctl asks for it.
+fn etcdctl_flags(line: &CommandLine) -> Result<Vec<(&'static str, String)>, String> {
+    let mut flags = Vec::new();
+    for flag in ["cacert", "cert", "key", "insecure-skip-tls-verify", "user"] {
+        let Some(value) = line.text(flag)? else { continue };
+        let shown = value.split_once(':').filter(|_| flag == "user").map_or(value, |(user, _)| user);
+        flags.push((flag, shown.to_owned()));
+    }
+    Ok(flags)
+}

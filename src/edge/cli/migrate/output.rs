@@ -1,0 +1,208 @@
+//! What `etchd migrate` prints, for people and for scripts.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use serde_json::{Value, json};
+
+use super::advice::{Advice, Stage};
+use super::facts::{Agreement, Facts, Member};
+use super::steps::{Action, Step, What};
+use crate::units::{bytes, count, span};
+use etchd_sequencer::node::memory_to_hold;
+use etchd_state::shadow::Verdict;
+use etchd_stdx::text::{COLUMNS, visible, wrapped};
+
+/// The columns of the labels.
+const INDENT: usize = 11;
+/// Bytes that the log and the reserve take on a disk, with room for the log to grow.
+const LOG_ROOM_BYTES: u64 = 128 << 20;
+
+/// The bytes of memory in which all values stay, and those of free disk space. The keys count once etchd has counted them.
+fn needs(facts: &Facts) -> (u64, u64) {
+    let keys = facts.members.iter().filter_map(Member::report).map(|report| report.keys).max().unwrap_or(0);
+    (
+        memory_to_hold(facts.data_bytes(), keys),
+        facts.data_bytes().saturating_mul(3).saturating_add(LOG_ROOM_BYTES),
+    )
+}
+
+pub(super) fn text(facts: &Facts, advice: &Advice) -> String {
+    let mut rows = vec![("cluster", cluster(facts))];
+    rows.extend(facts.shadow().map(|(_, verdict)| ("shadow", shadow(facts, verdict))));
+    if matches!(advice.stage, Stage::NoShadow | Stage::CatchingUp | Stage::Comparing | Stage::Ready)
+        && facts.voters().any(|voter| !voter.is_etchd())
+    {
+        let (memory, disk) = needs(facts);
+        let (memory, disk) = (bytes(memory as f64), bytes(disk as f64));
+        rows.push((
+            "needs",
+            format!(
+                "about {disk} of free disk on each member, and {memory} of memory to keep all values there"
+            ),
+        ));
+        rows.extend(facts.shadow().map(|_| ("not shown", "how etchd answers your clients".to_owned())));
+    }
+    rows.extend(advice.warnings.iter().map(|text| ("note", text.clone())));
+    rows.extend(advice.obstacles.iter().map(|text| ("in the way", text.clone())));
+    rows.extend(advice.wait.iter().map(|text| ("wait", text.clone())));
+    rows.extend(advice.next.iter().map(|step| ("next", step.text.clone())));
+    if advice.stage == Stage::Done && advice.exit_code() == 0 {
+        rows.push(("done", done(facts).to_owned()));
+    }
+    let row = |(label, text): &(&str, String)| wrapped(&format!("{label:<INDENT$}{text}\n"), INDENT);
+    rows.iter().map(row).chain(advice.next.as_ref().map(script)).collect()
+}
+
+fn done(facts: &Facts) -> &'static str {
+    match facts
+        .voters()
+        .map(|voter| voter.report().map(|report| report.keeps_cluster_version))
+        .max()
+        .flatten()
+    {
+        None => "All members are etcd.",
+        Some(false) => "All members are etchd. etchd migrate --back leads back to etcd.",
+        Some(true) => {
+            "All members are etchd. etchd migrate --back leads back to etcd. When you are sure, restart the members without \
+             --keep-cluster-version."
+        }
+    }
+}
+
+fn program(member: &Member) -> Option<String> {
+    let version = &member.status()?.version;
+    Some(if member.is_etchd() { "etchd".to_owned() } else { format!("etcd {}", visible(version)) })
+}
+
+fn cluster(facts: &Facts) -> String {
+    let mut programs: BTreeMap<String, usize> = BTreeMap::new();
+    for voter in facts.voters() {
+        *programs
+            .entry(program(voter).map_or("without an answer".to_owned(), |it| format!("of {it}")))
+            .or_default() += 1;
+    }
+    let voters =
+        programs.iter().map(|(program, count)| format!("{} {program}", counted(*count as u64, "voter")));
+    format!("{}; {} of data", voters.collect::<Vec<_>>().join(", "), bytes(facts.data_bytes() as f64))
+}
+
+fn counted(number: u64, noun: &str) -> String {
+    format!("{} {noun}{}", count(number as f64), if number == 1 { "" } else { "s" })
+}
+
+fn shadow(facts: &Facts, verdict: Verdict) -> String {
+    let (equal, revisions) =
+        (counted(verdict.equal, "comparison"), counted(verdict.equal_revisions, "revision"));
+    let mut parts = vec![match verdict {
+        Verdict { different: 1.., .. } => {
+            format!("DIFFERENT in {}", counted(verdict.different, "comparison"))
+        }
+        Verdict { equal: 0, .. } => "no result yet".to_owned(),
+        _ => format!(
+            "equal for {}: {equal}, {revisions}, no difference",
+            span(Duration::from_millis(verdict.equal_milliseconds))
+        ),
+    }];
+    if verdict.unknown > 0 {
+        parts.push(format!("{} without a result", counted(verdict.unknown, "comparison")));
+    }
+    if verdict.snapshot_time > 0 {
+        let ago = span(Duration::from_secs(facts.now.saturating_sub(verdict.snapshot_time)));
+        parts.push(format!("a snapshot from the leader began the count again {ago} ago"));
+    }
+    parts.extend([("leases", facts.leases), ("users", facts.users)].map(
+        |(what, agreement)| match agreement {
+            Agreement::Equal => format!("{what} are equal"),
+            Agreement::Different => format!("{what} DIFFER"),
+            Agreement::Unknown => format!("{what} could not be compared"),
+        },
+    ));
+    parts.join("; ")
+}
+
+/// The actions of a step as lines for a shell.
+fn script(step: &Step) -> String {
+    let mut text = String::new();
+    for actions in step.actions.chunk_by(|one, next| one.machine == next.machine) {
+        let place =
+            actions[0].machine.as_ref().map_or("Here".to_owned(), |name| format!("On the machine of {name}"));
+        text += &format!("\n  # {place}:\n");
+        for action in actions {
+            text += &match &action.what {
+                What::Run(words) | What::Start(words) => continued(words),
+                What::Stop => "  # Stop the server.\n".to_owned(),
+            };
+        }
+    }
+    text + "\n  # Then run etchd migrate again, with the same flags.\n"
+}
+
+/// A command in lines that fit a terminal, unless a single word is too long.
+fn continued(words: &[String]) -> String {
+    let mut lines = vec![format!("  {}", words[0])];
+    for word in &words[1..] {
+        let last = lines.last_mut().expect("there is a line");
+        if last.len() + 1 + word.len() + " \\".len() <= COLUMNS {
+            *last += &format!(" {word}");
+        } else {
+            lines.push(format!("    {word}"));
+        }
+    }
+    lines.join(" \\\n") + "\n"
+}
+
+pub(super) fn json(facts: &Facts, advice: &Advice) -> String {
+    let agreement = |agreement| match agreement {
+        Agreement::Equal => "equal",
+        Agreement::Different => "different",
+        Agreement::Unknown => "unknown",
+    };
+    let member = |member: &Member| {
+        json!({
+            "id": format!("{:x}", member.listed.id),
+            "name": member.listed.name,
+            "program": member.status().map(|_| if member.is_etchd() { "etchd" } else { "etcd" }),
+            "version": member.status().map(|status| &status.version),
+            "is_leader": facts.leads(member),
+            "is_learner": member.listed.is_learner,
+            "is_shadow": member.is_shadow(),
+            "error": member.answer.as_ref().err(),
+        })
+    };
+    let shadow = facts.shadow().map(|(_, verdict)| {
+        let mut object = verdict.json();
+        object.extend(
+            [("leases", facts.leases), ("users", facts.users)]
+                .map(|(name, it)| (name.to_owned(), agreement(it).into())),
+        );
+        object
+    });
+    let (memory, disk) = needs(facts);
+    let next = |step: &Step| json!({"text": step.text, "actions": step.actions.iter().map(action).collect::<Vec<_>>()});
+    let all = json!({
+        "stage": advice.stage.name(),
+        "members": facts.members.iter().map(member).collect::<Vec<_>>(),
+        "shadow": shadow,
+        "needs": {"memory_bytes": memory, "disk_bytes": disk},
+        "notes": advice.warnings,
+        "obstacles": advice.obstacles,
+        "wait": advice.wait,
+        "next": advice.next.as_ref().map(next),
+    });
+    format!("{all}\n")
+}
+
+fn action(action: &Action) -> Value {
+    let (kind, words) = match &action.what {
+        What::Run(words) => ("run", Some(words)),
+        What::Start(words) => ("start", Some(words)),
+        What::Stop => ("stop", None),
+    };
+    json!({"machine": action.machine, "kind": kind, "command": words.map(|words| words.join(" "))})
+}
+
+/// The JSON for a cluster that can't be read.
+pub(super) fn json_of_failures(failures: &[String]) -> String {
+    format!("{}\n", json!({"stage": null, "obstacles": failures, "wait": null, "next": null}))
+}

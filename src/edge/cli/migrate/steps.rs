@@ -1,0 +1,249 @@
+//! The steps of a migration, as commands for a shell. Variables stand for what only the operator knows.
+
+use super::facts::{Facts, Member};
+
+/// What is done next.
+pub(super) struct Step {
+    /// What the step does, and what its variables stand for.
+    pub text: String,
+    pub actions: Vec<Action>,
+}
+
+/// A part of a step.
+pub(super) struct Action {
+    /// The name of the member on whose machine it is done, or `None` for this machine.
+    pub machine: Option<String>,
+    pub what: What,
+}
+
+/// Commands are lists of words that are quoted for a shell.
+pub(super) enum What {
+    /// A command that ends.
+    Run(Vec<String>),
+    /// The command of a server.
+    Start(Vec<String>),
+    /// The server has to be stopped, in whatever way it is run.
+    Stop,
+}
+
+const FLAGS: &str = "With --config-file, put the further settings into that file.";
+const SHADOW_FLAGS: &str = "CLIENT_URL is its address for clients, such as https://10.0.0.9:2379. FLAGS has the settings that the \
+    members have for TLS, --auth-token, --max-learners and the quota. The certificates have to be valid for that machine.";
+
+/// Makes the steps for a cluster.
+pub(super) struct Steps<'a> {
+    facts: &'a Facts,
+    etcdctl_flags: &'a [(&'static str, String)],
+}
+
+impl<'a> Steps<'a> {
+    pub fn new(facts: &'a Facts, etcdctl_flags: &'a [(&'static str, String)]) -> Steps<'a> {
+        Steps { facts, etcdctl_flags }
+    }
+
+    pub fn add_shadow(&self) -> Step {
+        let url = "\"$PEER_URL\"";
+        let add = self.etcdctl(None, &format!("member add shadow --learner --peer-urls={url}"));
+        Step {
+            text: format!(
+                "Add a shadow, on a machine of its own. PEER_URL is its address for the members, such as https://10.0.0.9:2380. \
+                 {SHADOW_FLAGS}"
+            ),
+            actions: vec![add, self.shadow_at(None, &[url.to_owned()])],
+        }
+    }
+
+    pub fn start_shadow(&self, learner: &Member) -> Step {
+        Step {
+            text: format!("If you have added it as the shadow and not started it, do so. {SHADOW_FLAGS}"),
+            actions: vec![self.shadow_at(Some(learner), &peer_urls(learner))],
+        }
+    }
+
+    fn shadow_at(&self, learner: Option<&Member>, urls: &[String]) -> Action {
+        let mut command = words("etchd $FLAGS --shadow --name=shadow --data-dir=shadow.etcd");
+        command.extend(
+            ["listen-client-urls", "advertise-client-urls"].map(|flag| format!("--{flag}=\"$CLIENT_URL\"")),
+        );
+        command.extend(
+            ["listen-peer-urls", "initial-advertise-peer-urls"]
+                .map(|flag| format!("--{flag}={}", urls.join(","))),
+        );
+        command.extend(self.joining(learner, "shadow", urls));
+        Action { machine: Some("shadow".to_owned()), what: What::Start(command) }
+    }
+
+    pub fn remove_shadow(&self, shadow: &Member) -> Step {
+        Step {
+            text: "Remove the shadow. It ends by itself, and its data directory can then be deleted."
+                .to_owned(),
+            actions: vec![self.etcdctl(None, &format!("member remove {:x}", shadow.listed.id))],
+        }
+    }
+
+    pub fn take_over(&self, voter: &Member) -> Step {
+        let whats = [
+            What::Stop,
+            What::Run(words("etchd --check $FLAGS --keep-cluster-version")),
+            What::Start(words("etchd $FLAGS --keep-cluster-version")),
+        ];
+        Step {
+            text: format!(
+                "Replace {}. FLAGS has the flags of its etcd. {FLAGS} If the check fails, start etcd again. Otherwise etchd imports \
+                 the data, and keeps that of etcd beside its own.",
+                self.described(voter)
+            ),
+            actions: on(voter, whats),
+        }
+    }
+
+    pub fn replace_by_etcd(&self, voter: &Member) -> Step {
+        let (name, urls) = (quoted(&voter.listed.name), peer_urls(voter));
+        let mut actions = vec![self.etcdctl(Some(voter), &format!("member remove {:x}", voter.listed.id))];
+        actions.extend(on(voter, [What::Stop, move_data_away(voter)]));
+        let mut add = self.etcdctl_words(Some(voter), "member add --learner");
+        add.extend([format!("--peer-urls={}", urls.join(",")), "--".to_owned(), name.clone()]);
+        actions.push(Action { machine: None, what: What::Run(add) });
+        actions.extend(on(
+            voter,
+            [What::Start([words("etcd $FLAGS"), self.joining(Some(voter), &name, &urls)].concat())],
+        ));
+        Step {
+            text: format!(
+                "Replace {}, by {}. FLAGS has the flags that it had as etcd, and DATA_DIR is its data directory. {FLAGS} Empty its \
+                 --wal-dir, too, if it has one. If etcdctl calls the cluster unhealthy, repeat that command after five seconds.",
+                self.described(voter),
+                self.fitting_etcd(),
+            ),
+            actions,
+        }
+    }
+
+    pub fn start_etcd(&self, learner: &Member) -> Step {
+        let command =
+            [words("etcd $FLAGS"), self.joining(Some(learner), "\"$NAME\"", &peer_urls(learner))].concat();
+        Step {
+            text: format!(
+                "If you have not started it, start {} with an empty data directory. NAME is its name, and FLAGS has the flags that \
+                 it had as etcd. {FLAGS}",
+                self.fitting_etcd()
+            ),
+            actions: on(learner, [What::Start(command)]),
+        }
+    }
+
+    pub fn promote(&self, learner: &Member) -> Step {
+        Step {
+            text: format!(
+                "Give {} its vote. If etcdctl says that it is not in sync, repeat the command.",
+                learner.name()
+            ),
+            actions: vec![self.etcdctl(None, &format!("member promote {:x}", learner.listed.id))],
+        }
+    }
+
+    pub fn restore_etcd(&self, voter: &Member) -> Step {
+        let (name, urls) = (quoted(&voter.listed.name), peer_urls(voter));
+        let mut restore = words(
+            "etcdutl snapshot restore back.db --data-dir=\"$DATA_DIR/restored\" --bump-revision=1000000000 --mark-compacted",
+        );
+        restore.push(format!("--name={name}"));
+        restore.push(format!("--initial-cluster={}", named(&name, &urls).collect::<Vec<_>>().join(",")));
+        restore.push(format!("--initial-advertise-peer-urls={}", urls.join(",")));
+        let whats = [
+            What::Run(self.etcdctl_words(None, "snapshot save back.db")),
+            What::Stop,
+            What::Run(restore),
+            move_data_away(voter),
+            What::Run(words("mv \"$DATA_DIR/restored/member\" \"$DATA_DIR\"")),
+            What::Start(words("etcd $FLAGS")),
+        ];
+        Step {
+            text: "A single member goes back by a snapshot. Stop its clients first, because later writes do not come along. FLAGS has \
+                   the flags that it had as etcd, and DATA_DIR is its data directory. If it has a --wal-dir, empty that, and give it \
+                   to etcdutl, too."
+                .to_owned(),
+            actions: on(voter, whats),
+        }
+    }
+
+    fn described(&self, voter: &Member) -> String {
+        format!(
+            "{}, which is {}",
+            voter.name(),
+            if self.facts.leads(voter) { "the leader" } else { "a follower" }
+        )
+    }
+
+    fn fitting_etcd(&self) -> String {
+        let of_version = |(major, minor)| format!("an etcd {major}.{minor}, which is the cluster's version");
+        self.facts.cluster_version().map_or("an etcd of the cluster's version".to_owned(), of_version)
+    }
+
+    /// The flags with which a member joins under this name. `former` is its entry in the list of members, if it has one.
+    fn joining(&self, former: Option<&Member>, name: &str, urls: &[String]) -> Vec<String> {
+        let others = self
+            .facts
+            .members
+            .iter()
+            .filter(|member| former.is_none_or(|it| it.listed.id != member.listed.id));
+        let mut all: Vec<String> = Vec::new();
+        others.for_each(|member| all.extend(named(&quoted(&member.listed.name), &peer_urls(member))));
+        all.extend(named(name, urls));
+        vec!["--initial-cluster-state=existing".to_owned(), format!("--initial-cluster={}", all.join(","))]
+    }
+
+    fn etcdctl(&self, leaving: Option<&Member>, command: &str) -> Action {
+        Action { machine: None, what: What::Run(self.etcdctl_words(leaving, command)) }
+    }
+
+    /// A command for the leader, or for another voter if the leader is `leaving`. A follower passes a promotion on without the
+    /// client's certificate. The endpoint is a variable, because etcdctl refuses a flag whose variable is set as well.
+    fn etcdctl_words(&self, leaving: Option<&Member>, command: &str) -> Vec<String> {
+        let staying =
+            self.facts.voters().filter(|voter| leaving.is_none_or(|it| it.listed.id != voter.listed.id));
+        let answering = staying
+            .filter_map(|voter| Some((!self.facts.leads(voter), &voter.answer.as_ref().ok()?.endpoint)));
+        let endpoint = answering.min().map_or("", |(_, endpoint)| endpoint);
+        let mut all = vec![format!("ETCDCTL_ENDPOINTS={}", quoted(endpoint)), "etcdctl".to_owned()];
+        all.extend(self.etcdctl_flags.iter().map(|(flag, value)| format!("--{flag}={}", quoted(value))));
+        all.extend(words(command));
+        all
+    }
+}
+
+/// Only `member` is moved, because the data directory may be a mount point.
+fn move_data_away(voter: &Member) -> What {
+    What::Run(words(&format!("mv \"$DATA_DIR/member\" \"$DATA_DIR/member.{:x}\"", voter.listed.id)))
+}
+
+fn on(member: &Member, whats: impl IntoIterator<Item = What>) -> Vec<Action> {
+    whats.into_iter().map(|what| Action { machine: Some(member.name()), what }).collect()
+}
+
+/// Splits a command that has no text of others in it.
+fn words(command: &str) -> Vec<String> {
+    command.split(' ').map(str::to_owned).collect()
+}
+
+fn peer_urls(member: &Member) -> Vec<String> {
+    member.listed.peer_urls.iter().map(|url| quoted(url)).collect()
+}
+
+fn named<'a>(name: &'a str, urls: &'a [String]) -> impl Iterator<Item = String> + 'a {
+    urls.iter().map(move |url| format!("{name}={url}"))
+}
+
+/// A text as one word that a shell only passes on, and that a terminal only shows.
+pub(super) fn quoted(text: &str) -> String {
+    let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || b"_-.,:/@%+".contains(&byte);
+    if !text.is_empty() && text.bytes().all(is_plain) {
+        text.to_owned()
+    } else if text.bytes().all(|byte| (b' '..=b'~').contains(&byte) && byte != b'\'') {
+        format!("'{text}'")
+    } else {
+        let escaped =
+            |byte: u8| if is_plain(byte) { char::from(byte).to_string() } else { format!("\\{byte:03o}") };
+        format!("$'{}'", text.bytes().map(escaped).collect::<String>())
+    }
+}

@@ -1,0 +1,174 @@
+//! Asks a cluster for its [`Facts`].
+
+use std::thread;
+use std::time::Duration;
+
+use super::facts::{Agreement, Answer, Facts, Member};
+use crate::messages::{
+    AuthStatusResponse, LeaseLeasesResponse, MemberListResponse, RangeResponse, StatusResponse,
+};
+use crate::remote::{CallError, Servers, call, usable_urls};
+use etchd_platform::grpc_client::Connection;
+use etchd_platform::os::clock::Clock;
+use etchd_state::api::codec::encode;
+use etchd_state::api::requests::{MemberListRequest, RangeRequest};
+use etchd_state::api::rpcs::Rpc;
+use etchd_state::lease::digest_of;
+use etchd_state::shadow::ShadowReport;
+use etchd_state::usage::messages::ListedMember;
+
+/// A member gets so many pauses to apply what is committed, and leases and users are compared so often.
+const ATTEMPTS: usize = 10;
+const PAUSE: Duration = Duration::from_millis(100);
+/// The longest answer, which is enough for the ids of five million leases.
+const ANSWER_BYTES_MAX: usize = 64 << 20;
+/// Managers that promote every learner, each with a key that it writes.
+const MANAGERS: [(&str, &str); 2] = [("k3s", "k3s/apiaddresses"), ("RKE2", "rke2/apiaddresses")];
+
+/// The voter that has listed the members.
+struct First<'a> {
+    endpoint: &'a str,
+    connection: Connection,
+    list: MemberListResponse,
+    status: StatusResponse,
+}
+
+/// Asks the first of the servers that is a voter for the members, and then each of those.
+///
+/// # Errors
+/// A line for each server, which says why it has given no list.
+pub(super) fn survey(servers: &Servers) -> Result<Facts, Vec<String>> {
+    let mut failures = Vec::new();
+    let mut first = servers.endpoints.iter().filter_map(|endpoint| {
+        ask_first(servers, endpoint).map_err(|why| failures.push(format!("{endpoint}: {why}"))).ok()
+    });
+    let Some(First { endpoint, mut connection, list, status }) = first.next() else { return Err(failures) };
+    // A learner refuses logins, but knows the tokens that a voter has given out.
+    let asker = Asker { servers, token: connection.token().map(str::to_owned), committed: status.raft_index };
+    let is_secure = connection.is_secure();
+    let ask = |listed: ListedMember| {
+        // The published addresses may be out of reach from here, as behind a tunnel.
+        let mut endpoints = usable_urls(&listed.client_urls, is_secure);
+        endpoints.extend(servers.endpoints.iter().cloned());
+        if listed.id == status.header.member_id {
+            endpoints = vec![endpoint.to_owned()];
+        }
+        Member { answer: asker.ask_member(&listed, &endpoints), listed }
+    };
+    let mut members: Vec<Member> = thread::scope(|scope| {
+        let threads: Vec<_> = list.members.into_iter().map(|listed| scope.spawn(|| ask(listed))).collect();
+        threads.into_iter().map(|thread| thread.join().expect("asking does not panic")).collect()
+    });
+    members.sort_by_key(|member| (!member.has_run(), member.listed.name.clone(), member.listed.id));
+    let managers =
+        MANAGERS.into_iter().filter(|(_, key)| has_key(&mut connection, key)).map(|(name, _)| name).collect();
+    let (leases, users) = (Agreement::Unknown, Agreement::Unknown);
+    let mut facts =
+        Facts { members, leader: status.leader, managers, leases, users, now: Clock.unix_time().as_secs() };
+    let shadow =
+        facts.shadow().and_then(|(shadow, _)| shadow.answer.as_ref().ok()).filter(|it| !it.is_behind);
+    if let Some(mut shadow) = shadow.and_then(|shadow| asker.connect(&shadow.endpoint).ok()) {
+        connection.accept_answers_of(ANSWER_BYTES_MAX);
+        facts.leases = compare(|| {
+            let theirs: LeaseLeasesResponse = call(&mut connection, Rpc::LeaseLeases, &[])?;
+            Ok((digest_of(theirs.leases.iter().map(|lease| lease.id)), report(&mut shadow)?.leases_digest))
+        });
+        facts.users = compare(|| {
+            let theirs: AuthStatusResponse = call(&mut connection, Rpc::AuthStatus, &[])?;
+            Ok((theirs.auth_revision, report(&mut shadow)?.auth_revision))
+        });
+    }
+    Ok(facts)
+}
+
+fn ask_first<'a>(servers: &Servers, endpoint: &'a str) -> Result<First<'a>, CallError> {
+    let mut connection = servers.connect(endpoint).map_err(CallError::Failed)?;
+    let status: StatusResponse = call(&mut connection, Rpc::Status, &[])?;
+    // Without a leader only what the member knows by itself can be read, which is enough to say what is wrong.
+    let request = MemberListRequest { linearizable: status.leader != 0 };
+    let list = call(&mut connection, Rpc::MemberList, &encode(&request))?;
+    Ok(First { endpoint, connection, list, status })
+}
+
+/// Asks the members.
+struct Asker<'a> {
+    servers: &'a Servers,
+    token: Option<String>,
+    /// The last entry that was committed when the survey began.
+    committed: u64,
+}
+
+impl Asker<'_> {
+    fn connect(&self, endpoint: &str) -> Result<Connection, String> {
+        self.servers.connect_with_token(endpoint, self.token.clone())
+    }
+
+    /// The answer of a member at the first of the endpoints that is its own, or the failure at the first endpoint.
+    fn ask_member(&self, listed: &ListedMember, endpoints: &[String]) -> Result<Answer, String> {
+        if listed.client_urls.is_empty() {
+            return Err("it has not started".to_owned());
+        }
+        let mut failure = None;
+        for endpoint in endpoints {
+            match self.ask_at(endpoint, listed.id) {
+                Ok(answer) => return Ok(answer),
+                Err(why) => drop(failure.get_or_insert(format!("{endpoint}: {why}"))),
+            }
+        }
+        Err(failure.unwrap_or_default())
+    }
+
+    fn ask_at(&self, endpoint: &str, id: u64) -> Result<Answer, CallError> {
+        let mut connection = self.connect(endpoint).map_err(CallError::Failed)?;
+        let mut status = || call::<StatusResponse>(&mut connection, Rpc::Status, &[]);
+        let mut last = status();
+        for _ in 0..ATTEMPTS {
+            match &last {
+                Ok(status) if status.header.member_id != id => {
+                    let why = "another member answers there; add an address of this one to --endpoints";
+                    return Err(CallError::Failed(why.to_owned()));
+                }
+                Ok(status) if status.raft_applied_index >= self.committed => break,
+                // A member that is behind may not know the token yet.
+                Ok(_) | Err(CallError::Refused(_)) => thread::sleep(PAUSE),
+                Err(_) => break,
+            }
+            last = status();
+        }
+        let status = last?;
+        let report = match report(&mut connection) {
+            Err(CallError::Unimplemented) => None,
+            other => Some(other?),
+        };
+        Ok(Answer {
+            endpoint: endpoint.to_owned(),
+            is_behind: status.raft_applied_index < self.committed,
+            status,
+            report,
+        })
+    }
+}
+
+fn report(connection: &mut Connection) -> Result<ShadowReport, CallError> {
+    call(connection, Rpc::ShadowReport, &[])
+}
+
+fn has_key(connection: &mut Connection, key: &'static str) -> bool {
+    let request =
+        RangeRequest { key: key.into(), serializable: true, keys_only: true, ..RangeRequest::default() };
+    call::<RangeResponse>(connection, Rpc::Range, &encode(&request)).is_ok_and(|found| !found.kvs.is_empty())
+}
+
+/// Compares two numbers that can't be read at the same instant. They differ only if neither changes during all attempts.
+pub(super) fn compare(mut read: impl FnMut() -> Result<(u64, u64), CallError>) -> Agreement {
+    let mut pairs = Vec::new();
+    while pairs.len() < ATTEMPTS {
+        match read() {
+            Ok((theirs, own)) if theirs == own => return Agreement::Equal,
+            Ok(pair) => pairs.push(pair),
+            Err(_) => return Agreement::Unknown,
+        }
+        thread::sleep(PAUSE);
+    }
+    if pairs.iter().all(|pair| *pair == pairs[0]) { Agreement::Different } else { Agreement::Unknown }
+}

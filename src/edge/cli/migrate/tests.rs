@@ -1,0 +1,185 @@
+//! Tests of the advice for clusters that are described by hand. `tests/compat/migrate.py` follows it with real ones.
+
+use super::advice::Stage;
+use super::facts::{Agreement, Answer, Facts, Member};
+use super::steps::quoted;
+use super::*;
+use crate::messages::StatusResponse;
+use etchd_state::shadow::{ShadowReport, Verdict};
+use etchd_state::usage::messages::ListedMember;
+
+const NOW: u64 = 1_000_000;
+const PROVEN: Verdict = Verdict {
+    equal: 300,
+    different: 0,
+    unknown: 0,
+    equal_revision: 9_000,
+    equal_revisions: 8_000,
+    equal_milliseconds: 25 * 3_600_000,
+    last_equal_time: NOW - 60,
+    snapshot_time: 0,
+    different_revision: 0,
+    different_time: 0,
+    disputed_revision: 0,
+};
+
+/// A cluster with a member for each letter, of which the first leads: `e` is a voter of etcd, `h` one of etchd, `s` a shadow,
+/// `l` a learner of etcd, `n` a learner that has never run, and `x` a voter that does not answer.
+fn cluster(letters: &str) -> Facts {
+    let member = |(letter, id): (char, u64)| {
+        let listed = ListedMember {
+            id,
+            name: if letter == 'n' { String::new() } else { format!("m{id}") },
+            peer_urls: vec![format!("http://h{id}:2380")],
+            client_urls: vec![format!("http://h{id}:2379")],
+            is_learner: "sln".contains(letter),
+        };
+        let report = ShadowReport {
+            verdict: (letter == 's').then_some(PROVEN),
+            cluster_version: "3.5.0".into(),
+            keeps_cluster_version: true,
+            ..ShadowReport::default()
+        };
+        let answer = Answer {
+            endpoint: format!("h{id}:2379"),
+            status: StatusResponse {
+                version: "3.5.21".into(),
+                db_size_in_use: 1 << 30,
+                ..StatusResponse::default()
+            },
+            report: "hs".contains(letter).then_some(report),
+            is_behind: false,
+        };
+        Member { listed, answer: if "nx".contains(letter) { Err("refused".into()) } else { Ok(answer) } }
+    };
+    let members = letters.chars().zip(1..).map(member).collect();
+    Facts {
+        members,
+        leader: 1,
+        managers: Vec::new(),
+        leases: Agreement::Equal,
+        users: Agreement::Equal,
+        now: NOW,
+    }
+}
+
+fn answer(facts: &mut Facts, nth: usize) -> &mut Answer {
+    facts.members[nth].answer.as_mut().unwrap()
+}
+
+fn verdict(facts: &mut Facts) -> &mut Verdict {
+    answer(facts, 3).report.as_mut().unwrap().verdict.as_mut().unwrap()
+}
+
+/// The stage, the exit code, and the text without its line breaks.
+fn told(facts: &Facts, flags: &str) -> (Stage, i32, String) {
+    let advice = Advice::new(facts, &wishes(&CommandLine::of(&format!("migrate {flags}")).unwrap()).unwrap());
+    let text = output::text(facts, &advice);
+    assert!(text.lines().all(|line| line.len() <= 80 || line.contains("--initial-cluster=")), "{text}");
+    (
+        advice.stage,
+        advice.exit_code(),
+        text.split_whitespace().filter(|word| *word != "\\").collect::<Vec<_>>().join(" "),
+    )
+}
+
+#[test]
+fn each_stage_has_its_next_step() {
+    for (letters, flags, stage, code, said) in [
+        ("eee", "", Stage::NoShadow, 0, "ETCDCTL_ENDPOINTS=h1:2379 etcdctl member add shadow --learner"),
+        ("eeen", "", Stage::CatchingUp, 3, "m3=http://h3:2380,shadow=http://h4:2380"),
+        ("eees", "--after 72h", Stage::Comparing, 3, "equal for another 47 hours"),
+        ("eees", "", Stage::Ready, 0, "Replace m2, which is a follower."),
+        ("ehes", "--after 72h", Stage::Mixed, 0, "Replace m3, which is a follower."),
+        ("ehh", "", Stage::Mixed, 0, "Replace m1, which is the leader."),
+        ("hhhs", "", Stage::Mixed, 0, "etcdctl member remove 4"),
+        ("hhh", "", Stage::Done, 0, "All members are etchd."),
+        ("es", "", Stage::Ready, 0, "does not answer while one is replaced"),
+        ("hhhs", "--back", Stage::Ready, 0, "etcdctl member remove 4"),
+        ("hhh", "--back", Stage::Ready, 0, "Replace m2, which is a follower, by an etcd 3.5"),
+        ("hee", "--back", Stage::Mixed, 0, "ETCDCTL_ENDPOINTS=h2:2379 etcdctl member remove 1"),
+        ("hh", "--back", Stage::Mixed, 1, "A voter seems to be missing."),
+        ("hhh", "--back --voters 4", Stage::Mixed, 1, "A voter seems to be missing."),
+        ("hh", "--back --voters 2", Stage::Ready, 0, "etcdctl member remove 2"),
+        ("hhn", "--back", Stage::Mixed, 3, "m2=http://h2:2380,\"$NAME\"=http://h3:2380"),
+        ("hhl", "--back", Stage::Mixed, 0, "etcdctl member promote 3"),
+        ("h", "--back", Stage::Ready, 0, "etcdctl snapshot save back.db"),
+        ("eee", "--back", Stage::Done, 0, "All members are etcd."),
+    ] {
+        let (found, exit, text) = told(&cluster(letters), flags);
+        assert!(
+            (found, exit) == (stage, code) && text.contains(said),
+            "{letters} {flags}: {found:?} {exit} {text}"
+        );
+    }
+}
+
+#[test]
+fn no_member_is_named_while_something_is_wrong_or_missing() {
+    type Change = fn(&mut Facts);
+    let cases: [(&str, Change, i32, &str); 17] = [
+        ("eexs", |_| {}, 1, "m3 does not answer (refused)"),
+        ("eeel", |_| {}, 1, "m4 is a learner but no shadow"),
+        ("ehen", |_| {}, 1, "The learner 4 does not answer"),
+        ("eees", |facts| facts.leader = 0, 1, "no leader"),
+        ("eee", |facts| facts.managers.push("k3s"), 1, "k3s manages this cluster"),
+        ("eees", |facts| answer(facts, 1).status.version = "3.4.37".into(), 1, "Upgrade the cluster to 3.5"),
+        ("eees", |facts| answer(facts, 1).status.version = "3.8.0".into(), 1, "m2 is etcd 3.8.0"),
+        (
+            "eees",
+            |facts| answer(facts, 0).status.errors.push("memberID:2 alarm:NOSPACE".into()),
+            1,
+            "alarm NOSPACE is active",
+        ),
+        (
+            "eees",
+            |facts| answer(facts, 3).status.errors.push("no space in memory".into()),
+            1,
+            "m4 says: no space in memory",
+        ),
+        ("eees", |facts| answer(facts, 0).status.downgrade_info.enabled = true, 1, "downgrade is under way"),
+        ("eees", |facts| facts.members[3].listed.is_learner = false, 1, "The shadow m4 has got a vote"),
+        ("ehes", |facts| verdict(facts).different = 1, 1, "Do not migrate"),
+        ("eees", |facts| verdict(facts).disputed_revision = 7, 1, "differ among themselves at revision 7"),
+        ("eees", |facts| facts.leases = Agreement::Different, 1, "The leases of m4 differ"),
+        ("eees", |facts| verdict(facts).equal = 0, 3, "No comparison has found equal data"),
+        ("eees", |facts| facts.now += 3 * 3_600, 3, "No comparison could be made for 3 hours"),
+        ("ehes", |facts| answer(facts, 1).is_behind = true, 3, "m2 is catching up"),
+    ];
+    for (letters, change, code, said) in cases {
+        let mut facts = cluster(letters);
+        change(&mut facts);
+        let (_, exit, text) = told(&facts, "");
+        assert!(exit == code && text.contains(said) && !text.contains(" next "), "{said}: {exit} {text}");
+    }
+}
+
+#[test]
+fn names_are_text_and_passwords_are_not_printed() {
+    let mut facts = cluster("hhh");
+    facts.members[1].listed.name = "a'; b\n\x1b[2J".into();
+    let (_, _, text) = told(&facts, "--back --user root:secret --cacert $ca");
+    assert!(
+        text.contains("--cacert='$ca' --user=root member add")
+            && !text.contains("secret")
+            && !text.contains('\x1b'),
+        "{text}"
+    );
+    for name in ["plain", "", "$(a) `b` \"c\"", "~", "it's\n\x1b\\ é1"] {
+        let script = format!("printf %s {}", quoted(name));
+        let echoed = std::process::Command::new("bash").args(["-c", &script]).output().expect("bash runs");
+        assert_eq!(String::from_utf8_lossy(&echoed.stdout), name);
+    }
+}
+
+#[test]
+fn what_changes_while_it_is_compared_is_neither_equal_nor_different() {
+    let mut changing = 0;
+    let changes = || {
+        changing += 1;
+        Ok((changing, 0))
+    };
+    assert_eq!(survey::compare(changes), Agreement::Unknown);
+    assert_eq!(survey::compare(|| Ok((1, 2))), Agreement::Different);
+    assert_eq!(survey::compare(|| Ok((2, 2))), Agreement::Equal);
+}

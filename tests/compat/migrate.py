@@ -1,0 +1,255 @@
+#!/usr/bin/env python3
+"""Tests a shadow beside real etcd, and follows the commands that `etchd migrate` prints.
+
+Usage: migrate.py --server PATH [--only NAME[,NAME]...] [--etcd PATH]
+
+The members of etcd have their corruption checks on, so that a shadow which showed a wrong hash would raise an alarm.
+"""
+
+import argparse
+import json
+import os
+import re
+import shlex
+import signal
+import subprocess
+import time
+import types
+import urllib.request
+
+import kubeadm
+from harness import servers
+from harness.clusters import PATIENCE, Cluster, Furnished, Member, Writers, repeated
+from harness.witness import Witness
+
+# The flags of a shadow that compares every compaction after half a second.
+QUICK = ("--compact-hash-check-time=1s",)
+
+
+def checks(etcd):
+    """Returns the flags for all corruption checks that this etcd has."""
+    known = subprocess.run([etcd, "--help"], capture_output=True, text=True, check=False)
+    known = known.stdout + known.stderr
+    if "--feature-gates" in known:
+        return ("--feature-gates=InitialCorruptCheck=true,CompactHashCheck=true", "--corrupt-check-time=1s", *QUICK)
+    flags = ("initial-corrupt-check", "corrupt-check-time=1s", "compact-hash-check-enabled", "compact-hash-check-time=1s")
+    return tuple(f"--experimental-{flag}" for flag in flags if f"--experimental-{flag.partition('=')[0]}" in known)
+
+
+def migrate(server, cluster, *words, env=None):
+    """Returns the exit code and the output."""
+    files = [f"--{flag}={file}" for flag, file in zip(("cacert", "cert", "key"), cluster.certificate or ())]
+    endpoints = ",".join(member.endpoint for member in cluster.members)
+    command = [server, "migrate", f"--endpoints={endpoints}", *files, *words]
+    done = subprocess.run(command, capture_output=True, text=True, timeout=PATIENCE, check=False, env=env)
+    return done.returncode, done.stdout + done.stderr
+
+
+def add_learner(cluster, binary, flags):
+    """Starts a learner, which the cluster's clients do not use."""
+    learner = cluster.join(binary, "shadow", flags, promotes=False)
+    cluster.members.remove(learner)
+    return learner
+
+
+def comparisons(shadow):
+    """Returns the numbers of a shadow's comparisons by their results, from its metrics."""
+    try:
+        with urllib.request.urlopen(f"{shadow.client}/metrics", timeout=PATIENCE) as answer:
+            text = answer.read().decode()
+    except OSError:
+        text = ""
+    found = dict(re.findall(r'^etchd_shadow_comparisons_total\{result="(\w+)"\} (\d+)', text, re.MULTILINE))
+    return {result: int(found.get(result, 0)) for result in ("equal", "different", "unknown")}
+
+
+def compact(cluster):
+    revision = json.loads(cluster.ctl("put", "compacted", "x", "-w", "json"))["header"]["revision"]
+    cluster.ctl("compact", str(revision), check=False)
+
+
+def check_calm(cluster, term):
+    """Checks that there is no alarm and was no election."""
+    assert not cluster.ctl("alarm", "list").strip(), cluster.ctl("alarm", "list")
+    assert cluster.await_leader().status()["raftTerm"] == term
+
+
+def agreement(server, etcd):
+    """A shadow finds only equal data, also when it is over its quota, killed or cut off. The clients notice none of that."""
+    with Cluster(etcd, etcd, etcd, flags=checks(etcd)) as cluster:
+        cluster.ctl("put", "early", "x")
+        shadow = add_learner(cluster, server, ("--shadow", "--quota-backend-bytes=1", *QUICK))
+        term = cluster.await_leader().status()["raftTerm"]
+
+        def finds_equal():
+            before = cluster.until("its metrics", lambda: shadow.status() and comparisons(shadow))["equal"]
+            cluster.until("equal data", lambda: compact(cluster) or time.sleep(0.7) or comparisons(shadow)["equal"] >= before + 2)
+
+        with Witness(cluster, "-lenient", "-every=10ms") as witness:
+            witness.announce(healthy=cluster.members)
+            finds_equal()
+            shadow.kill()
+            time.sleep(1)
+            shadow.again()
+            finds_equal()
+            shadow.process.send_signal(signal.SIGSTOP)
+            time.sleep(2)
+            shadow.process.send_signal(signal.SIGCONT)
+            finds_equal()
+        witness.check()
+        check_calm(cluster, term)
+        found = comparisons(shadow)
+        code, said = migrate(server, cluster, "--after=1s")
+        assert found["different"] == 0 and code == 0 and "leases are equal" in " ".join(said.split()), (found, said)
+        assert migrate(server, cluster)[0] == 3, "a day has not passed"
+        shadow.kill()
+        return f"{found['equal']} equal, {found['unknown']} without a result"
+
+
+def difference(server, etcd):
+    """One value is changed on the shadow. It says so everywhere, also after a restart, and the cluster raises no alarm."""
+    with Cluster(etcd, etcd, etcd, flags=checks(etcd)) as cluster:
+        cluster.ctl("put", "planted", "the right value")
+        # The files of etchd have checksums, and the database of etcd has none. So the shadow takes over a learner of etcd.
+        shadow = add_learner(cluster, etcd, ())
+        shadow.process.terminate()
+        shadow.process.wait()
+        with open(f"{shadow.data}/member/snap/db", "r+b") as database:
+            content = database.read()
+            assert b"the right value" in content
+            database.seek(0)
+            database.write(content.replace(b"the right value", b"the wrong value"))
+        term = cluster.await_leader().status()["raftTerm"]
+        shadow.command = [server, *shadow.command[1:], "--shadow", "--feature-gates=InitialCorruptCheck=true", *QUICK]
+        shadow.again()
+        cluster.until("the difference", lambda: comparisons(shadow)["different"])
+        assert "the data of the shadow differs" in shadow.log()
+        compact(cluster)
+        cluster.until("that of a compaction", lambda: comparisons(shadow)["different"] > 1)
+        # The data is equal again once the wrong value is gone.
+        cluster.ctl("del", "planted")
+        cluster.until("equal data", lambda: compact(cluster) or time.sleep(0.7) or comparisons(shadow)["equal"])
+        shadow.kill()
+        shadow.again()
+        cluster.until("its start", shadow.status)
+        code, said = migrate(server, cluster, "--after=0s", "--write-out=json")
+        said = json.loads(said)
+        assert code == 1 and said["shadow"]["different"] > 1 and not said["next"] and "Do not migrate" in said["obstacles"][0], said
+        assert "has found a difference before this start" in shadow.log()
+        check_calm(cluster, term)
+        shadow.kill()
+        return "found, remembered, and no alarm"
+
+
+class Operator:
+    """Does what `etchd migrate` prints, and nothing else. It knows the flags of the members, and how to stop them."""
+
+    def __init__(self, server, etcd, cluster, flags):
+        self.server, self.cluster, self.flags = server, cluster, flags
+        self.shadow = Member(cluster, server, "shadow", QUICK)
+        self.machines = {member.name: (member, member.command[1:]) for member in cluster.members}
+        self.machines["shadow"] = (self.shadow, self.shadow.extra)
+        programs = os.path.join(cluster.folder, "bin")
+        os.mkdir(programs)
+        for name, program in (("etchd", server), ("etcd", etcd), ("etcdctl", servers.ETCDCTL)):
+            os.symlink(os.path.abspath(program), os.path.join(programs, name))
+        self.env = {"PATH": f"{programs}:{os.environ['PATH']}", "PEER_URL": self.shadow.peer, "CLIENT_URL": self.shadow.client}
+        if flags:
+            self.env["ETCDCTL_PASSWORD"] = "secret"
+
+    def follow(self, *words):
+        """Takes one step after the other, and returns their number."""
+        steps = 0
+        while "\ndone " not in (said := self.next_step(words)):
+            machine = None
+            for line in said.partition("\n\n")[2].replace("\\\n", "").splitlines():
+                if place := re.fullmatch(r"  # (?:Here|On the machine of (.*)):", line):
+                    machine = place[1]
+                elif line == "  # Stop the server.":
+                    self.machines[machine][0].process.terminate()
+                    self.machines[machine][0].process.wait(PATIENCE)
+                elif line.strip() and not line.startswith("  #"):
+                    self.carry_out(machine, line)
+            steps += 1
+            assert steps < 20, said
+        return steps
+
+    def next_step(self, words):
+        end = time.monotonic() + PATIENCE
+        while True:
+            code, said = migrate(self.server, self.cluster, "--after=0s", *self.flags, *words, env=self.env)
+            if code == 0:
+                return said
+            if time.monotonic() > end:
+                raise RuntimeError(f"etchd migrate has not named a step for {PATIENCE} s:\n{said}")
+            time.sleep(0.3)
+
+    def carry_out(self, machine, line):
+        member, flags = self.machines.get(machine, (None, ()))
+        env = {**self.env, "FLAGS": " ".join(flags), "DATA_DIR": member.data if member else ""}
+        words = shlex.split(line)
+        if words[0] in ("etcd", "etchd") and words[1] != "--check":
+            settings = [f"{name}={value}" for name, value in env.items() if name != "ETCDCTL_PASSWORD"]
+            member.command = ["env", "--chdir", self.cluster.folder, *settings, "sh", "-c", f"exec {line}"]
+            return member.again()
+
+        def succeeds():
+            done = subprocess.run(["sh", "-c", line], env=env, capture_output=True, text=True, timeout=PATIENCE, check=False)
+            # The steps name the errors after which a command has to be repeated.
+            if done.returncode and not re.search("unhealthy cluster|in sync with leader", done.stderr):
+                raise RuntimeError(f"{line}\n{done.stdout}{done.stderr}")
+            return done.returncode == 0 or time.sleep(0.5)
+
+        return self.cluster.until(line, succeeds)
+
+    def travel(self):
+        """Goes to etchd and back, and checks which program each member runs."""
+        counts = []
+        for words, program in (((), "etchd"), (("--back",), "etcd")):
+            counts.append(self.follow(*words))
+            running = {os.path.basename(os.readlink(f"/proc/{member.process.pid}/exe")) for member in self.cluster.members}
+            assert running == {os.path.basename(os.path.realpath(f"{self.cluster.folder}/bin/{program}"))}, running
+        assert self.shadow.process.wait(PATIENCE) == 0 and "the data equals that of" in self.shadow.log()
+        return f"{counts[0]} steps there and {counts[1]} back"
+
+
+def journey(server, etcd):
+    """Goes from three members of etcd to three of etchd and back, with TLS and users, and under load."""
+    with Furnished(etcd, etcd, etcd) as cluster:
+        cluster.ctl("user", "add", "operator:secret")
+        cluster.ctl("user", "grant-role", "operator", "root")
+        with Writers(cluster), Witness(cluster, "-lenient") as witness:
+            said = Operator(server, etcd, cluster, ("--user=operator",)).travel()
+        counts = witness.check()
+        cluster.check_equal()
+        return f"{said}: {json.dumps(counts)}"
+
+
+def kubernetes(server, etcd):
+    """Makes the same journey below a kube-apiserver that creates, lists, watches and updates all the time."""
+    with Cluster(etcd, etcd, etcd, flags=checks(etcd), secure=True) as cluster:
+        files = dict(zip(("ca.crt", "client.crt", "client.key"), cluster.certificate))
+        node = types.SimpleNamespace(
+            plain=False, folder=cluster.folder, certificates=types.SimpleNamespace(file=files.get),
+            client=",".join(member.client for member in cluster.members), url=lambda urls: urls,
+        )
+        rounds = iter(range(10_000))
+        with kubeadm.Apiserver(node) as apiserver, repeated(lambda: apiserver.round(next(rounds), "a migration")):
+            said = Operator(server, etcd, cluster, ()).travel()
+        cluster.check_equal()
+        return f"{said}, beside {next(rounds)} rounds of the apiserver"
+
+
+def main():
+    scenes = {scene.__name__: scene for scene in (agreement, difference, journey, kubernetes)}
+    parser = argparse.ArgumentParser(description=__doc__.split("\n")[0])
+    parser.add_argument("--server", required=True, help="the server under test")
+    parser.add_argument("--etcd", default=servers.ETCD, help="the real etcd; the default is the newest")
+    parser.add_argument("--only", default=",".join(scenes), help="some of " + ", ".join(scenes))
+    options = parser.parse_args()
+    for name in options.only.split(","):
+        print(f"{name}: {scenes[name](os.path.abspath(options.server), os.path.abspath(options.etcd))}", flush=True)
+
+
+if __name__ == "__main__":
+    main()
