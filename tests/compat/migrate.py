@@ -7,6 +7,8 @@ The members of etcd have their corruption checks on, so that a shadow which show
 """
 
 import argparse
+import contextlib
+import itertools
 import json
 import os
 import re
@@ -19,7 +21,7 @@ import urllib.request
 
 import kubeadm
 from harness import servers
-from harness.clusters import PATIENCE, Cluster, Furnished, Member, Writers, repeated
+from harness.clusters import PATIENCE, Cluster, Furnished, Member, Writers, import_grpc, repeated
 from harness.witness import Witness
 
 # The flags of a shadow that compares every compaction after half a second.
@@ -68,6 +70,15 @@ def compact(cluster):
     cluster.ctl("compact", str(revision), check=False)
 
 
+@contextlib.contextmanager
+def robust_traffic(cluster):
+    """Sends the traffic of etcd's robustness suite, which also compacts."""
+    command = [os.path.join(servers.ORACLES, "bin", "robusttraffic"), *(member.endpoint for member in cluster.members)]
+    with servers.popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True) as traffic:
+        yield
+        assert int(traffic.communicate(timeout=PATIENCE)[0]) > 100, "it has hardly written"
+
+
 def check_calm(cluster, term):
     """Checks that there is no alarm and was no election."""
     assert not cluster.ctl("alarm", "list").strip(), cluster.ctl("alarm", "list")
@@ -83,9 +94,9 @@ def agreement(server, etcd):
 
         def finds_equal():
             before = cluster.until("its metrics", lambda: shadow.status() and comparisons(shadow))["equal"]
-            cluster.until("equal data", lambda: compact(cluster) or time.sleep(0.7) or comparisons(shadow)["equal"] >= before + 2)
+            cluster.until("equal data", lambda: comparisons(shadow)["equal"] >= before + 2)
 
-        with Witness(cluster, "-lenient", "-every=10ms") as witness:
+        with robust_traffic(cluster), Witness(cluster, "-lenient", "-every=10ms") as witness:
             witness.announce(healthy=cluster.members)
             finds_equal()
             shadow.kill()
@@ -96,7 +107,9 @@ def agreement(server, etcd):
             time.sleep(2)
             shadow.process.send_signal(signal.SIGCONT)
             finds_equal()
-        witness.check()
+        # etcd 3.5.1 may announce progress before it has sent the events, with or without a shadow.
+        complaints = [it for it in witness.judge()[1] if etcd != servers.ETCD_OLD or "before it has told of" not in it]
+        assert not complaints, complaints
         check_calm(cluster, term)
         found = comparisons(shadow)
         code, said = migrate(server, cluster, "--after=1s")
@@ -104,6 +117,45 @@ def agreement(server, etcd):
         assert migrate(server, cluster)[0] == 3, "a day has not passed"
         shadow.kill()
         return f"{found['equal']} equal, {found['unknown']} without a result"
+
+
+def shortage(server, etcd):
+    """A shadow has too little memory, and then too little disk space. The clients notice neither."""
+    with Cluster(etcd, etcd, etcd, flags=checks(etcd)) as cluster:
+        shadow = add_learner(cluster, server, ("--shadow", "--memory-bytes=32MiB", *QUICK))
+        term = cluster.await_leader().status()["raftTerm"]
+        grpc, numbers = import_grpc(), itertools.count()
+
+        def fill(key_bytes, value_bytes, complaint):
+            with grpc.insecure_channel(cluster.members[0].endpoint) as channel:
+                put = channel.unary_unary("/etcdserverpb.KV/Put")
+                while complaint not in shadow.log():
+                    assert (number := next(numbers)) < 500, f"the shadow has not said {complaint}"
+                    key = b"%d" % number + bytes(key_bytes)
+                    put(b"".join(bytes([tag]) + varint(len(part)) + part for tag, part in ((10, key), (18, bytes(value_bytes)))), PATIENCE)
+            code, said = migrate(server, cluster, "--after=0s")
+            assert code == 1 and complaint in " ".join(said.split()), said
+
+        with Witness(cluster, "-lenient") as witness:
+            witness.announce(healthy=cluster.members)
+            fill(500_000, 0, "no space in memory")
+            shadow.kill()
+            # Its data moves to a disk with little room.
+            script = 'mount -t tmpfs -o size=$(($(du -sm "$0" | cut -f1) + 60))m tmpfs "$0.new" && cp -a "$0/." "$0.new" && exec "$@"'
+            os.mkdir(f"{shadow.data}.new")
+            shadow.command = ["unshare", "--mount", "sh", "-c", script, shadow.data, *shadow.command, f"--data-dir={shadow.data}.new"]
+            shadow.command.append("--memory-bytes=2GiB")
+            shadow.again()
+            cluster.until("its start", shadow.status)
+            fill(0, 1_000_000, "no space on the disk")
+        witness.check()
+        check_calm(cluster, term)
+        shadow.kill()
+        return f"no alarm and no failed request beside {next(numbers)} large puts"
+
+
+def varint(number):
+    return bytes([number]) if number < 128 else bytes([number & 127 | 128]) + varint(number >> 7)
 
 
 def difference(server, etcd):
@@ -221,6 +273,7 @@ def journey(server, etcd):
         with Writers(cluster), Witness(cluster, "-lenient") as witness:
             said = Operator(server, etcd, cluster, ("--user=operator",)).travel()
         counts = witness.check()
+        cluster.ctl("user", "delete", "operator")
         cluster.check_equal()
         return f"{said}: {json.dumps(counts)}"
 
@@ -241,7 +294,7 @@ def kubernetes(server, etcd):
 
 
 def main():
-    scenes = {scene.__name__: scene for scene in (agreement, difference, journey, kubernetes)}
+    scenes = {scene.__name__: scene for scene in (agreement, shortage, difference, journey, kubernetes)}
     parser = argparse.ArgumentParser(description=__doc__.split("\n")[0])
     parser.add_argument("--server", required=True, help="the server under test")
     parser.add_argument("--etcd", default=servers.ETCD, help="the real etcd; the default is the newest")

@@ -233,7 +233,17 @@ fn a_health_check_fails_unless_a_server_answers() {
         complaint(&mut etchd(&format!("get health --endpoints {first} {patience}")))
             .contains("no answer in time")
     );
-    let unsure = complaint(&mut etchd(&format!("put a b --endpoints {first},127.0.0.1:{port} {patience}")));
+    // This one greets its client with the settings of HTTP/2, so that it gets the request.
+    let polite = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+    let second = polite.local_addr().unwrap();
+    let greeter = std::thread::spawn(move || {
+        let mut stream = polite.accept().unwrap().0;
+        stream.write_all(&[0, 0, 0, 4, 0, 0, 0, 0, 0]).map(|()| stream)
+    });
+    let unsure = complaint(&mut etchd(&format!(
+        "put a b --endpoints {first},{second},127.0.0.1:{port} --command-timeout 1s"
+    )));
+    greeter.join().unwrap().unwrap();
     assert!(unsure.contains("may or may not"), "{unsure}");
     assert_eq!(output(&mut client(port, "get a")), b"", "a change is sent only once");
     server.stop();

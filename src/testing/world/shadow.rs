@@ -8,7 +8,7 @@ use super::World;
 use super::plan::Plan;
 use crate::injected_bug::InjectedBug;
 use etchd_consensus::raft::Entry;
-use etchd_sequencer::node::{Node, ShadowConfig, View};
+use etchd_sequencer::node::{ShadowConfig, View};
 use etchd_state::api::log_payload;
 use etchd_state::api::requests::Operation;
 use etchd_state::shadow::Verdict;
@@ -32,12 +32,12 @@ impl World {
         self.plan.has_shadows && machine >= self.plan.members
     }
 
-    /// Makes a node a shadow, with the verdict of its file.
-    pub(super) fn start_shadow(&self, machine: usize, node: &mut Node) {
+    /// The times of a shadow, and the verdict of its file.
+    pub(super) fn start_shadow(&self, machine: usize) -> (ShadowConfig, Verdict) {
         let machine = &self.machines[machine];
         let began = (machine.clock(self.now), Duration::from_nanos(self.now));
         let (delay, present_interval) = (Duration::from_millis(200), Duration::from_secs(2));
-        node.set_shadow(ShadowConfig { delay, present_interval, began }, machine.verdict);
+        (ShadowConfig { delay, present_interval, began }, machine.verdict)
     }
 
     /// Checks a verdict on its way to the file, and stores it.

@@ -345,10 +345,7 @@ pub(super) fn start(
         CorruptionChecks { at_start: plan.compares_data, present: often, compactions: often };
     let notes_lease_times = plan.notes_lease_times.map(Duration::from_nanos);
     let policy = ClusterPolicy { corruption_checks, notes_lease_times, ..ClusterPolicy::default() };
-    cores.node().set_policy(policy);
-    if is_shadow {
-        world.borrow().start_shadow(number, cores.node());
-    }
+    cores.node().set_policy(policy, is_shadow.then(|| world.borrow().start_shadow(number)));
     cores.node().testing().log_messages();
     cores.node().testing().set_record_segment_bytes(plan.record_segment_bytes);
     cores.node().testing().keep_log_bytes(plan.log_bytes_kept);

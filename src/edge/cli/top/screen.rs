@@ -262,6 +262,20 @@ mod tests {
         }
         answers[4].figures = Err(Failure::Other("word ".repeat(20)));
         let lines = table(&Summary::new(&answers, None, CHOICE), (80, 24));
-        assert_eq!(lines[1..17].join("\n"), "");
+        let expected = "\
+MEMBER                  SIZE/QUOTA CORES    LOG  REQ/S ERR/S   READ MS  WRITE MS
+ a (leader)             1.5M/2G    50% 50%   0%      0     6         -         -
+ b                      1.5M/2G    its load is shown only on its machine
+ c (DISK FULL, NOSPACE) 1.5M/2G    22..222   0%      0     3         -         -
+ d (learner, NO LEADER, CORRUPT, MEMORY FULL)
+                        1.5M/2G    etcd, which keeps no such figures
+ 10.0.0.4:2379          word word word word word word word word word word word
+                        word word word word word word word word word
+! NO LEADER: no writes until most members run and reach each other";
+        assert_eq!(lines[1..10].join("\n"), expected);
+        assert_eq!(
+            lines.iter().filter(|line| is_warning(line) && line.len() < 80).count(),
+            Trouble::ALL.len()
+        );
     }
 }

@@ -393,8 +393,9 @@ fn run_member<I: HostIo>(
         certificate_ends: tls::CertificateEnds::watch(used_certificates(&config)),
     };
     let (mut core, others) = threads.assign(io, assemble(log, raft, node_config, front_config, wiring));
-    core.sequencer().node.set_policy(config.sequencer.policy(has_data, leaves_others));
-    shadow::start(&config, &mut core.sequencer().node)?;
+    core.sequencer()
+        .node
+        .set_policy(config.sequencer.policy(has_data, leaves_others), shadow::start(&config)?);
     core.sequencer().memory = Some(memory::Gauge::default());
     let storage = &config.storage;
     core.sequencer().folders =

@@ -7,15 +7,15 @@ use crate::import;
 use crate::start::StartError;
 use etchd_platform::disk::VerdictFile;
 use etchd_platform::os::clock::Clock;
-use etchd_sequencer::node::{Node, ShadowConfig};
+use etchd_sequencer::node::ShadowConfig;
 use etchd_state::shadow::Verdict;
 
-/// Makes the node a shadow if the flag says so.
+/// The times and the verdict of the member, if it is a shadow.
 ///
 /// # Errors
 /// The verdict can't be read.
-pub(super) fn start(config: &Config, node: &mut Node) -> Result<(), StartError> {
-    let Some((delay, present_interval)) = config.sequencer.shadow else { return Ok(()) };
+pub(super) fn start(config: &Config) -> Result<Option<(ShadowConfig, Verdict)>, StartError> {
+    let Some((delay, present_interval)) = config.sequencer.shadow else { return Ok(None) };
     let verdict = read(&VerdictFile::new(&config.storage.data_dir))?;
     tracing::info!("this member is a shadow: it compares its data with the others', and changes nothing");
     if verdict.different > 0 {
@@ -25,11 +25,7 @@ pub(super) fn start(config: &Config, node: &mut Node) -> Result<(), StartError> 
             "the shadow has found a difference before this start"
         );
     }
-    node.set_shadow(
-        ShadowConfig { delay, present_interval, began: (Clock.now(), Clock.unix_time()) },
-        verdict,
-    );
-    Ok(())
+    Ok(Some((ShadowConfig { delay, present_interval, began: (Clock.now(), Clock.unix_time()) }, verdict)))
 }
 
 /// Ends the agreement so far if the leader's snapshot is about to replace the data. This comes first, so that no kill leaves

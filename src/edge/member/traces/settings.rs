@@ -186,7 +186,7 @@ pub(super) mod tests {
 
     #[test]
     fn headers_are_decoded_and_bad_ones_are_named_without_their_text() {
-        let list = " Api-Key = a%2Cb== ,secret,te=x,a b=1,c=%0D%0Ad:e,,x-bin=%FF";
+        let list = " Api-Key = a%2Cb== ,secret,te=x,a b=1,c=x%0D%0Ad:e,,x-bin=%FF";
         let (settings, ignored) = read(&[("HEADERS", "other=1"), ("TRACES_HEADERS", list)]);
         assert_eq!(joined(settings.headers.iter()), "api-key=a,b==,x-bin=/w");
         assert_eq!(

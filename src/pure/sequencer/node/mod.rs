@@ -213,18 +213,14 @@ impl Node {
         self.storage.identity()
     }
 
-    /// Replaces etcd's default policy. This has to be called before the first turn.
-    pub fn set_policy(&mut self, policy: ClusterPolicy) {
-        self.core.policy = policy;
+    /// Replaces etcd's default policy. A shadow goes on with the verdict of earlier processes. This has to be called before the first
+    /// turn.
+    pub fn set_policy(&mut self, policy: ClusterPolicy, shadow: Option<(ShadowConfig, Verdict)>) {
+        (self.core.policy, self.core.started_as_shadow) = (policy, shadow.is_some());
+        self.shadow = shadow.map(|(config, verdict)| Box::new(Shadow::new(config, verdict)));
         if policy.leaves_others {
             self.membership.leave_others(&self.core);
         }
-    }
-
-    /// Makes the member a shadow, which goes on with the verdict of earlier processes. This has to be called before the first turn.
-    pub fn set_shadow(&mut self, config: ShadowConfig, verdict: Verdict) {
-        self.core.started_as_shadow = true;
-        self.shadow = Some(Box::new(Shadow::new(config, verdict)));
     }
 
     /// Takes the simple tokens of a member that is about to restart from a leader's snapshot.

@@ -12,12 +12,14 @@ const VOTERS: [u64; 3] = [8, 9, 10];
 fn shadow() -> Desk {
     let mut desk = desk_among(&[8, 9, 10], wal::Config::standard(), |_| {});
     let began = (desk.now, Duration::from_secs(1_000));
-    desk.node.set_shadow(ShadowConfig { delay: DELAY, present_interval: HOUR, began }, Verdict::default());
+    let config = ShadowConfig { delay: DELAY, present_interval: HOUR, began };
+    desk.node.set_policy(ClusterPolicy::default(), Some((config, Verdict::default())));
     desk.settle();
     desk.is_led_by(8);
     let member =
         Member { id: MEMBER, is_learner: true, peer_urls: vec!["http://s:1".into()], ..Member::default() };
     desk.changes(ConfChangeKind::AddLearnerNode, context::encode(&member));
+    desk.hear(MessageKind::Heartbeat);
     assert!(desk.sent.contains(&MessageKind::Propose), "it publishes its name");
     desk.node.core.requests.forget_published();
     desk.node.core.startup = Startup::Ready;
