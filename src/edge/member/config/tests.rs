@@ -82,6 +82,14 @@ fn no_flags_at_all() {
 fn refused_combinations() {
     let table = [
         (
+            "--shadow",
+            "--shadow needs --initial-cluster-state=existing; etchd migrate prints the commands for a shadow",
+        ),
+        (
+            "--shadow --initial-cluster-state existing --auto-promote",
+            "--shadow and --auto-promote exclude each other, because a shadow has no vote",
+        ),
+        (
             "--listen-client-urls http://127.0.0.1:1",
             "--advertise-client-urls is required when --listen-client-urls is set explicitly",
         ),
