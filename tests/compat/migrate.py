@@ -115,6 +115,13 @@ def agreement(server, etcd):
         code, said = migrate(server, cluster, "--after=1s")
         assert found["different"] == 0 and code == 0 and "leases are equal" in " ".join(said.split()), (found, said)
         assert migrate(server, cluster)[0] == 3, "a day has not passed"
+        # The shadow has to take the tokens of this etcd, because it refuses logins.
+        for words in ("user add root:secret", "user grant-role root root", "auth enable"):
+            cluster.ctl(*words.split())
+        code, said = migrate(server, cluster, "--after=1s", "--user=root:secret")
+        assert code == 0 and "users are equal" in " ".join(said.split()), said
+        top = [server, "top", "--cluster", f"--endpoints={cluster.members[0].endpoint}", "--user=root:secret"]
+        assert "shadow (learner)" in subprocess.run(top, capture_output=True, text=True, timeout=PATIENCE, check=True).stdout
         shadow.kill()
         return f"{found['equal']} equal, {found['unknown']} without a result"
 
@@ -190,6 +197,12 @@ def difference(server, etcd):
         assert "has found a difference before this start" in shadow.log()
         check_calm(cluster, term)
         shadow.kill()
+        # The flag is refused for the data of a voter, before anything is changed.
+        voter = cluster.members[0]
+        voter.kill()
+        voter.command = [server, *voter.command[1:8], "--initial-cluster-state=existing", "--shadow"]
+        voter.again()
+        assert voter.process.wait(PATIENCE) == 1 and "the data of a voter" in voter.log() and not os.path.exists(f"{voter.data}/imported")
         return "found, remembered, and no alarm"
 
 

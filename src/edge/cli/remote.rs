@@ -16,7 +16,7 @@ use etchd_platform::grpc_client::{Access, Connection, Login, OpenError, TOKEN};
 use etchd_platform::tls::{self, Mismatch};
 use etchd_protocol::wire::client::{Answer, Refusal};
 use etchd_state::api::rpcs::Rpc;
-use etchd_state::api::status::Code;
+use etchd_state::api::status::{Code, NOT_SUPPORTED_FOR_LEARNER};
 use etchd_stdx::text::visible;
 
 const SKIP_VERIFY: &str = "insecure-skip-tls-verify";
@@ -112,7 +112,18 @@ impl Servers {
     /// # Errors
     /// Returns the reason why there is no connection, as text that is safe in a terminal.
     pub(crate) fn connect(&self, endpoint: &str) -> Result<Connection, String> {
-        self.open(&self.access, endpoint)
+        match self.open(&self.access, endpoint) {
+            // A learner refuses logins, but knows the tokens that a voter has given out.
+            Err(why) if why == NOT_SUPPORTED_FOR_LEARNER.message => {
+                let mut others = self.endpoints.iter().filter(|other| *other != endpoint);
+                let voter = others.find_map(|other| self.open(&self.access, other).ok());
+                let voter = voter.ok_or_else(|| {
+                    format!("{why}: add a voter to --endpoints, at which the user can log in")
+                })?;
+                self.connect_with_token(endpoint, voter.token().map(str::to_owned))
+            }
+            opened => opened,
+        }
     }
 
     fn open(&self, access: &Access, endpoint: &str) -> Result<Connection, String> {

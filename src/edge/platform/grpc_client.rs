@@ -193,7 +193,13 @@ impl Connection {
 
     fn log_in(&mut self, user: &Login) -> Result<(), OpenError> {
         let request = login::ask_token(&user.user, &user.password);
-        match self.call(AUTHENTICATE, &request).map_err(OpenError::Failed)? {
+        let unanswered = |why: String| match &*why {
+            NO_ANSWER => {
+                OpenError::Failed(format!("{why} to the login, which needs a majority of the cluster"))
+            }
+            _ => OpenError::Failed(why),
+        };
+        match self.call(AUTHENTICATE, &request).map_err(unanswered)? {
             Ok(answer) => {
                 self.add_metadata(login::read_token(&answer).map(|token| (TOKEN.to_owned(), token)))
             }

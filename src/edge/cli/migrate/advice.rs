@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use super::facts::{Facts, Member};
-use super::obstacles::{obstacles, warnings};
+use super::facts::{Agreement, Facts, Member};
+use super::obstacles::{USER_ADVICE, obstacles, warnings};
 use super::steps::{Step, Steps};
 use crate::units::span;
 use etchd_state::shadow::Verdict;
@@ -109,6 +109,11 @@ fn forth<'a>(facts: &'a Facts, wishes: &Wishes, steps: &Steps<'_>) -> (Advice, O
         (Some(voter), _) if has_begun => Advice::at(Stage::Mixed, None, Some(steps.take_over(voter))),
         (Some(_), Some((shadow, _))) if shadow.is_behind() => Advice::at(Stage::CatchingUp, None, None),
         (Some(voter), Some((_, verdict))) => match too_early(verdict, wishes.trial, facts.now) {
+            None if facts.users == Agreement::Unknown => Advice::at(
+                Stage::Comparing,
+                Some(format!("The users could not be compared. {USER_ADVICE}")),
+                None,
+            ),
             None => Advice::at(Stage::Ready, None, Some(steps.take_over(voter))),
             wait => Advice::at(Stage::Comparing, wait, None),
         },

@@ -39,7 +39,11 @@ pub fn run(line: &CommandLine) -> Result<i32, String> {
         Ok(facts) => facts,
         Err(failures) if is_json => return Ok(print(&output::json_of_failures(&failures)).max(1)),
         Err(failures) => {
-            complain(&format!("etchd migrate: no voter of the cluster answers\n{}", failures.join("\n")));
+            complain(&format!(
+                "etchd migrate: no voter lists the members\n{}\n{}",
+                failures.join("\n"),
+                obstacles::USER_ADVICE
+            ));
             return Ok(1);
         }
     };

@@ -4,9 +4,14 @@ use std::time::Duration;
 
 use super::advice::Stage;
 use super::facts::{Agreement, Facts, Member};
+use crate::messages::StatusResponse;
 use crate::units::{bytes, span};
 use etchd_consensus::cluster::{ETCD_VERSION, major_minor};
+use etchd_state::api::status::USER_EMPTY;
 use etchd_stdx::text::visible;
+
+/// What helps if a server does not answer everybody.
+pub(super) const USER_ADVICE: &str = "If authentication is on, name a user with the role root, with --user.";
 
 /// The oldest version of etcd that forms a cluster with etchd.
 const OLDEST: (u64, u64) = (3, 5);
@@ -58,6 +63,14 @@ fn of_member(member: &Member, is_awaited: bool) -> Vec<String> {
     let (name, removal) = (member.name(), format!("`etcdctl member remove {:x}`", member.listed.id));
     let answer = match &member.answer {
         Ok(answer) => answer,
+        Err(why) if why.contains(&*USER_EMPTY.message) => {
+            return vec![format!("{name} asks for a user. {USER_ADVICE}")];
+        }
+        Err(_) if !member.has_run() && !member.listed.is_learner => {
+            return vec![format!(
+                "The voter {name} has never run. Start it. If it was meant to be a learner, remove it with {removal}."
+            )];
+        }
         Err(why) if member.listed.is_learner => {
             return vec![format!(
                 "The learner {name} does not answer ({}). Start it, or remove it with {removal}.",
@@ -84,11 +97,16 @@ fn of_member(member: &Member, is_awaited: bool) -> Vec<String> {
         ));
     }
     if member.listed.is_learner && !member.is_shadow() && !is_awaited {
-        found.push(format!("{name} is a learner but no shadow. Promote it, or remove it with {removal}."));
+        let restart = if member.is_etchd() {
+            "Restart it with --shadow if it is meant to be one. Otherwise promote"
+        } else {
+            "Promote"
+        };
+        found.push(format!("{name} is a learner but no shadow. {restart} it, or remove it with {removal}."));
     }
     if !member.listed.is_learner && member.verdict().is_some() {
         found.push(format!(
-            "The shadow {name} has got a vote. Remove it with {removal}, or restart it without --shadow."
+            "{name} runs with --shadow, but has a vote. Remove it with {removal}, or restart it without that flag."
         ));
     }
     // All members list the alarms of the cluster.
@@ -103,14 +121,14 @@ fn of_shadow(facts: &Facts) -> Vec<String> {
     if verdict.different > 0 {
         found.push(format!(
             "The data of {name} differed from the cluster's at revision {}, {} ago. Do not migrate. The cluster is not affected. \
-             Keep the shadow's log and data directory as evidence; a new trial needs a new shadow.",
+             Stop the shadow, and keep its log and data directory as evidence; a new trial needs a new shadow.",
             verdict.different_revision,
             span(Duration::from_secs(facts.now.saturating_sub(verdict.different_time))),
         ));
     }
     if verdict.disputed_revision > 0 {
         found.push(format!(
-            "The voters differ among themselves at revision {}. The log of {name} names the member to replace.",
+            "The voters differ among themselves at revision {}. The log of {name} has the id of one that differs from it. If they agree again, the next compaction shows that.",
             verdict.disputed_revision
         ));
     }
@@ -136,6 +154,23 @@ pub(super) fn warnings(facts: &Facts, stage: Stage, goes_back: bool) -> Vec<Stri
     {
         found.push(
             "With fewer than three voters, the cluster does not answer while one is replaced.".to_owned(),
+        );
+    }
+    if stage == Stage::Ready && facts.leases == Agreement::Unknown && !goes_back {
+        found.push(
+            "The leases have changed during each attempt to compare them, so nothing is known about them."
+                .to_owned(),
+        );
+    }
+    if stage == Stage::Done && facts.voters().count().is_multiple_of(2) {
+        found.push("The number of voters is even. If you have removed one, add it again.".to_owned());
+    }
+    let is_early = |status: &StatusResponse| ["3.5.0", "3.5.1", "3.5.2"].contains(&&*status.version);
+    if stage != Stage::Done && facts.voters().filter_map(Member::status).any(is_early) {
+        found.push(
+            "etcd before 3.5.3 refuses the simple tokens of all later releases, and so those of etchd. If clients log in with a \
+             password at several members, upgrade etcd first."
+                .to_owned(),
         );
     }
     for member in &facts.members {

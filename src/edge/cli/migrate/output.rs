@@ -135,7 +135,7 @@ fn script(step: &Step) -> String {
             };
         }
     }
-    text + "\n  # Then run etchd migrate again, with the same flags.\n"
+    text + "\n  # Stop at a command that fails. Then run etchd migrate again, with its flags.\n"
 }
 
 /// A command in lines that fit a terminal, unless a single word is too long.

@@ -1,6 +1,7 @@
 //! The steps of a migration, as commands for a shell. Variables stand for what only the operator knows.
 
 use super::facts::{Facts, Member};
+use etchd_stdx::text::visible;
 
 /// What is done next.
 pub(super) struct Step {
@@ -75,8 +76,7 @@ impl<'a> Steps<'a> {
 
     pub fn remove_shadow(&self, shadow: &Member) -> Step {
         Step {
-            text: "Remove the shadow. It ends by itself, and its data directory can then be deleted."
-                .to_owned(),
+            text: "Remove the shadow. It then ends by itself.".to_owned(),
             actions: vec![self.etcdctl(None, &format!("member remove {:x}", shadow.listed.id))],
         }
     }
@@ -89,7 +89,7 @@ impl<'a> Steps<'a> {
         ];
         Step {
             text: format!(
-                "Replace {}. FLAGS has the flags of its etcd. {FLAGS} If the check fails, start etcd again. Otherwise etchd imports \
+                "Replace {}. FLAGS has the flags of its etcd, and the commands have to run as the same user. {FLAGS} If the check fails, start etcd again. Otherwise etchd imports \
                  the data, and keeps that of etcd beside its own.",
                 self.described(voter)
             ),
@@ -100,7 +100,7 @@ impl<'a> Steps<'a> {
     pub fn replace_by_etcd(&self, voter: &Member) -> Step {
         let (name, urls) = (quoted(&voter.listed.name), peer_urls(voter));
         let mut actions = vec![self.etcdctl(Some(voter), &format!("member remove {:x}", voter.listed.id))];
-        actions.extend(on(voter, [What::Stop, move_data_away(voter)]));
+        actions.extend(on(voter, [What::Stop, What::Run(words(MOVE_DATA_AWAY))]));
         let mut add = self.etcdctl_words(Some(voter), "member add --learner");
         add.extend([format!("--peer-urls={}", urls.join(",")), "--".to_owned(), name.clone()]);
         actions.push(Action { machine: None, what: What::Run(add) });
@@ -144,24 +144,27 @@ impl<'a> Steps<'a> {
 
     pub fn restore_etcd(&self, voter: &Member) -> Step {
         let (name, urls) = (quoted(&voter.listed.name), peer_urls(voter));
-        let mut restore = words(
-            "etcdutl snapshot restore back.db --data-dir=\"$DATA_DIR/restored\" --bump-revision=1000000000 --mark-compacted",
-        );
+        // If saving fails, no file of an earlier attempt must be restored.
+        let file = format!("back-{}.db", voter.status().map_or(0, |status| status.raft_index));
+        let mut restore = words(&format!(
+            "etcdutl snapshot restore {file} --data-dir=\"$DATA_DIR/restored\" --bump-revision=1000000000 --mark-compacted"
+        ));
         restore.push(format!("--name={name}"));
         restore.push(format!("--initial-cluster={}", named(&name, &urls).collect::<Vec<_>>().join(",")));
         restore.push(format!("--initial-advertise-peer-urls={}", urls.join(",")));
+        // etcd would begin without data if the old data were moved away and there were no new data.
+        restore
+            .extend(words(&format!("&& {MOVE_DATA_AWAY} && mv \"$DATA_DIR/restored/member\" \"$DATA_DIR\"")));
         let whats = [
-            What::Run(self.etcdctl_words(None, "snapshot save back.db")),
+            What::Run(self.etcdctl_words(None, &format!("snapshot save {file}"))),
             What::Stop,
             What::Run(restore),
-            move_data_away(voter),
-            What::Run(words("mv \"$DATA_DIR/restored/member\" \"$DATA_DIR\"")),
             What::Start(words("etcd $FLAGS")),
         ];
         Step {
             text: "A single member goes back by a snapshot. Stop its clients first, because later writes do not come along. FLAGS has \
                    the flags that it had as etcd, and DATA_DIR is its data directory. If it has a --wal-dir, empty that, and give it \
-                   to etcdutl, too."
+                   to etcdutl, too. Take the etcdutl of the newest etcd, because early ones of 3.5 lack these flags."
                 .to_owned(),
             actions: on(voter, whats),
         }
@@ -213,12 +216,11 @@ impl<'a> Steps<'a> {
 }
 
 /// Only `member` is moved, because the data directory may be a mount point.
-fn move_data_away(voter: &Member) -> What {
-    What::Run(words(&format!("mv \"$DATA_DIR/member\" \"$DATA_DIR/member.{:x}\"", voter.listed.id)))
-}
+const MOVE_DATA_AWAY: &str = "mv -T --backup=numbered \"$DATA_DIR/member\" \"$DATA_DIR/member.old\"";
 
 fn on(member: &Member, whats: impl IntoIterator<Item = What>) -> Vec<Action> {
-    whats.into_iter().map(|what| Action { machine: Some(member.name()), what }).collect()
+    let name = || if member.has_run() { member.name() } else { visible(member.listed.peer_urls.join(",")) };
+    whats.into_iter().map(|what| Action { machine: Some(name()), what }).collect()
 }
 
 /// Splits a command that has no text of others in it.

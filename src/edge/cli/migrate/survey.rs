@@ -43,7 +43,7 @@ pub(super) fn survey(servers: &Servers) -> Result<Facts, Vec<String>> {
         ask_first(servers, endpoint).map_err(|why| failures.push(format!("{endpoint}: {why}"))).ok()
     });
     let Some(First { endpoint, mut connection, list, status }) = first.next() else { return Err(failures) };
-    // A learner refuses logins, but knows the tokens that a voter has given out.
+    // One login is enough, and a member without a leader could not answer its own.
     let asker = Asker { servers, token: connection.token().map(str::to_owned), committed: status.raft_index };
     let is_secure = connection.is_secure();
     let ask = |listed: ListedMember| {

@@ -103,7 +103,7 @@ fn each_stage_has_its_next_step() {
         ("hh", "--back --voters 2", Stage::Ready, 0, "etcdctl member remove 2"),
         ("hhn", "--back", Stage::Mixed, 3, "m2=http://h2:2380,\"$NAME\"=http://h3:2380"),
         ("hhl", "--back", Stage::Mixed, 0, "etcdctl member promote 3"),
-        ("h", "--back", Stage::Ready, 0, "etcdctl snapshot save back.db"),
+        ("h", "--back", Stage::Ready, 0, "=http://h1:2380 && mv -T"),
         ("eee", "--back", Stage::Done, 0, "All members are etcd."),
     ] {
         let (found, exit, text) = told(&cluster(letters), flags);
@@ -117,7 +117,7 @@ fn each_stage_has_its_next_step() {
 #[test]
 fn no_member_is_named_while_something_is_wrong_or_missing() {
     type Change = fn(&mut Facts);
-    let cases: [(&str, Change, i32, &str); 17] = [
+    let cases: [(&str, Change, i32, &str); 19] = [
         ("eexs", |_| {}, 1, "m3 does not answer (refused)"),
         ("eeel", |_| {}, 1, "m4 is a learner but no shadow"),
         ("ehen", |_| {}, 1, "The learner 4 does not answer"),
@@ -138,10 +138,22 @@ fn no_member_is_named_while_something_is_wrong_or_missing() {
             "m4 says: no space in memory",
         ),
         ("eees", |facts| answer(facts, 0).status.downgrade_info.enabled = true, 1, "downgrade is under way"),
-        ("eees", |facts| facts.members[3].listed.is_learner = false, 1, "The shadow m4 has got a vote"),
+        (
+            "eees",
+            |facts| facts.members[3].listed.is_learner = false,
+            1,
+            "m4 runs with --shadow, but has a vote",
+        ),
         ("ehes", |facts| verdict(facts).different = 1, 1, "Do not migrate"),
         ("eees", |facts| verdict(facts).disputed_revision = 7, 1, "differ among themselves at revision 7"),
         ("eees", |facts| facts.leases = Agreement::Different, 1, "The leases of m4 differ"),
+        ("eees", |facts| facts.users = Agreement::Unknown, 3, "The users could not be compared"),
+        (
+            "eees",
+            |facts| facts.members[3].answer = Err("h4: etcdserver: user name is empty".into()),
+            1,
+            "m4 asks for a user",
+        ),
         ("eees", |facts| verdict(facts).equal = 0, 3, "No comparison has found equal data"),
         ("eees", |facts| facts.now += 3 * 3_600, 3, "No comparison could be made for 3 hours"),
         ("ehes", |facts| answer(facts, 1).is_behind = true, 3, "m2 is catching up"),

@@ -20,7 +20,7 @@
 
 use std::fs::{self, DirBuilder};
 use std::io::{self, ErrorKind};
-use std::os::unix::fs::DirBuilderExt;
+use std::os::unix::fs::{DirBuilderExt, MetadataExt};
 use std::path::{Path, PathBuf};
 
 use super::options::Request;
@@ -139,9 +139,31 @@ fn conflict(data_dir: &Path) -> Option<Failure> {
     Some(Failure::new(what, &advice))
 }
 
+fn is_of_voter(opened: &Opened) -> bool {
+    let Opened::Member(member) = opened else { return false };
+    Source::of_member(&member.files()).is_ok_and(|source| {
+        let own = source.member.map(|identity| identity.member.0);
+        source.tables.membership.members.iter().any(|member| Some(member.id) == own && !member.is_learner)
+    })
+}
+
 fn import(config: &Config, opened: &Opened) -> Result<(), Failure> {
     let data_dir = &config.storage.data_dir;
     check_memory(opened, memory::measure())?;
+    if config.sequencer.shadow.is_some() && is_of_voter(opened) {
+        let advice = "Nothing was changed, so etcd can start here again. A shadow is a new member: etchd migrate prints its commands";
+        return Err(Failure::new("--shadow is given, but this is the data of a voter of etcd", advice));
+    }
+    let owner = |path: &Path| fs::metadata(path).map(|file| file.uid()).ok();
+    if let Some(uid) = owner(&data_dir.join(MEMBER)).filter(|uid| Some(*uid) != owner("/proc/self".as_ref()))
+    {
+        tracing::warn!(
+            uid,
+            what_to_do =
+                "before that user starts the server, give it the whole data directory again with chown -R",
+            "the data of etcd belongs to another user, who can't read the files that this start makes"
+        );
+    }
     tracing::info!(data_dir = %data_dir.display(), "found the data of an etcd: importing it");
     let request = Request {
         source: data_dir.clone(),

@@ -166,8 +166,7 @@ impl Target {
         let began = fs::read_to_string(&mark).ok();
         let is_same = began.as_deref() == Some(origin.state);
         // This is logged before the files of the other state are removed, which may take a while.
-        let begins_again =
-            || tracing::info!("beginning again: there is nothing of this state of the source yet");
+        let begins_again = || tracing::info!(target: etchd_platform::log::ROUTINE, "beginning again: there is nothing of this state of the source yet");
         if began.is_some() && !is_same {
             begins_again();
         }

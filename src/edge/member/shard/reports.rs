@@ -101,7 +101,7 @@ fn log_finding(own: &HistoryHash, finding: Finding) {
             hash,
             peer_id = %format_args!("{:x}", member.0),
             peer_hash,
-            what_to_do = "do not migrate, and keep the shadow's data directory as evidence; the cluster is not affected",
+            what_to_do = "do not migrate; stop the shadow, and keep its data directory as evidence; the cluster is not affected",
             "the data of the shadow differs from that of the cluster"
         ),
         Finding::Disputed { member, hash: peer_hash } => tracing::error!(
@@ -110,7 +110,7 @@ fn log_finding(own: &HistoryHash, finding: Finding) {
             hash,
             peer_id = %format_args!("{:x}", member.0),
             peer_hash,
-            what_to_do = "find the damaged member with `etcdctl endpoint hashkv --cluster --rev REVISION`, and replace it",
+            what_to_do = "find the damaged member with `etcdctl endpoint hashkv --endpoints VOTERS --rev REVISION`, and replace it",
             "the voters differ among themselves: some have the hash of the shadow, and this one has not"
         ),
         Finding::Unknown => tracing::info!(

@@ -24,9 +24,13 @@ pub struct TokenTable {
 }
 
 impl TokenTable {
-    /// The stored token, and the user that it belongs to.
+    /// The stored token, and the user that it belongs to. A member of etcd before 3.5.3 ends the same token with the next index.
     pub fn find(&self, token: &str) -> Option<(&Arc<str>, &Arc<str>)> {
-        self.users.find(|key| (**key).cmp(token))
+        let stored = |token: &str| self.users.find(|key| (**key).cmp(token));
+        stored(token).or_else(|| {
+            let (secret, index) = token.rsplit_once('.')?;
+            stored(&format!("{secret}.{}", index.parse::<u64>().ok()?.checked_sub(1)?))
+        })
     }
 
     /// The number of tokens that have ended. While it does not change, every token that was found is still

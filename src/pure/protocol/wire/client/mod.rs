@@ -251,6 +251,9 @@ impl Client {
     pub fn receive(&mut self, bytes: &[u8]) -> Result<Option<Answer>, ConnectionError> {
         self.is_silent &= bytes.is_empty();
         self.input.extend_from_slice(bytes);
+        if let Some(answer) = self.answers.pop_front() {
+            return Ok(Some(answer));
+        }
         let input = std::mem::take(&mut self.input);
         let mut rest = &input[..];
         while let Some((head, tail)) = rest.split_first_chunk::<HEAD_BYTES>() {
@@ -262,6 +265,10 @@ impl Client {
             let last = self.handle(head, payload)?;
             self.answers.extend(last);
             rest = after;
+            // A later frame may end the connection, and the caller must get the answers before that error.
+            if self.is_streaming && !self.answers.is_empty() {
+                break;
+            }
         }
         self.input = rest.to_vec();
         self.send();

@@ -179,3 +179,14 @@ fn a_stream_gives_all_its_answers_in_order_and_then_its_status() {
     assert!(matches!(client.receive(&[]), Ok(Some(Err(refusal))) if refusal.code == 14));
     assert_eq!(client.receive(&[]), Ok(None));
 }
+
+#[test]
+fn the_answers_of_a_stream_come_before_the_error_that_follows_them() {
+    let mut client = Client::new("x:1".to_owned(), true);
+    client.open_stream("/x", &[], b"").expect("the server stays");
+    let messages = [&prefix(false, 1)[..], b"a", &prefix(false, 1), b"b"].concat();
+    let reset = raw(kind::RST_STREAM, 0, 1, &[0; 4]);
+    assert_eq!(client.receive(&[data(1, false, &messages), reset].concat()), Ok(Some(Ok(b"a"[..].into()))));
+    assert_eq!(client.receive(&[]), Ok(Some(Ok(b"b"[..].into()))));
+    assert_eq!(client.receive(&[]), Err("the server gives the call up"));
+}
