@@ -44,8 +44,9 @@ fn run(command: &Command, arguments: &[OsString]) -> i32 {
         "help" => manual::print_help,
         name => unreachable!("{name} has no program"),
     };
-    let run =
-        |line: Option<CommandLine>| line.map_or_else(|| Ok(print(&command.help())), |line| program(&line));
+    let run = |line: Option<CommandLine>| {
+        line.map_or_else(|| Ok(print(&command.help("etchd"))), |line| program(&line))
+    };
     CommandLine::parse(command, arguments).and_then(run).unwrap_or_else(|problem| {
         complain(&format!("etchd {0}: {problem}; etchd {0} --help tells more", command.name));
         2

@@ -29,11 +29,11 @@ pub mod keys;
 pub mod manual;
 mod messages;
 pub mod migrate;
-mod remote;
+pub mod remote;
 pub mod rescue;
 pub mod set;
 pub mod top;
-mod units;
+pub mod units;
 
 use std::io::{IsTerminal as _, Write as _};
 

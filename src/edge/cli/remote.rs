@@ -72,9 +72,9 @@ fn read(
 }
 
 /// The servers that a program asks.
-pub(crate) struct Servers {
+pub struct Servers {
     /// Their addresses, as they were given.
-    pub(crate) endpoints: Vec<String>,
+    pub endpoints: Vec<String>,
     access: Access,
     tls: tls::Client,
 }
@@ -84,7 +84,7 @@ impl Servers {
     ///
     /// # Errors
     /// What is wrong with the arguments, or with the files that they name.
-    pub(crate) fn of(line: &CommandLine, usual_timeout: Duration) -> Result<Servers, String> {
+    pub fn of(line: &CommandLine, usual_timeout: Duration) -> Result<Servers, String> {
         let (endpoints, mut access) = read(line, usual_timeout, &|name| std::env::var(name).ok())?;
         if let Some(login) = access.login.as_mut().filter(|login| login.password.is_empty()) {
             login.password = ask_password()?;
@@ -111,7 +111,7 @@ impl Servers {
     ///
     /// # Errors
     /// Returns the reason why there is no connection, as text that is safe in a terminal.
-    pub(crate) fn connect(&self, endpoint: &str) -> Result<Connection, String> {
+    pub fn connect(&self, endpoint: &str) -> Result<Connection, String> {
         match self.open(&self.access, endpoint) {
             // A learner refuses logins, but knows the tokens that a voter has given out.
             Err(why) if why == NOT_SUPPORTED_FOR_LEARNER.message => {
@@ -146,9 +146,10 @@ pub(crate) fn usable_urls(urls: &[String], is_secure: bool) -> Vec<String> {
 
 /// Why a call has no answer.
 #[derive(Debug)]
-pub(crate) enum CallError {
+pub enum CallError {
     /// The connection can't be used any more. The server may have done what was asked.
     Failed(String),
+    /// The server has answered with an error.
     Refused(Refusal),
     /// The server does not know the call.
     Unimplemented,
@@ -170,7 +171,7 @@ impl fmt::Display for CallError {
 ///
 /// # Errors
 /// Why there is no answer.
-pub(crate) fn call<A: Message + Default>(
+pub fn call<A: Message + Default>(
     connection: &mut Connection,
     rpc: Rpc,
     request: &[u8],
@@ -182,7 +183,7 @@ pub(crate) fn call<A: Message + Default>(
 ///
 /// # Errors
 /// Why there is no answer.
-pub(crate) fn decode<A: Message + Default>(answer: Result<Answer, String>) -> Result<A, CallError> {
+pub fn decode<A: Message + Default>(answer: Result<Answer, String>) -> Result<A, CallError> {
     match answer.map_err(CallError::Failed)? {
         Ok(answer) => A::decode(&answer[..])
             .map_err(|error| CallError::Failed(format!("the answer can't be read: {error}"))),

@@ -18,7 +18,7 @@ pub(crate) fn count(number: f64) -> String {
 }
 
 /// Bytes, such as `1.5 MiB`.
-pub(crate) fn bytes(number: f64) -> String {
+pub fn bytes(number: f64) -> String {
     scaled(number, 1_024.0, &[" B", " KiB", " MiB", " GiB", " TiB"])
 }
 

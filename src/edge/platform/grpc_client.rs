@@ -235,8 +235,30 @@ impl Connection {
     pub fn open_stream(&mut self, path: &str, request: &[u8]) -> Result<Answer, String> {
         let mut metadata = pairs(&self.metadata);
         metadata.push(("hasleader", "true"));
-        self.client.open_stream(path, &metadata, request)?;
+        self.client.open_stream(path, &metadata, request, false)?;
         self.wait(self.timeout)
+    }
+
+    /// Makes a call without arguments that has a stream of answers, and waits for the first one as [`Connection::next_message`] does.
+    ///
+    /// # Errors
+    /// Returns the reason why the connection can't be used any more.
+    #[cfg(feature = "internals")]
+    pub fn open_download(&mut self, path: &str, quiet: Duration) -> Result<Answer, String> {
+        self.client.open_stream(path, &pairs(&self.metadata), &[], true)?;
+        self.next_message(quiet)
+    }
+
+    /// Another handle of the socket, by which another thread can end the connection.
+    ///
+    /// # Errors
+    /// The process has no more descriptors.
+    #[cfg(feature = "internals")]
+    pub fn socket(&self) -> io::Result<TcpStream> {
+        match &self.stream {
+            Stream::Plain(plain) => plain.stream.try_clone(),
+            Stream::Tls(tls) => tls.sock.stream.try_clone(),
+        }
     }
 
     /// Waits for the next answer of the stream, for as long as the server lives. Whenever there was none for the time `quiet`,

@@ -102,7 +102,8 @@ fn range(line: &CommandLine) -> Result<(Vec<u8>, Vec<u8>), String> {
     Ok((key, Vec::new()))
 }
 
-fn range_of_prefix(prefix: Vec<u8>) -> (Vec<u8>, Vec<u8>) {
+/// The first key and the end of the range of all keys with a prefix.
+pub fn range_of_prefix(prefix: Vec<u8>) -> (Vec<u8>, Vec<u8>) {
     let end = match prefix.iter().rposition(|byte| *byte < u8::MAX) {
         Some(last) => [&prefix[..last], &[prefix[last] + 1]].concat(),
         // This stands for a range without an end.

@@ -42,7 +42,7 @@ pub fn complete(words: &[OsString]) -> i32 {
 pub fn print_help(line: &CommandLine) -> Result<i32, String> {
     let Some(word) = line.texts()?.first().copied() else { return Ok(print(&commands::overview())) };
     let unknown = || format!("there is no command {word:?} ({})", hints::for_word(word, None));
-    Ok(print(&commands::find(word).ok_or_else(unknown)?.help()))
+    Ok(print(&commands::find(word).ok_or_else(unknown)?.help("etchd")))
 }
 
 /// Runs `etchd completion`, and returns the exit code.

@@ -20,6 +20,7 @@ mod tests;
 use std::time::Duration;
 
 use self::advice::{Advice, Wishes};
+pub use self::steps::quoted;
 use crate::remote::Servers;
 use crate::{complain, print};
 use etchd_member::config::command_line::CommandLine;

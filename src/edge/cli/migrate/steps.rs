@@ -237,7 +237,7 @@ fn named<'a>(name: &'a str, urls: &'a [String]) -> impl Iterator<Item = String> 
 }
 
 /// A text as one word that a shell only passes on, and that a terminal only shows.
-pub(super) fn quoted(text: &str) -> String {
+pub fn quoted(text: &str) -> String {
     let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || b"_-.,:/@%+".contains(&byte);
     if !text.is_empty() && text.bytes().all(is_plain) {
         text.to_owned()

@@ -2,7 +2,6 @@
 
 use super::advice::Stage;
 use super::facts::{Agreement, Answer, Facts, Member};
-use super::steps::quoted;
 use super::*;
 use crate::messages::StatusResponse;
 use etchd_state::shadow::{ShadowReport, Verdict};

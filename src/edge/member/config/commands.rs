@@ -32,19 +32,27 @@ pub enum Row {
 
 use Row::{Text, Word};
 
-// The rows that the programs share which ask running servers.
-const REMOTE: Row = Text("Each of the following flags is also a variable, such as ETCDCTL_ENDPOINTS.");
-const USER: Row = Word("--user", "NAME[:PASSWORD]", "A user with the role root, if authentication is on.");
-const PASSWORD: Row = Word(
+/// The text before the flags of programs that ask running servers.
+pub const REMOTE: Row = Text("Each of the following flags is also a variable, such as ETCDCTL_ENDPOINTS.");
+/// The flag for a user with the role root.
+pub const USER: Row =
+    Word("--user", "NAME[:PASSWORD]", "A user with the role root, if authentication is on.");
+/// The flag for the password of a user.
+pub const PASSWORD: Row = Word(
     "--password",
     "PASSWORD",
     "The password. Without it and without one after the name, it is asked for.",
 );
-const CACERT: Row = Word("--cacert", "FILE", "The authorities of the server's certificate.");
-const CERT: Row = Word("--cert", "FILE", "The certificate that is shown to the server.");
-const KEY: Row = Word("--key", "FILE", "The key of that certificate.");
-const SKIP_VERIFY: Row = Word("--insecure-skip-tls-verify", "", "Accept every certificate.");
-const TIMEOUT: Row =
+/// The flag for the authorities of a server.
+pub const CACERT: Row = Word("--cacert", "FILE", "The authorities of the server's certificate.");
+/// The flag for the certificate of a client.
+pub const CERT: Row = Word("--cert", "FILE", "The certificate that is shown to the server.");
+/// The flag for the key of that certificate.
+pub const KEY: Row = Word("--key", "FILE", "The key of that certificate.");
+/// The flag that accepts every certificate.
+pub const SKIP_VERIFY: Row = Word("--insecure-skip-tls-verify", "", "Accept every certificate.");
+/// The flag for the time that a server has.
+pub const TIMEOUT: Row =
     Word("--command-timeout", "TIME", "How long to wait for each server. The default is 5s.");
 const WRITE_OUT: Row =
     Word("--write-out", "table|json", "The form of the output, also as -w. JSON is printed once.");
@@ -477,9 +485,9 @@ impl Command {
         self.rows.contains(&SEE_ETCDCTL)
     }
 
-    /// The program's help page.
-    pub fn help(&self) -> String {
-        let call = format!("etchd {} {}", self.name, self.arguments);
+    /// The help page of this command of `program`.
+    pub fn help(&self, program: &str) -> String {
+        let call = format!("{program} {} {}", self.name, self.arguments);
         let mut page = format!("Usage:\n\n  {}\n{}", call.trim_end(), filled(self.summary, 4));
         let mut is_list = false;
         for row in self.rows {
@@ -509,7 +517,7 @@ mod tests {
 
     #[test]
     fn help_pages() {
-        let page = find("import").unwrap().help();
+        let page = find("import").unwrap().help("etchd");
         assert!(
             page.starts_with("Usage:\n\n  etchd import SOURCE --data-dir DIR\n    Make a data directory"),
             "{page}"
@@ -518,8 +526,11 @@ mod tests {
             page.contains("\n  --name NAME\n    Name of this member. The default is 'default'.\n"),
             "{page}"
         );
-        let pages =
-            COMMANDS.iter().map(Command::help).chain([usage(), overview(), crate::config::options::help()]);
+        let pages = COMMANDS.iter().map(|command| command.help("etchd")).chain([
+            usage(),
+            overview(),
+            crate::config::options::help(),
+        ]);
         for line in pages.collect::<String>().lines() {
             assert!(line.len() <= 80 && line.trim_end() == line, "{line:?}");
         }

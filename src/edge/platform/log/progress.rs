@@ -24,6 +24,12 @@ pub enum Unit {
     Bytes,
     /// Entries of the log.
     Entries,
+    /// Objects of a backup.
+    #[cfg(feature = "internals")]
+    Objects,
+    /// Keys of a cluster.
+    #[cfg(feature = "internals")]
+    Keys,
 }
 
 impl Unit {
@@ -31,6 +37,10 @@ impl Unit {
         match self {
             Unit::Bytes => format!("{} MiB", count >> 20),
             Unit::Entries => format!("{count} entries"),
+            #[cfg(feature = "internals")]
+            Unit::Objects => format!("{count} objects"),
+            #[cfg(feature = "internals")]
+            Unit::Keys => format!("{count} keys"),
         }
     }
 }

@@ -50,6 +50,8 @@ pub struct Client {
     is_waiting: bool,
     /// True if the last call has a stream of answers.
     is_streaming: bool,
+    /// False if the server has to expect further requests of the last call.
+    ends_requests: bool,
     /// Bytes that the server accepts: on the connection, and on the stream of the last call.
     windows: [i64; 2],
     /// Bytes that the server accepts on a new stream.
@@ -125,6 +127,7 @@ impl Client {
             stream: 0,
             is_waiting: false,
             is_streaming: false,
+            ends_requests: true,
             windows: [i64::from(INITIAL_WINDOW); 2],
             initial_window: i64::from(INITIAL_WINDOW),
             unsent: VecDeque::new(),
@@ -156,7 +159,8 @@ impl Client {
         self.start(path, metadata, message, false)
     }
 
-    /// Starts a call that has a stream of answers, and is the last one on the connection. A refusal is its last answer.
+    /// Starts a call that has a stream of answers, and is the last one on the connection. A refusal is its last answer. With
+    /// `ends_requests`, the server is told that no further request follows.
     ///
     /// # Errors
     /// The connection accepts no further calls, but a new connection will.
@@ -165,7 +169,9 @@ impl Client {
         path: &str,
         metadata: &[(&str, &str)],
         message: &[u8],
+        ends_requests: bool,
     ) -> Result<(), ConnectionError> {
+        self.ends_requests = ends_requests;
         self.start(path, metadata, message, true)
     }
 
@@ -213,7 +219,7 @@ impl Client {
             if length == 0 {
                 return;
             }
-            let ends = length == self.unsent.len() && !self.is_streaming;
+            let ends = length == self.unsent.len() && self.ends_requests;
             frame::write_data_head(&mut self.output, self.stream, length, ends);
             self.output.extend(self.unsent.drain(..length));
             self.windows = self.windows.map(|window| window - length as i64);

@@ -169,7 +169,7 @@ fn a_request_waits_for_the_window_of_the_connection() {
 #[test]
 fn a_stream_gives_all_its_answers_in_order_and_then_its_status() {
     let mut client = Client::new("x:1".to_owned(), true);
-    client.open_stream("/x", &[], b"").expect("the server stays");
+    client.open_stream("/x", &[], b"", false).expect("the server stays");
     assert!(client.take_output().ends_with(&data(1, false, &prefix(false, 0))), "the stream stays open");
     let messages = [&prefix(false, 1)[..], b"a", &prefix(false, 1), b"b"].concat();
     let status = block(&[("grpc-status", "14")]);
@@ -183,7 +183,7 @@ fn a_stream_gives_all_its_answers_in_order_and_then_its_status() {
 #[test]
 fn the_answers_of_a_stream_come_before_the_error_that_follows_them() {
     let mut client = Client::new("x:1".to_owned(), true);
-    client.open_stream("/x", &[], b"").expect("the server stays");
+    client.open_stream("/x", &[], b"", false).expect("the server stays");
     let messages = [&prefix(false, 1)[..], b"a", &prefix(false, 1), b"b"].concat();
     let reset = raw(kind::RST_STREAM, 0, 1, &[0; 4]);
     assert_eq!(client.receive(&[data(1, false, &messages), reset].concat()), Ok(Some(Ok(b"a"[..].into()))));

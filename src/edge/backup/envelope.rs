@@ -1,0 +1,269 @@
+//! What is around the contents of each object: a line with its format and its name, a checksum, gzip, and maybe age.
+
+use std::fs::File;
+use std::io::{self, BufRead, BufReader, Read, Write};
+use std::path::PathBuf;
+
+use age::stream::StreamWriter;
+use age::{DecryptError, Decryptor, Encryptor, IdentityFile};
+use aws_lc_rs::digest::{Context, SHA256, SHA256_OUTPUT_LEN as SUM_BYTES};
+use flate2::Compression;
+use flate2::read::MultiGzDecoder;
+use flate2::write::GzEncoder;
+
+use etchd_backup_core::names::Object;
+use etchd_member::config::command_line::CommandLine;
+use etchd_stdx::text::visible;
+
+/// The first words of an object, and the version of its format.
+const MAGIC: &str = "etchd-backup";
+const VERSION: &str = "1";
+
+fn head(object: &Object) -> String {
+    format!("{MAGIC} {VERSION} {object}\n")
+}
+
+/// A file without a name, for what may not fit into memory. `/tmp` is often in memory, too.
+///
+/// # Errors
+/// A text that says what to do.
+pub(crate) fn scratch_file() -> Result<File, String> {
+    tempfile::tempfile_in(scratch_folder()).map_err(scratch_failed)
+}
+
+fn scratch_folder() -> PathBuf {
+    std::env::var_os("TMPDIR").filter(|folder| !folder.is_empty()).map_or("/var/tmp".into(), PathBuf::from)
+}
+
+/// Explains the error of a [`scratch_file`].
+pub(crate) fn scratch_failed(error: io::Error) -> String {
+    format!(
+        "a temporary file in {:?} can't be written: {error}; the variable TMPDIR names another folder",
+        scratch_folder()
+    )
+}
+
+/// The public keys to which a run encrypts. Without any it does not encrypt.
+pub(crate) struct Recipients(Vec<Box<dyn age::Recipient + Send + Sync>>);
+
+/// Reads a post-quantum key, or a classic one.
+#[allow(deprecated, reason = "the age-keygen of most distributions makes only classic keys")]
+fn recipient(key: &str) -> Option<Box<dyn age::Recipient + Send + Sync>> {
+    let classic = key.parse::<age::x25519::Recipient>().ok().map(|key| Box::new(key) as _);
+    classic.or_else(|| key.parse::<age::pq::Recipient>().ok().map(|key| Box::new(key) as _))
+}
+
+impl Recipients {
+    /// Reads all values of `--recipient`. The error leaves the value out, which may be a secret key.
+    pub fn of(line: &CommandLine) -> Result<Recipients, String> {
+        let values = line.0.iter().filter(|(flag, _)| *flag == Some("recipient"));
+        let keys = values.map(|(_, key)| recipient(key.to_str()?.trim())).collect::<Option<_>>();
+        keys.map(Recipients)
+            .ok_or_else(|| "--recipient takes a public key of age-keygen, which begins with age1".to_owned())
+    }
+
+    pub fn encrypt(&self) -> bool {
+        !self.0.is_empty()
+    }
+
+    /// Begins to write an object.
+    pub fn seal<W: Write>(&self, object: &Object, output: W) -> io::Result<Sealer<W>> {
+        let output = if self.encrypt() {
+            let encryptor =
+                Encryptor::with_recipients(self.0.iter().map(|key| &**key as _)).map_err(io::Error::other)?;
+            Output::Encrypted(encryptor.wrap_output(output)?)
+        } else {
+            Output::Plain(output)
+        };
+        let mut sealer =
+            Sealer { output: GzEncoder::new(output, Compression::fast()), sum: Context::new(&SHA256) };
+        sealer.write(head(object).as_bytes())?;
+        Ok(sealer)
+    }
+}
+
+enum Output<W: Write> {
+    Plain(W),
+    Encrypted(StreamWriter<W>),
+}
+
+impl<W: Write> Write for Output<W> {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        match self {
+            Output::Plain(output) => output.write(bytes),
+            Output::Encrypted(output) => output.write(bytes),
+        }
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}
+
+/// An object that is being written.
+pub(crate) struct Sealer<W: Write> {
+    output: GzEncoder<Output<W>>,
+    sum: Context,
+}
+
+impl<W: Write> Sealer<W> {
+    pub fn write(&mut self, contents: &[u8]) -> io::Result<()> {
+        self.sum.update(contents);
+        self.output.write_all(contents)
+    }
+
+    pub fn finish(mut self) -> io::Result<W> {
+        self.output.write_all(self.sum.finish().as_ref())?;
+        match self.output.finish()? {
+            Output::Plain(output) => Ok(output),
+            Output::Encrypted(output) => output.finish(),
+        }
+    }
+}
+
+/// Why an object has given no contents. Each text follows the name of the object, and is safe in a terminal.
+#[derive(Debug)]
+pub(crate) enum Unreadable {
+    Damaged(String),
+    /// No object of its chain can be read: the key is wrong, or the format is a later one.
+    Locked(String),
+    /// The output has failed, which is not the fault of the object.
+    Output(io::Error),
+}
+
+/// The secret keys of `--identity`.
+pub(crate) struct Identities(Vec<Box<dyn age::Identity + Send + Sync>>);
+
+impl Identities {
+    pub fn of(line: &CommandLine) -> Result<Identities, String> {
+        let Some(path) = line.value("identity") else { return Ok(Identities(Vec::new())) };
+        let file =
+            File::open(path).map_err(|error| format!("--identity: {path:?} can't be read: {error}"))?;
+        let keys =
+            IdentityFile::from_buffer(BufReader::new(file)).ok().and_then(|file| file.into_identities().ok());
+        let keys = keys.filter(|keys| !keys.is_empty());
+        keys.map(Identities).ok_or_else(|| {
+            format!(
+                "--identity: {path:?} is no file of age-keygen, with a line that begins with AGE-SECRET-KEY"
+            )
+        })
+    }
+
+    /// Writes the contents of an object to `output`, and returns their length. After an error, what was written must not be used.
+    pub fn open(
+        &self,
+        object: &Object,
+        input: impl Read,
+        output: &mut impl Write,
+    ) -> Result<u64, Unreadable> {
+        if !object.is_encrypted {
+            return unpack(object, input, output);
+        }
+        let keys = self.0.iter().map(|key| &**key as _);
+        match Decryptor::new_buffered(BufReader::new(input)).and_then(|decryptor| decryptor.decrypt(keys)) {
+            Ok(plain) => unpack(object, plain, output),
+            Err(_) if self.0.is_empty() => Err(Unreadable::Locked(
+                "is encrypted: name the file of its secret key with --identity".to_owned(),
+            )),
+            Err(DecryptError::NoMatchingKeys) => {
+                Err(Unreadable::Locked("is not encrypted to the key in --identity".to_owned()))
+            }
+            Err(error) => Err(damaged(error)),
+        }
+    }
+}
+
+fn damaged(why: impl ToString) -> Unreadable {
+    Unreadable::Damaged(format!("is damaged or cut short: {}", visible(why.to_string())))
+}
+
+fn unpack(object: &Object, input: impl Read, output: &mut impl Write) -> Result<u64, Unreadable> {
+    let (mut input, expected, mut first) =
+        (BufReader::with_capacity(256 << 10, MultiGzDecoder::new(input)), head(object), Vec::new());
+    input.by_ref().take(expected.len() as u64).read_until(b'\n', &mut first).map_err(damaged)?;
+    if first != expected.as_bytes() {
+        // The checksum of gzip tells damage from a later format.
+        io::copy(&mut input, &mut io::sink()).map_err(damaged)?;
+        return Err(match String::from_utf8_lossy(&first).split(' ').collect::<Vec<_>>()[..] {
+            [MAGIC, VERSION, ..] => Unreadable::Damaged("was written under another name".to_owned()),
+            [MAGIC, version, ..] => {
+                Unreadable::Locked(format!("has the format {version:?}, which needs a later etchd-backup"))
+            }
+            _ => damaged("it does not begin as an object does"),
+        });
+    }
+    let (mut sum, mut held, mut length) = (Context::new(&SHA256), Vec::new(), 0);
+    sum.update(&first);
+    while let part @ [_, ..] = input.fill_buf().map_err(damaged)? {
+        let taken = part.len();
+        held.extend_from_slice(part);
+        input.consume(taken);
+        // The last bytes may be the checksum.
+        let contents = held.drain(..held.len().saturating_sub(SUM_BYTES));
+        sum.update(contents.as_slice());
+        output.write_all(contents.as_slice()).map_err(Unreadable::Output)?;
+        length += contents.len() as u64;
+    }
+    if sum.finish().as_ref() == held { Ok(length) } else { Err(damaged("its checksum is another")) }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const NAME: &str = "00000000000000ab/1798500000000-0000cdef/changes-0000000000000000007-0000000000000000009-1798500000123.gz";
+
+    fn opened(identities: &Identities, object: &Object, sealed: &[u8]) -> Result<Vec<u8>, String> {
+        let mut contents = Vec::new();
+        identities.open(object, sealed, &mut contents).map(|_| contents).map_err(|error| format!("{error:?}"))
+    }
+
+    #[test]
+    fn an_object_is_read_whole_or_not_at_all() {
+        let key = age::pq::Identity::generate();
+        let public = recipient(&key.to_public().to_string()).unwrap();
+        let identities = Identities(vec![Box::new(key)]);
+        for recipients in [Recipients(Vec::new()), Recipients(vec![public])] {
+            let object = Object { is_encrypted: recipients.encrypt(), ..Object::parse(NAME).unwrap() };
+            let mut sealer = recipients.seal(&object, Vec::new()).unwrap();
+            sealer.write(b"contents").unwrap();
+            let sealed = sealer.finish().unwrap();
+            assert_eq!(opened(&identities, &object, &sealed).unwrap(), b"contents");
+            for at in (0..sealed.len()).step_by(if object.is_encrypted { 97 } else { 1 }) {
+                assert!(opened(&identities, &object, &sealed[..at]).is_err(), "cut at {at}");
+                let mut flipped = sealed.clone();
+                flipped[at] ^= 4;
+                // The header of gzip has fields without a meaning.
+                assert!(
+                    opened(&identities, &object, &flipped).ok().is_none_or(|read| read == b"contents"),
+                    "flipped at {at}"
+                );
+            }
+            assert!(
+                opened(&identities, &Object { time: 1, ..object }, &sealed)
+                    .unwrap_err()
+                    .contains("another name")
+            );
+            let other = Identities(vec![Box::new(age::pq::Identity::generate())]);
+            assert_eq!(
+                opened(&other, &object, &sealed).is_err_and(|why| why.contains("not encrypted to")),
+                object.is_encrypted
+            );
+        }
+    }
+
+    #[test]
+    fn a_later_format_and_a_wrong_checksum_are_named() {
+        for (plain, said) in [
+            (format!("etchd-backup 2 {NAME}\n"), "a later etchd-backup"),
+            (format!("etchd-backup 1 {NAME}\n{:40}", ""), "checksum"),
+        ] {
+            let mut packed = GzEncoder::new(Vec::new(), Compression::fast());
+            packed.write_all(plain.as_bytes()).unwrap();
+            let why =
+                opened(&Identities(Vec::new()), &Object::parse(NAME).unwrap(), &packed.finish().unwrap())
+                    .unwrap_err();
+            assert!(why.contains(said), "{why}");
+        }
+    }
+}

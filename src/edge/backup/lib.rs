@@ -1,0 +1,86 @@
+//! The program `etchd-backup`, which keeps a backup of etchd or etcd current, and restores any revision of it.
+//!
+//! Owns: its commands, its threads, and the way of objects to a place and back.
+//! Always true: it is an ordinary client. Nothing is restored from an object whose checksum is wrong, and keys reach a terminal only
+//! as text.
+//! Not here: the decisions (`pure/backup/`).
+//!
+//! | room | what it does | what is elsewhere |
+//! |---|---|---|
+//! | `commands.rs`, `times.rs` | the arguments, and times as people write them | |
+//! | `place.rs` | folders and S3 | what is stored |
+//! | `envelope.rs` | the checksum, the compression and the encryption around each object | its contents |
+//! | `run/` | `etchd-backup run`: its threads, its calls of the cluster, its log and its metrics | when something is done |
+//! | `reading.rs` | finds the state at a revision or time, or says why there is none | which objects that needs |
+//! | `list.rs`, `history.rs`, `restore.rs`, `undo.rs`, `verify.rs` | the other commands; `history.rs` is `etchd-backup log` | |
+#![deny(unsafe_code)]
+
+mod commands;
+mod envelope;
+mod history;
+mod list;
+mod place;
+mod reading;
+mod restore;
+mod run;
+mod times;
+mod undo;
+mod verify;
+
+use std::ffi::OsString;
+
+use self::commands::{COMMANDS, Failure, PROGRAM};
+use etchd_cli::{complain, print};
+use etchd_member::config::command_line::CommandLine;
+use etchd_member::config::hints::nearest;
+
+/// Runs the program with the arguments after its name, and returns the exit code: 0 if it has done all that was asked, 2 if the
+/// arguments are wrong, and otherwise 1.
+pub fn main(arguments: &[OsString], commit: &str) -> i32 {
+    let word = |nth: usize| arguments.get(nth).map(|word| word.to_string_lossy()).unwrap_or_default();
+    let find = |word: &str| COMMANDS.iter().find(|command| command.name == word);
+    let command = match &*word(0) {
+        "" | "help" | "--help" | "-h" => {
+            return print(&find(&word(1)).map_or_else(commands::overview, |it| it.help(PROGRAM)));
+        }
+        "version" | "--version" => {
+            return print(&format!("{PROGRAM} {}-{commit}\n", env!("CARGO_PKG_VERSION")));
+        }
+        word => find(word),
+    };
+    let Some(command) = command else {
+        let similar = nearest(&word(0), COMMANDS.iter().map(|command| command.name));
+        let hint =
+            similar.map_or(format!("{PROGRAM} help lists them"), |name| format!("did you mean {name}?"));
+        complain(&format!("{PROGRAM}: there is no command {:?}; {hint}", word(0)));
+        return 2;
+    };
+    let program = match command.name {
+        "run" => run::run,
+        "list" => list::run,
+        "log" => history::run,
+        "restore" => restore::run,
+        "undo" => undo::run,
+        "verify" => verify::run,
+        name => unreachable!("{name} has no program"),
+    };
+    let run = |line: Option<CommandLine>| match line {
+        None => Ok(print(&command.help(PROGRAM))),
+        Some(line) => match line.words().get(usize::from(command.name == "restore")) {
+            Some(word) => Err(Failure::Usage(format!("unexpected argument {word:?}"))),
+            None => program(&line),
+        },
+    };
+    let name = format!("{PROGRAM} {}", command.name);
+    match CommandLine::parse(command, &arguments[1..]).map_err(Failure::Usage).and_then(run) {
+        Ok(code) => code,
+        Err(Failure::Usage(problem)) => {
+            complain(&format!("{name}: {problem}; {name} --help tells more"));
+            2
+        }
+        Err(Failure::Work(problem)) => {
+            complain(&format!("{name}: {problem}"));
+            1
+        }
+    }
+}

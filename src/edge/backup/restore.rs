@@ -1,0 +1,70 @@
+//! `etchd-backup restore` writes the state at a point as a snapshot.
+
+use std::io::{self, Write};
+use std::path::Path;
+
+use aws_lc_rs::digest::{Context, SHA256};
+
+use crate::commands::Failure;
+use crate::reading::{Backup, point};
+use etchd_backup_core::table::{Table, UNKNOWN_TTL};
+use etchd_cli::migrate::quoted;
+use etchd_cli::{print, units};
+use etchd_member::config::command_line::CommandLine;
+use etchd_platform::disk::sync_parent;
+use etchd_platform::log::progress::{Progress, Unit};
+use etchd_stdx::text::wrapped;
+
+/// Runs the command.
+pub(crate) fn run(line: &CommandLine) -> Result<i32, Failure> {
+    let path = Path::new(
+        *line.words().first().ok_or_else(|| "name the file to write, such as restored.db".to_owned())?,
+    );
+    let point = point(line)?;
+    let failed = |error: io::Error| Failure::Work(format!("{path:?} can't be written: {error}"));
+    if path.symlink_metadata().is_ok() {
+        return Err(Failure::Work(format!("{path:?} exists already; nothing is overwritten")));
+    }
+    let state = Backup::of(line)?.state_at(point).map_err(Failure::Work)?;
+    let bytes = write(&state.table, path).map_err(failed)?;
+
+    let leases = state.table.leases();
+    let mut text = state.describe(point);
+    let file = quoted(&path.to_string_lossy());
+    text += &format!(
+        "saved      {file}: keys {}, leases {}, {}\n",
+        state.table.key_count(),
+        leases.len(),
+        units::bytes(bytes as f64)
+    );
+    if let unknown @ 1.. = leases.iter().filter(|(_, ttl)| ttl.is_none()).count() {
+        text += &format!(
+            "note       the TTL of {unknown} of these leases is not known, and counts as {UNKNOWN_TTL} seconds\n"
+        );
+    }
+    text += "next       Stop all members, and move their data away. Then run this on each. In a cluster, add its --name, \
+             --initial-cluster and --initial-advertise-peer-urls. etcdutl snapshot restore takes the same arguments.\n";
+    let command = format!(
+        "\n  etchd import {file} --data-dir DIR \\\n    --bump-revision 1000000000 --mark-compacted\n"
+    );
+    Ok(print(&(wrapped(&text, 11) + &command)))
+}
+
+/// Writes the snapshot, and returns its length. The file gets its name only when it is whole.
+fn write(table: &Table, path: &Path) -> io::Result<u64> {
+    let folder = path.parent().filter(|folder| !folder.as_os_str().is_empty()).unwrap_or(".".as_ref());
+    let mut file = tempfile::Builder::new().prefix("restore-").suffix(".part").tempfile_in(folder)?;
+    let (mut sum, mut done, mut progress) = (Context::new(&SHA256), 0, Progress::on_terminal(Unit::Bytes));
+    let written = table.write(|part, total| {
+        progress.note("saving the snapshot", done, total);
+        done += part.len() as u64;
+        sum.update(part);
+        file.write_all(part)
+    });
+    progress.end();
+    written?;
+    file.write_all(sum.finish().as_ref())?;
+    file.as_file().sync_all()?;
+    file.persist_noclobber(path)?;
+    sync_parent(path).map(|()| done)
+}

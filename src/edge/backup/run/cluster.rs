@@ -1,0 +1,184 @@
+//! The calls of a run, each of which waits for its answer.
+
+use std::fs::File;
+use std::io::BufWriter;
+use std::time::Duration;
+
+use aws_lc_rs::digest::{Context, SHA256};
+use bytes::Bytes;
+use prost::Message;
+
+use crate::envelope::{Recipients, scratch_failed, scratch_file};
+use etchd_backup_core::changes::Lease;
+use etchd_backup_core::names::{ChainId, Kind, Object};
+use etchd_backup_core::run::{Base, Probe, WatchResponse};
+use etchd_cli::remote::{CallError, Servers, call, decode};
+use etchd_platform::grpc_client::Connection;
+use etchd_platform::os::clock::Clock;
+use etchd_state::api::codec::encode;
+use etchd_state::api::requests::{LeaseTimeToLiveRequest, RangeRequest, WatchCreateRequest, WatchRequest};
+use etchd_state::api::rpcs::Rpc;
+use etchd_stdx::limits::keys::{ANSWER_BYTES_MAX, QUIET_SECONDS_MAX};
+use etchd_stdx::types::{LeaseId, Revision};
+
+const QUIET: Duration = Duration::from_secs(QUIET_SECONDS_MAX);
+
+/// The fields of etcd's `ResponseHeader` that are needed.
+#[derive(Message)]
+pub(crate) struct Header {
+    #[prost(uint64, tag = "1")]
+    pub cluster_id: u64,
+    #[prost(int64, tag = "3")]
+    revision: Revision,
+}
+
+#[derive(Message)]
+struct RangeResponse {
+    #[prost(message, required, tag = "1")]
+    header: Header,
+}
+
+#[derive(Message)]
+struct AuthStatusResponse {
+    #[prost(uint64, tag = "3")]
+    auth_revision: u64,
+}
+
+#[derive(Message)]
+struct LeaseTimeToLiveResponse {
+    #[prost(int64, tag = "4")]
+    granted_ttl: i64,
+}
+
+#[derive(Message)]
+struct SnapshotResponse {
+    #[prost(uint64, tag = "2")]
+    remaining_bytes: u64,
+    #[prost(bytes = "bytes", tag = "3")]
+    blob: Bytes,
+}
+
+/// Keeps a connection from one piece of work to the next.
+pub(super) struct Caller<'a> {
+    servers: &'a Servers,
+    kept: Option<(usize, Connection)>,
+}
+
+impl<'a> Caller<'a> {
+    pub fn new(servers: &'a Servers) -> Caller<'a> {
+        Caller { servers, kept: None }
+    }
+
+    /// Does work at the server with this number. If that refuses it on an old connection, its token may have ended.
+    pub fn with<T>(
+        &mut self,
+        endpoint: usize,
+        work: impl Fn(&mut Connection) -> Result<T, CallError>,
+    ) -> Result<T, String> {
+        let kept = self.kept.take().filter(|(of, _)| *of == endpoint);
+        let is_old = kept.is_some();
+        let mut connection = kept
+            .map_or_else(|| self.servers.connect(&self.servers.endpoints[endpoint]), |(_, kept)| Ok(kept))?;
+        match work(&mut connection) {
+            Err(CallError::Refused(_)) if is_old => self.with(endpoint, work),
+            done => {
+                done.inspect(|_| self.kept = Some((endpoint, connection))).map_err(|error| error.to_string())
+            }
+        }
+    }
+}
+
+/// Makes a linearizable read.
+pub(super) fn probe(connection: &mut Connection, with_users: bool) -> Result<Probe, CallError> {
+    let users = match with_users.then(|| call::<AuthStatusResponse>(connection, Rpc::AuthStatus, &[])) {
+        // etcd before 3.5 does not tell it.
+        None | Some(Err(CallError::Unimplemented)) => None,
+        Some(status) => Some(status?.auth_revision),
+    };
+    let request = RangeRequest { key: Bytes::from_static(&[0]), count_only: true, ..RangeRequest::default() };
+    let RangeResponse { header } = call(connection, Rpc::Range, &encode(&request))?;
+    Ok(Probe { cluster: header.cluster_id, revision: header.revision, users })
+}
+
+/// The TTL in seconds with which a lease was granted; `None` if it has ended.
+pub(crate) fn granted_ttl(connection: &mut Connection, id: LeaseId) -> Result<Option<i64>, CallError> {
+    let answer: LeaseTimeToLiveResponse =
+        call(connection, Rpc::LeaseTimeToLive, &encode(&LeaseTimeToLiveRequest { id, keys: false }))?;
+    Ok(Some(answer.granted_ttl).filter(|ttl| *ttl > 0))
+}
+
+/// Those of the leases that have not ended.
+pub(super) fn leases(connection: &mut Connection, ids: &[LeaseId]) -> Result<Vec<Lease>, CallError> {
+    ids.iter()
+        .filter_map(|&id| granted_ttl(connection, id).map(|ttl| Some(Lease { id, ttl: ttl? })).transpose())
+        .collect()
+}
+
+/// Watches all keys, and gives each message to `take` until that returns false or the watch fails.
+pub(super) fn watch(
+    connection: &mut Connection,
+    from: Revision,
+    mut take: impl FnMut(WatchResponse) -> bool,
+) -> Result<(), String> {
+    let all = Bytes::from_static(&[0]);
+    let request = WatchCreateRequest {
+        key: all.clone(),
+        range_end: all,
+        start_revision: from,
+        fragment: true,
+        ..WatchCreateRequest::default()
+    };
+    connection.accept_answers_of(ANSWER_BYTES_MAX);
+    let mut message = connection.open_stream(Rpc::Watch.row().path, &encode(&WatchRequest::Create(request)));
+    while take(decode(message).map_err(|error| error.to_string())?) {
+        message = connection.next_message(QUIET);
+    }
+    Ok(())
+}
+
+/// Takes a snapshot into a temporary file. etcd can't grow its database while it sends one, so it must never wait for the place.
+pub(super) fn take_base(
+    servers: &Servers,
+    endpoint: usize,
+    chain: ChainId,
+    recipients: &Recipients,
+) -> Result<(Base, File), String> {
+    let (file, failed) = (BufWriter::new(scratch_file()?), |error: CallError| error.to_string());
+    let mut second = Caller::new(servers);
+    second.with(endpoint, |_| Ok(()))?;
+    let mut connection = servers.connect(&servers.endpoints[endpoint])?;
+    let before = probe(&mut connection, true).map_err(failed)?;
+    let mut part: SnapshotResponse =
+        decode(connection.open_download(Rpc::Snapshot.row().path, QUIET)).map_err(failed)?;
+    let last = second.with(endpoint, |connection| probe(connection, false))?.revision;
+    if before.cluster != chain.cluster || last < before.revision {
+        return Err("the cluster is another one now".to_owned());
+    }
+    let object = Object {
+        chain,
+        kind: Kind::Base,
+        after: before.revision,
+        last,
+        time: Clock.unix_millis(),
+        is_encrypted: recipients.encrypt(),
+    };
+    let (mut sealer, mut sum, mut bytes) =
+        (recipients.seal(&object, file).map_err(scratch_failed)?, Context::new(&SHA256), 0);
+    // The checksum follows in a message of its own.
+    let mut is_whole = false;
+    while !is_whole {
+        sealer.write(&part.blob).map_err(scratch_failed)?;
+        sum.update(&part.blob);
+        (is_whole, bytes) = (part.remaining_bytes == 0, bytes + part.blob.len() as u64);
+        part = decode(connection.next_message(QUIET)).map_err(failed)?;
+    }
+    if sum.finish().as_ref() != part.blob {
+        return Err("the checksum of the snapshot is wrong".to_owned());
+    }
+    let file = sealer
+        .write(&part.blob)
+        .and_then(|()| sealer.finish())
+        .and_then(|file| Ok(file.into_inner()?))
+        .map_err(scratch_failed)?;
+    Ok((Base { object, bytes, users: before.users.unwrap_or(0) }, file))
+}

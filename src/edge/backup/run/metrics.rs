@@ -1,0 +1,91 @@
+//! The metrics of a run, in the text format of Prometheus.
+
+use std::io::{self, Read, Write};
+use std::net::TcpListener;
+use std::sync::{Mutex, PoisonError};
+use std::time::Duration;
+
+use etchd_backup_core::run::Status;
+use etchd_platform::net::{Deadline, DeadlineStream};
+use etchd_protocol::wire::http1::take_request;
+
+/// How long a client has for its request and the answer.
+const PATIENCE: Duration = Duration::from_secs(10);
+/// The clients that are served at once, so that a silent one holds up nobody.
+pub(super) const THREADS: usize = 4;
+
+/// Binds the URLs of `--listen-metrics-urls`.
+pub(super) fn listen(urls: &str) -> Result<Vec<TcpListener>, String> {
+    let bind = |url: &str| {
+        let address = url
+            .trim()
+            .strip_prefix("http://")
+            .ok_or_else(|| format!("{url:?} is no URL such as http://127.0.0.1:2382"))?;
+        TcpListener::bind(address.trim_end_matches('/')).map_err(|error| format!("{url:?}: {error}"))
+    };
+    urls.split(',')
+        .map(bind)
+        .collect::<Result<_, String>>()
+        .map_err(|why| format!("--listen-metrics-urls: {why}"))
+}
+
+/// Answers one client after the other, for ever.
+pub(super) fn serve(listener: &TcpListener, status: &Mutex<Status>) {
+    for stream in listener.incoming() {
+        let answered = stream
+            .and_then(|stream| answer(DeadlineStream { stream, end: Deadline::after(PATIENCE) }, status));
+        if answered.is_err() {
+            // The process may be out of descriptors.
+            std::thread::sleep(Duration::from_millis(10));
+        }
+    }
+}
+
+fn answer(mut stream: DeadlineStream, status: &Mutex<Status>) -> io::Result<()> {
+    let (mut input, mut part) = (Vec::new(), [0; 4_096]);
+    let path = loop {
+        match take_request(&mut input) {
+            Ok(Some((request, _))) => break request.path,
+            Ok(None) => {}
+            Err(_) => return Ok(()),
+        }
+        let length @ 1.. = stream.read(&mut part)? else { return Ok(()) };
+        input.extend_from_slice(&part[..length]);
+    };
+    let status = *status.lock().unwrap_or_else(PoisonError::into_inner);
+    let (code, body) = if path == "/metrics" {
+        ("200 OK", text(status))
+    } else {
+        ("404 Not Found", "try /metrics\n".to_owned())
+    };
+    let fields = format!(
+        "Content-Type: text/plain; version=0.0.4\r\nContent-Length: {}\r\nConnection: close",
+        body.len()
+    );
+    stream.write_all(format!("HTTP/1.1 {code}\r\n{fields}\r\n\r\n{body}").as_bytes())
+}
+
+fn text(Status { safe_until, revision, holes, errors }: Status) -> String {
+    let metrics = [
+        (
+            "safe_until_timestamp_seconds",
+            "gauge",
+            safe_until as f64 / 1e3,
+            "All that was acknowledged by this time can be restored.",
+        ),
+        ("revision", "gauge", revision as f64, "The newest revision that can be restored."),
+        ("holes_total", "counter", holes as f64, "The chains that could not be continued."),
+        (
+            "errors_total",
+            "counter",
+            errors as f64,
+            "The calls of the cluster and of the place that have failed.",
+        ),
+    ];
+    let lines = |(name, kind, value, help)| {
+        format!(
+            "# HELP etchd_backup_{name} {help}\n# TYPE etchd_backup_{name} {kind}\netchd_backup_{name} {value}\n"
+        )
+    };
+    metrics.into_iter().map(lines).collect()
+}

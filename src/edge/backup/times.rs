@@ -1,0 +1,124 @@
+//! Times and spans as people write them. All output is in UTC.
+
+use std::time::Duration;
+
+use chrono::{DateTime, Days, FixedOffset, Local, NaiveDate, NaiveTime, TimeZone, Utc};
+
+use etchd_backup_core::names::Time;
+use etchd_member::config::command_line::CommandLine;
+use etchd_platform::os::clock::Clock;
+
+/// A time with its milliseconds, such as `2026-05-04 14:03:20.417`.
+pub(crate) fn exact(time: Time) -> String {
+    let time = DateTime::from_timestamp_millis(time.cast_signed()).unwrap_or(DateTime::<Utc>::MAX_UTC);
+    time.format("%Y-%m-%d %H:%M:%S%.3f").to_string()
+}
+
+/// The span that a flag names, which is above zero.
+///
+/// # Errors
+/// It is no such span.
+pub(crate) fn span_of(line: &CommandLine, flag: &str) -> Result<Option<Duration>, String> {
+    let parse = |text| humantime::parse_duration(text).ok().filter(|span| !span.is_zero());
+    line.text(flag)?
+        .map(|text| {
+            parse(text).ok_or_else(|| format!("--{flag}: {text:?} is no span such as 500ms, 90m or 7d"))
+        })
+        .transpose()
+}
+
+/// The time that a flag names.
+///
+/// # Errors
+/// It is no time, or the local clock has shown it twice or never.
+pub(crate) fn time_of(line: &CommandLine, flag: &str) -> Result<Option<Time>, String> {
+    let read =
+        |text| parse(text, &Local, Clock.unix_millis()).map_err(|why| format!("--{flag}: {text:?} {why}"));
+    line.text(flag)?.map(read).transpose()
+}
+
+const NO_TIME: &str =
+    "is no time such as 14:03, \"2026-05-04 14:03:20 UTC\", \"yesterday 14:03\" or \"10m ago\"";
+
+fn parse(text: &str, local: &impl TimeZone, now: Time) -> Result<Time, &'static str> {
+    let text = text.trim().to_lowercase();
+    if let Some(span) = text.strip_suffix("ago") {
+        let span = humantime::parse_duration(span.trim()).map_err(|_| NO_TIME)?;
+        return u64::try_from(span.as_millis()).ok().and_then(|span| now.checked_sub(span)).ok_or(NO_TIME);
+    }
+    // The sign of an offset follows the time of day, and those of the date come before it.
+    let sign = text.find(':').and_then(|colon| text[colon..].find(['+', '-']).map(|at| colon + at));
+    match (["utc", "z"].iter().find_map(|name| text.strip_suffix(name)), sign) {
+        (Some(rest), _) => in_zone(rest, &Utc, now),
+        (None, Some(at)) => {
+            in_zone(&text[..at], &text[at..].parse::<FixedOffset>().map_err(|_| NO_TIME)?, now)
+        }
+        (None, None) => in_zone(&text, local, now),
+    }
+}
+
+fn in_zone(text: &str, zone: &impl TimeZone, now: Time) -> Result<Time, &'static str> {
+    let present = zone.timestamp_millis_opt(now.cast_signed()).single().ok_or(NO_TIME)?.naive_local();
+    let (today, text) = (present.date(), text.trim());
+    let (day, clock) = match text.find(':') {
+        Some(colon) => {
+            text.split_at(text[..colon].trim_end_matches(|letter: char| letter.is_ascii_digit()).len())
+        }
+        None => (text, "0:00"),
+    };
+    let clock = ["%H:%M:%S%.f", "%H:%M"]
+        .iter()
+        .find_map(|form| NaiveTime::parse_from_str(clock, form).ok())
+        .ok_or(NO_TIME)?;
+    let day = match day.trim_end_matches([' ', 't']) {
+        // Nobody asks a backup for the future.
+        "" if !text.is_empty() => today - Days::new((clock > present.time()).into()),
+        "today" => today,
+        "yesterday" => today - Days::new(1),
+        date => NaiveDate::parse_from_str(date, "%Y-%m-%d").map_err(|_| NO_TIME)?,
+    };
+    let time = zone.from_local_datetime(&day.and_time(clock)).single();
+    let time = time
+        .ok_or("is not one time here, because the clocks were changed; add a zone such as UTC or +02:00")?;
+    time.timestamp_millis().try_into().map_err(|_| NO_TIME)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn times_are_read_as_people_write_them() {
+        let east = FixedOffset::east_opt(2 * 3_600).unwrap();
+        let now = parse("2026-05-04T12:00:00Z", &east, 0).unwrap();
+        for (text, expected) in [
+            ("13:03", "2026-05-04 11:03:00.000"),
+            ("14:03:20", "2026-05-03 12:03:20.000"),
+            ("9:15 UTC", "2026-05-04 09:15:00.000"),
+            ("Yesterday 1:00", "2026-05-02 23:00:00.000"),
+            ("2026-01-02", "2026-01-01 22:00:00.000"),
+            ("2026-01-02 03:04:05.678 UTC", "2026-01-02 03:04:05.678"),
+            ("2026-01-02T03:04:05-05:00", "2026-01-02 08:04:05.000"),
+            ("2026-01-02 03:04 +0100", "2026-01-02 02:04:00.000"),
+            ("1h 30m ago", "2026-05-04 10:30:00.000"),
+            ("10 minutes ago", "2026-05-04 11:50:00.000"),
+        ] {
+            assert_eq!(parse(text, &east, now).map(exact).as_deref(), Ok(expected), "{text}");
+        }
+        for text in [
+            "",
+            "z",
+            "1403",
+            "25:00",
+            "2:03 pm",
+            "14:03 CEST",
+            "04.05.2026",
+            "1969-01-01",
+            "99y ago",
+            "é:é+",
+            "1:00+99",
+        ] {
+            assert_eq!(parse(text, &east, now), Err(NO_TIME), "{text}");
+        }
+    }
+}

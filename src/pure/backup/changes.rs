@@ -1,0 +1,99 @@
+//! The contents of an object of changes, as a protobuf message.
+
+use bytes::Bytes;
+use prost::Message;
+
+use crate::names::{Object, Time};
+use etchd_stdx::types::{LeaseId, Revision};
+
+/// Whole revisions in their order. Two encoded messages, one after the other, are the message with the contents of both.
+#[derive(Message)]
+pub struct Changes {
+    /// The revisions, without a gap.
+    #[prost(message, repeated, tag = "1")]
+    pub commits: Vec<Commit>,
+    /// Leases that these or earlier revisions have used.
+    #[prost(message, repeated, tag = "2")]
+    pub leases: Vec<Lease>,
+}
+
+/// All events of one revision. etcd has no clock in its data, so only bounds of its time are known.
+#[derive(Message)]
+pub struct Commit {
+    /// The number of the revision.
+    #[prost(int64, tag = "1")]
+    pub revision: Revision,
+    /// It was made at this time or later.
+    #[prost(uint64, tag = "2")]
+    pub earliest: Time,
+    /// It was made at this time or earlier.
+    #[prost(uint64, tag = "3")]
+    pub latest: Time,
+    /// The events as the watch has delivered them.
+    #[prost(message, repeated, tag = "4")]
+    pub events: Vec<Event>,
+}
+
+/// etcd's `Event`.
+#[derive(Clone, Message)]
+pub struct Event {
+    /// The field is an enumeration of PUT and DELETE.
+    #[prost(bool, tag = "1")]
+    pub is_delete: bool,
+    /// An encoded [`KeyValue`].
+    #[prost(bytes = "bytes", tag = "2")]
+    pub kv: Bytes,
+}
+
+/// etcd's `KeyValue`.
+#[derive(Clone, PartialEq, Eq, Message)]
+#[allow(missing_docs, reason = "schema/etcd describes the fields")]
+pub struct KeyValue {
+    #[prost(bytes = "bytes", tag = "1")]
+    pub key: Bytes,
+    #[prost(int64, tag = "2")]
+    pub create_revision: Revision,
+    #[prost(int64, tag = "3")]
+    pub mod_revision: Revision,
+    #[prost(int64, tag = "4")]
+    pub version: i64,
+    #[prost(bytes = "bytes", tag = "5")]
+    pub value: Bytes,
+    #[prost(int64, tag = "6")]
+    pub lease: LeaseId,
+}
+
+/// The granted TTL of a lease.
+#[derive(Clone, Copy, Message)]
+pub struct Lease {
+    /// The id of the lease.
+    #[prost(int64, tag = "1")]
+    pub id: LeaseId,
+    /// The TTL in seconds.
+    #[prost(int64, tag = "2")]
+    pub ttl: i64,
+}
+
+impl Event {
+    /// The key and its value, which share the memory of the event.
+    ///
+    /// # Errors
+    /// The event is damaged.
+    pub fn key_value(&self) -> Result<KeyValue, String> {
+        KeyValue::decode(self.kv.clone()).map_err(|error| format!("an event can't be read: {error}"))
+    }
+}
+
+impl Changes {
+    /// Reads the contents of an object.
+    ///
+    /// # Errors
+    /// They are damaged, or are not the revisions that its name says.
+    pub fn of(object: &Object, contents: Bytes) -> Result<Changes, String> {
+        let changes =
+            Changes::decode(contents).map_err(|error| format!("its contents can't be read: {error}"))?;
+        let is_whole =
+            changes.commits.iter().map(|commit| commit.revision).eq(object.after + 1..=object.last);
+        if is_whole { Ok(changes) } else { Err("it has other revisions than its name says".to_owned()) }
+    }
+}

@@ -1,0 +1,107 @@
+//! The names of chains and objects. They say all that is needed to plan a restore, and contain nothing of the data.
+
+use std::fmt;
+
+use etchd_stdx::types::Revision;
+
+/// Milliseconds of Unix time, by the clock of the machine on which the backup runs.
+pub type Time = u64;
+
+/// Revisions and times in names are below this, so that sums with them can't overflow.
+const NUMBER_END: u64 = 1 << 62;
+
+/// One unbroken history of one cluster. Only the run that has begun it adds to it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct ChainId {
+    /// When it began.
+    pub began: Time,
+    /// The id of the cluster.
+    pub cluster: u64,
+    /// Tells chains apart that began together.
+    pub random: u32,
+}
+
+impl fmt::Display for ChainId {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(formatter, "{:016x}/{:013}-{:08x}", self.cluster, self.began, self.random)
+    }
+}
+
+/// What an object holds.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Kind {
+    /// A snapshot, which does not tell its revision. With the changes between the two bounds it gives the state at the second.
+    Base,
+    /// All events after the first bound, up to the second. With equal bounds it says that nothing has changed up to its time.
+    Changes,
+}
+
+/// A file of a backup. Objects sort by their chains, then by their kinds, and then by their revisions.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Object {
+    /// The chain that it belongs to.
+    pub chain: ChainId,
+    /// What it holds.
+    pub kind: Kind,
+    /// The lower bound of its revisions, which [`Kind`] explains.
+    pub after: Revision,
+    /// The upper bound.
+    pub last: Revision,
+    /// The revision `last` was made at this time or earlier.
+    pub time: Time,
+    /// True if it is encrypted with age.
+    pub is_encrypted: bool,
+}
+
+impl fmt::Display for Object {
+    /// Writes its path in the place.
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Object { chain, kind, after, last, time, is_encrypted } = self;
+        let kind = if *kind == Kind::Base { "base" } else { "changes" };
+        let age = if *is_encrypted { ".age" } else { "" };
+        write!(formatter, "{chain}/{kind}-{after:019}-{last:019}-{time:013}.gz{age}")
+    }
+}
+
+impl Object {
+    /// Reads a path. Returns `None` unless a run would have written exactly this one.
+    pub fn parse(path: &str) -> Option<Object> {
+        let mut parts = path.split(['/', '-', '.']);
+        let [cluster, began, random, kind, after, last, time] =
+            [(); 7].map(|()| parts.next().unwrap_or_default());
+        let number = |digits: &str| digits.parse::<u64>().ok().filter(|number| *number < NUMBER_END);
+        let (cluster, random) =
+            (u64::from_str_radix(cluster, 16).ok()?, u32::from_str_radix(random, 16).ok()?);
+        let object = Object {
+            chain: ChainId { began: number(began)?, cluster, random },
+            kind: if kind == "base" { Kind::Base } else { Kind::Changes },
+            after: number(after)?.cast_signed(),
+            last: number(last)?.cast_signed(),
+            time: number(time)?,
+            is_encrypted: path.ends_with(".age"),
+        };
+        (object.after <= object.last && object.to_string() == path).then_some(object)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_the_names_of_a_run_are_objects() {
+        let path = "00000000000000ab/1798500000000-0000cdef/base-0000000000000000007-0000000000000000009-1798500000123.gz.age";
+        let object = Object::parse(path).expect("it is one");
+        assert_eq!((object.chain.cluster, object.kind, object.after, object.last), (0xab, Kind::Base, 7, 9));
+        for (good, bad) in [
+            ("base", "bass"),
+            (".age", ".age#1"),
+            ("09-", "06-"),
+            ("ab/", "AB/"),
+            ("-00", "-90"),
+            (".gz", ""),
+        ] {
+            assert_eq!(Object::parse(&path.replace(good, bad)), None, "{bad}");
+        }
+    }
+}

@@ -1,0 +1,218 @@
+//! The keys at one revision, and a snapshot of them in etcd's format.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use bytes::Bytes;
+use foldhash::fast::FixedState;
+use hashbrown::HashMap;
+use prost::Message;
+
+use crate::catalogue::Point;
+use crate::changes::{Changes, KeyValue};
+use crate::names::{Object, Time};
+use etchd_sequencer::etcd::bolt::{Plan, Writer};
+use etchd_sequencer::etcd::schema::{BUCKETS, Change, Lease, Record, RevisionKey, Tables};
+use etchd_sequencer::etcd::source::Source;
+use etchd_stdx::types::{LeaseId, Revision};
+
+/// The TTL in seconds of a lease that had ended before the run could ask for it.
+pub const UNKNOWN_TTL: i64 = 60;
+
+/// The newest version of each key. Keys and values stay in the memory of the base and the changes.
+pub struct Table {
+    /// All but the keys and the leases, as it was in the base.
+    tables: Tables,
+    keys: HashMap<Bytes, Version, FixedState>,
+    ttls: BTreeMap<LeaseId, i64>,
+    /// The last revision that was applied, and a time by which it was made.
+    reached: (Revision, Time),
+    /// The upper bound of the base.
+    base_last: Revision,
+}
+
+struct Version {
+    /// The revision, and the position in it.
+    place: (Revision, i64),
+    lease: LeaseId,
+    /// An encoded [`KeyValue`] that was checked.
+    record: Bytes,
+}
+
+impl Table {
+    /// Reads the database of a base. The table is right once the changes up to the upper bound of the base are applied: a change
+    /// that the base has already does no harm, because the last one of each key counts.
+    ///
+    /// # Errors
+    /// The database is damaged.
+    pub fn new(base: &Object, database: &Bytes) -> Result<Table, String> {
+        let Source { mut tables, mut records, .. } =
+            Source::of_database(database).map_err(|error| error.to_string())?;
+        let ttls = tables.leases.drain(..).map(|lease| (lease.id, lease.ttl)).collect();
+        let mut table = Table {
+            tables,
+            keys: HashMap::default(),
+            ttls,
+            reached: (base.after, base.time),
+            base_last: base.last,
+        };
+        while let Some((place, record)) = records.next().map_err(|error| error.to_string())? {
+            table.insert(place, &database.slice_ref(record))?;
+        }
+        Ok(table)
+    }
+
+    fn insert(&mut self, place: &[u8], record: &Bytes) -> Result<(), String> {
+        let Record { main, sub, key, change } =
+            Record::decode(place, record).map_err(|error| error.to_string())?;
+        match change {
+            // etcdutl raises the revision with a record that has no key.
+            _ if key.is_empty() => {}
+            Change::Delete => drop(self.keys.remove(key)),
+            Change::Put { lease, .. } => {
+                self.keys.insert(
+                    record.slice_ref(key),
+                    Version { place: (main, sub), lease, record: record.clone() },
+                );
+            }
+        }
+        Ok(())
+    }
+
+    /// Applies the next changes up to a point, but at least up to the upper bound of the base. Returns the bounds of the time of the
+    /// first revision that is left out.
+    ///
+    /// # Errors
+    /// An event is none that etcd would send.
+    pub fn apply_until(&mut self, changes: &Changes, point: Point) -> Result<Option<(Time, Time)>, String> {
+        self.ttls.extend(changes.leases.iter().map(|lease| (lease.id, lease.ttl)));
+        let applied = self.reached.0;
+        for commit in changes.commits.iter().filter(|commit| commit.revision > applied) {
+            let is_beyond = match point {
+                Point::Newest => false,
+                Point::Revision(revision) => commit.revision > revision,
+                Point::Time(time) => commit.latest > time && commit.revision > self.base_last,
+            };
+            if is_beyond {
+                return Ok(Some((commit.earliest, commit.latest)));
+            }
+            self.reached = (commit.revision, commit.latest);
+            for (event, sub) in commit.events.iter().zip(0..) {
+                self.insert(RevisionKey::new(commit.revision, sub, event.is_delete).as_bytes(), &event.kv)?;
+            }
+        }
+        Ok(None)
+    }
+
+    /// Takes the TTLs that are still unknown from changes that come after the table.
+    pub fn add_leases(&mut self, later: &Changes) {
+        for lease in &later.leases {
+            self.ttls.entry(lease.id).or_insert(lease.ttl);
+        }
+    }
+
+    /// The revision of the table, and a time by which it was made.
+    pub fn reached(&self) -> (Revision, Time) {
+        self.reached
+    }
+
+    /// The number of keys.
+    pub fn key_count(&self) -> usize {
+        self.keys.len()
+    }
+
+    /// The keys that begin with a prefix, in their order.
+    pub fn with_prefix(&self, prefix: &[u8]) -> Vec<KeyValue> {
+        let found = self.keys.iter().filter(|(key, _)| key.starts_with(prefix));
+        let mut found: Vec<KeyValue> = found.map(|(_, version)| version.key_value()).collect();
+        found.sort_unstable_by(|one, other| one.key.cmp(&other.key));
+        found
+    }
+
+    /// A key that is not the same in both tables.
+    pub fn difference(&self, other: &Table) -> Option<Bytes> {
+        let differs = |(key, own): &(&Bytes, &Version)| {
+            other.keys.get(*key).is_none_or(|it| it.key_value() != own.key_value())
+        };
+        let is_missing = |key: &&Bytes| !self.keys.contains_key(*key);
+        self.keys
+            .iter()
+            .find(differs)
+            .map(|(key, _)| key)
+            .or_else(|| other.keys.keys().find(is_missing))
+            .cloned()
+    }
+
+    /// The leases that have keys, each with its TTL if that is known. They are in the order of a snapshot.
+    pub fn leases(&self) -> Vec<(LeaseId, Option<i64>)> {
+        let used = self.keys.values().map(|version| version.lease.cast_unsigned()).filter(|id| *id != 0);
+        let used = used.collect::<BTreeSet<u64>>().into_iter().map(u64::cast_signed);
+        used.map(|id| (id, self.ttls.get(&id).copied())).collect()
+    }
+
+    /// Gives the database of a snapshot to `put`, part by part and with its whole length. It is compacted at the revision of the
+    /// table, because a day of history would exceed the quota.
+    ///
+    /// # Errors
+    /// The first error of `put`.
+    pub fn write<E>(&self, mut put: impl FnMut(&[u8], u64) -> Result<(), E>) -> Result<(), E> {
+        const PART_BYTES: usize = 1 << 20;
+        // A cluster that was never written to has the revision 1, and has not been compacted.
+        let compaction = Some(self.reached.0).filter(|revision| *revision > 1);
+        let tables = Tables {
+            scheduled_compaction: compaction,
+            finished_compaction: compaction,
+            alarms: Vec::new(),
+            ..self.tables.clone()
+        };
+        let mut records: Vec<((Revision, i64), &[u8])> =
+            self.keys.values().map(|version| (version.place, &version.record[..])).collect();
+        records.sort_unstable_by_key(|(place, _)| *place);
+        let lease = |(id, ttl): (LeaseId, Option<i64>)| {
+            Lease { id, ttl: ttl.unwrap_or(UNKNOWN_TTL), remaining_ttl: 0 }.encode()
+        };
+        let small = BUCKETS.map(|name| match name {
+            "key" => Vec::new(),
+            "lease" => self.leases().into_iter().map(lease).collect(),
+            name => tables.pairs(name),
+        });
+        let records_of = |name| if name == "key" { &records[..] } else { &[] };
+        let key = |(main, sub)| RevisionKey::new(main, sub, false);
+
+        let mut plan = Plan::default();
+        for (name, pairs) in BUCKETS.into_iter().zip(&small) {
+            pairs.iter().for_each(|(key, value)| plan.pair(key.len(), value.len()));
+            records_of(name)
+                .iter()
+                .for_each(|(place, record)| plan.pair(key(*place).as_bytes().len(), record.len()));
+            plan.end_bucket(name.as_bytes());
+        }
+        let layout = plan.finish();
+        let (mut writer, mut part) = (Writer::<&[u8]>::new(layout), Vec::new());
+        let mut drain = |writer: &mut Writer<&[u8]>| {
+            while !writer.is_empty() {
+                writer.take(&mut part, PART_BYTES);
+                if part.len() >= PART_BYTES || writer.is_done() {
+                    put(&part, layout.file_bytes())?;
+                    part.clear();
+                }
+            }
+            Ok(())
+        };
+        for (name, pairs) in BUCKETS.into_iter().zip(&small) {
+            pairs.iter().for_each(|(key, value)| writer.pair(key, value));
+            for (place, record) in records_of(name) {
+                writer.pair(key(*place).as_bytes(), record);
+                drain(&mut writer)?;
+            }
+            writer.end_bucket(name.as_bytes());
+        }
+        writer.finish();
+        drain(&mut writer)
+    }
+}
+
+impl Version {
+    fn key_value(&self) -> KeyValue {
+        KeyValue::decode(self.record.clone()).expect("it was checked")
+    }
+}
