@@ -12,6 +12,7 @@ use std::sync::Mutex;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Instant;
 
+use etchd_testing::backups;
 use etchd_testing::checkers::{histories, traces};
 use etchd_testing::history::{Trace, TraceEvent, Violation};
 use etchd_testing::injected_bug::InjectedBug;
@@ -25,6 +26,7 @@ cargo sim --seeds A..B           the seeds from A on, up to B
 cargo sim --seeds N [--from M]   N seeds from M on
 cargo sim .. --without a,b       the same, less some kinds of trouble
 cargo sim --changes N            N seeds of clusters whose members come and go (4294967296 and on)
+cargo sim --backups N            N seeds of a backup beside a model of a cluster, from --from on
 cargo sim --bugs                 the injected bugs, with a search for a seed that shows each
 cargo sim --bug M8 [--seed N]    one of them
 cargo sim --trace N [--trace ..] only the hash of a seed's trace
@@ -36,6 +38,8 @@ const SEEDS: u64 = 200;
 const SEEDS_QUICK: u64 = 100;
 /// The number of seeds for every commit in which members join and leave the cluster.
 const SEEDS_CHANGING: u64 = 20;
+/// The number of seeds for every commit in which a backup runs.
+const SEEDS_OF_BACKUPS: u64 = 300;
 /// Seeds that once found a bug, each with a note about it.
 const KNOWN: &str = include_str!("seeds.txt");
 /// The number of failures for which a shorter plan is searched. Further failures are only reported.
@@ -50,6 +54,7 @@ struct Arguments {
     seed: Option<u64>,
     seeds: Option<u64>,
     changes: Option<u64>,
+    backups: Option<u64>,
     from: u64,
     injected_bug: Option<InjectedBug>,
     injected_bugs: bool,
@@ -86,6 +91,7 @@ fn parse() -> Result<Arguments, String> {
                 }
             }
             "--changes" => arguments.changes = Some(number()?),
+            "--backups" => arguments.backups = Some(number()?),
             "--from" => arguments.from = number()?,
             "--trace" => arguments.traces.push(number()?),
             "--marks" => arguments.marks = Some(number()?),
@@ -119,7 +125,14 @@ thread_local! {
 /// Runs a seed. A panic of a member counts as a violation.
 fn guarded(seed: u64, options: Options) -> Report {
     let options = Options { entropy: entropy(), ..options };
-    catch_unwind(AssertUnwindSafe(|| run(seed, options))).unwrap_or_else(|_| {
+    match options.injected_bug.filter(|bug| bug.checker() == "C19") {
+        Some(bug) => without_panic(seed, || backups::run(seed, Some(bug))),
+        None => without_panic(seed, || run(seed, options)),
+    }
+}
+
+fn without_panic(seed: u64, run: impl FnOnce() -> Report) -> Report {
+    catch_unwind(AssertUnwindSafe(run)).unwrap_or_else(|_| {
         let violations = vec![Violation::new("panic", PANIC.take())];
         let summary = format!("seed {seed}: panicked");
         Report { violations, trace: Trace::new(false), summary, counts: Vec::new() }
@@ -281,6 +294,19 @@ fn seeds(tally: &mut Tally, all: &[u64], without: u64) -> Vec<(u64, Trace)> {
     kept.into_iter().flatten().collect()
 }
 
+fn seeds_of_backups(tally: &mut Tally, all: &[u64]) {
+    let (began, mut totals) = (Instant::now(), BTreeMap::<&str, u64>::new());
+    for report in everywhere(all.len(), |at| without_panic(all[at], || backups::run(all[at], None))) {
+        tally.count(report.violations.is_empty());
+        report
+            .violations
+            .iter()
+            .for_each(|violation| println!("{}: {}: {}", report.summary, violation.checker, violation.text));
+        report.counts.iter().for_each(|(what, times)| *totals.entry(what).or_default() += times);
+    }
+    println!("{} seeds of backups in {:.1} s: {totals:?}", all.len(), began.elapsed().as_secs_f64());
+}
+
 /// The seeds from `from` on, `count` of them.
 fn range(from: u64, count: u64) -> Vec<u64> {
     (from..from + count).collect()
@@ -420,6 +446,9 @@ fn main() -> ExitCode {
             tally.count(report.violations.is_empty());
         }
         (None, _, Some(bug)) => injected_bugs(&mut tally, &[bug]),
+        _ if arguments.backups.is_some() => {
+            seeds_of_backups(&mut tally, &range(arguments.from, arguments.backups.unwrap_or_default()));
+        }
         _ if arguments.changes.is_some() => {
             let all = range(CHANGING_FROM, arguments.changes.unwrap_or_default());
             drop(seeds(&mut tally, &all, arguments.without));
@@ -434,6 +463,7 @@ fn main() -> ExitCode {
             drop(seeds(&mut tally, &known(), 0));
             let kept = seeds(&mut tally, &range(arguments.from, count), 0);
             drop(seeds(&mut tally, &range(CHANGING_FROM, SEEDS_CHANGING), 0));
+            seeds_of_backups(&mut tally, &range(1, SEEDS_OF_BACKUPS));
             determinism(&mut tally, &kept);
             injected_bugs(&mut tally, &InjectedBug::ALL);
         }

@@ -42,11 +42,13 @@ pub enum InjectedBug {
     M36,
     M37,
     M38,
+    M39,
+    M40,
 }
 
 impl InjectedBug {
     /// All injected bugs, in the order of their numbers.
-    pub const ALL: [InjectedBug; 38] = [
+    pub const ALL: [InjectedBug; 40] = [
         InjectedBug::M1,
         InjectedBug::M2,
         InjectedBug::M3,
@@ -85,6 +87,8 @@ impl InjectedBug {
         InjectedBug::M36,
         InjectedBug::M37,
         InjectedBug::M38,
+        InjectedBug::M39,
+        InjectedBug::M40,
     ];
 
     /// The name by which a run selects this bug, such as `M1`.
@@ -167,6 +171,8 @@ impl InjectedBug {
             InjectedBug::M36 => ("M36", "C12", "a read does not go on after its fetch"),
             InjectedBug::M37 => ("M37", "C18", "a shadow applies some puts with another value"),
             InjectedBug::M38 => ("M38", "C18", "a shadow that is over its quota raises the alarm"),
+            InjectedBug::M39 => ("M39", "C19", "a backup continues its chain after a restore of the cluster"),
+            InjectedBug::M40 => ("M40", "C19", "a backup ends a revision at a fragment"),
             InjectedBug::M33 => {
                 ("M33", "C9", "a checkpoint is written although the log lacks its last entries")
             }

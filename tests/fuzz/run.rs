@@ -106,4 +106,4 @@ macro_rules! targets {
     };
 }
 
-targets! { frames http1 hpack grpc requests log_payload canonical log records etcd_files peers services names json configuration }
+targets! { frames http1 hpack grpc requests log_payload canonical log records etcd_files peers services names json backups configuration }

@@ -39,9 +39,18 @@ pub fn of(target: &str) -> Vec<Vec<u8>> {
             vec![answer_of_names(), b"nameserver 10.0.0.1\nsearch a b.\noptions ndots:3 timeout:1".to_vec()]
         }
         "json" => bodies_in_json(),
+        "backups" => vec![backup()],
         "configuration" => configurations(),
         other => panic!("{other} has no seeds"),
     }
+}
+
+fn backup() -> Vec<u8> {
+    let objects = [("base", 2, 3), ("changes", 1, 4), ("base", 4, 5), ("changes", 4, 4), ("changes", 4, 5)];
+    let name = |(kind, after, last)| {
+        format!("{:016x}/{:013}-{:08x}/{kind}-{after:019}-{last:019}-{last:013}.gz\n", 1, 2, 3)
+    };
+    [objects.map(name).concat().as_bytes(), b"\x0a\x0b\x08\x05\x22\x07\x12\x05\x0a\x01k\x18\x05"].concat()
 }
 
 fn configurations() -> Vec<Vec<u8>> {

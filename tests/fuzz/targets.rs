@@ -4,6 +4,9 @@ use std::fmt::Debug;
 use std::time::Duration;
 
 use bytes::Bytes;
+use etchd_backup_core::catalogue::{Catalogue, Point};
+use etchd_backup_core::changes::Changes;
+use etchd_backup_core::names::Object;
 use etchd_clients::front::resolve;
 use etchd_clients::gateway;
 use etchd_clients::gateway::socket::SocketText;
@@ -48,7 +51,7 @@ pub struct Target {
     pub bytes_max_per_byte: usize,
 }
 
-pub const ALL: [Target; 15] = [
+pub const ALL: [Target; 16] = [
     // The decompressed message, which exists twice for a moment, and the answers of the session.
     Target { name: "frames", run: frames, bytes_max: 16 << 20, bytes_max_per_byte: 64 },
     Target { name: "http1", run: http1, bytes_max: 1 << 20, bytes_max_per_byte: 16 },
@@ -71,6 +74,8 @@ pub const ALL: [Target; 15] = [
     Target { name: "names", run: names, bytes_max: 1 << 20, bytes_max_per_byte: 1_024 },
     // The schema is read once. Two bytes may be a request of a stream.
     Target { name: "json", run: json, bytes_max: 256 << 10, bytes_max_per_byte: 128 },
+    // Two bytes may be an empty event.
+    Target { name: "backups", run: backups, bytes_max: 64 << 10, bytes_max_per_byte: 128 },
     // Aliases may copy as much as the parser allows.
     Target { name: "configuration", run: configuration, bytes_max: 64 << 20, bytes_max_per_byte: 512 },
 ];
@@ -555,6 +560,29 @@ pub fn services(input: &[u8]) {
         }
         client.take_output();
         rest = after;
+    }
+}
+
+/// The names in the place of a backup, one in each line, and then the contents of the last one.
+pub fn backups(input: &[u8]) {
+    let (mut objects, mut rest) = (Vec::new(), input);
+    while let Some(end) = rest.iter().position(|byte| *byte == b'\n')
+        && let Some(object) = std::str::from_utf8(&rest[..end]).ok().and_then(Object::parse)
+    {
+        objects.push(object);
+        rest = &rest[end + 1..];
+    }
+    if let Some(Ok(changes)) = objects.last().map(|last| Changes::of(last, Bytes::copy_from_slice(rest))) {
+        changes.commits.iter().flat_map(|commit| &commit.events).for_each(|event| drop(event.key_value()));
+    }
+    let catalogue = Catalogue::new(objects);
+    for span in catalogue.spans() {
+        let ends =
+            [span.first, span.last].map(|(revision, time)| [Point::Revision(revision), Point::Time(time)]);
+        for point in ends.into_iter().flatten().chain([Point::Newest]) {
+            assert_eq!(catalogue.plan(&span, point).base.chain, span.chain);
+        }
+        drop((catalogue.expired(span.chain, span.last.1), catalogue.missing()));
     }
 }
 

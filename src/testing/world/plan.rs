@@ -619,6 +619,8 @@ impl Plan {
                 | InjectedBug::M36
                 | InjectedBug::M37
                 | InjectedBug::M38
+                | InjectedBug::M39
+                | InjectedBug::M40
                 | InjectedBug::M29
                 | InjectedBug::M30
                 | InjectedBug::M31
