@@ -12,7 +12,7 @@ use crate::start::{StartError, Stop};
 use etchd_consensus::cluster::ETCD_VERSION;
 use etchd_platform::log::{self, FATAL};
 use etchd_platform::os::signals;
-use etchd_platform::os::system;
+use etchd_platform::os::{system, systemd};
 use etchd_stdx::limits::shard::MAPPED_BLOCK_BYTES_MIN;
 use etchd_stdx::text::wrapped;
 
@@ -187,7 +187,7 @@ fn start(
 /// Tells the init daemon that the server is ready. For the server to call once, after
 /// [`announce::ready`].
 pub fn announce_to_init() {
-    match signals::notify_ready() {
+    match systemd::notify_ready() {
         // etcd logs this line even if nothing listens for the notification. Scripts wait for it.
         Ok(()) => tracing::info!("successfully notified init daemon"),
         Err(error) => tracing::error!(%error, "failed to notify systemd for readiness"),

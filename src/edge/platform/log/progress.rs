@@ -9,7 +9,7 @@ use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
 use crate::os::clock::Clock;
-use crate::os::signals;
+use crate::os::systemd;
 use etchd_stdx::text::COLUMNS;
 use etchd_stdx::time::Monotonic;
 
@@ -146,7 +146,7 @@ impl Progress {
 }
 
 fn tell_systemd(what: &str) {
-    if let Err(error) = signals::notify_starting(what) {
+    if let Err(error) = systemd::notify_starting(what) {
         tracing::debug!(%error, "systemd can't be told that the start goes on");
     }
 }
@@ -169,7 +169,7 @@ impl Waiting {
         };
         // If the thread can't be started, systemd's usual time limit applies.
         let spawn = || thread::Builder::new().name("waiting".to_owned()).spawn(tell).ok();
-        let thread = signals::is_notified().then(spawn).flatten();
+        let thread = systemd::is_notified().then(spawn).flatten();
         Waiting { working: Some(working), thread }
     }
 }

@@ -13,3 +13,4 @@ pub mod mapped;
 pub mod memory;
 pub mod signals;
 pub mod system;
+pub mod systemd;
