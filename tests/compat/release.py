@@ -1,8 +1,8 @@
 #!/usr/bin/env python3
-"""Packs a server and the benchmark tool with scripts/release, unpacks the packages into empty roots,
+"""Packs a server, etchd-backup and the benchmark tool with scripts/release, unpacks the packages into empty roots,
 and starts what they say there.
 
-Usage: release.py --server PATH [--bench PATH]
+Usage: release.py --server PATH [--bench PATH] [--backup PATH]
 
 scripts/build-static builds a server that is fit for a release. One that needs the C library gets it copied into the
 roots. The servers are started only by root, or where others may make user namespaces.
@@ -124,8 +124,33 @@ def variables(client, peer):
     }
 
 
+def check_backup(name, root, prefix, unit):
+    """Starts etchd-backup as its unit says, with flags like those of the manual, until its backup can be restored."""
+    settings = dict(re.findall(r"^(\w+)=(.*)$", unit, re.MULTILINE))
+    state = f"/var/lib/{settings['StateDirectory']}"
+    program = f"{root}{prefix}/bin/etchd-backup"
+    add_libraries(program, root)
+    os.makedirs(f"{root}/var/tmp", exist_ok=True)
+    command = in_root(root, shlex.split(settings["ExecStart"].replace("$BACKUP_ARGS", f"--to {state} --keep 7d")))
+    command[0] = shutil.which(command[0])
+    with servers.Server(f"{root}{prefix}/bin/etchd") as server, tempfile.TemporaryFile("a+") as log:
+        environment = {"ETCDCTL_ENDPOINTS": server.endpoint, "PATH": "/usr/local/bin:/usr/bin"}
+        with started(command, log, env=environment, umask=int(settings["UMask"], 8)) as backup:
+            until = time.monotonic() + 60
+            while not glob.glob(f"{root}{state}/*/*/base-*.gz") and backup.poll() is None and time.monotonic() < until:
+                time.sleep(0.05)
+            backup.terminate()
+            if backup.wait(60):
+                log.seek(0)
+                raise RuntimeError(f"{name}: {shlex.join(command)} ended with {backup.returncode}:\n{log.read()}")
+    run(program, "verify", "--from", root + state)
+    if readable := [path for path in glob.glob(f"{root}{state}/**", recursive=True) if os.stat(path).st_mode & 0o077]:
+        raise RuntimeError(f"{name}: others can read {readable}")
+    print(f"{name}: backs up", flush=True)
+
+
 def check_unit(name, root, prefix):
-    """Starts the server as the unit says, and has systemd look for mistakes in the unit."""
+    """Starts the programs as their units say, and has systemd look for mistakes in the units."""
     path = f"{prefix}/lib/systemd/system/etchd.service"
     settings = dict(re.findall(r"^(ExecStart|Environment)=(.*)$", read(root + path), re.MULTILINE))
     variable, _, value = settings["Environment"].partition("=")
@@ -140,12 +165,14 @@ def check_unit(name, root, prefix):
     check_serves(name, [shutil.which(command[0]), *command[1:]], client, env=environment)
     if not os.path.isdir(root + value):
         raise RuntimeError(f"{name}: the server has made no {value}")
+    paths = [path, path.replace("etchd.service", "etchd-backup.service")]
+    check_backup(name, root, prefix, read(root + paths[1]))
     if shutil.which("systemd-analyze"):
-        complaints = run("systemd-analyze", "verify", f"--root={root}", "--man=no", "--recursive-errors=no", path)
+        complaints = run("systemd-analyze", "verify", f"--root={root}", "--man=no", "--recursive-errors=no", *paths)
         if complaints:
-            raise RuntimeError(f"{name}: systemd-analyze complains about the unit:\n{complaints}")
+            raise RuntimeError(f"{name}: systemd-analyze complains about the units:\n{complaints}")
     else:
-        servers.skip("no systemd-analyze is here to verify the unit")
+        servers.skip("no systemd-analyze is here to verify the units")
 
 
 def check_help(name, share, zsh):
@@ -213,16 +240,18 @@ def dpkg(root, *words):
 
 
 def check_removal(root):
-    """Removes and purges the Debian package after its service was enabled and has made data."""
-    link = os.path.join(root, "etc/systemd/system/multi-user.target.wants/etchd.service")
-    os.makedirs(os.path.dirname(link))
-    os.symlink("/usr/lib/systemd/system/etchd.service", link)
+    """Removes and purges the Debian package after its services were enabled and have made data."""
+    wanted = os.path.join(root, "etc/systemd/system/multi-user.target.wants")
+    os.makedirs(wanted)
+    for unit in ("etchd.service", "etchd-backup.service"):
+        os.symlink(f"/usr/lib/systemd/system/{unit}", os.path.join(wanted, unit))
     dpkg(root, "--remove", "etchd")
-    if os.path.lexists(link):
-        raise RuntimeError("the service is still enabled after the removal of the Debian package")
+    if enabled := glob.glob(f"{wanted}/*"):
+        raise RuntimeError(f"{enabled} is still enabled after the removal of the Debian package")
     said = dpkg(root, "--purge", "etchd")
-    if "is kept" not in said or not os.path.isdir(f"{root}/var/lib/etchd/data/member"):
-        raise RuntimeError(f"a purge has to keep the data, and to say so:\n{said}")
+    for state, data in (("etchd", "data/member"), ("etchd-backup", "*/*/base-*")):
+        if f"/var/lib/{state} is kept" not in said or not glob.glob(f"{root}/var/lib/{state}/{data}"):
+            raise RuntimeError(f"a purge has to keep the data of {state}, and to say so:\n{said}")
     if left := glob.glob(f"{root}/var/lib/systemd/**/etchd*", recursive=True):
         raise RuntimeError(f"a purge has left {left}")
     print("Debian package: leaves only the data", flush=True)
@@ -260,15 +289,14 @@ def check_package(package, root):
         check_removal(root)
 
 
-def build_bench():
-    """Builds the benchmark tool as scripts/test does for its tests, so that only the tool itself has to be compiled."""
-    quickly = ["--profile=checked", "--config=profile.checked.package.etchd-bench.opt-level=0", "--features=testing"]
-    static = ["--bin=etchd-bench", "--", "-Ctarget-feature=+crt-static"]
-    command = ["cargo", "rustc", "--quiet", "--locked", "--package=etchd-bench", *quickly, *static]
+def build(name, *flags):
+    """Builds a program with the profile of the tests, so that little more than the program itself has to be compiled."""
+    static = [f"--bin={name}", "--", "-Ctarget-feature=+crt-static"]
+    command = ["cargo", "rustc", "--quiet", "--locked", f"--package={name}", "--profile=checked", *flags, *static]
     # Where no test was built before, this takes minutes.
     if subprocess.run(command, cwd=servers.ROOT, check=False).returncode:
-        raise RuntimeError("the benchmark tool can't be built")
-    return os.path.join(servers.ROOT, "target", "checked", "etchd-bench")
+        raise RuntimeError(f"{name} can't be built")
+    return os.path.join(servers.ROOT, "target", "checked", name)
 
 
 def check_bench(prefix, folder):
@@ -379,6 +407,8 @@ def check_containers(unpacked, image):
         elif step not in ("#", "FROM", "EXPOSE"):
             raise RuntimeError(f"the container file has a step that this test does not know: {step}")
     add_libraries(image + command[0], image)
+    if not os.path.isdir(f"{image}/var/tmp"):
+        raise RuntimeError("the image has no folder for the temporary files of etchd-backup")
     check_compose(read(unpacked, "share/etchd/compose.yaml"), image, folder)
     client, peer = servers.free_port(), servers.free_port()
     environment = {**os.environ, **variables(client, peer)}
@@ -452,11 +482,14 @@ def main():
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--server", required=True, help="the server that is packed")
     parser.add_argument("--bench", help="the benchmark tool that is packed; by default it is built")
+    parser.add_argument("--backup", help="the etchd-backup that is packed; by default it is built")
     options = parser.parse_args()
     start = time.monotonic()
     with tempfile.TemporaryDirectory(prefix="etchd-release-") as folder:
-        bench = os.path.abspath(options.bench or build_bench())
-        run(RELEASE, "--server", os.path.abspath(options.server), "--bench", bench, "--out", folder)
+        # scripts/test builds the benchmark tool with these flags for its tests.
+        quickly = ("--config=profile.checked.package.etchd-bench.opt-level=0", "--features=testing")
+        bench, backup = options.bench or build("etchd-bench", *quickly), options.backup or build("etchd-backup")
+        run(RELEASE, "--server", options.server, "--bench", bench, "--backup", backup, "--out", folder)
         print(run("sha256sum", "--check", "SHA256SUMS", cwd=folder), end="")
         if subprocess.run([*AS_ROOT, "true"], stderr=subprocess.DEVNULL, check=False).returncode:
             print("release: only packed: starting the servers needs root or user namespaces")
