@@ -27,6 +27,8 @@ use etchd_stdx::types::Revision;
 const STEP: Time = 50;
 const FAULTS: Time = 120_000;
 const CALM: Time = 90_000;
+/// The most steps for which a question or an answer is under way.
+const SLOW_STEPS: Time = 60;
 
 type Keys = BTreeMap<Bytes, KeyValue>;
 
@@ -56,6 +58,13 @@ struct World {
     run: Run,
     /// Each restore begins a new one. The cluster keeps its id.
     histories: Vec<History>,
+    /// The times of the restores that no probe has shown by a lower revision. Nothing tells a run that is behind of these, so it may
+    /// give a revision the time that its number had in the old history.
+    unseen_restores: Vec<Time>,
+    /// The time and the revision of the last probe.
+    probed: (Time, Revision),
+    /// When the run last said that less than two seconds were at risk. It says less while a new watch is compared.
+    current_at: Time,
     compacted: Revision,
     watch: Option<Watch>,
     work: Vec<(Time, Work)>,
@@ -89,6 +98,9 @@ pub fn run(seed: u64, bug: Option<InjectedBug>) -> Report {
         bugs,
         run: Run::new(config),
         histories: vec![vec![(0, Vec::new(), Keys::new())]],
+        unseen_restores: Vec::new(),
+        probed: (0, 0),
+        current_at: 0,
         compacted: 0,
         watch: None,
         work: Vec::new(),
@@ -142,6 +154,9 @@ impl World {
         due.into_iter().for_each(|(_, work): (Time, Work)| self.carry_out(work));
         self.run.bugs = self.bugs;
         self.run.turn(Now { monotonic: Monotonic(self.now * 1_000_000), unix: self.now });
+        if self.run.status().safe_until + 2_000 >= self.now {
+            self.current_at = self.now;
+        }
         while let Some(effect) = self.run.poll_effect() {
             match effect {
                 Effect::Report(_) => {}
@@ -155,7 +170,7 @@ impl World {
     }
 
     fn later(&mut self, work: Work) {
-        let steps = if self.has_fault(20) { 60 } else { 3 };
+        let steps = if self.has_fault(20) { SLOW_STEPS } else { 3 };
         self.work.push((self.now + STEP * self.prng.below(steps), work));
     }
 
@@ -194,9 +209,14 @@ impl World {
         if self.has_fault(900) {
             let kept = self.revision() - self.prng.below(5).cast_signed();
             self.histories.push(self.history()[..kept.max(1) as usize].to_vec());
+            self.unseen_restores.push(self.now);
             self.compacted = self.compacted.min(self.revision());
             // The restored cluster may pass its old revision before anybody looks.
             (0..self.prng.below(8)).for_each(|_| self.write());
+        }
+        // The newest object of changes is lost, as when a disk is mounted again.
+        if self.has_fault(3_000) {
+            self.place.pop_last();
         }
         if self.has_fault(1_500) {
             (self.run, self.watch) = (Run::new(Config { seed: self.prng.next_u64(), ..self.config }), None);
@@ -237,6 +257,10 @@ impl World {
         let next = match work {
             Work::Done(outcome) => return self.handle(outcome),
             Work::Asked(Effect::Probe(..)) => {
+                if cluster.is_ok() {
+                    let (at, shown) = std::mem::replace(&mut self.probed, (self.now, revision));
+                    self.unseen_restores.retain(|restored| *restored <= at || revision >= shown);
+                }
                 Work::Done(Outcome::Probed(cluster.map(|()| Probe { cluster: 7, revision, users: None })))
             }
             Work::Asked(Effect::AskTtls(_, ids)) => Work::Done(Outcome::Ttls(
@@ -262,8 +286,11 @@ impl World {
             Work::Asked(Effect::StoreBase(object)) => Work::Done(Outcome::BaseStored(
                 place.and_then(|()| self.store(object, self.snapshot.clone())),
             )),
-            Work::Asked(Effect::Store(object, contents)) => {
-                Work::Done(Outcome::Stored(place.and_then(|()| self.store(object, contents))))
+            Work::Asked(Effect::Store(object, contents, earlier)) => {
+                let stored = place.and_then(|()| self.store(object, contents));
+                Work::Done(Outcome::Stored(
+                    stored.map(|()| earlier.iter().all(|it| self.place.contains_key(it))),
+                ))
             }
             Work::Asked(Effect::Prune(chain, limit)) => {
                 Work::Done(Outcome::Pruned(place.map(|()| self.prune(chain, limit))))
@@ -288,8 +315,9 @@ impl World {
         };
         let before = self.catalogue();
         before.expired(chain, limit).iter().for_each(|object| drop(self.place.remove(object)));
-        if kept(before) != kept(self.catalogue()) {
-            self.violation(format!("a time after {limit} was removed"));
+        let (before, after) = (kept(before), kept(self.catalogue()));
+        if before != after {
+            self.violation(format!("a time after {limit} was removed: {before:?} has become {after:?}"));
         }
     }
 
@@ -322,6 +350,11 @@ impl World {
                 match (self.restore(&catalogue, &span, point), point) {
                     (Ok((revision, _)), Point::Revision(wanted)) if revision == wanted => {}
                     (Ok((_, made)), Point::Time(wanted)) if made <= wanted => {}
+                    (Ok((_, made)), Point::Time(wanted))
+                        if self
+                            .unseen_restores
+                            .iter()
+                            .any(|at| *at <= made && wanted <= at + STEP * SLOW_STEPS) => {}
                     (found, _) => return self.violation(format!("{point:?} of {span:?} gives {found:?}")),
                 }
             }
@@ -330,7 +363,7 @@ impl World {
             (self.run.status(), catalogue.having(Point::Newest).first().map(|span| span.last.0));
         if newest != Some(self.revision())
             || status.revision != self.revision()
-            || status.safe_until + 2_000 < self.now
+            || self.current_at + 10_000 < self.now
         {
             self.violation(format!(
                 "the cluster is at revision {}, the place at {newest:?}, and the run says {status:?}",

@@ -3,7 +3,7 @@
 use serde_json::{Value, json};
 
 use crate::commands::Failure;
-use crate::reading::{Backup, missing_text, name};
+use crate::reading::{Backup, defects, name};
 use crate::times::exact;
 use etchd_backup_core::catalogue::{Catalogue, Span};
 use etchd_backup_core::names::Time;
@@ -36,14 +36,6 @@ fn with_holes(catalogue: &Catalogue) -> Vec<(Option<Hole>, Span)> {
     spans.into_iter().map(with_hole).collect()
 }
 
-/// What keeps objects from being restored.
-pub(crate) fn defects(catalogue: &Catalogue) -> Vec<String> {
-    let baseless = catalogue.chains().filter(|(_, bases, _)| bases.is_empty());
-    let baseless = baseless
-        .map(|(chain, ..)| format!("{chain} has no base: its run has not stored one, or it was removed"));
-    catalogue.missing().into_iter().map(missing_text).chain(baseless).collect()
-}
-
 fn table(catalogue: &Catalogue, spans: &[(Option<Hole>, Span)]) -> String {
     let row = |first: &str, revisions: &str, from: &str, until: &str| {
         format!("{first:<9} {revisions:<24} {from:<20} {until}\n")
@@ -72,7 +64,7 @@ fn table(catalogue: &Catalogue, spans: &[(Option<Hole>, Span)]) -> String {
             text += &row(&name(span.chain), &format!("{} to {}", span.first.0, span.last.0), &from, &until);
         }
     }
-    text.extend(defects(catalogue).into_iter().map(|defect| format!("warning: {defect}\n")));
+    text.extend(defects(catalogue).into_iter().map(|(_, defect)| format!("warning: {defect}\n")));
     text
 }
 
@@ -83,5 +75,5 @@ fn json(catalogue: &Catalogue, spans: &[(Option<Hole>, Span)]) -> Value {
         .iter()
         .filter_map(|(hole, _)| *hole)
         .map(|[after, before]| json!({"after": end(after), "before": end(before)}));
-    json!({"spans": spans.iter().map(span).collect::<Value>(), "holes": holes.collect::<Value>(), "warnings": defects(catalogue)})
+    json!({"spans": spans.iter().map(span).collect::<Value>(), "holes": holes.collect::<Value>(), "warnings": defects(catalogue).into_iter().map(|(_, text)| text).collect::<Value>()})
 }

@@ -58,6 +58,9 @@ impl Place {
                     )
                     .into());
                 }
+                None if given.as_encoded_bytes().starts_with(b"s3:") => {
+                    return Err(format!("--{flag}: write s3://BUCKET/PATH").into());
+                }
                 None => {
                     let folder = PathBuf::from(given);
                     let opened = if flag == "to" { make_folder(&folder) } else { Ok(()) }
@@ -86,9 +89,12 @@ impl Place {
     /// The objects of all clusters, or of one. Other files are left out.
     pub fn list(&self, cluster: Option<u64>) -> Result<Catalogue, String> {
         let prefix = cluster.map(|cluster| Path::from(format!("{cluster:016x}")));
+        let is_foreign =
+            |found: &object_store::Result<_>| matches!(found, Err(object_store::Error::InvalidPath { .. }));
         let objects = self
             .store
             .list(prefix.as_ref())
+            .filter(|found| std::future::ready(!is_foreign(found)))
             .try_filter_map(|file| std::future::ready(Ok(Object::parse(file.location.as_ref()))));
         self.wait(objects.try_collect()).map(Catalogue::new)
     }
@@ -132,6 +138,14 @@ impl Place {
             .metadata()
             .and_then(|_| make_folder(&folder.join(format!("{:016x}", object.chain.cluster))));
         made.map_err(|error| format!("{folder:?}: {}", explain(&error)))
+    }
+
+    /// True if the place says that it lacks an object. One that gives no right to read says something else.
+    pub fn lacks(&self, object: &Object) -> bool {
+        matches!(
+            self.runtime.block_on(self.store.head(&path(object))),
+            Err(object_store::Error::NotFound { .. })
+        )
     }
 
     /// Begins to read a long object, and gives its length.

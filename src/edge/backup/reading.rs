@@ -1,5 +1,6 @@
 //! Finds the state at a revision or a time, or says why there is none and what is nearest to it.
 
+use std::collections::BTreeSet;
 use std::io::{BufWriter, Write};
 use std::os::fd::AsFd;
 
@@ -76,9 +77,13 @@ pub(crate) fn name(chain: ChainId) -> String {
     format!("{:08x}", chain.random)
 }
 
-/// Says that an object is missing.
-pub(crate) fn missing_text((chain, after): (ChainId, Revision)) -> String {
-    format!("{chain}/changes-{after:019}-* is missing")
+/// The objects that chains lack, each with its chain.
+pub(crate) fn defects(catalogue: &Catalogue) -> Vec<(ChainId, String)> {
+    let missing = |(chain, after)| (chain, format!("{chain}/changes-{after:019}-* is missing"));
+    let baseless = catalogue.chains().filter(|(_, bases, _)| bases.is_empty());
+    let baseless = baseless
+        .map(|(chain, ..)| (chain, format!("{chain}/base-* is missing, or its run has not stored one")));
+    catalogue.missing().into_iter().map(missing).chain(baseless).collect()
 }
 
 /// The point that `--revision` or `--time` names.
@@ -288,7 +293,34 @@ impl Backup {
             }
             _ => {}
         }
+        let spans = self.catalogue.spans();
+        if let Some(before) =
+            spans.iter().rfind(|it| it.chain.cluster != span.chain.cluster || it.last.0 > span.last.0)
+        {
+            complain(&format!(
+                "warning: the chain {} is of another cluster, or has a higher revision. If the cluster has lost its data since {} UTC, \
+                 name that chain with --chain",
+                name(before.chain),
+                exact(before.last.1)
+            ));
+        }
         Ok(Point::Revision(span.last.0))
+    }
+
+    /// The defects of the chains that should have a point.
+    fn defects_around(&self, point: Point) -> Vec<String> {
+        let covers = |object: &&Object| match point {
+            Point::Newest => true,
+            Point::Revision(revision) => revision <= object.last,
+            Point::Time(time) => (object.chain.began..=object.time).contains(&time),
+        };
+        let chains: BTreeSet<ChainId> =
+            self.catalogue.objects().iter().filter(covers).map(|object| object.chain).collect();
+        defects(&self.catalogue)
+            .into_iter()
+            .filter(|(chain, _)| chains.contains(chain))
+            .map(|(_, text)| text)
+            .collect()
     }
 
     /// Says that a point can't be restored, why, and what can.
@@ -299,15 +331,19 @@ impl Backup {
             Point::Time(time) => format!("{} UTC can't be restored", exact(time)),
         };
         let nearest = self.catalogue.nearest(point);
-        let is_near = |(chain, _): &(ChainId, Revision)| nearest.is_none_or(|(near, _)| near == *chain);
-        let causes = cause.map_or_else(
-            || self.catalogue.missing().into_iter().filter(is_near).map(missing_text).collect(),
-            |cause| vec![cause],
-        );
-        let why = if causes.is_empty() && nearest.is_some() {
-            ", because it is outside of all spans that list shows".to_owned()
-        } else {
-            causes.iter().map(|cause| format!(":\n  {cause}")).collect()
+        let causes = cause.map_or_else(|| self.defects_around(point), |cause| vec![cause]);
+        let spans = self.catalogue.spans();
+        let is_after = |span: &Span| match point {
+            Point::Newest => true,
+            Point::Revision(revision) => revision > span.last.0,
+            Point::Time(time) => time > span.last.1,
+        };
+        let why = match (spans.iter().filter(|span| is_after(span)).count(), &causes[..]) {
+            (_, [_, ..]) => causes.iter().map(|cause| format!(":\n  {cause}")).collect(),
+            _ if spans.is_empty() => String::new(),
+            (0, _) => ", because the backup begins later".to_owned(),
+            (count, _) if count < spans.len() => ", because it is in a hole".to_owned(),
+            _ => ", because the backup ends before. While nothing changes, a run notes the time only once a minute".to_owned(),
         };
         format!("{what}{why}\n{}", nearest_text(nearest))
     }

@@ -42,6 +42,9 @@ const NO_TIME: &str =
 
 fn parse(text: &str, local: &impl TimeZone, now: Time) -> Result<Time, &'static str> {
     let text = text.trim().to_lowercase();
+    if text == "now" {
+        return Ok(now);
+    }
     if let Some(span) = text.strip_suffix("ago") {
         let span = humantime::parse_duration(span.trim()).map_err(|_| NO_TIME)?;
         return u64::try_from(span.as_millis()).ok().and_then(|span| now.checked_sub(span)).ok_or(NO_TIME);

@@ -2,7 +2,7 @@
 //!
 //! Always true: nothing is written before the whole plan is shown, and each put is guarded by the revision that the plan has seen.
 
-use std::collections::BTreeMap;
+use std::collections::btree_map::{BTreeMap, Entry};
 use std::io::{IsTerminal, stdin};
 use std::os::unix::ffi::OsStrExt;
 use std::time::Duration;
@@ -83,8 +83,8 @@ pub(crate) fn run(line: &CommandLine) -> Result<i32, Failure> {
         );
     }
     for (pair, seen) in differing {
-        if !leases.contains_key(&pair.lease) {
-            leases.insert(pair.lease, granted_ttl(&mut connection, pair.lease).map_err(failed)?.is_some());
+        if let Entry::Vacant(unknown) = leases.entry(pair.lease) {
+            unknown.insert(granted_ttl(&mut connection, pair.lease).map_err(failed)?.is_some());
         }
         let (label, why) = match (seen, leases[&pair.lease]) {
             (_, false) => ("leave", " (its lease has ended)"),

@@ -3,8 +3,7 @@
 use std::io::sink;
 
 use crate::commands::Failure;
-use crate::list::defects;
-use crate::reading::{Backup, Problem, missing_text, name, nearest_text};
+use crate::reading::{Backup, Problem, defects, name, nearest_text};
 use crate::times::exact;
 use etchd_backup_core::catalogue::{Catalogue, Point, Span};
 use etchd_backup_core::changes::Changes;
@@ -14,15 +13,42 @@ use etchd_member::config::command_line::CommandLine;
 use etchd_platform::log::progress::{Progress, Unit};
 use etchd_stdx::text::{visible, wrapped};
 
+/// How often all is read if a run removes objects meanwhile.
+const ATTEMPTS: usize = 3;
+
 /// Runs the command. The exit code is 0 only if something can be restored, and no object is damaged or missing.
 pub(crate) fn run(line: &CommandLine) -> Result<i32, Failure> {
     let mut backup = Backup::of(line)?;
-    let missing: Vec<String> = backup.catalogue.missing().into_iter().map(missing_text).collect();
-    let mut is_good = missing.is_empty();
-    for defect in defects(&backup.catalogue) {
-        say(if missing.contains(&defect) { "BAD" } else { "note" }, &defect);
+    for _ in 1..ATTEMPTS {
+        let before = backup.catalogue.clone();
+        match verify(&mut backup) {
+            Err(failure) => {
+                backup = Backup::of(line)?;
+                if before
+                    .objects()
+                    .iter()
+                    .all(|object| backup.catalogue.objects().binary_search(object).is_ok())
+                {
+                    return Err(failure);
+                }
+                say("note", "objects were removed meanwhile, as --keep does; beginning again");
+            }
+            done => return done,
+        }
     }
-    for problem in read_all(&backup).map_err(Failure::Work)? {
+    verify(&mut backup)
+}
+
+fn verify(backup: &mut Backup) -> Result<i32, Failure> {
+    let (mut is_good, catalogue) = (true, &backup.catalogue);
+    for (chain, defect) in defects(catalogue) {
+        // A run that was stopped before its first base has left nothing that matters, if a later one has gone on.
+        let has_base = catalogue.chains().any(|(of, bases, _)| of == chain && !bases.is_empty());
+        let is_harmless = !has_base && catalogue.spans().iter().any(|span| span.chain > chain);
+        say(if is_harmless { "note" } else { "BAD" }, &defect);
+        is_good &= is_harmless;
+    }
+    for problem in read_all(backup).map_err(Failure::Work)? {
         say("BAD", &problem.text());
         backup.forget(&problem);
         is_good = false;
@@ -36,8 +62,12 @@ pub(crate) fn run(line: &CommandLine) -> Result<i32, Failure> {
             span.last.0,
             exact(span.last.1)
         );
-        match restore(&backup, span) {
-            Ok(how) => say("good", &format!("{what}: {how}")),
+        match restore(backup, span) {
+            Ok(Ok(how)) => say("good", &format!("{what}: {how}")),
+            Ok(Err(difference)) => {
+                say("BAD", &format!("{what}: {difference}"));
+                is_good = false;
+            }
             Err(Problem::Other(why)) => return Err(Failure::Work(why)),
             Err(problem) => {
                 say("BAD", &format!("{what}: {}", problem.text()));
@@ -93,8 +123,8 @@ fn read_all(backup: &Backup) -> Result<Vec<Problem>, String> {
 }
 
 /// Builds the last state of a span from its newest base. If it has an earlier base, that has to give the same keys, which also
-/// proves that the watch has missed nothing in between.
-fn restore(backup: &Backup, span: &Span) -> Result<String, Problem> {
+/// proves that the watch has missed nothing in between. The inner error names a difference.
+fn restore(backup: &Backup, span: &Span) -> Result<Result<String, String>, Problem> {
     let point = Point::Revision(span.last.0);
     let plan = backup.catalogue.plan(span, point);
     let table = backup.replay(plan, point)?.table;
@@ -102,14 +132,17 @@ fn restore(backup: &Backup, span: &Span) -> Result<String, Problem> {
         object.chain == span.chain && (object.kind == Kind::Changes || **object < plan.base)
     };
     let earlier = Catalogue::new(backup.catalogue.objects().iter().filter(is_earlier).copied().collect());
-    let Some(span) = earlier.having(point).pop() else { return Ok(format!("{} keys", table.key_count())) };
+    let Some(span) = earlier.having(point).pop() else {
+        return Ok(Ok(format!("{} keys", table.key_count())));
+    };
     let other = backup.replay(earlier.plan(&span, point), point)?.table;
-    match table.difference(&other) {
+    Ok(match table.difference(&other) {
         None => Ok(format!("{} keys, the same from two bases", table.key_count())),
-        Some(key) => Err(Problem::Object(
+        Some(key) => Err(format!(
+            "the key \"{}\" is another one in {} than the changes before it give. Trust no revision of this chain below {}",
+            visible(key),
             plan.base,
-            format!("has not the key \"{}\" that the changes before it give", visible(key)),
-            false,
+            plan.base.last
         )),
-    }
+    })
 }

@@ -156,22 +156,26 @@ impl Catalogue {
         Plan { base, changes, later }
     }
 
-    /// The objects that a run can remove from the folder of its cluster, while it keeps all times from `limit` on. Nothing expires
-    /// before its own chain can be restored. Another chain goes as a whole, because its run may keep it for longer.
+    /// The objects that a run can remove from the folder of its cluster, while it keeps all times from `limit` on. Another chain goes
+    /// as a whole, because its run may keep it for longer. It goes only when a later one is older than the limit, too: after a long
+    /// pause, it may be the last backup of a cluster that has lost its data.
     pub fn expired(&self, own: ChainId, limit: Time) -> Vec<Object> {
         let mut expired = Vec::new();
-        if !self.spans().iter().any(|span| span.chain == own) {
-            return expired;
-        }
+        let firsts = self
+            .spans()
+            .into_iter()
+            .filter(|span| span.chain.cluster == own.cluster)
+            .map(|span| span.first.1);
+        let replaced_at = firsts.filter(|first| *first <= limit).max().unwrap_or(0);
         for (chain, bases, changes) in self.chains().filter(|(chain, ..)| chain.cluster == own.cluster) {
             let all = bases.iter().chain(changes);
             if chain != own {
                 expired.extend(
-                    all.clone().all(|object| object.time < limit).then_some(all).into_iter().flatten(),
+                    all.clone().all(|object| object.time < replaced_at).then_some(all).into_iter().flatten(),
                 );
-            } else if let Some(kept) =
-                bases.iter().rfind(|base| base.time <= limit && reach(base, changes).is_some())
-            {
+            } else if let Some(kept) = bases.iter().rfind(|base| {
+                base.time <= limit && reach(base, changes).is_some_and(|(span, _)| span.last.1 >= limit)
+            }) {
                 expired.extend(all.filter(|object| {
                     if object.kind == Kind::Base { *object < kept } else { object.last < kept.after }
                 }));
@@ -260,6 +264,7 @@ mod tests {
             all.expired(own, limit).iter().map(|object| object.time).collect::<Vec<_>>()
         };
         assert!(expired(&all, 5).is_empty());
+        assert!(expired(&all, 9).is_empty(), "no later chain is that old");
         assert_eq!(expired(&all, 30), [1, 5]);
         assert_eq!(expired(&all, 31), [1, 5, 10, 11, 20]);
         assert!(expired(&catalogue("b0:1-1@1 c1:1-2@9"), 99).is_empty(), "the own chain has no base");

@@ -16,7 +16,7 @@
 //!
 //! | question | place |
 //! |---|---|
-//! | When does a new chain begin? | `run/chain.rs` |
+//! | When does a new chain begin? | `run/chain.rs`, `run/recent.rs` |
 //! | When is a base taken, and why is it not stored at once? | `run/bases.rs` |
 //! | Which time does a revision get? | `run/chain.rs` |
 #![deny(unsafe_code)]

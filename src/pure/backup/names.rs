@@ -7,8 +7,8 @@ use etchd_stdx::types::Revision;
 /// Milliseconds of Unix time, by the clock of the machine on which the backup runs.
 pub type Time = u64;
 
-/// Revisions and times in names are below this, so that sums with them can't overflow.
-const NUMBER_END: u64 = 1 << 62;
+/// Revisions and times in names are below this, so that each has a next one.
+const NUMBER_END: u64 = i64::MAX as u64;
 
 /// One unbroken history of one cluster. Only the run that has begun it adds to it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -98,7 +98,7 @@ mod tests {
             (".age", ".age#1"),
             ("09-", "06-"),
             ("ab/", "AB/"),
-            ("-00", "-90"),
+            ("-000000", "-990000"),
             (".gz", ""),
         ] {
             assert_eq!(Object::parse(&path.replace(good, bad)), None, "{bad}");

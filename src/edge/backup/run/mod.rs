@@ -21,7 +21,7 @@ use crate::envelope::{Recipients, scratch_file};
 use crate::place::Place;
 use crate::reading::name;
 use crate::times::span_of;
-use etchd_backup_core::names::Object;
+use etchd_backup_core::names::{ChainId, Object, Time};
 use etchd_backup_core::run::{Break, Config, Effect, Now, Outcome, Report, Run, Status, TICK};
 use etchd_cli::remote::Servers;
 use etchd_member::config::command_line::CommandLine;
@@ -167,13 +167,10 @@ fn worker<'a>(shared: &'a Shared, outcomes: SyncSender<Outcome>, scope: &'a Scop
             let stored = shared.place.put_file(&object, snapshot.as_ref().expect("it was taken"));
             Outcome::BaseStored(stored.inspect(|()| snapshot = None))
         }
-        Effect::Store(object, contents) => Outcome::Stored(shared.store(&object, &contents)),
-        Effect::Prune(chain, limit) => Outcome::Pruned(
-            shared
-                .place
-                .list(Some(chain.cluster))
-                .and_then(|all| shared.place.remove(&all.expired(chain, limit))),
+        Effect::Store(object, contents, earlier) => Outcome::Stored(
+            shared.store(&object, &contents).map(|()| !earlier.iter().any(|it| shared.place.lacks(it))),
         ),
+        Effect::Prune(chain, limit) => Outcome::Pruned(shared.prune(chain, limit)),
         Effect::Watch(..) | Effect::Unwatch | Effect::Report(_) => unreachable!("the loop does that"),
     };
     scope.spawn(move || received.into_iter().map(work).all(|outcome| outcomes.send(outcome).is_ok()));
@@ -185,6 +182,15 @@ impl Shared {
         let sealer = self.recipients.seal(object, Vec::with_capacity(contents.len() + 4_096));
         let sealed = sealer.and_then(|mut sealer| sealer.write(contents).and_then(|()| sealer.finish()));
         self.place.put(object, sealed.map_err(|error| error.to_string())?)
+    }
+
+    fn prune(&self, chain: ChainId, limit: Time) -> Result<(), String> {
+        let expired = self.place.list(Some(chain.cluster))?.expired(chain, limit);
+        self.place.remove(&expired)?;
+        if !expired.is_empty() {
+            tracing::info!(objects = expired.len(), "removed what --keep does not need any more");
+        }
+        Ok(())
     }
 
     /// Ends the watch that runs, whose thread may wait for its socket.
@@ -226,6 +232,7 @@ fn tell(report: &Report, servers: &Servers, repeats: &Repeats) {
             reason = match why {
                 Break::Compacted => "the cluster has compacted revisions that the backup needs",
                 Break::Restored => "the cluster has another history now, as after a restore",
+                Break::Lost => "the place has lost an object of this chain",
                 Break::Unproven => "nothing proves that the cluster still has the same history",
             },
             "the chain ends here, and a new one begins"

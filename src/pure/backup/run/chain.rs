@@ -9,9 +9,9 @@ use bytes::Bytes;
 use prost::Message;
 
 use super::messages::{Break, WatchResponse};
-use crate::changes::{Changes, Commit, Event, Lease};
+use super::recent::{Digest, Recent};
+use crate::changes::{Changes, Commit, Lease};
 use crate::names::{ChainId, Kind, Object, Time};
-use etchd_stdx::crc;
 use etchd_stdx::types::{LeaseId, Revision};
 
 /// The most probes that wait for their revisions. Further ones only make times less exact.
@@ -22,9 +22,8 @@ pub(super) struct Chain {
     pub id: ChainId,
     /// The last whole revision.
     pub received: Revision,
-    /// The last revision with a put, or the first one that is known, and a checksum of all events from there on. Deletes alone
-    /// prove too little, because another history may well delete the same key. There is no checksum before the first event.
-    anchor: (Revision, Option<u32>),
+    /// The revisions up to that one. There is none before the first event.
+    recent: Recent,
     check: Check,
     /// The events of a revision of which more may come.
     open: Commit,
@@ -42,8 +41,8 @@ pub(super) struct Chain {
 /// What the present watch has proven.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Check {
-    /// There is no watch, or it has to deliver this revision next. The checksum is that of its events so far.
-    Comparing(Revision, u32),
+    /// There is no watch, or it has to deliver this revision next.
+    Comparing(Revision),
     /// No event is known yet. The first revision of the chain may have none.
     Learning,
     Passed,
@@ -55,7 +54,7 @@ impl Chain {
         Chain {
             id,
             received: revision,
-            anchor: (revision, None),
+            recent: Recent::default(),
             check: Check::Learning,
             open: Commit::default(),
             sealed: revision,
@@ -68,18 +67,32 @@ impl Chain {
 
     /// Forgets what the watch has proven, and what it has left incomplete.
     pub fn watch_ended(&mut self) {
-        (self.check, self.open) = (Check::Comparing(self.anchor.0, 0), Commit::default());
+        (self.check, self.open) = (Check::Comparing(self.oldest()), Commit::default());
     }
 
     /// The revision at which a new watch begins, in a cluster that is at the revision `present`.
     pub fn watch_from(&mut self, present: Revision) -> Result<Revision, Break> {
-        match self.anchor {
-            (_, Some(_)) => {}
+        if self.recent.digests.is_empty() {
             // Every history begins with the empty revision 1.
-            (first, None) if first == present || first == 1 => self.check = Check::Learning,
-            (_, None) => return Err(Break::Unproven),
+            if self.received != present && self.received != 1 {
+                return Err(Break::Unproven);
+            }
+            self.check = Check::Learning;
         }
-        Ok(self.anchor.0)
+        Ok(self.oldest())
+    }
+
+    /// The first revision that a new watch has to deliver again.
+    fn oldest(&self) -> Revision {
+        self.received - self.recent.digests.len().saturating_sub(1) as Revision
+    }
+
+    /// Lets the next watch begin after a compaction, if enough is left to compare.
+    pub fn compacted(&mut self, revision: Revision) -> Result<(), Break> {
+        let is_news = self.oldest() < revision;
+        // Older releases of etcd lose the deletes of the compact revision, so that one is spared if it can be.
+        while self.oldest() <= revision && self.recent.forget_oldest() {}
+        if is_news && self.oldest() >= revision { Ok(()) } else { Err(Break::Compacted) }
     }
 
     /// True while the watch has not shown that it continues this chain.
@@ -99,6 +112,10 @@ impl Chain {
 
     /// Notes that the cluster was at a revision between two times.
     pub fn probed(&mut self, revision: Revision, asked: Time, answered: Time) {
+        // The cluster was restored to a revision that has not come yet. The chain may go on, but not with the times of the old history.
+        if self.probes.back().is_some_and(|(earlier, ..)| *earlier > revision) {
+            self.probes.clear();
+        }
         if self.probes.len() < PROBES_MAX {
             self.probes.push_back((revision, asked, answered));
         }
@@ -142,25 +159,23 @@ impl Chain {
         if commit.events.is_empty() {
             return Ok(());
         }
-        let add = |sum: u32, event: &Event| crc::append(sum, &[&[u8::from(event.is_delete)], &event.kv]);
-        let sum = |before: u32| commit.events.iter().fold(before, add);
+        let digest = Digest::of(&commit.events);
+        let is_same = |revision: Revision| {
+            self.recent.digests.get((revision - self.oldest()) as usize) == Some(&digest)
+        };
         self.check = match self.check {
-            Check::Comparing(next, _) if commit.revision != next => return Err(Break::Restored),
-            Check::Comparing(next, before) if next < self.received => Check::Comparing(next + 1, sum(before)),
-            Check::Comparing(_, before) if Some(sum(before)) == self.anchor.1 => Check::Passed,
-            Check::Comparing(..) => return Err(Break::Restored),
+            Check::Comparing(next) if commit.revision != next || !is_same(next) => {
+                return Err(Break::Restored);
+            }
+            Check::Comparing(next) if next < self.received => Check::Comparing(next + 1),
+            Check::Comparing(_) => Check::Passed,
             Check::Learning if commit.revision == self.received => {
-                self.anchor.1 = Some(sum(0));
+                self.recent.push(digest);
                 Check::Passed
             }
             _ if commit.revision != self.received + 1 => return Err(Break::Restored),
             _ => {
-                self.anchor = match self.anchor {
-                    (first, Some(before)) if commit.events.iter().all(|event| event.is_delete) => {
-                        (first, Some(sum(before)))
-                    }
-                    _ => (commit.revision, Some(sum(0))),
-                };
+                self.recent.push(digest);
                 // After a pause of the watch, the first probe that has shown a revision is far closer to its time than its arrival.
                 self.time = self.time.max(self.probes.front().map_or(now, |(.., answered)| *answered));
                 (self.received, commit.earliest, commit.latest) =

@@ -91,8 +91,8 @@ pub enum Effect {
     TakeBase(usize, ChainId),
     /// Stores that snapshot.
     StoreBase(Object),
-    /// Stores an object of changes.
-    Store(Object, Bytes),
+    /// Stores an object of changes, and then looks whether the place still has these earlier objects. A disk may have been swapped.
+    Store(Object, Bytes, Vec<Object>),
     /// Removes what has [expired](crate::catalogue::Catalogue::expired) for this chain and limit.
     Prune(ChainId, Time),
     /// Tells the operator something. It has no outcome.
@@ -108,7 +108,8 @@ pub enum Outcome {
     Watched(u64, Result<WatchResponse, String>),
     BaseTaken(Result<Base, String>),
     BaseStored(Result<(), String>),
-    Stored(Result<(), String>),
+    /// With `false`, an earlier object is gone.
+    Stored(Result<bool, String>),
     Pruned(Result<(), String>),
 }
 
@@ -136,6 +137,8 @@ pub enum Break {
     Restored,
     /// Nothing proves that the cluster still has the same history.
     Unproven,
+    /// The place has lost an object of the chain.
+    Lost,
 }
 
 /// The figures of a run.

@@ -9,6 +9,7 @@ mod bases;
 mod chain;
 mod leases;
 mod messages;
+mod recent;
 mod retry;
 
 use std::collections::VecDeque;
@@ -94,8 +95,8 @@ struct Outbox {
     /// The last moment at which the next object had no contents, and the end of the last one.
     empty_at: Monotonic,
     sealed_at: Monotonic,
-    /// The chain of the last object that was stored, its last revision, and that time of it.
-    stored: Option<(ChainId, Revision, Time)>,
+    /// The last object that was stored, and that time of it.
+    stored: Option<(Object, Time)>,
 }
 
 impl Run {
@@ -151,7 +152,11 @@ impl Run {
             }
             Outcome::Watched(number, _) if number != self.watch.0 || self.watch.1.is_none() => {}
             Outcome::Watched(_, Ok(response)) if response.compact_revision > 0 => {
-                self.end_chain(Break::Compacted, now.monotonic)
+                let chain = self.chain.as_mut().expect("a watch has a chain");
+                match chain.compacted(response.compact_revision) {
+                    Ok(()) => self.unwatch(),
+                    Err(why) => self.end_chain(why, now.monotonic),
+                }
             }
             Outcome::Watched(_, Ok(WatchResponse { canceled: true, cancel_reason: why, .. }) | Err(why)) => {
                 self.leave_server("watch", why, now.monotonic);
@@ -199,7 +204,9 @@ impl Run {
             _ if self.outbox.objects.is_empty() && chain.bytes() == 0 => {
                 Some((chain.received, chain.complete_until))
             }
-            stored => stored.filter(|(of, ..)| *of == chain.id).map(|(_, revision, time)| (revision, time)),
+            stored => stored
+                .filter(|(object, _)| object.chain == chain.id)
+                .map(|(object, time)| (object.last, time)),
         };
         if let Some((revision, time)) = safe.filter(|(revision, _)| *revision >= base.object.last) {
             (self.status.revision, self.status.safe_until) = (revision, time.max(self.status.safe_until));
@@ -333,7 +340,13 @@ impl Run {
             outbox.objects.front().filter(|_| !outbox.is_storing && outbox.retry.is_due(now))
         {
             outbox.is_storing = true;
-            self.effects.push_back(Effect::Store(*object, contents.clone()));
+            let earlier = [
+                self.bases.of(object.chain).map(|(base, _)| base.object),
+                outbox.stored.map(|(stored, _)| stored),
+            ];
+            let earlier =
+                earlier.into_iter().flatten().filter(|earlier| earlier.chain == object.chain).collect();
+            self.effects.push_back(Effect::Store(*object, contents.clone(), earlier));
         }
         if outbox.bytes >= self.config.waiting_bytes_max && !std::mem::replace(&mut outbox.is_full, true) {
             self.effects.push_back(Effect::Report(Report::Paused));
@@ -354,17 +367,21 @@ impl Run {
         (self.outbox.empty_at, self.outbox.sealed_at) = (now, now);
     }
 
-    fn stored(&mut self, result: Result<(), String>, now: Monotonic) {
+    fn stored(&mut self, result: Result<bool, String>, now: Monotonic) {
         let outbox = &mut self.outbox;
         outbox.is_storing = false;
-        if let Err(why) = result {
+        if let Err(why) = result.clone() {
             outbox.retry.delay(now, PAUSE_MAX);
             return self.fail("store changes", None, why);
         }
         let (object, contents, complete_until) = outbox.objects.pop_front().expect("it was being stored");
-        (outbox.stored, outbox.retry) = (Some((object.chain, object.last, complete_until)), Retry::default());
+        (outbox.stored, outbox.retry) = (Some((object, complete_until)), Retry::default());
         outbox.bytes -= contents.len();
         outbox.is_full &= outbox.bytes > self.config.waiting_bytes_max / 2;
+        if result == Ok(false) && self.chain.as_ref().is_some_and(|chain| chain.id == object.chain) {
+            (self.status.safe_until, self.status.revision) = (0, 0);
+            self.end_chain(Break::Lost, now);
+        }
     }
 
     fn turn_bases(&mut self, now: Monotonic) {

@@ -1,0 +1,58 @@
+//! Checksums of the last revisions of a chain, which each new watch has to deliver again.
+//!
+//! One revision proves too little, because a restored cluster may well get the same write again. Deletes alone prove even less.
+
+use std::collections::VecDeque;
+
+use crate::changes::Event;
+use etchd_stdx::crc;
+
+/// The revisions and their bytes that are compared, unless more are needed to reach a put.
+const ENOUGH: (usize, usize) = (1_000, 1 << 20);
+/// So many revisions are enough even without a put.
+const REVISIONS_MAX: usize = 100_000;
+
+/// What is known of one revision.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) struct Digest {
+    sum: u32,
+    bytes: usize,
+    has_put: bool,
+}
+
+impl Digest {
+    pub fn of(events: &[Event]) -> Digest {
+        Digest {
+            sum: events
+                .iter()
+                .fold(0, |sum, event| crc::append(sum, &[&[u8::from(event.is_delete)], &event.kv])),
+            bytes: events.iter().map(|event| event.kv.len()).sum(),
+            has_put: events.iter().any(|event| !event.is_delete),
+        }
+    }
+}
+
+/// The last revisions, the oldest first.
+#[derive(Default)]
+pub(super) struct Recent {
+    pub digests: VecDeque<Digest>,
+    bytes: usize,
+    puts: usize,
+}
+
+impl Recent {
+    pub fn push(&mut self, digest: Digest) {
+        (self.bytes, self.puts) = (self.bytes + digest.bytes, self.puts + usize::from(digest.has_put));
+        self.digests.push_back(digest);
+        while (self.digests.len() > ENOUGH.0 || self.bytes > ENOUGH.1) && self.forget_oldest() {}
+    }
+
+    /// Forgets the oldest revision, unless the rest would prove too little. Returns whether it has.
+    pub fn forget_oldest(&mut self) -> bool {
+        let may_go =
+            |oldest: &Digest| self.puts > usize::from(oldest.has_put) || self.digests.len() > REVISIONS_MAX;
+        let Some(oldest) = self.digests.front().copied().filter(may_go) else { return false };
+        (self.bytes, self.puts) = (self.bytes - oldest.bytes, self.puts - usize::from(oldest.has_put));
+        self.digests.pop_front().is_some()
+    }
+}
