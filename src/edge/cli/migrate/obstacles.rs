@@ -128,7 +128,7 @@ fn of_shadow(facts: &Facts) -> Vec<String> {
     }
     if verdict.disputed_revision > 0 {
         found.push(format!(
-            "The voters differ among themselves at revision {}. The log of {name} has the id of one that differs from it. If they agree again, the next compaction shows that.",
+            "The voters differ among themselves at revision {}. The log of {name} has the id of one that differs from it. If they agree again, a later compaction shows that.",
             verdict.disputed_revision
         ));
     }

@@ -99,8 +99,10 @@ impl<'a> Steps<'a> {
 
     pub fn replace_by_etcd(&self, voter: &Member) -> Step {
         let (name, urls) = (quoted(&voter.listed.name), peer_urls(voter));
-        let mut actions = vec![self.etcdctl(Some(voter), &format!("member remove {:x}", voter.listed.id))];
-        actions.extend(on(voter, [What::Stop, What::Run(words(MOVE_DATA_AWAY))]));
+        let mut actions = on(voter, [What::Stop, What::Run(words(MOVE_DATA_AWAY))]);
+        // A stop lets calls finish, and a removal breaks them off. But one of two voters can't remove the other alone.
+        let place = usize::from(self.facts.voters().count() > 2);
+        actions.insert(place, self.etcdctl(Some(voter), &format!("member remove {:x}", voter.listed.id)));
         let mut add = self.etcdctl_words(Some(voter), "member add --learner");
         add.extend([format!("--peer-urls={}", urls.join(",")), "--".to_owned(), name.clone()]);
         actions.push(Action { machine: None, what: What::Run(add) });
