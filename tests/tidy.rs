@@ -313,7 +313,7 @@ fn the_driven_objects_stay_small() {
 
 #[test]
 fn unsafe_stays_where_it_is_listed() {
-    const ALLOWED: [&str; 18] = [
+    const ALLOWED: [&str; 19] = [
         // Made by the compiler of flatbuffers.
         "src/pure/state/checkpoint/generated.rs",
         "src/pure/store/mvcc/versions.rs",
@@ -332,6 +332,7 @@ fn unsafe_stays_where_it_is_listed() {
         "src/edge/platform/os/signals.rs",
         "src/edge/platform/reactor/ring/",
         "src/edge/platform/os/system.rs",
+        "src/edge/platform/os/systemd.rs",
         "src/edge/platform/tls/x509.rs",
     ];
     let mut complaints = Vec::new();

@@ -211,7 +211,7 @@ impl Server {
     /// Connects a client.
     pub fn connect(&mut self) -> Key {
         let key = self.connections.insert(());
-        assert!(self.front.handle_accepted(key, 0, Peer::default(), self.now));
+        self.front.handle_accepted(key, 0, Peer::default(), self.now);
         key
     }
 

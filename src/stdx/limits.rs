@@ -223,6 +223,13 @@ pub mod http2 {
     /// Seconds within which a header block, or a frame other than DATA, has to be complete once it has begun.
     /// A slower client gets ENHANCE_YOUR_CALM.
     pub const UNFINISHED_FRAME_SECONDS: u64 = 10;
+    /// Milliseconds for which a server that stops waits for the next request on an idle connection. Over HTTP/2 this holds only for a
+    /// lone member.
+    pub const PARTING_MILLISECONDS: u64 = 100;
+    /// Seconds that the clients of a server that stops have to end their connections.
+    pub const DRAIN_SECONDS: u64 = 5;
+    /// Seconds after which a lone member that stops gives up a client that neither sends nor takes anything.
+    pub const FROZEN_SECONDS: u64 = 1;
     /// Seconds that a client has to take the last bytes of a connection that is over. After that the
     /// connection is cut.
     pub const LINGER_SECONDS: u64 = 10;

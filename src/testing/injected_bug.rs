@@ -44,11 +44,15 @@ pub enum InjectedBug {
     M38,
     M39,
     M40,
+    M41,
+    M42,
+    M43,
+    M44,
 }
 
 impl InjectedBug {
     /// All injected bugs, in the order of their numbers.
-    pub const ALL: [InjectedBug; 40] = [
+    pub const ALL: [InjectedBug; 44] = [
         InjectedBug::M1,
         InjectedBug::M2,
         InjectedBug::M3,
@@ -89,6 +93,10 @@ impl InjectedBug {
         InjectedBug::M38,
         InjectedBug::M39,
         InjectedBug::M40,
+        InjectedBug::M41,
+        InjectedBug::M42,
+        InjectedBug::M43,
+        InjectedBug::M44,
     ];
 
     /// The name by which a run selects this bug, such as `M1`.
@@ -108,10 +116,29 @@ impl InjectedBug {
 
     /// True if the bug shows only in a cluster of several members.
     pub fn is_of_clusters(self) -> bool {
-        use InjectedBug::{M2, M3, M5, M6, M7, M12, M14, M21, M22, M27, M29, M31, M32, M33, M36, M37, M38};
+        use InjectedBug::{
+            M2, M3, M5, M6, M7, M12, M14, M21, M22, M27, M29, M31, M32, M33, M36, M37, M38, M42, M43,
+        };
         matches!(
             self,
-            M2 | M3 | M5 | M6 | M7 | M12 | M14 | M21 | M22 | M27 | M29 | M31 | M32 | M33 | M36 | M37 | M38
+            M2 | M3
+                | M5
+                | M6
+                | M7
+                | M12
+                | M14
+                | M21
+                | M22
+                | M27
+                | M29
+                | M31
+                | M32
+                | M33
+                | M36
+                | M37
+                | M38
+                | M42
+                | M43
         )
     }
 
@@ -173,6 +200,10 @@ impl InjectedBug {
             InjectedBug::M38 => ("M38", "C18", "a shadow that is over its quota raises the alarm"),
             InjectedBug::M39 => ("M39", "C19", "a backup continues its chain after a restore of the cluster"),
             InjectedBug::M40 => ("M40", "C19", "a backup ends a revision at a fragment"),
+            InjectedBug::M41 => ("M41", "C20", "a lone member that stops waits for a frozen client"),
+            InjectedBug::M42 => ("M42", "C21", "the age of a learner's data counts from the answer"),
+            InjectedBug::M43 => ("M43", "C22", "--avoid-leading has no effect"),
+            InjectedBug::M44 => ("M44", "C23", "the alarm NOSPACE ends as soon as there is room"),
             InjectedBug::M33 => {
                 ("M33", "C9", "a checkpoint is written although the log lacks its last entries")
             }

@@ -174,7 +174,7 @@ fn session(mut socket: TcpStream) {
             session.handle_timeout(now(start));
         }
         if drain_at.is_some_and(|at| start.elapsed() > at) && !drained {
-            session.go_away_graceful(now(start));
+            session.go_away_graceful(now(start), std::time::Duration::from_secs(5));
             drained = true;
         }
     }

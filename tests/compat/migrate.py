@@ -137,7 +137,8 @@ def shortage(server, etcd):
             with grpc.insecure_channel(cluster.members[0].endpoint) as channel:
                 put = channel.unary_unary("/etcdserverpb.KV/Put")
                 while complaint not in shadow.log():
-                    assert (number := next(numbers)) < 500, f"the shadow has not said {complaint}"
+                    number = next(numbers)
+                    assert number < 500, f"the shadow has not said {complaint}"
                     key = b"%d" % number + bytes(key_bytes)
                     put(b"".join(bytes([tag]) + varint(len(part)) + part for tag, part in ((10, key), (18, bytes(value_bytes)))), PATIENCE)
             code, said = migrate(server, cluster, "--after=0s")

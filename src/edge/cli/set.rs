@@ -124,7 +124,7 @@ mod tests {
 
     #[test]
     fn the_help_page_has_all_settings() {
-        let page = etchd_member::config::commands::find("set").unwrap().help();
+        let page = etchd_member::config::commands::find("set").unwrap().help("etchd");
         for (name, _) in SETTINGS {
             assert!(page.contains(&format!("\n  {name}=")), "{name}");
         }

@@ -28,7 +28,7 @@
 //! | `os/huge_pages.rs` | the memory of records, entries and the index, in huge pages once the store is large, except for segments of updates | what lies in it |
 //! | `os/system.rs` | system calls that the standard library lacks | what they are for |
 //! | `os/clock/` | the only code that reads time and random numbers | |
-//! | `os/signals.rs` | signals of the process, and messages to systemd | what a stop does |
+//! | `os/signals.rs`, `os/systemd.rs` | signals of the process; messages to systemd, and the sockets that it holds | what a stop does |
 //!
 //! # Where is it?
 //!
@@ -54,7 +54,7 @@
 //! | Where do log lines go, and what happens if a write fails, as on a full disk? | `log/outputs.rs` |
 //! | When is a log file rotated? | `log/rotation.rs` |
 //! | What happens to log lines if an output is slow or stands still? | `log/queue.rs` |
-//! | What do signals do, and what does systemd hear? | `os/signals.rs` |
+//! | What do signals do, and what does systemd hear? | `os/signals.rs`, `os/systemd.rs` |
 //! | How long may a handshake take, and how many bytes? | `tls/shard.rs` |
 
 pub mod disk;

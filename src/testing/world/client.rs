@@ -420,6 +420,11 @@ impl World {
                 ServerEvent::Refused { stream } => self.ended(id, stream, Outcome::Unknown, u32::MAX),
                 ServerEvent::Message { stream, message } => self.message(id, stream, &message),
                 ServerEvent::Ended { stream, code, text } => {
+                    if is_of_learner(&text)
+                        && self.plan.operation == super::operations::Operation::LearnersServe
+                    {
+                        self.violation("C21", "a learner that serves has refused a request".to_owned());
+                    }
                     // The client eventually looks for another member.
                     leaves |= is_of_learner(&text) && self.clients[id].prng.chance(1, 8);
                     self.ended(id, stream, refusal(code, &text), code);

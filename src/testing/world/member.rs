@@ -132,6 +132,10 @@ impl Member {
             let text = format!("member {} started with other data than the rest", self.number);
             world.borrow_mut().violation("C6", text);
         }
+        if core == FIRST && world.borrow().plan.operation != Default::default() {
+            let has_watchers = cores.fronts().any(|front| front.has_watchers());
+            world.borrow_mut().see_operation(self.number, cores.views().enter().load(), has_watchers);
+        }
         let is_shadow = world.borrow().is_shadow(self.number);
         if is_shadow {
             world.borrow_mut().see_verdict(cores.views().enter().load());
@@ -327,6 +331,9 @@ fn inject_bug(world: &Rc<RefCell<World>>, member: usize, cores: &mut Cores) {
         forgets_removed: world.injected_bug == Some(InjectedBug::M21),
         shadow_changes_values: world.injected_bug == Some(InjectedBug::M37) && world.is_shadow(member),
         shadow_raises_alarm: world.injected_bug == Some(InjectedBug::M38),
+        stops_slowly: world.injected_bug == Some(InjectedBug::M41),
+        ages_from_answer: world.injected_bug == Some(InjectedBug::M42),
+        disarms_at_once: world.injected_bug == Some(InjectedBug::M44),
     });
 }
 

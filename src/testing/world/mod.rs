@@ -22,6 +22,7 @@ mod member;
 mod memory;
 mod minority;
 mod network;
+mod operations;
 mod operator;
 mod outages;
 mod plan;
@@ -229,6 +230,7 @@ struct World {
     /// The member that last became the leader.
     leader: usize,
     counts: Counts,
+    observations: operations::Observations,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -274,6 +276,9 @@ struct Counts {
     repeated: u64,
     lease_times: u64,
     equal_shadows: u64,
+    ages: u64,
+    reluctant_terms: u64,
+    disarmed: u64,
     mapped: u64,
     fetches: u64,
     floods: u64,
@@ -324,6 +329,9 @@ impl Counts {
             ("segments mapped", self.mapped),
             ("fetches", self.fetches),
             ("equal comparisons of shadows", self.equal_shadows),
+            ("ages of learners checked", self.ages),
+            ("terms led reluctantly", self.reluctant_terms),
+            ("alarms that ended by themselves", self.disarmed),
             ("states of other members taken", self.restored),
             ("links half-open", self.half_open),
             ("links stuck", self.stuck),
@@ -363,6 +371,7 @@ fn begin(seed: u64, options: Options) -> (Prng, Plan) {
     plan.draw_outage(&mut Prng::new(seed ^ 0x0000_007A_6E00), options.injected_bug);
     plan.draw_memory(&mut Prng::new(seed ^ 0x0000_C01D_0000), options.injected_bug);
     plan.draw_shadows(&mut Prng::new(seed ^ 0x0000_5AD0_0000), options.injected_bug);
+    plan.draw_operation(&mut Prng::new(seed ^ 0x0000_09E8_A700), options.injected_bug);
     plan.leave_out(options.without);
     (prng, plan)
 }
@@ -403,6 +412,7 @@ impl World {
             members: Arc::new(start::first_members(plan.members)),
             leader: 0,
             counts: Counts::default(),
+            observations: Default::default(),
             plan,
         };
         for member in 0..world.plan.members {

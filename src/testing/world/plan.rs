@@ -42,6 +42,8 @@ pub struct Plan {
     pub has_shadows: bool,
     /// True if a shadow is over its quota from the first key on.
     pub is_shadow_over_quota: bool,
+    /// What the run tries of the stop and of the flags for operators.
+    pub operation: super::operations::Operation,
     /// The number of clients.
     pub clients: usize,
     /// The number of cores of each member.
@@ -224,6 +226,7 @@ pub const REMOVABLE_FAULTS: &[RemovableFault] = &[
     ("comparisons", |plan| plan.compares_data = false),
     ("mapped-files", |plan| plan.memory_budget = None),
     ("shadows", |plan| plan.has_shadows = false),
+    ("operations", |plan| plan.operation = Default::default()),
     ("floods", |plan| plan.flood = 0),
     ("greed", |plan| plan.greed = 0),
     ("locks", |plan| plan.has_contests = false),
@@ -270,6 +273,7 @@ impl Plan {
             only_learners_join: false,
             has_shadows: false,
             is_shadow_over_quota: false,
+            operation: Default::default(),
             clients: 1 + prng.below(5) as usize,
             cores: [1, 1, 2, 3, 5][prng.below(5) as usize],
             wake_delay: (1 << prng.below(12)) * MILLI / 1_000,
@@ -621,6 +625,10 @@ impl Plan {
                 | InjectedBug::M38
                 | InjectedBug::M39
                 | InjectedBug::M40
+                | InjectedBug::M41
+                | InjectedBug::M42
+                | InjectedBug::M43
+                | InjectedBug::M44
                 | InjectedBug::M29
                 | InjectedBug::M30
                 | InjectedBug::M31

@@ -11,6 +11,7 @@ use super::cores::Cores;
 use super::lives::{ELECTION, TTL_SECONDS_MIN};
 use super::machine::{Machine, segment_name};
 use super::network::peer_url;
+use super::operations::{LEARNER_AGE_MAX, Operation, SMALL_QUOTA};
 use super::operator::GUEST;
 use super::operator::MemberConfig;
 use super::received::{self, OWN};
@@ -270,7 +271,11 @@ pub(super) fn start(
     };
     let mut log = recover(config, &store, loaded, identity, &mut seeds)?;
     world.borrow_mut().machines[number].rotten.clear();
-    let raft_config = raft::Config::standard(MemberId(identity.member_id), seeds.next_u64());
+    let avoids_leading = plan.avoids_leading(number) && options.injected_bug != Some(InjectedBug::M43);
+    let raft_config = raft::Config {
+        avoids_leading,
+        ..raft::Config::standard(MemberId(identity.member_id), seeds.next_u64())
+    };
     let is_new = log.is_new();
     let raft = match is_new {
         false => log.resume_raft(raft_config).expect("log and checkpoint fit together"),
@@ -300,6 +305,10 @@ pub(super) fn start(
     };
     if is_shadow && plan.is_shadow_over_quota {
         node_config.settings.quota_bytes = Some(1);
+    }
+    let disarms = plan.operation == Operation::Disarms;
+    if disarms {
+        node_config.settings.quota_bytes = Some(SMALL_QUOTA);
     }
     let front = front_config(&world.borrow(), identity, ids, &mut seeds);
     let asked = {
@@ -344,7 +353,14 @@ pub(super) fn start(
     let corruption_checks =
         CorruptionChecks { at_start: plan.compares_data, present: often, compactions: often };
     let notes_lease_times = plan.notes_lease_times.map(Duration::from_nanos);
-    let policy = ClusterPolicy { corruption_checks, notes_lease_times, ..ClusterPolicy::default() };
+    let learner_age_max = (plan.operation == Operation::LearnersServe).then_some(LEARNER_AGE_MAX);
+    let policy = ClusterPolicy {
+        corruption_checks,
+        notes_lease_times,
+        learner_age_max,
+        disarms,
+        ..ClusterPolicy::default()
+    };
     cores.node().set_policy(policy, is_shadow.then(|| world.borrow().start_shadow(number)));
     cores.node().testing().log_messages();
     cores.node().testing().set_record_segment_bytes(plan.record_segment_bytes);

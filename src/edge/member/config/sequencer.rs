@@ -42,6 +42,12 @@ pub struct Sequencer {
     pub keeps_version: bool,
     /// Whether a member that joins as a learner asks for its vote (`--auto-promote`).
     pub auto_promote: bool,
+    /// With `--learner-serves`: the value of `--learner-max-age`, or the longest time for no limit.
+    pub learner_age_max: Option<Duration>,
+    /// Whether the member leads only while no other one can (`--avoid-leading`).
+    pub avoids_leading: bool,
+    /// Whether the member ends its alarm NOSPACE by itself (`--auto-disarm`).
+    pub disarms: bool,
     /// With `--shadow`: the delay and the interval of [`node::ShadowConfig`].
     pub shadow: Option<(Duration, Duration)>,
     /// Whether changes of members that would lose the quorum are refused (`--strict-reconfig-check`).
@@ -79,6 +85,9 @@ impl Sequencer {
             keeps_version: options.bool("keep-cluster-version"),
             auto_promote: options.bool("auto-promote") && options.text("initial-cluster-state") == "existing",
             shadow: shadow(options, found),
+            learner_age_max: learner_age_max(options, found),
+            avoids_leading: options.bool("avoid-leading"),
+            disarms: options.bool("auto-disarm"),
             strict_reconfig_check: options.bool("strict-reconfig-check"),
             learners_max: usize::try_from(options.int("max-learners")).unwrap_or_default(),
             quota_bytes: quota(options, &mut found.notices),
@@ -94,6 +103,7 @@ impl Sequencer {
         raft::Config {
             election_ticks: u32::try_from(ticks).unwrap_or(10),
             pre_vote: self.pre_vote,
+            avoids_leading: self.avoids_leading,
             catch_up_entries: self.snapshot_catchup_entries,
             ..standard
         }
@@ -118,6 +128,9 @@ impl Sequencer {
             keeps_version: _,
             auto_promote: _,
             shadow: _,
+            learner_age_max: _,
+            avoids_leading: _,
+            disarms: _,
             strict_reconfig_check: _,
             learners_max: _,
             corruption_checks: _,
@@ -142,6 +155,8 @@ impl Sequencer {
             asks_for_vote: self.auto_promote,
             notes_lease_times: self.keeps_lease_times.then_some(CHECKPOINT_INTERVAL),
             keeps_version: self.keeps_version,
+            learner_age_max: self.learner_age_max,
+            disarms: self.disarms,
             leaves_others,
         }
     }
@@ -238,6 +253,19 @@ fn go_duration(text: &str) -> Result<i64, ConfigError> {
         let expected = "a duration such as 30m or 8h, or a number of hours or of revisions";
         ConfigError(format!("error parsing CompactionRetention: time: {what} {text:?} (expected {expected})"))
     })
+}
+
+fn learner_age_max(options: &Options, found: &mut Findings) -> Option<Duration> {
+    /// With less, the learner would do nothing but ask.
+    const LEAST: Duration = Duration::from_millis(100);
+    let limit = options.positive("learner-max-age").unwrap_or(Duration::MAX);
+    if limit < LEAST || options.nanoseconds("learner-max-age") < 0 {
+        found.refuse("--learner-max-age has to be 0, or at least 100ms");
+    }
+    if options.bool("learner-serves") && options.bool("shadow") {
+        found.refuse("--shadow and --learner-serves exclude each other, because a shadow passes no write on");
+    }
+    options.bool("learner-serves").then_some(limit)
 }
 
 /// The times of a shadow. The flags that would give it a vote are refused.

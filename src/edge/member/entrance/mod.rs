@@ -4,6 +4,7 @@
 //! Always true: a server that can't bind its addresses or read these files does not start.
 //! Not here: the connections of a server that is ready.
 
+pub(crate) mod held;
 mod unready;
 
 use std::path::PathBuf;
@@ -124,7 +125,8 @@ pub(crate) fn listen<'a>(
 ) -> Result<Vec<Listener>, StartError> {
     let mut bind = |address: &ListenAddress| {
         let place = kept.iter().position(|kept| kept.address() == address);
-        place.map_or_else(|| bind_patiently(address, shares_ports), |place| Ok(kept.swap_remove(place)))
+        let open = place.map(|place| kept.swap_remove(place)).or_else(|| held::take(address));
+        open.map_or_else(|| bind_patiently(address, shares_ports), Ok)
     };
     let mut listeners = Vec::new();
     for target in targets {
@@ -251,6 +253,11 @@ pub(crate) fn check_addresses(config: &Config, tell: &mut dyn FnMut(Result<Strin
         let result = net::try_address(&address, config.addresses.shares_ports);
         tell(result.map(|()| format!("{address} is free")).map_err(|error| error.to_string()));
     }
+}
+
+/// The addresses at which clients are served.
+pub(crate) fn client_addresses(config: &Config) -> Vec<ListenAddress> {
+    config.addresses.listen_client.iter().map(|listen| address_of(&listen.target)).collect()
 }
 
 fn address_of(target: &ListenTarget) -> ListenAddress {

@@ -396,6 +396,7 @@ fn run_member<I: HostIo>(
     core.sequencer()
         .node
         .set_policy(config.sequencer.policy(has_data, leaves_others), shadow::start(&config)?);
+    core.sequencer().keeps_listeners = entrance::held::are_wanted(&config);
     core.sequencer().memory = Some(memory::Gauge::default());
     let storage = &config.storage;
     core.sequencer().folders =
@@ -441,6 +442,13 @@ fn run_member<I: HostIo>(
         announce::Bound { clients: &client_addresses, peers: &peer_addresses, monitoring: &monitored };
     announce::summary(&config, &bound, begins_cluster);
     let stopped = core.run();
+    if matches!(stopped, Stopped::Asked)
+        && core.sequencer().keeps_listeners
+        && core.sequencer().node.status().stops_alone()
+    {
+        // The listeners for other members come first.
+        entrance::held::hand_over(core.io().take_listeners().into_iter().skip(peer_addresses.len()));
+    }
     Ok(ended(stopped, core, others, Vec::new(), &loaded))
 }
 

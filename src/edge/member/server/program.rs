@@ -8,6 +8,7 @@ use std::sync::OnceLock;
 use super::{announce, check};
 use crate::config::options::{self, Command, Files, Notice, Options, OptionsError};
 use crate::config::{self, Config, Host, commands};
+use crate::entrance;
 use crate::start::{StartError, Stop};
 use etchd_consensus::cluster::ETCD_VERSION;
 use etchd_platform::log::{self, FATAL};
@@ -70,6 +71,8 @@ pub fn run_with(
     environment: Vec<(OsString, OsString)>,
     serve: impl FnOnce(Config) -> Result<Stop, StartError>,
 ) -> Exit {
+    // This comes first, so that clients do not wait for a server whose flags are wrong.
+    let held = systemd::take_held();
     NAME.get_or_init(|| {
         arguments.first().map(|name| name.to_string_lossy().into_owned()).unwrap_or_default()
     });
@@ -117,7 +120,10 @@ pub fn run_with(
             );
             Exit::Code(1)
         }
-        Ok(Command::Serve(options, notices)) => start(&options, notices, serve),
+        Ok(Command::Serve(options, notices)) => start(&options, notices, |config| {
+            entrance::held::inherit(held, &entrance::client_addresses(&config));
+            serve(config)
+        }),
         Ok(Command::Check(options, mut notices, form)) => {
             log::set_up_early();
             match configure(&options, &mut notices) {

@@ -27,10 +27,16 @@ pub enum ToOther<S> {
     /// The numbers for the metrics that the core has asked for.
     Metrics(Arc<Sources>),
     /// Asks the core to let its clients finish, and then to stop.
-    Stop {
-        /// The connections that are left after this time are closed.
-        within: Duration,
-    },
+    Stop(Stop),
+}
+
+/// How the cores stop.
+#[derive(Clone, Copy, Default)]
+pub struct Stop {
+    /// The connections that are left after this time are closed.
+    pub within: Duration,
+    /// True if the cluster has no other member.
+    pub is_alone: bool,
 }
 
 /// A message from another core to the first one.
@@ -228,6 +234,6 @@ mod tests {
         assert_eq!(taken, limits::shard::CONNECTIONS_ON_THEIR_WAY_MAX);
         line.send(ToOther::Report);
         line.send(ToOther::Report);
-        line.send(ToOther::Stop { within: Duration::ZERO });
+        line.send(ToOther::Stop(Stop::default()));
     }
 }

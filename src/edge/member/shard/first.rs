@@ -69,8 +69,8 @@ impl<S> FirstCore<S> {
     }
 
     /// Asks the other cores to send their clients away, and to end.
-    pub(super) fn stop_others(&mut self, within: Duration, to_wake: &mut [bool]) {
-        self.lines.iter_mut().for_each(|line| line.send(ToOther::Stop { within }));
+    pub(super) fn stop_others(&mut self, stop: super::control::Stop, to_wake: &mut [bool]) {
+        self.lines.iter_mut().for_each(|line| line.send(ToOther::Stop(stop)));
         to_wake[1..].fill(true);
     }
 
@@ -108,12 +108,14 @@ impl<S> FirstCore<S> {
     /// Copies the numbers for a scrape. `shards` is the sum of the counters of all cores.
     pub(super) fn sources(&mut self, shards: ShardCounts) -> Sources {
         let Sequencer { node, links, disk, .. } = &self.sequencer;
+        let view = self.views.enter().load().clone();
         Sources {
+            data_age: view.fresh_at.map(|at| node.status().now().since(at)),
             member_id: node.identity().member_id,
             features: self.features.clone(),
             certificate_ends: self.certificate_ends.get().map(|(flag, end)| (flag.to_owned(), end)).collect(),
             shards,
-            view: self.views.enter().load().clone(),
+            view,
             counters: node.status().counters().clone(),
             is_replaced: node.is_replaced(),
             raft: node.status().raft_status(),

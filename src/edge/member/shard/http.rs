@@ -181,7 +181,8 @@ fn respond(request: &HttpRequest, serves: Serves, view: &View) -> Step {
         // Only their kinds are used.
         alarms: view.shown_alarms(0, kind::NONE).iter().map(|alarm| http::Alarm::of(alarm.alarm)).collect(),
         has_leader: view.leader != 0,
-        is_learner: view.is_learner,
+        is_learner: view.refuses_clients(),
+        is_stale_learner: view.fresh_at.is_some() && view.is_left_behind,
     };
     decide(request, serves, &status)
 }

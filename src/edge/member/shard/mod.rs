@@ -42,6 +42,7 @@ pub use links::Links;
 pub use sequencer::Sequencer;
 pub use slot::ShardSlot;
 
+use self::control::Stop;
 use self::control::{ControlChannel, Line, ToFirst, ToOther};
 use self::http::Http;
 use self::load::Load;
@@ -139,7 +140,7 @@ pub struct Loop<I: Io> {
 }
 
 /// The time that clients have to end their connections before a stop.
-const DRAIN: Duration = Duration::from_secs(5);
+const DRAIN: Duration = Duration::from_secs(limits::http2::DRAIN_SECONDS);
 
 impl<I: Io> Loop<I> {
     /// Makes the loop of a core. `wakers` are those of all cores, including this one.
@@ -290,7 +291,7 @@ impl<I: Io> Loop<I> {
             Step::Part => {
                 first.sequencer.node.handle_event(Event::Restarting, now);
                 self.io.keep_listeners();
-                self.send_clients_away(now, DRAIN_BEFORE_RESTART);
+                self.send_clients_away(now, Stop { within: DRAIN_BEFORE_RESTART, is_alone: false });
                 Ok(true)
             }
             Step::End => Err(Stopped::Restored),
@@ -367,8 +368,14 @@ impl<I: Io> Loop<I> {
                 if let (Role::First(first), None) = (&mut self.role, self.stop_by)
                     && first.has_to_stop.as_mut().is_some_and(|has_to_stop| has_to_stop())
                 {
-                    self.io.stop_accepting();
-                    self.begin_to_stop(now, DRAIN);
+                    let is_alone = first.sequencer.node.status().stops_alone();
+                    // The clients of a member that has others have to be refused, so that they move on.
+                    if is_alone && first.sequencer.keeps_listeners {
+                        self.io.keep_listeners();
+                    } else {
+                        self.io.stop_accepting();
+                    }
+                    self.begin_to_stop(now, Stop { within: DRAIN, is_alone });
                 }
             }
         }
@@ -407,9 +414,7 @@ impl<I: Io> Loop<I> {
             return self.secure.accept(conn.0, listener, client, now);
         }
         let peer = self.peer(conn, None, false);
-        if !self.serving().front.handle_accepted(conn.0, listener, peer, now) {
-            self.io.close(conn);
-        }
+        self.serving().front.handle_accepted(conn.0, listener, peer, now);
     }
 
     /// What the front has to know about a client.
@@ -425,24 +430,24 @@ impl<I: Io> Loop<I> {
         }
     }
 
-    fn begin_to_stop(&mut self, now: Monotonic, within: Duration) {
-        self.stop_by = Some(now + within);
+    fn begin_to_stop(&mut self, now: Monotonic, stop: Stop) {
+        self.stop_by = Some(now + stop.within);
         if let Role::First(first) = &mut self.role {
             first.sequencer.node.handle_event(Event::Stopping, now);
             if first.restart.is_parting() {
                 return;
             }
         }
-        self.send_clients_away(now, within);
+        self.send_clients_away(now, stop);
     }
 
     /// Asks the clients of all cores to end their connections.
-    fn send_clients_away(&mut self, now: Monotonic, within: Duration) {
+    fn send_clients_away(&mut self, now: Monotonic, stop: Stop) {
         if let Some(shard) = &mut self.shard {
-            shard.front.drain(now);
+            shard.front.drain(stop.is_alone, now);
         }
         if let Role::First(first) = &mut self.role {
-            first.stop_others(within, &mut self.to_wake);
+            first.stop_others(stop, &mut self.to_wake);
         }
     }
 
@@ -461,7 +466,7 @@ impl<I: Io> Loop<I> {
                     self.tell_first(ToFirst::Counts(Box::new(counts)));
                 }
                 Some(ToOther::Metrics(sources)) => self.serving().http.render(sources, now),
-                Some(ToOther::Stop { within }) => self.begin_to_stop(now, within),
+                Some(ToOther::Stop(stop)) => self.begin_to_stop(now, stop),
             }
         }
     }

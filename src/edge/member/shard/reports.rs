@@ -220,6 +220,15 @@ pub(super) fn log(report: &Report, own: &Identity, folders: &Folders, compacting
             what_to_do = "if that was not meant, remove it with `etcdctl member remove` before you stop it",
             "the shadow has a vote, so it is an ordinary member now and compares nothing"
         ),
+        Report::DataAge { is_too_old: true, limit } => tracing::warn!(
+            limit = ?limit,
+            what_to_do = "look at the connection to the leader, and at this member's disk",
+            "the data of this learner is older than --learner-max-age, so it sends its watchers away"
+        ),
+        Report::DataAge { .. } => tracing::info!("the data of this learner is new enough again"),
+        Report::Disarming => tracing::info!(
+            "the data has stayed below 90 % of the quota, so this member ends the alarm NOSPACE"
+        ),
         Report::AlarmRaised(alarm) => {
             tracing::warn!(alarm = alarm.kind(), from = %format_args!("{:x}", alarm.member_id), "alarm raised");
         }

@@ -35,10 +35,7 @@ impl<I: Io> Loop<I> {
                     // A client without TLS is already forgotten there, if the listener accepts both.
                     let is_encrypted = self.secure.has(key);
                     let peer = self.peer(ConnId(key), common_name, is_encrypted);
-                    if !self.serving().front.handle_accepted(key, listener, peer, now) {
-                        self.secure.forget(key);
-                        self.io.close(ConnId(key));
-                    }
+                    self.serving().front.handle_accepted(key, listener, peer, now);
                 }
                 Event::Received(key, plain) => {
                     self.serving().with_front(|front, view| front.handle_bytes(key, &plain, view, now));

@@ -39,6 +39,8 @@ pub struct Sequencer {
     pub(crate) memory: Option<Gauge>,
     /// Where the member's files are, for the log.
     pub(crate) folders: Folders,
+    /// True if a lone member keeps its listeners open when it stops, because systemd holds them for the next start.
+    pub(crate) keeps_listeners: bool,
     pub(super) is_removed: bool,
     leaderless: Leaderless,
     publisher: Publisher<View, Box<dyn Send>>,
@@ -78,6 +80,7 @@ impl Sequencer {
             links,
             memory: None,
             folders: Folders::default(),
+            keeps_listeners: false,
             is_removed: false,
             leaderless: Leaderless::default(),
             publisher,

@@ -57,8 +57,10 @@ pub struct Status {
     pub alarms: Vec<Alarm>,
     /// True if a leader is known.
     pub has_leader: bool,
-    /// True if this member is a learner.
+    /// True if this member is a learner that does not serve clients.
     pub is_learner: bool,
+    /// True if it is one that does, and its data is too old.
+    pub is_stale_learner: bool,
 }
 
 /// The next step for a request.
@@ -292,6 +294,7 @@ fn checks_response(
     for name in names {
         let failure = match *name {
             DATA_CORRUPTION => status.alarms.contains(&Alarm::Corrupt).then_some("alarm activated: CORRUPT"),
+            NON_LEARNER if status.is_stale_learner => Some("the data of this learner is too old"),
             NON_LEARNER => status.is_learner.then_some("not supported for learner"),
             LINEARIZABLE_READ => read.err(),
             // A serializable read only needs memory, so a server that answers can do it.

@@ -120,6 +120,28 @@ impl Listener {
         Ok(listener)
     }
 
+    /// Takes a listening socket of an earlier process, if it is bound to one of the addresses that are `wanted`. Otherwise it is closed.
+    pub fn inherit(socket: OwnedFd, wanted: &[ListenAddress]) -> Option<Listener> {
+        system::socket_option(socket.as_fd(), libc::SOL_SOCKET, libc::SO_ACCEPTCONN)
+            .ok()
+            .filter(|it| *it != 0)?;
+        let socket = TcpListener::from(socket);
+        // A ring would get EAGAIN instead of clients.
+        socket.set_nonblocking(false).ok()?;
+        let (bound, socket) = (socket.local_addr().ok(), UnixListener::from(OwnedFd::from(socket)));
+        let is_bound = |address: &&ListenAddress| match (address, bound) {
+            (ListenAddress::Tcp(address), Some(bound)) if address.ip().is_unspecified() => {
+                bound.ip().is_unspecified() && bound.port() == address.port()
+            }
+            (ListenAddress::Tcp(address), _) => bound == Some(*address),
+            // The file is gone if it was in a folder that systemd empties.
+            (ListenAddress::Unix(path), _) => {
+                socket.local_addr().is_ok_and(|bound| bound.as_pathname() == Some(path)) && path.exists()
+            }
+        };
+        Some(Listener { address: wanted.iter().find(is_bound)?.clone(), socket: socket.into() })
+    }
+
     /// Returns the address on which the socket listens. Port 0 was replaced by the port that the kernel
     /// chose.
     pub fn address(&self) -> &ListenAddress {

@@ -536,7 +536,6 @@ pub(crate) fn set_socket_option(socket: BorrowedFd<'_>, level: i32, name: i32, v
 }
 
 /// Reads a socket option whose value is a number.
-#[cfg(test)]
 pub(crate) fn socket_option(socket: BorrowedFd<'_>, level: i32, name: i32) -> io::Result<i32> {
     let (mut value, mut length) = (0_i32, size_of::<i32>() as libc::socklen_t);
     let target = (&raw mut value).cast();

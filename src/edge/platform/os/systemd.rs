@@ -1,8 +1,9 @@
-//! Sends messages to systemd.
+//! Sends messages to systemd, and lets it hold sockets from one process to the next.
 
 use std::env;
 use std::ffi::{OsStr, OsString};
 use std::io;
+use std::os::fd::{AsRawFd, BorrowedFd, FromRawFd, OwnedFd};
 use std::os::linux::net::SocketAddrExt;
 use std::os::unix::net::{SocketAddr, UnixDatagram};
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -41,19 +42,81 @@ pub fn notify_starting(what: &str) -> io::Result<()> {
     notify(&path, &format!("EXTEND_TIMEOUT_USEC={}\nSTATUS={what}", START_EXTENSION.as_micros()))
 }
 
+/// The name of our sockets in systemd's store. Those of socket activation have other names, and are left alone.
+const HELD: &str = "etchd-held";
+
+/// True if systemd has a store for descriptors. It sets this variable from version 254 on, and etchd's unit sets it, too.
+pub fn holds_sockets() -> bool {
+    is_notified() && env::var("FDSTORE").is_ok_and(|room| room.parse::<u32>().is_ok_and(|room| room > 0))
+}
+
+/// Gives systemd a socket for the next start. It closes the socket if no start follows.
+///
+/// # Errors
+/// Returns the error of the kernel.
+pub fn hold(socket: BorrowedFd<'_>) -> io::Result<()> {
+    /// A control message with one descriptor.
+    #[repr(C)]
+    struct Rights {
+        head: libc::cmsghdr,
+        descriptor: libc::c_int,
+    }
+    let (path, text) = (notify_socket().ok_or(io::ErrorKind::NotFound)?, format!("FDSTORE=1\nFDNAME={HELD}"));
+    let sender = UnixDatagram::unbound()?;
+    sender.connect_addr(&address(&path)?)?;
+    let mut part = libc::iovec { iov_base: text.as_ptr().cast_mut().cast(), iov_len: text.len() };
+    // SAFETY: zeros are valid for both structures. The data of a control message follows its head without a gap, and the kernel only
+    // reads memory that lives until the call returns.
+    let sent = unsafe {
+        let (mut rights, mut message) = (std::mem::zeroed::<Rights>(), std::mem::zeroed::<libc::msghdr>());
+        (rights.head.cmsg_level, rights.head.cmsg_type, rights.descriptor) =
+            (libc::SOL_SOCKET, libc::SCM_RIGHTS, socket.as_raw_fd());
+        rights.head.cmsg_len = (size_of::<libc::cmsghdr>() + size_of::<libc::c_int>()) as _;
+        (message.msg_iov, message.msg_iovlen) = (&raw mut part, 1);
+        (message.msg_control, message.msg_controllen) = ((&raw mut rights).cast(), size_of::<Rights>() as _);
+        libc::sendmsg(sender.as_raw_fd(), &raw const message, libc::MSG_NOSIGNAL)
+    };
+    if sent < 0 { Err(io::Error::last_os_error()) } else { Ok(()) }
+}
+
+/// Takes the sockets that systemd has held, and removes them from its store, so that a crash or a failed start closes them. Only the
+/// first call returns any.
+pub fn take_held() -> Vec<OwnedFd> {
+    /// The first descriptor that systemd passes on.
+    const FIRST: libc::c_int = 3;
+    static IS_TAKEN: AtomicBool = AtomicBool::new(false);
+    let is_ours = env::var("LISTEN_PID").is_ok_and(|pid| pid == std::process::id().to_string());
+    if !is_ours || IS_TAKEN.swap(true, Ordering::Relaxed) {
+        return Vec::new();
+    }
+    let names = env::var("LISTEN_FDNAMES").unwrap_or_default();
+    let held = names.split(':').zip(FIRST..).filter(|(name, _)| *name == HELD);
+    // SAFETY: the first call fails for a descriptor that is not open. One that is was inherited, and has no other owner.
+    let own = |descriptor| unsafe {
+        (libc::fcntl(descriptor, libc::F_SETFD, libc::FD_CLOEXEC) == 0)
+            .then(|| OwnedFd::from_raw_fd(descriptor))
+    };
+    let held: Vec<OwnedFd> = held.filter_map(|(_, descriptor)| own(descriptor)).collect();
+    if let Some(path) = notify_socket().filter(|_| !held.is_empty()) {
+        // If this fails, systemd closes them when the service stops.
+        drop(notify(&path, &format!("FDSTOREREMOVE=1\nFDNAME={HELD}")));
+    }
+    held
+}
+
 fn notify_socket() -> Option<OsString> {
     env::var_os("NOTIFY_SOCKET").filter(|path| !path.is_empty())
 }
 
 /// A path, or behind `@` a name of the abstract kind.
+fn address(path: &OsStr) -> io::Result<SocketAddr> {
+    path.as_encoded_bytes()
+        .strip_prefix(b"@")
+        .map_or_else(|| SocketAddr::from_pathname(path), SocketAddr::from_abstract_name)
+}
+
 fn notify(path: &OsStr, message: &str) -> io::Result<()> {
-    let bytes = path.as_encoded_bytes();
-    let address = match bytes.strip_prefix(b"@") {
-        Some(name) => SocketAddr::from_abstract_name(name)?,
-        None => SocketAddr::from_pathname(path)?,
-    };
-    UnixDatagram::unbound()?.send_to_addr(message.as_bytes(), &address)?;
-    Ok(())
+    UnixDatagram::unbound()?.send_to_addr(message.as_bytes(), &address(path)?).map(drop)
 }
 
 #[cfg(test)]

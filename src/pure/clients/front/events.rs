@@ -1,9 +1,7 @@
 //! Passes the events of a connection's session to their handlers.
 
-use std::sync::Arc;
-use std::time::Duration;
-
 use bytes::Bytes;
+use std::sync::Arc;
 
 use super::admission;
 use super::calls::Origin;
@@ -53,9 +51,8 @@ pub(super) fn take(scope: &mut ConnectionScope<'_>, now: Monotonic) {
     }
     let units = scope.context.scheduler.end_part(owner, scope.connection.client);
     scope.connection.usage[Measure::Time as usize] += u64::from(units);
-    let connection = &mut *scope.connection;
-    if connection.session.is_closed() && connection.linger_until.is_none() {
-        connection.linger_until = Some(now + Duration::from_secs(limits::http2::LINGER_SECONDS));
+    if scope.connection.session.is_closed() {
+        scope.connection.linger(scope.context.is_draining, now);
     }
 }
 
@@ -220,7 +217,7 @@ fn check(rpc: Rpc, meta: &Meta, view: &View, leaderless: Leaderless) -> Result<(
         return Err(status::INVALID_CLIENT_API_VERSION);
     }
     // A learner serves ranges only if they are serializable, which is checked later.
-    if view.is_learner && rpc.row().served_by == ServedBy::Voters {
+    if view.refuses_clients() && rpc.row().served_by == ServedBy::Voters {
         return Err(status::NOT_SUPPORTED_FOR_LEARNER);
     }
     if meta.require_leader && view.leader == 0 && leaderless.refuses() {

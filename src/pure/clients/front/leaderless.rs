@@ -1,7 +1,8 @@
 //! Ends the streams of a member that gets no news, so that their clients continue with another member.
 //!
 //! If no leader is known, this ends the streams that require one (`hasleader`), as in etcd. If the disk is
-//! full, it ends all watches and everything else that waits for events, because an etcd would exit then.
+//! full, it ends all watches and everything else that waits for events, because an etcd would exit then. So does a
+//! learner whose data is too old.
 //!
 //! Requests that require a leader and come while none is known get one election timeout. In that time streams
 //! begin and are treated like the existing ones, and other requests wait for a leader (see `run`). etcd refuses
@@ -28,8 +29,9 @@ pub(super) enum Leaderless {
     Electing(Monotonic),
     /// The member gets no news, and its streams end at this time.
     Until(Monotonic),
-    /// The streams have ended, and new ones are refused.
-    Ended,
+    /// The streams have ended, and new ones are refused. Those were the streams for these reasons: there was no leader, and the member
+    /// was left behind.
+    Ended([bool; 2]),
 }
 
 impl Leaderless {
@@ -40,7 +42,7 @@ impl Leaderless {
 
     /// True if requests that require a leader do not wait for one any more.
     pub(super) fn refuses(self) -> bool {
-        matches!(self, Leaderless::Until(_) | Leaderless::Ended)
+        matches!(self, Leaderless::Until(_) | Leaderless::Ended(_))
     }
 
     /// Checks whether the member gets news. Returns the calls that have to end, and the status for them: waiting
@@ -59,6 +61,11 @@ impl Leaderless {
             return None;
         }
         let election = wait / LEADERLESS_ELECTIONS_MAX;
+        let reasons = [!has_leader, view.is_left_behind];
+        // Another reason ends other streams, and they have been without news for long enough.
+        if matches!(*self, Leaderless::Ended(before) if before != reasons) {
+            *self = Leaderless::Until(now);
+        }
         match *self {
             Leaderless::No => *self = Leaderless::Electing(now + election),
             Leaderless::Electing(at) if at <= now => {
@@ -68,19 +75,24 @@ impl Leaderless {
                 return Some((ending.collect(), status::NO_LEADER));
             }
             Leaderless::Until(at) if at <= now => {
-                *self = Leaderless::Ended;
+                *self = Leaderless::Ended(reasons);
                 let ends = |call: &Call| match &call.state {
-                    _ if has_leader => call.hub_stream().is_some(),
+                    _ if view.is_left_behind && call.hub_stream().is_some() => true,
+                    _ if has_leader => false,
                     State::Watch { meta, .. } | State::KeepAlive { meta, .. } => meta.require_leader,
                     State::Observer(observer) => observer.requires_leader,
                     State::NoLeader { .. } => true,
                     _ => false,
                 };
                 let ending = calls.iter().filter(|(_, call)| ends(call)).map(|(key, _)| key);
-                let status = if has_leader { status::NOT_HERE } else { status::NO_LEADER };
+                let status = if has_leader || view.is_left_behind && view.is_learner {
+                    status::NOT_HERE
+                } else {
+                    status::NO_LEADER
+                };
                 return Some((ending.collect(), status));
             }
-            Leaderless::Electing(_) | Leaderless::Until(_) | Leaderless::Ended => {}
+            Leaderless::Electing(_) | Leaderless::Until(_) | Leaderless::Ended(_) => {}
         }
         None
     }

@@ -29,6 +29,7 @@ mod identity;
 mod leaderless;
 mod locks;
 mod overtaking;
+mod parting;
 mod reads;
 mod record;
 mod request;
@@ -48,6 +49,7 @@ use connections::connection::Connection;
 use connections::output::Output;
 use connections::registry::Connections;
 use context::Context;
+use parting::Parting;
 use record::Recorder;
 use request::ConnectionScope;
 use schedule::Scheduler;
@@ -87,6 +89,8 @@ pub struct Front {
     context: Context,
     connections: Connections,
     output: Output,
+    /// It is there from the beginning of a stop on.
+    parting: Option<Parting>,
     /// The common names that the clients of some listeners have without certificates, for tests.
     #[cfg(any(test, feature = "testing"))]
     client_names: std::collections::BTreeMap<usize, std::sync::Arc<str>>,
@@ -129,6 +133,7 @@ impl Front {
             context: Context::new(config),
             connections,
             output: Output::default(),
+            parting: None,
             #[cfg(any(test, feature = "testing"))]
             client_names: Default::default(),
         }
@@ -175,6 +180,13 @@ impl Front {
                 run::end_late_turn(scope, now);
                 events::take(scope, now);
             });
+        }
+        if self.parting.as_mut().is_some_and(|parting| parting.is_due(now)) {
+            for key in self.connections.iter().map(|connection| connection.key).collect::<Vec<_>>() {
+                if self.connections.get_mut(key).is_some_and(Connection::is_frozen) {
+                    self.close(key, None);
+                }
+            }
         }
         while let Some(key) = self.connections.poll_silent(now) {
             self.close(key, Some(Bound::Descriptors));
@@ -258,6 +270,7 @@ impl Front {
     pub fn next_timeout(&self) -> Option<Monotonic> {
         let due = [
             self.connections.next_timeout(),
+            self.parting.and_then(|parting| parting.check_at),
             self.context.watches.hub.next_timeout(),
             self.context.leaderless.next_timeout(),
             self.context.early_reads.next_timeout(),
@@ -279,12 +292,16 @@ impl Front {
             .is_some_and(|connection| !connection.ended && connection.session.is_unanswered(origin.stream))
     }
 
-    /// Begins a graceful stop: open requests are finished, and no new ones begin.
-    pub fn drain(&mut self, now: Monotonic) {
+    /// Begins a graceful stop: open requests are finished, and no new ones begin. A member that `is_alone` waits less long.
+    pub fn drain(&mut self, is_alone: bool, now: Monotonic) {
+        let Parting { patience, .. } = *self.parting.insert(Parting::new(is_alone, now));
         self.context.is_draining = true;
         let keys: Vec<Key> = self.connections.iter().map(|connection| connection.key).collect();
         for key in keys {
-            self.visit(key, |_, connection| connection.session.go_away_graceful(now));
+            self.visit(key, |_, connection| {
+                connection.session.go_away_graceful(now, patience);
+                connection.traffic_seen = connection.sent_bytes + connection.received_bytes;
+            });
         }
         // Streams that do not end by themselves are ended now.
         let calls = self.context.calls.iter();
@@ -297,12 +314,9 @@ impl Front {
         self.connections.len() == 0 && self.context.steps.is_empty()
     }
 
-    /// Handles a new client, whose TLS handshake is done if there was one. If this returns false, the
-    /// connection has to be closed.
-    pub fn handle_accepted(&mut self, key: Key, listener: usize, peer: Peer, now: Monotonic) -> bool {
-        if self.context.is_draining {
-            return false;
-        }
+    /// Handles a new client, whose TLS handshake is done if there was one. During a stop it is served, and sent away like
+    /// the others.
+    pub fn handle_accepted(&mut self, key: Key, listener: usize, peer: Peer, now: Monotonic) {
         #[cfg(any(test, feature = "testing"))]
         let peer = match self.client_names.get(&listener) {
             Some(name) => Peer { common_name: Some(std::sync::Arc::clone(name)), ..peer },
@@ -313,10 +327,12 @@ impl Front {
         let client = self.context.scheduler.shares.join(None, &peer, &config.board, now);
         let connection = Connection::new(key, serves, peer, client, config.session, config.seed, now);
         self.connections.insert(Box::new(connection));
+        if let Some(Parting { patience, .. }) = self.parting {
+            self.visit(key, |_, connection| connection.session.go_away_graceful(now, patience));
+        }
         while let Some(late) = self.connections.poll_late_handshake(now) {
             self.close(late, Some(Bound::Handshakes));
         }
-        true
     }
 
     /// Handles bytes of a client.
@@ -449,7 +465,14 @@ impl Front {
         let Front { connections, context, output, .. } = self;
         let outgoing = output.poll(connections, &mut context.scheduler, transmit, budget);
         match outgoing {
-            Some(Outgoing::Send(_)) => context.recorder.counters.sent_bytes += transmit.len() as u64,
+            Some(Outgoing::Send(key)) => {
+                context.recorder.counters.sent_bytes += transmit.len() as u64;
+                if transmit.len() >= parting::BULK_BYTES
+                    && let Some(connection) = connections.get_mut(key)
+                {
+                    connection.bulk_sent_at = Some(context.now);
+                }
+            }
             Some(Outgoing::Close(key)) => self.forget(key),
             Some(Outgoing::PauseReceive(_) | Outgoing::ResumeReceive(_)) | None => {}
         }

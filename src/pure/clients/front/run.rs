@@ -47,7 +47,7 @@ pub(super) fn begin(request: &mut Request<'_>) {
         let may_catch_up = revision > view.kv.revision() && view.leader != 0 && !view.is_left_behind;
         return if may_catch_up { wait_for_revision(request) } else { run(request) };
     }
-    if view.is_learner && freshness == Freshness::Linearizable {
+    if view.refuses_clients() && freshness == Freshness::Linearizable {
         return request.without_admission().end(&status::NOT_SUPPORTED_FOR_LEARNER);
     }
     let meta = std::mem::take(&mut request.meta);

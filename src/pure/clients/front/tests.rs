@@ -98,6 +98,8 @@ fn view(store: &mut Store) -> View {
         others_mark_locks: true,
         verdict: None,
         keeps_version: false,
+        serves_as_learner: false,
+        fresh_at: None,
     }
 }
 
@@ -150,7 +152,7 @@ fn a_chunk_under_way_keeps_its_floor() {
     let now = Monotonic(1_000_000_000);
     let (mut front, mut keys) = (front(), Slab::default());
     let connection = keys.insert(());
-    assert!(front.handle_accepted(connection, 0, Peer::default(), now));
+    front.handle_accepted(connection, 0, Peer::default(), now);
     front.handle_bytes(connection, &hello(&[]), &view, now);
     let ask = request(1, "/etcdserverpb.KV/RangeStream", [b"k", b"l"], revision);
     front.handle_bytes(connection, &ask, &view, now);
@@ -215,7 +217,7 @@ impl World {
 
     fn connect(&mut self) -> Key {
         let key = self.keys.insert(());
-        assert!(self.front.handle_accepted(key, 0, Peer::default(), self.now));
+        self.front.handle_accepted(key, 0, Peer::default(), self.now);
         self.sent.insert(key, (Vec::new(), false));
         self.send(key, &hello(&[]));
         key
@@ -451,6 +453,40 @@ fn values_that_wait_take_no_memory_of_their_own() {
 
 /// As long as there is memory, a client may leave a stream unread and keep its others.
 #[test]
+fn a_stop_keeps_the_socket_of_a_client_that_still_reads() {
+    let mut world = World::new(usize::MAX);
+    let [idle, silent, reading] = [(); 3].map(|()| world.connect());
+    for key in [silent, reading] {
+        world.get(key, 1, b"large");
+        world.send(key, &[window_update(0, 2 << 20), window_update(1, 2 << 20)].concat());
+        assert_eq!(world.ended(key), [1]);
+    }
+    world.front.drain(true, world.now);
+    world.settle();
+    for closed in [[true, false, false], [true, true, false], [true, true, false]] {
+        world.now = world.now + Duration::from_millis(600);
+        world.settle();
+        world.send(reading, &window_update(0, 1));
+        assert_eq!([idle, silent, reading].map(|key| world.is_closed(key)), closed);
+    }
+    world.wait(1);
+    assert!(world.is_closed(reading));
+
+    // Nobody waits for a client that has closed its side.
+    let gone = world.connect();
+    world.get(gone, 1, b"large");
+    world.front.handle_bytes(
+        gone,
+        &[window_update(0, 2 << 20), window_update(1, 2 << 20)].concat(),
+        &world.view,
+        world.now,
+    );
+    assert!(!world.front.handle_closed(gone, false, &world.view, world.now));
+    world.settle();
+    assert!(world.is_closed(gone));
+}
+
+#[test]
 fn stalled_clients_stay_when_there_is_memory() {
     let mut world = World::new(limits::shard::SHARD_HELD_BYTES_MAX);
     let slow = world.connect();
@@ -560,7 +596,7 @@ fn stalled_watch_streams_hold_their_bound_and_miss_nothing() {
     let now = Monotonic(1_000_000_000);
     let (mut front, mut keys, mut store) = (front(), Slab::default(), Store::new(1));
     let connection = keys.insert(());
-    assert!(front.handle_accepted(connection, 0, Peer::default(), now));
+    front.handle_accepted(connection, 0, Peer::default(), now);
     let mut view_now = view(&mut store);
     // The client's window has no bytes for any stream, and many for the connection.
     let preface = [hello(&[(4, 0)]), window_update(0, 1 << 30)].concat();
@@ -674,7 +710,7 @@ fn watches_beyond_the_bound_are_counted() {
     let (mut front, mut keys, mut store) = (front(), Slab::default(), Store::new(1));
     front.set_watches_elsewhere(limits::watch::WATCHES_MAX - 1);
     let connection = keys.insert(());
-    assert!(front.handle_accepted(connection, 0, Peer::default(), now));
+    front.handle_accepted(connection, 0, Peer::default(), now);
     let view = view(&mut store);
     front.handle_bytes(connection, &hello(&[]), &view, now);
     let mut received = BTreeMap::new();
@@ -709,7 +745,7 @@ impl Lister {
         store.end_txn();
         let (view, mut front, now) = (view(&mut store), front(), Monotonic(1_000_000_000));
         let connection = Slab::default().insert(());
-        assert!(front.handle_accepted(connection, 0, Peer::default(), now));
+        front.handle_accepted(connection, 0, Peer::default(), now);
         front.handle_bytes(connection, &hello(&[(4, 0)]), &view, now);
         Lister { front, view, connection, now, received: BTreeMap::new() }
     }

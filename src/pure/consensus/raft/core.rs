@@ -89,6 +89,8 @@ pub struct Config {
     pub election_ticks: u32,
     /// Whether a candidate asks the others before it raises the term, `--pre-vote`.
     pub pre_vote: bool,
+    /// `--avoid-leading`: the member stands for election after the others, and hands the leadership over.
+    pub avoids_leading: bool,
     /// Uncommitted payload bytes above which a leader refuses proposals. It always accepts one if nothing is
     /// uncommitted.
     pub uncommitted_bytes_max: usize,
@@ -105,6 +107,7 @@ impl Config {
             id,
             election_ticks: 10,
             pre_vote: true,
+            avoids_leading: false,
             uncommitted_bytes_max: UNCOMMITTED_BYTES_MAX,
             catch_up_entries: CATCH_UP_ENTRIES,
             seed,

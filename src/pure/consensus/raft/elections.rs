@@ -16,6 +16,9 @@ use etchd_stdx::prng::Prng;
 /// other, and this is enough time for one to win.
 const RANK_TICKS: u64 = 2;
 
+/// A member that avoids leading forgets its hand-overs if it has not led for so many times its present wait.
+const FORGET_AFTER_WAITS: u64 = 32;
+
 /// The clock of elections.
 #[derive(Debug)]
 pub(super) struct Elections {
@@ -27,6 +30,21 @@ pub(super) struct Elections {
     patience: u64,
     /// Set while the leader's process is known to be dead: a shorter patience, valid until a given tick.
     hurry: Option<Hurry>,
+    /// It is there if the member avoids leading.
+    reluctance: Option<Reluctance>,
+}
+
+/// When a member that avoids leading hands over.
+#[derive(Clone, Copy, Debug)]
+struct Reluctance {
+    /// Ticks for which it leads before that. It waits at all because the former leader may be stopping. Each hand-over doubles this, so
+    /// that a cluster makes progress in which all members avoid leading.
+    wait: u64,
+    /// The tick from which the wait counts, and the last one at which it has led.
+    since: u64,
+    led_at: u64,
+    /// The last member that it has followed. If that one has stopped, it has not handed over out of reluctance.
+    predecessor: Option<MemberId>,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -39,7 +57,13 @@ impl Elections {
     pub(super) fn new(config: &Config) -> Elections {
         let election_ticks = u64::from(config.election_ticks.max(2));
         let prng = Prng::new(config.seed);
-        let mut elections = Elections { prng, election_ticks, now: 0, patience: 0, hurry: None };
+        let reluctance = config.avoids_leading.then_some(Reluctance {
+            wait: election_ticks,
+            since: 0,
+            led_at: 0,
+            predecessor: None,
+        });
+        let mut elections = Elections { prng, election_ticks, now: 0, patience: 0, hurry: None, reluctance };
         elections.draw();
         elections
     }
@@ -60,7 +84,10 @@ impl Elections {
     fn draw(&mut self) {
         let random = self.prng.below(self.election_ticks);
         let hurry = self.hurry.filter(|hurry| self.now < hurry.until);
-        self.patience = hurry.map_or(self.election_ticks + random, |hurry| hurry.patience);
+        self.patience = hurry
+            .map_or(self.election_ticks * (1 + u64::from(self.reluctance.is_some())) + random, |hurry| {
+                hurry.patience
+            });
     }
 }
 
@@ -89,6 +116,10 @@ impl Raft {
     /// Handles a tick, which is one heartbeat interval.
     pub fn handle_tick(&mut self) {
         self.elections.now += 1;
+        let followed = self.leader().filter(|leader| *leader != self.config.id);
+        if let Some(reluctance) = &mut self.elections.reluctance {
+            reluctance.predecessor = followed.or(reluctance.predecessor);
+        }
         match self.role() {
             Role::Leader => {
                 if self.engine.election_elapsed as u64 + 1 >= self.elections.election_ticks {
@@ -97,6 +128,7 @@ impl Raft {
                 }
                 self.engine.tick();
                 self.give_way_if_disk_is_late();
+                self.give_way_if_reluctant();
                 if self.leads() {
                     self.tick_windows();
                 }
@@ -126,11 +158,17 @@ impl Raft {
     /// the other members need not wait for the election timeout. They stand for election one after the other,
     /// in the order of their ids. If the leader is alive after all, its next heartbeat ends this.
     pub fn handle_peer_dead(&mut self, member: MemberId) {
+        if let Some(reluctance) = &mut self.elections.reluctance
+            && reluctance.predecessor.take_if(|predecessor| *predecessor == member).is_some()
+        {
+            reluctance.wait = self.elections.election_ticks;
+        }
         if self.leader() != Some(member) || self.leads() {
             return;
         }
         let voters = self.conf_state().voters.iter().filter(|voter| **voter != member);
-        let rank = voters.take_while(|voter| **voter != self.config.id).count() as u64;
+        let rank = voters.clone().take_while(|voter| **voter != self.config.id).count() as u64;
+        let rank = if self.config.avoids_leading { rank + voters.count() as u64 } else { rank };
         let until = self.elections.now + self.elections.election_ticks;
         self.elections.hurry = Some(Hurry { until, patience: 1 + rank * RANK_TICKS });
         let term = self.engine.term;
@@ -185,6 +223,28 @@ impl Raft {
         if self.disk.is_stuck(self.elections.now(), self.elections.election_ticks / 2) {
             self.give_way();
         }
+    }
+
+    /// Hands the leadership over if this member avoids it, has waited, and another voter has all that is committed.
+    fn give_way_if_reluctant(&mut self) {
+        let Some(mut reluctance) = self.elections.reluctance else { return };
+        let now = self.elections.now;
+        match now - std::mem::replace(&mut reluctance.led_at, now) {
+            1 => {}
+            pause if pause / FORGET_AFTER_WAITS > reluctance.wait => {
+                (reluctance.since, reluctance.wait) = (now, self.elections.election_ticks)
+            }
+            _ => reluctance.since = now,
+        }
+        let is_fit = |voter: &MemberId| {
+            let is_active = self.engine.prs().get(voter.0).is_some_and(|progress| progress.recent_active);
+            *voter != self.config.id && is_active && self.match_index(*voter) >= Some(self.committed())
+        };
+        if now - reluctance.since >= reluctance.wait && self.conf_state().voters.iter().any(is_fit) {
+            (reluctance.since, reluctance.wait) = (now, reluctance.wait * 2);
+            self.give_way();
+        }
+        self.elections.reluctance = Some(reluctance);
     }
 
     /// Transfers leadership to the voter that is active and has most of the log. Does nothing if this member

@@ -88,6 +88,8 @@ pub(super) struct Http1 {
     /// The time at which input came last.
     received_at: Monotonic,
     stopping: bool,
+    /// While the server stops, the next answer is the last one, and an idle connection ends at this time.
+    idle_until: Option<Monotonic>,
     /// True once a complete request head was received.
     greeted: bool,
     /// How short memory is.
@@ -118,6 +120,7 @@ impl Http1 {
             tail: None,
             received_at: now,
             stopping: false,
+            idle_until: None,
             greeted: false,
             pressure: Pressure::default(),
             bounds: Bounds::default(),
@@ -173,7 +176,8 @@ impl Http1 {
             Phase::Answered => Some(self.received_at),
             Phase::Refused { until, .. } => Some(*until),
             Phase::Answering(_) => self.json.as_ref().and_then(|json| json.deadline()),
-            Phase::Head { since: None } | Phase::Body { .. } | Phase::Closed => None,
+            Phase::Head { since: None } => self.idle_until,
+            Phase::Body { .. } | Phase::Closed => None,
         }
     }
 
@@ -258,11 +262,8 @@ impl Http1 {
         matches!(self.phase, Phase::Closed)
     }
 
-    pub(super) fn go_away_graceful(&mut self) {
-        self.stopping = true;
-        if matches!(self.phase, Phase::Head { since: None } | Phase::Answered) {
-            self.phase = Phase::Closed;
-        }
+    pub(super) fn go_away_graceful(&mut self, idle_until: Monotonic) {
+        self.idle_until = Some(idle_until);
     }
 
     pub(super) fn poll_transmit(&mut self, transmit: &mut Transmit) {
@@ -286,6 +287,7 @@ impl Http1 {
         for (name, value) in fields {
             write!(self.output, "{name}: {value}\r\n").expect("memory takes all");
         }
+        self.stopping |= self.idle_until.is_some();
         if !answer.keep || self.stopping {
             self.output.extend_from_slice(b"Connection: close\r\n");
         } else if answer.version == HttpVersion::Http10 {

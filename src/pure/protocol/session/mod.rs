@@ -29,7 +29,7 @@ use bytes::Bytes;
 use crate::wire::grpc::head::{Resolved, Resolver};
 use crate::wire::h2;
 use crate::wire::h2::frame::{PREFACE, looks_like_tls};
-use etchd_stdx::limits::http2::{HANDSHAKE_SECONDS, HTTP_BODY_BYTES_MAX};
+use etchd_stdx::limits::http2::{HANDSHAKE_SECONDS, HTTP_BODY_BYTES_MAX, PARTING_MILLISECONDS};
 use etchd_stdx::limits::request::{ENVELOPE_BYTES, REQUEST_BYTES_MAX_DEFAULT};
 use etchd_stdx::time::Monotonic;
 
@@ -203,6 +203,8 @@ enum Protocol {
     Sniffing {
         matched: usize,
         deadline: Option<Monotonic>,
+        /// While the server stops: the end of the wait for the first bytes, and the patience for HTTP/2.
+        parting: Option<(Monotonic, Duration)>,
     },
     Http2(Box<rpc::Rpc>),
     Http1(Box<http1::Http1>),
@@ -213,7 +215,9 @@ impl Session {
     /// The session of a connection that was just accepted. It sends nothing before the client's first bytes.
     pub fn new(config: Config, now: Monotonic) -> Session {
         let protocol = match config.protocols {
-            Protocols::Both | Protocols::Http => Protocol::Sniffing { matched: 0, deadline: None },
+            Protocols::Both | Protocols::Http => {
+                Protocol::Sniffing { matched: 0, deadline: None, parting: None }
+            }
             Protocols::Grpc => Protocol::Http2(Box::new(rpc::Rpc::new(config, now))),
         };
         Session { config, protocol, bounds: Bounds::default() }
@@ -221,8 +225,9 @@ impl Session {
 
     /// Handles bytes from the client.
     pub fn handle_bytes(&mut self, now: Monotonic, bytes: &[u8]) {
-        if let Protocol::Sniffing { matched, deadline } = self.protocol {
+        if let Protocol::Sniffing { matched, deadline, parting } = self.protocol {
             self.sniff(now, matched, deadline, bytes);
+            parting.into_iter().for_each(|(_, patience)| self.go_away_graceful(now, patience));
             return;
         }
         match &mut self.protocol {
@@ -281,6 +286,9 @@ impl Session {
     /// Handles a timeout. The driver calls this at `next_timeout` or later.
     pub fn handle_timeout(&mut self, now: Monotonic) {
         match &mut self.protocol {
+            Protocol::Sniffing { parting: Some((until, _)), .. } if *until <= now => {
+                self.protocol = Protocol::Closed
+            }
             Protocol::Sniffing { deadline, .. } if deadline.is_some_and(|at| at <= now) => {
                 self.bounds.note(Bound::Handshake);
                 self.protocol = Protocol::Closed;
@@ -294,7 +302,7 @@ impl Session {
     /// The time of the next call of `handle_timeout`.
     pub fn next_timeout(&self) -> Option<Monotonic> {
         match &self.protocol {
-            Protocol::Sniffing { deadline, .. } => *deadline,
+            Protocol::Sniffing { deadline, parting, .. } => parting.map(|(until, _)| until).or(*deadline),
             Protocol::Http2(rpc) => rpc.next_timeout(),
             Protocol::Http1(http1) => http1.next_timeout(),
             Protocol::Closed => None,
@@ -406,17 +414,27 @@ impl Session {
         }
     }
 
+    /// True if the client is known to speak HTTP/2.
+    pub fn is_http2(&self) -> bool {
+        matches!(self.protocol, Protocol::Http2(_))
+    }
+
     /// True if the socket should be closed: the session has ended, and everything was passed on to be sent.
     pub fn wants_close(&self) -> bool {
         self.is_closed() && !self.wants_transmit()
     }
 
     /// Begins to shut down: new requests are refused, open ones are completed, and then the session closes.
-    pub fn go_away_graceful(&mut self, now: Monotonic) {
+    ///
+    /// A client of HTTP/2 has `patience` to confirm that it sends no more. HTTP/1 has no way to warn a client, whose next request may be
+    /// on its way. So an idle connection stays for a moment, and a request on it gets an answer that says that it is the last.
+    pub fn go_away_graceful(&mut self, now: Monotonic, patience: Duration) {
+        let idle_until = now + Duration::from_millis(PARTING_MILLISECONDS);
         match &mut self.protocol {
-            Protocol::Http2(rpc) => rpc.go_away_graceful(now),
-            Protocol::Http1(http1) => http1.go_away_graceful(),
-            Protocol::Sniffing { .. } | Protocol::Closed => self.protocol = Protocol::Closed,
+            Protocol::Http2(rpc) => rpc.go_away_graceful(now + patience),
+            Protocol::Http1(http1) => http1.go_away_graceful(idle_until),
+            Protocol::Sniffing { parting, .. } => *parting = Some((idle_until, patience)),
+            Protocol::Closed => {}
         }
     }
 
@@ -700,7 +718,7 @@ impl Session {
             self.protocol = Protocol::Http1(http1);
         } else if count < expected.len() {
             let deadline = deadline.or((count > 0).then(|| now + Duration::from_secs(HANDSHAKE_SECONDS)));
-            self.protocol = Protocol::Sniffing { matched: matched + count, deadline };
+            self.protocol = Protocol::Sniffing { matched: matched + count, deadline, parting: None };
         } else {
             let config = match self.config.protocols {
                 Protocols::Http => Config { resolver: |_| Resolved::UnknownService, ..self.config },

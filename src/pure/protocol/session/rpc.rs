@@ -510,8 +510,8 @@ impl Rpc {
         self.connection.is_closed()
     }
 
-    pub(super) fn go_away_graceful(&mut self, now: Monotonic) {
-        self.connection.go_away_graceful(now);
+    pub(super) fn go_away_graceful(&mut self, until: Monotonic) {
+        self.connection.go_away_graceful(until);
     }
 
     pub(super) fn unsent_bytes(&self) -> usize {

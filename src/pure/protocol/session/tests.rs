@@ -553,7 +553,7 @@ fn a_stopping_server_lets_calls_finish() {
     let mut client = Client::greeted(&[]);
     client.send(&[head(1, "Unary", &[]), body(1, true, b"")].concat());
     client.events();
-    client.session.go_away_graceful(client.now);
+    client.session.go_away_graceful(client.now, Duration::from_secs(5));
     assert_eq!(client.words(), ["goaway 0"]);
     client.session.handle_timeout(Monotonic(0) + Duration::from_secs(5));
     assert_eq!(client.words(), ["goaway 0"]);
@@ -562,6 +562,32 @@ fn a_stopping_server_lets_calls_finish() {
     assert!(client.session.is_closed() && !client.session.wants_close());
     assert_eq!(client.words().len(), 3);
     assert!(client.session.wants_close());
+}
+
+#[test]
+fn idle_connections_of_a_stopping_server_get_a_moment() {
+    let moment = Duration::from_millis(100);
+    for (mut client, patience) in [(Client::greeted(&[]), moment), (Client::new(), 50 * moment)] {
+        client.session.go_away_graceful(client.now, patience);
+        assert_eq!(
+            (client.session.next_timeout(), client.session.is_closed()),
+            (Some(client.now + moment), false)
+        );
+        client.session.handle_timeout(client.now + moment);
+        assert!(client.session.is_closed());
+    }
+    let mut client = Client::new();
+    for is_last in [false, true] {
+        client.send(b"GET / HTTP/1.1\r\nHost: x\r\n\r\n");
+        let Some(SessionEvent::Http { stream, .. }) = client.session.poll_event() else {
+            panic!("it is whole")
+        };
+        client.session.respond(client.now, stream, 200, &[], Bytes::new());
+        let says_so = String::from_utf8_lossy(&client.bytes()).contains("Connection: close");
+        assert_eq!((says_so, client.session.is_closed()), (is_last, is_last));
+        client.session.handle_timeout(client.now);
+        client.session.go_away_graceful(client.now, moment);
+    }
 }
 
 #[test]

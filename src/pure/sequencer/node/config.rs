@@ -84,6 +84,10 @@ pub struct ClusterPolicy {
     pub notes_lease_times: Option<Duration>,
     /// `--keep-cluster-version`: while this member leads, the cluster's version does not rise.
     pub keeps_version: bool,
+    /// With `--learner-serves`: the age of its data from which a learner sends its watchers away.
+    pub learner_age_max: Option<Duration>,
+    /// `--auto-disarm`: the member ends its own alarm NOSPACE when the data has stayed well below the quota.
+    pub disarms: bool,
     /// `--force-new-cluster`: this member goes on as the only one, whatever other members the cluster has. Raft has to know
     /// already that no other one has a vote.
     pub leaves_others: bool,
@@ -99,6 +103,8 @@ impl Default for ClusterPolicy {
             asks_for_vote: false,
             notes_lease_times: None,
             keeps_version: false,
+            learner_age_max: None,
+            disarms: false,
             leaves_others: false,
         }
     }

@@ -273,6 +273,21 @@ impl Core {
         (id, log_payload::encode(&request).into())
     }
 
+    /// The time of the last turn.
+    pub fn now(&self) -> Monotonic {
+        self.now
+    }
+
+    /// True if no other member could serve the clients of this one when it stops.
+    pub fn stops_alone(&self) -> bool {
+        self.members().len() == 1 && !self.bugs().stops_slowly
+    }
+
+    /// True for a learner with `--learner-serves`.
+    pub(super) fn is_serving_learner(&self) -> bool {
+        self.policy.learner_age_max.is_some() && self.raft.conf_state().learners.contains(&self.own_id())
+    }
+
     /// True if this member has applied all that is committed, a leader is known, and the member belongs to the cluster.
     pub(super) fn has_caught_up(&self) -> bool {
         let is_abreast = self.committed.is_empty() && self.applied == self.raft.committed();

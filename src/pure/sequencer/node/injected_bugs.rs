@@ -47,6 +47,12 @@ pub struct InjectedBugs {
     pub shadow_changes_values: bool,
     /// M38: a shadow that is over its quota raises the alarm.
     pub shadow_raises_alarm: bool,
+    /// M41: a lone member that stops waits as long for its clients as a member of a cluster.
+    pub stops_slowly: bool,
+    /// M42: the age of a learner's data counts from the leader's answer.
+    pub ages_from_answer: bool,
+    /// M44: the alarm NOSPACE ends as soon as the data is below the limit.
+    pub disarms_at_once: bool,
 }
 
 impl InjectedBugs {
@@ -71,6 +77,9 @@ impl InjectedBugs {
         #[cfg(any(test, feature = "testing"))]
         shadow_changes_values: false,
         shadow_raises_alarm: false,
+        stops_slowly: false,
+        ages_from_answer: false,
+        disarms_at_once: false,
     };
 }
 

@@ -21,6 +21,7 @@ mod config;
 mod core;
 mod corruption;
 mod counters;
+mod data_age;
 mod effects;
 mod fatal_error;
 mod hand_over;
@@ -79,6 +80,7 @@ pub use view::View;
 use apply::{Apply, Next};
 use auto_compaction::AutoCompactor;
 use corruption::CorruptionChecker;
+use data_age::DataAge;
 use hand_over::HandOver;
 use hashes::{Hashes, Requester};
 use install::SnapshotInstall;
@@ -127,6 +129,7 @@ pub struct Node {
     raft_clock: RaftClock,
     outbox: Outbox,
     read_index: ReadIndex,
+    data_age: DataAge,
     leases: Leases,
     leader_queries: LeaderQueries,
     membership: Membership,
@@ -192,6 +195,7 @@ impl Node {
             raft_clock: RaftClock::default(),
             outbox: Outbox::default(),
             read_index: ReadIndex::default(),
+            data_age: DataAge::default(),
             leases: Leases::default(),
             leader_queries: LeaderQueries::default(),
             membership: Membership::default(),
@@ -449,6 +453,7 @@ impl Node {
     pub fn turn(&mut self, now: Monotonic) -> bool {
         self.core.now = now;
         let lists_wait = self.leases.list_ids(&mut self.core);
+        self.data_age.turn(&mut self.core, self.install.is_none().then_some(&mut self.read_index));
         if self.install.is_some() {
             // Readers still see what is committed, but nothing else begins.
             self.apply_entries();
@@ -499,6 +504,7 @@ impl Node {
             raft_clock,
             outbox: _,
             read_index,
+            data_age,
             leases,
             leader_queries,
             membership,
@@ -515,13 +521,14 @@ impl Node {
             timeline: _,
         } = self;
         if install.is_some() {
-            return None;
+            return data_age.next_timeout(core, false);
         }
         let timeouts = [
             core.requests.timeouts.next_timeout(),
             storage.next_timeout(),
             raft_clock.next_timeout(),
             read_index.next_timeout(),
+            data_age.next_timeout(core, true),
             leases.next_timeout(core),
             leader_queries.next_timeout(),
             membership.next_timeout(),
@@ -562,7 +569,9 @@ impl Node {
             term: core.raft.term(),
             leader: core.raft.leader().map_or(0, |leader| leader.0),
             is_learner: core.raft.conf_state().learners.contains(&core.own_id()),
-            is_left_behind: self.storage.is_left_behind(core),
+            serves_as_learner: core.policy.learner_age_max.is_some(),
+            fresh_at: self.data_age.fresh_at,
+            is_left_behind: self.storage.is_left_behind(core) || self.data_age.is_too_old,
             full_disk: self.storage.full_disk(),
             full_memory: self.storage.memory_shortage(),
             local_read_ok: core.raft.reads_locally(),
@@ -958,6 +967,7 @@ impl Node {
         match reader {
             Reader::Client(ticket) => core.reply(ticket, Reply::ReadIndex),
             Reader::Comparison => self.corruption.judge(core),
+            Reader::Age(asked) => self.data_age.answered(core, Some(asked)),
             Reader::Learner => {
                 let own = core.own_id();
                 self.membership.promote(core, own, Waiter::Vote);
@@ -971,6 +981,7 @@ impl Node {
             match reader {
                 Reader::Client(ticket) => refuse(core, ticket, Refusal::TimedOut),
                 Reader::Comparison => self.corruption.give_up(),
+                Reader::Age(_) => self.data_age.answered(core, None),
                 Reader::Learner => self.membership.vote_refused(core),
             }
         }

@@ -28,6 +28,8 @@ pub(super) enum Reader {
     Comparison,
     /// This learner, which wants its vote.
     Learner,
+    /// This learner, which measures the age of its data, and has asked at this time.
+    Age(Monotonic),
 }
 
 /// The time at which a reader is given up, and the reader.
@@ -54,12 +56,13 @@ struct Round {
     /// The number of the round in Raft's messages.
     context: u64,
     began: Monotonic,
+    retry_at: Monotonic,
     readers: Vec<Waiting>,
 }
 
 impl ReadIndex {
     pub(super) fn next_timeout(&self) -> Option<Monotonic> {
-        let retry = self.rounds.front().map(|round| round.began + ROUND_RETRY);
+        let retry = self.rounds.front().map(|round| round.retry_at);
         let given_up = self.waiting.front().map(|(until, _)| *until);
         [retry, given_up, self.next_round_at().filter(|_| self.needs_round())].into_iter().flatten().min()
     }
@@ -81,7 +84,7 @@ impl ReadIndex {
     /// Begins a round if one is due. Returns the readers whose time is over. `writing_since` is the beginning of the log write
     /// that is under way.
     pub(super) fn turn(&mut self, core: &mut Core, writing_since: Option<Monotonic>) -> Vec<Reader> {
-        while self.rounds.front().is_some_and(|round| core.now.since(round.began) >= ROUND_RETRY) {
+        while self.rounds.front().is_some_and(|round| round.retry_at <= core.now) {
             self.wait_again(0);
         }
         // This happens between two rounds, so that rounds are not repeated for ever for the same reader.
@@ -122,7 +125,15 @@ impl ReadIndex {
         }
         let context = if core.bugs().reuses_rounds { core.config.member_id } else { context };
         core.raft.read_index(context).expect("there is a leader");
-        self.rounds.push_back(Round { context, began: core.now, readers });
+        // A late answer is ignored, so a learner behind a slow line needs more time.
+        let patience =
+            if core.is_serving_learner() { core.config.election_timeout / 2 } else { Duration::ZERO };
+        self.rounds.push_back(Round {
+            context,
+            began: core.now,
+            retry_at: core.now + patience.max(ROUND_RETRY),
+            readers,
+        });
     }
 
     /// Handles a round in which a majority has confirmed the leader. Its readers now wait for `index`, and so do those of

@@ -17,6 +17,15 @@ use etchd_store::mvcc::HistoryHash;
 /// An event that no client has requested.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Report {
+    /// The data of a learner that serves has become too old, or is new enough again.
+    DataAge {
+        /// True in the first case.
+        is_too_old: bool,
+        /// The value of `--learner-max-age`.
+        limit: std::time::Duration,
+    },
+    /// This member ends its alarm NOSPACE, because of `--auto-disarm`.
+    Disarming,
     /// A checkpoint is complete, and the next start will use it.
     Checkpointed {
         /// The last entry whose effect it has.

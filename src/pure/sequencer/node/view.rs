@@ -42,9 +42,13 @@ pub struct View {
     pub term: Term,
     /// Id of the leader, 0 if none is known.
     pub leader: u64,
-    /// True if this member has no vote. It serves few requests then.
+    /// True if this member has no vote. It serves few requests then, unless it `serves_as_learner`.
     pub is_learner: bool,
-    /// True if the disk of this member is full, so that the other members continue without it.
+    /// The flag `--learner-serves`.
+    pub serves_as_learner: bool,
+    /// For a learner that serves: all that any client was told before this time is in this view.
+    pub fresh_at: Option<Monotonic>,
+    /// True if the other members continue without this one, because its disk is full, or because it is a learner whose data is too old.
     pub is_left_behind: bool,
     /// The disk of this member that has no room, if there is one.
     pub full_disk: Option<Disk>,
@@ -79,6 +83,11 @@ pub struct View {
 }
 
 impl View {
+    /// True for a learner that serves only what etcd's learners serve.
+    pub fn refuses_clients(&self) -> bool {
+        self.is_learner && !self.serves_as_learner
+    }
+
     /// The state of a member that does not run, after the entry `applied`.
     pub fn at_rest(state: &mut Applier, applied: (Term, LogIndex)) -> View {
         let bytes = state.store().bytes();
@@ -95,6 +104,8 @@ impl View {
             term: applied.0,
             leader: 0,
             is_learner: false,
+            serves_as_learner: false,
+            fresh_at: None,
             is_left_behind: false,
             full_disk: None,
             full_memory: None,

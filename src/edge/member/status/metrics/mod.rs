@@ -92,6 +92,8 @@ pub struct Sources {
     pub shards: ShardCounts,
     /// The newest view.
     pub view: View,
+    /// The age of the data of a learner that serves.
+    pub data_age: Option<std::time::Duration>,
     /// The counters of the sequencer.
     pub counters: Counters,
     /// True while a snapshot of the leader takes the place of this member's state.
@@ -178,6 +180,10 @@ fn server(families: &mut Families, now: &Sources) {
         flag(now.view.leader == now.member_id),
     );
     families.gauge("etcd_server_is_learner", "1 when this member has no vote.", flag(now.view.is_learner));
+    if let Some(age) = now.data_age {
+        let help = "All that any client was told this long ago is visible at this learner.";
+        families.gauge("etchd_data_age_seconds", help, age.as_secs_f64());
+    }
     families.counter(
         "etcd_server_leader_changes_seen_total",
         "Leaders seen, the first one included.",
@@ -726,6 +732,7 @@ mod tests {
         counts.round_trip_seconds.observe(0.0002);
         let peers = [Peer { id: 0x7a, is_active: true, counts }];
         let now = Sources {
+            data_age: None,
             member_id: OWN,
             features: Vec::new(),
             certificate_ends: vec![("peer-cert-file".to_owned(), 1_800_000_000)],

@@ -60,6 +60,10 @@ pub struct Connection {
     pub ended: bool,
     /// Set when the session is over. A client that has not read the last bytes by this time is disconnected.
     pub linger_until: Option<Monotonic>,
+    /// The time of the last large send, whose end may still be in the kernel's queue.
+    pub bulk_sent_at: Option<Monotonic>,
+    /// True if the socket stays open until the client closes it, or until `linger_until`.
+    pub awaits_end: bool,
     /// The time at which bytes came last, or else at which the connection was accepted.
     pub received_at: Monotonic,
     /// This field and the next three are what `Connections` has noted last: when the connection is woken,
@@ -71,6 +75,8 @@ pub struct Connection {
     /// The number of bytes that were passed on to be sent.
     pub sent_bytes: u64,
     pub received_bytes: u64,
+    /// The sum of both at the last check of a stop.
+    pub traffic_seen: u64,
     /// `sent_bytes` and `received_bytes` at the last check for stalled connections, and the time since which
     /// they have not changed although more waits.
     sent_seen: u64,
@@ -114,6 +120,8 @@ impl Connection {
             receive_paused: false,
             ended: false,
             linger_until: None,
+            bulk_sent_at: None,
+            awaits_end: false,
             received_at: now,
             timer: None,
             is_in_handshake: false,
@@ -121,6 +129,7 @@ impl Connection {
             held_bytes: 0,
             sent_bytes: 0,
             received_bytes: 0,
+            traffic_seen: 0,
             sent_seen: 0,
             received_seen: 0,
             stalled_since: None,
@@ -168,6 +177,34 @@ impl Connection {
             self.session.hold_messages(stream);
         }
         waiting_bytes <= UNREAD_ANSWERS_BYTES_MAX / 2 && self.session.release_messages(stream)
+    }
+
+    /// Sets the time by which the socket of a session that is over is closed.
+    ///
+    /// A client of HTTP/2 sends window updates while it reads. A closed socket would answer them with a reset, and drop what the kernel
+    /// has not sent yet. So at a stop, a client that has just got a large answer keeps its socket for as long as it is heard.
+    pub fn linger(&mut self, is_stopping: bool, now: Monotonic) {
+        use etchd_stdx::limits::http2::{DRAIN_SECONDS, FROZEN_SECONDS, LINGER_SECONDS};
+        let is_sent =
+            is_stopping && self.session.is_http2() && self.session.wants_close() && !self.is_sending;
+        match self
+            .bulk_sent_at
+            .filter(|at| is_sent && !self.ended && now.since(*at) < Duration::from_secs(DRAIN_SECONDS))
+        {
+            Some(at) => {
+                self.awaits_end = true;
+                self.linger_until = Some(at.max(self.received_at) + Duration::from_secs(FROZEN_SECONDS));
+            }
+            None => self.linger_until = self.linger_until.or(Some(now + Duration::from_secs(LINGER_SECONDS))),
+        }
+    }
+
+    /// True if nothing was sent or received since the last check of a stop, and the client does not just wait for the server.
+    pub fn is_frozen(&mut self) -> bool {
+        let traffic = self.sent_bytes + self.received_bytes;
+        let takes_nothing = self.is_sending || self.session.unsent_bytes() > 0;
+        std::mem::replace(&mut self.traffic_seen, traffic) == traffic
+            && (takes_nothing || self.calls.is_empty())
     }
 
     /// Checks whether the client makes progress. Returns true if it has made none for too long and memory is short.

@@ -134,7 +134,7 @@ fn fill(connection: &mut Connection, scheduler: &mut Scheduler, transmit: &mut T
         return Some(Outgoing::Send(connection.key));
     }
     if connection.session.wants_close() {
-        return Some(Outgoing::Close(connection.key));
+        return (!connection.awaits_end).then_some(Outgoing::Close(connection.key));
     }
     if connection.receive_paused && connection.session.wants_read() {
         // Everything was sent, so no completion of a send will continue the connection's input. The next turn

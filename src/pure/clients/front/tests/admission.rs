@@ -86,7 +86,11 @@ fn a_token_counts_until_it_ends() {
         assert_eq!(world.reads(connection, &meta, b"ben"), Err(status::PERMISSION_DENIED));
     }
     assert_eq!(world.reads(connection, &with_token("Bearer t.1"), b"anna"), Ok(()));
-    assert_eq!(world.reads(connection, &with_token("t.2"), b"anna"), Err(status::INVALID_AUTH_TOKEN));
+    // etcd before 3.5.3 gives the same login the next index.
+    assert_eq!(world.reads(connection, &with_token("t.2"), b"anna"), Ok(()));
+    for wrong in ["t.0", "t.3", "u.1", "u.2"] {
+        assert_eq!(world.reads(connection, &with_token(wrong), b"anna"), Err(status::INVALID_AUTH_TOKEN));
+    }
     assert_eq!(world.reads(connection, &meta, b"anna"), Ok(()));
     // The connection remembers the token, and still notices that it has ended.
     tokens.end_all_of("anna");
@@ -185,7 +189,7 @@ fn a_certificate_names_the_user_but_not_through_a_gateway() {
     let mut world = world();
     let connection = world.keys.insert(());
     let peer = Peer { common_name: Some("anna".into()), ..Peer::default() };
-    assert!(world.front.handle_accepted(connection, 0, peer, world.now));
+    world.front.handle_accepted(connection, 0, peer, world.now);
     assert_eq!(world.reads(connection, &Meta::default(), b"anna"), Ok(()));
     assert_eq!(world.reads(connection, &with_token("t.1"), b"anna"), Err(status::INVALID_AUTH_TOKEN));
     let forwarded = Meta { via_gateway: true, ..Meta::default() };
@@ -202,7 +206,7 @@ fn a_request_that_has_waited_runs_as_its_own_client() {
         world.front.name_clients(listener, name);
     }
     let (anna, ben) = (world.connect(), world.keys.insert(()));
-    assert!(world.front.handle_accepted(ben, 1, Peer::default(), world.now));
+    world.front.handle_accepted(ben, 1, Peer::default(), world.now);
     world.sent.insert(ben, (Vec::new(), false));
     world.send(ben, &hello(&[]));
     for client in [anna, ben] {
@@ -283,7 +287,7 @@ fn a_password_is_not_compared_for_a_client_that_has_gone() {
     let gone: Vec<Key> = (0..20)
         .map(|_| {
             let client = world.keys.insert(());
-            assert!(world.front.handle_accepted(client, 0, Peer::default(), world.now));
+            world.front.handle_accepted(client, 0, Peer::default(), world.now);
             world.sent.insert(client, (Vec::new(), false));
             let head = format!(
                 "POST /v3/auth/authenticate HTTP/1.1\r\nHost: a\r\nContent-Length: {}\r\n\r\n",
@@ -315,7 +319,7 @@ fn a_password_is_not_compared_for_a_client_that_has_gone() {
 fn settings_are_changed_by_root_or_from_the_same_machine() {
     let operator = |world: &mut World, peer: Peer, meta: &Meta| {
         let connection = world.keys.insert(());
-        assert!(world.front.handle_accepted(connection, 0, peer, world.now));
+        world.front.handle_accepted(connection, 0, peer, world.now);
         let result = world.admits(connection, Rpc::ChangeSettings, meta, Wanted::Nothing);
         result.map_err(|status| status.message.into_owned())
     };

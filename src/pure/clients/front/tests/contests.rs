@@ -104,7 +104,7 @@ impl Contest {
     fn send(&mut self, path: &str, body: &str, token: &str) -> Key {
         let world = &mut self.world;
         let key = world.keys.insert(());
-        assert!(world.front.handle_accepted(key, 0, Peer::default(), world.now));
+        world.front.handle_accepted(key, 0, Peer::default(), world.now);
         world.sent.insert(key, (Vec::new(), false));
         let request = format!(
             "POST /v3/{path} HTTP/1.1\r\nHost: a\r\n{token}Content-Length: {}\r\n\r\n{body}",

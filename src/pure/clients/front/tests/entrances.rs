@@ -12,7 +12,7 @@ impl World {
     /// Accepts a client that sends nothing yet.
     fn accept(&mut self, listener: usize, peer: Peer) -> Key {
         let key = self.keys.insert(());
-        assert!(self.front.handle_accepted(key, listener, peer, self.now));
+        self.front.handle_accepted(key, listener, peer, self.now);
         self.sent.insert(key, (Vec::new(), false));
         self.settle();
         key

@@ -62,7 +62,7 @@ fn lists_in_json_are_made_as_they_are_taken() {
         let (view, mut front, mut keys) = (view(&mut store), front(), Slab::default());
         for _ in 0..CLIENTS {
             let connection = keys.insert(());
-            assert!(front.handle_accepted(connection, 0, Peer::default(), now));
+            front.handle_accepted(connection, 0, Peer::default(), now);
             front.handle_bytes(
                 connection,
                 &post("/v3/kv/range", r#"{"key":"aw==","range_end":"bA=="}"#),
@@ -84,7 +84,7 @@ fn lists_in_json_are_made_as_they_are_taken() {
 
         // A client that reads gets the whole list.
         let reader = keys.insert(());
-        assert!(front.handle_accepted(reader, 0, Peer::default(), now));
+        front.handle_accepted(reader, 0, Peer::default(), now);
         front.handle_bytes(reader, &post("/v3/kv/range", r#"{"key":"aw==","range_end":"bA=="}"#), &view, now);
         let (origin, request) = front.poll_http().expect("a request has come");
         front.begin_json(origin, &request, Vec::new(), &view, now);

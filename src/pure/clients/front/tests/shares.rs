@@ -28,7 +28,7 @@ impl World {
     pub(super) fn connect_from(&mut self, address: &str) -> Key {
         let key = self.keys.insert(());
         let peer = Peer { address: Some(address.into()), ..Peer::default() };
-        assert!(self.front.handle_accepted(key, 0, peer, self.now));
+        self.front.handle_accepted(key, 0, peer, self.now);
         self.sent.insert(key, (Vec::new(), false));
         self.send(key, &hello(&[]));
         key

@@ -150,7 +150,7 @@ pub struct Counters {
 /// The phases of a connection.
 ///
 /// ```text
-/// Open --go_away_graceful--> Warned --PING ack or 5 s--> Draining --no stream left--> Closed
+/// Open --go_away_graceful--> Warned --ack or patience--> Draining --no stream left--> Closed
 ///   +------------------------- fault of the connection ------------------------------^
 /// ```
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -239,8 +239,6 @@ pub struct Connection<T> {
 const DRAIN_PING: [u8; 8] = *b"etchdbye";
 /// The payload of keepalive PINGs.
 const KEEPALIVE_PING: [u8; 8] = [0; 8];
-/// Time that the client has to answer the PING of a graceful GOAWAY.
-const DRAIN_PING_TIMEOUT: Duration = Duration::from_secs(5);
 
 impl<T: Default> Connection<T> {
     /// A connection whose client has not sent anything yet. Our SETTINGS are ready to be sent.
@@ -396,14 +394,15 @@ impl<T: Default> Connection<T> {
         Some(begun_at + Duration::from_secs(UNFINISHED_FRAME_SECONDS))
     }
 
-    /// Ends the connection gracefully: the client is told, and open streams can finish.
-    pub fn go_away_graceful(&mut self, now: Monotonic) {
+    /// Ends the connection gracefully: the client is told, and open streams can finish. New ones are served until the client
+    /// has confirmed this, or until `until`.
+    pub fn go_away_graceful(&mut self, until: Monotonic) {
         if self.phase != Phase::Open {
             return;
         }
         frame::write_goaway(&mut self.output, WINDOW_MAX as u32, Code::NoError, b"graceful_stop");
         frame::write_ping(&mut self.output, DRAIN_PING);
-        self.phase = Phase::Warned { until: now + DRAIN_PING_TIMEOUT };
+        self.phase = Phase::Warned { until };
     }
 
     /// Ends the connection at once. The client gets the code and the text.

@@ -508,7 +508,7 @@ fn a_graceful_end_serves_what_was_under_way() {
     for acked in [true, false] {
         let mut server = Server::greeted(&[]);
         server.feed(&headers(1, true, &GET));
-        server.connection.go_away_graceful(server.now);
+        server.connection.go_away_graceful(server.now + Duration::from_secs(5));
         let sent = server.sent();
         assert_eq!(
             (sent[0].kind, sent[0].code(), &sent[0].payload[..4]),

@@ -44,6 +44,8 @@ fn view(store: &mut Store, leases: &LeaseTable) -> View {
         others_mark_locks: true,
         verdict: None,
         keeps_version: false,
+        serves_as_learner: false,
+        fresh_at: None,
     }
 }
 

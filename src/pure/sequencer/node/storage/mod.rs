@@ -15,6 +15,7 @@
 
 mod checkpoints;
 mod cleaner;
+mod disarm;
 mod eviction;
 mod log;
 mod memory;
@@ -24,6 +25,7 @@ mod scrubber;
 
 use checkpoints::Checkpoints;
 use cleaner::Cleaner;
+use disarm::Disarm;
 use eviction::Eviction;
 use log::Log;
 use memory::Memory;
@@ -55,6 +57,7 @@ pub(super) struct Storage {
     pub(super) checkpoints: Checkpoints,
     pub(super) reserve: Reserve,
     pub(super) quota: Quota,
+    disarm: Disarm,
     pub(super) cleaner: Cleaner,
     scrubber: Scrubber,
     memory: Memory,
@@ -106,6 +109,7 @@ impl Storage {
             checkpoints: Checkpoints::new(checkpointer, log_start, applied, records_bytes),
             reserve: Reserve::Wanted,
             quota: Quota::default(),
+            disarm: Disarm::default(),
             cleaner: Cleaner::new(cleaned_to),
             scrubber: Scrubber::default(),
             memory: Memory::default(),
@@ -330,6 +334,7 @@ impl Storage {
         self.reserve.turn(core, lacks_room);
         self.report_room(core);
         self.quota.turn(core, &mut self.cleaner);
+        self.disarm.turn(core, &mut self.cleaner);
         self.squeeze(core);
         self.scrubber.turn(core, &self.checkpoints);
     }
@@ -341,6 +346,7 @@ impl Storage {
             checkpoints,
             reserve,
             quota: _,
+            disarm,
             cleaner: _,
             scrubber,
             memory,
@@ -354,6 +360,7 @@ impl Storage {
             checkpoints.next_timeout(),
             reserve.next_timeout(self.lacks_room()),
             scrubber.next_timeout(),
+            disarm.check_at,
             memory.next_timeout(eviction.is_crowded),
         ];
         timeouts.into_iter().flatten().min()

@@ -1,0 +1,46 @@
+//! The listeners that systemd holds while a lone member restarts, so that its clients wait and are not refused.
+
+use std::os::fd::OwnedFd;
+use std::sync::{Mutex, PoisonError};
+
+use crate::config::Config;
+use etchd_platform::net::{ListenAddress, Listener};
+use etchd_platform::os::systemd;
+
+/// The listeners of the last process, until their addresses are asked for.
+static INHERITED: Mutex<Vec<Listener>> = Mutex::new(Vec::new());
+
+/// True if listeners are to be held. With `--socket-reuse-port`, a held one would take clients away from other processes.
+pub(crate) fn are_wanted(config: &Config) -> bool {
+    systemd::holds_sockets() && !config.addresses.shares_ports
+}
+
+/// Keeps those of the sockets that the configuration still has, and closes the others.
+pub(crate) fn inherit(sockets: Vec<OwnedFd>, wanted: &[ListenAddress]) {
+    let listeners: Vec<Listener> =
+        sockets.into_iter().filter_map(|socket| Listener::inherit(socket, wanted)).collect();
+    if !listeners.is_empty() {
+        tracing::info!(sockets = listeners.len(), "took over the listening sockets of the last process");
+    }
+    *INHERITED.lock().unwrap_or_else(PoisonError::into_inner) = listeners;
+}
+
+/// The inherited listener of an address.
+pub(super) fn take(address: &ListenAddress) -> Option<Listener> {
+    let mut inherited = INHERITED.lock().unwrap_or_else(PoisonError::into_inner);
+    let place = inherited.iter().position(|listener| listener.address() == address)?;
+    Some(inherited.swap_remove(place))
+}
+
+/// Gives listeners to systemd, right before the process ends.
+pub(crate) fn hand_over(listeners: impl Iterator<Item = Listener>) {
+    for listener in listeners {
+        match systemd::hold(listener.socket()) {
+            // Dropping it would remove the file of a unix socket.
+            Ok(()) => std::mem::forget(listener),
+            Err(error) => {
+                tracing::warn!(%error, "systemd does not hold a listening socket, so clients are refused until the next start")
+            }
+        }
+    }
+}

@@ -1,0 +1,37 @@
+//! How long a member that stops waits for its clients.
+//!
+//! The clients of a member of a cluster have others, so it can be patient. While a lone member waits, nobody is served.
+
+use std::time::Duration;
+
+use etchd_stdx::limits::http2::{DRAIN_SECONDS, FROZEN_SECONDS, PARTING_MILLISECONDS};
+use etchd_stdx::time::Monotonic;
+
+/// A send of this size may be a part of an answer that takes a while on a slow link.
+pub(super) const BULK_BYTES: usize = 8 << 10;
+
+/// The stop of a shard.
+#[derive(Clone, Copy)]
+pub(super) struct Parting {
+    /// How long a client of HTTP/2 has to confirm that it sends no more calls.
+    pub patience: Duration,
+    /// When frozen clients are looked for; never in a cluster.
+    pub check_at: Option<Monotonic>,
+}
+
+impl Parting {
+    pub fn new(is_alone: bool, now: Monotonic) -> Parting {
+        let patience = if is_alone {
+            Duration::from_millis(PARTING_MILLISECONDS)
+        } else {
+            Duration::from_secs(DRAIN_SECONDS)
+        };
+        Parting { patience, check_at: is_alone.then_some(now + Duration::from_secs(FROZEN_SECONDS)) }
+    }
+
+    /// True if it is time to look for frozen clients. The next time is set then.
+    pub fn is_due(&mut self, now: Monotonic) -> bool {
+        let due = self.check_at.as_mut().filter(|at| **at <= now);
+        due.map(|at| *at = now + Duration::from_secs(FROZEN_SECONDS)).is_some()
+    }
+}

@@ -1,0 +1,66 @@
+//! How old the data of a learner is that serves clients.
+//!
+//! Heartbeats can't tell, because a leader never announces more than the learner has. So the learner asks for a ReadIndex again and
+//! again. When that index is applied, the data is as new as the moment of the question. This finds a lost leader, a deposed one and a
+//! slow line alike.
+
+use std::time::Duration;
+
+use super::core::Core;
+use super::read_index::{ReadIndex, Reader};
+use super::reports::Report;
+use etchd_stdx::time::Monotonic;
+
+/// The time between two questions, unless a quarter of the limit is shorter.
+const INTERVAL: Duration = Duration::from_secs(1);
+/// The most questions that are open. A learner that is far behind has no use for more.
+const OPEN_MAX: usize = 64;
+
+/// The age of the data, and the questions that measure it.
+#[derive(Default)]
+pub(super) struct DataAge {
+    /// All that any client was told before this time is visible. `None` unless the member is a learner that serves.
+    pub fresh_at: Option<Monotonic>,
+    pub is_too_old: bool,
+    /// The first turn. A member is ready only after an entry that it has proposed since then.
+    began: Option<Monotonic>,
+    ask_at: Monotonic,
+    open: usize,
+}
+
+impl DataAge {
+    /// The next question, if questions may be `asked`, or the moment at which the data gets too old.
+    pub fn next_timeout(&self, core: &Core, asks: bool) -> Option<Monotonic> {
+        let too_old_at = (self.fresh_at? + core.policy.learner_age_max?, !self.is_too_old);
+        let times = [too_old_at, (self.ask_at, asks && self.open < OPEN_MAX)];
+        times.into_iter().filter(|(at, counts)| *counts && *at < Monotonic(u64::MAX)).map(|(at, _)| at).min()
+    }
+
+    /// Asks if that is due, and judges the age. Nothing can be asked while a snapshot is installed.
+    pub fn turn(&mut self, core: &mut Core, read_index: Option<&mut ReadIndex>) {
+        let Some(limit) = core.policy.learner_age_max else { return };
+        let began = *self.began.get_or_insert(core.now);
+        let fresh_at = (core.is_serving_learner() && core.is_ready()).then(|| self.fresh_at.unwrap_or(began));
+        if let Some(read_index) =
+            read_index.filter(|_| fresh_at.is_some() && self.ask_at <= core.now && self.open < OPEN_MAX)
+        {
+            read_index.add(core, Reader::Age(core.now));
+            (self.ask_at, self.open) = (core.now + INTERVAL.min(limit / 4), self.open + 1);
+        }
+        let is_too_old = fresh_at.is_some_and(|at| core.now.since(at) >= limit);
+        core.is_view_outdated |= (fresh_at, is_too_old) != (self.fresh_at, self.is_too_old);
+        self.fresh_at = fresh_at;
+        if std::mem::replace(&mut self.is_too_old, is_too_old) != is_too_old {
+            core.report(Report::DataAge { is_too_old, limit });
+        }
+    }
+
+    /// Handles the end of a question. `asked` is its time, if its index is applied now.
+    pub fn answered(&mut self, core: &mut Core, asked: Option<Monotonic>) {
+        self.open -= 1;
+        let asked = asked.map(|asked| if core.bugs().ages_from_answer { core.now } else { asked });
+        self.fresh_at = self.fresh_at.map(|at| asked.map_or(at, |asked| asked.max(at)));
+        core.is_view_outdated = true;
+        self.turn(core, None);
+    }
+}

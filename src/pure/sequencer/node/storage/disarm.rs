@@ -1,0 +1,73 @@
+//! Ends this member's alarm NOSPACE when the data has stayed well below its quota (`--auto-disarm`).
+//!
+//! Each member ends only the alarm with its own id, because the others may have other quotas. The leader also ends those of removed
+//! members.
+
+use std::time::Duration;
+
+use super::cleaner::Cleaner;
+use crate::node::core::Core;
+use crate::node::reports::Report;
+use etchd_state::api::requests::{AlarmRequest, Operation};
+use etchd_state::apply::alarms::{action, kind};
+use etchd_stdx::time::Monotonic;
+
+/// The data has to stay below so many percent of the quota, for this time.
+const PERCENT: u64 = 90;
+const CALM: Duration = Duration::from_secs(10);
+/// The time between two checks while the alarm is active.
+const INTERVAL: Duration = Duration::from_secs(1);
+
+/// The checks while the alarm is active.
+#[derive(Default)]
+pub(super) struct Disarm {
+    pub check_at: Option<Monotonic>,
+    below_since: Option<Monotonic>,
+}
+
+impl Disarm {
+    /// The member whose alarm is to be ended next.
+    fn alarm(core: &Core) -> Option<u64> {
+        let alarms =
+            Some(core.applier.alarms()).filter(|alarms| core.policy.disarms && alarms.has(kind::NO_SPACE))?;
+        let is_orphan = |id: &u64| core.leads() && core.applier.removed_members().ids.contains(id);
+        let mut ids = alarms.list(kind::NO_SPACE).into_iter().map(|alarm| alarm.member_id);
+        ids.find(|id| *id == core.config.member_id || is_orphan(id))
+    }
+
+    pub fn turn(&mut self, core: &mut Core, cleaner: &mut Cleaner) {
+        let Some(member_id) = Disarm::alarm(core) else {
+            *self = Disarm::default();
+            return;
+        };
+        if self.check_at.is_some_and(|at| core.now < at) {
+            return;
+        }
+        self.check_at = Some(core.now + INTERVAL);
+        let (bytes, limit) = (
+            core.applier.store().bytes(),
+            core.config.settings.quota_bytes.map_or(u64::MAX, |quota| quota / 100 * PERCENT),
+        );
+        if bytes.total >= limit {
+            self.below_since = None;
+            // Dead bytes count for the quota, and the cleaner leaves some unless it is asked.
+            if bytes.retained < limit {
+                cleaner.demand_room();
+            }
+        } else if core.now.since(*self.below_since.get_or_insert(core.now)) >= CALM
+            || core.bugs().disarms_at_once
+        {
+            // If the proposal is lost, the next one follows after the same time.
+            self.below_since = None;
+            core.report(Report::Disarming);
+            core.propose(
+                Operation::Alarm(AlarmRequest {
+                    action: action::DEACTIVATE,
+                    member_id,
+                    alarm: kind::NO_SPACE,
+                }),
+                None,
+            );
+        }
+    }
+}

@@ -1,0 +1,183 @@
+//! The stop of a lone member and the flags for operators, with their checkers.
+//!
+//! - C20: a frozen client does not stretch the stop of a lone member.
+//! - C21: a learner that serves never shows too small an age, and keeps no watcher for long while its data is too old.
+//! - C22: a member that avoids leading does not lead for long while the cluster is calm.
+//! - C23: the alarm NOSPACE ends by itself when the data has stayed below the limit for ten seconds, and not before.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use super::lives::ELECTION;
+use super::plan::{Fault, Plan};
+use super::{Death, MILLI, Phase, SECOND, World};
+use crate::history::Time;
+use crate::injected_bug::InjectedBug;
+use etchd_sequencer::node::View;
+use etchd_state::apply::alarms::kind;
+use etchd_stdx::prng::Prng;
+
+/// The value of `--learner-max-age`.
+pub(super) const LEARNER_AGE_MAX: Duration = Duration::from_secs(1);
+/// The quota of a member with `--auto-disarm`, which a few dozen versions fill.
+pub(super) const SMALL_QUOTA: u64 = 3_000;
+
+/// What a run tries of these features.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Operation {
+    /// None of them.
+    #[default]
+    None,
+    /// A lone member is stopped, and nothing but its clients can hold that up.
+    Stops,
+    /// The learners have `--learner-serves`.
+    LearnersServe,
+    /// So many of the first members have `--avoid-leading`.
+    AvoidLeading(usize),
+    /// A lone member has a small quota and `--auto-disarm`.
+    Disarms,
+}
+
+/// What the checkers remember.
+#[derive(Default)]
+pub(super) struct Observations {
+    /// When each entry was first applied anywhere.
+    applied: Vec<(Time, u64)>,
+    /// Since when a condition has held without a break, by the machine and its life.
+    since: BTreeMap<(usize, usize), Time>,
+    /// The terms that a member which avoids leading has led, and the last one.
+    terms_led: (u32, u64),
+    has_alarm: bool,
+    applied_max: u64,
+}
+
+impl Plan {
+    /// Draws what the run tries of these features. It has a generator of its own.
+    pub(super) fn draw_operation(&mut self, prng: &mut Prng, injected_bug: Option<InjectedBug>) {
+        let is_plain = injected_bug.is_none() && self.flood == 0 && self.greed == 0;
+        self.operation = match injected_bug {
+            Some(InjectedBug::M41) => Operation::Stops,
+            Some(InjectedBug::M42) => Operation::LearnersServe,
+            Some(InjectedBug::M43) => Operation::AvoidLeading(1),
+            Some(InjectedBug::M44) => Operation::Disarms,
+            _ if !is_plain => Operation::None,
+            _ if self.only_learners_join && !self.has_shadows => Operation::LearnersServe,
+            _ if !self.has_others() && prng.chance(1, 10) => {
+                [Operation::Stops, Operation::Disarms][prng.below(2) as usize]
+            }
+            _ if self.members > 2 && self.spares == 0 && !self.leader_sticks && prng.chance(1, 8) => {
+                Operation::AvoidLeading(if prng.chance(1, 4) { self.members } else { 1 })
+            }
+            _ => Operation::None,
+        };
+        match self.operation {
+            Operation::Stops => {
+                self.faults.fill(0);
+                (self.faults[Fault::Stop as usize], self.faults[Fault::StickLink as usize]) = (1, 2);
+            }
+            Operation::LearnersServe => (self.spares, self.only_learners_join) = (self.spares.max(1), true),
+            Operation::Disarms => {
+                (self.compact_every, self.calm_time) = (20, self.calm_time.max(15 * SECOND))
+            }
+            Operation::None | Operation::AvoidLeading(_) => {}
+        }
+    }
+
+    /// True if the member of this machine has `--avoid-leading`.
+    pub(super) fn avoids_leading(&self, machine: usize) -> bool {
+        matches!(self.operation, Operation::AvoidLeading(count) if machine < count)
+    }
+}
+
+impl World {
+    /// For how long a condition has held at a machine, without the time for which that stood still.
+    fn lasted(&mut self, number: usize, holds: bool) -> Time {
+        let (machine, since) = (&self.machines[number], &mut self.observations.since);
+        if !holds {
+            since.remove(&(number, machine.life));
+            return 0;
+        }
+        self.now.saturating_sub(
+            machine.paused_until.max(*since.entry((number, machine.life)).or_insert(self.now)),
+        )
+    }
+
+    /// Checks a member after a turn of its first core.
+    pub(super) fn see_operation(&mut self, number: usize, view: &View, has_watchers: bool) {
+        match self.plan.operation {
+            Operation::None => {}
+            Operation::Stops => {
+                // A client that freezes during the first second is found at the end of the next one.
+                if self.lasted(number, self.machines[number].dying == Some(Death::Stop)) > 2_500 * MILLI {
+                    self.violation("C20", "the stop of a lone member waits for a frozen client".to_owned());
+                }
+            }
+            Operation::LearnersServe => self.see_age(number, view, has_watchers),
+            Operation::AvoidLeading(count) => self.see_reluctance(number, view, count),
+            Operation::Disarms => self.see_alarm(number, view),
+        }
+    }
+
+    fn see_age(&mut self, number: usize, view: &View, has_watchers: bool) {
+        let applied = &mut self.observations.applied;
+        if applied.last().is_none_or(|(_, index)| *index < view.applied.0) {
+            applied.push((self.now, view.applied.0));
+        }
+        let Some(fresh_at) = view.fresh_at else { return };
+        self.counts.ages += 1;
+        let machine = &self.machines[number];
+        let lacked = applied.get(applied.partition_point(|(_, index)| *index <= view.applied.0));
+        if let Some((_, index)) = lacked.filter(|(at, _)| machine.clock(*at) < fresh_at) {
+            let text = format!(
+                "learner {number} calls its data as new as {fresh_at:?}, and lacks the earlier entry {index}"
+            );
+            return self.violation("C21", text);
+        }
+        let is_too_old = machine.clock(self.now).since(fresh_at) > LEARNER_AGE_MAX;
+        if self.lasted(number, is_too_old) > 4 * ELECTION.as_nanos() as Time && has_watchers {
+            self.violation("C21", format!("learner {number} keeps watchers although its data is too old"));
+        }
+    }
+
+    fn see_reluctance(&mut self, number: usize, view: &View, count: usize) {
+        let id = self.machines[number].member_config.as_ref().map(|config| config.id);
+        let leads = self.plan.avoids_leading(number) && Some(view.leader) == id;
+        if leads {
+            // It is about to hand over, which extends the leases.
+            self.disturb(self.now);
+            let (terms, last) = &mut self.observations.terms_led;
+            let is_new = std::mem::replace(last, view.term.0) != view.term.0;
+            (*terms, self.counts.reluctant_terms) =
+                (*terms + u32::from(is_new), self.counts.reluctant_terms + u64::from(is_new));
+        }
+        let is_calm = self.phase != Phase::Faults
+            && self.now > self.truth.settled
+            && self.truth.faulty_lives.is_empty();
+        let wait = (ELECTION.as_nanos() as Time) << self.observations.terms_led.0.min(8);
+        if self.lasted(number, leads && is_calm) > wait + SECOND && count == 1 {
+            self.violation("C22", format!("member {number} avoids leading, and goes on leading"));
+        }
+    }
+
+    fn see_alarm(&mut self, number: usize, view: &View) {
+        // A member that starts shows earlier states again.
+        if view.applied.0 < self.observations.applied_max {
+            return;
+        }
+        self.observations.applied_max = view.applied.0;
+        let has_alarm = view.alarms.has(kind::NO_SPACE);
+        let had_alarm = std::mem::replace(&mut self.observations.has_alarm, has_alarm);
+        // A time for which the machine stood still counts towards the least time, and not towards the longest.
+        let since = self.observations.since.get(&(number, self.machines[number].life));
+        let below_for = since.map_or(0, |since| self.now - since);
+        let lasted = self.lasted(number, had_alarm && view.db_bytes_in_use < SMALL_QUOTA / 100 * 90);
+        if had_alarm && !has_alarm && self.now > self.truth.settled {
+            self.counts.disarmed += 1;
+            if below_for < 9 * SECOND {
+                self.violation("C23", format!("the alarm has ended after {below_for} ns below the limit"));
+            }
+        } else if lasted.min(self.now.saturating_sub(self.truth.settled)) > 14 * SECOND {
+            self.violation("C23", "the alarm stays although the data is below the limit".to_owned());
+        }
+    }
+}
