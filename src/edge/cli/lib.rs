@@ -27,7 +27,7 @@
 pub mod inspect;
 pub mod keys;
 pub mod manual;
-mod messages;
+pub(crate) mod messages;
 pub mod migrate;
 pub mod remote;
 pub mod rescue;
@@ -52,7 +52,7 @@ pub fn print(text: &str) -> i32 {
 }
 
 /// Works like [`print()`] for bytes that need not be UTF-8.
-fn print_bytes(bytes: &[u8]) -> i32 {
+pub(crate) fn print_bytes(bytes: &[u8]) -> i32 {
     match std::io::stdout().write_all(bytes) {
         Err(error) if error.kind() != std::io::ErrorKind::BrokenPipe => {
             eprintln!("etchd: failed to write the output: {error}");

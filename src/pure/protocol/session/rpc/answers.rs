@@ -102,7 +102,7 @@ impl Rpc {
     }
 
     /// Finds a live stream whose last answer was not given yet.
-    pub(in crate::session) fn find_unanswered(&mut self, stream: StreamId) -> Option<Key> {
+    pub(in super::super) fn find_unanswered(&mut self, stream: StreamId) -> Option<Key> {
         let key = self.connection.find(stream)?;
         self.connection.app(key).filter(|call| call.phase != Phase::Answered).map(|_| key)
     }
