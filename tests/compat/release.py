@@ -152,19 +152,20 @@ def check_backup(name, root, prefix, unit):
 def check_unit(name, root, prefix):
     """Starts the programs as their units say, and has systemd look for mistakes in the units."""
     path = f"{prefix}/lib/systemd/system/etchd.service"
-    settings = dict(re.findall(r"^(ExecStart|Environment)=(.*)$", read(root + path), re.MULTILINE))
-    variable, _, value = settings["Environment"].partition("=")
+    unit = read(root + path)
+    (start,) = re.findall(r"^ExecStart=(.*)$", unit, re.MULTILINE)
+    given = dict(re.findall(r"^Environment=(\w+)=(.*)$", unit, re.MULTILINE))
     client, peer = servers.free_port(), servers.free_port()
-    environment = {**variables(client, peer), variable: value, "PATH": "/usr/local/bin:/usr/bin"}
+    environment = {**variables(client, peer), **given, "PATH": "/usr/local/bin:/usr/bin"}
     # unshare itself is found by its full path.
     # systemd splits the value of such a variable into words. The server is only found where this flag says.
     flag = f"--listen-client-urls={environment.pop('ETCD_LISTEN_CLIENT_URLS')}"
-    command = in_root(root, shlex.split(settings["ExecStart"].replace("$DAEMON_ARGS", flag)))
+    command = in_root(root, shlex.split(start.replace("$DAEMON_ARGS", flag)))
     if flag not in command:
         raise RuntimeError(f"{name}: the unit drops the DAEMON_ARGS of Debian's etcd")
     check_serves(name, [shutil.which(command[0]), *command[1:]], client, env=environment)
-    if not os.path.isdir(root + value):
-        raise RuntimeError(f"{name}: the server has made no {value}")
+    if not os.path.isdir(root + given["ETCD_DATA_DIR"]):
+        raise RuntimeError(f"{name}: the server has made no {given['ETCD_DATA_DIR']}")
     paths = [path, path.replace("etchd.service", "etchd-backup.service")]
     check_backup(name, root, prefix, read(root + paths[1]))
     if shutil.which("systemd-analyze"):
