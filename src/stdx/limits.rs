@@ -560,20 +560,17 @@ pub mod log {
     /// Times that a write is repeated because it was interrupted or cancelled. After that it has failed, and the
     /// server stops.
     pub const INTERRUPTIONS_MAX: u32 = 100;
-    /// Nanoseconds below which a write with `RWF_DSYNC` is never called slow. After a slower one, unless it
-    /// stands alone after `DSYNC_SLOW_WITHIN_WRITES` quick ones, the next `DSYNC_PAUSE_WRITES_MIN` writes do
-    /// without the flag. Their times are then the measure for the next writes with it.
+    /// Nanoseconds from which on a durable write counts as slow.
     pub const DSYNC_SLOW_NANOSECONDS_MIN: u64 = 3_000_000;
-    /// Quick writes with the flag after which a single slow one is ignored.
-    pub const DSYNC_SLOW_WITHIN_WRITES: u32 = 64;
+    /// Slow writes among the last 64 that begin a pause from the flag `RWF_DSYNC`. As many without the flag end the pause.
+    pub const DSYNC_SLOW_WRITES: u32 = 2;
     /// Writes without the flag in the first pause. Pauses start at this length again after as many quick
     /// writes with the flag in a row.
     pub const DSYNC_PAUSE_WRITES_MIN: u32 = 1_024;
     /// Writes without the flag in the longest pause. Each pause is twice as long as the one before.
     pub const DSYNC_PAUSE_WRITES_MAX: u32 = 65_536;
-    /// Writes with the flag that may be slow without causing a pause, after writes with and without it were
-    /// found to be slow.
-    pub const DSYNC_PARDONED_WRITES: u32 = 1_024;
+    /// Writes with the flag that are judged by the disk's own share of slow writes, after that share has ended a pause.
+    pub const DSYNC_PARDONED_WRITES: u32 = 4_096;
     /// Turns in a row without sleep after which a loop makes its writes durable with an `fdatasync` instead
     /// of the flag. By then it has more work than the writes themselves cause.
     pub const DSYNC_BUSY_TURNS: u32 = 64;

@@ -1,10 +1,10 @@
 //! Decides how a log write is made durable: by the faster of two ways in the machine's present state.
 //!
-//! Owns: how long recent writes took.
+//! Owns: which of the recent writes were slow.
 //! Takes: the duration of each write.
 //! Gives: the way of the next write. It also carries out a write for a caller that waits for it.
 //! Always true: the flag `RWF_DSYNC` is used, except in three cases: the file system refuses or ignores it,
-//! it was slower than the other way, or the loop is busy. Each pause from using the flag ends.
+//! it was slow more often than the other way, or the loop is busy. Each pause from using the flag ends.
 //! Not here: clocks and the order of the writes (`writes`).
 //!
 //! `RWF_DSYNC` saves one sleep compared with a write and an `fdatasync`. But for an asynchronous write, the
@@ -21,7 +21,7 @@ use std::time::Duration;
 use crate::os::system;
 use etchd_stdx::limits::log::{
     DSYNC_PARDONED_WRITES, DSYNC_PAUSE_WRITES_MAX, DSYNC_PAUSE_WRITES_MIN, DSYNC_SLOW_NANOSECONDS_MIN,
-    DSYNC_SLOW_WITHIN_WRITES,
+    DSYNC_SLOW_WRITES,
 };
 
 /// How a write is made durable.
@@ -63,28 +63,24 @@ impl Durability {
     }
 }
 
-/// If a write with the flag takes this many times as long as one with an `fdatasync`, it waits for more than
-/// the disk.
-const OUT_OF_PROPORTION: u64 = 4;
-/// The average duration moves towards a new one by one part in this many of their difference.
-const FOLLOWS: u64 = 8;
+/// The number of recent writes by which a way is judged.
+const JUDGED_WRITES: u32 = u64::BITS;
 
 /// The state of the decision for one log.
 pub(super) struct Flush {
     /// Whether `RWF_DSYNC` works here. `None` before the first write.
     flag_works: Option<bool>,
-    /// Average duration of the writes with an `fdatasync` in the last pause, in nanoseconds.
-    sync_usual: u64,
-    /// How many more writes are made without the flag.
-    paused: u32,
-    /// Number of writes in the next pause.
-    next_pause: u32,
-    /// True while only few writes with the flag were quick since the last pause. The average that was
-    /// measured in that pause is still valid.
-    is_back: bool,
-    /// Number of quick writes with the flag since the last slow one or the last pause.
+    /// One bit for each recent write in the present way, which is set if it was slow. The lowest is the newest.
+    slow: u64,
+    /// During a pause from the flag: the writes that were made in it.
+    paused: Option<u32>,
+    /// Number of writes in the present pause, or else in the next one.
+    pause: u32,
+    /// Number of quick writes with the flag since the last slow one.
     quick: u32,
-    /// How many more writes with the flag may be slow without a pause, because the disk itself is slow.
+    /// How many of the recent writes were slow without the flag, when that ended a pause.
+    slow_anyway: u32,
+    /// For how many more writes with the flag that number holds.
     pardoned: u32,
 }
 
@@ -92,11 +88,11 @@ impl Flush {
     pub(super) fn new() -> Flush {
         Flush {
             flag_works: None,
-            sync_usual: 0,
-            paused: 0,
-            next_pause: DSYNC_PAUSE_WRITES_MIN,
-            is_back: false,
-            quick: DSYNC_SLOW_WITHIN_WRITES,
+            slow: 0,
+            paused: None,
+            pause: DSYNC_PAUSE_WRITES_MIN,
+            quick: 0,
+            slow_anyway: 0,
             pardoned: 0,
         }
     }
@@ -105,7 +101,7 @@ impl Flush {
     /// if the loop has been busy with other work for a long time.
     pub(super) fn way(&self, is_busy: bool) -> Durability {
         match self.flag_works {
-            Some(works) if !works || self.paused > 0 || is_busy => Durability::Sync,
+            Some(works) if !works || self.paused.is_some() || is_busy => Durability::Sync,
             Some(_) | None => Durability::Write,
         }
     }
@@ -129,43 +125,45 @@ impl Flush {
 
     /// Notes the duration of a successful write. No other write was in progress when it began.
     pub(super) fn took(&mut self, way: Durability, time: Duration) {
-        let time = u64::try_from(time.as_nanos()).unwrap_or(u64::MAX);
-        match way {
-            Durability::None => {}
-            Durability::Sync => {
-                let usual = if self.sync_usual == 0 { time } else { self.sync_usual };
-                self.sync_usual = usual - usual / FOLLOWS + time / FOLLOWS;
-                self.paused = self.paused.saturating_sub(1);
-            }
-            Durability::Write => self.flag_took(time),
+        let is_slow = time >= Duration::from_nanos(DSYNC_SLOW_NANOSECONDS_MIN);
+        match (way, self.paused) {
+            (Durability::Write, None) => self.flag_took(is_slow),
+            (Durability::Sync, Some(made)) => self.sync_took(is_slow, made + 1),
+            _ => {}
         }
     }
 
-    fn flag_took(&mut self, time: u64) {
-        let is_pardoned = self.pardoned > 0;
+    /// Adds a write to the recent ones, and returns how many of them were slow.
+    fn count(&mut self, is_slow: bool) -> u32 {
+        self.slow = self.slow << 1 | u64::from(is_slow);
+        self.slow.count_ones()
+    }
+
+    fn flag_took(&mut self, is_slow: bool) {
         self.pardoned = self.pardoned.saturating_sub(1);
-        if time < DSYNC_SLOW_NANOSECONDS_MIN {
-            self.quick += 1;
-            self.is_back &= self.quick < DSYNC_SLOW_WITHIN_WRITES;
-            if self.quick >= DSYNC_PAUSE_WRITES_MIN {
-                (self.quick, self.next_pause) = (DSYNC_SLOW_WITHIN_WRITES, DSYNC_PAUSE_WRITES_MIN);
-            }
-            return;
+        self.quick = if is_slow { 0 } else { self.quick.saturating_add(1) };
+        if self.quick >= DSYNC_PAUSE_WRITES_MIN {
+            self.pause = DSYNC_PAUSE_WRITES_MIN;
         }
-        // A single slow write may be due to the disk.
-        let is_first = std::mem::take(&mut self.quick) >= DSYNC_SLOW_WITHIN_WRITES;
-        if is_first || is_pardoned {
-            return;
+        // The disk's share of slow writes varies, so the flag may have twice as many.
+        let of_disk = if self.pardoned > 0 { 2 * self.slow_anyway } else { 0 };
+        if self.count(is_slow) >= DSYNC_SLOW_WRITES + of_disk {
+            (self.paused, self.slow, self.pardoned) = (Some(0), 0, 0);
         }
-        if self.is_back && time / OUT_OF_PROPORTION < self.sync_usual {
-            // The disk is slow in both ways. This is assumed for some writes, and then checked again.
-            (self.pardoned, self.is_back) = (DSYNC_PARDONED_WRITES, false);
-            return;
+    }
+
+    fn sync_took(&mut self, is_slow: bool, made: u32) {
+        let slow = self.count(is_slow);
+        if made >= JUDGED_WRITES && slow >= DSYNC_SLOW_WRITES {
+            // The disk is slow in both ways, as one is that limits its operations for each second.
+            (self.slow_anyway, self.pardoned) = (slow, DSYNC_PARDONED_WRITES);
+            (self.paused, self.slow, self.pause) = (None, 0, DSYNC_PAUSE_WRITES_MIN);
+        } else if made >= self.pause {
+            // The pause has helped, so a single slow write soon after it begins the next one.
+            (self.paused, self.slow, self.pause) = (None, 1, (2 * self.pause).min(DSYNC_PAUSE_WRITES_MAX));
+        } else {
+            self.paused = Some(made);
         }
-        self.sync_usual = 0;
-        self.paused = self.next_pause;
-        self.next_pause = (2 * self.next_pause).min(DSYNC_PAUSE_WRITES_MAX);
-        self.is_back = true;
     }
 }
 
@@ -218,8 +216,8 @@ mod tests {
         for _ in 0..10 {
             assert_eq!(with_flag(&mut flush, 1, SLOW, QUICK), 1);
             assert_eq!(
-                with_flag(&mut flush, DSYNC_SLOW_WITHIN_WRITES, QUICK, QUICK),
-                DSYNC_SLOW_WITHIN_WRITES
+                with_flag(&mut flush, JUDGED_WRITES, QUICK, QUICK),
+                JUDGED_WRITES
             );
         }
     }
@@ -260,13 +258,23 @@ mod tests {
         let mut flush = tried();
         let round = DSYNC_PAUSE_WRITES_MIN + DSYNC_PARDONED_WRITES;
         let flagged = with_flag(&mut flush, 10 * round, SLOW, SLOW);
-        assert!(
-            flagged > 4 * DSYNC_PARDONED_WRITES && flagged < 9 * round,
-            "both ways are looked at: {flagged}"
-        );
+        assert!((9 * round..10 * round).contains(&flagged), "both ways are looked at: {flagged}");
         // The disk is quick again, but the worker still waits for its processor.
         with_flag(&mut flush, round, SLOW, QUICK);
         assert!(with_flag(&mut flush, 10 * round, SLOW, QUICK) < 10);
+    }
+
+    #[test]
+    fn a_disk_that_stalls_now_and_then_is_no_reason() {
+        let (mut flush, mut flagged, writes) = (tried(), 0, 100_000);
+        for turn in 0..writes {
+            let way = flush.way(false);
+            flagged += u32::from(way == Durability::Write);
+            flush.took(way, if turn % 50 == 0 { SLOW } else { QUICK });
+        }
+        assert!(flagged > writes / 100 * 95, "{flagged} of {writes}");
+        // A flag that is slow much more often than the disk is given up at once.
+        assert!(with_flag(&mut flush, 1_000, SLOW, QUICK) < 10);
     }
 
     #[test]
