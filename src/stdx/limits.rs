@@ -720,6 +720,8 @@ pub mod tls {
 
 /// Bounds on the connections and buffers of one shard.
 pub mod shard {
+    /// Sends to clients that may leave before the news of a commit. More would delay the clients of the other members.
+    pub const SENDS_BEFORE_COMMITS: usize = 2;
     /// Receive buffers that are lent to the kernel.
     pub const RECEIVE_BUFFERS: u16 = 256;
     /// Bytes of each receive buffer.

@@ -18,7 +18,7 @@ use etchd_consensus::cluster::{Member, urls};
 use etchd_consensus::peers::{
     self, Answer, ConnectionId, Contact, DialFailed, Effect, PeerRequest, Peers, Question, QuestionId,
 };
-use etchd_consensus::raft::{MemberId, Message};
+use etchd_consensus::raft::{MemberId, Message, MessageKind};
 use etchd_consensus::wal::Identity;
 use etchd_platform::io::{ConnId, FileError, Io, SendPieces};
 use etchd_platform::log::repeats::Repeats;
@@ -246,6 +246,12 @@ impl Links {
     /// Queues a message of the node, which the next [`Links::turn`] sends.
     pub(super) fn send(&mut self, message: Message) {
         self.messages.push(message);
+    }
+
+    /// True if messages are queued, and all of them are appends without entries, as those are that announce a commit.
+    pub(super) fn has_only_commits(&self) -> bool {
+        let is_empty = |message: &Message| message.kind == MessageKind::Append && message.entries.is_empty();
+        !self.messages.is_empty() && self.messages.iter().all(is_empty)
     }
 
     /// Queues a question of the node to another member.

@@ -251,6 +251,7 @@ impl<I: Io> Loop<I> {
         self.pass_requests();
         let mut busy = self.turn_sequencer(now);
         busy |= self.turn_shard(now);
+        busy |= self.announce_commits(now);
         self.gather_metrics(now);
         busy |= self.shard.as_ref().is_some_and(|shard| shard.http.has_want());
         self.pass_requests();
@@ -524,6 +525,18 @@ impl<I: Io> Loop<I> {
         busy || (!has_watchers && shard.front.has_watchers())
     }
 
+    /// Tells the other members of a commit after its first answers have left, because each send takes tens of microseconds on a
+    /// core that has just woken. Returns true if the sequencer has more to do.
+    fn announce_commits(&mut self, now: Monotonic) -> bool {
+        if !matches!(&self.role, Role::First(first) if first.sequencer.owes_commits) {
+            return false;
+        }
+        self.wake_others();
+        self.submit_some_sends(limits::shard::SENDS_BEFORE_COMMITS, 0);
+        self.io.submit();
+        self.role.first().sequencer.turn_links(&mut self.io, now)
+    }
+
     /// Metrics are sums over all cores. A core that wants them asks the first core, which asks the others.
     fn gather_metrics(&mut self, now: Monotonic) {
         let wants = self.shard.as_mut().is_some_and(|shard| shard.http.take_want());
@@ -559,9 +572,15 @@ impl<I: Io> Loop<I> {
 
     /// Sends short answers, and about `budget` bytes of long ones. Returns true if there is more to send in
     /// the next turn.
-    fn submit_sends(&mut self, mut budget: usize) -> bool {
+    fn submit_sends(&mut self, budget: usize) -> bool {
+        self.submit_some_sends(usize::MAX, budget)
+    }
+
+    /// Does so for at most `count` sends.
+    fn submit_some_sends(&mut self, count: usize, mut budget: usize) -> bool {
         let Some(shard) = &mut self.shard else { return false };
-        while let Some(outgoing) = shard.front.poll_outgoing(&mut self.transmit, &mut budget) {
+        for _ in 0..count {
+            let Some(outgoing) = shard.front.poll_outgoing(&mut self.transmit, &mut budget) else { break };
             match outgoing {
                 Outgoing::Send(conn) if self.secure.has(conn) => {
                     if let Some(records) = self.secure.seal(conn, self.transmit.slices()) {

@@ -42,6 +42,8 @@ pub struct Sequencer {
     /// True if a lone member keeps its listeners open when it stops, because systemd holds them for the next start.
     pub(crate) keeps_listeners: bool,
     pub(super) is_removed: bool,
+    /// True if this turn has left the news of a commit to a further [`Sequencer::turn_links`], so that its replies leave first.
+    pub(super) owes_commits: bool,
     leaderless: Leaderless,
     publisher: Publisher<View, Box<dyn Send>>,
     requests: Vec<Receiver<ToSequencer>>,
@@ -82,6 +84,7 @@ impl Sequencer {
             folders: Folders::default(),
             keeps_listeners: false,
             is_removed: false,
+            owes_commits: false,
             leaderless: Leaderless::default(),
             publisher,
             requests,
@@ -118,8 +121,11 @@ impl Sequencer {
         }
         self.turn_links(io, now);
         let mut busy = self.turn_node(now);
-        self.carry_out(io, to_wake);
-        busy |= self.turn_links(io, now);
+        let has_replied = self.carry_out(io, to_wake);
+        self.owes_commits = has_replied && self.links.as_ref().is_some_and(Links::has_only_commits);
+        if !self.owes_commits {
+            busy |= self.turn_links(io, now);
+        }
         self.is_removed |= self.node.is_removed(now);
         // The write begins before the following work, so that the disk is busy in the meantime.
         self.begin_write(io, now);
@@ -175,7 +181,7 @@ impl Sequencer {
     }
 
     /// Sends the messages of the node, and passes received ones to it. Returns true if there were any.
-    fn turn_links(&mut self, io: &mut impl Io, now: Monotonic) -> bool {
+    pub(super) fn turn_links(&mut self, io: &mut impl Io, now: Monotonic) -> bool {
         let Some(links) = &mut self.links else { return false };
         links.turn(io, &mut self.node, now).unwrap_or_else(|Removed| {
             self.is_removed = true;
@@ -193,7 +199,9 @@ impl Sequencer {
         mark_interested(slots, to_wake);
     }
 
-    fn carry_out(&mut self, io: &mut impl Io, to_wake: &mut [bool]) {
+    /// Carries out the effects of the node. Returns true if replies were among them.
+    fn carry_out(&mut self, io: &mut impl Io, to_wake: &mut [bool]) -> bool {
+        let mut has_replied = false;
         while let Some(effect) = self.node.poll_effect() {
             match effect {
                 Effect::File(token, job) => io.file_job(token, job),
@@ -242,9 +250,11 @@ impl Sequencer {
                         assert!(sent.is_ok(), "a shard's replies have room for its credits");
                         to_wake[shard] = true;
                     }
+                    has_replied = true;
                 }
             }
         }
+        has_replied
     }
 
     pub(super) fn links(&mut self) -> &mut Links {

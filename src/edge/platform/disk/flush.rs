@@ -215,10 +215,7 @@ mod tests {
         assert_eq!(with_flag(&mut flush, 10, Duration::from_micros(2_990), QUICK), 10);
         for _ in 0..10 {
             assert_eq!(with_flag(&mut flush, 1, SLOW, QUICK), 1);
-            assert_eq!(
-                with_flag(&mut flush, JUDGED_WRITES, QUICK, QUICK),
-                JUDGED_WRITES
-            );
+            assert_eq!(with_flag(&mut flush, JUDGED_WRITES, QUICK, QUICK), JUDGED_WRITES);
         }
     }
 

@@ -1,10 +1,11 @@
-//! Keeps messages of Raft until the entries and votes that they acknowledge are durable.
+//! Keeps messages of Raft until the entries and votes that they acknowledge are durable, and leaves out needless ones.
 
 use std::collections::VecDeque;
 
 use super::core::Core;
 use super::effects::Effect;
 use etchd_consensus::raft::{Message, MessageKind, Persisted, Ticket};
+use etchd_stdx::types::{LogIndex, Term};
 
 /// The messages that wait for the disk.
 #[derive(Default)]
@@ -13,15 +14,35 @@ pub(super) struct Outbox {
     persisted: Ticket,
     /// The messages in their order, each with the ticket for which it waits.
     held: VecDeque<(Ticket, Message)>,
+    /// The term and the index of the last answer to an append, unless that was a rejection.
+    acknowledged: Option<(Term, LogIndex)>,
+    /// The commit index at the time of the last message.
+    committed: LogIndex,
 }
 
 impl Outbox {
     /// Sends a message as soon as `after` is on disk.
     pub(super) fn send(&mut self, core: &mut Core, message: Message, after: Option<Ticket>) {
+        if self.answers_only_a_commit(&message, core.raft.committed()) {
+            return;
+        }
         match after.filter(|after| *after > self.persisted && !core.bugs().sends_early) {
             Some(after) => self.held.push_back((after, message)),
             None => core.effects.push_back(Effect::Send(message)),
         }
+    }
+
+    /// True for an acknowledgement that repeats the last one because the leader has announced a commit. It would wake the leader for
+    /// nothing. A leader that lacks the last one asks again after its next heartbeat, without a new commit, and gets an answer.
+    fn answers_only_a_commit(&mut self, message: &Message, committed: LogIndex) -> bool {
+        let has_committed = std::mem::replace(&mut self.committed, committed) < committed;
+        if message.kind != MessageKind::AppendResponse {
+            return false;
+        }
+        let acknowledged = (!message.reject).then_some((message.term, message.index));
+        std::mem::replace(&mut self.acknowledged, acknowledged) == acknowledged
+            && !message.reject
+            && has_committed
     }
 
     /// Tells Raft how far the log is on disk, and sends the messages that have waited for that.
@@ -44,5 +65,6 @@ impl Outbox {
     /// Drops the messages that wait.
     pub(super) fn clear(&mut self) {
         self.held.clear();
+        self.acknowledged = None;
     }
 }

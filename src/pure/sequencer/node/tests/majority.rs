@@ -88,3 +88,28 @@ fn a_member_that_stops_takes_no_more_entries() {
     desk.is_led_by(9);
     assert_eq!(desk.node.core.raft.last_index(), last);
 }
+
+#[test]
+fn a_follower_answers_entries_and_probes_but_not_the_news_of_a_commit() {
+    let mut desk = leader();
+    desk.is_led_by(8);
+    let (term, first) = (desk.node.core.raft.term(), desk.node.core.raft.last_index());
+    let mut is_answered = |kind, entries: u64, commit: u64| {
+        let (from, to, index) = (MemberId(8), MemberId(MEMBER), desk.node.core.raft.last_index());
+        let entries =
+            (1..=entries).map(|nth| Entry { index: LogIndex(index.0 + nth), term, ..Entry::default() });
+        let (entries, commit) = (entries.collect(), LogIndex(first.0 + commit));
+        let message =
+            Message { kind, from, to, term, log_term: term, index, commit, entries, ..Message::default() };
+        desk.sent.clear();
+        desk.node.handle_message(message).expect("it leads");
+        desk.settle();
+        desk.sent.contains(&MessageKind::AppendResponse)
+    };
+    assert!(is_answered(MessageKind::Append, 2, 0));
+    assert!(!is_answered(MessageKind::Append, 0, 1));
+    assert!(is_answered(MessageKind::Append, 0, 1), "the leader asks again");
+    assert!(is_answered(MessageKind::Append, 1, 2), "a commit comes with an entry");
+    is_answered(MessageKind::Heartbeat, 0, 3);
+    assert!(is_answered(MessageKind::Append, 0, 3), "a probe follows a heartbeat");
+}
