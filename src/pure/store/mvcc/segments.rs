@@ -98,6 +98,8 @@ pub(super) fn record_at(directory: &Directory<AppendBuf>, addr: Addr) -> RecordR
 const SEGMENTS_WANTED: u64 = 64;
 /// The largest size of a segment, as a multiple of the smallest.
 const SEGMENT_GROWTH_MAX: usize = 8;
+/// Bytes of a record from which on it begins a segment of the largest size. Each file has a cost that few records would have to share.
+const LARGE_RECORD_BYTES: usize = 64 << 10;
 
 /// The segment that is growing.
 struct Active {
@@ -186,7 +188,9 @@ impl Log {
         let is_update = change.version.version > 1;
         if self.active.is_none() || self.is_full(&change) {
             // The first record stands for those that will follow.
-            let (appender, file) = self.begin_segment(change.bytes_max().max(self.segment_size()), is_update);
+            let is_large = change.bytes_max() >= LARGE_RECORD_BYTES;
+            let size = if is_large { self.segment_bytes * SEGMENT_GROWTH_MAX } else { self.segment_size() };
+            let (appender, file) = self.begin_segment(change.bytes_max().max(size), is_update);
             let number = self.place(appender.buffer());
             self.table.insert(position, Segment { buffer: Arc::clone(appender.buffer()), number, file });
             self.active = Some(Active { appender, number });
