@@ -401,6 +401,7 @@ pub const GROUPS: &[Group] = &[
             cold::lone_get, Asked {
                 "cold-get-p50", Microseconds, "a lone client's get of a random key of {keys} with 4 KiB each, p50";
                 "cold-get-disk-p50", Microseconds, "a read of 4 KiB from the disk between these gets, p50";
+                "cold-get-hot-p50", Microseconds, "a get of a key in memory between these gets, p50";
             }
             cold::get, Asked {
                 "cold-get-rate", PerSecond, "gets of random keys, 64 under way";

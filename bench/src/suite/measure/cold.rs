@@ -60,23 +60,24 @@ pub(super) fn fill(subject: &mut Subject<'_>) -> Result<(), String> {
     Ok(())
 }
 
-/// The p50 of a lone client's gets of random keys, and that of reading one block of the server's files from the disk. The two
-/// alternate, so that both find the disk in the same state.
+/// The p50 of a lone client's gets of random keys, of reading one block of the server's files from the disk, and of gets of one key.
+/// They alternate, so that all find the machine in the same state.
 pub fn lone_get(subject: &mut Subject<'_>) -> Values {
     surviving(subject, |subject| {
         let (requests, files) = (gets(subject.random()), subject.cluster.folder.files());
         let largest = files.iter().map(|(_, about)| about.len()).max().unwrap_or(0);
         let files: Vec<_> = files.iter().filter(|(_, about)| about.len() > largest / 4).collect();
-        let (mut control, mut prng) = (warm(subject, &gets(Which::Hot))?, Prng::new(subject.turns));
-        let pairs = repeat(subject.settings.time, || {
+        let hot = gets(Which::Hot);
+        let (mut control, mut prng) = (warm(subject, &hot)?, Prng::new(subject.turns));
+        let times = repeat(subject.settings.time, || {
             let (path, about) = files[prng.below(files.len() as u64) as usize];
             let read = direct_read(path, prng.below(about.len()))
                 .map_err(|error| format!("{}: {error}", path.display()))?;
             subject.cold_reads += 1;
-            Ok((drive::call(&mut control, &requests, subject.cold_reads)?, read.as_secs_f64() * 1e6))
+            let cold = drive::call(&mut control, &requests, subject.cold_reads)?;
+            Ok([cold, read.as_secs_f64() * 1e6, drive::call(&mut control, &hot, 0)?])
         })?;
-        let (gets, reads): (Vec<f64>, Vec<f64>) = pairs.into_iter().unzip();
-        Ok(vec![median(&gets), median(&reads)])
+        Ok((0..3).map(|nth| median(&times.iter().map(|three| three[nth]).collect::<Vec<_>>())).collect())
     })
 }
 
