@@ -37,8 +37,8 @@ pub(crate) fn time_of(line: &CommandLine, flag: &str) -> Result<Option<Time>, St
     line.text(flag)?.map(read).transpose()
 }
 
-const NO_TIME: &str =
-    "is no time such as 14:03, \"2026-05-04 14:03:20 UTC\", \"yesterday 14:03\" or \"10m ago\"";
+const NO_TIME: &str = "is no time such as 14:03, \"2026-05-04 14:03:20 UTC\", \"yesterday 2pm\" or \"10m ago\"; \
+     a zone is UTC or an offset such as +02:00";
 
 fn parse(text: &str, local: &impl TimeZone, now: Time) -> Result<Time, &'static str> {
     let text = text.trim().to_lowercase();
@@ -50,8 +50,8 @@ fn parse(text: &str, local: &impl TimeZone, now: Time) -> Result<Time, &'static 
         return u64::try_from(span.as_millis()).ok().and_then(|span| now.checked_sub(span)).ok_or(NO_TIME);
     }
     // The sign of an offset follows the time of day, and those of the date come before it.
-    let sign = text.find(':').and_then(|colon| text[colon..].find(['+', '-']).map(|at| colon + at));
-    match (["utc", "z"].iter().find_map(|name| text.strip_suffix(name)), sign) {
+    let sign = text.find([':', 'm']).and_then(|clock| text[clock..].find(['+', '-']).map(|at| clock + at));
+    match (["utc", "gmt", "z"].iter().find_map(|name| text.strip_suffix(name)), sign) {
         (Some(rest), _) => in_zone(rest, &Utc, now),
         (None, Some(at)) => {
             in_zone(&text[..at], &text[at..].parse::<FixedOffset>().map_err(|_| NO_TIME)?, now)
@@ -63,13 +63,17 @@ fn parse(text: &str, local: &impl TimeZone, now: Time) -> Result<Time, &'static 
 fn in_zone(text: &str, zone: &impl TimeZone, now: Time) -> Result<Time, &'static str> {
     let present = zone.timestamp_millis_opt(now.cast_signed()).single().ok_or(NO_TIME)?.naive_local();
     let (today, text) = (present.date(), text.trim());
+    let text = match ["am", "pm"].iter().find_map(|half| Some((text.strip_suffix(half)?.trim_end(), half))) {
+        Some((hour, half)) if !hour.contains(':') => &format!("{hour}:00{half}"),
+        _ => text,
+    };
     let (day, clock) = match text.find(':') {
         Some(colon) => {
             text.split_at(text[..colon].trim_end_matches(|letter: char| letter.is_ascii_digit()).len())
         }
         None => (text, "0:00"),
     };
-    let clock = ["%H:%M:%S%.f", "%H:%M"]
+    let clock = ["%H:%M:%S%.f", "%H:%M", "%I:%M:%S%.f %p", "%I:%M %p"]
         .iter()
         .find_map(|form| NaiveTime::parse_from_str(clock, form).ok())
         .ok_or(NO_TIME)?;
@@ -99,6 +103,9 @@ mod tests {
             ("14:03:20", "2026-05-03 12:03:20.000"),
             ("9:15 UTC", "2026-05-04 09:15:00.000"),
             ("Yesterday 1:00", "2026-05-02 23:00:00.000"),
+            ("1:03 PM", "2026-05-04 11:03:00.000"),
+            ("yesterday 2pm GMT", "2026-05-03 14:00:00.000"),
+            ("2026-01-02 12 am -01:00", "2026-01-02 01:00:00.000"),
             ("2026-01-02", "2026-01-01 22:00:00.000"),
             ("2026-01-02 03:04:05.678 UTC", "2026-01-02 03:04:05.678"),
             ("2026-01-02T03:04:05-05:00", "2026-01-02 08:04:05.000"),
@@ -113,7 +120,8 @@ mod tests {
             "z",
             "1403",
             "25:00",
-            "2:03 pm",
+            "14:03 pm",
+            "pm",
             "14:03 CEST",
             "04.05.2026",
             "1969-01-01",
