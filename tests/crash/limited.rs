@@ -70,6 +70,10 @@ fn hash(client: &mut Client) -> i64 {
     integer(&client.unary(path::HASH_KV, &HashKvRequest { revision: 0 }).expect("it hashes"), 2)
 }
 
+fn lacks_memory(answer: &Result<Vec<u8>, Failure>) -> bool {
+    matches!(answer, Err(Failure::Status(status)) if status.code == RESOURCE_EXHAUSTED && status.text.contains("memory"))
+}
+
 #[test]
 fn values_of_three_times_the_memory_are_served_compacted_and_kept() {
     const COUNT: usize = 3 * 96 * VALUES_PER_MIB;
@@ -138,6 +142,10 @@ fn writes_are_refused_before_the_keys_fill_the_memory() {
     let count = RangeRequest { count_only: true, ..everything() };
     assert_eq!(integer(&client.unary(path::RANGE, &count).expect("it counts"), 4), taken as i64);
     assert_eq!(keys(&client.unary(path::RANGE, &get(&key(taken - 1))).expect("it reads")).len(), 1);
+    let copied = client.unary(path::RANGE, &RangeRequest { keys_only: true, ..everything() });
+    assert!(lacks_memory(&copied), "{:?}:\n{}", copied.err(), server.log());
+    let page = RangeRequest { keys_only: true, limit: 10, ..everything() };
+    assert_eq!(keys(&client.unary(path::RANGE, &page).expect("a page fits")).len(), 10);
     for part in 1..=8 {
         let range_end = format!("{:05}", 2 * part * VALUES_PER_MIB).into();
         let delete = DeleteRangeRequest { key: "0".into(), range_end, ..DeleteRangeRequest::default() };

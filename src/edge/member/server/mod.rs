@@ -389,6 +389,7 @@ fn run_member<I: HostIo>(
         has_to_stop: Some(Box::new(|| signals::received().map(announce::stop).is_some())),
         may_restart: Some(prepared(config.clone(), io.waker(), Arc::clone(&loaded))),
         polls: config.threads.polls,
+        measures_memory: true,
         features: GATES.iter().zip(&config.gates).map(feature).collect(),
         certificate_ends: tls::CertificateEnds::watch(used_certificates(&config)),
     };
@@ -397,7 +398,6 @@ fn run_member<I: HostIo>(
         .node
         .set_policy(config.sequencer.policy(has_data, leaves_others), shadow::start(&config)?);
     core.sequencer().keeps_listeners = entrance::held::are_wanted(&config);
-    core.sequencer().memory = Some(memory::Gauge::default());
     let storage = &config.storage;
     core.sequencer().folders =
         (&DataDirectory::unlocked(&storage.data_dir, storage.wal_dir.as_deref())).into();

@@ -14,6 +14,7 @@ use crate::recovery::Log;
 use crate::status::metrics::Feature;
 use etchd_clients::front::{self, Front};
 use etchd_consensus::raft::Raft;
+use etchd_platform::os::memory::Gauge;
 use etchd_platform::tls;
 use etchd_sequencer::node::{self, Node};
 use etchd_state::usage::Board;
@@ -40,6 +41,8 @@ pub struct Wiring {
     pub cores: usize,
     /// True if the loops poll instead of sleeping.
     pub polls: bool,
+    /// True if the memory of the process is this member's, which is not so in a test that runs several.
+    pub measures_memory: bool,
     /// The most client connections on all cores together.
     pub connections_max: u64,
     /// Only if clients can use TLS.
@@ -105,11 +108,19 @@ pub fn assemble<S: Send>(
             adopted: 0,
             http,
             foreign,
+            memory: wiring.measures_memory.then(Gauge::default),
         });
     }
     let (lines, channels): (_, Vec<_>) = (1..cores).map(|_| control::line()).unzip();
     let first = FirstCore {
-        sequencer: Sequencer::new(node, wiring.links, publisher, request_receivers, reply_senders),
+        sequencer: Sequencer::new(
+            node,
+            wiring.links,
+            wiring.measures_memory.then(Gauge::default),
+            publisher,
+            request_receivers,
+            reply_senders,
+        ),
         views: metrics_views,
         acceptor: Acceptor::new(&slots, connections_max),
         peer_listeners: wiring.peer_listeners,

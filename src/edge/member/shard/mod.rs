@@ -53,6 +53,7 @@ use crate::status::metrics::ShardCounts;
 use crate::traces;
 use etchd_clients::front::{Front, Outgoing, Peer, Records};
 use etchd_platform::io::{Completion, ConnId, Io, SendPieces, Waker};
+use etchd_platform::os::memory::Gauge;
 use etchd_platform::os::{background, heap, system};
 use etchd_platform::tls;
 use etchd_protocol::session::{Bound, Part, Piece, SharedBytes, Transmit};
@@ -83,6 +84,8 @@ pub struct Shard {
     adopted: u64,
     http: Http,
     foreign: ForeignClients,
+    /// Measures the memory, as [`Wiring::measures_memory`](assemble::Wiring::measures_memory) says.
+    memory: Option<Gauge>,
 }
 
 /// What a core is to the others.
@@ -228,10 +231,11 @@ impl<I: Io> Loop<I> {
         let now = self.io.now();
         if let Some(shard) = &mut self.shard {
             let io = &self.io;
-            shard.front.read_clocks(
+            shard.front.read_machine(
                 || io.unix_time().as_secs(),
                 || io.cpu_time(),
                 || io.processor_waits(),
+                || shard.memory.as_mut().map_or(u64::MAX, |gauge| gauge.room_for_answers(now)),
                 now,
             );
         }

@@ -36,7 +36,7 @@ pub struct Sequencer {
     /// The connections to other members. A member that will always be alone has none.
     pub links: Option<Links>,
     /// Measures the memory. A member that shares its process with others has none.
-    pub(crate) memory: Option<Gauge>,
+    memory: Option<Gauge>,
     /// Where the member's files are, for the log.
     pub(crate) folders: Folders,
     /// True if a lone member keeps its listeners open when it stops, because systemd holds them for the next start.
@@ -73,6 +73,7 @@ impl Sequencer {
     pub fn new(
         node: Node,
         links: Option<Links>,
+        memory: Option<Gauge>,
         publisher: Publisher<View, Box<dyn Send>>,
         requests: Vec<Receiver<ToSequencer>>,
         replies: Vec<Sender<FromSequencer>>,
@@ -80,7 +81,7 @@ impl Sequencer {
         Sequencer {
             node,
             links,
-            memory: None,
+            memory,
             folders: Folders::default(),
             keeps_listeners: false,
             is_removed: false,

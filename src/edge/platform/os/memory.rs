@@ -45,11 +45,16 @@ struct Limits {
 }
 
 impl Limits {
+    /// Reads those of the machine and of the control groups.
     fn read() -> Limits {
-        let found = limits_in(Path::new("/"));
-        let Some(&chosen) = CHOSEN.get() else { return found };
+        limits_in(Path::new("/"))
+    }
+
+    /// Applies `--memory-bytes`.
+    fn chosen(self) -> Limits {
+        let Some(&chosen) = CHOSEN.get() else { return self };
         Limits {
-            most: if chosen < LIMIT_BYTES_MIN { found.most } else { found.most.min(chosen) },
+            most: if chosen < LIMIT_BYTES_MIN { self.most } else { self.most.min(chosen) },
             budget: chosen,
         }
     }
@@ -70,15 +75,24 @@ pub struct Gauge {
 impl Gauge {
     /// Measures the memory. If it is short, what the allocator has kept is given back first.
     pub fn measure(&mut self, now: Monotonic) -> MemoryUse {
+        self.measure_within(Limits::chosen, now)
+    }
+
+    /// Measures the bytes that answers may still take. `--memory-bytes` does not count, because no process is killed for that.
+    pub fn room_for_answers(&mut self, now: Monotonic) -> u64 {
+        self.measure_within(|limits| limits, now).room_for_request()
+    }
+
+    fn measure_within(&mut self, lower: fn(Limits) -> Limits, now: Monotonic) -> MemoryUse {
         let known = self.limit.filter(|(_, at)| now.since(*at) < REFRESH);
         let (limit, _) = *self.limit.insert(known.unwrap_or_else(|| (Limits::read(), now)));
         let leaving = huge_pages::leaving_bytes();
-        let measure = || limit.with(used_in(Path::new("/")).saturating_sub(leaving));
+        let measure = || lower(limit).with(used_in(Path::new("/")).saturating_sub(leaving));
         let memory = measure();
         if !memory.is_short() || self.returned_at.is_some_and(|at| now.since(at) < REFRESH) {
             return memory;
         }
-        // What the allocator keeps for later is no reason to refuse a write.
+        // What the allocator keeps for later is no reason to refuse a request.
         self.returned_at = Some(now);
         heap::empty_free_lists();
         system::return_freed_memory();
@@ -88,7 +102,7 @@ impl Gauge {
 
 /// Measures the memory once.
 pub fn measure() -> MemoryUse {
-    Limits::read().with(used_in(Path::new("/")))
+    Limits::read().chosen().with(used_in(Path::new("/")))
 }
 
 /// Returns the memory that a member would need with the data of a source, if that is more than the limit. `bytes` is the size of the

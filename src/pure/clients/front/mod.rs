@@ -24,6 +24,7 @@ mod connections;
 mod context;
 mod events;
 mod gateway;
+mod headroom;
 mod http_policy;
 mod identity;
 mod leaderless;
@@ -49,6 +50,7 @@ use connections::connection::Connection;
 use connections::output::Output;
 use connections::registry::Connections;
 use context::Context;
+use headroom::Headroom;
 use parting::Parting;
 use record::Recorder;
 use request::ConnectionScope;
@@ -89,6 +91,7 @@ pub struct Front {
     context: Context,
     connections: Connections,
     output: Output,
+    headroom: Headroom,
     /// It is there from the beginning of a stop on.
     parting: Option<Parting>,
     /// The common names that the clients of some listeners have without certificates, for tests.
@@ -133,6 +136,7 @@ impl Front {
             context: Context::new(config),
             connections,
             output: Output::default(),
+            headroom: Headroom::default(),
             parting: None,
             #[cfg(any(test, feature = "testing"))]
             client_names: Default::default(),
@@ -145,19 +149,27 @@ impl Front {
         self.context.scheduler.set_time(now);
     }
 
-    /// Lets the shard read the wall clock's seconds since 1970, the CPU time of its thread, and the thread's waits for a
-    /// processor. It reads the first only if signed tokens are accepted, and the others only now and then.
-    pub fn read_clocks(
+    /// Lets the shard read the wall clock's seconds since 1970, the CPU time of its thread, the thread's waits for a
+    /// processor, and the bytes of memory that answers may still take. It reads the first only if signed tokens are accepted, and the
+    /// others only now and then. Calls end whose answers do not fit.
+    pub fn read_machine(
         &mut self,
         unix_seconds: impl FnOnce() -> u64,
         cpu_time: impl FnOnce() -> Duration,
         waits: impl FnOnce() -> ProcessorWaits,
+        room_for_answers: impl FnOnce() -> u64,
         now: Monotonic,
     ) {
         if self.context.config.jwt.is_some() {
             self.context.authenticator.set_unix_seconds(unix_seconds());
         }
         self.context.scheduler.read_clocks(cpu_time, waits, now);
+        let Context { calls, watches, .. } = &self.context;
+        let ending = self.headroom.calls_to_end(calls, &watches.hub, room_for_answers, now);
+        if !ending.is_empty() {
+            self.set_time(now);
+            self.end_streams(ending, &status::NO_MEMORY_FOR_ANSWER);
+        }
     }
 
     /// Does one turn: timers, the delivery of watch events, and input that waits. Returns true if more of it

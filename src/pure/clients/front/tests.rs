@@ -32,6 +32,7 @@ mod contests;
 mod early_reads;
 mod entrances;
 mod gateway;
+mod headroom;
 mod pace;
 mod shares;
 mod snapshots;

@@ -149,6 +149,12 @@ impl Events {
         self.lists[list as usize].events as usize
     }
 
+    /// About the bytes of further memory that it takes to send all events once: a copy of the text, and pieces for the large records.
+    pub fn bytes_to_send(&self) -> usize {
+        const PIECES_BYTES: usize = 200;
+        self.text.len() + (self.parts.len() - self.events.len()) * PIECES_BYTES
+    }
+
     /// The list as one batch.
     pub fn batch(&mut self, list: List, header_revision: Revision) -> Arc<Batch> {
         if let Some(batch) = &self.lists[list as usize].batch {

@@ -131,6 +131,19 @@ impl Flow {
         self.phase != Phase::Reading
     }
 
+    /// About the bytes of further memory that the events need which were found so far for the revision under way.
+    pub fn bytes_to_finish(&self) -> usize {
+        if matches!(self.phase, Phase::Matching { .. }) { self.events.bytes_to_send() } else { 0 }
+    }
+
+    /// The watchers that get at least `bytes_min` bytes of these events.
+    pub fn watchers_awaiting(&self, bytes_min: usize) -> impl Iterator<Item = u32> {
+        let entries = self.touched.iter().map(|at| &self.entries[*at as usize]);
+        let entries =
+            entries.filter(move |entry| entry.is_touched && self.events.bytes(entry.list) >= bytes_min);
+        entries.map(|entry| entry.watcher).filter(|watcher| *watcher != NONE)
+    }
+
     /// True if a sweep has no watchers.
     pub fn is_empty(&self) -> bool {
         self.members.is_empty()

@@ -280,6 +280,18 @@ impl Hub {
         result
     }
 
+    /// About the bytes of further memory that the events need which were found so far for unfinished revisions.
+    pub fn bytes_to_finish(&self) -> usize {
+        [&self.head, &self.near, &self.far].into_iter().map(Flow::bytes_to_finish).sum()
+    }
+
+    /// The streams with a watcher that gets at least `bytes_min` bytes of these events.
+    pub fn streams_awaiting(&self, bytes_min: usize) -> BTreeSet<StreamKey> {
+        let flows = [&self.head, &self.near, &self.far].into_iter();
+        let watchers = flows.flat_map(|flow| flow.watchers_awaiting(bytes_min));
+        watchers.map(|number| self.registry.watchers[number].stream).collect()
+    }
+
     /// True if `pump` would do something with this view.
     pub fn has_work(&self, view: &KvView) -> bool {
         let flows_have_work = (self.registry.synced_count > 0 && self.head.delivered() < view.revision())

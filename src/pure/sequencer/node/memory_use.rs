@@ -76,8 +76,9 @@ impl MemoryUse {
         usize::try_from(useful.min(self.limit.saturating_sub(self.needed()) / 2)).unwrap_or(usize::MAX)
     }
 
-    /// The bytes that the tombstones of one request may take. They may use most of the margin, because deletes are the way out.
-    pub(super) fn room_for_tombstones(self) -> u64 {
+    /// The bytes that the tombstones or the answer of one request may take. They may use most of the margin, because deletes are the
+    /// way out, and answers give their memory back.
+    pub fn room_for_request(self) -> u64 {
         self.limit.saturating_sub(self.used).saturating_sub(self.margin() / 4)
     }
 

@@ -172,6 +172,11 @@ pub const NOT_LOCAL: Status = Status::new(
     Code::PermissionDenied,
     "etchd: while authentication is off, this can only be done from the machine of the member",
 );
+/// An answer would take the last memory of the process. etcd is killed in that case.
+pub const NO_MEMORY_FOR_ANSWER: Status = Status::new(
+    Code::ResourceExhausted,
+    "etchd: the answer does not fit into the memory of this member; ask for fewer keys, or raise its limit of memory",
+);
 /// The client cancelled the call before the answer.
 pub const CONTEXT_CANCELED: Status = Status::new(Code::Canceled, "context canceled");
 /// The client's deadline passed before the answer.

@@ -49,7 +49,13 @@ impl Scene {
         world.now = world.now + MILLISECOND;
         (waits.nanoseconds, waits.count) =
             (waits.nanoseconds + u64::from(is_crowded) * 500_000, waits.count + 1);
-        world.front.read_clocks(|| 0, || Duration::from_nanos(world.now.0 * 1_000), || *waits, world.now);
+        world.front.read_machine(
+            || 0,
+            || Duration::from_nanos(world.now.0 * 1_000),
+            || *waits,
+            || u64::MAX,
+            world.now,
+        );
         world.settle();
     }
 

@@ -89,7 +89,7 @@ impl Memory {
         written: u64,
         now: Monotonic,
     ) {
-        let (records, room) = (store.bytes().total, memory.room_for_tombstones());
+        let (records, room) = (store.bytes().total, memory.room_for_request());
         let all = store.tombstones_bytes(&KeyRange::From(Bytes::new())).max(records);
         self.room_for_tombstones = (memory.is_due_to(all) && all > room).then_some(room);
         self.is_overrun =

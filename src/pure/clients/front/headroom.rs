@@ -1,0 +1,60 @@
+//! Gives up an answer that is about to take the last memory of the process, because the kernel would kill the member for it.
+//!
+//! Two kinds of answers grow with the data before their first byte is sent: a list, and the events of one revision. The memory is
+//! measured only while such an answer is large.
+
+use std::time::Duration;
+
+use super::calls::Calls;
+use crate::watch::Hub;
+use etchd_stdx::limits::memory::{GROWTH_BYTES_PER_NANOSECOND_MAX, LARGE_ANSWER_BYTES_MIN};
+use etchd_stdx::slab::Key;
+use etchd_stdx::time::Monotonic;
+
+/// The longest time for which a measurement holds.
+const INTERVAL_MAX: Duration = Duration::from_secs(1);
+
+/// The schedule of a shard's measurements.
+#[derive(Default)]
+pub(super) struct Headroom {
+    /// The memory that was free at the last measurement lasts at least until this time.
+    safe_until: Monotonic,
+}
+
+impl Headroom {
+    /// The calls that have to end. `measure` gives the bytes that answers may still take.
+    #[inline]
+    pub fn calls_to_end(
+        &mut self,
+        calls: &Calls,
+        hub: &Hub,
+        measure: impl FnOnce() -> u64,
+        now: Monotonic,
+    ) -> Vec<Key> {
+        if now < self.safe_until {
+            return Vec::new();
+        }
+        let list = calls.largest_list(LARGE_ANSWER_BYTES_MIN);
+        let for_events = hub.bytes_to_finish();
+        if list.is_none() && for_events < LARGE_ANSWER_BYTES_MIN {
+            return Vec::new();
+        }
+        let left = measure().saturating_sub(for_events as u64);
+        self.safe_until =
+            now + Duration::from_nanos(left / GROWTH_BYTES_PER_NANOSECOND_MAX).min(INTERVAL_MAX);
+        match list {
+            _ if left > 0 => Vec::new(),
+            // A list goes first, because its client can ask for it in pages.
+            Some(list) => vec![list],
+            None => {
+                let streams = hub.streams_awaiting(LARGE_ANSWER_BYTES_MIN);
+                let awaits = |stream| streams.contains(&stream);
+                calls
+                    .iter()
+                    .filter(|(_, call)| call.hub_stream().is_some_and(awaits))
+                    .map(|(key, _)| key)
+                    .collect()
+            }
+        }
+    }
+}
