@@ -9,6 +9,7 @@ import (
 	"io"
 	"log"
 	"os"
+	"runtime/debug"
 	"slices"
 	"strconv"
 	"strings"
@@ -59,8 +60,11 @@ func main() {
 	endpoints := flag.String("endpoints", "", "the servers for the puts")
 	watched := flag.String("watched", "", "the servers for the watch and the gets; by default the same")
 	rate := flag.Int("rate", 500, "puts a second")
+	key := flag.String("key", "steady", "the key that is put, watched and read")
 	idle := flag.Int("watchers", 0, "further watchers of a key that never changes")
 	flag.Parse()
+	// With the default, a backlog of calls makes the collector so busy that the backlog grows.
+	debug.SetGCPercent(800)
 	if *watched == "" {
 		watched = endpoints
 	}
@@ -70,7 +74,7 @@ func main() {
 	}
 	var f felt
 	var delays, gets []float64
-	events := reader.Watch(background, "steady", clientv3.WithCreatedNotify())
+	events := reader.Watch(background, *key, clientv3.WithCreatedNotify())
 	last := (<-events).Header.Revision
 	go func() {
 		for response := range events {
@@ -94,7 +98,7 @@ func main() {
 	calls.Go(func() {
 		for ended.Err() == nil {
 			began := time.Now()
-			if _, err := reader.Get(ended, "steady", clientv3.WithSerializable()); err == nil {
+			if _, err := reader.Get(ended, *key, clientv3.WithSerializable()); err == nil {
 				gets = append(gets, millis(began))
 			}
 			time.Sleep(5 * time.Millisecond)
@@ -106,7 +110,7 @@ func main() {
 			began := time.Now()
 			limited, cancel := context.WithTimeout(background, 30*time.Second)
 			defer cancel()
-			response, err := writer.Put(limited, "steady", strconv.FormatInt(began.UnixNano(), 10))
+			response, err := writer.Put(limited, *key, strconv.FormatInt(began.UnixNano(), 10))
 			f.note(func() {
 				if err != nil {
 					f.Failures = append(f.Failures, err.Error())
