@@ -348,7 +348,8 @@ impl Log {
     pub fn unwritten_bytes(&self, has_file: impl Fn(u64) -> bool) -> u64 {
         let is_written = |segment: &Segment| {
             let originals = &self.dead[segment.number as usize].origin.originals;
-            has_file(segment.file)
+            segment.buffer.is_in_file()
+                || has_file(segment.file)
                 || !originals.is_empty() && originals.iter().all(|original| has_file(original.file))
         };
         let unwritten = self.table.iter().filter(|(_, segment)| !is_written(segment));

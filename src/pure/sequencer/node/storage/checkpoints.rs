@@ -102,6 +102,11 @@ impl Checkpoints {
         if self.lacks_room || !log.writer.would_release(log.writer.start_after(core.applied)) {
             return 0;
         }
+        self.unwritten_bytes(core)
+    }
+
+    /// The bytes of new records that are in no file, not even in one of the checkpoint that is under way.
+    pub(super) fn unwritten_bytes(&self, core: &Core) -> u64 {
         core.applier.store().unwritten_bytes(|file| self.writer.has_file(file))
     }
 

@@ -21,6 +21,9 @@ pub(super) struct Eviction {
     moving: Option<(u64, Arc<AppendBuf>)>,
     /// True if no more records may be made in memory before a checkpoint has written those that are there.
     pub(super) is_crowded: bool,
+    /// True if new data has to wait: while the memory is crowded, and while half as many records have no file yet. Each file of a
+    /// checkpoint ends the second case, so writes wait for one segment at a time. A whole checkpoint can take longer than their timeout.
+    pub(super) holds_writes: bool,
     /// Requests that wait for that, since the given time. Each uses one of a shard's credits, which limits their number.
     waiting: VecDeque<(Monotonic, Ticket, Proposal)>,
     has_reported: bool,
@@ -37,6 +40,7 @@ impl Eviction {
     ) {
         core.counters.memory_budget = memory.budget;
         core.counters.bytes_in_files = store.records - store.in_memory;
+        let unwritten_max = memory.records_unwritten_max(store);
         self.is_crowded = false;
         if store.in_memory > memory.records_kept_max(store) {
             let is_early = |file| core.bugs().maps_early && file + 1 < core.applier.store().next_file();
@@ -44,13 +48,16 @@ impl Eviction {
             let in_memory = core.applier.store().segments().filter(|(_, image)| !image.is_in_file());
             let (durable, unwritten): (Vec<_>, Vec<_>) = in_memory.partition(|(file, _)| is_durable(*file));
             let unwritten: u64 = unwritten.iter().map(|(_, image)| image.len() as u64).sum();
-            self.is_crowded = unwritten > memory.records_unwritten_max(store);
+            self.is_crowded = unwritten > unwritten_max;
             if let Some((file, image)) = durable.first().filter(|_| self.moving.is_none()) {
                 let job = FileJob::Map { name: FileName::Records(*file), image: Arc::clone(image) };
                 self.moving = Some((*file, Arc::clone(image)));
                 core.start_job(JobToken::Map, job);
             }
         }
+        let may_be_ahead = memory.budget.is_some() && store.in_memory > unwritten_max / 2;
+        self.holds_writes =
+            self.is_crowded || may_be_ahead && checkpoints.unwritten_bytes(core) > unwritten_max / 2;
         if !self.has_reported && store.in_memory < store.records {
             self.has_reported = true;
             core.report(Report::ReadsFromDisk {
@@ -71,7 +78,7 @@ impl Eviction {
         core.applier.store().segments().any(|(of, image)| of == file && (is_moving || image.is_in_file()))
     }
 
-    /// Lets a request wait until the memory is no longer crowded.
+    /// Lets a request wait until the checkpoints have caught up.
     pub(super) fn hold(&mut self, ticket: Ticket, proposal: Proposal, now: Monotonic) {
         self.waiting.push_back((now, ticket, proposal));
     }
@@ -82,7 +89,7 @@ impl Eviction {
     pub(super) fn release(&mut self, core: &mut Core, is_hopeless: bool) -> Option<(Ticket, Proposal)> {
         while let Some((since, ..)) = self.waiting.front() {
             let is_late = core.now.since(*since) >= core.request_timeout();
-            if self.is_crowded && !is_hopeless && !is_late {
+            if self.holds_writes && !is_hopeless && !is_late {
                 break;
             }
             let (_, ticket, proposal) = self.waiting.pop_front()?;

@@ -63,21 +63,21 @@ struct Measured {
 
 impl Memory {
     /// True if a measurement is due. `written` is the sum of the bytes of records and of the log so far.
-    pub(super) fn is_due(&self, store: &Store, written: u64, is_crowded: bool, now: Monotonic) -> bool {
+    pub(super) fn is_due(&self, store: &Store, written: u64, holds_writes: bool, now: Monotonic) -> bool {
         self.last.is_none_or(|last| {
             last.written.abs_diff(written) > last.memory.margin() / MEASUREMENTS_IN_MARGIN
                 || self.is_outdated
                 // Cleaning copies segments, and the sum stays the same.
                 || last.next_file != store.next_file()
-                || self.next_timeout(is_crowded).is_some_and(|at| at <= now)
+                || self.next_timeout(holds_writes).is_some_and(|at| at <= now)
                 // A delete that was refused writes nothing, and the limit may have been raised for it.
                 || self.room_for_tombstones.is_some() && last.at + INTERVAL <= now
         })
     }
 
-    /// The time of the next measurement while the memory is short or `is_crowded`, even if nothing is written.
-    pub(super) fn next_timeout(&self, is_crowded: bool) -> Option<Monotonic> {
-        self.last.filter(|_| self.level > Level::Enough || is_crowded).map(|last| last.at + INTERVAL)
+    /// The time of the next measurement while the memory is short or the member `holds_writes`, even if nothing is written.
+    pub(super) fn next_timeout(&self, holds_writes: bool) -> Option<Monotonic> {
+        self.last.filter(|_| self.level > Level::Enough || holds_writes).map(|last| last.at + INTERVAL)
     }
 
     /// Takes a measurement.

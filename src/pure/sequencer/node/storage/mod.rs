@@ -132,7 +132,7 @@ impl Storage {
                 let refusal = if core.is_alone { Refusal::NoSpace } else { Refusal::NotHere };
                 return MayWrite::Refused(refusal);
             }
-            if self.eviction.is_crowded {
+            if self.eviction.holds_writes {
                 return MayWrite::AfterCheckpoint;
             }
             if self.quota.is_raising {
@@ -173,14 +173,14 @@ impl Storage {
         !core.is_alone && !core.leads() && (self.log.writer.room() == 0 || self.memory.refused_term.is_some())
     }
 
-    /// Returns false for a message that has to be dropped, because it would add data while the member stops or the memory is
-    /// crowded or exhausted. A leader sends its entries again later. If this member leads and lacks memory, another one takes over.
+    /// Returns false for a message that has to be dropped, because it would add data while the member stops, its checkpoints lag or its
+    /// memory is exhausted. A leader sends its entries again later. If this member leads and lacks memory, another one takes over.
     pub(super) fn takes(&mut self, core: &mut Core, message: &Message) -> bool {
         if core.is_stopping && matches!(message.kind, MessageKind::Append | MessageKind::Propose) {
             return false;
         }
         let is_append = message.kind == MessageKind::Append;
-        if is_append && self.eviction.is_crowded && !self.is_disk_full() {
+        if is_append && self.eviction.holds_writes && !self.is_disk_full() {
             return false;
         }
         let unapplied = || core.raft.committed().0.saturating_sub(core.raft.applied().0);
@@ -222,7 +222,7 @@ impl Storage {
 
     /// True if the memory should be measured now. A member that is alone takes nothing while it starts, which needs more for a moment.
     pub(super) fn wants_memory_measured(&self, core: &Core, now: Monotonic) -> bool {
-        self.memory.is_due(core.applier.store(), self.written(core), self.eviction.is_crowded, now)
+        self.memory.is_due(core.applier.store(), self.written(core), self.eviction.holds_writes, now)
             && (core.is_ready() || !core.raft.is_alone())
     }
 
@@ -237,7 +237,7 @@ impl Storage {
         let size = StoreUse::of(&core.applier);
         self.memory.measured(memory, core.applier.store(), size, self.written(core), core.now);
         self.eviction.measured(core, &self.checkpoints, memory, size);
-        if self.eviction.is_crowded {
+        if self.eviction.holds_writes {
             self.checkpoints.want();
         }
         core.raft.set_catch_up_room(memory.room_for_log(size.records));
@@ -315,7 +315,7 @@ impl Storage {
     #[inline]
     pub(super) fn release_held(&mut self, core: &mut Core) {
         let is_hopeless =
-            self.eviction.is_crowded && (self.is_disk_full() || self.memory.shortage().is_some());
+            self.eviction.holds_writes && (self.is_disk_full() || self.memory.shortage().is_some());
         while let Some((ticket, proposal)) = self.eviction.release(core, is_hopeless) {
             self.propose(core, ticket, proposal);
         }
@@ -361,7 +361,7 @@ impl Storage {
             reserve.next_timeout(self.lacks_room()),
             scrubber.next_timeout(),
             disarm.check_at,
-            memory.next_timeout(eviction.is_crowded),
+            memory.next_timeout(eviction.holds_writes),
         ];
         timeouts.into_iter().flatten().min()
     }

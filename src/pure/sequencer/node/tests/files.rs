@@ -104,6 +104,25 @@ fn writes_wait_for_a_checkpoint_instead_of_being_refused() {
 }
 
 #[test]
+fn writes_that_run_ahead_go_on_with_each_file_of_a_checkpoint() {
+    let mut desk = desk();
+    for request in 1..=3 {
+        desk.put_large(request);
+        desk.settle();
+    }
+    desk.measure(LIMIT);
+    desk.put_large(4);
+    desk.turn();
+    assert!(desk.in_flight.is_none(), "it waits before the memory is crowded");
+    let (token, job) = desk.jobs.remove(0);
+    assert!(matches!(job, FileJob::Write { name: FileName::Records(_), .. }));
+    desk.node.handle_file_done(token, Ok(()), desk.now);
+    desk.measure(LIMIT);
+    desk.turn();
+    assert!(desk.in_flight.is_some(), "it does not wait for the manifest");
+}
+
+#[test]
 fn a_write_that_waits_for_a_disk_that_stands_still_times_out() {
     let mut desk = crowded_desk();
     desk.put_large(7);
