@@ -70,7 +70,10 @@ pub fn lone_get(subject: &mut Subject<'_>) -> Values {
         let hot = gets(Which::Hot);
         let (mut control, mut prng) = (warm(subject, &hot)?, Prng::new(subject.turns));
         let times = repeat(subject.settings.time, || {
-            let (path, about) = files[prng.below(files.len() as u64) as usize];
+            // The server may have removed a file since, such as a segment of its log.
+            let drawn = files.iter().cycle().skip(prng.below(files.len() as u64) as usize);
+            let (path, about) =
+                drawn.take(files.len()).find(|(path, _)| path.exists()).ok_or("the server has no files")?;
             let read = direct_read(path, prng.below(about.len()))
                 .map_err(|error| format!("{}: {error}", path.display()))?;
             subject.cold_reads += 1;
