@@ -985,7 +985,7 @@ pub mod memory {
     pub const MARGIN_BYTES_MAX: u64 = 256 << 20;
     /// Bytes of tombstones from which on a lease has memory reserved for its end. Those of smaller leases fit into the margin.
     pub const LARGE_LEASE_BYTES_MIN: u64 = 1 << 20;
-    /// Bytes of memory from which on an answer that still grows is given up if the process has no more.
+    /// Bytes of memory that a shard's growing lists or events have to hold before one of them is given up for lack of memory.
     pub const LARGE_ANSWER_BYTES_MIN: usize = 1 << 20;
     /// Bytes for each nanosecond by which such answers are taken to grow at most, on all cores together.
     pub const GROWTH_BYTES_PER_NANOSECOND_MAX: u64 = 8;

@@ -142,8 +142,14 @@ fn writes_are_refused_before_the_keys_fill_the_memory() {
     let count = RangeRequest { count_only: true, ..everything() };
     assert_eq!(integer(&client.unary(path::RANGE, &count).expect("it counts"), 4), taken as i64);
     assert_eq!(keys(&client.unary(path::RANGE, &get(&key(taken - 1))).expect("it reads")).len(), 1);
-    let copied = client.unary(path::RANGE, &RangeRequest { keys_only: true, ..everything() });
-    assert!(lacks_memory(&copied), "{:?}:\n{}", copied.err(), server.log());
+    std::thread::scope(|scope| {
+        let list =
+            |mut client: Client| client.unary(path::RANGE, &RangeRequest { keys_only: true, ..everything() });
+        for lister in [(); 8].map(|()| server.connect()).map(|client| scope.spawn(move || list(client))) {
+            let answer = lister.join().expect("it does not panic");
+            assert!(lacks_memory(&answer), "{:?}:\n{}", answer.err(), server.log());
+        }
+    });
     let page = RangeRequest { keys_only: true, limit: 10, ..everything() };
     assert_eq!(keys(&client.unary(path::RANGE, &page).expect("a page fits")).len(), 10);
     for part in 1..=8 {

@@ -80,7 +80,15 @@ impl Gauge {
 
     /// Measures the bytes that answers may still take. `--memory-bytes` does not count, because no process is killed for that.
     pub fn room_for_answers(&mut self, now: Monotonic) -> u64 {
-        self.measure_within(|limits| limits, now).room_for_request()
+        let room = |gauge: &mut Gauge| gauge.measure_within(|limits| limits, now).room_for_request();
+        match room(self) {
+            0 => {
+                // The memory of an answer that was just given up may be enough for the others.
+                self.returned_at = None;
+                room(self)
+            }
+            room => room,
+        }
     }
 
     fn measure_within(&mut self, lower: fn(Limits) -> Limits, now: Monotonic) -> MemoryUse {

@@ -14,6 +14,7 @@ use std::collections::BTreeSet;
 use bytes::Bytes;
 
 use etchd_stdx::limits::fetch::RECORDS_MAX;
+use etchd_stdx::limits::response::BYTES_PER_UNIT;
 use etchd_stdx::types::Revision;
 use etchd_stdx::work::{Step, Work};
 
@@ -155,7 +156,7 @@ impl RangeWalk {
         };
         let mut records = Vec::new();
         if !self.query.count_only && self.passes(&version) {
-            let record = self.record(view, key, version);
+            let record = self.record(view, key, version, work);
             if self.query.reads == Reads::Values && std::mem::replace(&mut self.required, 1) == 0 {
                 record.require(work);
                 if work.must_fetch() {
@@ -193,7 +194,7 @@ impl RangeWalk {
                 return Step::More;
             }
             work.charge(1);
-            self.visit(view, entry);
+            self.visit(view, entry, work);
             last = Some(entry.key());
         }
         Step::Done(())
@@ -217,9 +218,11 @@ impl RangeWalk {
     }
 
     #[inline]
-    fn record(&mut self, view: &KvView, key: &[u8], version: Version) -> RecordRef {
+    fn record(&mut self, view: &KvView, key: &[u8], version: Version, work: &mut Work) -> RecordRef {
         let record = view.record(version.addr);
         if self.query.reads == Reads::Keys && record.is_unread() {
+            // The copies of long keys bound a slice, too.
+            work.charge((key.len() / BYTES_PER_UNIT) as u32);
             self.stubs.make(key, version)
         } else {
             record
@@ -247,13 +250,13 @@ impl RangeWalk {
         self.count_known && full
     }
 
-    fn visit(&mut self, view: &KvView, entry: Entry<'_>) {
+    fn visit(&mut self, view: &KvView, entry: Entry<'_>, work: &mut Work) {
         let Some(version) = entry.at(self.query.revision).filter(Version::is_live) else {
             return;
         };
         let full = self.query.count_only || self.fetch_max.is_some_and(|max| self.fetched >= max);
         if !full && self.passes(&version) {
-            let record = self.record(view, entry.key(), version);
+            let record = self.record(view, entry.key(), version, work);
             self.take(record, &version);
             if self.is_page && self.fetch_max == Some(self.fetched + 1) {
                 self.page_end = Some(entry.key().to_vec());

@@ -151,13 +151,17 @@ impl Calls {
         self.reading.owners().filter_map(|(client, is_list)| is_list.then_some(client))
     }
 
-    /// The list that holds most memory, of those that still collect their keys and hold at least `bytes_min`.
+    /// The list that holds most memory, of those that still collect their keys, if these hold at least `bytes_min` together.
     pub fn largest_list(&self, bytes_min: usize) -> Option<Key> {
-        let reads = self.reading.values().chain(self.fetches.with_floor());
-        let lists = reads.filter_map(|key| Some((*key, self.get(*key)?))).filter(|(_, call)| {
-            call.charged_bytes >= bytes_min && matches!(call.state, State::Range { .. } | State::Txn { .. })
-        });
-        lists.max_by_key(|(_, call)| call.charged_bytes).map(|(key, _)| key)
+        let lists = || {
+            let reads = self.reading.values().chain(self.fetches.with_floor());
+            let reads = reads.filter_map(|key| Some((*key, self.get(*key)?)));
+            reads.filter(|(_, call)| matches!(call.state, State::Range { .. } | State::Txn { .. }))
+        };
+        if lists().map(|(_, call)| call.charged_bytes).sum::<usize>() < bytes_min {
+            return None;
+        }
+        lists().max_by_key(|(_, call)| call.charged_bytes).map(|(key, _)| key)
     }
 
     /// The lowest revision that reads need.
