@@ -135,13 +135,7 @@ fn writes_are_refused_before_the_keys_fill_the_memory() {
     let errors = client.unary(path::STATUS, &EmptyRequest).expect("the server says its status");
     assert!(nested(&errors, 8).iter().any(|error| error.starts_with(b"no space in memory")));
 
-    // The next start fits, too.
-    server.kill();
-    let server = Server::start_with(&mut group.server(&data, port), port);
-    let mut client = server.connect();
-    let count = RangeRequest { count_only: true, ..everything() };
-    assert_eq!(integer(&client.unary(path::RANGE, &count).expect("it counts"), 4), taken as i64);
-    assert_eq!(keys(&client.unary(path::RANGE, &get(&key(taken - 1))).expect("it reads")).len(), 1);
+    // No copy of all keys fits.
     std::thread::scope(|scope| {
         let list =
             |mut client: Client| client.unary(path::RANGE, &RangeRequest { keys_only: true, ..everything() });
@@ -152,6 +146,14 @@ fn writes_are_refused_before_the_keys_fill_the_memory() {
     });
     let page = RangeRequest { keys_only: true, limit: 10, ..everything() };
     assert_eq!(keys(&client.unary(path::RANGE, &page).expect("a page fits")).len(), 10);
+
+    // The next start fits, too.
+    server.kill();
+    let server = Server::start_with(&mut group.server(&data, port), port);
+    let mut client = server.connect();
+    let count = RangeRequest { count_only: true, ..everything() };
+    assert_eq!(integer(&client.unary(path::RANGE, &count).expect("it counts"), 4), taken as i64);
+    assert_eq!(keys(&client.unary(path::RANGE, &get(&key(taken - 1))).expect("it reads")).len(), 1);
     for part in 1..=8 {
         let range_end = format!("{:05}", 2 * part * VALUES_PER_MIB).into();
         let delete = DeleteRangeRequest { key: "0".into(), range_end, ..DeleteRangeRequest::default() };

@@ -11,8 +11,7 @@ fn refused(rpc: Rpc, room: u64, ask: impl Fn(&[u8]) -> Vec<u8>) -> u64 {
     store.end_txn();
     let mut world = World::new(limits::shard::SHARD_HELD_BYTES_MAX);
     world.view = view(&mut store);
-    for end in [&b"l"[..], b"k002"] {
-        let connection = world.connect();
+    for (connection, end) in [(world.connect(), &b"l"[..]), (world.connect(), b"k002")] {
         world.front.handle_bytes(connection, &ask(end), &world.view, world.now);
     }
     for _ in 0..2_000 {
