@@ -61,7 +61,7 @@ impl Cores {
     /// Lets the node measure its memory, if that is due.
     pub(super) fn watch_memory(&mut self, memory: MemoryUse) {
         let now = self.first().io().now();
-        self.node().watch_memory(now, || memory);
+        self.node().watch_memory(now, |_| memory);
     }
 
     /// True if a core has more work at once.

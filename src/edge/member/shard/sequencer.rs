@@ -112,7 +112,7 @@ impl Sequencer {
         to_wake: &mut [bool],
     ) -> bool {
         if let Some(gauge) = &mut self.memory {
-            self.node.watch_memory(now, || gauge.measure(now));
+            self.node.watch_memory(now, |is_refusing| gauge.measure(is_refusing, now));
         }
         for mailbox in &mut self.requests {
             for _ in 0..limits::request::PROPOSALS_OUTSTANDING_MAX {

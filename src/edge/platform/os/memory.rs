@@ -73,14 +73,15 @@ pub struct Gauge {
 }
 
 impl Gauge {
-    /// Measures the memory. If it is short, what the allocator has kept is given back first.
-    pub fn measure(&mut self, now: Monotonic) -> MemoryUse {
-        self.measure_within(Limits::chosen, now)
+    /// Measures the memory. If it is short, or if the member `is_refusing` writes, what the allocator has kept is given back first. A
+    /// member needs more than its margin to take writes again.
+    pub fn measure(&mut self, is_refusing: bool, now: Monotonic) -> MemoryUse {
+        self.measure_within(Limits::chosen, is_refusing, now)
     }
 
     /// Measures the bytes that answers may still take. `--memory-bytes` does not count, because no process is killed for that.
     pub fn room_for_answers(&mut self, now: Monotonic) -> u64 {
-        let room = |gauge: &mut Gauge| gauge.measure_within(|limits| limits, now).room_for_request();
+        let room = |gauge: &mut Gauge| gauge.measure_within(|limits| limits, false, now).room_for_request();
         match room(self) {
             0 => {
                 // The memory of an answer that was just given up may be enough for the others.
@@ -91,13 +92,18 @@ impl Gauge {
         }
     }
 
-    fn measure_within(&mut self, lower: fn(Limits) -> Limits, now: Monotonic) -> MemoryUse {
+    fn measure_within(
+        &mut self,
+        lower: fn(Limits) -> Limits,
+        is_refusing: bool,
+        now: Monotonic,
+    ) -> MemoryUse {
         let known = self.limit.filter(|(_, at)| now.since(*at) < REFRESH);
         let (limit, _) = *self.limit.insert(known.unwrap_or_else(|| (Limits::read(), now)));
         let leaving = huge_pages::leaving_bytes();
         let measure = || lower(limit).with(used_in(Path::new("/")).saturating_sub(leaving));
         let memory = measure();
-        if !memory.is_short() || self.returned_at.is_some_and(|at| now.since(at) < REFRESH) {
+        if !(is_refusing || memory.is_short()) || self.returned_at.is_some_and(|at| now.since(at) < REFRESH) {
             return memory;
         }
         // What the allocator keeps for later is no reason to refuse a request.

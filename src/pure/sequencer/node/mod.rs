@@ -429,11 +429,13 @@ impl Node {
         }
     }
 
-    /// Calls `measure` if the memory of the process has to be measured. Without such calls the memory counts as endless.
-    pub fn watch_memory(&mut self, now: Monotonic, measure: impl FnOnce() -> MemoryUse) {
+    /// Calls `measure` if the memory of the process has to be measured, and tells it whether writes are refused for lack of memory.
+    /// Without such calls the memory counts as endless.
+    pub fn watch_memory(&mut self, now: Monotonic, measure: impl FnOnce(bool) -> MemoryUse) {
         if self.storage.wants_memory_measured(&self.core, now) {
             self.core.now = now;
-            self.storage.memory_measured(&mut self.core, measure());
+            let memory = measure(self.storage.memory_shortage().is_some());
+            self.storage.memory_measured(&mut self.core, memory);
         }
     }
 

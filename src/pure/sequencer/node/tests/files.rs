@@ -17,7 +17,7 @@ impl Desk {
             .filter(|(_, image)| !image.is_in_file())
             .map(|(_, image)| image.len() as u64)
             .sum();
-        self.node.watch_memory(self.now, || MemoryUse { limit: LIMIT, used, budget: Some(budget) });
+        self.node.watch_memory(self.now, |_| MemoryUse { limit: LIMIT, used, budget: Some(budget) });
     }
 
     fn put_large(&mut self, request: u64) {

@@ -22,7 +22,7 @@ impl Desk {
     fn has_memory(&mut self, used: u64) -> bool {
         self.now = self.now + Duration::from_secs(1);
         let mut is_asked = false;
-        self.node.watch_memory(self.now, || {
+        self.node.watch_memory(self.now, |_| {
             is_asked = true;
             MemoryUse { limit: LIMIT, used, budget: None }
         });
