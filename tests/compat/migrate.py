@@ -258,6 +258,8 @@ class Operator:
             settings = [f"{name}={value}" for name, value in env.items() if name != "ETCDCTL_PASSWORD"]
             member.command = ["env", "--chdir", self.cluster.folder, *settings, "sh", "-c", f"exec {line}"]
             return member.again()
+        # etcdctl gives a login two seconds, and other parts of the comparison compile beside this one.
+        env["ETCDCTL_DIAL_TIMEOUT"] = "20s"
 
         def succeeds():
             done = subprocess.run(["sh", "-c", line], env=env, capture_output=True, text=True, timeout=PATIENCE, check=False)
