@@ -1,6 +1,7 @@
-//! CRC-32C of short inputs in several parts, such as a record or an entry of the log.
+//! CRC-32C of inputs in several parts, such as a record or an entry of the log.
 //!
-//! The crate `crc32c` is made for long inputs. It needs some 150 instructions for each call before its first fast step.
+//! The crate `crc32c` needs some 150 instructions before its first fast step. Unless the whole program is built for SSE 4.2, it also
+//! calls a function for every three words.
 
 /// Continues the checksum `crc` over the parts, as `crc32c::crc32c_append` would for each of them. A new one begins with 0.
 #[inline]
@@ -20,16 +21,16 @@ mod x86_64 {
         _mm_cvtsi128_si64,
     };
 
-    /// Bytes of a part above which the crate is faster.
-    const SHORT_BYTES_MAX: usize = 1_024;
+    /// A long part is summed in blocks of this many bytes. Each third is a page, within which the processor reads ahead.
+    const BLOCK_BYTES: usize = 3 * 4_096;
     /// Words of a part from which on three sums are worth the cost of joining them.
     const THIRDS_WORDS_MIN: usize = 15;
     /// The polynomial of CRC-32C, with the highest power in the lowest bit.
     const POLYNOMIAL: u32 = 0x82f6_3b78;
 
     /// The factor at the place `n - 1` moves a sum past `n` words. It is x^(64 n - 33) modulo the polynomial.
-    const FACTORS: [u32; SHORT_BYTES_MAX / 8] = {
-        let (mut factors, mut power, mut step) = ([0; SHORT_BYTES_MAX / 8], 1, 0);
+    const FACTORS: [u32; BLOCK_BYTES / 8] = {
+        let (mut factors, mut power, mut step) = ([0; BLOCK_BYTES / 8], 1, 0);
         while step < 64 * factors.len() {
             if step % 64 == 0 {
                 factors[step / 64] = power;
@@ -44,8 +45,8 @@ mod x86_64 {
         let add = |sum, word: &[u8; 8]| _mm_crc32_u64(sum, u64::from_le_bytes(*word));
         let mut state = !crc;
         for part in parts {
-            if part.len() > SHORT_BYTES_MAX {
-                state = !crc32c::crc32c_append(!state, part);
+            if part.len() > BLOCK_BYTES {
+                state = !part.chunks(BLOCK_BYTES).fold(!state, |crc, block| append(crc, &[block]));
                 continue;
             }
             let ((mut words, mut rest), mut sum) = (part.as_chunks(), u64::from(state));
@@ -89,8 +90,8 @@ mod tests {
     #[test]
     fn parts_have_the_checksum_of_the_whole() {
         assert_eq!(append(0, &[b"1234", b"", b"56789"]), 0xe306_9283, "the check value of CRC-32C");
-        let bytes: Vec<u8> = (0..2_500_u32).map(|at| (at * 31 + at / 256) as u8).collect();
-        for length in (0..1_035).chain([2_500]) {
+        let bytes: Vec<u8> = (0..40_000_u32).map(|at| (at * 31 + at / 256) as u8).collect();
+        for length in (0..1_035).chain(12_270..12_300).chain([2_500, 40_000]) {
             for cut in [0, length / 3, length] {
                 let (front, back) = bytes[..length].split_at(cut);
                 assert_eq!(
