@@ -5,7 +5,7 @@
 //! Not here: the protocol between members (`consensus::peers`), the meaning of messages (`sequencer::node`), and snapshots
 //! (`snapshots`).
 
-use std::collections::{HashMap, HashSet};
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -37,12 +37,12 @@ const LEAVING: Duration = Duration::from_secs(1);
 pub struct Links {
     peers: Peers,
     /// The URLs of the connections that are being made, until the end of their handshakes.
-    dials: HashMap<ConnectionId, String>,
+    dials: BTreeMap<ConnectionId, String>,
     /// The sockets of connections by their ids in `peers`, and the ids by socket.
-    sockets: HashMap<ConnectionId, ConnId>,
-    names: HashMap<Key, ConnectionId>,
+    sockets: BTreeMap<ConnectionId, ConnId>,
+    names: BTreeMap<Key, ConnectionId>,
     /// The questions that other members were asked.
-    asked: HashMap<QuestionId, (MemberId, Asker)>,
+    asked: BTreeMap<QuestionId, (MemberId, Asker)>,
     /// Messages that the node wants to be sent.
     messages: Vec<Message>,
     /// Connections with TLS that other members have made, with the rules that decide about them.
@@ -52,9 +52,9 @@ pub struct Links {
     /// Checks the signed tokens that other members pass on. `None` if there are no signed tokens.
     jwt: Option<Arc<Jwt>>,
     /// Connections with TLS to other members.
-    tunnels: HashMap<Key, Tunnel>,
+    tunnels: BTreeMap<Key, Tunnel>,
     /// Connections that are closed as soon as the reason was sent to the other side.
-    refused: HashSet<Key>,
+    refused: BTreeSet<Key>,
     /// Counts failed TLS connections, so that the log does not repeat each one.
     failures: Repeats,
     identity: Identity,
@@ -80,16 +80,16 @@ impl Links {
         let identity = Identity { cluster_id: config.cluster, member_id: config.member.0 };
         Links {
             peers: Peers::new(config),
-            dials: HashMap::new(),
-            sockets: HashMap::new(),
-            names: HashMap::new(),
-            asked: HashMap::new(),
+            dials: BTreeMap::new(),
+            sockets: BTreeMap::new(),
+            names: BTreeMap::new(),
+            asked: BTreeMap::new(),
             messages: Vec::new(),
             accepted,
             secure,
             jwt,
-            tunnels: HashMap::new(),
-            refused: HashSet::new(),
+            tunnels: BTreeMap::new(),
+            refused: BTreeSet::new(),
             failures: Repeats::default(),
             identity,
             snapshots: Snapshots::default(),
@@ -100,9 +100,7 @@ impl Links {
     }
 
     pub(super) fn has(&self, conn: ConnId) -> bool {
-        // A member without others calls this for each packet of its clients, so the empty case has to be
-        // fast.
-        !self.names.is_empty() && self.names.contains_key(&conn.0) || self.accepted.has(conn.0)
+        self.names.contains_key(&conn.0) || self.accepted.has(conn.0)
     }
 
     /// Accepts the connection of another member.
@@ -343,10 +341,9 @@ impl Links {
         now: Monotonic,
     ) -> Result<bool, Removed> {
         self.follow_members(node, now);
-        node.handle_event(NodeEvent::Connected(self.connected()), now);
-        let mut voters = self.members.iter().filter(|member| !member.is_learner);
-        let all_mark = voters.all(|member| self.peers.marks_locks(MemberId(member.id)));
-        node.handle_event(NodeEvent::OthersMarkLocks(all_mark), now);
+        if self.peers.take_changed() {
+            self.tell_about_members(node, now);
+        }
         if !self.messages.is_empty() {
             self.peers.send(now, std::mem::take(&mut self.messages));
         }
@@ -388,9 +385,14 @@ impl Links {
         self.peers.set_members(now, &contacts, &removed);
     }
 
-    fn connected(&self) -> Vec<(MemberId, Monotonic)> {
+    /// Tells the node which members are connected, and whether all voters mark locks.
+    fn tell_about_members(&self, node: &mut Node, now: Monotonic) {
         let ids = self.members.iter().map(|member| MemberId(member.id));
-        ids.filter_map(|id| Some((id, self.peers.connected_since(id)?))).collect()
+        let connected = ids.filter_map(|id| Some((id, self.peers.connected_since(id)?))).collect();
+        node.handle_event(NodeEvent::Connected(connected), now);
+        let mut voters = self.members.iter().filter(|member| !member.is_learner);
+        let all_mark = voters.all(|member| self.peers.marks_locks(MemberId(member.id)));
+        node.handle_event(NodeEvent::OthersMarkLocks(all_mark), now);
     }
 
     fn carry_out(&mut self, io: &mut impl Io, node: &mut Node, now: Monotonic) -> Result<bool, Removed> {

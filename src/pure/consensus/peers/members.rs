@@ -122,6 +122,7 @@ impl Peers {
     /// include this member. Connections to new members are opened, and those to members that are gone are
     /// closed.
     pub fn set_members(&mut self, now: Monotonic, members: &[Contact], removed: &[MemberId]) {
+        self.has_changed = true;
         self.removed = removed.iter().copied().collect();
         let gone = |id: &MemberId, peer: &Peer| {
             !members.iter().any(|member| member.id == *id) && (!peer.is_remote || removed.contains(id))
@@ -172,6 +173,11 @@ impl Peers {
     /// Returns true if the log names the member.
     pub(super) fn is_member(&self, id: MemberId) -> bool {
         self.members.get(&id).is_some_and(|peer| !peer.is_remote)
+    }
+
+    /// Returns true if [`Peers::connected_since`] or [`Peers::marks_locks`] may have changed since the last call.
+    pub fn take_changed(&mut self) -> bool {
+        std::mem::take(&mut self.has_changed)
     }
 
     /// Returns since when a member has been connected without interruption.
@@ -239,6 +245,7 @@ impl Peers {
     /// Updates the state of a member after a stream from it was opened or closed.
     pub(super) fn note_streams(&mut self, now: Monotonic, id: MemberId) {
         let Some(peer) = self.members.get_mut(&id) else { return };
+        self.has_changed = true;
         let is_heard = peer.receiving.values().any(|stream| stream.is_open);
         let was_heard = peer.connected_since.is_some();
         peer.connected_since = peer.connected_since.or(Some(now)).filter(|_| is_heard);

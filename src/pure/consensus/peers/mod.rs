@@ -242,6 +242,8 @@ pub enum SnapshotEvent {
 pub struct Peers {
     config: Config,
     members: BTreeMap<MemberId, Peer>,
+    /// True if the members or their streams have changed since [`Peers::take_changed`].
+    has_changed: bool,
     removed: BTreeSet<MemberId>,
     counts: BTreeMap<MemberId, Counts>,
     connections: BTreeMap<ConnectionId, Connection>,
@@ -284,6 +286,7 @@ impl Peers {
         Peers {
             config,
             members: BTreeMap::new(),
+            has_changed: false,
             removed: BTreeSet::new(),
             counts: BTreeMap::new(),
             connections: BTreeMap::new(),
