@@ -326,7 +326,7 @@ pub trait FileIo {
     fn file_job(&mut self, token: JobToken, job: FileJob);
 
     /// Fetches records from their files outside of the loop. Any loop may call this. When the fetch has ended, the current
-    /// [`Io::wait`] or else the next one returns.
+    /// [`Io::wait`] or else the next one returns [`Completion::Woken`].
     fn fetch(&mut self, fetch: Fetch);
 }
 

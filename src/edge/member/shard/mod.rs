@@ -8,6 +8,7 @@
 //! before.
 //! Not here: the meaning of bytes, and of Raft's terms.
 
+mod agenda;
 pub mod assemble;
 mod control;
 mod first;
@@ -42,8 +43,8 @@ pub use links::Links;
 pub use sequencer::Sequencer;
 pub use slot::ShardSlot;
 
-use self::control::Stop;
-use self::control::{ControlChannel, Line, ToFirst, ToOther};
+use self::agenda::Agenda;
+use self::control::{ControlChannel, Line, Stop, ToFirst, ToOther};
 use self::http::Http;
 use self::load::Load;
 use self::placement::FIRST;
@@ -127,7 +128,7 @@ pub struct Loop<I: Io> {
     role: Role<I::Socket>,
     /// The TLS layer between the sockets and the sessions of this core's clients.
     secure: tls::Clients,
-    /// The wakers of all cores, and whether each core has to be woken.
+    /// The wakers of all cores, and whether each core has to be woken. The mark of this core passes between its shard and its sequencer.
     wakers: Vec<Waker>,
     to_wake: Vec<bool>,
     completions: Vec<Completion<I::Socket>>,
@@ -135,6 +136,9 @@ pub struct Loop<I: Io> {
     transmit: Transmit,
     /// While the core stops: the time at which the remaining connections are closed.
     stop_by: Option<Monotonic>,
+    /// The times at which the shard and the sequencer need a turn, if nothing else happens.
+    shard_due: Option<Monotonic>,
+    sequencer_due: Option<Monotonic>,
     load: Load,
     /// The time from the end of each wait to the end of its turn.
     turn_seconds: Histogram,
@@ -167,6 +171,8 @@ impl<I: Io> Loop<I> {
             pieces: SendPieces::default(),
             transmit,
             stop_by: None,
+            shard_due: None,
+            sequencer_due: None,
             load: Load::new(board),
             turn_seconds: ShardCounts::none().turn_seconds,
             polls,
@@ -229,15 +235,11 @@ impl<I: Io> Loop<I> {
             self.io.wait(timeout, &mut completions);
         }
         let now = self.io.now();
-        if let Some(shard) = &mut self.shard {
-            let io = &self.io;
-            shard.front.read_machine(
-                || io.unix_time().as_secs(),
-                || io.cpu_time(),
-                || io.processor_waits(),
-                || shard.memory.as_mut().map_or(u64::MAX, |gauge| gauge.room_for_answers(now)),
-                now,
-            );
+        let is_due = due.is_some_and(|due| due <= now) || self.load.is_due(now) || self.stop_by.is_some();
+        let mut agenda =
+            if is_due { Agenda::ALL } else { Agenda::of(&completions, |conn| self.is_links(conn)) };
+        if agenda.shard {
+            self.read_machine(now);
         }
         if let Role::First(first) = &mut self.role {
             first.sequencer.node.handle_event(Event::KeepAlivesHeld(self.load.board.holds_keepalives()), now);
@@ -250,14 +252,51 @@ impl<I: Io> Loop<I> {
         if self.load.is_due(now) {
             self.report_usage(now);
         }
-        self.take_messages(now);
-        self.turn_secure(now);
-        self.pass_requests();
-        let mut busy = self.turn_sequencer(now);
-        busy |= self.turn_shard(now);
+        if agenda.shard {
+            self.take_messages(now);
+            self.turn_secure(now);
+            self.pass_requests();
+        }
+        agenda.sequencer |= std::mem::take(&mut self.to_wake[self.core]);
+        let mut busy = self.turn_sequencer(agenda, now);
+        if !agenda.shard && self.to_wake[self.core] {
+            agenda.shard = true;
+            self.read_machine(now);
+        }
+        if agenda.shard {
+            busy |= self.turn_shard(now);
+        }
         busy |= self.announce_commits(now);
+        if agenda.shard {
+            busy |= self.end_turn_of_shard(now);
+        }
+        if self.is_drained(now) {
+            return Err(Stopped::Asked);
+        }
+        busy |= self.end_turn_of_first(now)?;
+        self.wake_others();
+        if !busy {
+            self.note_timeouts(agenda, now);
+        }
+        self.turn_seconds.observe_duration(self.io.since_wait());
+        Ok(busy)
+    }
+
+    fn read_machine(&mut self, now: Monotonic) {
+        let (Some(shard), io) = (&mut self.shard, &self.io) else { return };
+        shard.front.read_machine(
+            || io.unix_time().as_secs(),
+            || io.cpu_time(),
+            || io.processor_waits(),
+            || shard.memory.as_mut().map_or(u64::MAX, |gauge| gauge.room_for_answers(now)),
+            now,
+        );
+    }
+
+    /// Passes on what the shard has for others, and continues its long reads. Returns true if it has more to do at once.
+    fn end_turn_of_shard(&mut self, now: Monotonic) -> bool {
         self.gather_metrics(now);
-        busy |= self.shard.as_ref().is_some_and(|shard| shard.http.has_want());
+        let mut busy = self.shard.as_ref().is_some_and(|shard| shard.http.has_want());
         self.pass_requests();
         if self.shard.as_mut().is_some_and(|shard| shard.front.gives_way_to_bulk()) {
             busy |= self.submit_sends(limits::shard::SEND_BYTES_PER_TURN);
@@ -268,13 +307,7 @@ impl<I: Io> Loop<I> {
         }
         self.pass_fetches();
         self.announce_connections();
-        if self.is_drained(now) {
-            return Err(Stopped::Asked);
-        }
-        busy |= self.end_turn_of_first(now)?;
-        self.wake_others();
-        self.turn_seconds.observe_duration(self.io.since_wait());
-        Ok(busy)
+        busy
     }
 
     /// Ends the loop if the member has to stop or to restart. Returns true if the first core has more to do at once.
@@ -303,19 +336,25 @@ impl<I: Io> Loop<I> {
         }
     }
 
+    /// Asks the parts that have had this turn when they need the next one.
+    fn note_timeouts(&mut self, agenda: Agenda, now: Monotonic) {
+        if agenda.shard {
+            let front = self.shard.as_ref().and_then(|shard| shard.front.next_timeout());
+            self.shard_due = [front, self.secure.next_timeout()].into_iter().flatten().min();
+        }
+        if let Role::First(first) = &self.role
+            && (agenda.sequencer || agenda.links)
+        {
+            let node = if agenda.sequencer { first.sequencer.next_timeout(now) } else { self.sequencer_due };
+            let links = first.sequencer.links.as_ref().map(Links::next_timeout);
+            self.sequencer_due = [node, links, first.restart.next_timeout()].into_iter().flatten().min();
+        }
+    }
+
     /// The time that the next turn may wait for completions, if it is not busy.
     pub fn until_next_timeout(&self) -> Option<Duration> {
-        let now = self.io.now();
-        let (sequencer, restart) = match &self.role {
-            Role::First(first) => (first.sequencer.next_timeout(now), first.restart.next_timeout()),
-            Role::Other(_) => (None, None),
-        };
-        let shard = self.shard.as_ref().and_then(|shard| shard.front.next_timeout());
-        let next = [sequencer, restart, shard, self.stop_by, self.secure.next_timeout()]
-            .into_iter()
-            .flatten()
-            .min()?;
-        Some(next.since(now))
+        let next = [self.sequencer_due, self.shard_due, self.stop_by].into_iter().flatten().min()?;
+        Some(next.since(self.io.now()))
     }
 
     fn feed(&mut self, completion: Completion<I::Socket>, now: Monotonic) -> Result<(), Stopped> {
@@ -512,9 +551,13 @@ impl<I: Io> Loop<I> {
         }
     }
 
-    fn turn_sequencer(&mut self, now: Monotonic) -> bool {
+    fn turn_sequencer(&mut self, agenda: Agenda, now: Monotonic) -> bool {
         let Role::First(first) = &mut self.role else { return false };
-        first.sequencer.turn(&mut self.io, now, &first.slots, &mut self.to_wake)
+        if agenda.sequencer {
+            first.sequencer.turn(&mut self.io, now, &first.slots, &mut self.to_wake)
+        } else {
+            agenda.links && first.sequencer.turn_links(&mut self.io, now)
+        }
     }
 
     /// Passes the replies and the newest view of the sequencer to the clients. Returns true if there is more
@@ -532,7 +575,8 @@ impl<I: Io> Loop<I> {
     /// Tells the other members of a commit after its first answers have left, because each send takes tens of microseconds on a
     /// core that has just woken. Returns true if the sequencer has more to do.
     fn announce_commits(&mut self, now: Monotonic) -> bool {
-        if !matches!(&self.role, Role::First(first) if first.sequencer.owes_commits) {
+        let Role::First(first) = &mut self.role else { return false };
+        if !std::mem::take(&mut first.sequencer.owes_commits) {
             return false;
         }
         self.wake_others();

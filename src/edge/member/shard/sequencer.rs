@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use super::links::{Links, Removed};
+use super::placement::FIRST;
 use super::reports::{self, Folders, Leaderless};
 use super::slot::mark_interested;
 use super::{ShardSlot, Stopped};
@@ -211,6 +212,8 @@ impl Sequencer {
                     let compact_revision = view.kv.compact_revision();
                     self.published = (view.kv.revision(), view.leader != 0);
                     self.publisher.publish(*view);
+                    // The shard of this core sees every view, because no thread has to be woken for that.
+                    to_wake[FIRST] = true;
                     if compact_revision != self.compacted.0 {
                         self.compacted = (compact_revision, self.publisher.epoch());
                         self.compacted_at = io.now();
@@ -329,7 +332,7 @@ impl Sequencer {
         self.requests.iter().any(|mailbox| !mailbox.is_empty())
     }
 
-    /// The time of the next turn. Shards do not report that they leave an epoch or give up a floor, so the
+    /// The time of the next turn, apart from the links. Shards do not report that they leave an epoch or give up a floor, so the
     /// sequencer checks that again a little later.
     pub fn next_timeout(&self, now: Monotonic) -> Option<Monotonic> {
         let wants_cleaning = self.node.wants_cleaning(None);
@@ -340,8 +343,7 @@ impl Sequencer {
             (false, true) => Some(now + FLOOR_RETRY),
             (false, false) => None,
         };
-        let links = self.links.as_ref().map(Links::next_timeout);
-        [self.node.next_timeout(), retry, self.next_slice, links].into_iter().flatten().min()
+        [self.node.next_timeout(), retry, self.next_slice].into_iter().flatten().min()
     }
 }
 

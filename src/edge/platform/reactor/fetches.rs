@@ -48,13 +48,13 @@ pub fn fetch_seconds() -> Histogram {
 pub(crate) struct Fetches {
     /// The processors on which the loop's thread could run before it was bound to one of them.
     processors: Vec<usize>,
-    nudger: Waker,
+    waker: Waker,
 }
 
 impl Fetches {
     /// Makes the access for the calling thread, before the thread is bound to a processor.
-    pub fn new(nudger: Waker) -> Fetches {
-        Fetches { processors: system::allowed_cpus(), nudger }
+    pub fn new(waker: Waker) -> Fetches {
+        Fetches { processors: system::allowed_cpus(), waker }
     }
 
     /// Queues a fetch. If there is no thread and none can be started, the loop reads the records itself.
@@ -67,9 +67,9 @@ impl Fetches {
         }
         if queue.threads == 0 {
             fetch.carry_out();
-            return self.nudger.wake();
+            return self.waker.wake();
         }
-        queue.waiting.push_back((fetch, self.nudger.clone(), Clock.now()));
+        queue.waiting.push_back((fetch, self.waker.clone(), Clock.now()));
         drop(queue);
         IS_ASKED.notify_one();
     }
@@ -80,7 +80,7 @@ fn work(processors: &[usize]) {
     system::run_thread_on(processors).unwrap_or_default();
     let mut locked = queue();
     loop {
-        let Some((fetch, nudger, since)) = locked.waiting.pop_front() else {
+        let Some((fetch, waker, since)) = locked.waiting.pop_front() else {
             locked.idle += 1;
             locked = IS_ASKED.wait(locked).unwrap_or_else(PoisonError::into_inner);
             locked.idle -= 1;
@@ -89,7 +89,7 @@ fn work(processors: &[usize]) {
         drop(locked);
         fetch.carry_out();
         let took = Clock.now().since(since);
-        nudger.wake();
+        waker.wake();
         locked = queue();
         locked.seconds.observe_duration(took);
     }

@@ -76,7 +76,7 @@ impl Epoll {
             sockets: Sockets::new(options.receive_buffers, options.receive_buffer_bytes),
             log,
             credentials: CredentialJobs::new(wake.nudger()),
-            fetches: Fetches::new(wake.nudger()),
+            fetches: Fetches::new(wake.waker()),
             dialler: Dialler::new(wake.nudger()),
             wake,
             now: Clock.now(),

@@ -111,7 +111,7 @@ impl Ring {
             sockets,
             log,
             credentials: CredentialJobs::new(wake.nudger()),
-            fetches: Fetches::new(wake.nudger()),
+            fetches: Fetches::new(wake.waker()),
             dialler: Dialler::new(wake.nudger()),
             wake,
             wake_count: Block::new(1),
