@@ -14,6 +14,7 @@
 //! | question | place |
 //! |---|---|
 //! | When does a token end because its user was changed or deleted? | `node/tokens.rs` for simple tokens; `pure/state/auth/rules.rs` refuses a JWT of an older revision |
+//! | When does a leader collect proposals before it sends them? | `node/group_commit.rs` |
 //! | Which reads share one ReadIndex, and when is it repeated or given up? | `node/read_index.rs` |
 //! | May this be written now? | `node/storage/mod.rs`, `may_write` |
 //! | When does the server give up a request that waits for its entry? | `node/request_timeouts.rs`; `node/core.rs` has the duration |

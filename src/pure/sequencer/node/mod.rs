@@ -24,6 +24,7 @@ mod counters;
 mod data_age;
 mod effects;
 mod fatal_error;
+mod group_commit;
 mod hand_over;
 mod hashes;
 mod injected_bugs;
@@ -491,6 +492,7 @@ impl Node {
         self.apply.has_work(&self.core)
             || self.core.raft.is_busy()
             || self.core.requests.may_propose()
+                && group_commit::waits_until(&self.core, self.storage.log.writing_since()).is_none()
             || self.reported_alarms.is_measuring()
             || lists_wait
             || questions_wait
@@ -528,6 +530,7 @@ impl Node {
         let timeouts = [
             core.requests.timeouts.next_timeout(),
             storage.next_timeout(),
+            group_commit::waits_until(core, storage.log.writing_since()),
             raft_clock.next_timeout(),
             read_index.next_timeout(),
             data_age.next_timeout(core, true),
@@ -747,7 +750,9 @@ impl Node {
     /// Passes new requests to Raft, and carries out the results. Returns false if Raft has taken a snapshot.
     fn feed_raft(&mut self) -> bool {
         self.leases.propose_revokes(&mut self.core);
-        self.core.requests.propose(&mut self.core.raft);
+        if group_commit::waits_until(&self.core, self.storage.log.writing_since()).is_none() {
+            self.core.requests.propose(&mut self.core.raft);
+        }
         while let Some(effect) = self.core.raft.poll_effect() {
             let core = &mut self.core;
             match effect {

@@ -157,6 +157,11 @@ impl Requests {
         self.is_raft_full = taken.is_err();
     }
 
+    /// The number of requests that Raft has not taken yet.
+    pub(super) fn queued(&self) -> usize {
+        self.queue.len()
+    }
+
     /// True if the next turn has something to propose that Raft may accept.
     pub(super) fn may_propose(&self) -> bool {
         !self.queue.is_empty() && !self.is_raft_full

@@ -1,0 +1,45 @@
+//! Decides whether a busy leader collects proposals until its log write has ended.
+//!
+//! While the leader writes entries that are not committed yet, its followers write them, too. A further entry would wait there for
+//! the next write. If it waits here instead, it shares a message with others, and nobody is woken for it alone. The wait ends with the
+//! leader's write, with the commit, or after [`WAIT`], so that neither a slow disk nor a long round trip stretches it.
+
+use std::time::Duration;
+
+use super::core::Core;
+use etchd_stdx::time::Monotonic;
+
+/// The longest wait, from the beginning of the write.
+const WAIT: Duration = Duration::from_millis(1);
+/// With fewer uncommitted entries, a proposal is unlikely to be joined by another one.
+const UNCOMMITTED_MIN: u64 = 3;
+/// This many proposals are worth a message of their own.
+const PROPOSALS_MAX: usize = 32;
+
+/// The time until which the queued proposals wait at most, or `None` if there are none or they need not wait.
+pub(super) fn waits_until(core: &Core, writing_since: Option<Monotonic>) -> Option<Monotonic> {
+    let began = writing_since.filter(|_| !core.is_alone && core.leads())?;
+    let uncommitted = core.raft.last_index().0 - core.raft.committed().0;
+    end_of_wait(core.requests.queued(), uncommitted, began, core.now)
+}
+
+fn end_of_wait(proposals: usize, uncommitted: u64, began: Monotonic, now: Monotonic) -> Option<Monotonic> {
+    let pays = (1..PROPOSALS_MAX).contains(&proposals) && uncommitted >= UNCOMMITTED_MIN;
+    Some(began + WAIT).filter(|end| pays && now < *end)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_few_proposals_of_a_busy_leader_wait_and_not_for_long() {
+        let (began, end) = (Monotonic(5), Monotonic(1_000_005));
+        assert_eq!(end_of_wait(1, 3, began, began), Some(end));
+        assert_eq!(end_of_wait(31, 100, began, Monotonic(end.0 - 1)), Some(end));
+        assert_eq!(end_of_wait(1, 3, began, end), None, "the disk is slow");
+        assert_eq!(end_of_wait(1, 2, began, began), None, "the followers have caught up");
+        assert_eq!(end_of_wait(32, 3, began, began), None, "they fill a message");
+        assert_eq!(end_of_wait(0, 3, began, began), None, "nothing needs a timer");
+    }
+}
