@@ -62,6 +62,7 @@ func main() {
 	rate := flag.Int("rate", 500, "puts a second")
 	key := flag.String("key", "steady", "the key that is put, watched and read")
 	idle := flag.Int("watchers", 0, "further watchers of a key that never changes")
+	callers := flag.Int("callers", 0, "puts that may be under way; by default any number")
 	flag.Parse()
 	// With the default, a backlog of calls makes the collector so busy that the backlog grows.
 	debug.SetGCPercent(800)
@@ -104,23 +105,37 @@ func main() {
 			time.Sleep(5 * time.Millisecond)
 		}
 	})
-	for due := time.Now(); ended.Err() == nil; due = due.Add(time.Second / time.Duration(*rate)) {
-		time.Sleep(time.Until(due))
-		calls.Go(func() {
-			began := time.Now()
-			limited, cancel := context.WithTimeout(background, 30*time.Second)
-			defer cancel()
-			response, err := writer.Put(limited, *key, strconv.FormatInt(began.UnixNano(), 10))
-			f.note(func() {
-				if err != nil {
-					f.Failures = append(f.Failures, err.Error())
-					return
-				}
-				f.Puts, f.revision = f.Puts+1, max(f.revision, response.Header.Revision)
-				f.LongestPutMillis = max(f.LongestPutMillis, millis(began))
-			})
+	put := func(began time.Time) {
+		limited, cancel := context.WithTimeout(background, 30*time.Second)
+		defer cancel()
+		response, err := writer.Put(limited, *key, strconv.FormatInt(began.UnixNano(), 10))
+		f.note(func() {
+			if err != nil {
+				f.Failures = append(f.Failures, err.Error())
+				return
+			}
+			f.Puts, f.revision = f.Puts+1, max(f.revision, response.Header.Revision)
+			f.LongestPutMillis = max(f.LongestPutMillis, millis(began))
 		})
 	}
+	// A put that waits for a caller counts from the moment at which it was due.
+	waiting := make(chan time.Time, *rate)
+	for range *callers {
+		calls.Go(func() {
+			for due := range waiting {
+				put(due)
+			}
+		})
+	}
+	for due := time.Now(); ended.Err() == nil; due = due.Add(time.Second / time.Duration(*rate)) {
+		time.Sleep(time.Until(due))
+		if *callers > 0 {
+			waiting <- due
+		} else {
+			calls.Go(func() { put(time.Now()) })
+		}
+	}
+	close(waiting)
 	calls.Wait()
 	for until, isBehind := time.Now().Add(30*time.Second), true; isBehind && time.Now().Before(until); {
 		time.Sleep(10 * time.Millisecond)
