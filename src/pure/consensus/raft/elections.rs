@@ -3,8 +3,8 @@
 //! The engine would take its random timeouts from the system. Here they come from the seed, and the engine
 //! never starts a campaign by itself.
 
-use ::raft::ReadOnlyOption;
 use ::raft::eraftpb::{self, MessageType};
+use ::raft::{ProgressState, ReadOnlyOption};
 
 use super::core::{Config, Raft, Role};
 use super::log::Log;
@@ -253,11 +253,13 @@ impl Raft {
         if !self.leads() || self.engine.lead_transferee.is_some() {
             return;
         }
-        let is_there =
-            |voter: MemberId| self.engine.prs().get(voter.0).is_some_and(|progress| progress.recent_active);
+        // A member that has just stopped still counts as active, but the loss of its connection has made the engine probe it.
+        let fitness = |voter: MemberId| {
+            let progress = self.engine.prs().get(voter.0)?;
+            Some((progress.recent_active, progress.matched, progress.state == ProgressState::Replicate))
+        };
         let others = self.conf_state().voters.iter().filter(|voter| **voter != self.config.id);
-        let best =
-            others.max_by_key(|voter| (is_there(**voter), self.match_index(**voter), **voter)).copied();
+        let best = others.max_by_key(|voter| (fitness(**voter), **voter)).copied();
         if let Some(best) = best {
             self.transfer_leader(best).expect("it leads, and the other one votes");
         }

@@ -72,6 +72,10 @@ impl Scenario {
                 let id = MemberId(number(id)?);
                 self.raft(number(witness)?)?.handle_peer_dead(id);
             }
+            ["unreachable", id, "from", sender] => {
+                let id = MemberId(number(id)?);
+                self.raft(number(sender)?)?.handle_unreachable(id);
+            }
             ["cut", from, "to", to] => drop(cluster.cuts.insert((number(from)?, number(to)?))),
             ["isolate", id] => {
                 let id = number(id)?;
