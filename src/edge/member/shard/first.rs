@@ -47,6 +47,7 @@ impl<S> FirstCore<S> {
         to_wake: &mut [bool],
         now: Monotonic,
     ) -> Option<S> {
+        self.acceptor.links = self.sequencer.links.as_ref().map_or(0, Links::connections);
         match self.acceptor.choose(now)? {
             FIRST => return Some(socket),
             core if self.lines[core - 1].send_connection(socket, listener) => to_wake[core] = true,

@@ -103,6 +103,11 @@ impl Links {
         self.names.contains_key(&conn.0) || self.accepted.has(conn.0)
     }
 
+    /// The number of open connections to and from other members.
+    pub(super) fn connections(&self) -> u64 {
+        self.names.len() as u64
+    }
+
     /// Accepts the connection of another member.
     pub(super) fn accept<I: Io>(&mut self, io: &mut I, socket: I::Socket, listener: usize, now: Monotonic) {
         let conn = io.adopt(socket);

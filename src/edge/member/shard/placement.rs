@@ -14,13 +14,15 @@ pub fn serves(core: usize, cores: usize) -> bool {
     core != FIRST || cores <= limits::shard::SERVING_FIRST_CORES_MAX
 }
 
-/// Chooses a shard for each new connection: the one with the fewest connections.
+/// Chooses a shard for each new connection: the one with the fewest clients.
 ///
 /// Always true: no more than `connections_max` connections are open or on their way to a shard.
 pub struct Acceptor {
     /// The load of each core, `None` for a core that serves no clients.
     shards: Vec<Option<Load>>,
     connections_max: u64,
+    /// The connections of the first core that belong to other members. They count for the limit, but not for the choice.
+    pub links: u64,
     /// The time of the last warning that clients are turned away.
     warned: Option<Monotonic>,
 }
@@ -46,17 +48,18 @@ impl Acceptor {
         let cores = slots.len();
         let shards =
             slots.iter().enumerate().map(|(core, slot)| serves(core, cores).then(|| load(slot))).collect();
-        Acceptor { shards, connections_max, warned: None }
+        Acceptor { shards, connections_max, links: 0, warned: None }
     }
 
-    /// The core for one more connection. If several have the fewest connections, it is the first of them.
+    /// The core for one more connection. If several have the fewest clients, it is the first of them.
     /// Returns `None` if there are too many connections, and logs a warning from time to time.
     pub fn choose(&mut self, now: Monotonic) -> Option<usize> {
         let loads = self.shards.iter().enumerate();
         let loads = loads.filter_map(|(core, load)| Some((load.as_ref()?.connections(), core)));
         let (mut total, mut least) = (0, None);
-        for load in loads {
-            total += load.0;
+        for (connections, core) in loads {
+            total += connections;
+            let load = (connections.saturating_sub(if core == FIRST { self.links } else { 0 }), core);
             least = Some(least.map_or(load, |least: (u64, usize)| least.min(load)));
         }
         let Some((_, core)) = least.filter(|_| total < self.connections_max) else {
@@ -120,6 +123,15 @@ mod tests {
         slots[2].announce_connections(1, 1);
         let chosen: Vec<_> = (0..4).map(|_| acceptor.choose(Monotonic(0)).expect("there is room")).collect();
         assert_eq!(chosen, [1, 1, 0, 1]);
+    }
+
+    #[test]
+    fn connections_of_other_members_keep_no_client_from_the_first_core() {
+        let slots = slots(2);
+        let mut acceptor = Acceptor::new(&slots, 11);
+        slots[FIRST].announce_connections(8, 0);
+        acceptor.links = 8;
+        assert_eq!([(); 4].map(|()| acceptor.choose(Monotonic(0))), [Some(0), Some(1), Some(0), None]);
     }
 
     #[test]
