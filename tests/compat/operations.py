@@ -107,6 +107,21 @@ def learner(options):
     return "it serves, and is never silently stale"
 
 
+def sleepers(options):
+    """Watchers that require no leader leave a stale learner, too, although nothing else happens on their shards."""
+    with Cluster(options.server, flags=QUICK) as cluster:
+        # The data gets too old long after the leader was lost.
+        far = cluster.join(options.server, "far", ("--learner-serves", "--learner-max-age=4s", "--shards=4", *QUICK), promotes=False)
+        cluster.until("its readiness", lambda: page(far, "/readyz") == "ok\n")
+        # A longer timeout would prove nothing, because a timer of a new connection wakes its shard after that.
+        watches = [urllib.request.urlopen(f"{far.client}/v3/watch", b'{"create_request": {"key": "aw=="}}', 12) for _ in range(4)]
+        assert all(b'"created":true' in watch.readline() for watch in watches)
+        cluster.members[0].process.send_signal(signal.SIGSTOP)
+        assert all(b"there is no connection available" in watch.read() for watch in watches)
+        cluster.members[0].process.send_signal(signal.SIGCONT)
+    return "all watches have ended"
+
+
 def reluctance(options):
     """A member that avoids leading gives the leadership back."""
     with Cluster(options.server, options.server, flags=QUICK) as cluster:
@@ -162,7 +177,7 @@ def chance(options):
 
 
 def main():
-    scenes = {scene.__name__: scene for scene in (restarts, learner, reluctance, disarming, orphan, chance)}
+    scenes = {scene.__name__: scene for scene in (restarts, learner, sleepers, reluctance, disarming, orphan, chance)}
     parser = argparse.ArgumentParser(description=__doc__.split("\n")[0])
     parser.add_argument("--server", required=True, type=os.path.abspath, help="the server under test")
     parser.add_argument("--only", default=",".join(scenes), help="some of " + ", ".join(scenes))

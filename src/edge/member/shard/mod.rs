@@ -128,7 +128,8 @@ pub struct Loop<I: Io> {
     role: Role<I::Socket>,
     /// The TLS layer between the sockets and the sessions of this core's clients.
     secure: tls::Clients,
-    /// The wakers of all cores, and whether each core has to be woken. The mark of this core passes between its shard and its sequencer.
+    /// The wakers of all cores, and whether each core has to be woken. With the flag of this core, its shard and its
+    /// sequencer give each other a turn.
     wakers: Vec<Waker>,
     to_wake: Vec<bool>,
     completions: Vec<Completion<I::Socket>>,

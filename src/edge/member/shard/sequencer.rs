@@ -30,6 +30,14 @@ const FLOOR_RETRY: Duration = Duration::from_millis(20);
 /// The number of turns with applied entries between two turns that are timed.
 const TURNS_UNTIMED: u32 = 63;
 
+/// The parts of a view whose change gives watchers events, or sends them away.
+#[derive(Clone, Copy, Default, PartialEq, Eq)]
+struct Watched {
+    revision: Revision,
+    has_leader: bool,
+    is_left_behind: bool,
+}
+
 /// Runs the node, and connects it to the shards, the disk and other members.
 pub struct Sequencer {
     /// The node of this member.
@@ -56,9 +64,9 @@ pub struct Sequencer {
     /// The earliest time for the next slice of cleaning.
     next_slice: Option<Monotonic>,
     /// The value of `published` when watchers were last woken.
-    announced: (Revision, bool),
-    /// The revision of the last view, and whether there was a leader.
-    published: (Revision, bool),
+    announced: Watched,
+    /// What the last view shows.
+    published: Watched,
     write_began: Monotonic,
     /// The number of turns with applied entries until the next one that is timed.
     untimed_turns: u32,
@@ -94,8 +102,8 @@ impl Sequencer {
             compacted: (-1, 0),
             compacted_at: Monotonic(0),
             next_slice: None,
-            announced: (0, false),
-            published: (0, false),
+            announced: Watched::default(),
+            published: Watched::default(),
             write_began: Monotonic(0),
             untimed_turns: 0,
             bytes_in_use: u64::MAX,
@@ -191,8 +199,7 @@ impl Sequencer {
         })
     }
 
-    /// Wakes the shards with watchers when there is a new revision, or when a leader was lost or found; see
-    /// [`ShardSlot::announce_interest`].
+    /// Wakes the shards with watchers when a view has news for them; see [`ShardSlot::announce_interest`].
     fn wake_watchers(&mut self, slots: &[ShardSlot], to_wake: &mut [bool]) {
         if self.published == self.announced {
             return;
@@ -210,7 +217,11 @@ impl Sequencer {
                 Effect::Fetch(fetch) => io.fetch(fetch),
                 Effect::Publish(view) => {
                     let compact_revision = view.kv.compact_revision();
-                    self.published = (view.kv.revision(), view.leader != 0);
+                    self.published = Watched {
+                        revision: view.kv.revision(),
+                        has_leader: view.leader != 0,
+                        is_left_behind: view.is_left_behind,
+                    };
                     self.publisher.publish(*view);
                     // The shard of this core sees every view, because no thread has to be woken for that.
                     to_wake[FIRST] = true;
