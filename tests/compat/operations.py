@@ -113,8 +113,8 @@ def sleepers(options):
         # The data gets too old long after the leader was lost.
         far = cluster.join(options.server, "far", ("--learner-serves", "--learner-max-age=4s", "--shards=4", *QUICK), promotes=False)
         cluster.until("its readiness", lambda: page(far, "/readyz") == "ok\n")
-        # A longer timeout would prove nothing, because a timer of a new connection wakes its shard after that.
-        watches = [urllib.request.urlopen(f"{far.client}/v3/watch", b'{"create_request": {"key": "aw=="}}', 12) for _ in range(4)]
+        # A longer timeout would prove nothing, because the search for stalled connections wakes each shard now and then.
+        watches = [urllib.request.urlopen(f"{far.client}/v3/watch", b'{"create_request": {"key": "aw=="}}', 8) for _ in range(4)]
         assert all(b'"created":true' in watch.readline() for watch in watches)
         cluster.members[0].process.send_signal(signal.SIGSTOP)
         assert all(b"there is no connection available" in watch.read() for watch in watches)
