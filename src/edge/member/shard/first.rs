@@ -47,8 +47,8 @@ impl<S> FirstCore<S> {
         to_wake: &mut [bool],
         now: Monotonic,
     ) -> Option<S> {
-        self.acceptor.links = self.sequencer.links.as_ref().map_or(0, Links::connections);
-        match self.acceptor.choose(now)? {
+        let links = self.sequencer.links.as_ref().map_or(0, Links::connections);
+        match self.acceptor.choose(links, now)? {
             FIRST => return Some(socket),
             core if self.lines[core - 1].send_connection(socket, listener) => to_wake[core] = true,
             core => self.acceptor.take_back(core),

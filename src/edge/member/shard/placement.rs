@@ -21,8 +21,6 @@ pub struct Acceptor {
     /// The load of each core, `None` for a core that serves no clients.
     shards: Vec<Option<Load>>,
     connections_max: u64,
-    /// The connections of the first core that belong to other members. They count for the limit, but not for the choice.
-    pub links: u64,
     /// The time of the last warning that clients are turned away.
     warned: Option<Monotonic>,
 }
@@ -48,18 +46,19 @@ impl Acceptor {
         let cores = slots.len();
         let shards =
             slots.iter().enumerate().map(|(core, slot)| serves(core, cores).then(|| load(slot))).collect();
-        Acceptor { shards, connections_max, links: 0, warned: None }
+        Acceptor { shards, connections_max, warned: None }
     }
 
     /// The core for one more connection. If several have the fewest clients, it is the first of them.
     /// Returns `None` if there are too many connections, and logs a warning from time to time.
-    pub fn choose(&mut self, now: Monotonic) -> Option<usize> {
+    /// `links` of the first core's connections belong to other members. They count for the limit, but not for the choice.
+    pub fn choose(&mut self, links: u64, now: Monotonic) -> Option<usize> {
         let loads = self.shards.iter().enumerate();
         let loads = loads.filter_map(|(core, load)| Some((load.as_ref()?.connections(), core)));
         let (mut total, mut least) = (0, None);
         for (connections, core) in loads {
             total += connections;
-            let load = (connections.saturating_sub(if core == FIRST { self.links } else { 0 }), core);
+            let load = (connections.saturating_sub(if core == FIRST { links } else { 0 }), core);
             least = Some(least.map_or(load, |least: (u64, usize)| least.min(load)));
         }
         let Some((_, core)) = least.filter(|_| total < self.connections_max) else {
@@ -115,13 +114,15 @@ mod tests {
     fn the_shard_with_the_fewest_gets_the_next() {
         let slots = slots(3);
         let mut acceptor = Acceptor::new(&slots, 100);
-        let chosen: Vec<_> = (0..6).map(|_| acceptor.choose(Monotonic(0)).expect("there is room")).collect();
+        let chosen: Vec<_> =
+            (0..6).map(|_| acceptor.choose(0, Monotonic(0)).expect("there is room")).collect();
         assert_eq!(chosen, [0, 1, 2, 0, 1, 2]);
         // Adopted connections count as open, and closed ones no longer count.
         slots[0].announce_connections(2, 2);
         slots[1].announce_connections(0, 2);
         slots[2].announce_connections(1, 1);
-        let chosen: Vec<_> = (0..4).map(|_| acceptor.choose(Monotonic(0)).expect("there is room")).collect();
+        let chosen: Vec<_> =
+            (0..4).map(|_| acceptor.choose(0, Monotonic(0)).expect("there is room")).collect();
         assert_eq!(chosen, [1, 1, 0, 1]);
     }
 
@@ -130,8 +131,7 @@ mod tests {
         let slots = slots(2);
         let mut acceptor = Acceptor::new(&slots, 11);
         slots[FIRST].announce_connections(8, 0);
-        acceptor.links = 8;
-        assert_eq!([(); 4].map(|()| acceptor.choose(Monotonic(0))), [Some(0), Some(1), Some(0), None]);
+        assert_eq!([(); 4].map(|()| acceptor.choose(8, Monotonic(0))), [Some(0), Some(1), Some(0), None]);
     }
 
     #[test]
@@ -139,20 +139,20 @@ mod tests {
         let slots = slots(2);
         let mut acceptor = Acceptor::new(&slots, 3);
         for _ in 0..3 {
-            assert!(acceptor.choose(Monotonic(0)).is_some());
+            assert!(acceptor.choose(0, Monotonic(0)).is_some());
         }
-        assert_eq!(acceptor.choose(Monotonic(0)), None);
+        assert_eq!(acceptor.choose(0, Monotonic(0)), None);
         slots[0].announce_connections(1, 2);
-        assert_eq!(acceptor.choose(Monotonic(0)), Some(0));
-        assert_eq!(acceptor.choose(Monotonic(0)), None);
+        assert_eq!(acceptor.choose(0, Monotonic(0)), Some(0));
+        assert_eq!(acceptor.choose(0, Monotonic(0)), None);
         acceptor.take_back(0);
-        assert_eq!(acceptor.choose(Monotonic(0)), Some(0));
+        assert_eq!(acceptor.choose(0, Monotonic(0)), Some(0));
     }
 
     #[test]
     fn the_log_is_not_told_of_each_client_that_is_turned_away() {
         let mut acceptor = Acceptor::new(&slots(1), 0);
-        assert_eq!((acceptor.choose(Monotonic(0)), acceptor.warned.is_some()), (None, true));
+        assert_eq!((acceptor.choose(0, Monotonic(0)), acceptor.warned.is_some()), (None, true));
         acceptor.warned = None;
         let pause = Duration::from_secs(limits::shard::TURNED_AWAY_WARNING_SECONDS);
         let (first, second) = (Monotonic(5), Monotonic(5) + pause);
@@ -166,9 +166,9 @@ mod tests {
         let cores = limits::shard::SERVING_FIRST_CORES_MAX + 1;
         let mut acceptor = Acceptor::new(&slots(cores), 1_000);
         let chosen: Vec<_> =
-            (0..cores).map(|_| acceptor.choose(Monotonic(0)).expect("there is room")).collect();
+            (0..cores).map(|_| acceptor.choose(0, Monotonic(0)).expect("there is room")).collect();
         assert_eq!(chosen[..cores - 1], (1..cores).collect::<Vec<_>>());
         assert_eq!(chosen[cores - 1], 1);
-        assert_eq!(Acceptor::new(&slots(cores - 1), 9).choose(Monotonic(0)), Some(0));
+        assert_eq!(Acceptor::new(&slots(cores - 1), 9).choose(0, Monotonic(0)), Some(0));
     }
 }
