@@ -250,6 +250,11 @@ impl Raft {
     /// Transfers leadership to the voter that is active and has most of the log. Does nothing if this member
     /// does not lead or has no other voter.
     pub fn give_way(&mut self) {
+        self.give_way_among(|_| true);
+    }
+
+    /// Like [`Self::give_way`], but considers only the voters that `is_candidate` accepts.
+    pub fn give_way_among(&mut self, is_candidate: impl Fn(MemberId) -> bool) {
         if !self.leads() || self.engine.lead_transferee.is_some() {
             return;
         }
@@ -259,8 +264,8 @@ impl Raft {
             Some((progress.recent_active, progress.matched, progress.state == ProgressState::Replicate))
         };
         let others = self.conf_state().voters.iter().filter(|voter| **voter != self.config.id);
-        let best = others.max_by_key(|voter| (fitness(**voter), **voter)).copied();
-        if let Some(best) = best {
+        let candidates = others.copied().filter(|voter| is_candidate(*voter));
+        if let Some(best) = candidates.max_by_key(|voter| (fitness(*voter), *voter)) {
             self.transfer_leader(best).expect("it leads, and the other one votes");
         }
     }

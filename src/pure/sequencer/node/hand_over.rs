@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use super::core::Core;
+use super::membership::Membership;
 use etchd_stdx::time::Monotonic;
 
 /// After another member was elected, other members may regard this one as the leader for this long.
@@ -18,11 +19,11 @@ pub(super) struct HandOver {
 }
 
 impl HandOver {
-    /// Begins when this member is about to stop. If it leads, another member has to take over.
-    pub(super) fn begin(&mut self, core: &mut Core) {
+    /// Begins when this member is about to stop. If it leads, a connected voter has to take over.
+    pub(super) fn begin(&mut self, core: &mut Core, membership: &Membership) {
         if core.leads() && !core.is_alone {
             self.leaving_since = Some(core.now);
-            core.raft.give_way();
+            core.raft.give_way_among(|voter| membership.is_connected(voter));
         }
     }
 
@@ -32,11 +33,15 @@ impl HandOver {
     }
 
     /// True while other members may still send requests here that are meant for the leader, and no other
-    /// member could take them.
-    pub(super) fn is_under_way(&self, core: &Core, now: Monotonic) -> bool {
+    /// member could take them. Without a connected voter there is no successor to wait for.
+    pub(super) fn is_under_way(&self, core: &Core, membership: &Membership, now: Monotonic) -> bool {
         self.leaving_since.is_some_and(|leaving| match self.leader_since.filter(|found| *found >= leaving) {
             Some(found) if !core.leads() => now < found + FORMER_LEADER,
-            _ => now < leaving + core.config.election_timeout,
+            _ => {
+                let voters = &core.raft.conf_state().voters;
+                now < leaving + core.config.election_timeout
+                    && voters.iter().any(|voter| membership.is_connected(*voter))
+            }
         })
     }
 }

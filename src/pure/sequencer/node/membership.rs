@@ -91,6 +91,11 @@ impl Membership {
         self.connected.iter().find(|(id, _)| id.0 == member).map(|(_, since)| *since)
     }
 
+    /// True if a stream from this other member is open.
+    pub(super) fn is_connected(&self, member: MemberId) -> bool {
+        self.connected_since(member.0).is_some()
+    }
+
     /// Proposes a change of the members, if enough of them would be left for a quorum.
     pub(super) fn change(&mut self, core: &mut Core, change: ConfChange, waiter: Waiter) {
         let Err(refusal) = self.may_change(core, &change) else {
@@ -201,7 +206,7 @@ impl Membership {
                     return Err(Refusal::NotEnoughStarted);
                 }
                 // Removing a member that is away does not weaken the quorum.
-                if member.id != own && self.connected_since(member.id).is_none() {
+                if member.id != own && !self.is_connected(MemberId(member.id)) {
                     return Ok(());
                 }
                 let there = voters().filter(|member| is_there(member)).count();

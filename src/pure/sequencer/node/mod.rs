@@ -391,7 +391,7 @@ impl Node {
             Event::Blocked(time) => self.leases.did_not_listen(time, now),
             Event::KeepAlivesHeld(are_held) => self.leases.are_keepalives_held = are_held,
             Event::ApplyTimed(time) => core.counters.apply_times.set_short_apply(time),
-            Event::Stopping => self.hand_over.begin(core),
+            Event::Stopping => self.hand_over.begin(core, &self.membership),
             Event::Stopped => core.is_stopping = true,
         }
     }
@@ -675,7 +675,7 @@ impl Node {
     pub fn is_idle(&self, now: Monotonic) -> bool {
         let is_writing = self.shadow.as_ref().is_some_and(|shadow| shadow.is_writing());
         let has_work = !self.core.requests.is_empty() || self.apply.is_running() || is_writing;
-        !has_work && !self.hand_over.is_under_way(&self.core, now)
+        !has_work && !self.hand_over.is_under_way(&self.core, &self.membership, now)
     }
 
     /// True if this member was removed from the cluster, and the others have had time to learn of it.
