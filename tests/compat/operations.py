@@ -22,6 +22,8 @@ from harness.restarts import Supervisor, steady
 from harness.witness import Witness
 
 QUICK = ("--heartbeat-interval=30", "--election-timeout=300")
+# With these flags, whatever waits for an election timeout fails its test.
+SLOW = ("--election-timeout=20000",)
 
 
 def page(member, path):
@@ -76,6 +78,33 @@ def restarts(options):
         supervisor.stop()
         assert not supervisor.held, "a member of a cluster holds no socket"
     return "no call has failed, and no connection was refused"
+
+
+def last(options):
+    """A leader whose only other voter has stopped waits for no successor."""
+    with Cluster(options.server, flags=SLOW) as cluster:
+        for member in (cluster.join(options.server, "other", SLOW), cluster.members[0]):
+            member.process.terminate()
+            # A member that waits takes at least the 5 s that its clients are given.
+            member.process.wait(4)
+    return "it has stopped at once"
+
+
+def succession(options):
+    """Requests that wait for a leader begin when one is elected, although nothing else happens on their shards."""
+    with Cluster(options.server, flags=SLOW) as cluster:
+        asked, frozen = (cluster.join(options.server, name, ("--shards=4", *SLOW)) for name in ("asked", "frozen"))
+        frozen.process.send_signal(signal.SIGSTOP)
+        cluster.members[0].kill()
+        cluster.until("the loss of the leader", lambda: "etcd_server_has_leader 0" in page(asked, "/metrics"))
+        # The timeout is shorter than the pause between two searches for stalled connections, which wake each shard.
+        clients = [http.client.HTTPConnection(asked.endpoint, timeout=3) for _ in range(4)]
+        for client in clients:
+            client.request("POST", "/v3/kv/range", b'{"key": "aw=="}', {"Grpc-Metadata-hasleader": "true"})
+        time.sleep(0.5)
+        frozen.process.send_signal(signal.SIGCONT)
+        assert all(client.getresponse().status == 200 for client in clients)
+    return "all requests were answered"
 
 
 def learner(options):
@@ -177,7 +206,7 @@ def chance(options):
 
 
 def main():
-    scenes = {scene.__name__: scene for scene in (restarts, learner, sleepers, reluctance, disarming, orphan, chance)}
+    scenes = {scene.__name__: scene for scene in (restarts, last, succession, learner, sleepers, reluctance, disarming, orphan, chance)}
     parser = argparse.ArgumentParser(description=__doc__.split("\n")[0])
     parser.add_argument("--server", required=True, type=os.path.abspath, help="the server under test")
     parser.add_argument("--only", default=",".join(scenes), help="some of " + ", ".join(scenes))

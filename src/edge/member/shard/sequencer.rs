@@ -30,8 +30,8 @@ const FLOOR_RETRY: Duration = Duration::from_millis(20);
 /// The number of turns with applied entries between two turns that are timed.
 const TURNS_UNTIMED: u32 = 63;
 
-/// The parts of a view whose change gives watchers events, or sends them away.
-#[derive(Clone, Copy, Default, PartialEq, Eq)]
+/// The parts of a view whose change gives watchers events, ends streams, or lets waiting requests begin.
+#[derive(Clone, Copy, Default)]
 struct Watched {
     revision: Revision,
     has_leader: bool,
@@ -161,7 +161,7 @@ impl Sequencer {
                 self.next_slice = Some(now + pause);
             }
         }
-        self.wake_watchers(slots, to_wake);
+        self.wake_shards(slots, to_wake);
         self.publisher.collect();
         self.leaderless.tell(now);
         busy
@@ -199,13 +199,15 @@ impl Sequencer {
         })
     }
 
-    /// Wakes the shards with watchers when a view has news for them; see [`ShardSlot::announce_interest`].
-    fn wake_watchers(&mut self, slots: &[ShardSlot], to_wake: &mut [bool]) {
-        if self.published == self.announced {
-            return;
+    /// Wakes the shards for which a view has news. A revision concerns only those with watchers; see
+    /// [`ShardSlot::announce_interest`].
+    fn wake_shards(&mut self, slots: &[ShardSlot], to_wake: &mut [bool]) {
+        let (new, old) = (self.published, std::mem::replace(&mut self.announced, self.published));
+        if (new.has_leader, new.is_left_behind) != (old.has_leader, old.is_left_behind) {
+            to_wake.fill(true);
+        } else if new.revision != old.revision {
+            mark_interested(slots, to_wake);
         }
-        self.announced = self.published;
-        mark_interested(slots, to_wake);
     }
 
     /// Carries out the effects of the node. Returns true if replies were among them.
