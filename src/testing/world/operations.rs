@@ -107,7 +107,7 @@ impl World {
         match self.plan.operation {
             Operation::None => {}
             Operation::Stops => {
-                // A client that freezes during the first second is found at the end of the next one.
+                // A client that freezes during the first second is found about a second later.
                 if self.lasted(number, self.machines[number].dying == Some(Death::Stop)) > 2_500 * MILLI {
                     self.violation("C20", "the stop of a lone member waits for a frozen client".to_owned());
                 }

@@ -195,7 +195,7 @@ impl Front {
         }
         if self.parting.as_mut().is_some_and(|parting| parting.is_due(now)) {
             for key in self.connections.iter().map(|connection| connection.key).collect::<Vec<_>>() {
-                if self.connections.get_mut(key).is_some_and(Connection::is_frozen) {
+                if self.connections.get_mut(key).is_some_and(|connection| connection.is_frozen(now)) {
                     self.close(key, None);
                 }
             }
@@ -310,10 +310,7 @@ impl Front {
         self.context.is_draining = true;
         let keys: Vec<Key> = self.connections.iter().map(|connection| connection.key).collect();
         for key in keys {
-            self.visit(key, |_, connection| {
-                connection.session.go_away_graceful(now, patience);
-                connection.traffic_seen = connection.sent_bytes + connection.received_bytes;
-            });
+            self.visit(key, |_, connection| connection.session.go_away_graceful(now, patience));
         }
         // Streams that do not end by themselves are ended now.
         let calls = self.context.calls.iter();

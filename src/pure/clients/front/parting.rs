@@ -4,11 +4,14 @@
 
 use std::time::Duration;
 
-use etchd_stdx::limits::http2::{DRAIN_SECONDS, FROZEN_SECONDS, PARTING_MILLISECONDS};
+use etchd_stdx::limits::http2::{DRAIN_SECONDS, PARTING_MILLISECONDS};
 use etchd_stdx::time::Monotonic;
 
 /// A send of this size may be a part of an answer that takes a while on a slow link.
 pub(super) const BULK_BYTES: usize = 8 << 10;
+
+/// The time between two searches for frozen clients.
+const CHECK_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The stop of a shard.
 #[derive(Clone, Copy)]
@@ -26,12 +29,12 @@ impl Parting {
         } else {
             Duration::from_secs(DRAIN_SECONDS)
         };
-        Parting { patience, check_at: is_alone.then_some(now + Duration::from_secs(FROZEN_SECONDS)) }
+        Parting { patience, check_at: is_alone.then_some(now + CHECK_INTERVAL) }
     }
 
     /// True if it is time to look for frozen clients. The next time is set then.
     pub fn is_due(&mut self, now: Monotonic) -> bool {
         let due = self.check_at.as_mut().filter(|at| **at <= now);
-        due.map(|at| *at = now + Duration::from_secs(FROZEN_SECONDS)).is_some()
+        due.map(|at| *at = now + CHECK_INTERVAL).is_some()
     }
 }

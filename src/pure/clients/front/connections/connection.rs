@@ -13,6 +13,7 @@ use crate::front::identity::KnownToken;
 use crate::front::schedule::shares::ClientKey;
 use etchd_protocol::session::{self, Account, MemoryPurpose, Session, StreamId};
 use etchd_state::usage::{ClientTotals, Held, Holding, Usage};
+use etchd_stdx::limits::http2::{DRAIN_SECONDS, FROZEN_SECONDS, LINGER_SECONDS};
 use etchd_stdx::limits::request::UNREAD_ANSWERS_BYTES_MAX;
 use etchd_stdx::limits::shard::STALLED_SECONDS_UNDER_MEMORY_PRESSURE;
 use etchd_stdx::slab::Key;
@@ -75,8 +76,8 @@ pub struct Connection {
     /// The number of bytes that were passed on to be sent.
     pub sent_bytes: u64,
     pub received_bytes: u64,
-    /// The sum of both at the last check of a stop.
-    pub traffic_seen: u64,
+    /// The sum of both at the last check of a stop, and the time of the first check that found it.
+    traffic_seen: (u64, Monotonic),
     /// `sent_bytes` and `received_bytes` at the last check for stalled connections, and the time since which
     /// they have not changed although more waits.
     sent_seen: u64,
@@ -129,7 +130,7 @@ impl Connection {
             held_bytes: 0,
             sent_bytes: 0,
             received_bytes: 0,
-            traffic_seen: 0,
+            traffic_seen: (u64::MAX, Monotonic::default()),
             sent_seen: 0,
             received_seen: 0,
             stalled_since: None,
@@ -184,7 +185,6 @@ impl Connection {
     /// A client of HTTP/2 sends window updates while it reads. A closed socket would answer them with a reset, and drop what the kernel
     /// has not sent yet. So at a stop, a client that has just got a large answer keeps its socket for as long as it is heard.
     pub fn linger(&mut self, is_stopping: bool, now: Monotonic) {
-        use etchd_stdx::limits::http2::{DRAIN_SECONDS, FROZEN_SECONDS, LINGER_SECONDS};
         let is_sent =
             is_stopping && self.session.is_http2() && self.session.wants_close() && !self.is_sending;
         match self
@@ -199,11 +199,14 @@ impl Connection {
         }
     }
 
-    /// True if nothing was sent or received since the last check of a stop, and the client does not just wait for the server.
-    pub fn is_frozen(&mut self) -> bool {
+    /// True if nothing was sent or received for [`FROZEN_SECONDS`] of a stop, and the client does not just wait for the server.
+    pub fn is_frozen(&mut self, now: Monotonic) -> bool {
         let traffic = self.sent_bytes + self.received_bytes;
         let takes_nothing = self.is_sending || self.session.unsent_bytes() > 0;
-        std::mem::replace(&mut self.traffic_seen, traffic) == traffic
+        if self.traffic_seen.0 != traffic {
+            self.traffic_seen = (traffic, now);
+        }
+        now.since(self.traffic_seen.1) >= Duration::from_secs(FROZEN_SECONDS)
             && (takes_nothing || self.calls.is_empty())
     }
 
