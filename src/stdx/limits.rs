@@ -654,6 +654,8 @@ pub mod files {
     /// Bytes that are written to a file at a time. After each write the disk is left to the log for as long
     /// as the write took.
     pub const WRITE_BYTES: usize = 256 << 10;
+    /// Bytes up to which such a write grows while the log's own writes are about as large.
+    pub const WRITE_BYTES_MAX: usize = 1 << 20;
     /// Milliseconds of the longest such pause.
     pub const PAUSE_MILLISECONDS_MAX: u64 = 20;
     /// Bytes that are reserved on the disk for the log's next segment and for one checkpoint of a few

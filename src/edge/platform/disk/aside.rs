@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use super::Syncs;
 use crate::os::clock::Clock;
-use etchd_stdx::limits::files::PAUSE_MILLISECONDS_MAX;
+use etchd_stdx::limits::files::{PAUSE_MILLISECONDS_MAX, WRITE_BYTES, WRITE_BYTES_MAX};
 use etchd_stdx::limits::log::BLOCK_BYTES;
 
 /// What the write of a file does with the kernel's page cache.
@@ -19,6 +19,26 @@ pub(super) enum PageCache {
     Fill,
     /// The content goes to the disk with O_DIRECT if the file system allows that.
     Bypass,
+}
+
+/// Chooses the size of the parts from the recent writes of the log.
+///
+/// Small parts protect small writes of the log. Beside large ones they only cost CPU time and operations of the disk.
+#[derive(Clone, Copy, Default)]
+pub(super) struct PartSize {
+    /// A moving average of the bytes of about four writes.
+    log_write_bytes: usize,
+}
+
+impl PartSize {
+    pub(super) fn note_log_write(&mut self, bytes: usize) {
+        self.log_write_bytes = (3 * self.log_write_bytes + bytes.min(WRITE_BYTES_MAX)) / 4;
+    }
+
+    /// A power of two from [`WRITE_BYTES`] to [`WRITE_BYTES_MAX`].
+    pub(super) fn bytes(self) -> usize {
+        self.log_write_bytes.next_power_of_two().max(WRITE_BYTES)
+    }
 }
 
 /// A file that is written part by part, with the pauses of [`give_way`]. The caller has to sync it in the end.
@@ -70,4 +90,22 @@ pub(super) fn give_way(syncs: Syncs, transfer: impl FnOnce() -> io::Result<()>) 
 /// Returns true if an error says that the file system does not allow O_DIRECT, or not with our alignment.
 pub(super) fn refuses_direct(error: &io::Error) -> bool {
     matches!(error.raw_os_error(), Some(libc::EINVAL | libc::EOPNOTSUPP))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn parts_are_large_only_while_the_writes_of_the_log_are() {
+        let mut size = PartSize::default();
+        let mut after = |writes: usize, bytes: usize| {
+            (0..writes).for_each(|_| size.note_log_write(bytes));
+            size.bytes()
+        };
+        assert_eq!(after(1, 4 << 20), WRITE_BYTES, "one large value changes nothing");
+        assert_eq!(after(100, WRITE_BYTES), WRITE_BYTES);
+        assert_eq!(after(100, 4 << 20), WRITE_BYTES_MAX);
+        assert_eq!(after(5, BLOCK_BYTES), WRITE_BYTES);
+    }
 }

@@ -10,7 +10,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-use super::aside::{Aside, PageCache, give_way};
+use super::aside::{Aside, PageCache, PartSize, give_way};
 use super::directory::{ignore_failed_cleanup, no_space, sync_directory};
 use super::{DiskError, Syncs, load_workers};
 use crate::io::FileError;
@@ -166,6 +166,7 @@ impl DataFiles {
         name: FileName,
         bytes: &[u8],
         cache: PageCache,
+        part_size: PartSize,
         writes: &mut Vec<Duration>,
     ) -> Result<(), FileError> {
         let path = self.path_of(name);
@@ -174,7 +175,7 @@ impl DataFiles {
             let file = self.create(name)?;
             let mut aside = Aside::new(&file, &path, cache, self.syncs);
             let created = Clock.now().since(begun);
-            for (part, at) in bytes.chunks(WRITE_BYTES).zip((0..).step_by(WRITE_BYTES)) {
+            for (part, at) in bytes.chunks(part_size.bytes()).zip((0..).step_by(part_size.bytes())) {
                 writes.push(aside.write(part, at)?);
             }
             let begun = Clock.now();
@@ -331,7 +332,9 @@ mod tests {
         // O_DIRECT refuses memory that is not aligned, which then has to go through the cache.
         for skipped in [0, 1] {
             let content = &image.buffer().bytes()[skipped..];
-            assert!(files.write(name, content, PageCache::Bypass, &mut Vec::new()).is_ok());
+            assert!(
+                files.write(name, content, PageCache::Bypass, PartSize::default(), &mut Vec::new()).is_ok()
+            );
             assert!(files.read(name).expect("it was written") == content, "{skipped} bytes skipped");
         }
     }

@@ -12,7 +12,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::thread::{Builder, JoinHandle};
 use std::time::Duration;
 
-use super::aside::PageCache;
+use super::aside::{PageCache, PartSize};
 use super::directory::no_space;
 use super::{DataDirectory, DataFiles, LogFiles, ReceivedFiles, VerdictFile};
 use crate::io::{FileError, Waker};
@@ -26,7 +26,7 @@ type JobDone = (JobToken, Result<(), FileError>, Vec<Duration>);
 /// The handle of the threads.
 pub(crate) struct FileThreads {
     /// `None` once the threads were told to end.
-    jobs: Option<SyncSender<(JobToken, FileJob)>>,
+    jobs: Option<SyncSender<(JobToken, FileJob, PartSize)>>,
     /// `None` once the threads were told to end, so that no thread waits for space in this queue.
     results: Option<Receiver<JobDone>>,
     threads: Vec<JoinHandle<()>>,
@@ -35,7 +35,7 @@ pub(crate) struct FileThreads {
 impl FileThreads {
     /// Starts the threads. They wake the loop after each result.
     pub fn start(data: &DataDirectory, waker: &Waker) -> io::Result<FileThreads> {
-        let (jobs, asked) = sync_channel::<(JobToken, FileJob)>(JOBS_MAX);
+        let (jobs, asked) = sync_channel(JOBS_MAX);
         // This queue has space for the results of all jobs that can be queued or in progress, so no thread
         // waits for the loop.
         let (answer, results) = sync_channel(JOBS_MAX + THREADS);
@@ -48,9 +48,9 @@ impl FileThreads {
             let work = move || {
                 // The thread that holds the lock waits for the next job, and the others wait for the lock.
                 let next = || asked.lock().unwrap_or_else(PoisonError::into_inner).recv();
-                while let Ok((token, job)) = next() {
+                while let Ok((token, job, part_size)) = next() {
                     let mut writes = Vec::new();
-                    let result = carry_out(job, &log, &files, &received, &verdict, &mut writes);
+                    let result = carry_out(job, part_size, &log, &files, &received, &verdict, &mut writes);
                     if answer.send((token, result, writes)).is_err() {
                         return;
                     }
@@ -63,9 +63,10 @@ impl FileThreads {
     }
 
     /// Queues a job.
-    pub fn ask(&self, token: JobToken, job: FileJob) {
+    pub(super) fn ask(&self, token: JobToken, job: FileJob, part_size: PartSize) {
         let jobs = self.jobs.as_ref().expect("told to end in drop only");
-        jobs.try_send((token, job)).expect("the loop has few jobs at a time, and the threads live");
+        jobs.try_send((token, job, part_size))
+            .expect("the loop has few jobs at a time, and the threads live");
     }
 
     /// Returns a result, if there is one.
@@ -89,6 +90,7 @@ impl Drop for FileThreads {
 
 fn carry_out(
     job: FileJob,
+    part_size: PartSize,
     log: &LogFiles,
     files: &DataFiles,
     received: &ReceivedFiles,
@@ -98,7 +100,7 @@ fn carry_out(
     match job {
         FileJob::MakeLogSegment { number, bytes, recycled: None, leaves } => {
             files.check_room_beside(log.path(), bytes + leaves)?;
-            log.prepare_segment(number, bytes)
+            log.prepare_segment(number, bytes, part_size)
         }
         FileJob::MakeLogSegment { number, recycled: Some(old), .. } => log.recycle_segment(old, number),
         FileJob::RemoveLogSegment { number } => log.remove_segment(number),
@@ -108,7 +110,7 @@ fn carry_out(
         FileJob::Write { name, content } => {
             let cache =
                 if matches!(content, Content::ShortLived(_)) { PageCache::Bypass } else { PageCache::Fill };
-            content.with_bytes(|bytes| files.write(name, bytes, cache, writes))
+            content.with_bytes(|bytes| files.write(name, bytes, cache, part_size, writes))
         }
         FileJob::Map { name, image } => files.map(name, &image),
         FileJob::Rename { source, target } => files.rename(source, target),

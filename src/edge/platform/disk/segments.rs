@@ -7,7 +7,7 @@ use std::os::unix::fs::{FileExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use super::aside::{Aside, PageCache, refuses_direct};
+use super::aside::{Aside, PageCache, PartSize, refuses_direct};
 use super::directory::{DiskError, Syncs, ignore_failed_cleanup, no_space};
 use crate::io::FileError;
 use crate::os::buffer::AlignedBuffer;
@@ -16,12 +16,12 @@ use etchd_stdx::limits::files::WRITE_BYTES;
 use etchd_stdx::limits::log::BLOCK_BYTES;
 
 /// How quickly a segment is filled with zeros.
-#[derive(Clone, Copy, PartialEq, Eq)]
+#[derive(Clone, Copy)]
 enum Pace {
     /// Somebody waits for it.
     AtOnce,
     /// The running log gets its time on the disk.
-    Aside,
+    Aside(PartSize),
 }
 
 /// The log's directory, with the names and files of the segments. Clones are cheap and refer to the same
@@ -152,8 +152,13 @@ impl LogFiles {
     }
 
     /// Makes a segment like [`LogFiles::create_segment`], but leaves time for the writes of the running log.
-    pub(crate) fn prepare_segment(&self, number: u64, bytes: u64) -> Result<(), FileError> {
-        self.make_segment(number, bytes, Pace::Aside)
+    pub(super) fn prepare_segment(
+        &self,
+        number: u64,
+        bytes: u64,
+        part_size: PartSize,
+    ) -> Result<(), FileError> {
+        self.make_segment(number, bytes, Pace::Aside(part_size))
     }
 
     fn make_segment(&self, number: u64, bytes: u64, pace: Pace) -> Result<(), FileError> {
@@ -208,12 +213,15 @@ impl LogFiles {
             Err(error) if error.raw_os_error() == Some(libc::EOPNOTSUPP) => {}
             other => other?,
         }
-        let mut zeros = AlignedBuffer::new(WRITE_BYTES);
-        zeros.room().fill(0);
         let cache = if self.refuses_direct { PageCache::Fill } else { PageCache::Bypass };
-        let mut aside = (pace == Pace::Aside).then(|| Aside::new(&file, unfinished, cache, self.syncs));
-        for offset in (0..bytes).step_by(WRITE_BYTES) {
-            let part = &zeros.room()[..(bytes - offset).min(WRITE_BYTES as u64) as usize];
+        let (mut aside, part_bytes) = match pace {
+            Pace::AtOnce => (None, WRITE_BYTES),
+            Pace::Aside(size) => (Some(Aside::new(&file, unfinished, cache, self.syncs)), size.bytes()),
+        };
+        let mut zeros = AlignedBuffer::new(part_bytes);
+        zeros.room().fill(0);
+        for offset in (0..bytes).step_by(part_bytes) {
+            let part = &zeros.room()[..(bytes - offset).min(part_bytes as u64) as usize];
             match &mut aside {
                 Some(aside) => _ = aside.write(part, offset)?,
                 None => file.write_all_at(part, offset)?,

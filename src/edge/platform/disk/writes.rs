@@ -20,6 +20,7 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
+use super::aside::PartSize;
 use super::flush::Flush;
 use super::inline_writes::InlineWrites;
 use super::{DataDirectory, Durability, FileThreads, SegmentFile, Syncs};
@@ -49,6 +50,7 @@ pub(crate) struct Submission<'a> {
 pub(crate) struct LogWrites {
     data: DataDirectory,
     files: FileThreads,
+    part_size: PartSize,
     /// Open segments, oldest first.
     segments: VecDeque<(u64, SegmentFile)>,
     /// Writes whose completion was not returned yet, in order.
@@ -108,6 +110,7 @@ impl LogWrites {
         Ok(LogWrites {
             data,
             files,
+            part_size: PartSize::default(),
             segments: VecDeque::new(),
             writes: VecDeque::new(),
             first: 0,
@@ -166,6 +169,7 @@ impl LogWrites {
     pub fn push(&mut self, token: u64, segment: u64, offset: u64, buffer: AlignedBuffer) {
         assert!(offset.is_multiple_of(BLOCK_BYTES as u64) && buffer.len().is_multiple_of(BLOCK_BYTES));
         assert!(!buffer.is_empty(), "a write has bytes");
+        self.part_size.note_log_write(buffer.len());
         let state = match self.data.mirror(&buffer).and_then(|()| self.open(segment)) {
             Ok(()) => WriteState::Waiting,
             Err(error) => WriteState::Done(Err(error)),
@@ -355,7 +359,7 @@ impl LogWrites {
 
     /// Passes a job to the threads for work on files.
     pub fn file_job(&mut self, token: JobToken, job: FileJob) {
-        self.files.ask(token, job);
+        self.files.ask(token, job, self.part_size);
     }
 
     /// Collects the results of those threads.
