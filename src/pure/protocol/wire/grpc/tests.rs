@@ -293,3 +293,19 @@ fn statuses_are_encoded_and_bounded() {
     assert!(worst.len() <= FRAME_BYTES_MAX);
     assert_eq!(quote(b"a\"b\\c\n\xff\x01\xc3\xa9"), "\"a\\\"b\\\\c\\n\\xff\\x01\u{e9}\"");
 }
+
+#[test]
+fn a_growing_message_is_moved_less_than_once_and_takes_memory_in_proportion() {
+    for length in [20_000, 102_400, 140_000, 1_500_000] {
+        let body = [&super::message::prefix(false, length)[..], &vec![7; length]].concat();
+        let (mut assembler, mut received, mut moved) = (Assembler::default(), 0, 0);
+        for mut frame in body[..body.len() - 1].chunks(16_384) {
+            let before = assembler.kept_bytes();
+            received += frame.len();
+            assert_eq!(assembler.feed(&mut frame, length), Ok(None));
+            assert!(assembler.kept_bytes() < 4 * received);
+            moved += if assembler.kept_bytes() > before { before } else { 0 };
+        }
+        assert!(moved < length, "{moved} bytes for a message of {length}");
+    }
+}
