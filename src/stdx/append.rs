@@ -21,6 +21,8 @@ const PREFETCH_DISTANCE: usize = 1_024;
 /// Bytes of a buffer that its source is asked to prepare at a time. At least as many are asked for ahead of the writer. They are
 /// whole pages on all processors that we know.
 const PREPARED_BYTES: usize = 256 * 1024;
+/// An append of this many bytes populates its own pages instead. They are whole pages, too.
+const POPULATED_BYTES_MIN: usize = 64 * 1024;
 
 /// Allocates and frees memory in whole pages, for buffers that are laid out like files.
 #[derive(Clone, Copy, Debug)]
@@ -31,6 +33,7 @@ pub struct PageSource {
     shorten: fn(NonNull<u8>, usize, usize) -> usize,
     map_short_lived: fn(usize) -> Option<NonNull<u8>>,
     prepare: fn(NonNull<u8>, usize),
+    populate: fn(NonNull<u8>, usize),
     is_heap: bool,
 }
 
@@ -59,6 +62,7 @@ impl PageSource {
             shorten: keep_all,
             map_short_lived: map,
             prepare: |_, _| {},
+            populate: |_, _| {},
             is_heap: false,
         }
     }
@@ -80,12 +84,16 @@ impl PageSource {
         PageSource { map_short_lived: map, ..self }
     }
 
-    /// Has `prepare(start, bytes)` told which part of a buffer will be written soon.
+    /// Has `prepare(start, bytes)` told which part of a buffer will be written soon, and `populate` which long part is written now.
     ///
     /// # Safety
-    /// `prepare` changes no byte.
-    pub const unsafe fn with_prepare(self, prepare: fn(NonNull<u8>, usize)) -> PageSource {
-        PageSource { prepare, ..self }
+    /// Neither function changes a byte.
+    pub const unsafe fn with_prepare(
+        self,
+        prepare: fn(NonNull<u8>, usize),
+        populate: fn(NonNull<u8>, usize),
+    ) -> PageSource {
+        PageSource { prepare, populate, ..self }
     }
 
     /// Has `unmap_file` called in the place of `unmap` for a buffer that lies in a file.
@@ -280,6 +288,15 @@ impl Appender {
         }
     }
 
+    /// Gets the pages up to `end` with one call. Long appends would overtake another thread that prepares them, and a page
+    /// that this processor has just cleared is still in its cache.
+    #[cold]
+    fn populate(&self, end: usize) {
+        let from = self.len - self.len % POPULATED_BYTES_MIN;
+        // SAFETY: `from <= self.len <= capacity`, so the result is inside of the allocation or one past its end.
+        (self.buffer.source.populate)(unsafe { self.buffer.start.add(from) }, end - from);
+    }
+
     /// The buffer, for readers.
     pub fn buffer(&self) -> &Arc<AppendBuf> {
         &self.buffer
@@ -296,7 +313,9 @@ impl Appender {
         let total: usize = parts.iter().map(|part| part.len()).sum();
         assert!(total <= self.room(), "the caller has looked at the room");
         let offset = self.len;
-        if offset + total + PREPARED_BYTES > self.prepared {
+        if total >= POPULATED_BYTES_MIN {
+            self.populate(offset + total);
+        } else if offset + total + PREPARED_BYTES > self.prepared {
             self.prepare(offset + total);
         }
         for part in parts {
@@ -446,6 +465,17 @@ mod loom {
 
     /// Appends while another thread reads. Each byte below the length was written before it becomes visible,
     /// and is not written again.
+    #[test]
+    fn only_a_long_append_populates_its_pages() {
+        static POPULATED: AtomicUsize = AtomicUsize::new(0);
+        let count = |_, bytes| _ = POPULATED.fetch_add(bytes, Ordering::Relaxed);
+        let mut appender = Appender::new(1 << 20, PageSource { populate: count, ..PageSource::HEAP });
+        for (bytes, populated) in [(60_000, 0), (10_000, 0), (100_000, 170_000 - POPULATED_BYTES_MIN)] {
+            appender.append(&[&vec![1; bytes]]);
+            assert_eq!(POPULATED.load(Ordering::Relaxed), populated);
+        }
+    }
+
     #[test]
     fn readers_see_whole_appends() {
         check(3, || {

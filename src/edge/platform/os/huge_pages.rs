@@ -10,8 +10,9 @@
 //! read, and stay in small pages, which are cheaper to get.
 //!
 //! Getting pages from the kernel and giving them back takes up to milliseconds, so loops leave both to the background thread. It
-//! prepares memory a little ahead of its use. A huge page can cost many times as much as its small pages: the kernel may have to
-//! compact memory for it, and a virtual machine may have given it back to its host. A growing store then pauses its use of them.
+//! prepares memory a little ahead of its use, except for long records. A huge page can cost many times as much as its small pages:
+//! the kernel may have to compact memory for it, and a virtual machine may have given it back to its host.
+//! A growing store then pauses its use of them.
 
 use std::cell::Cell;
 use std::ptr::NonNull;
@@ -28,12 +29,12 @@ use etchd_stdx::limits::mvcc::{
 /// The memory of a store.
 // SAFETY: `map` gives private memory of zeros that begins with a page. It gives each part of a region only once, in whole pages,
 // and the kernel unmaps any whole pages of a mapping. `map_small` gives what `map` gives outside of a region, `shorten` keeps the
-// pages that are in use, `prepare` changes no byte, and `unmap_file` unmaps the same pages as `unmap`.
+// pages that are in use, `prepare` and `populate` change no byte, and `unmap_file` unmaps the same pages as `unmap`.
 pub const STORE_PAGES: PageSource = unsafe {
     PageSource::new(map, unmap)
         .with_shorten(shorten)
         .with_short_lived(map_small)
-        .with_prepare(prepare)
+        .with_prepare(prepare, system::populate)
         .with_files(unmap_file)
 };
 
