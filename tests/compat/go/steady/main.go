@@ -21,10 +21,11 @@ import (
 )
 
 type felt struct {
-	sync.Mutex       `json:"-"`
-	Puts, Events     int
-	Failures         []string
-	LongestPutMillis float64
+	sync.Mutex   `json:"-"`
+	Puts, Events int
+	Failures     []string
+	// The longest of the puts that began in each tenth of a second since 1970.
+	LongestPutMillis map[int64]float64
 	// The median time from the beginning of a put to its event.
 	EventMillis float64
 	// The latency of serializable gets at the servers that are watched.
@@ -73,7 +74,7 @@ func main() {
 	for range *idle {
 		<-reader.Watch(background, "idle", clientv3.WithCreatedNotify())
 	}
-	var f felt
+	f := felt{LongestPutMillis: map[int64]float64{}}
 	var delays, gets []float64
 	events := reader.Watch(background, *key, clientv3.WithCreatedNotify())
 	last := (<-events).Header.Revision
@@ -115,7 +116,8 @@ func main() {
 				return
 			}
 			f.Puts, f.revision = f.Puts+1, max(f.revision, response.Header.Revision)
-			f.LongestPutMillis = max(f.LongestPutMillis, millis(began))
+			tenth := began.UnixMilli() / 100
+			f.LongestPutMillis[tenth] = max(f.LongestPutMillis[tenth], millis(began))
 		})
 	}
 	// A put that waits for a caller counts from the moment at which it was due.
