@@ -724,7 +724,7 @@ pub const FLAGS: &[Flag] = &[
         "learner-max-age",
         Duration,
         "5s",
-        "A learner that serves refuses new watchers while its data is older than this, and sends the others away three election timeouts later. 0 sets no limit.",
+        "A learner that serves refuses new watchers while its data is older than this, and sends the others away within three election timeouts. 0 sets no limit.",
     ),
     works(
         Etchd,
