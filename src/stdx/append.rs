@@ -467,6 +467,7 @@ mod loom {
     /// and is not written again.
     #[test]
     fn only_a_long_append_populates_its_pages() {
+        use std::sync::atomic::AtomicUsize;
         static POPULATED: AtomicUsize = AtomicUsize::new(0);
         let count = |_, bytes| _ = POPULATED.fetch_add(bytes, Ordering::Relaxed);
         let mut appender = Appender::new(1 << 20, PageSource { populate: count, ..PageSource::HEAP });
