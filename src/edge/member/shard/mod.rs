@@ -265,6 +265,9 @@ impl<I: Io> Loop<I> {
             self.read_machine(now);
         }
         if agenda.shard {
+            // The disk and the other cores begin their work while this shard has its turn.
+            self.wake_others();
+            self.io.submit();
             busy |= self.turn_shard(now);
         }
         busy |= self.announce_commits(now);
