@@ -466,18 +466,6 @@ mod loom {
     /// Appends while another thread reads. Each byte below the length was written before it becomes visible,
     /// and is not written again.
     #[test]
-    fn only_a_long_append_populates_its_pages() {
-        use std::sync::atomic::AtomicUsize;
-        static POPULATED: AtomicUsize = AtomicUsize::new(0);
-        let count = |_, bytes| _ = POPULATED.fetch_add(bytes, Ordering::Relaxed);
-        let mut appender = Appender::new(1 << 20, PageSource { populate: count, ..PageSource::HEAP });
-        for (bytes, populated) in [(60_000, 0), (10_000, 0), (100_000, 170_000 - POPULATED_BYTES_MIN)] {
-            appender.append(&[&vec![1; bytes]]);
-            assert_eq!(POPULATED.load(Ordering::Relaxed), populated);
-        }
-    }
-
-    #[test]
     fn readers_see_whole_appends() {
         check(3, || {
             let mut appender = Appender::new(6, PageSource::HEAP);
@@ -588,5 +576,17 @@ mod tests {
         assert_eq!(directory.get(77).as_deref(), Some(&1_000));
         drop(directory);
         assert!(things.iter().all(|thing| Arc::strong_count(thing) == 1));
+    }
+
+    #[test]
+    fn only_a_long_append_populates_its_pages() {
+        use std::sync::atomic::AtomicUsize;
+        static POPULATED: AtomicUsize = AtomicUsize::new(0);
+        let count = |_, bytes| _ = POPULATED.fetch_add(bytes, Ordering::Relaxed);
+        let mut appender = Appender::new(1 << 20, PageSource { populate: count, ..PageSource::HEAP });
+        for (bytes, populated) in [(60_000, 0), (10_000, 0), (100_000, 170_000 - POPULATED_BYTES_MIN)] {
+            appender.append(&[&vec![1; bytes]]);
+            assert_eq!(POPULATED.load(Ordering::Relaxed), populated);
+        }
     }
 }
