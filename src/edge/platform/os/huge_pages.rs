@@ -11,8 +11,8 @@
 //!
 //! Getting pages from the kernel and giving them back takes up to milliseconds, so loops leave both to the background thread. It
 //! prepares memory a little ahead of its use, except for long records. A huge page can cost many times as much as its small pages:
-//! the kernel may have to compact memory for it, and a virtual machine may have given it back to its host.
-//! A growing store then pauses its use of them.
+//! the kernel may have to compact memory for it, and a virtual machine may have given it back to its host. A growing store then
+//! pauses its use of them.
 
 use std::cell::Cell;
 use std::ptr::NonNull;
