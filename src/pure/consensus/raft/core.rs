@@ -7,7 +7,7 @@ use ::raft::eraftpb::{self, MessageType};
 use bytes::Bytes;
 
 use super::check::{self, MessageRefused, Own};
-use super::conf::{ConfChange, ConfState};
+use super::conf::{ConfChange, ConfChangeKind, ConfState};
 use super::convert;
 use super::disk::Disk;
 use super::effects::Effect;
@@ -318,6 +318,9 @@ impl Raft {
     /// # Errors
     /// The change would leave no voter. Nothing was changed.
     pub fn apply_conf_change(&mut self, change: Option<&ConfChange>) -> Result<&ConfState, NoVoterLeft> {
+        if let Some(removal) = change.filter(|change| change.kind == ConfChangeKind::RemoveNode) {
+            self.send_last_probe(removal.member);
+        }
         if let Some(change) = change.and_then(convert::conf_change) {
             let conf = self.engine.apply_conf_change(&change).map_err(|_| NoVoterLeft)?;
             let conf = convert::conf_state_back(&conf);

@@ -161,6 +161,21 @@ impl Raft {
         self.engine.msgs.push(message);
     }
 
+    /// Repeats the probe of a member that is about to be removed, with the newest entries and the commit index. The engine
+    /// would wait for the answer to the first probe. A new leader can commit the removal before that answer arrives, and the
+    /// member could then never answer the client that has asked for its removal. No snapshot is sent for this.
+    pub(super) fn send_last_probe(&mut self, member: MemberId) {
+        let first = self.engine.raft_log.first_index();
+        if self.leads()
+            && let Some(progress) = self.engine.mut_prs().get_mut(member.0)
+            && progress.state == ProgressState::Probe
+            && progress.next_idx >= first
+        {
+            progress.resume();
+            self.engine.send_append(member.0);
+        }
+    }
+
     /// Lets a member follow the log if it has accepted a probe without entries. The engine waits for an answer
     /// that acknowledges something new.
     pub(super) fn take_accepted_probe(&mut self, answer: &Message) {

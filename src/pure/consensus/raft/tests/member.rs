@@ -186,6 +186,25 @@ fn a_leader_that_is_removed_steps_down_with_a_write_open() {
 }
 
 #[test]
+fn a_member_that_has_not_answered_the_new_leader_learns_of_its_removal() {
+    let mut raft = leader_of_three();
+    let change = ConfChange { kind: ConfChangeKind::RemoveNode, member: THIRD, ..ConfChange::default() };
+    raft.propose_conf_change(&change).unwrap();
+    poll(&mut raft);
+    raft.handle_persisted(on_disk(3, 2, 4)).unwrap();
+    let acknowledged = Message { index: LogIndex(4), ..from_other(MessageKind::AppendResponse, 2) };
+    raft.handle_message(OTHER, acknowledged).unwrap();
+    poll(&mut raft);
+    raft.apply_conf_change(Some(&change)).unwrap();
+    let last = std::iter::from_fn(|| raft.poll_effect()).find_map(|effect| match effect {
+        Effect::Send { message, .. } if message.to == THIRD => Some(message),
+        _ => None,
+    });
+    let last = last.expect("the removed member gets a message");
+    assert_eq!((last.index, last.entries.len(), last.commit), (LogIndex(2), 2, LogIndex(4)));
+}
+
+#[test]
 fn who_joins_keeps_its_leader_while_it_applies_changes_from_before_it_came() {
     let mut raft = Raft::restart(config(), Start::default()).unwrap();
     let change = ConfChange { member: THIRD, ..ConfChange::default() };
