@@ -108,7 +108,7 @@ def agreement(server, etcd):
             shadow.process.send_signal(signal.SIGCONT)
             finds_equal()
         # etcd 3.5.1 may announce progress before it has sent the events, with or without a shadow.
-        complaints = [it for it in witness.judge()[1] if etcd != servers.ETCD_OLD or "before it has told of" not in it]
+        _, complaints = witness.judge(excuse="before it has told of" if etcd == servers.ETCD_OLD else "")
         assert not complaints, complaints
         check_calm(cluster, term)
         found = comparisons(shadow)

@@ -42,9 +42,9 @@ class Witness:
         with open(self.path, encoding="utf-8") as file:
             return json.load(file)
 
-    def judge(self):
-        """Returns the counts of what the checkers have looked at, and their complaints."""
-        done = subprocess.run([PROGRAM, "judge", self.path], capture_output=True, text=True, check=False)
+    def judge(self, excuse=""):
+        """Returns the counts of what the checkers have looked at, and their complaints except those that contain `excuse`."""
+        done = subprocess.run([PROGRAM, f"-excuse={excuse}", "judge", self.path], capture_output=True, text=True, check=False)
         if not done.stdout.startswith("{"):
             raise RuntimeError(f"the checkers ended with an error: {done.stdout}{done.stderr}")
         verdict = json.loads(done.stdout)

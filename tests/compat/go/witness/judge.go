@@ -4,6 +4,8 @@ import (
 	"encoding/json"
 	"fmt"
 	"os"
+	"slices"
+	"strings"
 
 	"etchd/tests/compat/internal/scenario"
 )
@@ -55,6 +57,9 @@ func judge(h *History) bool {
 		v := check(name, h)
 		for what, count := range v.Counts {
 			all.count(what, count)
+		}
+		if *excuse != "" {
+			v.Complaints = slices.DeleteFunc(v.Complaints, func(it string) bool { return strings.Contains(it, *excuse) })
 		}
 		for _, complaint := range v.Complaints[:min(len(v.Complaints), complaintsShown)] {
 			all.complain("%s: %s", name, complaint)

@@ -1,7 +1,7 @@
 // Program witness runs the clients of a cluster whose members fail, and judges what they have seen.
 //
 //	witness [flags] record FILE   runs etcd's official client against all members, and writes the history
-//	witness judge FILE            prints the counts of a history, and what is wrong with it
+//	witness [flags] judge FILE    prints the counts of a history, and what is wrong with it
 //	witness forge FILE            falsifies a good history in many ways, and demands that each is found out
 //
 // While it records, each line of its input is a Phase in JSON, which begins when the program has answered with
@@ -23,6 +23,7 @@ var (
 	seed      = flag.Uint64("seed", 1, "of the clients' choices")
 	onlyKeys  = flag.Bool("only-keys", false, "no locks, leases, compactions, or hashes before the end")
 	lenient   = flag.Bool("lenient", false, "demand nothing of a lock after a repeated call, as etcd promises nothing there")
+	excuse    = flag.String("excuse", "", "the judge leaves out complaints that contain this text")
 	cacert    = flag.String("cacert", "", "the authority of the members' certificates; with it the clients use TLS")
 	cert      = flag.String("cert", "", "the clients' certificate")
 	key       = flag.String("key", "", "the key of the clients' certificate")
