@@ -71,6 +71,31 @@ def leases(server):
         assert not cluster.ctl("get", "m", "--prefix")
 
 
+def isolation(server):
+    """A leader or a follower that has just lost the others is not healthy, although it still knows a leader."""
+
+    def is_healthy(member, page):
+        try:
+            with urllib.request.urlopen(f"{member.client}/{page}", timeout=1):
+                return True
+        except OSError:
+            return False
+
+    with Cluster(server, server, server) as cluster:
+        for page, leads in itertools.product(("health", "readyz"), (True, False)):
+            cluster.until("health", lambda page=page: all(is_healthy(member, page) for member in cluster.members))
+            leader = cluster.await_leader()
+            alone = next(member for member in cluster.members if (member is leader) == leads)
+            others = [member.process for member in cluster.members if member is not alone]
+            for other in others:
+                other.send_signal(signal.SIGSTOP)
+                os.waitpid(other.pid, os.WUNTRACED)
+            assert not is_healthy(alone, page), (page, leads)
+            cluster.until("local health", lambda alone=alone: is_healthy(alone, "health?serializable=true"))
+            for other in others:
+                other.send_signal(signal.SIGCONT)
+
+
 def departure(server):
     """Removes the leader. A new member with the same address replaces it at once."""
     with Cluster(server, server, server) as cluster, Writers(cluster):
@@ -670,7 +695,7 @@ SCENES = {
     scene.__name__: scene
     for scene in (
         kills, stops, leases, departure, restoration, growth, names, replacement, swap, retreat, mixture, operations, locks, corruption,
-        promotion, loss, learners, votes, minority, quota, remainder, absence, probes, checkpoints,
+        promotion, loss, learners, votes, minority, quota, remainder, absence, probes, checkpoints, isolation,
     )
 }  # fmt: skip
 

@@ -143,7 +143,8 @@ class Runner:
 
 def listed(suite, server):
     """Returns patterns of the tests that suites.md exempts. When the suites run against etcd itself, nothing is exempt."""
-    return [] if servers.is_etcd(server) else [cells[1] for cells in foreign.rows_about(suite, 3)]
+    rows = foreign.rows_about("etcd" if suite == "short" else suite, 3)
+    return [] if servers.is_etcd(server) else [cells[1] for cells in rows]
 
 
 def keep(folder, program, test, text):
