@@ -111,13 +111,27 @@ def revoke(_, client):
     client.call("Lease/LeaseRevoke", field(1, 7))
 
 
+def expiries(_, client):
+    leases = range(100, 2_100)
+    batches = [leases[first : first + 100] for first in range(0, len(leases), 100)]
+    for batch in batches:
+        client.call("Lease/LeaseGrant", *(field(1, 10) + field(2, lease) for lease in batch))
+    for batch in batches:
+        client.call("KV/Put", *(counting.put(key("locks", lease), b"") + field(3, lease) for lease in batch))
+    yield
+    end = time.monotonic() + 120
+    while 2 in fields(client.call("KV/Range", field(1, key("locks", leases[-1])))[0]):
+        assert time.monotonic() < end, "the leases do not expire"
+        time.sleep(0.1)
+
+
 def delete(_, client):
     yield
     client.call("KV/DeleteRange", ALL)
 
 
 # They run in this order on one server.
-JOBS = [list_keys, list_in_txn, old_events, hashes, snapshot, scrape, compaction, defragmentation, revoke, delete]
+JOBS = [list_keys, list_in_txn, old_events, hashes, snapshot, scrape, compaction, defragmentation, revoke, expiries, delete]
 
 
 def turns(server, job, client):

@@ -281,6 +281,9 @@ pub mod http2 {
 pub mod slice {
     /// Units for applying entries in one turn.
     pub const APPLY_UNITS: u32 = 1_000;
+    /// Units for the view that is published before an entry that may take long, such as a revoke. They include the nodes of the
+    /// index and of the table of leases that the entry has to copy, because the view shares them.
+    pub const VIEW_UNITS: u32 = 32;
     /// Units that the requests of one connection may use before the other connections have their turn: for
     /// handling and inflating them, and for the beginning of their reads.
     pub const EVENTS_UNITS: u32 = 2_048;

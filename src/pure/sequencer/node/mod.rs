@@ -835,7 +835,10 @@ impl Node {
         while let Some(next) = self.apply.next(&mut self.core, &mut work) {
             match next {
                 Next::Applied { index, id, outcome } => self.finish_entry(index, id, outcome),
-                Next::Publish => self.flush(),
+                Next::Publish => {
+                    work.charge(limits::slice::VIEW_UNITS);
+                    self.flush();
+                }
                 Next::TermBegins { index, term } => {
                     // Reads may be served here and leases end from now on.
                     if term == self.core.raft.term() && self.core.leads() {
