@@ -425,7 +425,7 @@ pub mod leases {
     /// Revokes that it may have under way however many keys they have, as in etcd.
     pub const REVOKES_MIN: usize = 16;
     /// Deadlines that one turn looks at. The next turn goes on with the others.
-    pub const DEADLINES_PER_TURN_MAX: usize = 1_024;
+    pub const DEADLINES_PER_TURN_MAX: usize = 256;
     /// Entries that wait in the leader's log, from which on a client of another member may have used up its credits. Its
     /// keepalives then wait behind its writes, which the leader can't see.
     pub const BACKLOG_ENTRIES_MIN: u64 = super::request::PROPOSALS_OUTSTANDING_MAX as u64 / 4;

@@ -366,7 +366,8 @@ mod tests {
             (1..=3 * at_once).for_each(|id| deadlines.granted(id as LeaseId, 2, at(0)));
             for _ in 0..3 {
                 assert_eq!(deadlines.next_timeout(), Some(at(0) + time_of(2)));
-                let due = deadlines.poll_due(at(3_000), |_| keys);
+                let turns = 0..at_once.div_ceil(DEADLINES_PER_TURN_MAX);
+                let due: Vec<LeaseId> = turns.flat_map(|_| deadlines.poll_due(at(3_000), |_| keys)).collect();
                 assert_eq!(due.len(), at_once);
                 assert_eq!(deadlines.poll_due(at(3_000), |_| keys), [0; 0]);
                 assert_eq!(deadlines.next_timeout(), Some(at(3_000) + REVOKE_RETRY));
