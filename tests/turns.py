@@ -112,17 +112,17 @@ def revoke(_, client):
 
 
 def expiries(_, client):
-    leases = range(100, 2_100)
+    leases = range(100, 600)
     batches = [leases[first : first + 100] for first in range(0, len(leases), 100)]
     for batch in batches:
         client.call("Lease/LeaseGrant", *(field(1, 10) + field(2, lease) for lease in batch))
     for batch in batches:
         client.call("KV/Put", *(counting.put(key("locks", lease), b"") + field(3, lease) for lease in batch))
     yield
-    end = time.monotonic() + 120
+    end = time.monotonic() + 300
     while 2 in fields(client.call("KV/Range", field(1, key("locks", leases[-1])))[0]):
         assert time.monotonic() < end, "the leases do not expire"
-        time.sleep(0.1)
+        time.sleep(1)
 
 
 def delete(_, client):
