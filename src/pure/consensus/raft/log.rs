@@ -115,11 +115,9 @@ impl Log {
         usize::try_from(index.0 - self.before.1.0).expect("counts of entries in memory fit")
     }
 
-    /// Removes the entries up to `to` and returns those in `(after, to]`.
-    pub(super) fn take(&mut self, after: LogIndex, to: LogIndex) -> Vec<Entry> {
-        let (first, end) = (self.position(after), self.position(to));
-        self.bytes -= self.entries.range(..first).map(cost).sum::<usize>();
-        let taken: Vec<Entry> = self.entries.drain(..end).skip(first).collect();
+    /// Removes the entries up to `to` and returns them.
+    pub(super) fn take(&mut self, to: LogIndex) -> Vec<Entry> {
+        let taken: Vec<Entry> = self.entries.drain(..self.position(to)).collect();
         self.bytes -= taken.iter().map(cost).sum::<usize>();
         // A start puts the whole log here at once, and that room is not needed again.
         self.entries.shrink_to(ENTRIES_ROOM_KEPT);

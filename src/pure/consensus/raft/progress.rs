@@ -112,8 +112,13 @@ impl Raft {
     fn may_forget(&self) -> bool {
         let log = &self.engine.raft_log.store;
         let first = log.before().1.next();
-        let is_done = first <= log.applied().min(self.persisted());
-        if log.bytes() <= self.log_bytes_kept.min(self.catch_up_room) || !is_done {
+        if first > log.applied().min(self.persisted()) {
+            return false;
+        }
+        if self.is_alone() {
+            return true;
+        }
+        if log.bytes() <= self.log_bytes_kept.min(self.catch_up_room) {
             return false;
         }
         let are_few = log.last().1.0 - log.before().1.0 <= self.config.catch_up_entries;
@@ -296,8 +301,9 @@ impl Raft {
         let (is_alone, to) = (self.is_alone(), self.applicable());
         let log = &mut self.engine.raft_log;
         if self.applying < to {
-            let entries = if is_alone {
-                log.store.take(self.applying, to)
+            // Entries that were kept for a removed member go first, in slices.
+            let entries = if is_alone && log.store.before().1 == self.applying {
+                log.store.take(to)
             } else {
                 log.store.range(self.applying, to).cloned().collect()
             };
