@@ -281,6 +281,10 @@ pub mod http2 {
 pub mod slice {
     /// Units for applying entries in one turn.
     pub const APPLY_UNITS: u32 = 1_000;
+    /// Bytes of new records after which a turn begins no further entry. A turn can receive as many. With fewer, a follower would
+    /// take long entries faster than it applies them.
+    pub const APPLY_BYTES: usize =
+        super::shard::RECEIVE_BUFFERS as usize * super::shard::RECEIVE_BUFFER_BYTES;
     /// Units for the view that is published before an entry that may take long, such as a revoke. They include the nodes of the
     /// index and of the table of leases that the entry has to copy, because the view shares them.
     pub const VIEW_UNITS: u32 = 32;

@@ -832,7 +832,10 @@ impl Node {
             return;
         }
         let mut work = Work::fetching(limits::slice::APPLY_UNITS);
-        while let Some(next) = self.apply.next(&mut self.core, &mut work) {
+        let bytes_end = self.core.applier.store().bytes().total + limits::slice::APPLY_BYTES as u64;
+        while self.core.applier.store().bytes().total < bytes_end
+            && let Some(next) = self.apply.next(&mut self.core, &mut work)
+        {
             match next {
                 Next::Applied { index, id, outcome } => self.finish_entry(index, id, outcome),
                 Next::Publish => {

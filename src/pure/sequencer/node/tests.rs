@@ -390,6 +390,26 @@ fn a_large_delete_is_applied_in_counted_slices_and_published_once() {
 }
 
 #[test]
+fn short_entries_that_write_long_records_are_applied_over_several_turns() {
+    const VALUE_BYTES: usize = limits::slice::APPLY_BYTES / 4;
+    let mut desk = desk();
+    let put = PutRequest { key: "k".into(), ..PutRequest::default() };
+    desk.propose(0, Operation::Put(PutRequest { value: vec![7; VALUE_BYTES].into(), ..put.clone() }));
+    desk.settle();
+    desk.seen.clear();
+    for n in 1..=10 {
+        desk.propose(n, Operation::Put(PutRequest { ignore_value: true, ..put.clone() }));
+    }
+    desk.turn();
+    desk.complete_write();
+    for answered in [4, 8, 10] {
+        desk.turn();
+        assert_eq!(desk.replies().len(), answered);
+        assert!(desk.busy || answered == 10, "the next turn follows at once");
+    }
+}
+
+#[test]
 fn a_physical_compaction_is_answered_when_its_space_is_back() {
     let mut desk = desk();
     for n in 0..200 {
