@@ -6,10 +6,13 @@ Usage: tests/turns.py SERVER [JOB]...
 Each job works on so many keys, leases or watchers that doing it in one piece would exceed the bound.
 """
 
+import contextlib
 import glob
 import importlib.machinery
 import importlib.util
 import os
+import socket
+import subprocess
 import sys
 import tempfile
 import time
@@ -47,6 +50,46 @@ def fields(message):
 
 def revision(client):
     return fields(fields(client.call("KV/Put", counting.put(b"hot"))[0])[1])[3]
+
+
+def metrics(server):
+    return urllib.request.build_opener(urllib.request.ProxyHandler({})).open(f"http://127.0.0.1:{server.plain}/metrics").read()
+
+
+def snapshots_sent(server):
+    lines = metrics(server).splitlines()
+    return sum(float(line.split()[-1]) for line in lines if line.startswith(b"etcd_network_snapshot_send_success"))
+
+
+def free_port():
+    with socket.create_server(("127.0.0.1", 0)) as listener:
+        return listener.getsockname()[1]
+
+
+@contextlib.contextmanager
+def learner(server, client):
+    """Adds a learner for a while. Gives a function that runs it until it has all revisions."""
+    port, peer_url = free_port(), f"http://127.0.0.1:{free_port()}"
+    member = fields(fields(client.call("Cluster/MemberAdd", field(1, peer_url.encode()) + field(2, 1))[0])[2])[1]
+    flags = ["--name=learner", "--initial-cluster-state=existing", "--unsafe-no-fsync", "--log-level=error"]
+    flags += [f"--initial-cluster=counted={server.peer_url},learner={peer_url}", f"--data-dir={server.folder}/{member}"]
+    flags += [f"--listen-peer-urls={peer_url}", f"--initial-advertise-peer-urls={peer_url}"]
+    flags += [f"--listen-client-urls=http://127.0.0.1:{port}", f"--advertise-client-urls=http://127.0.0.1:{port}"]
+
+    def catch_up():
+        written, end = str(revision(client)).encode(), time.monotonic() + 300
+        client.call("KV/Put", counting.put(b"last", written))
+        get = [server.program, "get", "last", "--consistency=s", f"--endpoints=127.0.0.1:{port}"]
+        with subprocess.Popen([server.program, *flags]) as process:
+            try:
+                while written not in subprocess.run(get, capture_output=True, check=False).stdout.split():
+                    assert time.monotonic() < end and process.poll() is None, "the learner does not catch up"
+                    time.sleep(0.2)
+            finally:
+                process.kill()
+
+    yield catch_up
+    client.call("Cluster/MemberRemove", field(1, member))
 
 
 # Each job prepares the server, yields, and does what is counted.
@@ -87,7 +130,7 @@ def snapshot(server, _):
 
 def scrape(server, _):
     yield
-    urllib.request.build_opener(urllib.request.ProxyHandler({})).open(f"http://127.0.0.1:{server.plain}/metrics").read()
+    metrics(server)
 
 
 def compaction(_, client):
@@ -125,13 +168,33 @@ def expiries(_, client):
         time.sleep(1)
 
 
+def catch_up_by_snapshot(server, client):
+    with learner(server, client) as catch_up:
+        yield
+        catch_up()
+        assert snapshots_sent(server) > 0
+
+
+def catch_up_by_log(server, client):
+    with learner(server, client) as catch_up:
+        catch_up()
+        before = snapshots_sent(server)
+        # The leader frees these entries when the learner is removed, which is counted, too.
+        for _ in range(2 * KEYS // 100):
+            client.call("KV/Put", *[counting.put(b"hot")] * 100)
+        yield
+        catch_up()
+        assert snapshots_sent(server) == before
+
+
 def delete(_, client):
     yield
     client.call("KV/DeleteRange", ALL)
 
 
 # They run in this order on one server.
-JOBS = [list_keys, list_in_txn, old_events, hashes, snapshot, scrape, compaction, defragmentation, revoke, expiries, delete]
+JOBS = [list_keys, list_in_txn, old_events, hashes, snapshot, scrape, compaction, defragmentation, revoke, expiries]
+JOBS += [catch_up_by_snapshot, catch_up_by_log, delete]
 
 
 def turns(server, job, client):
@@ -157,7 +220,7 @@ def main(program, *names):
     failed = False
     with tempfile.TemporaryDirectory() as folder:
         each_turn = ["--separate-threads=yes", "--dump-before=epoll_wait"]
-        server = counting.Server(program, folder, each_turn)
+        server = counting.Server(program, folder, each_turn, f"http://127.0.0.1:{free_port()}")
         try:
             server.start_counting()
             server.control("instrumentation off")
