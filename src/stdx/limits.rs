@@ -624,9 +624,9 @@ pub mod raft {
     /// written between two checkpoints. Beside large data, up to `CATCH_UP_ENTRIES` stay, and fewer bytes when the data
     /// needs the memory. A member that lacks more gets a snapshot. A member without others keeps none.
     pub const LOG_BYTES_KEPT: usize = 32 << 20;
-    /// Bytes of the whole log in memory. When it holds more, and also more than `CATCH_UP_ENTRIES`, a member that is
-    /// catching up needs a snapshot. A follower with more bytes, not counting those that it keeps beside large data,
-    /// takes no more entries until it has applied some.
+    /// Bytes of the whole log in memory, not counting the room that it gets beside large data. When it holds more, and also more
+    /// than `CATCH_UP_ENTRIES`, a member that is catching up needs a snapshot. A follower with more bytes takes no more entries
+    /// until it has applied some.
     pub const LOG_BYTES_MAX: usize = 256 << 20;
     /// Entries that are kept for members that are behind, the default of `--snapshot-catchup-entries`. For a member that
     /// is catching up, the leader keeps them however large they are. Otherwise they may take half as much memory as the

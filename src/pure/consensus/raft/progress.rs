@@ -74,12 +74,13 @@ impl Raft {
     }
 
     /// Sets the bytes that applied entries may take for members that are away. Beyond `LOG_BYTES_KEPT` only the last
-    /// [`Config::catch_up_entries`](super::Config::catch_up_entries) stay.
+    /// [`Config::catch_up_entries`](super::Config::catch_up_entries) stay. What exceeds `LOG_BYTES_KEPT` also raises the size
+    /// at which the log is full.
     pub fn set_catch_up_room(&mut self, bytes: usize) {
         self.catch_up_room = bytes;
     }
 
-    /// Returns true if a follower has to apply entries before it takes more.
+    /// Returns true if a follower has to apply entries before it takes more, and a leader keeps no more for members that catch up.
     pub(super) fn is_log_full(&self) -> bool {
         let beside_large_data = self.catch_up_room.saturating_sub(self.log_bytes_kept);
         self.engine.raft_log.store.bytes().saturating_sub(beside_large_data) > LOG_BYTES_MAX
@@ -123,7 +124,7 @@ impl Raft {
         }
         let are_few = log.last().1.0 - log.before().1.0 <= self.config.catch_up_entries;
         let is_held = are_few && log.bytes() <= self.catch_up_room
-            || (are_few || log.bytes() <= LOG_BYTES_MAX) && self.is_wanted(first);
+            || (are_few || !self.is_log_full()) && self.is_wanted(first);
         !is_held
     }
 

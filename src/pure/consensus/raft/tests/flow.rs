@@ -37,6 +37,11 @@ fn answer(raft: &mut Raft, from: MemberId, kind: MessageKind, index: u64) {
     raft.handle_message(from, Message { from, index: LogIndex(index), ..from_other(kind, 2) }).unwrap();
 }
 
+/// The answer of the third member after which it needs a snapshot.
+fn rejection_of_whole_log() -> Message {
+    Message { from: THIRD, reject: true, index: LogIndex(2), ..from_other(MessageKind::AppendResponse, 2) }
+}
+
 #[test]
 fn a_slow_member_is_sent_one_window_and_each_entry_once() {
     let mut raft = leader_with(40);
@@ -138,6 +143,26 @@ fn a_member_that_was_away_gets_entries_as_far_as_there_is_room_for_them() {
 }
 
 #[test]
+fn a_long_snapshot_is_followed_by_entries_as_far_as_there_is_room_for_them() {
+    for (room, expected) in [(2 * LOG_BYTES_MAX, MessageKind::Append), (100 * MIB, MessageKind::Snapshot)] {
+        let last = 3 + 2 * (LOG_BYTES_MAX / MIB) as u64;
+        let mut raft = leader_with(last as usize - 3);
+        raft.config.catch_up_entries = 50;
+        raft.set_catch_up_room(room);
+        raft.handle_message(THIRD, rejection_of_whole_log()).unwrap();
+        assert_eq!(sent(&mut raft, THIRD, MessageKind::Snapshot).len(), 1);
+        raft.handle_persisted(on_disk(3, 2, last)).unwrap();
+        answer(&mut raft, OTHER, MessageKind::AppendResponse, last);
+        poll(&mut raft);
+        raft.handle_applied(LogIndex(last));
+        poll(&mut raft);
+        raft.handle_snapshot_sent(THIRD, true);
+        answer(&mut raft, THIRD, MessageKind::HeartbeatResponse, 0);
+        assert_eq!(sent(&mut raft, THIRD, expected).len(), 1, "{room} bytes");
+    }
+}
+
+#[test]
 fn entries_stay_for_a_silent_member_only_while_memory_is_plenty() {
     for (room, is_silent, stay) in [(100 * MIB, true, true), (10 * MIB, false, true), (10 * MIB, true, false)]
     {
@@ -158,13 +183,7 @@ fn entries_stay_for_a_silent_member_only_while_memory_is_plenty() {
 #[test]
 fn the_pause_between_failed_snapshots_grows() {
     let mut raft = leader_with(0);
-    let rejection = Message {
-        from: THIRD,
-        reject: true,
-        index: LogIndex(2),
-        ..from_other(MessageKind::AppendResponse, 2)
-    };
-    raft.handle_message(THIRD, rejection).unwrap();
+    raft.handle_message(THIRD, rejection_of_whole_log()).unwrap();
     let mut attempts = Vec::new();
     for tick in 0..100 {
         while !sent(&mut raft, THIRD, MessageKind::Snapshot).is_empty() {
