@@ -505,7 +505,7 @@ fn interruption(seconds: f64, planned: Duration, left_out: usize) -> String {
 
 /// Says which requests and commands failed, what the server did wrong, and where the tool itself was the limit.
 fn warnings(report: &Report) -> Vec<String> {
-    let mut warnings = report.refusals();
+    let mut warnings = report.failures();
     if !report.is_correct() {
         warnings.push("the server has broken a promise of etcd's API, which the lines above tell".to_owned());
     }

@@ -223,22 +223,24 @@ impl Report {
         self.verdict.is_clean() && self.watches.iter().all(|watch| watch.faults == Faults::default())
     }
 
-    /// Says for each load with failed requests how many they are. These are the first of the warnings.
-    pub fn refusals(&self) -> Vec<String> {
-        let refusal = |load: &Requests| {
+    /// Says for each load how many requests have failed or were never answered, if any. These are the first of the warnings.
+    pub fn failures(&self) -> Vec<String> {
+        let failures = |load: &Requests| {
             let failed: u64 = load.errors.values().sum();
-            let [part, all] =
-                [failed, failed + load.latency.count()].map(|count| table::number(count as f64));
-            (failed > 0).then(|| {
-                format!("{part} of {all} requests of `{}` failed, and count in no latency", load.name)
+            let kinds =
+                [(failed, "failed, and count in no latency"), (load.unanswered, "were never answered")];
+            kinds.map(|(part, what)| {
+                let [shown, all] =
+                    [part, failed + load.latency.count()].map(|count| table::number(count as f64));
+                (part > 0).then(|| format!("{shown} of {all} requests of `{}` {what}", load.name))
             })
         };
-        self.requests.iter().filter_map(refusal).collect()
+        self.requests.iter().flat_map(failures).flatten().collect()
     }
 
     /// True if there were requests, and all of them have failed.
     pub fn is_all_refused(&self) -> bool {
-        !self.refusals().is_empty() && self.requests.iter().all(|load| load.latency.count() == 0)
+        !self.failures().is_empty() && self.requests.iter().all(|load| load.latency.count() == 0)
     }
 
     /// Writes the report as JSON.

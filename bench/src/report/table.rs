@@ -11,8 +11,8 @@ const QUANTILES: [(&str, f64); 5] =
 
 /// Makes the table.
 pub fn table(report: &Report) -> String {
-    let refusals = report.refusals();
-    let mut lines: Vec<String> = refusals.iter().map(|refusal| format!("warning: {refusal}")).collect();
+    let failures = report.failures();
+    let mut lines: Vec<String> = failures.iter().map(|failure| format!("warning: {failure}")).collect();
     lines.push(row("", "a second", QUANTILES.map(|(name, _)| name.to_owned())));
     for load in &report.requests {
         let how = match load.r#loop {
@@ -71,7 +71,7 @@ pub fn table(report: &Report) -> String {
         report
             .warnings
             .iter()
-            .filter(|one| !refusals.contains(one))
+            .filter(|one| !failures.contains(one))
             .map(|warning| format!("warning: {warning}")),
     );
     lines.join("\n") + "\n"
@@ -167,14 +167,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn refusals_stand_first_and_the_table_fits_a_terminal() {
+    fn failures_stand_first_and_the_table_fits_a_terminal() {
         let mut report = super::super::sample::report();
         report.requests[0].name = "put".to_owned();
-        report.warnings = report.refusals();
+        report.warnings = report.failures();
         let table = table(&report);
         assert!(table.starts_with("warning: 3 of 103 requests of `put` failed"), "{table}");
+        assert_eq!(table.lines().nth(1), Some("warning: 1 of 103 requests of `put` were never answered"));
         assert!(
-            table.lines().all(|line| line.len() <= 80) && table.matches("warning").count() == 1,
+            table.lines().all(|line| line.len() <= 80) && table.matches("warning").count() == 2,
             "{table}"
         );
     }
