@@ -181,6 +181,8 @@ pub enum FileJob {
     Remove {
         /// The file's name.
         name: FileName,
+        /// Unless this is true, a pause follows, in which the log has the disk for itself.
+        is_urgent: bool,
     },
     /// Carries out a step in storing the state that another member sends.
     Receive(ReceiveJob),

@@ -199,7 +199,9 @@ impl Machine {
             FileJob::Map { .. } | FileJob::WriteVerdict(_) => Ok(()),
             FileJob::Rename { source, target } => self.disk.rename(&source.to_string(), &target.to_string()),
             FileJob::SyncNames => self.disk.sync_directory(),
-            FileJob::Remove { name } => is_there(self.disk.remove(&name.to_string()), DiskError::NotFound),
+            FileJob::Remove { name, .. } => {
+                is_there(self.disk.remove(&name.to_string()), DiskError::NotFound)
+            }
             FileJob::Receive(job) => self.receive(job),
             FileJob::Write { .. } => unreachable!("it is synced a little later only"),
         }

@@ -74,12 +74,12 @@ impl Aside<'_> {
     }
 }
 
-/// Transfers a part of something that nobody waits for, and then pauses for as long as that took, unless syncs are off. So
-/// no write of the log has to wait for more than one such part, and the log has half of the disk's time for itself. Returns
-/// how long the transfer took.
-pub(super) fn give_way(syncs: Syncs, transfer: impl FnOnce() -> io::Result<()>) -> io::Result<Duration> {
+/// Does a step of work on the disk that nobody waits for, and then pauses for as long as that took, unless syncs are off. So
+/// no write of the log has to wait for more than one such step, and the log has half of the disk's time for itself. Returns
+/// how long the step took.
+pub(super) fn give_way<E>(syncs: Syncs, step: impl FnOnce() -> Result<(), E>) -> Result<Duration, E> {
     let begun = Clock.now();
-    transfer()?;
+    step()?;
     let took = Clock.now().since(begun);
     if syncs == Syncs::On {
         sleep(took.min(Duration::from_millis(PAUSE_MILLISECONDS_MAX)));

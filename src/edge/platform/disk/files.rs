@@ -299,6 +299,12 @@ impl DataFiles {
             removed => removed.map_err(no_space),
         }
     }
+
+    /// Removes a file, if it exists, and pauses. A file system that discards the freed blocks at once keeps the disk busy for
+    /// milliseconds, and a compaction leaves hundreds of files to remove.
+    pub(super) fn remove_and_give_way(&self, name: FileName) -> Result<(), FileError> {
+        give_way(self.syncs, || self.remove(name)).map(drop)
+    }
 }
 
 /// Passes a file to its scan through a buffer. That is cheaper than its mapping, and an error of the disk is no signal.

@@ -120,7 +120,8 @@ fn carry_out(
             writes.push(Clock.now().since(begun));
             synced
         }
-        FileJob::Remove { name } => files.remove(name),
+        FileJob::Remove { name, is_urgent: true } => files.remove(name),
+        FileJob::Remove { name, is_urgent: false } => files.remove_and_give_way(name),
         FileJob::Receive(job) => received.carry_out(job),
         FileJob::WriteVerdict(text) => verdict.write(&text).map_err(no_space),
     }

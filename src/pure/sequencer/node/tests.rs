@@ -195,7 +195,7 @@ impl Desk {
             for (token, job) in std::mem::take(&mut self.jobs) {
                 self.files.extend(match job {
                     FileJob::Write { name, .. } => Some(Job::Written(name)),
-                    FileJob::Remove { name } => Some(Job::Removed(name)),
+                    FileJob::Remove { name, .. } => Some(Job::Removed(name)),
                     FileJob::Check { name } => Some(Job::Checked(name)),
                     FileJob::WriteVerdict(text) => Verdict::parse(&text).map(Job::Verdict),
                     FileJob::Map { image, .. } => {
@@ -915,12 +915,41 @@ fn files_do_not_pile_up_under_load() {
         let (token, job) = desk.jobs.remove(0);
         match job {
             FileJob::Write { name: FileName::State(_), .. } => written += 1,
-            FileJob::Remove { name: FileName::State(_) } => removed += 1,
+            FileJob::Remove { name: FileName::State(_), .. } => removed += 1,
             _ => {}
         }
         desk.node.handle_file_done(token, Ok(()), desk.now);
     }
     assert!(written > 20 && written <= removed + 2, "{written} written, {removed} removed");
+}
+
+#[test]
+fn removals_are_urgent_only_if_a_client_or_the_log_waits_for_them() {
+    for (defragments, puts, expected) in [(false, 10, false), (true, 1, true), (false, 20, true)] {
+        let mut desk = desk_as(wal::Config::standard(), |config| config.checkpoint_entries = 10);
+        desk.settle();
+        desk.node.storage.checkpoints.want();
+        desk.settle();
+        for request in 0..puts {
+            desk.put(request, "a");
+            desk.turn();
+            desk.complete_write();
+            desk.turn();
+        }
+        if defragments {
+            desk.ask(100, Ask::Defragment);
+            while desk.node.wants_cleaning(None) {
+                desk.node.clean(None);
+            }
+        }
+        let is_urgent = (0..100).find_map(|_| {
+            desk.turn();
+            let (token, job) = desk.jobs.pop()?;
+            desk.node.handle_file_done(token, Ok(()), desk.now);
+            if let FileJob::Remove { is_urgent, .. } = job { Some(is_urgent) } else { None }
+        });
+        assert_eq!(is_urgent, Some(expected), "after {puts} puts");
+    }
 }
 
 /// A checkpoint that had no room is tried again. The loop can sleep until then, and the log does not have to

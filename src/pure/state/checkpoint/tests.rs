@@ -41,7 +41,7 @@ impl Disk {
                 self.0.insert(target, content);
             }
             FileJob::SyncNames => {}
-            FileJob::Remove { name } => drop(self.0.remove(&name)),
+            FileJob::Remove { name, .. } => drop(self.0.remove(&name)),
             FileJob::MakeLogSegment { .. }
             | FileJob::RemoveLogSegment { .. }
             | FileJob::MakeReserve { .. }
@@ -56,7 +56,7 @@ impl Disk {
     /// Carries out all remaining jobs.
     fn finish(&mut self, checkpointer: &mut Checkpointer) {
         let mut durable = 0;
-        while let Some(job) = checkpointer.poll_job() {
+        while let Some(job) = checkpointer.poll_job(false) {
             self.carry_out(job);
             durable += u32::from(checkpointer.handle_done(Ok(())) != Done::Step);
         }
@@ -70,7 +70,7 @@ impl Disk {
     /// Carries out all remaining jobs on a disk of so many bytes, and returns how the checkpoint has ended.
     fn finish_within(&mut self, checkpointer: &mut Checkpointer, capacity: usize) -> Done {
         let mut ended = Done::Step;
-        while let Some(job) = checkpointer.poll_job() {
+        while let Some(job) = checkpointer.poll_job(false) {
             let mut after = self.clone();
             after.carry_out(job);
             let has_room = after.bytes() <= capacity.max(self.bytes());
@@ -403,7 +403,7 @@ fn an_unfinished_checkpoint_changes_nothing() {
         checkpointer.begin(snapshot(&mut store, Replicated::default(), 2));
         let mut done = Done::Step;
         for _ in 0..steps {
-            disk.carry_out(checkpointer.poll_job().expect("is not over"));
+            disk.carry_out(checkpointer.poll_job(false).expect("is not over"));
             done = checkpointer.handle_done(Ok(()));
         }
         if done != Done::Step {
@@ -414,7 +414,7 @@ fn an_unfinished_checkpoint_changes_nothing() {
         // The checkpoint ends here either because the disk is full or because the process ends. The last step
         // can't run out of space.
         let mut tidying = vec![disk.restore().expect("whole").checkpointer];
-        assert!(checkpointer.poll_job().is_some());
+        assert!(checkpointer.poll_job(false).is_some());
         let is_renamed = disk.0.contains_key(&FileName::Manifest(2));
         if !is_renamed {
             assert_eq!(checkpointer.handle_done(Err(NoSpace)), Done::NoSpace);
@@ -422,7 +422,7 @@ fn an_unfinished_checkpoint_changes_nothing() {
         }
         for mut checkpointer in tidying {
             let mut disk = disk.clone();
-            while let Some(job) = checkpointer.poll_job() {
+            while let Some(job) = checkpointer.poll_job(false) {
                 disk.carry_out(job);
                 assert_eq!(checkpointer.handle_done(Ok(())), Done::Step);
             }
@@ -476,11 +476,11 @@ fn a_second_attempt_writes_its_files_again() {
     change(&mut store, &mut Prng::new(3));
     let (mut disk, mut checkpointer) = (Disk::default(), Checkpointer::default());
     checkpointer.begin(snapshot(&mut store, Replicated::default(), 1));
-    disk.carry_out(checkpointer.poll_job().expect("records"));
+    disk.carry_out(checkpointer.poll_job(false).expect("records"));
     assert_eq!(checkpointer.handle_done(Ok(())), Done::Step);
-    assert!(checkpointer.poll_job().is_some());
+    assert!(checkpointer.poll_job(false).is_some());
     assert_eq!(checkpointer.handle_done(Err(NoSpace)), Done::NoSpace);
-    while let Some(job) = checkpointer.poll_job() {
+    while let Some(job) = checkpointer.poll_job(false) {
         disk.carry_out(job);
         assert_eq!(checkpointer.handle_done(Ok(())), Done::Step);
     }

@@ -184,14 +184,14 @@ impl Checkpointer {
         self.running = Some(Running { steps, files, written, complete: 0, step, put_off, log });
     }
 
-    /// The next job, or `None` if one is under way or none is left.
-    pub fn poll_job(&mut self) -> Option<FileJob> {
+    /// The next job, or `None` if one is under way or none is left. `is_urgent` is passed on in [`FileJob::Remove`].
+    pub fn poll_job(&mut self, is_urgent: bool) -> Option<FileJob> {
         if self.is_waiting {
             return None;
         }
         let job = match &mut self.running {
             Some(running) => running.steps.pop_front(),
-            None => self.unnamed.pop_front().map(|name| FileJob::Remove { name }),
+            None => self.unnamed.pop_front().map(|name| FileJob::Remove { name, is_urgent }),
         };
         self.is_waiting = job.is_some();
         job

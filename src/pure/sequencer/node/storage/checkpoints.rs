@@ -129,14 +129,15 @@ impl Checkpoints {
         let has_many = bytes >= self.records_bytes + core.config.checkpoint_log_bytes / PART_IN_PAUSE;
         let pause_at = log.resting_since().filter(|_| has_many).map(|since| since + PAUSE);
         self.pause_at = pause_at.filter(|at| *at > core.now);
-        let is_due = log.writer.bytes_since(self.begun_at) >= core.config.checkpoint_log_bytes
+        let is_needed = log.writer.bytes_since(self.begun_at) >= core.config.checkpoint_log_bytes
             || core.applied.0 - self.applied.0 >= core.config.checkpoint_entries
+            || self.is_wanted
+            || !self.waiting.is_empty();
+        let is_due = is_needed
             // Cleaning has made this much of the files useless.
             || bytes + core.config.checkpoint_log_bytes <= self.records_bytes
             || pause_at.is_some_and(|at| at <= core.now)
-            || is_disk_full && self.would_make_room(core, log)
-            || self.is_wanted
-            || !self.waiting.is_empty();
+            || is_disk_full && self.would_make_room(core, log);
         // The files that the last checkpoint has made useless are removed first. Under steady load the next
         // checkpoint is due at once, and these files would pile up.
         let may_begin = self.retry_at.is_none_or(|at| at <= core.now) && self.is_tidy();
@@ -147,7 +148,9 @@ impl Checkpoints {
         if let Some(taken) = self.taken.take_if(|_| is_logged) {
             self.writer.begin(Snapshot { log: log.writer.start_after(taken.applied.1), ..taken });
         }
-        if let Some(job) = self.writer.poll_job() {
+        // Pauses between removals must not delay a client, let the log grow, or keep the disk full.
+        let is_urgent = is_needed || is_disk_full || !self.served.is_empty();
+        if let Some(job) = self.writer.poll_job(is_urgent) {
             core.start_job(JobToken::Checkpoint, job);
         }
         if !self.is_removing
