@@ -196,6 +196,22 @@ fn what_is_restored_looks_and_goes_on_the_same() {
     }
 }
 
+#[test]
+fn cleaning_frees_the_space_wherever_a_restart_interrupts_it() {
+    let (mut disk, mut checkpointer, mut store) = (Disk::default(), Checkpointer::default(), Store::new(1));
+    store.set_segment_bytes(5_000);
+    (0..200).for_each(|_| _ = (store.put(b"key", &[b'v'; 1_000], 0), store.end_txn()));
+    let floor = store.revision();
+    store.compact(floor);
+    while store.clean(floor, false, &mut Work::new(10)) == Step::More {
+        checkpointer.begin(snapshot(&mut store, Replicated::default(), 1));
+        disk.finish(&mut checkpointer);
+        let mut again = disk.restore().expect("is whole").store;
+        while again.clean(floor, false, &mut Work::new(1_000)) == Step::More {}
+        assert!(again.bytes().total < 15_000, "{:?}", again.bytes());
+    }
+}
+
 /// Deletes that are spread over all segments leave no file without live records.
 #[test]
 fn a_store_that_has_filled_its_disk_shrinks_in_steps() {

@@ -88,8 +88,11 @@ struct Rewrite {
 
 impl Cleaner {
     /// Continues at the floor up to which a checkpoint was cleaned.
-    pub fn resume(&mut self, cleaned: Revision) {
+    pub fn resume(&mut self, cleaned: Revision, compact_revision: Revision) {
         self.cleaned = cleaned;
+        // A checkpoint does not say whether the scan after the pass had ended. A pass that is still due brings its own scan.
+        self.scan =
+            (cleaned == compact_revision).then_some(Scan { from: Position::default(), forced: false });
     }
 
     /// The floor of the last pass that was completed.

@@ -79,7 +79,7 @@ impl Loader {
         let mut store = Store::in_pages(hash_seed, pages);
         store.revision = marks.revision;
         store.compact_revision = marks.compact_revision;
-        store.cleaner.resume(marks.cleaned_revision);
+        store.cleaner.resume(marks.cleaned_revision, marks.compact_revision);
         Loader { store, marks, images: Vec::new(), notes: Vec::new() }
     }
 

@@ -37,7 +37,12 @@ impl Cleaner {
     pub(super) fn new(cleaned_to: Revision) -> Cleaner {
         Cleaner {
             cleaned_to,
-            pass: None,
+            // The member may have stopped before it had rewritten all sparse segments.
+            pass: (cleaned_to > 0).then_some(Pass {
+                floor: cleaned_to,
+                compacted: cleaned_to,
+                forced: false,
+            }),
             compactions: Vec::new(),
             defragments: Vec::new(),
             room_demanded: false,
@@ -114,5 +119,19 @@ impl Cleaner {
             done.extend(self.defragments.drain(..).map(|ticket| (ticket, Reply::Done)));
         }
         done
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_start_after_a_compaction_cleans_once() {
+        assert!(!Cleaner::new(-1).wants(-1, None));
+        let mut cleaner = Cleaner::new(5);
+        assert!(cleaner.wants(5, None));
+        cleaner.clean(&mut Store::new(1), None, &mut Work::new(100));
+        assert!(!cleaner.wants(5, None));
     }
 }
