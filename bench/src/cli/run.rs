@@ -203,7 +203,7 @@ pub fn main(arguments: &ArgMatches) -> Result<(), String> {
     if !report.is_correct() {
         return Err("the server has broken a promise of etcd's API".to_owned());
     }
-    if report.is_all_refused() {
+    if report.has_only_failures() {
         return Err("every request has failed".to_owned());
     }
     if report.interrupted { Err(super::INTERRUPTED.to_owned()) } else { Ok(()) }

@@ -238,9 +238,10 @@ impl Report {
         self.requests.iter().flat_map(failures).flatten().collect()
     }
 
-    /// True if there were requests, and all of them have failed.
-    pub fn is_all_refused(&self) -> bool {
-        !self.failures().is_empty() && self.requests.iter().all(|load| load.latency.count() == 0)
+    /// True if there were requests, and each of them has failed or was never answered.
+    pub fn has_only_failures(&self) -> bool {
+        !self.failures().is_empty()
+            && self.requests.iter().all(|load| load.latency.count() == load.unanswered)
     }
 
     /// Writes the report as JSON.
@@ -258,5 +259,16 @@ impl Report {
             return Err(format!("the report has format {}, and this program knows {FORMAT}", report.format));
         }
         Ok(report)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn requests_without_an_answer_are_no_success() {
+        let mut report = super::sample::report();
+        assert!(!report.has_only_failures());
+        report.requests[0].unanswered = report.requests[0].latency.count();
+        assert!(report.has_only_failures());
     }
 }
