@@ -58,8 +58,8 @@ pub enum Operation {
     WakeRead = 6,
     /// A message that has arrived from another ring.
     WakeMessage = 7,
-    /// A message that this ring has sent to another one.
-    MessageSent = 8,
+    /// A message of this ring that has not reached the other one.
+    MessageFailed = 8,
     /// The sync after a log write that could not be durable by itself. Only a ring has this operation; the
     /// thread of `platform::reactor::epoll` does both in one.
     LogSync = 9,

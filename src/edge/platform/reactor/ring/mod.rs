@@ -24,7 +24,7 @@ mod tests;
 use std::io;
 use std::mem;
 use std::net::SocketAddr;
-use std::os::fd::{AsRawFd, OwnedFd};
+use std::os::fd::{AsRawFd, OwnedFd, RawFd};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -53,7 +53,6 @@ use etchd_state::credentials::CredentialJob;
 use etchd_state::usage::ProcessorWaits;
 use etchd_stdx::fetch::Fetch;
 use etchd_stdx::limits;
-use etchd_stdx::slab::Slab;
 use etchd_stdx::time::Monotonic;
 use etchd_store::files::{FileJob, JobToken};
 
@@ -69,11 +68,13 @@ pub struct Ring {
     wake: Arc<LoopWake>,
     /// The kernel writes the eventfd's count here. Nothing reads it.
     wake_count: Block,
-    /// Targets of messages to other rings that may not have arrived yet.
-    messages: Slab<Waker>,
+    /// The other rings that were sent messages, with their loops. The token of a message is a position in this list.
+    targets: Vec<(RawFd, Waker)>,
     /// The optional features that are in use.
     features: Features,
     now: Monotonic,
+    /// True if the last wait did not try to sleep.
+    stayed_awake: bool,
     /// Completions that did not come from a wait.
     ready: Vec<Completion<OwnedFd>>,
 }
@@ -115,9 +116,10 @@ impl Ring {
             dialler: Dialler::new(wake.nudger()),
             wake,
             wake_count: Block::new(1),
-            messages: Slab::default(),
+            targets: Vec::new(),
             features,
             now: Clock.now(),
+            stayed_awake: false,
             ready: Vec::new(),
         };
         ring.read_wakes();
@@ -131,6 +133,14 @@ impl Ring {
         // SAFETY: the block stays in this ring, and nobody reads it, as long as the ring exists. `drop` waits
         // for the end of the read. The next read is started only at the completion of this one.
         unsafe { self.queue.push(entry, Token::of(Operation::WakeRead, 0)) }
+    }
+
+    /// Returns the position of a loop in `targets`.
+    fn note_target(&mut self, ring: RawFd, target: &Waker) -> usize {
+        self.targets.iter().position(|(known, _)| *known == ring).unwrap_or_else(|| {
+            self.targets.push((ring, target.clone()));
+            self.targets.len() - 1
+        })
     }
 
     fn handle(&mut self, reaped: Reaped, out: &mut Vec<Completion<OwnedFd>>) {
@@ -147,13 +157,7 @@ impl Ring {
                 assert!(is_normal, "reading the eventfd failed: {}", error_of(reaped.result));
                 self.read_wakes();
             }
-            Operation::MessageSent => {
-                let target = self.messages.remove(reaped.token.key());
-                let target = target.expect("one completion for each message");
-                if reaped.result < 0 {
-                    target.wake_now();
-                }
-            }
+            Operation::MessageFailed => self.targets[reaped.token.number as usize].1.wake_now(),
             // The state of the wake already contains what a message says, and a cancelled operation has a
             // completion of its own.
             Operation::WakeMessage | Operation::Cancel => {}
@@ -236,10 +240,13 @@ impl Io for Ring {
         let may_sleep = may_sleep && out.is_empty() && !self.queue.has_completions();
         // This is the last step before sleeping. A wake from here on finds the loop asleep.
         if may_sleep && self.wake.try_sleep() {
+            self.stayed_awake = false;
             self.queue.enter(timeout.map_or(Wait::Forever, Wait::AtMost));
         } else {
             self.queue.enter(Wait::Look);
-            if self.log.as_mut().is_some_and(|log| log.writes().give_way()) {
+            // A single further turn is usual after a send. A yield there would let other programs delay the next request.
+            let is_busy = mem::replace(&mut self.stayed_awake, true);
+            if is_busy && self.log.as_mut().is_some_and(|log| log.writes().give_way()) {
                 // Collects the operations that have ended meanwhile.
                 self.queue.enter(Wait::Look);
             }
@@ -274,10 +281,8 @@ impl Io for Ring {
         if !self.features.messages {
             target.wake();
         } else if let Some(ring) = target.wake_by_message() {
-            let key = self.messages.insert(target.clone());
-            let sent = Token::of_key(Operation::MessageSent, key);
-            let arrives = Token::of(Operation::WakeMessage, 0);
-            self.queue.push_plain(Plain::Message(ring, arrives), sent);
+            let failed = Token::of(Operation::MessageFailed, self.note_target(ring, target) as u64);
+            self.queue.push_plain(Plain::Message(ring, Token::of(Operation::WakeMessage, 0)), failed);
         }
     }
 }

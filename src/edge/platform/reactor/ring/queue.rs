@@ -4,7 +4,7 @@
 //! Takes: submissions.
 //! Gives: [`Reaped`] completions in the kernel's order.
 //! Always true: no completion is lost (the feature NODROP is required, and completions that overflow are
-//! fetched). `in_flight` counts the operations whose last completion was not returned yet.
+//! fetched). `in_flight` counts the operations whose last completion was not returned yet, apart from messages.
 //! Not here: the meaning of a token, and the ownership of the memory that operations use.
 
 use std::collections::VecDeque;
@@ -155,7 +155,7 @@ impl Queue {
         while unsafe { self.ring.submission().push(&entry) }.is_err() {
             self.enter(Wait::Look);
         }
-        self.in_flight += 1;
+        self.in_flight += usize::from(always_completes(token.operation));
     }
 
     /// Queues an operation that refers to no memory.
@@ -214,7 +214,7 @@ impl Queue {
             Some(reaped) => reaped,
             None => Reaped::of(&self.ring.completion().next()?),
         };
-        if !reaped.more && reaped.token.operation != Operation::WakeMessage {
+        if !reaped.more && always_completes(reaped.token.operation) {
             self.in_flight -= 1;
         }
         let result = self.fault.rewrite(reaped.token.operation, reaped.result);
@@ -228,6 +228,11 @@ impl Queue {
     fn make_room(&mut self) {
         self.backlog.extend(self.ring.completion().map(|entry| Reaped::of(&entry)));
     }
+}
+
+/// False for messages. One that arrives was not submitted here, and one that is sent completes only if it fails.
+fn always_completes(operation: Operation) -> bool {
+    !matches!(operation, Operation::WakeMessage | Operation::MessageFailed)
 }
 
 impl Reaped {
@@ -253,7 +258,8 @@ pub(super) enum Plain {
     Cancel(Token),
     /// Cancels all operations.
     CancelAll,
-    /// Adds a completion with this token to another ring.
+    /// Adds a completion with this token to another ring. On this ring it completes only if it fails, so that the sender can
+    /// sleep at once.
     Message(RawFd, Token),
 }
 
@@ -266,7 +272,9 @@ impl Plain {
             Plain::Receive(socket, group) => RecvMulti::new(Fd(socket), group).build(),
             Plain::Cancel(token) => AsyncCancel2::new(CancelBuilder::user_data(token.to_u64())).build(),
             Plain::CancelAll => AsyncCancel2::new(CancelBuilder::any()).build(),
-            Plain::Message(ring, token) => MsgRingData::new(Fd(ring), 0, token.to_u64(), None).build(),
+            Plain::Message(ring, token) => {
+                MsgRingData::new(Fd(ring), 0, token.to_u64(), None).build().flags(squeue::Flags::SKIP_SUCCESS)
+            }
         }
     }
 }

@@ -6,6 +6,7 @@ use std::thread;
 
 use super::*;
 use crate::disk::{Scratch, Syncs};
+use crate::io::Wake;
 use crate::reactor::host::Faults as _;
 use crate::reactor::host::Operation;
 use crate::reactor::tests::{
@@ -76,28 +77,41 @@ fn an_accept_that_ended_is_armed_again() {
     drop(client(address));
 }
 
-#[test]
-fn messages_between_rings_are_accounted_for() {
-    let mut world = World::new(HostOptions::new(Vec::new(), None));
-    let (to_us, theirs) = std::sync::mpsc::channel();
-    let sleeper = thread::spawn(move || {
-        let mut other = World::new(HostOptions::new(Vec::new(), None));
-        to_us.send(other.io.waker()).expect("is waited for");
-        assert!(matches!(other.next(), Completion::Woken));
-    });
-    let other = theirs.recv().expect("comes up");
-    let mut messages = 0;
-    while !sleeper.is_finished() {
-        world.io.wake(&other);
-        messages = messages.max(world.io.messages.len());
-        world.turn(Duration::from_millis(1));
+/// A loop that is always asleep behind this descriptor, and counts the wakes that replace a message.
+struct Sleeper(RawFd, AtomicU64);
+
+impl Wake for Sleeper {
+    fn wake(&self) {
+        self.1.fetch_add(1, Ordering::Relaxed);
     }
-    sleeper.join().expect("is woken");
-    assert!(messages <= 1, "one at a time to one target");
-    // The other ring is gone. The failure of the message is noticed and ignored.
-    world.io.wake(&other);
-    world.quiet(Duration::from_millis(5));
-    assert!(world.io.messages.is_empty());
+
+    fn wake_by_message(&self) -> Option<RawFd> {
+        Some(self.0)
+    }
+}
+
+#[test]
+fn only_a_message_that_fails_completes_at_its_sender() {
+    let mut world = World::new(HostOptions::new(Vec::new(), None));
+    let (mut other, no_ring) =
+        (Queue::new(true).expect("io_uring works here"), system::event().expect("is made"));
+    let sleepers =
+        [other.descriptor(), no_ring.as_raw_fd()].map(|ring| Arc::new(Sleeper(ring, AtomicU64::new(0))));
+    let [reached, missed] = sleepers.clone().map(|sleeper| Waker::new(sleeper));
+    world.io.submit();
+    let in_flight = world.io.queue.in_flight();
+    for _ in 0..3 {
+        world.io.wake(&reached);
+        world.io.submit();
+        other.enter(Wait::AtMost(Duration::from_secs(10)));
+        assert_eq!(other.next().map(|reaped| reaped.token.operation), Some(Operation::WakeMessage));
+        world.io.queue.enter(Wait::Look);
+        assert!(!world.io.queue.has_completions(), "the sender may sleep");
+        world.io.wake(&missed);
+        world.quiet(Duration::from_millis(5));
+    }
+    assert_eq!(sleepers.map(|sleeper| sleeper.1.load(Ordering::Relaxed)), [0, 3]);
+    assert_eq!((world.io.queue.in_flight(), world.io.targets.len()), (in_flight, 2));
 }
 
 #[test]

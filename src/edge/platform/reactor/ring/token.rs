@@ -27,24 +27,15 @@ impl Token {
     }
 
     pub(super) fn of_connection(operation: Operation, conn: ConnId) -> Token {
-        Token::of_key(operation, conn.0)
-    }
-
-    pub(super) fn of_key(operation: Operation, key: Key) -> Token {
-        let (generation, slot) = (key.to_u64() >> 32, key.slot() as u64);
+        let (generation, slot) = (conn.0.to_u64() >> 32, conn.0.slot() as u64);
         assert!(slot < 1 << SLOT_BITS, "more connections than descriptors can be");
         Token::of(operation, generation << SLOT_BITS | slot)
     }
 
     /// Reverses [`Token::of_connection`].
     pub(super) fn connection(self) -> ConnId {
-        ConnId(self.key())
-    }
-
-    /// Reverses [`Token::of_key`].
-    pub(super) fn key(self) -> Key {
         let (generation, slot) = (self.number >> SLOT_BITS, self.number & ((1 << SLOT_BITS) - 1));
-        Key::from_u64(generation << 32 | slot)
+        ConnId(Key::from_u64(generation << 32 | slot))
     }
 
     pub(super) fn to_u64(self) -> u64 {
@@ -60,7 +51,7 @@ impl Token {
             5 => Operation::LogWrite,
             6 => Operation::WakeRead,
             7 => Operation::WakeMessage,
-            8 => Operation::MessageSent,
+            8 => Operation::MessageFailed,
             9 => Operation::LogSync,
             other => panic!("a completion of an operation that was never submitted: {other}"),
         };
@@ -76,7 +67,8 @@ mod tests {
     fn a_token_comes_back_whole() {
         for key in [0, 1, 0x00ff_ffff, 0x7fff_ffff_0000_0000, 0x7fff_ffff_00ff_ffff, 5 << 32 | 77] {
             let conn = ConnId(Key::from_u64(key));
-            for operation in [Operation::Accept, Operation::Receive, Operation::Send, Operation::MessageSent]
+            for operation in
+                [Operation::Accept, Operation::Receive, Operation::Send, Operation::MessageFailed]
             {
                 let token = Token::from_u64(Token::of_connection(operation, conn).to_u64());
                 assert_eq!((token.operation, token.connection()), (operation, conn));
