@@ -569,7 +569,7 @@ pub mod log {
     pub const INTERRUPTIONS_MAX: u32 = 100;
     /// Nanoseconds from which on a durable write counts as slow.
     pub const DSYNC_SLOW_NANOSECONDS_MIN: u64 = 3_000_000;
-    /// Slow writes among the last 64 that begin a pause from the flag `RWF_DSYNC`. As many without the flag end the pause.
+    /// Slow writes among the last 64 that begin a pause from the flag `RWF_DSYNC`.
     pub const DSYNC_SLOW_WRITES: u32 = 2;
     /// Writes without the flag in the first pause. Pauses start at this length again after as many quick
     /// writes with the flag in a row.

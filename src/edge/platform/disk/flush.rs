@@ -66,14 +66,29 @@ impl Durability {
 /// The number of recent writes by which a way is judged.
 const JUDGED_WRITES: u32 = u64::BITS;
 
+/// The writes since the way last changed.
+#[derive(Clone, Copy, Default)]
+struct Tally {
+    writes: u32,
+    slow: u32,
+}
+
+impl Tally {
+    /// True if the share of slow writes is at least half of that in `other`.
+    fn is_about_as_slow_as(self, other: Tally) -> bool {
+        2.0 * f64::from(self.slow) * f64::from(other.writes) >= f64::from(other.slow) * f64::from(self.writes)
+    }
+}
+
 /// The state of the decision for one log.
 pub(super) struct Flush {
     /// Whether `RWF_DSYNC` works here. `None` before the first write.
     flag_works: Option<bool>,
     /// One bit for each recent write in the present way, which is set if it was slow. The lowest is the newest.
     slow: u64,
-    /// During a pause from the flag: the writes that were made in it.
-    paused: Option<u32>,
+    tally: Tally,
+    /// During a pause from the flag: the writes with the flag since the pause before.
+    paused_after: Option<Tally>,
     /// Number of writes in the present pause, or else in the next one.
     pause: u32,
     /// Number of quick writes with the flag since the last slow one.
@@ -89,7 +104,8 @@ impl Flush {
         Flush {
             flag_works: None,
             slow: 0,
-            paused: None,
+            tally: Tally::default(),
+            paused_after: None,
             pause: DSYNC_PAUSE_WRITES_MIN,
             quick: 0,
             slow_anyway: 0,
@@ -101,7 +117,7 @@ impl Flush {
     /// if the loop has been busy with other work for a long time.
     pub(super) fn way(&self, is_busy: bool) -> Durability {
         match self.flag_works {
-            Some(works) if !works || self.paused.is_some() || is_busy => Durability::Sync,
+            Some(works) if !works || self.paused_after.is_some() || is_busy => Durability::Sync,
             Some(_) | None => Durability::Write,
         }
     }
@@ -126,15 +142,17 @@ impl Flush {
     /// Notes the duration of a successful write. No other write was in progress when it began.
     pub(super) fn took(&mut self, way: Durability, time: Duration) {
         let is_slow = time >= Duration::from_nanos(DSYNC_SLOW_NANOSECONDS_MIN);
-        match (way, self.paused) {
+        match (way, self.paused_after) {
             (Durability::Write, None) => self.flag_took(is_slow),
-            (Durability::Sync, Some(made)) => self.sync_took(is_slow, made + 1),
+            (Durability::Sync, Some(flagged)) => self.sync_took(is_slow, flagged),
             _ => {}
         }
     }
 
     /// Adds a write to the recent ones, and returns how many of them were slow.
     fn count(&mut self, is_slow: bool) -> u32 {
+        self.tally.writes = self.tally.writes.saturating_add(1);
+        self.tally.slow = self.tally.slow.saturating_add(u32::from(is_slow));
         self.slow = self.slow << 1 | u64::from(is_slow);
         self.slow.count_ones()
     }
@@ -148,28 +166,30 @@ impl Flush {
         // The disk's share of slow writes varies, so the flag may have twice as many.
         let of_disk = if self.pardoned > 0 { 2 * self.slow_anyway } else { 0 };
         if self.count(is_slow) >= DSYNC_SLOW_WRITES + of_disk {
-            (self.paused, self.slow, self.pardoned) = (Some(0), 0, 0);
+            (self.paused_after, self.slow, self.pardoned) = (Some(std::mem::take(&mut self.tally)), 0, 0);
         }
     }
 
-    fn sync_took(&mut self, is_slow: bool, made: u32) {
+    fn sync_took(&mut self, is_slow: bool, flagged: Tally) {
         let slow = self.count(is_slow);
-        if made >= JUDGED_WRITES && slow >= DSYNC_SLOW_WRITES {
-            // The disk is slow in both ways, as one is that limits its operations for each second.
+        if self.tally.writes >= JUDGED_WRITES && self.tally.is_about_as_slow_as(flagged) {
+            // The disk is slow in both ways, as one is that others share, or that limits its operations for each second.
             (self.slow_anyway, self.pardoned) = (slow, DSYNC_PARDONED_WRITES);
-            (self.paused, self.slow, self.pause) = (None, 0, DSYNC_PAUSE_WRITES_MIN);
-        } else if made >= self.pause {
+            (self.slow, self.pause) = (0, DSYNC_PAUSE_WRITES_MIN);
+        } else if self.tally.writes >= self.pause {
             // The pause has helped, so a single slow write soon after it begins the next one.
-            (self.paused, self.slow, self.pause) = (None, 1, (2 * self.pause).min(DSYNC_PAUSE_WRITES_MAX));
+            (self.slow, self.pause) = (1, (2 * self.pause).min(DSYNC_PAUSE_WRITES_MAX));
         } else {
-            self.paused = Some(made);
+            return;
         }
+        (self.paused_after, self.tally) = (None, Tally::default());
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use etchd_stdx::prng::Prng;
 
     const QUICK: Duration = Duration::from_micros(200);
     const SLOW: Duration = Duration::from_millis(4);
@@ -272,6 +292,20 @@ mod tests {
         assert!(flagged > writes / 100 * 95, "{flagged} of {writes}");
         // A flag that is slow much more often than the disk is given up at once.
         assert!(with_flag(&mut flush, 1_000, SLOW, QUICK) < 10);
+    }
+
+    #[test]
+    fn only_stalls_that_the_flag_causes_are_a_reason() {
+        // Of so many writes in a thousand that are slow with the flag and without it: the percentage that uses the flag.
+        let percent_flagged = |with: u64, without: u64| {
+            let (mut flush, mut random) = (tried(), Prng::new(7));
+            let mut time = |slow| if random.below(1_000) < slow { SLOW } else { QUICK };
+            (0..1_000_000).map(|_| with_flag(&mut flush, 1, time(with), time(without))).sum::<u32>() / 10_000
+        };
+        let of_disk = [1, 3, 10, 50].map(|slow| percent_flagged(slow, slow));
+        assert!(of_disk.iter().all(|percent| *percent >= 85), "{of_disk:?}");
+        let of_flag = [(20, 0), (100, 1), (200, 10)].map(|(with, without)| percent_flagged(with, without));
+        assert!(of_flag.iter().all(|percent| *percent <= 1), "{of_flag:?}");
     }
 
     #[test]

@@ -120,7 +120,8 @@ impl LogWriter {
             let entry = opcode::Fsync::new(types::Fd(file.as_raw_fd())).flags(flags).build();
             // SAFETY: a sync refers to no memory.
             unsafe { queue.push(entry, Token::of(Operation::LogSync, number)) }
-            return;
+            // Otherwise the disk would be idle until the end of the turn.
+            return queue.enter(Wait::Submit);
         }
         self.writes.completed(number, result);
         self.writes.give_out(out);
