@@ -11,11 +11,12 @@
 //!
 //! Getting pages from the kernel and giving them back takes up to milliseconds, so loops leave both to the background thread. It
 //! prepares memory a little ahead of its use, except for long records. A huge page can cost many times as much as its small pages:
-//! the kernel may have to compact memory for it, and a virtual machine may have given it back to its host. A growing store then
-//! pauses its use of them.
+//! the kernel may have to compact memory for it, and a virtual machine may have given it back to its host. So a loop that has
+//! overtaken the background thread takes small pages, and a growing store pauses its use of huge pages after a slow one.
 
 use std::cell::Cell;
 use std::ptr::NonNull;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
@@ -78,6 +79,9 @@ impl Pages {
 struct Region {
     start: NonNull<u8>,
     bytes: usize,
+    /// The addresses up to which the background thread was asked to prepare the region, and up to which it has done so.
+    asked_to: usize,
+    prepared_to: Arc<AtomicUsize>,
 }
 
 impl Region {
@@ -85,7 +89,33 @@ impl Region {
         let start = system::map_pages(REGION_BYTES)?;
         // SAFETY: the memory was just mapped with this size, holds zeros, and is used by nobody else.
         system::prefer_huge_pages(unsafe { std::slice::from_raw_parts_mut(start.as_ptr(), REGION_BYTES) });
-        Some(Region { start, bytes: REGION_BYTES })
+        Some(Region { start, bytes: REGION_BYTES, asked_to: start.addr().get(), prepared_to: Arc::default() })
+    }
+
+    /// Has the huge pages prepared in which the next [`HUGE_PAGE_BYTES`] lie.
+    fn prepare_ahead(&mut self) {
+        let start = self.start.addr().get();
+        let from = self.asked_to.max(start);
+        let to = (start + HUGE_PAGE_BYTES).next_multiple_of(HUGE_PAGE_BYTES).min(start + self.bytes);
+        if from >= to {
+            return;
+        }
+        self.asked_to = to;
+        let pages = Pages(self.start.map_addr(|address| address.saturating_add(from - start)), to - from);
+        let prepared_to = Arc::clone(&self.prepared_to);
+        background::run(move || {
+            note_huge_fault(pages.populate());
+            prepared_to.fetch_max(to, Ordering::Relaxed);
+        });
+    }
+
+    /// Cuts a mapping if it is prepared. Of one that is larger than a huge page, the beginning is enough.
+    fn cut_prepared(&mut self, bytes: usize) -> Option<NonNull<u8>> {
+        self.prepare_ahead();
+        let end = self.start.addr().get() + bytes.min(HUGE_PAGE_BYTES);
+        let start = (end <= self.prepared_to.load(Ordering::Relaxed)).then(|| self.cut(bytes))?;
+        self.prepare_ahead();
+        Some(start)
     }
 
     fn cut(&mut self, bytes: usize) -> NonNull<u8> {
@@ -120,13 +150,9 @@ pub fn map(bytes: usize) -> Option<NonNull<u8>> {
     let count_down = |left: usize| (left > 0).then(|| left.saturating_sub(bytes));
     let is_paused = SMALL_BYTES_LEFT.fetch_update(Ordering::Relaxed, Ordering::Relaxed, count_down).is_ok();
     let is_huge = is_loading || !is_paused && MAPPED_BYTES.load(Ordering::Relaxed) >= HUGE_PAGES_FROM_BYTES;
-    let cut = (is_huge && bytes <= REGION_BYTES).then(|| cut_from_region(bytes)).flatten();
-    let Some((start, following)) = cut else { return map_small(bytes) };
+    let cut = (is_huge && bytes <= REGION_BYTES).then(|| cut_from_region(bytes, is_loading)).flatten();
+    let Some(start) = cut else { return map_small(bytes) };
     MAPPED_BYTES.fetch_add(bytes, Ordering::Relaxed);
-    // No request waits for a load, and what it has loaded is read for a long time.
-    if !is_loading {
-        background::run(move || note_huge_fault(following.populate()));
-    }
     Some(start)
 }
 
@@ -149,14 +175,14 @@ fn map_small(bytes: usize) -> Option<NonNull<u8>> {
     Some(start)
 }
 
-/// Returns the mapping, and the page with which the next one will begin.
-fn cut_from_region(bytes: usize) -> Option<(NonNull<u8>, Pages)> {
+/// Returns a mapping in huge pages, if there are some that can be used at once.
+fn cut_from_region(bytes: usize, is_loading: bool) -> Option<NonNull<u8>> {
     let cut = |place: &Cell<Option<Region>>| {
         let mut region = place.take().filter(|region| region.bytes >= bytes).or_else(Region::new)?;
-        let start = region.cut(bytes);
-        let following = Pages(region.start, region.bytes.min(system::page_bytes()));
+        // No request waits for a load, and what it has loaded is read for a long time.
+        let start = if is_loading { Some(region.cut(bytes)) } else { region.cut_prepared(bytes) };
         place.set(Some(region));
-        Some((start, following))
+        start
     };
     // A thread that is ending has no region any more.
     REGION.try_with(cut).ok()?
@@ -211,7 +237,7 @@ pub(crate) fn load_into_huge_pages(load: &dyn Fn()) {
 #[cfg(test)]
 mod tests {
     use std::cell::RefCell;
-    use std::sync::Arc;
+    use std::sync::mpsc::channel;
 
     use super::*;
     use etchd_stdx::append::Appender;
@@ -261,6 +287,25 @@ mod tests {
             !is_cut(page)
         };
         assert!((0..20).filter(|_| pauses()).count() > 10 && is_cut_soon());
+    }
+
+    #[test]
+    fn a_loop_gets_only_huge_pages_that_are_prepared() {
+        background::start().expect("there is a thread");
+        let mut region = Region::new().expect("there is memory");
+        let (first, half) = (region.start, HUGE_PAGE_BYTES / 2);
+        // Counts the mappings that a loop gets while the background thread is busy, and then waits for that thread.
+        let mut cuts_while_busy = || {
+            let ((resume, resumed), (tell, told)) = (channel::<()>(), channel::<()>());
+            background::run(move || _ = resumed.recv());
+            let cuts = std::iter::from_fn(|| region.cut_prepared(half)).take(10).count();
+            background::run(move || drop(tell));
+            drop(resume);
+            told.recv().expect_err("nothing is sent");
+            cuts
+        };
+        assert_eq!(background::with_loop(|| [(); 3].map(|()| cuts_while_busy())), [0, 2, 2]);
+        system::unmap_pages(first, 4 * half);
     }
 
     #[test]
