@@ -428,6 +428,8 @@ impl Receiver<Purpose> for State {
         };
         let running = &mut self.loads[load];
         if self.is_over {
+            // A request of the warm-up that hangs keeps a closed loop from making any that count.
+            let due = if running.source.pace.is_closed() { due.max(self.window.begin) } else { due };
             return running.record.never_answered(&self.window, due, self.now, 1);
         }
         if let Err(refusal) = &result {

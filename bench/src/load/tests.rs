@@ -31,7 +31,7 @@ fn verdict(text: &str, wrong: Option<Wrong>) -> Verdict {
 /// Does the same on a machine that looks at its clock only every `step`.
 fn simulate_in_steps(text: &str, duration: Nanos, mut stub: Stub, step: Nanos) -> (Outcome, Verdict) {
     let scenario =
-        Scenario::parse(&format!("duration = '1h'\nconnections = 3\n{KEYS}{text}")).expect("it is right");
+        Scenario::parse(&format!("duration = '1h'\nconnections = 3\n{text}\n{KEYS}")).expect("it is right");
     let share = Share { thread: 0, threads: 1, run: 7 };
     let roles = roles(&scenario, share);
     let headers = roles.iter().map(|role| (Headers::new("stub:2379", false, None), *role)).collect();
@@ -45,7 +45,8 @@ fn simulate_in_steps(text: &str, duration: Nanos, mut stub: Stub, step: Nanos) -
     loop {
         if begin.is_none() && worker.is_ready() {
             begin = Some(now);
-            worker.start(now, Window { begin: now, end: now + duration, interval: SECOND });
+            let warmup = scenario.warmup.0.as_nanos() as Nanos;
+            worker.start(now, Window { begin: now + warmup, end: now + duration, interval: SECOND });
         }
         let due = worker.turn(now);
         stub.turn(now);
@@ -153,6 +154,14 @@ fn a_server_that_stops_answering() {
     let record = &outcome.loads[0];
     assert_eq!((record.latency.len(), record.unanswered), (200, 100));
     assert!(record.latency.max() >= 10 * SECOND, "what is never answered counts up to the end");
+}
+
+#[test]
+fn a_closed_loop_that_hangs_since_the_warm_up() {
+    let text = "warmup = '2s'\n[[put]]\nkeys = 'a'\nconcurrency = 5\n";
+    let outcome = simulate(text, 3 * SECOND, Stub::new(5 * MS, &[(SECOND, 60 * SECOND)], None));
+    assert_eq!((outcome.loads[0].latency.len(), outcome.loads[0].unanswered), (5, 5));
+    assert_latency(&outcome, 1.0, 11 * SECOND);
 }
 
 #[test]
