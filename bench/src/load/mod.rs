@@ -427,9 +427,10 @@ impl Receiver<Purpose> for State {
             Purpose::Request { load, due, note, .. } => (load, due, note),
         };
         let running = &mut self.loads[load];
+        // A request of the warm-up that hangs keeps a closed loop from making any that count, so it counts itself.
+        let hangs = self.is_over || self.now >= self.window.begin + self.window.interval;
+        let due = if hangs && running.source.pace.is_closed() { due.max(self.window.begin) } else { due };
         if self.is_over {
-            // A request of the warm-up that hangs keeps a closed loop from making any that count.
-            let due = if running.source.pace.is_closed() { due.max(self.window.begin) } else { due };
             return running.record.never_answered(&self.window, due, self.now, 1);
         }
         if let Err(refusal) = &result {

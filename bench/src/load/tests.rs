@@ -165,6 +165,14 @@ fn a_closed_loop_that_hangs_since_the_warm_up() {
 }
 
 #[test]
+fn a_freeze_from_the_warm_up_into_the_measured_time() {
+    let text = "warmup = '2s'\n[[put]]\nkeys = 'a'\nconcurrency = 5\n";
+    let outcome = simulate(text, 6 * SECOND, Stub::new(5 * MS, &[(SECOND, 4 * SECOND)], None));
+    assert_eq!(outcome.loads[0].unanswered, 0);
+    assert_latency(&outcome, 1.0, 2 * SECOND);
+}
+
+#[test]
 fn requests_of_many_calls_and_watchers() {
     let text = "[[put]]\nkeys = 'a'\nrate = 100\npick = 'sequential'\n[[range]]\nkeys = 'a'\nrate = 10\npages = true\n\
                 limit = 1\n[[watch]]\nkeys = 'a'\nwatchers = 4\n[[watch]]\nkeys = 'a'\nwatchers = 3\none_key = true\n\
