@@ -97,6 +97,7 @@ pub fn main(arguments: &ArgMatches) -> Result<(), String> {
             println!("{quantity} {first:>10} {own:>10} {:>6.2}  {bounds:<15} {}", line.ratio, line.verdict());
         }
     }
+    eprintln!("Values are medians of the rounds. A ratio is the geometric mean of the rounds' ratios.");
     let json = serde_json::to_string_pretty(&lines).expect("lines have only texts as keys") + "\n";
     for (option, text) in
         [("json", json), ("html", html::comparison(&scenario.title(), first, &servers, &lines))]
