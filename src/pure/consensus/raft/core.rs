@@ -298,6 +298,7 @@ impl Raft {
             MessageKind::Append if !message.entries.is_empty() && self.is_log_full() => {
                 return Err(MessageRefused::Full);
             }
+            MessageKind::HeartbeatResponse => self.elections.note_answer(sender),
             _ => {}
         }
         self.take_accepted_probe(&message);

@@ -3,6 +3,8 @@
 //! The engine would take its random timeouts from the system. Here they come from the seed, and the engine
 //! never starts a campaign by itself.
 
+use std::collections::BTreeMap;
+
 use ::raft::eraftpb::{self, MessageType};
 use ::raft::{ProgressState, ReadOnlyOption};
 
@@ -19,6 +21,11 @@ const RANK_TICKS: u64 = 2;
 /// A member that avoids leading forgets its hand-overs if it has not led for so many times its present wait.
 const FORGET_AFTER_WAITS: u64 = 32;
 
+/// Election timeouts for which a leader waits for its stuck disk if the other voters that answer it are no majority. The election
+/// would need several writes of that disk, and a request needs only one. The wait is bounded, because the silent voters may still
+/// reach the others.
+const NEEDED_DISK_ELECTIONS: u64 = 5;
+
 /// The clock of elections.
 #[derive(Debug)]
 pub(super) struct Elections {
@@ -32,6 +39,9 @@ pub(super) struct Elections {
     hurry: Option<Hurry>,
     /// It is there if the member avoids leading.
     reluctance: Option<Reluctance>,
+    /// The tick of each member's last answer to a heartbeat. Answers that are older than half an election timeout are dropped
+    /// at the leader's ticks.
+    answered: BTreeMap<MemberId, u64>,
 }
 
 /// When a member that avoids leading hands over.
@@ -63,13 +73,20 @@ impl Elections {
             led_at: 0,
             predecessor: None,
         });
-        let mut elections = Elections { prng, election_ticks, now: 0, patience: 0, hurry: None, reluctance };
+        let answered = BTreeMap::new();
+        let mut elections =
+            Elections { prng, election_ticks, now: 0, patience: 0, hurry: None, reluctance, answered };
         elections.draw();
         elections
     }
 
     pub(super) fn now(&self) -> u64 {
         self.now
+    }
+
+    /// Notes that a member has answered a heartbeat.
+    pub(super) fn note_answer(&mut self, member: MemberId) {
+        self.answered.insert(member, self.now);
     }
 
     /// Draws a new timeout after a change of term, role or leader. `calm` is true if there is a leader or an
@@ -220,7 +237,13 @@ impl Raft {
         if let Some(copied) = others.filter_map(|voter| self.match_index(*voter)).max() {
             self.disk.note_copied(copied, self.elections.now);
         }
-        if self.disk.is_stuck(self.elections.now(), self.elections.election_ticks / 2) {
+        let Elections { now, election_ticks, .. } = self.elections;
+        self.elections.answered.retain(|_, at| now - *at <= election_ticks / 2);
+        let voters = &self.conf_state().voters;
+        let answering = voters.iter().filter(|voter| self.elections.answered.contains_key(voter)).count();
+        let is_needed = answering <= voters.len() / 2;
+        let patience = if is_needed { election_ticks * NEEDED_DISK_ELECTIONS } else { election_ticks / 2 };
+        if self.disk.is_stuck(now, patience) {
             self.give_way();
         }
     }

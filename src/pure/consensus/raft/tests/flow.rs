@@ -231,6 +231,9 @@ fn a_leader_keeps_leading_if_the_disks_of_the_others_are_as_slow() {
         let mut has_given_way = false;
         for tick in 1..=12 {
             raft.handle_tick();
+            for member in [OTHER, THIRD] {
+                answer(&mut raft, member, MessageKind::HeartbeatResponse, 0);
+            }
             answer(&mut raft, OTHER, MessageKind::AppendResponse, if tick >= ticks_of_other { 4 } else { 3 });
             has_given_way |= !sent(&mut raft, OTHER, MessageKind::TimeoutNow).is_empty();
         }

@@ -448,7 +448,11 @@ fn ticks_until_it_gives_way(payload: Vec<u8>, later_bytes: usize) -> usize {
     raft.propose([Bytes::from(payload)]).unwrap();
     let gives_way = |raft: &mut Raft| {
         raft.handle_tick();
-        // The other member is alive and has the whole log.
+        // The other members are alive, and one of them has the whole log.
+        for from in [OTHER, THIRD] {
+            raft.handle_message(from, Message { from, ..from_other(MessageKind::HeartbeatResponse, 2) })
+                .unwrap();
+        }
         let index = raft.last_index();
         let there = Message { index, ..from_other(MessageKind::AppendResponse, 2) };
         raft.handle_message(OTHER, there).unwrap();
