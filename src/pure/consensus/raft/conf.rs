@@ -21,7 +21,6 @@ impl ConfState {
     }
 
     /// Returns how many voters make a majority.
-    #[cfg(any(test, feature = "internals"))]
     pub fn quorum(&self) -> usize {
         self.voters.len() / 2 + 1
     }

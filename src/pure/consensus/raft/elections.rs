@@ -241,7 +241,7 @@ impl Raft {
         self.elections.answered.retain(|_, at| now - *at <= election_ticks / 2);
         let voters = &self.conf_state().voters;
         let answering = voters.iter().filter(|voter| self.elections.answered.contains_key(voter)).count();
-        let is_needed = answering <= voters.len() / 2;
+        let is_needed = answering < self.conf_state().quorum();
         let patience = if is_needed { election_ticks * NEEDED_DISK_ELECTIONS } else { election_ticks / 2 };
         if self.disk.is_stuck(now, patience) {
             self.give_way();
