@@ -174,7 +174,7 @@ impl Leader {
         for (socket, session) in self.clients.iter_mut().flatten() {
             session.poll_transmit(transmit);
             // The next read notices a client that is gone.
-            socket.write_all(&transmit.slices().collect::<Vec<_>>().concat()).unwrap_or_default();
+            let _ = socket.write_all(&transmit.slices().collect::<Vec<_>>().concat());
             transmit.clear();
         }
     }

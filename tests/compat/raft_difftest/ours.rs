@@ -70,7 +70,7 @@ impl Member {
         if entry.kind == EntryKind::ConfChange {
             let change = ConfChange::decode(&entry.payload).expect("it was checked before it was appended");
             // A change that would leave no voter has no effect.
-            self.raft.apply_conf_change(Some(&change)).map(drop).unwrap_or_default();
+            let _ = self.raft.apply_conf_change(Some(&change));
         }
         self.raft.handle_applied(entry.index);
     }

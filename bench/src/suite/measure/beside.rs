@@ -37,7 +37,7 @@ pub(super) fn calls_during<T>(
         let client = scope.spawn(|| -> Values {
             if every.is_some() {
                 // Where the system refuses that, the figure contains more of the client's own wait for a processor.
-                system::wake_promptly().unwrap_or_default();
+                let _ = system::wake_promptly();
             }
             let (mut took, mut due) = (Vec::new(), Instant::now());
             while took.is_empty() || !is_over.load(Ordering::Relaxed) {

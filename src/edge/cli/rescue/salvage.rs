@@ -324,6 +324,6 @@ fn leave_in_file(data: &DataDirectory, name: FileName, content: &[u8], salvaged:
         && checked.image().bytes() == content
     {
         // A segment that can't be mapped stays in memory.
-        data.files().map(name, checked.image()).unwrap_or_default();
+        let _ = data.files().map(name, checked.image());
     }
 }

@@ -28,7 +28,7 @@ pub fn start() -> io::Result<()> {
     let (jobs, asked) = sync_channel::<Job>(BACKGROUND_JOBS_MAX);
     std::thread::Builder::new().name("etchd-backgr".into()).spawn(move || {
         // Where the system refuses this, the thread may interrupt a loop when it wakes.
-        system::never_preempt().unwrap_or_default();
+        let _ = system::never_preempt();
         asked.into_iter().for_each(|job| job());
     })?;
     // A second thread ends at once, because its queue is dropped.

@@ -77,7 +77,7 @@ impl Fetches {
 
 fn work(processors: &[usize]) {
     // Where the system refuses this, the thread shares the processor of the loop that has started it.
-    system::run_thread_on(processors).unwrap_or_default();
+    let _ = system::run_thread_on(processors);
     let mut locked = queue();
     loop {
         let Some((fetch, waker, since)) = locked.waiting.pop_front() else {

@@ -102,7 +102,7 @@ pub(super) fn seal(
 /// Tells the client that nothing more will come.
 pub(super) fn close(connection: &mut UnbufferedServerConnection, out: &mut Vec<u8>) {
     // If the connection can no longer encrypt this message, it is closed without it.
-    with_traffic(connection, out, |traffic, out| {
+    let _ = with_traffic(connection, out, |traffic, out| {
         append(out, |room| {
             traffic.queue_close_notify(room).map_err(|error| match error {
                 EncryptError::InsufficientSize(size) => Some(size),
@@ -110,8 +110,7 @@ pub(super) fn close(connection: &mut UnbufferedServerConnection, out: &mut Vec<u
             })
         });
         Ok(())
-    })
-    .unwrap_or_default();
+    });
 }
 
 type Traffic<'a> = WriteTraffic<'a, ServerConnectionData>;

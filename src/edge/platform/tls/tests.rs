@@ -35,7 +35,7 @@ struct Bell(Mutex<Sender<()>>);
 
 impl Wake for Bell {
     fn wake(&self) {
-        self.0.lock().expect("nobody panics").send(()).unwrap_or_default();
+        let _ = self.0.lock().expect("nobody panics").send(());
     }
 }
 

@@ -90,7 +90,7 @@ impl Raft {
         } else if !self.is_between_leaders() {
             for message in std::mem::take(&mut self.stranded).messages {
                 // A refused proposal is treated like one whose message was lost.
-                self.handle_proposals(message).unwrap_or_default();
+                let _ = self.handle_proposals(message);
             }
         }
     }

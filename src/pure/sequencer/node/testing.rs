@@ -54,7 +54,7 @@ impl<'a> Testing<'a> {
         if !received.is_empty() && !self.is_replaced {
             let message = received[nth % received.len()].clone();
             // By now the message may be refused.
-            self.core.raft.handle_message(message.from, message).unwrap_or_default();
+            let _ = self.core.raft.handle_message(message.from, message);
         }
     }
 

@@ -458,7 +458,7 @@ fn ticks_until_it_gives_way(payload: Vec<u8>, later_bytes: usize) -> usize {
         raft.handle_message(OTHER, there).unwrap();
         let has_asked = poll(raft).iter().any(|effect| effect.starts_with("TimeoutNow"));
         // A leader that hands over refuses proposals.
-        raft.propose([Bytes::from(vec![0; later_bytes])]).unwrap_or_default();
+        let _ = raft.propose([Bytes::from(vec![0; later_bytes])]);
         has_asked
     };
     (1..1_000).find(|_| gives_way(&mut raft)).expect("a stuck disk is noticed")

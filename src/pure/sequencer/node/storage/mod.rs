@@ -202,7 +202,7 @@ impl Storage {
         }
         if message.kind == MessageKind::Propose && core.leads() {
             // The sender has room, or it would have refused its client. If it has no vote, a later sender is asked.
-            core.raft.transfer_leader(message.from).unwrap_or_default();
+            let _ = core.raft.transfer_leader(message.from);
         }
         if is_append {
             self.memory.refused_term = Some(message.term);
