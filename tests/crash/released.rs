@@ -88,7 +88,16 @@ fn the_data_of_each_release_opens_whole() {
     let files = fs::read_dir(folder()).expect("is there").map(|entry| entry.expect("is there").file_name());
     let names = files.filter_map(|file| Some(file.to_str()?.strip_suffix(".tar.gz")?.to_owned()));
     let names: BTreeSet<String> = names.collect();
-    let released = ["f66e28b", "41adab2", "41adab2-auth", "aa04e77", "aa04e77-auth", "manifest-3"];
+    let released = [
+        "f66e28b",
+        "41adab2",
+        "41adab2-auth",
+        "aa04e77",
+        "aa04e77-auth",
+        "4ca0951",
+        "4ca0951-auth",
+        "manifest-3",
+    ];
     assert!(released.iter().all(|name| names.contains(*name)), "{names:?}");
     names.iter().for_each(|name| opens(name));
 }
