@@ -203,7 +203,8 @@ var callers = []caller{
 }
 
 type server struct {
-	conn *grpc.ClientConn
+	conn     *grpc.ClientConn
+	isOracle bool
 }
 
 func (s *server) must(method string, request proto.Message) {
@@ -274,12 +275,23 @@ func (s *server) call(ctx context.Context, method string, request proto.Message)
 		_ = stream.CloseSend()
 	}
 	if err := stream.RecvMsg(response); err != nil {
+		if s.isOracle && isOverdueObserve(ctx, method, err) {
+			return codes.DeadlineExceeded.String()
+		}
 		return ending(err)
 	}
 	if watched, ok := response.(*pb.WatchResponse); ok && watched.Canceled {
 		return fmt.Sprintf("created %v, canceled, id %d: %s", watched.Created, watched.WatchId, watched.CancelReason)
 	}
 	return "ok"
+}
+
+// isOverdueObserve reports whether an Observe has ended at its deadline in one of the two other ways of etcd, among which a
+// race chooses. differences.md has a row for that. An earlier end is no such case, because etcd refuses with OK, too.
+func isOverdueObserve(ctx context.Context, method string, err error) bool {
+	deadline, _ := ctx.Deadline()
+	isOtherWay := errors.Is(err, io.EOF) || status.Code(err) == codes.Canceled
+	return strings.HasSuffix(method, "/Observe") && isOtherWay && !time.Now().Before(deadline)
 }
 
 func ending(err error) string {
@@ -378,6 +390,7 @@ func main() {
 	all := asks()
 	checkComplete(all)
 	servers := []*server{connect(*a), connect(*b)}
+	servers[0].isOracle = true
 	if *tokens > 0 {
 		exchangeTokens(servers, *tokens)
 		return
