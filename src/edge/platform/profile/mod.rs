@@ -124,12 +124,17 @@ mod tests {
         sum
     }
 
+    /// It uses the result, so that an optimized build keeps its frame on the stack.
+    #[inline(never)]
+    fn caller_of_this_test(until: &AtomicBool) -> u64 {
+        std::hint::black_box(busy_function_of_this_test(until))
+    }
+
     #[test]
     fn a_profile_names_the_function_that_is_busy() {
         let ends = Arc::new(AtomicBool::new(false));
         let until = Arc::clone(&ends);
-        let busy =
-            Builder::new().name("busy-thread".into()).spawn(move || busy_function_of_this_test(&until));
+        let busy = Builder::new().name("busy-thread".into()).spawn(move || caller_of_this_test(&until));
         let (tell, told) = channel();
         let wake = move || tell.send(()).expect("the test waits");
         let recording = Recording::begin(Duration::from_secs(1), wake).expect("begins");
@@ -142,6 +147,6 @@ mod tests {
         let has = |text: &str| profile.windows(text.len()).any(|part| part == text.as_bytes());
         assert!(has("busy_function_of_this_test"), "a sample is named");
         assert!(has("busy-thread"), "the thread is named");
-        assert!(has("a_profile_names_the_function_that_is_busy::{"), "its caller is named, too");
+        assert!(has("caller_of_this_test"), "its caller is named, too");
     }
 }
