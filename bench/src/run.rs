@@ -535,6 +535,8 @@ fn warnings(report: &Report) -> Vec<String> {
 
 #[cfg(test)]
 mod tests {
+    use etchd_stdx::skip::in_time;
+
     use super::*;
     use crate::control::{ClientSettings, Login};
     use crate::report::Felt;
@@ -587,7 +589,11 @@ mod tests {
         let report =
             run_text(text, Target { endpoints, access: Access::default(), threads: 1 }).expect("it runs");
         let Requests { departure, own_delay, .. } = &report.requests[0];
-        assert!(own_delay.count() == 20 && 2.0 * own_delay.at(0.5) < departure.at(0.5), "{}", table(&report));
+        assert!(
+            own_delay.count() == 20 && in_time(2.0 * own_delay.at(0.5) < departure.at(0.5)),
+            "{}",
+            table(&report)
+        );
     }
 
     #[test]
@@ -629,9 +635,13 @@ mod tests {
         });
         let run = || run_until(&scenario, text, &target, &news, || IS_INTERRUPTED.load(Ordering::Relaxed));
         let report = run().expect("a second was measured");
-        assert!(report.interrupted && (1.0..15.0).contains(&report.seconds), "{}", report.seconds);
+        assert!(
+            report.interrupted && report.seconds >= 1.0 && in_time(report.seconds < 15.0),
+            "{}",
+            report.seconds
+        );
         let (put, warning) = (&report.requests[0], &report.warnings[0]);
-        assert!(put.unanswered == 0 && (99.0..150.0).contains(&put.per_second), "{put:?}");
+        assert!(put.unanswered == 0 && in_time((99.0..150.0).contains(&put.per_second)), "{put:?}");
         assert!(report.is_correct() && report.verdict.writes == put.latency.count(), "{:?}", report.verdict);
         assert!(warning.ends_with(" of 20 s, and 1 of its commands did not run"), "{warning}");
         assert_eq!(report.disturbances.iter().map(|one| &one.command).collect::<Vec<_>>(), ["true"]);

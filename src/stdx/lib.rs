@@ -13,7 +13,7 @@
 //! | `crc.rs`, `flipped.rs`, `varint.rs`, `prefetch.rs` | checksums of short inputs, the search for a flipped bit, short varints, and hints for the processor's cache | |
 //! | `time.rs`, `work.rs`, `prng.rs` | types for time and for slices of work, and a seeded random generator | the clock |
 //! | `workers.rs`, `sync.rs` | work that is spread over threads, and atomics that the model checker can replace | |
-//! | `simulated_disk.rs`, `skip.rs` | for tests: a disk that loses power, and the report that a test can't run | |
+//! | `simulated_disk.rs`, `skip.rs` | for tests: a disk that loses power, the report that a test can't run, and verdicts on durations | |
 //! | `text.rs` | text for terminals: lines of 80 columns, and escapes for control characters | |
 //! | `types.rs` | the number types: revision, term, log index, lease id | |
 //! | `mesh/` | the mailboxes, the published view, and the epochs that say when old memory can go | what is sent |
@@ -40,7 +40,7 @@ pub mod prefetch;
 pub mod prng;
 #[cfg(any(test, feature = "testing"))]
 pub mod simulated_disk;
-#[cfg(any(test, feature = "testing"))]
+#[cfg(any(test, feature = "internals"))]
 pub mod skip;
 pub mod slab;
 pub mod sync;

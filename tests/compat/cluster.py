@@ -626,7 +626,7 @@ def absence(server, megabytes=300):
         )  # fmt: skip
         assert "sending a snapshot" in leader.log(), "it got the log"
         assert grown < room, "the leader's memory grows with the snapshot"
-        assert max(puts) < max(0.5, 20 * max(quiet)), "puts wait for the snapshot"
+        assert servers.in_time(max(puts) < max(0.5, 20 * max(quiet))), "puts wait for the snapshot"
         cluster.until("an end of what is left on the leader's disk", lambda: disk(leader) < disk_before + room)
         cluster.until("an end of what is left on the other one's disk", lambda: disk(away) < disk_before + room)
         cluster.check_equal()

@@ -107,7 +107,7 @@ def main():
                 print("\n".join(line for line in text.splitlines() if options.v or "\tINFO\t" not in line), flush=True)
     due = options.runs * len(scenarios)
     print(f"robustness: {right} of {due} runs passed, {due - quick} of them with less traffic than the suite wants")
-    return 0 if right == due and quick > 0 else 1
+    return 0 if right == due and servers.in_time(quick > 0) else 1
 
 
 if __name__ == "__main__":

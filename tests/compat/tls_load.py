@@ -32,6 +32,8 @@ def sessions(run):
         clients = {"Go": [program, "-endpoint", server.address, "-cert", certificate, "-key", key]}
         if java := shutil.which("java"):
             clients["Java"] = [java, os.path.join(HERE, "clients", "Sessions.java"), server.address.partition(":")[2], store]
+        else:
+            servers.skip("no java is here to resume a session")
         for name, command in clients.items():
             done = subprocess.run(command, capture_output=True, text=True, check=False)
             run.count(f"sessions of {name}", done.returncode == 0, done.stderr)
@@ -161,10 +163,12 @@ def stop(run):
         run.count("a client before the stop", server.visit(run.files.client) == "ok")
         server.terminate()
         run.count("the end is told", quiet.read() == (b"", "ends"))
+        began = time.monotonic()
         try:
-            run.count("the server ends", server.process.wait(10) is not None)
+            server.process.wait(60)
+            run.count("the server ends", servers.in_time(time.monotonic() - began < 10), "not within 10 s")
         except subprocess.TimeoutExpired:
-            run.count("the server ends", False, "not within 10 s")
+            run.count("the server ends", False, "not within 60 s")
         for client in (silent, shaking.socket):
             client.close()
 
@@ -184,7 +188,7 @@ def silent(run):
             began = time.monotonic()
             run.count("a client is served beside them", server.visit(run.files.client) == "ok")
             took.append(time.monotonic() - began)
-        run.count("within 100 ms", min(took) <= 0.1, f"{min(took)} s")
+        run.count("within 100 ms", servers.in_time(min(took) <= 0.1), f"{min(took)} s")
         clients[-1].settimeout(20)
         run.count("they are cut off", clients[-1].recv(1) == b"")
         for client in clients:

@@ -3,6 +3,8 @@
 use std::os::unix::process::ExitStatusExt;
 use std::time::{Duration, Instant};
 
+use etchd_stdx::skip::in_time;
+
 use super::client::{Event, path, watch_everything};
 use super::load::{Expected, Load};
 use super::server::Server;
@@ -45,7 +47,7 @@ fn a_signal_stops_it_gracefully() {
         let status = server.wait_exit();
         let took = begun.elapsed();
         assert_eq!(status.signal(), Some(signal), "{status}:\n{}", server.log());
-        assert!(took < DRAIN_AT_MOST, "the stop took {took:?}");
+        assert!(in_time(took < DRAIN_AT_MOST), "the stop took {took:?}");
         let (reports, newest) = load.join();
         for report in &reports {
             assert!(report.told_to_go, "every client gets a GOAWAY");

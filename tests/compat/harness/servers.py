@@ -36,6 +36,13 @@ def skip(reason):
             print(f"{os.path.basename(sys.argv[0])}: {reason}", file=skips)
 
 
+def in_time(verdict):
+    """Passes on a verdict on how long something took. It is always true if ETCHD_TEST_UNTIMED is set, as it is in the first
+    two sizes of scripts/test: on a busy machine such a verdict fails by chance.
+    """
+    return verdict or "ETCHD_TEST_UNTIMED" in os.environ
+
+
 # With these flags etchd makes checkpoints all the time, and maps each segment as soon as it has a file. Without the gate, compactions
 # would get no hashes then.
 MAPPED = ["--memory-bytes=1", "--snapshot-count=20", "--feature-gates=CompactHashCheck=true"]

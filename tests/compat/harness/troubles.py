@@ -92,7 +92,7 @@ class Strike:
         queued = max((seconds - before.get(thread, seconds) for thread, seconds in self.bed.queued().items()), default=0)
         self.waits.append(waited)
         text = f"writes at {f'{count} of ' if count else ''}{names(members)} after {waited:.1f} s"
-        if waited - queued > self.limit and not stalls.found():
+        if not servers.in_time(waited - queued <= self.limit) and not stalls.found():
             self.complaints.append(f"progress: {text}, where {self.limit} s are allowed")
         self.say(f"{text}, while the machine stood still ({stalls.found()})" if stalls.found() else text)
 

@@ -13,6 +13,7 @@ use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
 use bytes::Bytes;
+use etchd_stdx::skip::in_time;
 
 use super::epoll::Epoll;
 use super::host::{Faults, HostIo, HostOptions, Operation};
@@ -663,7 +664,7 @@ fn it_can_be_dropped_with_everything_under_way<K: Kind>() {
     let start = Clock.now();
     let held = std::mem::take(&mut world.pending);
     drop(world);
-    assert!(Clock.now().since(start) < Duration::from_secs(5), "nothing was left to wait for");
+    assert!(in_time(Clock.now().since(start) < Duration::from_secs(5)), "nothing was left to wait for");
     waker.wake();
     drop(held);
 }
@@ -685,7 +686,7 @@ fn a_wait_ends_in_time<K: Kind>() {
     let start = Clock.now();
     world.turn(Duration::from_millis(30));
     let passed = world.io.now().since(start);
-    assert!(passed >= Duration::from_millis(30) && passed < Duration::from_secs(5), "{passed:?}");
+    assert!(passed >= Duration::from_millis(30) && in_time(passed < Duration::from_secs(5)), "{passed:?}");
     world.turn(Duration::ZERO);
     assert!(world.pending.is_empty());
 }

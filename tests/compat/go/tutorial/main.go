@@ -138,10 +138,10 @@ func leases(ctx context.Context, c *clientv3.Client, prefix string) {
 	left, err := c.TimeToLive(ctx, lease.ID, clientv3.WithAttachedKeys())
 	must(err, "time to live")
 	check(left.GrantedTTL == 2 && left.TTL <= 2 && left.TTL >= 0 && len(left.Keys) == 2, "time to live answers %v", left)
+	renewed := time.Now()
 	kept, err := c.KeepAliveOnce(ctx, lease.ID)
 	must(err, "keep alive")
 	check(kept.TTL == 2, "keep alive answers %d", kept.TTL)
-	renewed := time.Now()
 	// Nothing renews the lease any more. Both keys are deleted in one revision, in key order, and not too early.
 	seen := collect(events, 4)
 	check(time.Since(renewed) > 1500*time.Millisecond, "the lease ended after %v", time.Since(renewed))
