@@ -1,8 +1,8 @@
 //! Tests of the built server as a separate process: it is killed or told to stop, and its disk is full, gone,
 //! damaged or without power.
 //!
-//!     cargo test --profile checked --test crash
-//!     ETCHD_TEST_IO=contained cargo test --profile checked --test crash
+//!     cargo test --test crash
+//!     ETCHD_TEST_IO=contained cargo test --test crash
 //!
 //! The second command runs every server under a filter of system calls like that of container runtimes, which
 //! forbids io_uring. The values `uring` and `epoll` are passed on as `--io`.

@@ -1,7 +1,7 @@
 //! Hostile clients against the built server. They send a million frames or more, while the server's memory
 //! must not grow and another client must be served.
 //!
-//!     cargo test --profile checked --test flood
+//!     cargo test --test flood
 
 #![allow(clippy::disallowed_methods, reason = "a test outside of the server has a clock of its own")]
 

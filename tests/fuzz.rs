@@ -1,15 +1,15 @@
 //! Fuzzing with a fixed effort: every decoder of foreign bytes gets mutations of valid inputs, from a fixed
 //! seed.
 //!
-//!     cargo test --profile checked --test fuzz                       what CI runs
+//!     cargo test --test fuzz                                         what CI runs
 //!     ETCHD_FUZZ_RUNS=1000000 ETCHD_FUZZ_SEED=7 cargo test ...       more inputs, and others
 //!
 //! The inputs that a coverage-guided fuzzer has found are in tests/fuzz/corpus/TARGET/found.gz. To search for
 //! more (tests/fuzz/coverage is a separate workspace, and its build brings libFuzzer):
 //!
-//!     ETCHD_FUZZ_SEEDS=/tmp/seeds cargo test --profile checked --test fuzz           writes the existing inputs
-//!     tests/fuzz/coverage/run TARGET SECONDS /tmp/seeds                              finds more, and minimises them
-//!     ETCHD_FUZZ_PACK=/tmp/seeds cargo test --profile checked --test fuzz TARGET     packs the shortest into found.gz
+//!     ETCHD_FUZZ_SEEDS=/tmp/seeds cargo test --test fuzz             writes the existing inputs
+//!     tests/fuzz/coverage/run TARGET SECONDS /tmp/seeds              finds more, and minimises them
+//!     ETCHD_FUZZ_PACK=/tmp/seeds cargo test --test fuzz TARGET       packs the shortest into found.gz
 //!
 //! A target must neither panic nor use more memory than its input justifies. An input that makes it do so is
 //! left in the folder for temporary files. When the fault is fixed, the input goes into

@@ -1,4 +1,5 @@
-//! The command line of the simulator. `cargo sim --help` lists its options.
+//! The command line of the simulator. `cargo sim --help` lists its options. For `cargo test` it has a few tests, which are
+//! selected as those of any other program.
 
 #![allow(clippy::disallowed_methods, reason = "it tells how long a run took")]
 
@@ -61,9 +62,68 @@ struct Arguments {
     traces: Vec<u64>,
     marks: Option<u64>,
     list: bool,
+    help: bool,
     quick: bool,
     without: u64,
+    /// True under `cargo sim`, and false under `cargo test`.
+    is_command: bool,
+    selection: Selection,
 }
+
+/// What `cargo test` has been asked for, which it passes on to every test program.
+#[derive(Default)]
+struct Selection {
+    filters: Vec<String>,
+    skips: Vec<String>,
+    is_exact: bool,
+    /// Only ignored tests or benches are wanted, and there are none here.
+    wants_none: bool,
+}
+
+impl Selection {
+    /// Takes one argument of Rust's test harness, and its value from `rest`. Returns false for an unknown option.
+    fn take(&mut self, word: &str, rest: &mut impl Iterator<Item = String>) -> bool {
+        let (name, value) = word.split_once('=').map_or((word, None), |(name, value)| (name, Some(value)));
+        let mut value = || value.map(str::to_owned).or_else(|| rest.next());
+        match name {
+            "--exact" => self.is_exact = true,
+            "--ignored" | "--bench" => self.wants_none = true,
+            "--skip" => self.skips.extend(value()),
+            "--test-threads" | "--color" | "--format" | "--logfile" | "--shuffle-seed" | "-Z" => {
+                drop(value())
+            }
+            "--no-capture" | "--show-output" | "--include-ignored" | "--test" | "--report-time"
+            | "--shuffle" => {}
+            _ if name.starts_with("-Z") => {}
+            _ if name.starts_with('-') => return false,
+            _ => self.filters.push(word.to_owned()),
+        }
+        true
+    }
+
+    fn has(&self, test: &str) -> bool {
+        let fits = |text: &String| if self.is_exact { test == text } else { test.contains(text) };
+        !self.wants_none
+            && (self.filters.is_empty() || self.filters.iter().any(fits))
+            && !self.skips.iter().any(fits)
+    }
+}
+
+type Test = fn(&mut Tally, &Arguments);
+
+/// The set of every commit.
+const TESTS: [(&str, Test); 6] = [
+    ("sim::histories", |tally, _| unit_histories(tally)),
+    ("sim::known_seeds", |tally, _| drop(seeds(tally, &known(), 0))),
+    ("sim::seeds", |tally, arguments| {
+        let count = if arguments.quick { SEEDS_QUICK } else { SEEDS };
+        let kept = seeds(tally, &range(arguments.from, count), 0);
+        determinism(tally, &kept);
+    }),
+    ("sim::changing_members", |tally, _| drop(seeds(tally, &range(CHANGING_FROM, SEEDS_CHANGING), 0))),
+    ("sim::backups", |tally, _| seeds_of_backups(tally, &range(1, SEEDS_OF_BACKUPS))),
+    ("sim::injected_bugs", |tally, _| injected_bugs(tally, &InjectedBug::ALL)),
+];
 
 fn parse() -> Result<Arguments, String> {
     let mut arguments = Arguments { from: 1, ..Arguments::default() };
@@ -103,9 +163,11 @@ fn parse() -> Result<Arguments, String> {
                 arguments.injected_bug =
                     Some(InjectedBug::by_name(&name).ok_or(format!("no injected bug {name}: see --list"))?);
             }
-            // `cargo test` passes these options to every test binary.
+            // The alias in .cargo/config.toml passes this first.
+            "--as-command" => arguments.is_command = true,
             "--nocapture" | "--quiet" | "-q" => {}
-            "--help" | "-h" => return Err(HELP.to_owned()),
+            "--help" | "-h" => arguments.help = true,
+            other if !arguments.is_command && arguments.selection.take(other, &mut words) => {}
             other => return Err(format!("{other} is unknown\n{HELP}")),
         }
     }
@@ -414,6 +476,15 @@ fn main() -> ExitCode {
     // A panic is a violation like any other, and it is reported with its seed.
     std::panic::set_hook(Box::new(|panic| PANIC.set(panic.to_string())));
     let mut tally = Tally::default();
+    let selected = TESTS.iter().filter(|(name, _)| arguments.selection.has(name));
+    if arguments.help {
+        println!("{HELP}");
+        return ExitCode::SUCCESS;
+    }
+    if arguments.list && !arguments.is_command {
+        selected.for_each(|(name, _)| println!("{name}: test"));
+        return ExitCode::SUCCESS;
+    }
     if arguments.list {
         InjectedBug::ALL.iter().for_each(|m| println!("{} -> {}: {}", m.name(), m.checker(), m.text()));
         return ExitCode::SUCCESS;
@@ -457,16 +528,7 @@ fn main() -> ExitCode {
             drop(seeds(&mut tally, &range(arguments.from, count), arguments.without));
         }
         (None, None, None) if arguments.injected_bugs => injected_bugs(&mut tally, &InjectedBug::ALL),
-        (None, None, None) => {
-            unit_histories(&mut tally);
-            let count = if arguments.quick { SEEDS_QUICK } else { SEEDS };
-            drop(seeds(&mut tally, &known(), 0));
-            let kept = seeds(&mut tally, &range(arguments.from, count), 0);
-            drop(seeds(&mut tally, &range(CHANGING_FROM, SEEDS_CHANGING), 0));
-            seeds_of_backups(&mut tally, &range(1, SEEDS_OF_BACKUPS));
-            determinism(&mut tally, &kept);
-            injected_bugs(&mut tally, &InjectedBug::ALL);
-        }
+        (None, None, None) => selected.for_each(|(_, test)| test(&mut tally, &arguments)),
     }
     tally.end()
 }

@@ -50,7 +50,8 @@ def main():
     parser.add_argument("--server", required=True, help="a server that is linked statically")
     options = parser.parse_args()
     if os.geteuid() != 0:
-        sys.exit("emptyroot: needs root, for chroot and port 53: run it with sudo")
+        servers.skip("it needs root, for chroot and port 53")
+        return
     asked = []
     with tempfile.TemporaryDirectory(prefix="etchd-root-") as root, socket.socket(type=socket.SOCK_DGRAM) as listener:
         listener.bind((NAME_SERVER, 53))

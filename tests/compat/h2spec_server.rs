@@ -1,8 +1,8 @@
 //! Small blocking servers around the wire code, for tools that need a socket. Each first prints where it
 //! listens, and serves until it is killed:
 //!
-//!     cargo run --profile checked --example h2spec_server codec 9100     # h2spec -S -p 9100
-//!     cargo run --profile checked --example h2spec_server session 9101   # grpcio, h2load
+//!     cargo run --example h2spec_server codec 9100     # h2spec -S -p 9100
+//!     cargo run --example h2spec_server session 9101   # grpcio, h2load
 //!
 //! `tests/compat/run --only h2spec` builds this program, runs the strict cases of h2spec against `codec`, and
 //! lists those that contradict RFC 9113.

@@ -293,11 +293,11 @@ def check_package(package, root):
 def build(name, *flags):
     """Builds a program with the profile of the tests, so that little more than the program itself has to be compiled."""
     static = [f"--bin={name}", "--", "-Ctarget-feature=+crt-static"]
-    command = ["cargo", "rustc", "--quiet", "--locked", f"--package={name}", "--profile=checked", *flags, *static]
+    command = ["cargo", "rustc", "--quiet", "--locked", f"--package={name}", *flags, *static]
     # Where no test was built before, this takes minutes.
     if subprocess.run(command, cwd=servers.ROOT, check=False).returncode:
         raise RuntimeError(f"{name} can't be built")
-    return os.path.join(servers.ROOT, "target", "checked", name)
+    return os.path.join(servers.ROOT, "target", "debug", name)
 
 
 def check_bench(prefix, folder):
@@ -487,13 +487,12 @@ def main():
     options = parser.parse_args()
     start = time.monotonic()
     with tempfile.TemporaryDirectory(prefix="etchd-release-") as folder:
-        # scripts/test builds the benchmark tool with these flags for its tests.
-        quickly = ("--config=profile.checked.package.etchd-bench.opt-level=0", "--features=testing")
-        bench, backup = options.bench or build("etchd-bench", *quickly), options.backup or build("etchd-backup")
+        # scripts/test builds the benchmark tool with this feature for its tests.
+        bench, backup = options.bench or build("etchd-bench", "--features=testing"), options.backup or build("etchd-backup")
         run(RELEASE, "--server", options.server, "--bench", bench, "--backup", backup, "--out", folder)
         print(run("sha256sum", "--check", "SHA256SUMS", cwd=folder), end="")
         if subprocess.run([*AS_ROOT, "true"], stderr=subprocess.DEVNULL, check=False).returncode:
-            print("release: only packed: starting the servers needs root or user namespaces")
+            servers.skip("starting the packed servers needs root or user namespaces")
             return
         (tarball,), (package,) = glob.glob(f"{folder}/*.tar.gz"), glob.glob(f"{folder}/*.deb")
         roots = [os.path.join(folder, name) for name in ("tarball", "package", "image", "profile", "bench")]

@@ -4,9 +4,10 @@
 The clients of witness.py write, watch, and hold locks and leases at all members meanwhile, and are judged after each round.
 
 Usage: upgrade.py --server PATH [--released PATH]
+       upgrade.py --build
 
 Without --released, the program is built from the history of this repository. That takes a minute if the server under
-test has just been built, because its compiled dependencies are used again.
+test has just been built, because its compiled dependencies are used again. With --build nothing else is done.
 """
 
 import argparse
@@ -21,8 +22,7 @@ from harness.clusters import Furnished, Writers
 from harness.witness import Witness
 
 # The release from which clusters are upgraded.
-RELEASED = "aa04e7703a75"
-PROFILE = "checked"
+RELEASED = "4ca09516142b"
 # For how long the clients use each mixture of versions. Every kind of client has to get some answers.
 LOAD_SECONDS = 2
 
@@ -30,7 +30,7 @@ LOAD_SECONDS = 2
 def build():
     """Builds the released program, unless that was done before, and returns its path."""
     folder = pathlib.Path(servers.ROOT, "build", f"released-{RELEASED}")
-    program = folder / "target" / PROFILE / "etchd"
+    program = folder / "target" / "debug" / "etchd"
     if program.exists():
         return str(program)
     folder.mkdir(parents=True, exist_ok=True)
@@ -38,13 +38,17 @@ def build():
     if packed.returncode:
         raise RuntimeError(f"{packed.stderr.decode().strip()}: the released version is in the history, so clone all of it")
     subprocess.run(["tar", "-x", "-C", folder], input=packed.stdout, check=True)
+    # Cargo uses a compiled dependency again only if the profiles agree.
+    theirs, ours = (pathlib.Path(root, "Cargo.toml").read_text(encoding="utf-8") for root in (folder, servers.ROOT))
+    manifest = theirs[: theirs.index("[profile.")] + ours[ours.index("[profile.") :]
+    (folder / "Cargo.toml").write_text(manifest, encoding="utf-8")
     for made in ("build", "deps", ".fingerprint"):
-        source, target = pathlib.Path(servers.ROOT, "target", PROFILE, made), folder / "target" / PROFILE / made
+        source, target = pathlib.Path(servers.ROOT, "target", "debug", made), folder / "target" / "debug" / made
         if source.exists() and not target.exists():
-            shutil.copytree(source, target, ignore=shutil.ignore_patterns("*etchd-*"), copy_function=os.link)
-    command = ["cargo", "build", "--quiet", "--locked", "--profile", PROFILE, "--bin", "etchd"]
+            shutil.copytree(source, target, ignore=shutil.ignore_patterns("*etchd*"), copy_function=os.link)
     # Optimizing it takes longer than it saves.
-    subprocess.run([*command, "--config", f"profile.{PROFILE}.package.etchd.opt-level=0"], cwd=folder, check=True)
+    unoptimized = f"--config={servers.ROOT}/.cargo/unit.toml"
+    subprocess.run(["cargo", "build", "--quiet", "--locked", unoptimized, "--bin", "etchd"], cwd=folder, check=True)
     return str(program)
 
 
@@ -62,8 +66,7 @@ def upgrade(released, server):
     """Upgrades all members, goes back to the release, and upgrades again. The leader always comes last."""
     with Furnished(released, released, released) as cluster:
         for program in (server, released, server):
-            # The release loses locks whose calls are repeated.
-            with Writers(cluster), Witness(cluster, "-lenient") as witness:
+            with Writers(cluster), Witness(cluster) as witness:
                 time.sleep(LOAD_SECONDS)
                 leader = cluster.await_leader()
                 for member in sorted(cluster.members, key=lambda member: member is leader):
@@ -77,10 +80,14 @@ def upgrade(released, server):
 
 def main():
     parser = argparse.ArgumentParser(description=__doc__.split("\n", maxsplit=1)[0])
-    parser.add_argument("--server", required=True, help="the server under test")
+    what = parser.add_mutually_exclusive_group(required=True)
+    what.add_argument("--server", help="the server under test")
+    what.add_argument("--build", action="store_true", help="only build the released server")
     parser.add_argument("--released", help="the released server")
     options = parser.parse_args()
-    upgrade(os.path.abspath(options.released or build()), os.path.abspath(options.server))
+    released = os.path.abspath(options.released or build())
+    if options.server:
+        upgrade(released, os.path.abspath(options.server))
 
 
 if __name__ == "__main__":

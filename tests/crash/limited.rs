@@ -12,7 +12,7 @@ use super::client::{
     Client, Failure, PATIENCE, RESOURCE_EXHAUSTED, compaction, everything, get, integer, keys, nested, path,
     put, revision,
 };
-use super::server::{Server, directed, is_contained};
+use super::server::{Server, directed, is_contained, program_path};
 use super::system::{Scratch, free_port};
 
 /// The client sends only messages that fit into the first window of a stream.
@@ -50,7 +50,7 @@ impl Group {
     fn server(&self, data: &Path, port: u16) -> Command {
         let mut command = Command::new("sh");
         command.args(["-c", r#"echo $$ > "$0" && exec "$@""#]).arg(self.0.join("cgroup.procs"));
-        command.arg(env!("CARGO_BIN_EXE_etchd"));
+        command.arg(program_path());
         if is_contained() {
             command.arg("--io=epoll");
         }

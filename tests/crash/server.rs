@@ -3,7 +3,7 @@
 use std::io::{BufRead, BufReader};
 use std::os::unix::net::UnixDatagram;
 use std::os::unix::process::ExitStatusExt;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus, Stdio};
 use std::sync::{Arc, Condvar, Mutex, PoisonError};
 use std::time::Instant;
@@ -40,6 +40,11 @@ pub fn is_contained() -> bool {
     std::env::var(IO).is_ok_and(|kind| kind == "contained")
 }
 
+/// The server under test: the one that `ETCHD_TEST_SERVER` names, or else the one that cargo has built.
+pub fn program_path() -> PathBuf {
+    std::env::var_os("ETCHD_TEST_SERVER").map_or(env!("CARGO_BIN_EXE_etchd").into(), PathBuf::from)
+}
+
 /// The program without arguments and without the caller's `ETCD_` variables, with the implementation of I/O
 /// that [`IO`] selects.
 pub fn program() -> Command {
@@ -54,7 +59,7 @@ pub fn program() -> Command {
 
 /// The program without arguments and without the caller's `ETCD_` variables. [`IO`] has no effect.
 pub fn bare_program() -> Command {
-    let mut command = Command::new(env!("CARGO_BIN_EXE_etchd"));
+    let mut command = Command::new(program_path());
     command.env_clear().stdin(Stdio::null());
     command
 }

@@ -5,7 +5,7 @@
 //! Any moment of the run can then become a power cut, in which each unflushed sector may survive or not. In
 //! both kinds a second cut may come during the start after the first one.
 //!
-//!     ETCHD_TEST_CUTS=5000 cargo test --profile checked --test crash power -- --nocapture
+//!     ETCHD_TEST_CUTS=5000 cargo test --test crash power -- --nocapture
 //!
 //! makes this many cuts of each kind. With `ETCHD_TEST_KEEP=FILE` the recorded disk of a failure is written
 //! to that file, as it was before the start. It is an ext4 that can be mounted. Without root, loop devices,
