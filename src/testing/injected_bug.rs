@@ -48,11 +48,12 @@ pub enum InjectedBug {
     M42,
     M43,
     M44,
+    M45,
 }
 
 impl InjectedBug {
     /// All injected bugs, in the order of their numbers.
-    pub const ALL: [InjectedBug; 44] = [
+    pub const ALL: [InjectedBug; 45] = [
         InjectedBug::M1,
         InjectedBug::M2,
         InjectedBug::M3,
@@ -97,6 +98,7 @@ impl InjectedBug {
         InjectedBug::M42,
         InjectedBug::M43,
         InjectedBug::M44,
+        InjectedBug::M45,
     ];
 
     /// The name by which a run selects this bug, such as `M1`.
@@ -117,7 +119,7 @@ impl InjectedBug {
     /// True if the bug shows only in a cluster of several members.
     pub fn is_of_clusters(self) -> bool {
         use InjectedBug::{
-            M2, M3, M5, M6, M7, M12, M14, M21, M22, M27, M29, M31, M32, M33, M36, M37, M38, M42, M43,
+            M2, M3, M5, M6, M7, M12, M14, M21, M22, M27, M29, M31, M32, M33, M36, M37, M38, M42, M43, M45,
         };
         matches!(
             self,
@@ -139,6 +141,7 @@ impl InjectedBug {
                 | M38
                 | M42
                 | M43
+                | M45
         )
     }
 
@@ -204,6 +207,7 @@ impl InjectedBug {
             InjectedBug::M42 => ("M42", "C21", "the age of a learner's data counts from the answer"),
             InjectedBug::M43 => ("M43", "C22", "--avoid-leading has no effect"),
             InjectedBug::M44 => ("M44", "C23", "the alarm NOSPACE ends as soon as there is room"),
+            InjectedBug::M45 => ("M45", "C6", "the members of a snapshot are taken from its database"),
             InjectedBug::M33 => {
                 ("M33", "C9", "a checkpoint is written although the log lacks its last entries")
             }

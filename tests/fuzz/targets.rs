@@ -28,6 +28,7 @@ use etchd_protocol::wire::grpc::gzip;
 use etchd_protocol::wire::grpc::message::Assembler;
 use etchd_protocol::wire::hpack::{Decoder, FieldSink};
 use etchd_protocol::wire::protobuf;
+use etchd_sequencer::etcd::received::InstallMark;
 use etchd_sequencer::etcd::schema::Record;
 use etchd_sequencer::etcd::source::{Files, Source};
 use etchd_sequencer::etcd::wal::{Segment, SegmentName};
@@ -475,8 +476,13 @@ fn recover(input: &[u8]) -> Result<(), Refused> {
     Ok(())
 }
 
-/// The database, the Raft snapshot and the log of a member. The lengths of the first two come first.
+/// The database, the Raft snapshot and the log of a member. The lengths of the first two come first. The input is also
+/// read as the lines that follow the first one in the mark of a received snapshot.
 pub fn etcd_files(input: &[u8]) {
+    let lines = String::from_utf8_lossy(&input[..input.len().min(4_096)]);
+    for known in ["1 2 3 4\n", "1 2 3 4\n5 6\n7 8\n9\n"] {
+        drop(InstallMark::parse(&format!("{known}{lines}")));
+    }
     let Some((lengths, files)) = input.split_first_chunk::<8>() else { return };
     let length = |at: usize| u32::from_le_bytes(lengths[at..at + 4].try_into().expect("four bytes")) as usize;
     let (database, rest) = files.split_at(length(0).min(files.len()));

@@ -1,5 +1,5 @@
 //! C6: every member has the same state after the same entry: before a crash and after it, and whether it
-//! replayed the log or loaded a checkpoint.
+//! replayed the log, loaded a checkpoint or got a snapshot. That includes who the members are, and who of them votes.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -571,7 +571,7 @@ impl Plan {
                 self.crowd(Fault::PowerCut);
                 self.disk_delay = 60 * MILLI;
             }
-            Some(InjectedBug::M27) => {
+            Some(InjectedBug::M27 | InjectedBug::M45) => {
                 self.log_bytes_kept = 1 << 10;
                 self.down_time = 8 * SECOND;
                 self.expect_fault(Fault::Kill);

@@ -9,6 +9,8 @@ use std::cell::Cell;
 
 use super::machine::Machine;
 use super::start::{NotStarted, Store};
+use crate::injected_bug::InjectedBug;
+use etchd_consensus::cluster::Member;
 use etchd_consensus::wal;
 use etchd_member::import::steps::{self, ImportStore, StepError};
 use etchd_member::recovery::{DataStore, Loaded};
@@ -117,10 +119,20 @@ impl Replace for Files<'_> {
         Ok(self.own.step(|machine| Ok(machine.has_folder(FORMER) && machine.has_folder(OWN)))?)
     }
 
-    fn replace(&self, mark: InstallMark) -> Result<(), NotStarted> {
+    fn replace(&self, mut mark: InstallMark) -> Result<(), NotStarted> {
         let database = self.own.step(|machine| machine.disk.read(DATABASE).map(<[u8]>::to_vec))?;
         let source = Source::of_database(&database);
-        let source = source.map_err(|error| NotStarted::Refused(error.to_string()))?;
+        let mut source = source.map_err(|error| NotStarted::Refused(error.to_string()))?;
+        // The database of etcd 3.5 has a member as it was added, perhaps as a learner.
+        if let Some(member) = source.tables.membership.members.last_mut() {
+            *member = Member {
+                id: member.id,
+                peer_urls: member.peer_urls.clone(),
+                is_learner: true,
+                ..Member::default()
+            };
+        }
+        mark.message.take_if(|_| self.own.world.borrow().injected_bug == Some(InjectedBug::M45));
         let mut import = mark.import(source, Store::PAGES).map_err(StepError::Source)?;
         steps::resume(&mut import, &self.made, true)?;
         while let Some(segment) = import.next_segment().map_err(StepError::Source)? {

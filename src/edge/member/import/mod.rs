@@ -191,6 +191,12 @@ fn refused(path: &Path) -> impl FnOnce(import::Error) -> Failure {
                 "Nothing was changed. Upgrade all members of the cluster to etcd 3.5 or newer first: those of 3.4 would end \
                  as soon as this one says who it is."
             }
+            import::Error::NewCluster(_) => {
+                "Nothing was changed. Downgrade the cluster first, with `etcdctl downgrade enable`."
+            }
+            import::Error::Removed => {
+                "Nothing was changed. Add a new member with `etcdctl member add`, and start it with an empty data directory."
+            }
             import::Error::RevisionBump => "Choose a smaller --bump-revision.",
             import::Error::NoMember | import::Error::Record(_) => DAMAGED_ADVICE,
         };

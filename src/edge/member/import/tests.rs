@@ -290,7 +290,7 @@ fn a_start_that_was_killed_takes_the_received_state_once() {
     drop(open(&data_dir).expect("opens"));
     let (files, home) = (received::Files::new(&data_dir, None), data_dir.join(MEMBER));
     let identity = wal::Identity { cluster_id: 7, member_id: 8 };
-    let mark = InstallMark { identity, term: Term(9), vote: MemberId(8) };
+    let mark = InstallMark { identity, term: Term(9), vote: MemberId(8), message: None };
     let send = || {
         let carry_out = |job| files.received.carry_out(job).expect("there is room");
         carry_out(ReceiveJob::Begin(0));
@@ -311,7 +311,7 @@ fn a_start_that_was_killed_takes_the_received_state_once() {
             recovery::recover(wal::Config::standard(), &data, None, 1, &mut |_, _, _| ()).expect("whole");
         matches!(found, Found::Log(log) if log.identity == identity)
     };
-    let replace = || files.replace(mark).unwrap_or_else(|failure| panic!("{}", failure.what));
+    let replace = || files.replace(mark.clone()).unwrap_or_else(|failure| panic!("{}", failure.what));
     send();
     assert!(is_taken(), "nobody was killed");
 

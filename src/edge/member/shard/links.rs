@@ -385,7 +385,9 @@ impl Links {
         let gone = before.iter().filter(|member| removed.contains(&MemberId(member.id)));
         self.leaving.extend(gone.map(|member| (now + LEAVING, contact(member))));
         let leaving = self.leaving.iter().map(|(_, contact)| contact.clone());
-        let contacts: Vec<Contact> = self.members.iter().map(contact).chain(leaving).collect();
+        let mut contacts: Vec<Contact> = self.members.iter().map(contact).chain(leaving).collect();
+        // Raft's configuration of an etcd can have a member that its list lacks.
+        contacts.retain(|contact| !contact.urls.is_empty());
         removed.retain(|id| !contacts.iter().any(|contact| contact.id == *id));
         self.peers.set_members(now, &contacts, &removed);
     }

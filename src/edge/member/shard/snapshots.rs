@@ -8,13 +8,14 @@ use std::time::Duration;
 
 use etchd_consensus::cluster::ETCD_CLUSTER_VERSION;
 use etchd_consensus::peers::{ConnectionId, Peers, SnapshotEvent};
-use etchd_consensus::raft::{HardState, MemberId, Message};
+use etchd_consensus::raft::{HardState, MemberId, Message, SnapshotMeta};
 use etchd_consensus::wal::Identity;
 use etchd_platform::io::{FileError, FileIo};
 use etchd_platform::log::repeats::Repeats;
 use etchd_sequencer::etcd::received::{InstallMark, JobResult, Receiver};
-use etchd_sequencer::etcd::snap::encode_store;
+use etchd_sequencer::etcd::snap::{self, encode_store};
 use etchd_sequencer::etcd::snapshot::{Parts, Snapshot};
+use etchd_sequencer::etcd::wal::SnapshotMetadata;
 use etchd_sequencer::node::{Event, Node, View};
 use etchd_stdx::fetch::Wait;
 use etchd_stdx::limits::slice::RANGE_UNITS;
@@ -33,6 +34,8 @@ pub(super) struct Snapshots {
     outgoing: BTreeMap<MemberId, Outgoing>,
     /// The connection on which a snapshot arrives, and the message that Raft gets when it is complete.
     incoming: Option<(ConnectionId, Message)>,
+    /// What the message of the last snapshot says about its database.
+    described: Option<snap::Snapshot>,
     pub(super) receiver: Receiver,
     /// The time from which on this member restarts with a received snapshot, after Raft has accepted it. The loop
     /// takes it.
@@ -61,8 +64,8 @@ impl Snapshots {
                 node.handle_event(Event::SnapshotSent { member: to, has_arrived: is_done }, now);
                 return true;
             }
-            SnapshotEvent::Begins { connection, message, .. } => {
-                self.begin_incoming(peers, node, connection, message, now)
+            SnapshotEvent::Begins { connection, message, data } => {
+                self.begin_incoming(peers, node, connection, message, &data, now)
             }
             SnapshotEvent::Part { connection, bytes } if comes_by(connection) => self.receiver.add(bytes),
             SnapshotEvent::Ends(connection) if comes_by(connection) => self.receiver.end(),
@@ -83,7 +86,7 @@ impl Snapshots {
 
     /// Notes that Raft has accepted the received snapshot, so that the next start uses it.
     pub(super) fn restore(&mut self, identity: Identity, HardState { term, vote, .. }: HardState) {
-        self.receiver.mark(InstallMark { identity, term, vote });
+        self.receiver.mark(&InstallMark { identity, term, vote, message: self.described.take() });
     }
 
     /// Continues with snapshots that are sent. Returns true if there is more to do at once.
@@ -162,11 +165,17 @@ impl Snapshots {
         node: &Node,
         connection: ConnectionId,
         message: Message,
+        store: &[u8],
         now: Monotonic,
     ) {
         if node.is_replaced() {
             return peers.answer_snapshot(now, connection, Err("another snapshot was taken"));
         }
+        self.described =
+            message.snapshot.clone().map(|SnapshotMeta { conf_state, index, term }| snap::Snapshot {
+                metadata: SnapshotMetadata { index, term, conf_state: Some(conf_state) },
+                membership: snap::decode_store(store),
+            });
         if let Some((former, _)) = self.incoming.replace((connection, message)) {
             peers.answer_snapshot(now, former, Err("another snapshot comes"));
         }

@@ -10,10 +10,11 @@ use std::fmt;
 use std::sync::Arc;
 
 use super::bolt::{Pairs, TransactionId};
+use super::membership::Membership;
 use super::schema::{self, Change, Record, RevisionKey, Tables};
 use super::source::{Identity, Source};
 use etchd_consensus::cluster::joining::is_too_old;
-use etchd_consensus::cluster::{self, Member, RemovedMembers};
+use etchd_consensus::cluster::{self, ETCD_VERSION, Member, RemovedMembers, major_minor};
 use etchd_consensus::raft::{Entry, HardState, MemberId};
 use etchd_consensus::wal::{self, RecoveryStart};
 use etchd_state::checkpoint::{Manifest, Replicated, SegmentEntry};
@@ -65,6 +66,10 @@ pub enum Error {
     /// The cluster continues with other members and has this version. Such old members may stop when they
     /// hear of this one.
     OldCluster(String),
+    /// The cluster continues with other members and has this version, which is above etchd's.
+    NewCluster(String),
+    /// The member was removed from its cluster.
+    Removed,
     /// The source is a snapshot, which belongs to no member.
     NoMember,
     /// The revision would exceed the greatest possible one.
@@ -85,7 +90,8 @@ impl fmt::Display for Error {
             Error::OtherMembers(others) => {
                 write!(f, "its cluster has {others} other members")
             }
-            Error::OldCluster(version) => {
+            Error::Removed => write!(f, "the member has been permanently removed from the cluster"),
+            Error::OldCluster(version) | Error::NewCluster(version) => {
                 write!(f, "its cluster has other members, and version {version}")
             }
             Error::NoMember => write!(f, "a snapshot does not say whose it is"),
@@ -186,10 +192,8 @@ impl<'a> Import<'a> {
             }
             (ImportAs::Restored(identity), _) => (*identity, applied),
             (_, None) => return Err(Error::NoMember),
-            (ImportAs::ItselfInPlace, Some(identity)) if membership.members.len() > 1 => {
-                if let Some(version) = membership.cluster_version.take_if(|version| is_too_old(version)) {
-                    return Err(Error::OldCluster(version));
-                }
+            (ImportAs::ItselfInPlace, Some(identity)) if !is_only_member(membership, identity.member) => {
+                check_cluster(membership, identity.member)?;
                 *membership = members_before;
                 (entries, keeps_others) = (tail, true);
                 (identity, applied)
@@ -333,6 +337,21 @@ impl<'a> Import<'a> {
         let commit = if self.keeps_others { known.max(self.applied.1) } else { last };
         let hard_state = HardState { term: seen.max(term), vote, commit };
         Imported { manifest, replicated: self.replicated, hard_state, entries: self.entries }
+    }
+}
+
+/// False also for a member that is not in its own list: it has just joined, or was removed.
+fn is_only_member(membership: &Membership, own: MemberId) -> bool {
+    matches!(&membership.members[..], [only] if only.id == own.0)
+}
+
+/// Checks whether a member can go on in its cluster.
+fn check_cluster(membership: &Membership, own: MemberId) -> Result<(), Error> {
+    match membership.cluster_version.clone() {
+        _ if membership.removed.contains(&own.0) => Err(Error::Removed),
+        Some(version) if is_too_old(&version) => Err(Error::OldCluster(version)),
+        Some(version) if major_minor(&version) > major_minor(ETCD_VERSION) => Err(Error::NewCluster(version)),
+        _ => Ok(()),
     }
 }
 

@@ -18,8 +18,10 @@ use std::fmt;
 use bytes::Bytes;
 
 use super::import::{self, Import, ImportAs};
+use super::snap::{Snapshot, decode_store, encode_store};
 use super::source::{Identity, Source};
-use etchd_consensus::raft::{HardState, MemberId};
+use super::wal::SnapshotMetadata;
+use etchd_consensus::raft::{ConfState, HardState, MemberId};
 use etchd_consensus::wal;
 use etchd_stdx::append::PageSource;
 use etchd_stdx::limits::peers::SNAPSHOTS_REFUSED_UNSEEN_MAX;
@@ -76,7 +78,7 @@ impl Receiver {
     }
 
     /// Makes the next start use the database.
-    pub fn mark(&mut self, mark: InstallMark) {
+    pub fn mark(&mut self, mark: &InstallMark) {
         self.jobs.push_back(ReceiveJob::Mark(mark.to_string()));
     }
 
@@ -120,8 +122,8 @@ impl Receiver {
     }
 }
 
-/// What a member remembers of itself while its state is replaced.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+/// What a member remembers of itself and of the snapshot's message while its state is replaced.
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub struct InstallMark {
     /// The member and the cluster to which the new state will belong.
     pub identity: wal::Identity,
@@ -129,29 +131,62 @@ pub struct InstallMark {
     pub term: Term,
     /// The member's vote in that term.
     pub vote: MemberId,
+    /// What the message says about the database, in which etcd 3.5 does not keep the members current. The marks of releases
+    /// up to 4ca0951 lack it.
+    pub message: Option<Snapshot>,
 }
 
 impl fmt::Display for InstallMark {
+    /// `schema/disk/directory.md` has the format.
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         let wal::Identity { cluster_id, member_id } = self.identity;
-        writeln!(formatter, "{cluster_id} {member_id} {} {}", self.term.0, self.vote.0)
+        writeln!(formatter, "{cluster_id} {member_id} {} {}", self.term.0, self.vote.0)?;
+        let Some(Snapshot { metadata, membership }) = &self.message else { return Ok(()) };
+        writeln!(formatter, "{} {}", metadata.term.0, metadata.index.0)?;
+        let ConfState { voters, learners } = metadata.conf_state.clone().unwrap_or_default();
+        for ids in [voters, learners] {
+            writeln!(formatter, "{}", ids.iter().map(|id| id.0.to_string()).collect::<Vec<_>>().join(" "))?;
+        }
+        let store = membership.as_ref().map(|it| {
+            encode_store(&it.members, &it.removed, it.cluster_version.as_deref().unwrap_or_default())
+        });
+        writeln!(formatter, "{}", String::from_utf8_lossy(&store.unwrap_or_default()))
     }
 }
 
 impl InstallMark {
     /// Parses the text that `Display` writes; `None` if it is something else.
     pub fn parse(text: &str) -> Option<InstallMark> {
-        let numbers: Result<Vec<u64>, _> = text.split_whitespace().map(str::parse).collect();
-        let &[cluster_id, member_id, term, vote] = &numbers.ok()?[..] else { return None };
+        let numbers =
+            |line: &str| line.split_whitespace().map(|word| word.parse().ok()).collect::<Option<Vec<u64>>>();
+        let ids = |line| Some(numbers(line)?.into_iter().map(MemberId).collect());
+        let lines: Vec<&str> = text.lines().collect();
+        let [cluster_id, member_id, term, vote] = numbers(lines.first()?)?[..] else { return None };
+        let message = match lines[1..] {
+            [] => None,
+            [last, voters, learners, store] => {
+                let [term, index] = numbers(last)?[..] else { return None };
+                let conf_state = Some(ConfState { voters: ids(voters)?, learners: ids(learners)? });
+                let membership = if store.is_empty() { None } else { Some(decode_store(store.as_bytes())?) };
+                let metadata = SnapshotMetadata { index: LogIndex(index), term: Term(term), conf_state };
+                Some(Snapshot { metadata, membership })
+            }
+            _ => return None,
+        };
         let identity = wal::Identity { cluster_id, member_id };
-        Some(InstallMark { identity, term: Term(term), vote: MemberId(vote) })
+        Some(InstallMark { identity, term: Term(term), vote: MemberId(vote), message })
     }
 
     /// Starts the import that makes the state in a database this member's own.
     ///
     /// # Errors
     /// The reason why the state cannot be imported.
-    pub fn import(self, source: Source<'_>, pages: PageSource) -> Result<Import<'_>, import::Error> {
+    pub fn import(self, mut source: Source<'_>, pages: PageSource) -> Result<Import<'_>, import::Error> {
+        if let Some(message) = &self.message {
+            source.tables.membership = message.members_or(source.tables.membership);
+            // Raft has accepted this position. The database of an etcd before 3.5.3 can name an earlier one.
+            source.applied = source.applied.max((message.metadata.term, message.metadata.index));
+        }
         let wal::Identity { cluster_id: cluster, member_id } = self.identity;
         let hard_state = HardState { term: self.term, vote: self.vote, commit: LogIndex(0) };
         let import_as = ImportAs::Restored(Identity { member: MemberId(member_id), cluster, hard_state });
@@ -200,7 +235,9 @@ pub fn install_received<R: Replace>(files: &R) -> Result<(), R::Error> {
 
 #[cfg(test)]
 mod tests {
+    use super::super::membership::Membership;
     use super::*;
+    use etchd_consensus::cluster::Member;
 
     const PART: Bytes = Bytes::from_static(b"abc");
 
@@ -259,9 +296,17 @@ mod tests {
     #[test]
     fn a_member_remembers_itself() {
         let identity = wal::Identity { cluster_id: u64::MAX, member_id: 2 };
-        let mark = InstallMark { identity, term: Term(3), vote: MemberId(0) };
-        assert_eq!(InstallMark::parse(&mark.to_string()), Some(mark));
-        for other in ["", "1 2 3", "1 2 3 x", "1 2 3 4 5"] {
+        let mark = InstallMark { identity, term: Term(3), vote: MemberId(0), message: None };
+        assert_eq!(InstallMark::parse("18446744073709551615 2 3 0\n"), Some(mark.clone()), "of 4ca0951");
+        let conf_state = Some(ConfState { voters: vec![MemberId(2), MemberId(5)], learners: Vec::new() });
+        let metadata = SnapshotMetadata { index: LogIndex(9), term: Term(3), conf_state };
+        let members = vec![Member { id: 2, name: "two\nlines".to_owned(), ..Member::default() }];
+        for membership in [None, Some(Membership { members, removed: vec![7], cluster_version: None })] {
+            let message = Some(Snapshot { metadata: metadata.clone(), membership });
+            let mark = InstallMark { message, ..mark.clone() };
+            assert_eq!(InstallMark::parse(&mark.to_string()), Some(mark));
+        }
+        for other in ["", "1 2 3", "1 2 3 x", "1 2 3 4 5", "1 2 3 4\n5 6\n", "1 2 3 4\n5 6\n1\n\n{\n"] {
             assert_eq!(InstallMark::parse(other), None, "{other:?}");
         }
     }

@@ -49,6 +49,18 @@ impl Snapshot {
         let membership = if store.is_empty() { None } else { Some(decode_store(store)?) };
         is_whole.then_some(Snapshot { metadata, membership })
     }
+
+    /// The members at the time of the snapshot. `stored` has them as the database does, and supplies what the snapshot lacks.
+    pub fn members_or(&self, stored: Membership) -> Membership {
+        let mut membership = match self.membership.clone() {
+            Some(own) => {
+                Membership { cluster_version: own.cluster_version.or(stored.cluster_version), ..own }
+            }
+            None => stored,
+        };
+        self.metadata.conf_state.iter().for_each(|conf_state| membership.correct(conf_state));
+        membership
+    }
 }
 
 fn decode_metadata(message: &[u8]) -> Option<SnapshotMetadata> {
@@ -103,8 +115,8 @@ pub fn encode_store(members: &[Member], removed: &[u64], version: &str) -> Vec<u
 }
 
 /// Reads the members, the removed members and the version of the cluster from the tree of the v2 store. Each
-/// of them is a leaf that contains JSON.
-fn decode_store(json: &[u8]) -> Option<Membership> {
+/// of them is a leaf that contains JSON. Returns `None` if the tree can't be read.
+pub fn decode_store(json: &[u8]) -> Option<Membership> {
     let store: Json = serde_json::from_slice(json).ok()?;
     let cluster = store.get("Root")?.get("Children")?.get("0")?;
     let child =

@@ -19,7 +19,7 @@ use super::snap::Snapshot;
 use super::wal::{self, Log, Segment, SegmentName};
 use etchd_consensus::cluster::change::publish;
 use etchd_consensus::cluster::major_minor;
-use etchd_consensus::raft::{Entry, EntryKind, HardState, MemberId};
+use etchd_consensus::raft::{ConfChange, ConfState, Entry, EntryKind, HardState, MemberId};
 use etchd_state::api::requests::{MemberAttributes, Operation};
 use etchd_state::apply::entries::{self, Content};
 use etchd_stdx::types::{LogIndex, Term};
@@ -224,10 +224,12 @@ impl<'a> Source<'a> {
         let is_listed =
             self.tables.storage_version.is_some() && cluster.is_none_or(|cluster| cluster > (3, 5));
         let (mut membership, entries) = if is_listed {
-            (self.tables.membership.clone(), log.entries_after(self.applied.1)?)
+            let mut membership = self.tables.membership.clone();
+            self.conf_state(log, snapshot).iter().for_each(|conf_state| membership.correct(conf_state));
+            (membership, log.entries_after(self.applied.1)?)
         } else {
-            let (cut, membership) =
-                snapshot.map_or((LogIndex(0), None), |old| (old.metadata.index, old.membership));
+            let cut = snapshot.as_ref().map_or(LogIndex(0), |old| old.metadata.index);
+            let membership = snapshot.map(|old| old.members_or(Membership::default()));
             (membership.unwrap_or_default(), log.entries_after(cut)?)
         };
         let is_new = |entry: &Entry| entry.index > self.applied.1;
@@ -248,6 +250,23 @@ impl<'a> Source<'a> {
         }
         self.tables.membership = membership;
         Ok(())
+    }
+
+    /// Raft's configuration after the last entry in the database, if the snapshot and the log show it. The database of 3.6 can
+    /// have inherited wrong votes and members from 3.5. The configuration that it stores is outdated after a restore.
+    fn conf_state(&self, log: &Log, snapshot: Option<Snapshot>) -> Option<ConfState> {
+        let (cut, at_cut) = match snapshot {
+            Some(Snapshot { metadata, .. }) => (metadata.index, metadata.conf_state?),
+            None => (LogIndex(0), ConfState::default()),
+        };
+        let entries = log.entries_after(cut).ok()?;
+        let changes = entries
+            .iter()
+            .filter(|entry| entry.kind == EntryKind::ConfChange && entry.index <= self.applied.1)
+            .filter_map(|entry| ConfChange::decode(&entry.payload));
+        let conf_state =
+            changes.fold(at_cut, |before, change| self.tables.membership.replay(before, &change));
+        Some(conf_state).filter(|conf_state| !conf_state.voters.is_empty())
     }
 
     fn take(&mut self, entry: Entry, is_new: bool, membership: &mut Membership) -> Result<(), Error> {

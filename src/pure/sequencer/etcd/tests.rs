@@ -7,9 +7,11 @@ use bytes::Bytes;
 
 use super::import::{self, Import, ImportAs, Imported};
 use super::membership::Membership;
+use super::received::InstallMark;
 use super::samples::{database, long_database};
 use super::schema::tests::bytes;
 use super::schema::{Auth, Lease, Record, RevisionKey};
+use super::snap::Snapshot;
 use super::source::{Error, Files, Source, check_snapshot};
 use super::wal::{self, Log, RecordError, Segment, SegmentName};
 use super::wal_writer::{Writer, message_of};
@@ -142,7 +144,7 @@ fn a_storage_version_that_a_restore_has_left_does_not_hide_the_members_of_the_lo
     source.tables.storage_version = Some("3.7.0".to_owned());
     source.tables.membership.members[0].client_urls.clear();
     let log = Log::read(&[segment(0, &case.log)]).unwrap();
-    source.resume(&log, super::snap::Snapshot::decode(&Bytes::from(case.snapshot.clone()))).unwrap();
+    source.resume(&log, Snapshot::decode(&Bytes::from(case.snapshot.clone()))).unwrap();
     assert_eq!(source.tables.membership.members[0].client_urls, ["http://127.0.0.1:2379"]);
 }
 
@@ -476,10 +478,105 @@ fn who_needs_others_is_refused() {
     assert_eq!(refusal("3.4.0", ImportAs::ItselfInPlace), Some(old), "its members would end");
     assert_eq!(refusal("3.5.0", ImportAs::ItselfInPlace), None);
     assert_eq!(refusal("3.4.0", ImportAs::ItselfAlone), None);
+    assert_eq!(
+        refusal("3.8.0", ImportAs::ItselfInPlace),
+        Some(import::Error::NewCluster("3.8.0".to_owned()))
+    );
     let alone = start(several, ImportAs::ItselfAlone, 0).unwrap();
     assert_eq!(alone.identity.member_id, MEMBER.0);
     assert_eq!(alone.state.members().len(), 1);
     assert!(alone.state.removed_members().ids.contains(&9));
+}
+
+/// The ids of the members, with a question mark for each learner.
+fn votes(members: &[Member]) -> String {
+    let shown =
+        members.iter().map(|member| format!("{}{}", member.id, if member.is_learner { "?" } else { "" }));
+    shown.collect::<Vec<_>>().join(" ")
+}
+
+fn listed(id: u64, is_learner: bool) -> Member {
+    Member { id, is_learner, peer_urls: vec![format!("http://m:{id}")], ..Member::default() }
+}
+
+fn conf_state(voters: &[u64], learners: &[u64]) -> ConfState {
+    let ids = |ids: &[u64]| ids.iter().copied().map(MemberId).collect();
+    ConfState { voters: ids(voters), learners: ids(learners) }
+}
+
+#[test]
+fn a_member_that_is_not_in_its_own_list_does_not_go_on_alone() {
+    let case = case!("3.5.1");
+    let mut source = Source::of_member(&case.files()).unwrap();
+    source.tables.membership.members = vec![listed(9, false)];
+    source.members_before = source.tables.membership.clone();
+    let import = |source| Import::new(source, options(ImportAs::ItselfInPlace, 0));
+    assert_eq!(
+        votes(&import(source.clone()).unwrap().finish().replicated.members),
+        "9",
+        "it has just joined"
+    );
+    source.tables.membership.removed.push(MEMBER.0);
+    assert_eq!(import(source).err(), Some(import::Error::Removed));
+}
+
+#[test]
+fn the_members_of_a_received_database_are_those_of_its_message() {
+    let case = case!("3.5.1");
+    let stored = vec![listed(1, true), listed(2, true), listed(3, false), listed(4, false)];
+    let moved =
+        Member { name: "moved".to_owned(), peer_urls: vec!["http://new:1".to_owned()], ..listed(1, false) };
+    let told = Membership {
+        members: vec![moved.clone(), listed(2, false), listed(3, false)],
+        removed: vec![4],
+        cluster_version: None,
+    };
+    let installed = |membership| {
+        let mut source = Source::of_database(&case.database).unwrap();
+        (source.tables.membership.members, source.tables.membership.removed) = (stored.clone(), vec![2]);
+        let conf_state = Some(conf_state(&[1, 2, 5], &[3]));
+        let metadata = wal::SnapshotMetadata { index: LogIndex(99), term: Term(7), conf_state };
+        let (identity, message) =
+            (Identity { cluster_id: 8, member_id: 3 }, Snapshot { metadata, membership });
+        let mark = InstallMark { identity, term: Term(7), vote: MemberId(0), message: Some(message) };
+        mark.import(source, PageSource::HEAP).unwrap().finish()
+    };
+    let Imported { manifest, replicated, .. } = installed(Some(told));
+    assert_eq!((votes(&replicated.members), &replicated.members[0]), ("1 2 3? 5".to_owned(), &moved));
+    assert_eq!((manifest.applied, &replicated.removed_members.ids[..]), ((Term(7), LogIndex(99)), &[4][..]));
+    assert_eq!(replicated.cluster_version.as_deref(), Some("3.5.0"));
+    // From 3.8 on, the message has only the configuration.
+    let replicated = installed(None).replicated;
+    assert_eq!(
+        (votes(&replicated.members), replicated.removed_members.ids.len()),
+        ("1 2 3? 5".to_owned(), 0)
+    );
+}
+
+#[test]
+fn a_take_over_corrects_the_members_by_the_configuration_of_raft() {
+    for case in [case!("3.5.1"), case!("3.7.3")] {
+        let wrong = vec![listed(9, false), listed(MEMBER.0, true)];
+        let mut source = Source::of_database(&case.database).unwrap();
+        let mut snapshot = Snapshot::decode(&case.snapshot).unwrap();
+        source.tables.membership.members.clone_from(&wrong);
+        snapshot.membership.as_mut().unwrap().members = wrong;
+        source.resume(&Log::read(&[segment(0, &case.log)]).unwrap(), Some(snapshot)).unwrap();
+        assert_eq!(votes(&source.members_before.members), MEMBER.0.to_string());
+    }
+}
+
+#[test]
+fn the_list_shows_which_changes_of_the_configuration_were_refused() {
+    use ConfChangeKind::{AddLearnerNode, AddNode, RemoveNode, UpdateNode};
+    let membership =
+        Membership { members: [1, 3, 4].map(|id| listed(id, false)).into(), ..Membership::default() };
+    let made = [(RemoveNode, 2), (AddLearnerNode, 3), (AddNode, 3), (AddLearnerNode, 4), (UpdateNode, 4)];
+    let refused = [(RemoveNode, 1), (AddLearnerNode, 3), (AddLearnerNode, 5), (AddNode, 6)];
+    let change = |(kind, id)| ConfChange { kind, member: MemberId(id), ..ConfChange::default() };
+    let changes = made.into_iter().chain(refused).map(change);
+    let after = changes.fold(conf_state(&[1, 2], &[]), |before, change| membership.replay(before, &change));
+    assert_eq!(after, conf_state(&[1, 3], &[4]));
 }
 
 /// Makes a log file with records of these types and data, which follow records with the checksum `sum`. Gives
