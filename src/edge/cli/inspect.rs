@@ -14,6 +14,7 @@ use std::path::Path;
 use crate::rescue::{self, Exported};
 use etchd_member::config::command_line::CommandLine;
 use etchd_member::examine::{Found, examine};
+use etchd_member::import::StartFlags;
 use etchd_platform::net::reason;
 use etchd_platform::os::system::MappedFile;
 use etchd_sequencer::etcd::source::{Source, check_snapshot};
@@ -44,7 +45,7 @@ pub fn run(line: &CommandLine) -> Result<i32, String> {
         return Ok(save(folder, log, file));
     }
     let mut report = String::new();
-    let found = examine(folder, log, &mut report);
+    let found = examine(folder, log, StartFlags::default(), &mut report);
     let (verdict, code) = match found {
         Ok(Found::Own(verdict)) => (verdict, 0),
         Ok(Found::OfEtcd) => ("the data of an etcd: a start imports it, and keeps it".to_owned(), 0),

@@ -6,9 +6,10 @@
 use std::fmt::Write;
 use std::path::Path;
 
-use crate::import;
-use crate::recovery::{self, DataStore, recover_error};
+use crate::import::{self, StartFlags};
+use crate::recovery::{self, DataStore, raft_error, recover_error};
 use crate::start::DAMAGED_ADVICE;
+use etchd_consensus::raft::StartRefused;
 use etchd_consensus::wal::{self, Outcome};
 use etchd_platform::disk::{DataDirectory, DiskError, has_data_of_etcd, has_former_layout, own_folder};
 use etchd_platform::log::progress::{Progress, Unit};
@@ -30,8 +31,13 @@ pub enum Found {
 ///
 /// # Errors
 /// Returns why a start would refuse the directory.
-pub fn examine(folder: &Path, log: Option<&Path>, report: &mut String) -> Result<Found, String> {
-    if let Some(problem) = import::refusal_in(folder, log) {
+pub fn examine(
+    folder: &Path,
+    log: Option<&Path>,
+    flags: StartFlags,
+    report: &mut String,
+) -> Result<Found, String> {
+    if let Some(problem) = import::refusal_in(folder, log, flags) {
         return Err(problem);
     }
     if own_folder(folder).exists() {
@@ -42,13 +48,13 @@ pub fn examine(folder: &Path, log: Option<&Path>, report: &mut String) -> Result
                 "the data is in the folder etchd: a start moves it below member if it can",
             );
         }
-        return inspect(&DataDirectory::unlocked(folder, log), report).map(Found::Own);
+        return inspect(&DataDirectory::unlocked(folder, log), flags, report).map(Found::Own);
     }
     Ok(if has_data_of_etcd(folder) { Found::OfEtcd } else { Found::Nothing })
 }
 
 /// Adds a description of the data to the report. Returns what a start would say.
-fn inspect(data: &DataDirectory, report: &mut String) -> Result<String, String> {
+fn inspect(data: &DataDirectory, flags: StartFlags, report: &mut String) -> Result<String, String> {
     let told = |error: DiskError| error.to_string();
     let mut names = data.names().map_err(told)?;
     names.sort_unstable();
@@ -89,15 +95,28 @@ fn inspect(data: &DataDirectory, report: &mut String) -> Result<String, String> 
     if restored.identity.is_some() {
         describe_state(&restored, report);
     }
-    let Outcome::Log(log) = outcome else { return Ok("empty: a start would begin a new member".to_owned()) };
+    let Outcome::Log(mut log) = outcome else {
+        return Ok("empty: a start would begin a new member".to_owned());
+    };
     let applied = restored.applied.1;
     line(report, "member", &format!("{:x} of cluster {:x}", log.identity.member_id, log.identity.cluster_id));
     let entries = log.last.1.0.saturating_sub(applied.0);
     if let Some(warning) = log.verdict.warning() {
         line(report, "warning", &warning);
     }
+    let refused = recovery::take_start(&restored, &mut log).and_then(|start| start.check().err());
+    if let Some(refused) = refused.filter(|refused| *refused != StartRefused::NoVoter || !flags.leaves_others)
+    {
+        let error = raft_error(refused);
+        line(report, "what to do", &error.advice());
+        return Err(error.to_string());
+    }
+    let is_doubtful =
+        restored.replicated.members.len() > 1 && !data.has_checked_members() && !flags.leaves_others;
+    let condition =
+        if is_doubtful { ", and would serve when other members have confirmed who votes" } else { "" };
     Ok(format!(
-        "good: a start would apply {entries} entries of the log (up to {} of term {})",
+        "good: a start would apply {entries} entries of the log (up to {} of term {}){condition}",
         log.last.1.0, log.last.0.0
     ))
 }

@@ -272,10 +272,12 @@ pub(super) fn start(
     let mut log = recover(config, &store, loaded, identity, &mut seeds)?;
     world.borrow_mut().machines[number].rotten.clear();
     let avoids_leading = plan.avoids_leading(number) && options.injected_bug != Some(InjectedBug::M43);
-    let raft_config = raft::Config {
-        avoids_leading,
-        ..raft::Config::standard(MemberId(identity.member_id), seeds.next_u64())
-    };
+    let seed = seeds.next_u64();
+    // Some starts are like the first one after an upgrade. With two learners that are away, such a start would wait for them.
+    let doubts_members =
+        seed.is_multiple_of(4) && log.has_checkpoint() && log.has_others() && plan.spares < 2;
+    let standard = raft::Config::standard(MemberId(identity.member_id), seed);
+    let raft_config = raft::Config { avoids_leading, doubts_members, ..standard };
     let is_new = log.is_new();
     let raft = match is_new {
         false => log.resume_raft(raft_config).expect("log and checkpoint fit together"),

@@ -22,6 +22,7 @@ use std::path::Path;
 use self::options::Request;
 pub use self::received::{has_received, prepare_received};
 use self::source::Opened;
+pub use self::take_over::StartFlags;
 use self::target::Origin;
 use crate::config::Config;
 use crate::config::command_line::CommandLine;
@@ -100,9 +101,11 @@ pub fn run(line: &CommandLine) -> Result<i32, String> {
     Ok(i32::from(result.is_err()))
 }
 
-/// Returns why a start would refuse the data of an etcd in this directory, or the lack of it.
-pub fn refusal_in(data_dir: &Path, wal_dir: Option<&Path>) -> Option<String> {
-    take_over::refusal(data_dir, wal_dir).map(|failure| failure.what)
+/// Returns why a start would refuse the data of an etcd in this directory, the lack of it, or a state that another member has sent.
+pub fn refusal_in(data_dir: &Path, wal_dir: Option<&Path>, flags: StartFlags) -> Option<String> {
+    take_over::refusal(data_dir, wal_dir, flags)
+        .or_else(|| received::refusal(data_dir))
+        .map(|failure| failure.what)
 }
 
 /// Why nothing was imported.
@@ -115,6 +118,12 @@ struct Failure {
 impl Failure {
     fn new(what: impl fmt::Display, advice: &str) -> Failure {
         Failure { what: what.to_string(), advice: advice.to_owned() }
+    }
+}
+
+impl From<Failure> for StartError {
+    fn from(Failure { what, advice }: Failure) -> StartError {
+        StartError::Other { what, advice }
     }
 }
 
@@ -149,6 +158,15 @@ fn carry_out(request: &Request) -> Result<String, Failure> {
 
 /// Imports the opened source, and returns a description of what was done.
 fn import_to(target: &target::Target, request: &Request, opened: &Opened) -> Result<String, Failure> {
+    let import = begin_import(request, opened)?;
+    let state = source::state(&request.source, import.transaction_id())?;
+    let origin =
+        Origin { path: &request.source, state: &state, bytes: opened.bytes(), has_checked_members: true };
+    target.fill(import, origin)
+}
+
+/// Reads all of the opened source but its records, and writes nothing.
+fn begin_import<'a>(request: &Request, opened: &'a Opened) -> Result<Import<'a>, Failure> {
     let failed = |error| Failure::new(format!("{}: {error}", request.source.display()), DAMAGED_ADVICE);
     let source = match opened {
         Opened::Member(member) => Source::of_member(&member.files()).map_err(failed)?,
@@ -173,9 +191,7 @@ fn import_to(target: &target::Target, request: &Request, opened: &Opened) -> Res
     }
     let import_as = request.import_as.clone();
     let options = import::Options { import_as, revision_bump: request.revision_bump, pages: system::PAGES };
-    let import = Import::new(source, options).map_err(refused(&request.source))?;
-    let state = source::state(&request.source, import.transaction_id())?;
-    target.fill(import, Origin { path: &request.source, state: &state, bytes: opened.bytes() })
+    Import::new(source, options).map_err(refused(&request.source))
 }
 
 /// Explains why a source was not imported, or not completely.

@@ -33,7 +33,14 @@ use etchd_sequencer::etcd::source::Source;
 /// The obstacle, and what to do about it.
 pub(super) fn take_received(config: &Config) -> Result<(), StartError> {
     let files = Files::new(&config.storage.data_dir, config.storage.wal_dir.clone());
-    install_received(&files).map_err(|Failure { what, advice }| StartError::Other { what, advice })
+    Ok(install_received(&files)?)
+}
+
+/// Returns why a start would refuse the state that another member has sent.
+pub(super) fn refusal(data_dir: &Path) -> Option<Failure> {
+    let files = Files::new(data_dir, None);
+    let mark = files.mark().transpose().filter(|_| !files.target.has_replaced())?;
+    mark.and_then(|mark| files.import(mark, |_, _| Ok(()))).err()
 }
 
 /// True if the next start takes a state that another member has sent.
@@ -87,9 +94,13 @@ impl Files {
         let Opened::Database(opened) = source::open(&path, None)? else { unreachable!("it is a file") };
         let source = Source::of_database(&opened)
             .map_err(|error| Failure::new(format!("{}: {error}", path.display()), ADVICE))?;
+        let has_checked_members = mark.message.is_some();
         let import = mark.import(source, system::PAGES).map_err(refused(&path))?;
         let state = source::state(&path, import.transaction_id())?;
-        import_to(import, Origin { path: &path, state: &state, bytes: opened.len() as u64 })
+        import_to(
+            import,
+            Origin { path: &path, state: &state, bytes: opened.len() as u64, has_checked_members },
+        )
     }
 }
 

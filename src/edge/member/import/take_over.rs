@@ -26,7 +26,7 @@ use std::path::{Path, PathBuf};
 use super::options::Request;
 use super::source::{self, Opened};
 use super::target::{Target, imported_state};
-use super::{Failure, failed, import_to};
+use super::{Failure, begin_import, failed, import_to, refused};
 use crate::config::Config;
 use crate::entrance::while_unready;
 use crate::start::StartError;
@@ -47,21 +47,19 @@ pub(super) fn take_over(config: &Config) -> Result<bool, StartError> {
     if is_mirrored(&config.storage.data_dir) {
         return Ok(false);
     }
-    let refused = |Failure { what, advice }| StartError::Other { what, advice };
     if let Some(failure) = conflict(&config.storage.data_dir) {
-        return Err(refused(failure));
+        return Err(failure.into());
     }
     if !has_data_of_etcd(&config.storage.data_dir) {
         return Ok(false);
     }
     if !own_folder(&config.storage.data_dir).exists() {
         // If an etcd still runs with this data, its lock reveals that now. Later only its addresses would.
-        let opened =
-            open(&config.storage.data_dir, config.storage.wal_dir_of_etcd.as_deref()).map_err(refused)?;
+        let opened = open(&config.storage.data_dir, config.storage.wal_dir_of_etcd.as_deref())?;
         let why = "the data of etcd is being imported";
-        while_unready(config, why, || import(config, &opened))?.map_err(refused)?;
+        while_unready(config, why, || import(config, &opened))??;
     }
-    let kept = keep(&config.storage.data_dir).map_err(refused)?;
+    let kept = keep(&config.storage.data_dir)?;
     tracing::info!(
         "the data of etcd is kept in {}; to go back with all that is written from now on, save a snapshot and restore it with \
          etcdutl",
@@ -70,16 +68,51 @@ pub(super) fn take_over(config: &Config) -> Result<bool, StartError> {
     Ok(true)
 }
 
+/// The flags of a start that decide whether it accepts a data directory.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct StartFlags {
+    /// True with `--shadow`.
+    pub is_shadow: bool,
+    /// True with `--force-new-cluster`.
+    pub leaves_others: bool,
+}
+
+impl StartFlags {
+    /// The flags of this configuration.
+    pub fn of(config: &Config) -> StartFlags {
+        StartFlags {
+            is_shadow: config.sequencer.shadow.is_some(),
+            leaves_others: config.cluster.force_new_cluster,
+        }
+    }
+
+    fn request(self, data_dir: &Path) -> Request {
+        Request {
+            source: data_dir.to_owned(),
+            log: None,
+            data_dir: data_dir.to_owned(),
+            import_as: if self.leaves_others { ImportAs::ItselfAlone } else { ImportAs::ItselfInPlace },
+            skips_hash_check: false,
+            revision_bump: 0,
+        }
+    }
+}
+
 /// Returns why a start would refuse a directory before it reads etchd's own data.
-pub(super) fn refusal(data_dir: &Path, wal_dir: Option<&Path>) -> Option<Failure> {
+pub(super) fn refusal(data_dir: &Path, wal_dir: Option<&Path>, flags: StartFlags) -> Option<Failure> {
     if two_states(data_dir) {
         return Some(Failure::new(DiskError::TwoStates(data_dir.to_owned()), ""));
     }
+    let read_all = || {
+        let opened = open(data_dir, wal_dir)?;
+        check(&opened, flags)?;
+        let mut import = begin_import(&flags.request(data_dir), &opened)?;
+        while import.next_segment().map_err(refused(data_dir))?.is_some() {}
+        Ok(())
+    };
     conflict(data_dir).or_else(|| {
         let is_to_be_imported = !own_folder(data_dir).exists() && has_data_of_etcd(data_dir);
-        is_to_be_imported.then(|| {
-            open(data_dir, wal_dir).and_then(|opened| check_memory(&opened, memory::measure())).err()
-        })?
+        is_to_be_imported.then(read_all)?.err()
     })
 }
 
@@ -147,13 +180,19 @@ fn is_of_voter(opened: &Opened) -> bool {
     })
 }
 
-fn import(config: &Config, opened: &Opened) -> Result<(), Failure> {
-    let data_dir = &config.storage.data_dir;
+/// Refuses data that could be imported, but does not fit this start.
+fn check(opened: &Opened, flags: StartFlags) -> Result<(), Failure> {
     check_memory(opened, memory::measure())?;
-    if config.sequencer.shadow.is_some() && is_of_voter(opened) {
+    if flags.is_shadow && is_of_voter(opened) {
         let advice = "Nothing was changed, so etcd can start here again. A shadow is a new member: etchd migrate prints its commands";
         return Err(Failure::new("--shadow is given, but this is the data of a voter of etcd", advice));
     }
+    Ok(())
+}
+
+fn import(config: &Config, opened: &Opened) -> Result<(), Failure> {
+    let (data_dir, flags) = (&config.storage.data_dir, StartFlags::of(config));
+    check(opened, flags)?;
     let owner = |path: &Path| fs::metadata(path).map(|file| file.uid()).ok();
     if let Some(uid) = owner(&data_dir.join(MEMBER)).filter(|uid| Some(*uid) != owner("/proc/self".as_ref()))
     {
@@ -165,20 +204,8 @@ fn import(config: &Config, opened: &Opened) -> Result<(), Failure> {
         );
     }
     tracing::info!(data_dir = %data_dir.display(), "found the data of an etcd: importing it");
-    let request = Request {
-        source: data_dir.clone(),
-        log: None,
-        data_dir: data_dir.clone(),
-        import_as: if config.cluster.force_new_cluster {
-            ImportAs::ItselfAlone
-        } else {
-            ImportAs::ItselfInPlace
-        },
-        skips_hash_check: false,
-        revision_bump: 0,
-    };
     let target = Target::in_place(data_dir, config.storage.wal_dir.clone());
-    let report = import_to(&target, &request, opened)?;
+    let report = import_to(&target, &flags.request(data_dir), opened)?;
     tracing::info!("imported the data of etcd: {report}");
     Ok(())
 }

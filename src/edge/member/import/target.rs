@@ -58,6 +58,8 @@ pub(super) struct Origin<'a> {
     pub state: &'a str,
     /// Size of the source's database in bytes.
     pub bytes: u64,
+    /// False if the members are those of a received database, without its message.
+    pub has_checked_members: bool,
 }
 
 impl Target {
@@ -143,6 +145,9 @@ impl Target {
         self.copy(&mut import, origin, data)?;
         let filled = steps::finish(wal::Config::standard(), &import.finish(), data, Clock.entropy_u64());
         let filled = filled.map_err(disk_failed)?;
+        if origin.has_checked_members {
+            data.note_checked_members().map_err(disk_failed)?;
+        }
         self.name()?;
         Ok(format!("{} is {filled}", self.path.display()))
     }

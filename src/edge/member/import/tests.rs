@@ -198,7 +198,7 @@ fn data_of_etcd_beside_that_of_etchd_is_told_apart() {
     let scratch = Scratch::new("beside");
     let data_dir = PathBuf::from(member(&scratch));
     let member = data_dir.join(MEMBER);
-    let refusal = || take_over::refusal(&data_dir, None).map(|failure| failure.what);
+    let refusal = || take_over::refusal(&data_dir, None, StartFlags::default()).map(|failure| failure.what);
     assert_eq!(refusal(), None);
     let opened = source::open(&data_dir, None).unwrap_or_else(|failure| panic!("{}", failure.what));
     let request = Request {

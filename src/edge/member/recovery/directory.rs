@@ -6,7 +6,8 @@ use std::thread;
 
 use super::{DataStore, Found, Loaded, Log, RecoverError, create};
 use crate::config::Config;
-use crate::start::{DAMAGED_ADVICE, StartError};
+use crate::start::{DAMAGED_ADVICE, StartError, WRONG_LIST_ADVICE};
+use etchd_consensus::raft::StartRefused;
 use etchd_consensus::wal::{self, Identity, Refused};
 use etchd_platform::disk::{DataDirectory, DiskError, LogFiles, load_workers};
 use etchd_platform::log::progress::{Progress, Unit};
@@ -190,6 +191,19 @@ pub fn recover_error(error: RecoverError<DiskError>, data: &DataDirectory) -> St
             advice: missing_log_advice(),
         },
     }
+}
+
+/// The error for the operator if Raft can't resume with the data.
+pub fn raft_error(refused: StartRefused) -> StartError {
+    let (what, advice) = match refused {
+        StartRefused::Log => {
+            ("the log can't be continued: it does not fit to its checkpoint", DAMAGED_ADVICE)
+        }
+        StartRefused::NoVoter => {
+            ("the list of members in this data is wrong, because it has no voter", WRONG_LIST_ADVICE)
+        }
+    };
+    StartError::Other { what: what.to_owned(), advice: advice.to_owned() }
 }
 
 /// The error if the log is missing. Starting with empty data would lose what the member's clients and the

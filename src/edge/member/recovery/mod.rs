@@ -9,7 +9,9 @@ mod append;
 mod directory;
 
 pub use self::append::append_committed;
-pub use self::directory::{check_memory, data_error, log_is_gone, missing_log_advice, open, recover_error};
+pub use self::directory::{
+    check_memory, data_error, log_is_gone, missing_log_advice, open, raft_error, recover_error,
+};
 use etchd_consensus::cluster::{Member, context};
 use etchd_consensus::raft::{self, ConfState, Entry, EntryKind, MemberId, Raft, StartRefused};
 use etchd_consensus::wal::{
@@ -275,8 +277,7 @@ pub fn recover<S: DataStore>(
     if let Some(warning) = recovered.verdict.warning() {
         tracing::warn!("{warning}");
     }
-    let applied = restored.applied.1;
-    let (recovered, writer) = match make_fresh(store, &recovered.fresh) {
+    let (mut recovered, writer) = match make_fresh(store, &recovered.fresh) {
         Err(error) if S::is_full(&error) => resume_in_place(config, store, &restored, on_progress)?,
         made => {
             let written = made.and_then(|()| fill_fresh(store, &recovered.fresh));
@@ -285,22 +286,26 @@ pub fn recover<S: DataStore>(
             (recovered, writer)
         }
     };
-    // A crash between the log's creation and its first batch leaves an empty log.
-    let is_new = recovered.last.1 == LogIndex(0);
+    let start = take_start(&restored, &mut recovered);
+    let (identity, hard_state) = (recovered.identity, recovered.hard_state);
+    Ok(Found::Log(Box::new(Log { identity, writer, restored, start, hard_state })))
+}
+
+/// Takes the entries of a log, and returns what Raft resumes with. Returns `None` for a log without entries, which a crash between
+/// its creation and its first batch leaves.
+pub fn take_start(restored: &Restored, recovered: &mut Recovered) -> Option<raft::Start> {
+    let applied = restored.applied.1;
     // A higher commit index alone is no reason to write to the log, because everything in a checkpoint was
     // committed.
     let commit = recovered.hard_state.commit.max(applied);
-    let (before, entries) = after_checkpoint(&restored, recovered.entries);
-    let start = raft::Start {
+    let (before, entries) = after_checkpoint(restored, std::mem::take(&mut recovered.entries));
+    (recovered.last.1 != LogIndex(0)).then(|| raft::Start {
         conf_state: conf_state(&restored.replicated.members),
         hard_state: raft::HardState { commit, ..recovered.hard_state },
         before,
         entries,
         applied,
-    };
-    let start = (!is_new).then_some(start);
-    let (identity, hard_state) = (recovered.identity, recovered.hard_state);
-    Ok(Found::Log(Box::new(Log { identity, writer, restored, start, hard_state })))
+    })
 }
 
 /// Returns the log's entries and the position before them. Entries before the segment where reading began may
@@ -457,6 +462,11 @@ impl Log {
         self.restored.replicated.members.len() + changes > 1
     }
 
+    /// True if the list of members can have come from a snapshot, and is not only what the log has made of nothing.
+    pub fn has_checkpoint(&self) -> bool {
+        self.restored.identity.is_some()
+    }
+
     /// The last entry that is in the log.
     pub fn last_index(&self) -> LogIndex {
         self.writer.persisted().index
@@ -472,7 +482,7 @@ impl Log {
     /// Resumes Raft from the log.
     ///
     /// # Errors
-    /// Returns an error if the log and the checkpoint contradict each other.
+    /// Returns an error if the log and the checkpoint contradict each other, or if no member has a vote.
     ///
     /// # Panics
     /// Panics if the log is new (see [`Log::is_new`]).

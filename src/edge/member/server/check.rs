@@ -15,6 +15,7 @@ use crate::config::options::{Form, Options};
 use crate::config::{Config, settings};
 use crate::entrance;
 use crate::examine::{Found, examine};
+use crate::import::StartFlags;
 use etchd_platform::disk::{MEMBER, bytes_below, has_former_layout, is_in_use};
 use etchd_platform::log::LogOutput;
 use etchd_platform::os::system;
@@ -132,7 +133,7 @@ fn json_of(options: &Options, config: &Config, report: &Report) -> String {
 /// Looks at the data directory. Returns true if the start would make a new member.
 fn check_data(config: &Config, report: &mut Report) -> bool {
     let (folder, log) = (&config.storage.data_dir, config.storage.wal_dir_of_etcd.as_deref());
-    let (text, needed, is_new) = match examine(folder, log, &mut String::new()) {
+    let (text, needed, is_new) = match examine(folder, log, StartFlags::of(config), &mut String::new()) {
         Err(problem) => {
             report.problems.push(problem);
             return false;
@@ -251,6 +252,24 @@ mod tests {
         let old = import::tests::member(&scratch);
         let new = scratch.0.join("new").display().to_string();
         assert_eq!([warnings(&old, true), warnings(&old, false), warnings(&new, true)], [1, 0, 0]);
+    }
+
+    #[test]
+    fn data_of_etcd_that_a_start_would_refuse_is_a_problem() {
+        let scratch = Scratch::new("check-etcd");
+        let folder = import::tests::member(&scratch);
+        let problems = |more: &str| {
+            let flags = format!(
+                "--data-dir={folder} --listen-peer-urls=http://127.0.0.1:0 --listen-client-urls=http://127.0.0.1:0 \
+                 --advertise-client-urls=http://127.0.0.1:0 {more}"
+            );
+            let flags: Vec<String> = flags.split_whitespace().map(str::to_owned).collect();
+            judge(&from_arguments(&flags).expect("the flags are right")).problems.join("; ")
+        };
+        assert_eq!(problems(""), "");
+        assert!(problems("--shadow --initial-cluster-state=existing").contains("the data of a voter"));
+        fs::write(format!("{folder}/member/snap/db"), [1; 16_384]).expect("it can be written");
+        assert!(problems("").contains("the database is damaged"), "{}", problems(""));
     }
 
     #[test]

@@ -15,7 +15,7 @@ use crate::config::{Bootstrap, Config, first_address, have_same_urls};
 use crate::discovery;
 use crate::entrance::Entrance;
 use crate::start::StartError;
-use etchd_consensus::cluster::context::decode_member;
+use etchd_consensus::cluster::context::decode_list;
 use etchd_consensus::cluster::joining::{Incompatible, Versions, check_versions};
 use etchd_consensus::cluster::{ETCD_CLUSTER_VERSION, Member, urls};
 use etchd_consensus::peers::DialFailed;
@@ -220,9 +220,7 @@ fn ask(url: &str, secure: Option<&Members>, timeout: Duration) -> Result<(u64, V
 fn decode_cluster(response: &Response, members: &[u8]) -> Option<(u64, Vec<Member>)> {
     let cluster = std::str::from_utf8(response.field("x-etcd-cluster-id")?).ok()?;
     let cluster = u64::from_str_radix(cluster, 16).ok()?;
-    let Json::Array(members) = serde_json::from_slice(members).ok()? else { return None };
-    let members = members.iter().map(|member| decode_member(member.get("id")?.as_u64()?, &[member]));
-    Some((cluster, members.collect::<Option<Vec<Member>>>()?))
+    Some((cluster, decode_list(members)?))
 }
 
 /// Requests a path from a member. An answer without the status 200 is a failure.

@@ -24,16 +24,16 @@ use crate::config::flags::{GATES, Gate};
 use crate::config::{Config, Listen};
 use crate::entrance::{self, Entrance, connections_max};
 use crate::import;
-use crate::recovery::{self, Loaded, Log, data_error, log_is_gone};
+use crate::recovery::{self, Loaded, Log, data_error, log_is_gone, raft_error};
 use crate::shard::assemble::{Wiring, assemble};
 use crate::shard::{Condition, Links, Loop, Stopped};
-use crate::start::{DAMAGED_ADVICE, PEER_ADDRESS, StartError, Stop};
+use crate::start::{DAMAGED_ADVICE, PEER_ADDRESS, StartError, Stop, WRONG_LIST_ADVICE};
 use crate::status::metrics::Feature;
 use crate::traces;
 use etchd_clients::front::{self, Serves};
 use etchd_consensus::cluster::ETCD_VERSION;
 use etchd_consensus::peers;
-use etchd_consensus::raft::{self, MemberId, Raft, StartRefused};
+use etchd_consensus::raft::{self, MemberId, Raft};
 use etchd_consensus::wal::Identity;
 use etchd_platform::disk::{DataDirectory, Mirror, is_in_use, keep_etcd_out};
 use etchd_platform::io::Waker;
@@ -233,6 +233,9 @@ fn serve_by<I: HostIo>(
         Err(error) if error.is_full() => tracing::warn!(%error, "this start does not note where the log is"),
         noted => noted.map_err(data_error)?,
     }
+    if !data.has_checked_members() && !may_have_wrong_list(&log) {
+        note_checked_members(&data);
+    }
     if config.storage.mirror_wal {
         let mirror = Mirror::open(&config.storage.data_dir, log.identity, log.last_index());
         data.set_mirror(mirror.map_err(data_error)?);
@@ -288,19 +291,34 @@ fn leaves_others(config: &Config, log: &Log) -> bool {
     config.cluster.force_new_cluster && !log.is_new() && log.has_others()
 }
 
+/// The files of the member, for the code that runs after the first core has taken them.
+fn files(config: &Config) -> DataDirectory {
+    DataDirectory::unlocked(&config.storage.data_dir, config.storage.wal_dir.as_deref())
+}
+
+/// True if the list of members has others, and can have come from a snapshot that an earlier release has installed.
+fn may_have_wrong_list(log: &Log) -> bool {
+    log.has_checkpoint() && log.has_others()
+}
+
+/// Spares later starts the confirmation of that list. Without the note they only ask again, so its failure is no reason to stop.
+fn note_checked_members(data: &DataDirectory) {
+    if let Err(error) = data.note_checked_members() {
+        tracing::warn!(%error, "this start does not note that the list of members is right");
+    }
+}
+
 /// Resumes Raft from the log, or starts it for a new member.
 fn start_raft(config: &Config, log: &mut Log) -> Result<Raft, StartError> {
     let standard = raft::Config::standard(MemberId(log.identity.member_id), Clock.entropy_u64());
-    let raft_config = config.sequencer.raft(standard);
     let is_forced = leaves_others(config, log);
+    let doubts_members = may_have_wrong_list(log) && !is_forced && !files(config).has_checked_members();
+    let raft_config = config.sequencer.raft(raft::Config { doubts_members, ..standard });
     if is_forced {
         log.leave_others();
     }
     if !log.is_new() {
-        let raft = log.resume_raft(raft_config).map_err(|StartRefused| StartError::Other {
-            what: "the log can't be continued: it does not fit to its checkpoint".to_owned(),
-            advice: DAMAGED_ADVICE.to_owned(),
-        })?;
+        let raft = log.resume_raft(raft_config).map_err(raft_error)?;
         announce::restart(&log.identity, raft.committed(), is_forced);
         return Ok(raft);
     }
@@ -398,9 +416,7 @@ fn run_member<I: HostIo>(
         .node
         .set_policy(config.sequencer.policy(has_data, leaves_others), shadow::start(&config)?);
     core.sequencer().keeps_listeners = entrance::held::are_wanted(&config);
-    let storage = &config.storage;
-    core.sequencer().folders =
-        (&DataDirectory::unlocked(&storage.data_dir, storage.wal_dir.as_deref())).into();
+    core.sequencer().folders = (&files(&config)).into();
     if let Some(unsaved) = unsaved {
         core.sequencer().node.keep_tokens(unsaved.tokens);
     }
@@ -417,6 +433,11 @@ fn run_member<I: HostIo>(
     announce::listening(&config, identity.member_id, &monitored);
     if let Some(stopped) = become_ready(&config, identity, &mut core, goes_on)? {
         return Ok(ended(stopped, core, others, client_listeners, &loaded));
+    }
+    if core.sequencer().node.status().has_confirmed_members() {
+        // The loop must not wait for the disk. Without a thread, only the note is missing.
+        let data = files(&config);
+        drop(thread::Builder::new().spawn(move || note_checked_members(&data)));
     }
     announce::published(&config, &identity);
     // Reading and replaying the data needed more memory than serving does.
@@ -484,6 +505,11 @@ fn become_ready<I: HostIo>(
             progress.note("replaying the log", applied, committed);
         } else if applied < committed {
             progress.wait("waiting for another member to send what this one lacks");
+        } else if status.doubts_members() {
+            progress.wait(
+                "waiting for other members to confirm who votes, because an earlier release has written this data; learners \
+                 count, too, and --force-new-cluster goes on without members that are gone for good",
+            );
         } else if status.has_leader() {
             progress.wait("waiting for the cluster to note where this member serves");
         } else {
@@ -611,7 +637,7 @@ fn set_up_memory(config: &Config) {
     }
 }
 
-/// The stop for a fatal error. Its text contains etcd's own, because operators search for
+/// The stop for a fatal error. Its text contains etcd's own if there is one, because operators search for
 /// that.
 fn unfit_stop(unfit: &FatalError) -> Stop {
     let (what, advice) = match unfit {
@@ -627,6 +653,14 @@ fn unfit_stop(unfit: &FatalError) -> Stop {
             "do not start it with this data again, which is an older copy or damaged: remove the member with `etcdctl member \
              remove`, remove its data directory, and add it again with `etcdctl member add`"
                 .to_owned(),
+        ),
+        FatalError::UnknownVote { teller, voter } => (
+            format!(
+                "the list of members in this data is wrong: {:x} has a vote, as {:x} says, and this member takes it for a learner or \
+                 does not know it",
+                voter.0, teller.0
+            ),
+            WRONG_LIST_ADVICE.to_owned(),
         ),
         FatalError::TooOld(cluster) => (
             format!(

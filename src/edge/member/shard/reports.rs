@@ -3,6 +3,7 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
+use crate::start::WRONG_LIST_ADVICE;
 use crate::status::metrics::CODES;
 use etchd_clients::front::{AccessLine, SlowRequests};
 use etchd_consensus::cluster::major_minor;
@@ -216,6 +217,12 @@ pub(super) fn log(report: &Report, own: &Identity, folders: &Folders, compacting
             "found different hash values from remote peer"
         ),
         Report::ShadowCompared { own, finding } => log_finding(own, *finding),
+        Report::UnknownVote { teller, voter } => tracing::warn!(
+            peer_id = %format_args!("{:x}", teller.0),
+            voter_id = %format_args!("{:x}", voter.0),
+            what_to_do = %format_args!("if it has not become ready in a minute although the others have a leader, {WRONG_LIST_ADVICE}"),
+            "another member knows a voter that this one takes for a learner or does not know, so this one serves nobody until it learns of that vote"
+        ),
         Report::ShadowHasVote => tracing::error!(
             what_to_do = "if that was not meant, remove it with `etcdctl member remove` before you stop it",
             "the shadow has a vote, so it is an ordinary member now and compares nothing"

@@ -40,6 +40,8 @@ pub enum Syncs {
 
 /// Name of the file that [`DataDirectory::former_log`] reads.
 const LOG_NOTE: &str = "log-path";
+/// Name of the file that [`DataDirectory::has_checked_members`] looks for.
+const MEMBERS_NOTE: &str = "members-checked";
 
 /// An opened and locked data directory.
 #[derive(Debug)]
@@ -270,6 +272,17 @@ impl DataDirectory {
             path: self.log_note.clone(),
             error,
         })
+    }
+
+    /// Returns true if the list of members in this data is known to be right about who votes.
+    pub fn has_checked_members(&self) -> bool {
+        self.log_note.with_file_name(MEMBERS_NOTE).exists()
+    }
+
+    /// Notes that. The note belongs to this data, and goes with it when a snapshot replaces it.
+    pub fn note_checked_members(&self) -> Result<(), DiskError> {
+        let path = self.log_note.with_file_name(MEMBERS_NOTE);
+        write_note(&path, "").map_err(|error| DiskError::Failed { action: "write", path, error })
     }
 
     /// Returns the log's files.

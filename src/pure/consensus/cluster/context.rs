@@ -42,6 +42,12 @@ pub fn decode(id: u64, context: &[u8]) -> Option<Context> {
     Some(Context { member: decode_member(id, &[&context])?, is_promotion })
 }
 
+/// Reads the answer of a member to `/members`; `None` if it is malformed.
+pub fn decode_list(body: &[u8]) -> Option<Vec<Member>> {
+    let Json::Array(members) = serde_json::from_slice(body).ok()? else { return None };
+    members.iter().map(|member| decode_member(member.get("id")?.as_u64()?, &[member])).collect()
+}
+
 /// Reads a member whose fields are in one or several JSON objects; `None` if a field has a wrong type or the
 /// id is another one.
 pub fn decode_member(id: u64, parts: &[&Json]) -> Option<Member> {

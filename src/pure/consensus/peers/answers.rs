@@ -118,6 +118,11 @@ impl Reply {
         versions.get("etcdserver")?.as_str().map(str::to_owned)
     }
 
+    /// Returns the members from an answer to [`super::Question::Members`], or `None` if it has none of this cluster.
+    pub fn members(&self, cluster: u64) -> Option<Vec<Member>> {
+        context::decode_list(&self.body).filter(|_| self.status == 200 && self.cluster == Some(cluster))
+    }
+
     /// Returns the member's revision and the hash from its answer to [`super::Question::HashKv`] of `revision`, or
     /// `None` if the answer has no hash.
     pub fn hash_kv(&self, revision: Revision) -> Option<(Revision, HistoryHash)> {

@@ -91,6 +91,8 @@ pub struct Config {
     pub pre_vote: bool,
     /// `--avoid-leading`: the member stands for election after the others, and hands the leadership over.
     pub avoids_leading: bool,
+    /// The member may be wrong about who votes, and stands for no election before [`Raft::trust_members`].
+    pub doubts_members: bool,
     /// Uncommitted payload bytes above which a leader refuses proposals. It always accepts one if nothing is
     /// uncommitted.
     pub uncommitted_bytes_max: usize,
@@ -108,6 +110,7 @@ impl Config {
             election_ticks: 10,
             pre_vote: true,
             avoids_leading: false,
+            doubts_members: false,
             uncommitted_bytes_max: UNCOMMITTED_BYTES_MAX,
             catch_up_entries: CATCH_UP_ENTRIES,
             seed,
@@ -150,10 +153,40 @@ struct Standing {
     role: StateRole,
 }
 
-/// The given state is impossible: `before <= applied <= commit <= last` does not hold, the entries have a
-/// gap, or an entry has a later term than the hard state.
+/// Why a member can't start with the given state.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct StartRefused;
+pub enum StartRefused {
+    /// `before <= applied <= commit <= last` does not hold, the entries have a gap, or an entry has a later term than the hard
+    /// state.
+    Log,
+    /// There are members, but none of them has a vote.
+    NoVoter,
+}
+
+impl Start {
+    /// Checks whether a member can start with this state.
+    ///
+    /// # Errors
+    /// What is impossible about it.
+    pub fn check(&self) -> Result<(), StartRefused> {
+        let Start { conf_state, hard_state, before, entries, applied } = self;
+        let mut last = *before;
+        for entry in entries {
+            if entry.index != last.1.next() || entry.term < last.0 {
+                return Err(StartRefused::Log);
+            }
+            last = (entry.term, entry.index);
+        }
+        let in_order = before.1 <= *applied && *applied <= hard_state.commit && hard_state.commit <= last.1;
+        if !in_order || hard_state.term < last.0 {
+            return Err(StartRefused::Log);
+        }
+        if conf_state.voters.is_empty() && !conf_state.learners.is_empty() {
+            return Err(StartRefused::NoVoter);
+        }
+        Ok(())
+    }
+}
 
 /// The change of members would leave no voter.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -192,18 +225,8 @@ impl Raft {
     /// # Errors
     /// The given state is impossible.
     pub fn restart(config: Config, start: Start) -> Result<Raft, StartRefused> {
+        start.check()?;
         let Start { conf_state, hard_state, before, entries, applied } = start;
-        let mut last = before;
-        for entry in &entries {
-            if entry.index != last.1.next() || entry.term < last.0 {
-                return Err(StartRefused);
-            }
-            last = (entry.term, entry.index);
-        }
-        let in_order = before.1 <= applied && applied <= hard_state.commit && hard_state.commit <= last.1;
-        if !in_order || hard_state.term < last.0 {
-            return Err(StartRefused);
-        }
         let mut log = Log::new(before, hard_state, conf_state);
         entries.into_iter().for_each(|entry| log.append(entry));
         log.set_applied(applied);

@@ -199,7 +199,7 @@ impl Raft {
     /// Starts a campaign if this member is the only voter, since there is nothing to wait for. It first
     /// applies everything that is known to be committed, because that may add members.
     pub(super) fn campaign_if_sole(&mut self) {
-        if self.is_sole() && self.applied() == self.committed() && self.is_quiet() {
+        if self.is_sole() && self.applied() == self.committed() && self.may_campaign() {
             self.campaign();
             self.settle();
         }
@@ -211,7 +211,18 @@ impl Raft {
         let log = &self.engine.raft_log.store;
         // The engine searches the entries that are not applied yet for changes of members.
         let knows_unapplied = log.before().1 <= log.applied();
-        self.engine.promotable() && self.is_quiet() && knows_unapplied
+        self.engine.promotable() && self.is_quiet() && knows_unapplied && !self.config.doubts_members
+    }
+
+    /// Returns true while this member may be wrong about who votes (see [`Config::doubts_members`]).
+    pub fn doubts_members(&self) -> bool {
+        self.config.doubts_members
+    }
+
+    /// Lets this member stand for election from now on.
+    pub fn trust_members(&mut self) {
+        self.config.doubts_members = false;
+        self.settle();
     }
 
     fn campaign(&mut self) {

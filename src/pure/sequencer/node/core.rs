@@ -55,6 +55,7 @@ pub struct Core {
     pub(super) applied: LogIndex,
     pub(super) applied_term: Term,
     pub(super) startup: Startup,
+    pub(super) has_confirmed_members: bool,
     /// The time at which a write of another member's client was last applied.
     pub(super) others_wrote_at: Option<Monotonic>,
     /// False while a voter is not known to mark the key of a lock for a repeated call.
@@ -81,9 +82,19 @@ pub struct Core {
 
 /// The status of the member, for the loop.
 impl Core {
-    /// True once the member has published itself, so that clients may be served.
+    /// True once the member has published itself and trusts its list of members, so that clients may be served.
     pub fn is_ready(&self) -> bool {
-        self.startup == Startup::Ready
+        self.startup == Startup::Ready && !self.doubts_members()
+    }
+
+    /// True while the member waits for others to confirm its list of members.
+    pub fn doubts_members(&self) -> bool {
+        self.raft.doubts_members()
+    }
+
+    /// True if a majority of all members, learners included, has confirmed that list, so that no later start has to ask.
+    pub fn has_confirmed_members(&self) -> bool {
+        self.has_confirmed_members
     }
 
     /// True from the time when this member has applied everything that was in its log until it is ready.

@@ -1,6 +1,7 @@
 //! The reasons why a member can't continue. The member ends, and ends again after each start until an
 //! operator has solved the problem.
 
+use etchd_consensus::raft::MemberId;
 use etchd_stdx::types::LogIndex;
 use etchd_store::files::FileName;
 
@@ -17,6 +18,13 @@ pub enum FatalError {
     /// The cluster has decided on this version, which is above the member's own. Its log may hold entries that this member does
     /// not know.
     TooOld(String),
+    /// The member has caught up, and its list of members still lacks a vote. It could take a minority for a majority.
+    UnknownVote {
+        /// The member whose list has the vote.
+        teller: MemberId,
+        /// The member that has the vote.
+        voter: MemberId,
+    },
     /// A file is damaged whose records are no longer in memory.
     Damaged {
         /// The file's name.

@@ -33,6 +33,8 @@ pub enum Asker {
     Comparison,
     /// The comparison that a shadow makes.
     Shadow,
+    /// The check of a list of members that may be wrong.
+    ListCheck,
 }
 
 /// The recipient of an answer that only the leader can give.

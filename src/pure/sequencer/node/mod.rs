@@ -31,6 +31,7 @@ mod injected_bugs;
 mod install;
 mod leader_queries;
 mod leases;
+mod list_check;
 mod membership;
 mod memory_use;
 mod messages;
@@ -87,6 +88,7 @@ use hashes::{Hashes, Requester};
 use install::SnapshotInstall;
 use leader_queries::LeaderQueries;
 use leases::Leases;
+use list_check::ListCheck;
 use membership::Membership;
 use messages::Recipient;
 use outbox::Outbox;
@@ -134,6 +136,7 @@ pub struct Node {
     leases: Leases,
     leader_queries: LeaderQueries,
     membership: Membership,
+    list_check: ListCheck,
     hand_over: HandOver,
     versions: Versions,
     corruption: CorruptionChecker,
@@ -178,6 +181,7 @@ impl Node {
                 applied,
                 applied_term,
                 startup: Startup::Replaying,
+                has_confirmed_members: false,
                 now: Monotonic::default(),
                 is_alone: false,
                 is_stopping: false,
@@ -200,6 +204,7 @@ impl Node {
             leases: Leases::default(),
             leader_queries: LeaderQueries::default(),
             membership: Membership::default(),
+            list_check: ListCheck::default(),
             hand_over: HandOver::default(),
             versions: Versions::default(),
             corruption: CorruptionChecker::default(),
@@ -375,6 +380,10 @@ impl Node {
                 let shadow = self.shadow.as_mut().expect("it has asked");
                 shadow.handle_hash(core, member, answer.ok().as_ref());
             }
+            Event::Answered { asker: Asker::ListCheck, member, answer } => {
+                let cluster = self.storage.identity().cluster_id;
+                self.list_check.handle_list(member, answer.ok().and_then(|answer| answer.members(cluster)));
+            }
             Event::Connected(connected) => self.membership.set_connected(connected),
             Event::OthersMarkLocks(all) => {
                 core.is_view_outdated |= std::mem::replace(&mut core.others_mark_locks, all) != all;
@@ -512,6 +521,7 @@ impl Node {
             leases,
             leader_queries,
             membership,
+            list_check,
             hand_over: _,
             versions,
             corruption,
@@ -537,6 +547,7 @@ impl Node {
             leases.next_timeout(core),
             leader_queries.next_timeout(),
             membership.next_timeout(),
+            list_check.next_timeout(),
             versions.next_timeout(),
             corruption.next_timeout(),
             shadow.as_ref().and_then(|shadow| shadow.next_timeout(core)),
@@ -722,6 +733,7 @@ impl Node {
         self.auto_compactor.turn(core);
         self.storage.log.turn(core);
         self.storage.release_held(core);
+        self.list_check.turn(core);
         self.raft_clock.turn(core);
         core.raft.resume();
         // A leader has to apply the first entry of its term before. It may have published itself to the leader before it,

@@ -66,6 +66,13 @@ pub enum Report {
     MemberUpdated(Member),
     /// A learner got its vote.
     MemberPromoted(MemberId),
+    /// This member does not serve yet, because its list of members lacks a vote.
+    UnknownVote {
+        /// The member whose list has the vote.
+        teller: MemberId,
+        /// The member that has the vote.
+        voter: MemberId,
+    },
     /// The cluster has another version.
     ClusterVersion {
         /// The former version, or `None` if this is the first one.

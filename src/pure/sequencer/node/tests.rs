@@ -22,6 +22,7 @@ use etchd_stdx::fetch::cold::Cache;
 use etchd_store::files::{FileJob, FileName};
 
 mod files;
+mod lists;
 mod majority;
 mod policies;
 mod room;

@@ -681,8 +681,11 @@ fn a_start_that_can_not_be_is_refused() {
         let (entries, applied) = (entries.clone(), LogIndex(applied));
         let start =
             Start { conf_state: ConfState::sole(ME), hard_state, entries, applied, ..Start::default() };
-        assert_eq!(Raft::restart(config(), start).err(), Some(StartRefused));
+        assert_eq!(Raft::restart(config(), start).err(), Some(StartRefused::Log));
     }
+    let start =
+        Start { conf_state: ConfState { voters: Vec::new(), learners: vec![ME] }, ..Start::default() };
+    assert_eq!(Raft::restart(config(), start).err(), Some(StartRefused::NoVoter));
 }
 
 /// The expected bytes are those in the log of a real etcd 3.5.1.
