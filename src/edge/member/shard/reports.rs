@@ -114,6 +114,17 @@ fn log_finding(own: &HistoryHash, finding: Finding) {
             what_to_do = "find the damaged member with `etcdctl endpoint hashkv --endpoints VOTERS --rev REVISION`, and replace it",
             "the voters differ among themselves: some have the hash of the shadow, and this one has not"
         ),
+        Finding::Behind { revision: cluster_revision } => tracing::warn!(
+            revision,
+            cluster_revision,
+            what_to_do = "look whether the shadow lacks disk space or memory, or can't reach the leader",
+            "the comparison does not count, because the shadow does not keep up with the voters"
+        ),
+        Finding::OtherMembers { member } => tracing::warn!(
+            peer_id = %format_args!("{:x}", member.0),
+            what_to_do = "unless members were just changed, run etchd migrate, which names the difference",
+            "the comparison does not count, because this voter has another list of members than the shadow"
+        ),
         Finding::Unknown => tracing::info!(
             revision,
             compact_revision,

@@ -37,6 +37,14 @@ pub struct Member {
     pub is_learner: bool,
 }
 
+/// True if two lists have the same members with the same votes and peer URLs. Names and client URLs are left out, because etcd 3.7
+/// drops those that a member of 3.5 has published.
+pub fn are_same_members(one: &[Member], other: &[Member]) -> bool {
+    let is_same =
+        |a: &Member, b: &Member| (a.id, a.is_learner, &a.peer_urls) == (b.id, b.is_learner, &b.peer_urls);
+    one.len() == other.len() && one.iter().all(|a| other.iter().any(|b| is_same(a, b)))
+}
+
 /// Derives the id of a first member of a cluster: the first 8 bytes, read as a big-endian
 /// number, of the SHA-1 of its concatenated peer URLs in sorted order, followed by the cluster
 /// token (`--initial-cluster-token`).

@@ -31,8 +31,10 @@ pub enum Asker {
     Version,
     /// The comparison of the members' data.
     Comparison,
-    /// The comparison that a shadow makes.
+    /// The comparison that a shadow makes, for a hash.
     Shadow,
+    /// The comparison that a shadow makes, for a list of members.
+    ShadowList,
     /// The check of a list of members that may be wrong.
     ListCheck,
 }

@@ -380,6 +380,11 @@ impl Node {
                 let shadow = self.shadow.as_mut().expect("it has asked");
                 shadow.handle_hash(core, member, answer.ok().as_ref());
             }
+            Event::Answered { asker: Asker::ShadowList, member, answer } => {
+                let cluster = self.storage.identity().cluster_id;
+                let shadow = self.shadow.as_mut().expect("it has asked");
+                shadow.handle_list(core, member, answer.ok().and_then(|answer| answer.members(cluster)));
+            }
             Event::Answered { asker: Asker::ListCheck, member, answer } => {
                 let cluster = self.storage.identity().cluster_id;
                 self.list_check.handle_list(member, answer.ok().and_then(|answer| answer.members(cluster)));

@@ -222,6 +222,16 @@ pub enum Finding {
         /// Its hash.
         hash: u32,
     },
+    /// The hashes are equal, but the shadow does not catch up, so they are those of old data.
+    Behind {
+        /// The revision that a voter had when it answered.
+        revision: Revision,
+    },
+    /// The hashes are equal, but a voter has another list of members.
+    OtherMembers {
+        /// That voter.
+        member: MemberId,
+    },
     /// No voter has given a hash that proves anything.
     Unknown,
 }

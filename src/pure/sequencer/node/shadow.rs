@@ -1,6 +1,7 @@
 //! A shadow: a learner that compares its data with that of the voters, and can't disturb them.
 //!
-//! Always true: a comparison that could not be made never counts as equal, and a difference stays in the verdict.
+//! Always true: a comparison that could not be made never counts as equal, and a difference stays in the verdict. Equal hashes
+//! count only if the shadow keeps up with the voters, and has their list of members.
 //! Not here: how hashes are computed (`hashes`), and the comparisons that raise alarms (`corruption`).
 //!
 //! etcd stores the hashes of its last compactions, so comparing those costs it nothing. For the present data it has to read
@@ -15,6 +16,7 @@ use super::effects::Effect;
 use super::hashes::{Hashes, Requester};
 use super::messages::Asker;
 use super::reports::{Finding, Report};
+use etchd_consensus::cluster::{Member, are_same_members};
 use etchd_consensus::peers::{Question, Reply};
 use etchd_consensus::raft::{EntryKind, MemberId, Message, MessageKind};
 use etchd_state::api::log_payload;
@@ -38,7 +40,7 @@ pub(super) struct Shadow {
     /// The shortest time between two comparisons of the present data. It grows while they fail.
     pause: Duration,
     running: Option<Running>,
-    /// The last equal comparison of this process.
+    /// The last equal comparison of this process, unless the shadow has been behind or had other members since.
     equal_at: Option<Monotonic>,
     /// When the verdict has to be written, if its file is outdated.
     write_at: Option<Monotonic>,
@@ -75,6 +77,26 @@ struct Running {
     awaited: usize,
     /// The hashes that can be compared with the own one.
     answers: Vec<(MemberId, u32)>,
+    /// The highest revision that a voter had when it answered.
+    present: Revision,
+    lists: Vec<(MemberId, Vec<Member>)>,
+    /// Until when the shadow may catch up with the answers, once all of them are there.
+    until: Option<Monotonic>,
+}
+
+impl Running {
+    /// What is known now. Only a shadow that is behind, or has other members, can still get a better result.
+    fn finding(&self, core: &Core) -> Finding {
+        let has_other_list = |(_, list): &&(MemberId, Vec<Member>)| !are_same_members(list, core.members());
+        match (judge(self.own, &self.answers), self.lists.iter().find(has_other_list)) {
+            (Finding::Equal { .. }, _) if core.applier.store().revision() < self.present => {
+                Finding::Behind { revision: self.present }
+            }
+            (Finding::Equal { .. }, Some((member, _))) => Finding::OtherMembers { member: *member },
+            (Finding::Equal { .. }, None) if self.lists.is_empty() => Finding::Unknown,
+            (finding, _) => finding,
+        }
+    }
 }
 
 /// False for a message that a shadow must not send, which is any proposal but that of its name and addresses.
@@ -125,7 +147,8 @@ impl Shadow {
         };
         let comparison = [present, self.compactions.first().map(|own| own.due)].into_iter().flatten().min();
         let comparison = comparison.filter(|_| self.running.is_none() && core.is_shadow());
-        [comparison, self.write_at.filter(|_| !self.is_writing)].into_iter().flatten().min()
+        let caught_up = self.running.as_ref().and_then(|running| running.until).filter(|_| core.is_shadow());
+        [comparison, caught_up, self.write_at.filter(|_| !self.is_writing)].into_iter().flatten().min()
     }
 
     /// Begins what is due.
@@ -138,7 +161,7 @@ impl Shadow {
             return;
         }
         if self.running.is_some() {
-            return;
+            return self.end_if_decided(core);
         }
         match self.present {
             Present::Paused(_, at) if at <= core.now && core.is_ready() => {
@@ -186,23 +209,37 @@ impl Shadow {
             let chosen = followers[(made % followers.len() as u64) as usize];
             (voters, spared) = voters.into_iter().partition(|id| *id == chosen);
         }
-        self.running = Some(Running { own, is_of_present, spared, awaited: 0, answers: Vec::new() });
+        let (answers, lists) = (Vec::new(), Vec::new());
+        self.running =
+            Some(Running { own, is_of_present, spared, awaited: 0, answers, present: 0, lists, until: None });
         self.ask(core, voters);
     }
 
     fn ask(&mut self, core: &mut Core, voters: Vec<MemberId>) {
         let running = self.running.as_mut().expect("a comparison asks");
-        running.awaited = voters.len();
-        let question = Question::HashKv { revision: asked_revision(running.own.hash) };
-        let asks = voters.into_iter().map(|member| Effect::Ask {
-            member,
-            asker: Asker::Shadow,
-            question: question.clone(),
-        });
-        core.effects.extend(asks);
-        if running.awaited == 0 {
-            self.end(core);
+        let revision = asked_revision(running.own.hash);
+        for member in voters {
+            core.effects.push_back(Effect::Ask {
+                member,
+                asker: Asker::Shadow,
+                question: Question::HashKv { revision },
+            });
+            core.effects.push_back(Effect::Ask {
+                member,
+                asker: Asker::ShadowList,
+                question: Question::Members,
+            });
+            running.awaited += 2;
         }
+        self.end_if_decided(core);
+    }
+
+    /// Handles the list of members of a voter, or the failure to ask for it.
+    pub(super) fn handle_list(&mut self, core: &mut Core, member: MemberId, list: Option<Vec<Member>>) {
+        let running = self.running.as_mut().expect("a comparison has asked");
+        running.lists.extend(list.map(|list| (member, list)));
+        running.awaited -= 1;
+        self.end_if_decided(core);
     }
 
     /// Handles the answer of a voter, or the failure to ask it.
@@ -214,26 +251,33 @@ impl Shadow {
                 && (asked_revision(own) > 0 || *present == own.revision)
         });
         running.answers.extend(theirs.map(|(_, theirs)| (member, theirs.hash)));
+        running.present = running.present.max(theirs.map_or(0, |(present, _)| present));
         running.awaited -= 1;
-        if running.awaited > 0 {
-            return;
-        }
-        // It may be that one follower whose data is wrong.
-        if !running.spared.is_empty()
-            && matches!(judge(running.own, &running.answers), Finding::Different { .. })
-        {
-            let others = std::mem::take(&mut running.spared);
-            return self.ask(core, others);
-        }
-        self.end(core);
+        self.end_if_decided(core);
     }
 
-    fn end(&mut self, core: &mut Core) {
-        let Running { own, is_of_present, answers, .. } =
-            self.running.take().expect("it has not ended before");
-        let finding = judge(own, &answers);
+    /// Ends the comparison, unless an answer is missing or the shadow may still catch up.
+    fn end_if_decided(&mut self, core: &mut Core) {
+        let Some(running) = self.running.as_mut().filter(|running| running.awaited == 0) else { return };
+        let until = *running.until.get_or_insert(core.now + core.request_timeout());
+        match running.finding(core) {
+            // It may be that one follower whose data is wrong.
+            Finding::Different { .. } if !running.spared.is_empty() => {
+                running.until = None;
+                let others = std::mem::take(&mut running.spared);
+                self.ask(core, others);
+            }
+            Finding::Behind { .. } | Finding::OtherMembers { .. } if core.now < until => {}
+            finding => self.end(core, finding),
+        }
+    }
+
+    fn end(&mut self, core: &mut Core, finding: Finding) {
+        let Running { own, is_of_present, .. } = self.running.take().expect("it has not ended before");
         self.record(core, own.hash, finding);
-        self.plan_present(core.now, is_of_present, finding != Finding::Unknown);
+        let is_decided =
+            matches!(finding, Finding::Equal { .. } | Finding::Different { .. } | Finding::Disputed { .. });
+        self.plan_present(core.now, is_of_present, is_decided);
         core.report(Report::ShadowCompared { own: own.hash, finding });
         core.is_view_outdated = true;
         self.write_at = Some(core.now);
@@ -267,6 +311,10 @@ impl Shadow {
             Finding::Disputed { .. } => {
                 verdict.unknown += 1;
                 verdict.disputed_revision = revision;
+            }
+            Finding::Behind { .. } | Finding::OtherMembers { .. } => {
+                verdict.unknown += 1;
+                self.equal_at = None;
             }
             Finding::Unknown => verdict.unknown += 1,
         }

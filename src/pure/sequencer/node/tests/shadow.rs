@@ -57,8 +57,16 @@ impl Desk {
         *self.view().hashes.last().expect("it was taken")
     }
 
+    /// Answers both questions to a voter, which has the members of the shadow.
     fn is_told(&mut self, member: u64, hash: Option<HistoryHash>) {
-        let answer = hash.ok_or(peers::CallFailed::Lost).map(|HistoryHash { revision, compact_revision, hash }| {
+        let members = Arc::clone(self.node.status().members());
+        self.is_told_members(member, Asker::ShadowList, 9, &members);
+        self.is_told_hash(member, hash.map(|hash| (hash.revision, hash)));
+    }
+
+    /// Answers with the present revision of a voter, and with its hash.
+    fn is_told_hash(&mut self, member: u64, told: Option<(Revision, HistoryHash)>) {
+        let answer = told.ok_or(peers::CallFailed::Lost).map(|(revision, HistoryHash { compact_revision, hash, .. })| {
             let body = serde_json::json!({"header": {"revision": revision}, "hash": hash, "compact_revision": compact_revision});
             peers::Reply { status: 200, cluster: None, body: body.to_string().into() }
         });
@@ -149,6 +157,47 @@ fn a_difference_stays_and_a_failed_comparison_is_not_equal() {
 }
 
 #[test]
+fn equal_hashes_count_only_if_the_shadow_catches_up_and_has_the_same_members() {
+    let mut desk = shadow();
+    desk.passes_comparison();
+    let compares = |desk: &mut Desk, ahead: Revision, change: fn(&mut Vec<Member>)| {
+        assert!(desk.follows(put("b")));
+        let (own, mut members) = (desk.compacts(), desk.node.status().members().to_vec());
+        assert_eq!(desk.asks_within(DELAY).len(), 3);
+        change(&mut members);
+        for voter in VOTERS {
+            desk.is_told_members(voter, Asker::ShadowList, 9, &members);
+            desk.is_told_hash(voter, Some((own.revision + ahead, own)));
+        }
+    };
+    compares(&mut desk, 1, |_| {});
+    assert_eq!(results(desk.verdict()), [1, 0, 1], "it may still catch up");
+    assert!(desk.follows(put("c")));
+    desk.asks_within(Duration::ZERO);
+    let counted = desk.verdict();
+    assert_eq!(results(counted), [2, 0, 1]);
+
+    type Case = (Revision, fn(&mut Vec<Member>), Finding);
+    let cases: [Case; 2] = [
+        (1, |_| {}, Finding::Behind { revision: 4 }),
+        (0, |members| members[1].is_learner = true, Finding::OtherMembers { member: MemberId(8) }),
+    ];
+    for (ahead, change, expected) in cases {
+        let mut desk = shadow();
+        desk.passes_comparison();
+        let before = desk.verdict();
+        compares(&mut desk, ahead, change);
+        desk.asks_within(Duration::from_secs(7));
+        assert_eq!(desk.verdict(), Verdict { unknown: 2, ..before });
+        assert!(
+            desk.reports
+                .iter()
+                .any(|it| matches!(it, Report::ShadowCompared { finding, .. } if *finding == expected))
+        );
+    }
+}
+
+#[test]
 fn voters_that_differ_among_themselves_are_no_difference_of_the_shadow() {
     let mut desk = shadow();
     let own = desk.fails_first_comparison();
@@ -181,6 +230,7 @@ fn the_present_stands_in_for_a_compaction_that_proves_nothing() {
 fn a_verdict_is_written_again_when_the_disk_has_room() {
     let mut desk = shadow();
     assert_eq!(desk.asks_within(DELAY).len(), 1);
+    desk.is_told_members(9, Asker::ShadowList, 9, &[]);
     let answer = Err(peers::CallFailed::Lost);
     desk.node.handle_event(Event::Answered { member: MemberId(9), asker: Asker::Shadow, answer }, desk.now);
     desk.turn();
