@@ -1,5 +1,5 @@
 //! The configuration file (`--config-file`). It is YAML with the names of flags, some of which are in nested
-//! maps. As with etcd, flags and variables have no effect beside it.
+//! maps. As with etcd, flags and variables have no effect beside it, except for the two that `options` names.
 
 use super::flags::{self, Class, Flag, Group, Kind};
 use super::yaml::{self, Map, NO, YES, Yaml};

@@ -348,8 +348,9 @@ pub fn parse_into(
             Err(error) => return refused(format!("open {named}: {}", reason(&error))),
         };
         notices.push(Notice::File(named));
-        let (settings, errors) = read_settings(&bytes, &mut notices)
+        let (mut settings, mut errors) = read_settings(&bytes, &mut notices)
             .map_err(|text| OptionsError::Refused(vec![text], Vec::new()))?;
+        errors.extend(take_beside_file(&mut settings, options, &variable, &mut notices));
         *options = settings;
         errors
     };
@@ -359,6 +360,44 @@ pub fn parse_into(
         }
     }
     judge_all(options, notices, errors).map(|notices| command(options.clone(), notices))
+}
+
+/// Flags that say what the program does, and are no settings of the server.
+const OF_THE_COMMAND: [&str; 4] = ["check", "config-file", "version", "write-out"];
+/// Flags that count beside a configuration file, because `etchd migrate` adds them to the command line of an etcd.
+const BESIDE_FILE: [&str; 2] = ["shadow", "keep-cluster-version"];
+
+/// Adds those flags or their variables to the settings of a file that lacks them. etcd ignores everything beside a file, so only
+/// etchd's other flags get a warning. Returns the texts about invalid values.
+fn take_beside_file<'a>(
+    settings: &mut Options,
+    arguments: &Options,
+    variable: &dyn Fn(&str) -> Option<&'a str>,
+    notices: &mut Vec<Notice>,
+) -> Vec<String> {
+    let mut errors = Vec::new();
+    for flag in FLAGS.iter().filter(|flag| flag.group == Group::Etchd && !OF_THE_COMMAND.contains(&flag.name))
+    {
+        let of_variable =
+            || variable(&flag.variable()).filter(|text| !text.is_empty()).map(|text| read(flag, text));
+        let Some(value) = arguments.set.get(flag.name).cloned().map(Ok).or_else(of_variable) else {
+            continue;
+        };
+        match value {
+            Ok(value) if settings.set.get(flag.name) == Some(&value) => {}
+            Ok(value) if BESIDE_FILE.contains(&flag.name) && !settings.is_set(flag.name) => {
+                drop(settings.set.insert(flag.name, value))
+            }
+            Err(error) if BESIDE_FILE.contains(&flag.name) => {
+                errors.push(format!("invalid value for {}: {error}", flag.variable()))
+            }
+            _ => notices.push(Notice::Adjusted(format!(
+                "--{} has no effect beside a configuration file: set it in that file",
+                flag.name
+            ))),
+        }
+    }
+    errors
 }
 
 /// Takes off quotes that enclose a whole path. `docker --env-file` and some supervisors hand them on as a part of
@@ -760,6 +799,26 @@ mod tests {
                 Kind::Urls.expected()
             )
         );
+    }
+
+    #[test]
+    fn the_flags_of_a_migration_count_beside_a_file() {
+        let (options, notices) = serve(
+            &["--config-file=x.yml", "--keep-cluster-version", "--pin"],
+            &[("ETCD_SHADOW", "true"), ("ETCD_SHARDS", "2")],
+        );
+        assert!(options.bool("keep-cluster-version") && options.bool("shadow"));
+        assert!(!options.is_set("pin") && !options.is_set("shards"));
+        let is_warned = |notices: &[Notice], flag: &str| {
+            notices.iter().any(|it| matches!(it, Notice::Adjusted(text) if text.starts_with(&format!("--{flag} has no effect"))))
+        };
+        let warned = ["pin", "shards", "shadow", "config-file"].map(|flag| is_warned(&notices, flag));
+        assert_eq!(warned, [true, true, false, false]);
+
+        let files = Files { read: &|_| Ok(b"shadow: false".to_vec()), exists: &|_| true };
+        let parsed = super::parse(&strings(&["--config-file=x.yml", "--shadow"]), &[], &files);
+        let Ok(Command::Serve(options, notices)) = parsed else { panic!("{parsed:?}") };
+        assert!(!options.bool("shadow") && is_warned(&notices, "shadow"), "the file decides");
     }
 
     fn strings(words: &[&str]) -> Vec<String> {
