@@ -218,7 +218,7 @@ fn check(rpc: Rpc, meta: &Meta, view: &View, leaderless: Leaderless) -> Result<(
     }
     // A learner serves ranges only if they are serializable, which is checked later.
     if view.refuses_clients() && rpc.row().served_by == ServedBy::Voters {
-        return Err(status::NOT_SUPPORTED_FOR_LEARNER);
+        return Err(run::learner_refusal(view, meta));
     }
     if meta.require_leader && view.leader == 0 && leaderless.refuses() {
         return Err(status::NO_LEADER);

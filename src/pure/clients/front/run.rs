@@ -21,8 +21,9 @@ use super::reads;
 use super::record::Readings;
 use super::request::{ConnectionScope, Next, Request};
 use super::services::{self, Freshness, Handler, auth, lease};
+use etchd_protocol::session::Meta;
 use etchd_sequencer::node::{Ask, FromSequencer, Reply, View};
-use etchd_state::api::status;
+use etchd_state::api::status::{self, Status};
 use etchd_state::credentials::CredentialResult;
 use etchd_stdx::limits;
 use etchd_stdx::slab::Key;
@@ -48,7 +49,8 @@ pub(super) fn begin(request: &mut Request<'_>) {
         return if may_catch_up { wait_for_revision(request) } else { run(request) };
     }
     if view.refuses_clients() && freshness == Freshness::Linearizable {
-        return request.without_admission().end(&status::NOT_SUPPORTED_FOR_LEARNER);
+        let refusal = learner_refusal(view, &request.meta);
+        return request.without_admission().end(&refusal);
     }
     let meta = std::mem::take(&mut request.meta);
     let mut call = Call::new(origin, State::ReadIndex { message: message.clone(), meta });
@@ -56,6 +58,16 @@ pub(super) fn begin(request: &mut Request<'_>) {
     connection.charge(&mut call);
     let key = context.calls.insert(call);
     context.ask(key, Ask::ReadIndex);
+}
+
+/// How a learner refuses a request. A shadow stays in the list of members for days, and clients of the gateway, such as Patroni, leave
+/// a member only after `Unavailable`. etcd's client for gRPC tries another member only after the usual refusal.
+pub(super) fn learner_refusal(view: &View, meta: &Meta) -> Status {
+    if view.verdict.is_some() && meta.is_json {
+        status::LEARNER_UNAVAILABLE
+    } else {
+        status::NOT_SUPPORTED_FOR_LEARNER
+    }
 }
 
 /// Lets a serializable read wait for one ReadIndex, and for an election timeout at most.

@@ -134,6 +134,7 @@ impl<'a> Fields<'a> {
         Meta {
             require_leader: metadata("grpc-metadata-hasleader") == Some(b"true"),
             via_gateway: self.first("accept").is_some(),
+            is_json: true,
             is_forwarded: self.0.iter().any(|(name, _)| names_proxy(name.as_bytes())),
             texts: (texts != Texts::default()).then(|| Arc::new(texts)),
             trace: metadata("grpc-metadata-traceparent").and_then(|parent| {

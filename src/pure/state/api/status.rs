@@ -154,6 +154,9 @@ named_errors! {
 
 // Statuses that have no name in etcd's table follow.
 
+/// The refusal of a learner, with the code that it has in etcd 3.5.
+pub const LEARNER_UNAVAILABLE: Status =
+    Status::new(Code::Unavailable, "etcdserver: rpc not supported for learner");
 /// RangeStream was requested with an order in which records cannot be streamed.
 pub const RANGE_STREAM_SORT: Status =
     Status::new(Code::Unimplemented, "RangeStream does not support custom sort orders");

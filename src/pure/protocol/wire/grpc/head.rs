@@ -57,6 +57,8 @@ pub struct Meta {
     /// True if there is a field `grpcgateway-accept`. Then the names in the client's certificate do
     /// not count.
     pub via_gateway: bool,
+    /// True if the request came as JSON, and the gateway has translated it.
+    pub is_json: bool,
     /// True if a field says that a proxy has passed the request on (see [`names_proxy`]).
     pub is_forwarded: bool,
     /// The values of further fields; `None` if the request has none of them.
