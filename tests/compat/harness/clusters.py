@@ -31,6 +31,17 @@ def import_grpc():
     return grpc
 
 
+def varint(number):
+    return bytes([number]) if number < 128 else bytes([number & 127 | 128]) + varint(number >> 7)
+
+
+def field(number, value):
+    """Encodes a field of a protobuf message, which is a number or bytes."""
+    if isinstance(value, int):
+        return varint(number << 3) + varint(value)
+    return varint(number << 3 | 2) + varint(len(value)) + value
+
+
 @contextlib.contextmanager
 def repeated(step):
     """Repeats a step in the background, from `with` to its end."""

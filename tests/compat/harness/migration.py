@@ -1,0 +1,96 @@
+"""Runs `etchd migrate`, and carries out the commands that it prints."""
+
+import os
+import re
+import shlex
+import subprocess
+import time
+
+from harness import servers
+from harness.clusters import PATIENCE, Member
+
+# The flags of a shadow that compares every compaction after half a second.
+QUICK = ("--compact-hash-check-time=1s",)
+
+
+def migrate(server, cluster, *words, env=None):
+    """Returns the exit code and the output."""
+    files = [f"--{flag}={file}" for flag, file in zip(("cacert", "cert", "key"), cluster.certificate or ())]
+    endpoints = ",".join(member.endpoint for member in cluster.members)
+    command = [server, "migrate", f"--endpoints={endpoints}", *files, *words]
+    done = subprocess.run(command, capture_output=True, text=True, timeout=PATIENCE, check=False, env=env)
+    return done.returncode, done.stdout + done.stderr
+
+
+class Operator:
+    """Does what `etchd migrate` prints, and nothing else. It knows the flags of the members, and how to stop them."""
+
+    def __init__(self, server, etcd, cluster, flags):
+        self.server, self.cluster, self.flags = server, cluster, flags
+        self.shadow = Member(cluster, server, "shadow", QUICK)
+        self.machines = {member.name: (member, member.command[1:]) for member in cluster.members}
+        self.machines["shadow"] = (self.shadow, self.shadow.extra)
+        programs = os.path.join(cluster.folder, "bin")
+        os.mkdir(programs)
+        for name, program in (("etchd", server), ("etcd", etcd), ("etcdctl", servers.ETCDCTL)):
+            os.symlink(os.path.abspath(program), os.path.join(programs, name))
+        self.env = {"PATH": f"{programs}:{os.environ['PATH']}", "PEER_URL": self.shadow.peer, "CLIENT_URL": self.shadow.client}
+        if flags:
+            self.env["ETCDCTL_PASSWORD"] = "secret"
+
+    def follow(self, *words):
+        """Takes one step after the other, and returns their number."""
+        steps = 0
+        while "\ndone " not in (said := self.next_step(words)):
+            machine = None
+            for line in said.partition("\n\n")[2].replace("\\\n", "").splitlines():
+                if place := re.fullmatch(r"  # (?:Here|On the machine of (.*)):", line):
+                    machine = place[1]
+                elif line == "  # Stop the server.":
+                    self.machines[machine][0].process.terminate()
+                    self.machines[machine][0].process.wait(PATIENCE)
+                elif line.strip() and not line.startswith("  #"):
+                    self.carry_out(machine, line)
+            steps += 1
+            assert steps < 20, said
+        return steps
+
+    def next_step(self, words):
+        end = time.monotonic() + PATIENCE
+        while True:
+            code, said = migrate(self.server, self.cluster, "--after=0s", *self.flags, *words, env=self.env)
+            if code == 0:
+                return said
+            if time.monotonic() > end:
+                raise RuntimeError(f"etchd migrate has not named a step for {PATIENCE} s:\n{said}")
+            time.sleep(0.3)
+
+    def carry_out(self, machine, line):
+        member, flags = self.machines.get(machine, (None, ()))
+        env = {**self.env, "FLAGS": " ".join(flags), "DATA_DIR": member.data if member else ""}
+        words = shlex.split(line)
+        if words[0] in ("etcd", "etchd") and words[1] != "--check":
+            settings = [f"{name}={value}" for name, value in env.items() if name != "ETCDCTL_PASSWORD"]
+            member.command = ["env", "--chdir", self.cluster.folder, *settings, "sh", "-c", f"exec {line}"]
+            return member.again()
+        # etcdctl gives a login two seconds, and other parts of the comparison compile beside this one.
+        env["ETCDCTL_DIAL_TIMEOUT"] = "20s"
+
+        def succeeds():
+            done = subprocess.run(["sh", "-c", line], env=env, capture_output=True, text=True, timeout=PATIENCE, check=False)
+            # The steps name the errors after which a command has to be repeated.
+            if done.returncode and not re.search("unhealthy cluster|in sync with leader", done.stderr):
+                raise RuntimeError(f"{line}\n{done.stdout}{done.stderr}")
+            return done.returncode == 0 or time.sleep(0.5)
+
+        return self.cluster.until(line, succeeds)
+
+    def travel(self):
+        """Goes to etchd and back, and checks which program each member runs."""
+        counts = []
+        for words, program in (((), "etchd"), (("--back",), "etcd")):
+            counts.append(self.follow(*words))
+            running = {os.path.basename(os.readlink(f"/proc/{member.process.pid}/exe")) for member in self.cluster.members}
+            assert running == {os.path.basename(os.path.realpath(f"{self.cluster.folder}/bin/{program}"))}, running
+        assert self.shadow.process.wait(PATIENCE) == 0 and "the data equals that of" in self.shadow.log()
+        return f"{counts[0]} steps there and {counts[1]} back"
