@@ -117,6 +117,8 @@ pub(crate) struct LeaseLeasesResponse {
 
 #[derive(Message)]
 pub(crate) struct AuthStatusResponse {
+    #[prost(bool, tag = "2")]
+    pub enabled: bool,
     #[prost(uint64, tag = "3")]
     pub auth_revision: u64,
 }

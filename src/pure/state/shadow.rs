@@ -6,6 +6,8 @@
 use prost::Message;
 use serde_json::{Map, Value};
 
+use crate::usage::messages::ListedMember;
+
 /// The version of the file's format.
 const VERSION: u64 = 1;
 
@@ -107,6 +109,8 @@ pub struct ShadowReport {
     pub cluster_version: String,
     #[prost(bool, tag = "6")]
     pub keeps_cluster_version: bool,
+    #[prost(message, repeated, tag = "7")]
+    pub members: Vec<ListedMember>,
 }
 
 #[cfg(test)]

@@ -5,7 +5,9 @@ use std::time::Duration;
 use super::facts::{Agreement, Facts, Member};
 use super::obstacles::{USER_ADVICE, obstacles, warnings};
 use super::steps::{Step, Steps};
+use super::{lists, releases};
 use crate::units::span;
+use etchd_state::api::status::INVALID_AUTH_TOKEN;
 use etchd_state::shadow::Verdict;
 
 /// An older result says too little about the data of now. A shadow compares at least once an hour.
@@ -15,6 +17,8 @@ const RESULT_AGE_MAX: Duration = Duration::from_secs(2 * 3_600);
 pub(super) struct Wishes {
     /// True for the way from etchd to etcd.
     pub goes_back: bool,
+    /// True if the operator knows that a release of etcd applies some requests differently.
+    pub allows_older_etcd: bool,
     /// For how long the shadow's data has to be equal.
     pub trial: Duration,
     /// The number of voters that the cluster is meant to have, if it is given.
@@ -67,14 +71,28 @@ impl Advice {
         let steps = Steps::new(facts, &wishes.etcdctl_flags);
         let (mut advice, awaited) =
             if wishes.goes_back { back(facts, wishes, &steps) } else { forth(facts, wishes, &steps) };
-        advice.obstacles.extend(obstacles(facts, awaited, wishes.goes_back));
+        advice.obstacles.extend(obstacles(facts, awaited, advice.stage, wishes.goes_back));
+        advice.warnings = warnings(facts, advice.stage, wishes.goes_back);
+        // Once voters of both kinds are there, the risk ends sooner if the migration goes on. A single voter is never among others.
+        let has_choice = !matches!(advice.stage, Stage::Mixed | Stage::Done)
+            && !wishes.goes_back
+            && facts.voters().count() > 1;
+        match releases::other_rules(facts) {
+            Some(rules) if has_choice && !wishes.allows_older_etcd => advice.obstacles.push(format!(
+                "{rules} Upgrade etcd first. If your clients send no such requests, go on with --allow-older-etcd."
+            )),
+            rules => advice.warnings.extend(rules.filter(|_| advice.stage != Stage::Done)),
+        }
+        // Everything else rests on one of these lists, and could advise to remove a real voter.
+        if let Some(disagreement) = lists::disagreement(facts) {
+            (advice.obstacles, advice.warnings) = (vec![disagreement], Vec::new());
+        }
         if let Some(member) = facts.members.iter().find(|member| member.is_behind()) {
             (advice.wait, advice.next) = (Some(format!("{} is catching up.", member.name())), None);
         }
         if !advice.obstacles.is_empty() {
             (advice.wait, advice.next) = (None, None);
         }
-        advice.warnings = warnings(facts, advice.stage, wishes.goes_back);
         advice
     }
 
@@ -139,8 +157,13 @@ fn too_early(verdict: Verdict, trial: Duration, now: u64) -> Option<String> {
     } else if age > RESULT_AGE_MAX {
         Some(format!("No comparison could be made for {}. The shadow's log has the attempts.", span(age)))
     } else {
-        (!left.is_zero())
-            .then(|| format!("The data has to be equal for another {}. --after sets this time.", span(left)))
+        (!left.is_zero()).then(|| {
+            format!(
+                "The data has to be equal for another {}; --after sets this time. It is counted when the shadow compares, which it does \
+                 after each compaction, and otherwise only once an hour, or as its --corrupt-check-time says.",
+                span(left)
+            )
+        })
     }
 }
 
@@ -150,6 +173,13 @@ fn back<'a>(facts: &'a Facts, wishes: &Wishes, steps: &Steps<'_>) -> (Advice, Op
     // A voter is away between two commands. If the next one were named then, the cluster would shrink.
     let is_short = voters < wishes.voters.unwrap_or(voters | 1);
     let stage = if facts.voters().all(Member::is_etchd) && !is_short { Stage::Ready } else { Stage::Mixed };
+    let refuses_tokens = |voter: &&Member| {
+        voter.refusal().is_some_and(|why| why.contains(&*INVALID_AUTH_TOKEN.message))
+            && releases::needs_restart(voter, facts)
+    };
+    if let Some(voter) = facts.voters().find(refuses_tokens) {
+        return (Advice::at(stage, None, Some(steps.restart_etcd(voter))), None);
+    }
     let advice = match (next_voter(facts, true), facts.shadow(), facts.other_learners().next()) {
         (_, Some((shadow, _)), _) => Advice::at(stage, None, Some(steps.remove_shadow(shadow))),
         (_, _, Some(new)) if is_short && new.has_run() => {

@@ -16,6 +16,8 @@ pub(super) struct Facts {
     /// Whether the shadow has the leases of the voters. HashKV covers neither these nor the users.
     pub leases: Agreement,
     pub users: Agreement,
+    /// False if authentication is known to be off.
+    pub has_users: bool,
     /// Seconds of Unix time.
     pub now: u64,
 }
@@ -43,6 +45,10 @@ pub(super) struct Answer {
     pub report: Option<ShadowReport>,
     /// True if it has not applied what was committed a moment before it was asked.
     pub is_behind: bool,
+    /// Its own list of members. A learner of etcd tells none.
+    pub list: Option<Vec<ListedMember>>,
+    /// Why this voter has not answered a login and a linearizable read.
+    pub refusal: Option<String>,
 }
 
 impl Member {
@@ -74,6 +80,10 @@ impl Member {
 
     pub fn is_shadow(&self) -> bool {
         self.listed.is_learner && self.verdict().is_some()
+    }
+
+    pub fn refusal(&self) -> Option<&str> {
+        self.answer.as_ref().ok()?.refusal.as_deref()
     }
 
     pub fn is_behind(&self) -> bool {

@@ -6,12 +6,14 @@
 //! Not here: how a shadow compares its data (`sequencer::node`).
 //!
 //! `survey` asks the cluster, `advice` judges what it has found, `obstacles` and `steps` have the words and the commands for
-//! that, and `output` prints them.
+//! that, and `output` prints them. `lists` compares the lists of members, and `releases` knows the history of etcd.
 
 mod advice;
 mod facts;
+mod lists;
 mod obstacles;
 mod output;
+mod releases;
 mod steps;
 mod survey;
 #[cfg(test)]
@@ -40,11 +42,12 @@ pub fn run(line: &CommandLine) -> Result<i32, String> {
         Ok(facts) => facts,
         Err(failures) if is_json => return Ok(print(&output::json_of_failures(&failures)).max(1)),
         Err(failures) => {
-            complain(&format!(
-                "etchd migrate: no voter lists the members\n{}\n{}",
-                failures.join("\n"),
-                obstacles::USER_ADVICE
-            ));
+            let mut lines =
+                [&["etchd migrate: no voter lists the members".to_owned()], &failures[..]].concat();
+            if failures.iter().any(|why| obstacles::asks_for_user(why)) {
+                lines.push(obstacles::USER_ADVICE.to_owned());
+            }
+            complain(&lines.join("\n"));
             return Ok(1);
         }
     };
@@ -71,6 +74,7 @@ fn wishes(line: &CommandLine) -> Result<Wishes, String> {
     };
     Ok(Wishes {
         goes_back: line.is_set("back")?,
+        allows_older_etcd: line.is_set("allow-older-etcd")?,
         trial: line.text("after")?.map_or(Ok(TRIAL), time)?,
         voters: line.text("voters")?.map(count).transpose()?,
         etcdctl_flags: etcdctl_flags(line)?,

@@ -4,10 +4,10 @@ use std::time::Duration;
 
 use super::advice::Stage;
 use super::facts::{Agreement, Facts, Member};
-use crate::messages::StatusResponse;
+use super::{lists, releases};
 use crate::units::{bytes, span};
 use etchd_consensus::cluster::{ETCD_VERSION, major_minor};
-use etchd_state::api::status::USER_EMPTY;
+use etchd_state::api::status::{PERMISSION_DENIED, USER_EMPTY};
 use etchd_stdx::text::visible;
 
 /// What helps if a server does not answer everybody.
@@ -16,34 +16,35 @@ pub(super) const USER_ADVICE: &str = "If authentication is on, name a user with 
 /// The oldest version of etcd that forms a cluster with etchd.
 const OLDEST: (u64, u64) = (3, 5);
 
+/// True if a failure says that the server needs a user, or another one.
+pub(super) fn asks_for_user(why: &str) -> bool {
+    [USER_EMPTY, PERMISSION_DENIED].iter().any(|status| why.contains(&*status.message))
+}
+
 /// What has to be mended first, each with what to do. `awaited` is a learner that the present step has added.
-pub(super) fn obstacles(facts: &Facts, awaited: Option<&Member>, goes_back: bool) -> Vec<String> {
+pub(super) fn obstacles(
+    facts: &Facts,
+    awaited: Option<&Member>,
+    stage: Stage,
+    goes_back: bool,
+) -> Vec<String> {
     let mut found = Vec::new();
     if facts.leader == 0 {
         found.push("The cluster has no leader. Bring a majority of its voters back.".to_owned());
     }
-    for member in facts
-        .members
-        .iter()
-        .filter(|member| !awaited.is_some_and(|it| it.listed.id == member.listed.id && !it.has_run()))
-    {
-        found.extend(of_member(member, awaited.is_some_and(|it| it.listed.id == member.listed.id)));
-    }
-    let statuses = || facts.voters().filter_map(Member::status);
-    for (alarm, remedy) in [
-        (
-            "NOSPACE",
-            "Delete keys, compact and defragment, or raise the quota, and then run `etcdctl alarm disarm`.",
-        ),
-        (
-            "CORRUPT",
-            "Replace the damaged member, which `etcdctl alarm list` names, and then run `etcdctl alarm disarm`.",
-        ),
-    ] {
-        if statuses().flat_map(|status| &status.errors).any(|error| error.contains(alarm)) {
-            found.push(format!("The alarm {alarm} is active. {remedy}"));
+    // Only a shadow and the way back need the place of a learner.
+    let has_begun = !goes_back && matches!(stage, Stage::Mixed | Stage::Done);
+    for member in &facts.members {
+        let is_awaited = awaited.is_some_and(|it| it.listed.id == member.listed.id);
+        if !is_awaited || member.has_run() {
+            found.extend(of_member(facts, member, is_awaited || has_begun && member.is_etchd()));
         }
     }
+    found.extend(of_alarms(facts));
+    if stage == Stage::Done {
+        found.extend(facts.voters().filter_map(of_refusal));
+    }
+    let statuses = || facts.voters().filter_map(Member::status);
     if !goes_back {
         if statuses().any(|status| status.downgrade_info.enabled) {
             found.push("A downgrade is under way. Finish it, or run `etcdctl downgrade cancel`.".to_owned());
@@ -55,15 +56,70 @@ pub(super) fn obstacles(facts: &Facts, awaited: Option<&Member>, goes_back: bool
             )
         }));
         found.extend(of_shadow(facts));
+        if is_last_etcd_left(facts) {
+            found.extend(rising_version(facts));
+        }
     }
     found
 }
 
-fn of_member(member: &Member, is_awaited: bool) -> Vec<String> {
+fn of_alarms(facts: &Facts) -> Vec<String> {
+    let remedies = [
+        (
+            "NOSPACE",
+            "Delete keys, compact and defragment, or raise the quota, and then run `etcdctl alarm disarm`.",
+        ),
+        (
+            "CORRUPT",
+            "Replace the damaged member, which `etcdctl alarm list` names, and then run `etcdctl alarm disarm`.",
+        ),
+    ];
+    // Such an error is `memberID:ID alarm:NAME`. An alarm that blames the whole cluster has no id.
+    let is_of_removed = |error: &&String| {
+        let id =
+            error.split_whitespace().find_map(|word| word.strip_prefix("memberID:")?.parse::<u64>().ok());
+        id.is_some_and(|id| facts.members.iter().all(|member| member.listed.id != id))
+    };
+    let of_alarm = |(alarm, remedy): (&str, &str)| {
+        let errors = facts.voters().filter_map(Member::status).flat_map(|status| &status.errors);
+        let errors: Vec<&String> = errors.filter(|error| error.contains(alarm)).collect();
+        let left = "A member that was removed has left it behind. Run `etcdctl alarm disarm`.";
+        let remedy = if errors.iter().all(is_of_removed) { left } else { remedy };
+        (!errors.is_empty()).then(|| format!("The alarm {alarm} is active. {remedy}"))
+    };
+    remedies.into_iter().filter_map(of_alarm).collect()
+}
+
+fn of_refusal(voter: &Member) -> Option<String> {
+    let why = voter.refusal()?;
+    let advice = if asks_for_user(why) { USER_ADVICE } else { "Its log may say why." };
+    Some(format!("{} does not serve a client ({}). {advice}", voter.name(), visible(why)))
+}
+
+fn is_last_etcd_left(facts: &Facts) -> bool {
+    facts.voters().filter(|voter| !voter.is_etchd()).count() == 1
+}
+
+/// A text for each voter of etchd that would raise the version of the cluster.
+fn rising_version(facts: &Facts) -> impl Iterator<Item = String> {
+    let is_older = facts.cluster_version().is_some_and(|version| Some(version) < major_minor(ETCD_VERSION));
+    let lets_rise =
+        move |voter: &&Member| is_older && voter.report().is_some_and(|report| !report.keeps_cluster_version);
+    facts.voters().filter(lets_rise).map(|voter| {
+        format!(
+            "{} runs without --keep-cluster-version, so the cluster's version rises once all members are etchd. An older etcd can \
+             then neither come back nor join. Restart it with that flag.",
+            voter.name()
+        )
+    })
+}
+
+/// `may_learn` is true if the member is not in the way as a learner.
+fn of_member(facts: &Facts, member: &Member, may_learn: bool) -> Vec<String> {
     let (name, removal) = (member.name(), format!("`etcdctl member remove {:x}`", member.listed.id));
     let answer = match &member.answer {
         Ok(answer) => answer,
-        Err(why) if why.contains(&*USER_EMPTY.message) => {
+        Err(why) if asks_for_user(why) => {
             return vec![format!("{name} asks for a user. {USER_ADVICE}")];
         }
         Err(_) if !member.has_run() && !member.listed.is_learner => {
@@ -72,14 +128,19 @@ fn of_member(member: &Member, is_awaited: bool) -> Vec<String> {
             )];
         }
         Err(why) if member.listed.is_learner => {
+            // The only list may be a wrong one.
+            let doubt = match lists::told(facts).len() {
+                ..2 => " If it should be a voter, add its address to --endpoints and remove nobody.",
+                _ => "",
+            };
             return vec![format!(
-                "The learner {name} does not answer ({}). Start it, or remove it with {removal}.",
+                "The learner {name} does not answer ({}).{doubt} Start it, or remove it with {removal}.",
                 visible(why)
             )];
         }
         Err(why) => {
             return vec![format!(
-                "{name} does not answer ({}). Start it, or wait until it has started.",
+                "{name} does not answer ({}). Start it, or wait until it has started. If it is gone for good, remove it with {removal}.",
                 visible(why)
             )];
         }
@@ -96,7 +157,7 @@ fn of_member(member: &Member, is_awaited: bool) -> Vec<String> {
             visible(&answer.status.version)
         ));
     }
-    if member.listed.is_learner && !member.is_shadow() && !is_awaited {
+    if member.listed.is_learner && !member.is_shadow() && !may_learn {
         let restart = if member.is_etchd() {
             "Restart it with --shadow if it is meant to be one. Otherwise promote"
         } else {
@@ -165,13 +226,21 @@ pub(super) fn warnings(facts: &Facts, stage: Stage, goes_back: bool) -> Vec<Stri
     if stage == Stage::Done && facts.voters().count().is_multiple_of(2) {
         found.push("The number of voters is even. If you have removed one, add it again.".to_owned());
     }
-    let is_early = |status: &StatusResponse| ["3.5.0", "3.5.1", "3.5.2"].contains(&&*status.version);
-    if stage != Stage::Done && facts.voters().filter_map(Member::status).any(is_early) {
-        found.push(
-            "etcd before 3.5.3 refuses the simple tokens of all later releases, and so those of etchd. If clients log in with a \
-             password at several members, upgrade etcd first."
-                .to_owned(),
-        );
+    if stage != Stage::Done {
+        found.extend(releases::faults(facts));
+    }
+    if goes_back && stage == Stage::Ready && facts.voters().count() > 1 {
+        found.push(format!(
+            "Take the newest patch release of etcd. Those before {} apply requests that etchd refuses.",
+            releases::fitting(facts)
+        ));
+    }
+    if let Some((shadow, _)) = facts.shadow().filter(|_| !goes_back) {
+        found.push(format!(
+            "The shadow has the one place for a learner, which `kubeadm join` needs. Before that, remove it with `etcdctl member \
+             remove {:x}`.",
+            shadow.listed.id
+        ));
     }
     for member in &facts.members {
         let Some(status) = member.status().filter(|it| it.db_size_quota > 0) else { continue };
@@ -183,13 +252,8 @@ pub(super) fn warnings(facts: &Facts, stage: Stage, goes_back: bool) -> Vec<Stri
             ));
         }
     }
-    let is_older = facts.cluster_version() < major_minor(ETCD_VERSION) && facts.cluster_version().is_some();
-    let lets_rise = |voter: &&Member| voter.report().is_some_and(|report| !report.keeps_cluster_version);
-    for voter in facts.voters().filter(lets_rise).filter(|_| is_older && !goes_back) {
-        found.push(format!(
-            "{} runs without --keep-cluster-version. The cluster's version may rise, and its older etcd can't come back then.",
-            voter.name()
-        ));
+    if !goes_back && !is_last_etcd_left(facts) {
+        found.extend(rising_version(facts));
     }
     found
 }
@@ -197,9 +261,9 @@ pub(super) fn warnings(facts: &Facts, stage: Stage, goes_back: bool) -> Vec<Stri
 const COSTS_OF_A_LEARNER: [&str; 5] = [
     "A shadow is a learner. The leader sends it all data once, and then every write.",
     "While there is a learner, `etcdctl endpoint health --cluster` fails, and so does monitoring that uses it. Clients that find \
-     the members by themselves may try the learner, which refuses them.",
-    "A cluster takes one learner, so kubeadm can't add a node meanwhile. A learner that is down keeps the cluster's version from \
-     rising.",
+     the members by themselves may try the shadow, which sends them on.",
+    "A cluster takes one learner, so remove the shadow before `kubeadm join`. A learner that is down keeps the cluster's version \
+     from rising.",
     "If one voter of three is damaged, etcd's check of compactions blames all members, because the shadow shows no hash.",
     "A program that manages the cluster may promote or remove a learner. Do not use a shadow there.",
 ];

@@ -62,10 +62,14 @@ fn done(facts: &Facts) -> &'static str {
         .flatten()
     {
         None => "All members are etcd.",
-        Some(false) => "All members are etchd. etchd migrate --back leads back to etcd.",
+        Some(false) => {
+            "All members are etchd. etchd migrate --back leads back to etcd. An etcd before 3.7 can't join any more, so give \
+             `kubeadm join` the image of etchd with --patches."
+        }
         Some(true) => {
             "All members are etchd. etchd migrate --back leads back to etcd. When you are sure, restart the members without \
-             --keep-cluster-version."
+             --keep-cluster-version. Keep that flag as long as a new node would start an etcd before 3.7, as `kubeadm join` does unless \
+             --patches gives it the image of etchd."
         }
     }
 }

@@ -1,6 +1,7 @@
 //! The steps of a migration, as commands for a shell. Variables stand for what only the operator knows.
 
 use super::facts::{Facts, Member};
+use super::releases;
 use etchd_stdx::text::visible;
 
 /// What is done next.
@@ -89,8 +90,8 @@ impl<'a> Steps<'a> {
         ];
         Step {
             text: format!(
-                "Replace {}. FLAGS has the flags of its etcd, and the commands have to run as the same user. {FLAGS} If the check fails, start etcd again. Otherwise etchd imports \
-                 the data, and keeps that of etcd beside its own.",
+                "Replace {}. FLAGS has the flags of its etcd, and the commands have to run as the same user. If the check fails, start etcd \
+                 again. Otherwise etchd imports the data, and keeps that of etcd beside its own.",
                 self.described(voter)
             ),
             actions: on(voter, whats),
@@ -135,12 +136,28 @@ impl<'a> Steps<'a> {
     }
 
     pub fn promote(&self, learner: &Member) -> Step {
-        Step {
+        let mut step = Step {
             text: format!(
                 "Give {} its vote. If etcdctl says that it is not in sync, repeat the command.",
                 learner.name()
             ),
             actions: vec![self.etcdctl(None, &format!("member promote {:x}", learner.listed.id))],
+        };
+        if releases::needs_restart(learner, self.facts) {
+            let restart = self.restart_etcd(learner);
+            step.text = format!("{} {}", restart.text, step.text);
+            step.actions.splice(..0, restart.actions);
+        }
+        step
+    }
+
+    pub fn restart_etcd(&self, member: &Member) -> Step {
+        Step {
+            text: format!(
+                "Restart {}, because its release refuses users after it has got the data. FLAGS has its flags.",
+                member.name()
+            ),
+            actions: on(member, [What::Stop, What::Start(words("etcd $FLAGS"))]),
         }
     }
 

@@ -13,6 +13,7 @@ use etchd_platform::os::clock::Clock;
 use etchd_state::api::codec::encode;
 use etchd_state::api::requests::{MemberListRequest, RangeRequest};
 use etchd_state::api::rpcs::Rpc;
+use etchd_state::api::status::PERMISSION_DENIED;
 use etchd_state::lease::digest_of;
 use etchd_state::shadow::ShadowReport;
 use etchd_state::usage::messages::ListedMember;
@@ -50,8 +51,9 @@ pub(super) fn survey(servers: &Servers) -> Result<Facts, Vec<String>> {
         // The published addresses may be out of reach from here, as behind a tunnel.
         let mut endpoints = usable_urls(&listed.client_urls, is_secure);
         endpoints.extend(servers.endpoints.iter().cloned());
+        // Behind a balancer, another member may answer there the next time.
         if listed.id == status.header.member_id {
-            endpoints = vec![endpoint.to_owned()];
+            endpoints.insert(0, endpoint.to_owned());
         }
         Member { answer: asker.ask_member(&listed, &endpoints), listed }
     };
@@ -63,8 +65,10 @@ pub(super) fn survey(servers: &Servers) -> Result<Facts, Vec<String>> {
     let managers =
         MANAGERS.into_iter().filter(|(_, key)| has_key(&mut connection, key)).map(|(name, _)| name).collect();
     let (leases, users) = (Agreement::Unknown, Agreement::Unknown);
-    let mut facts =
-        Facts { members, leader: status.leader, managers, leases, users, now: Clock.unix_time().as_secs() };
+    let has_users =
+        call::<AuthStatusResponse>(&mut connection, Rpc::AuthStatus, &[]).map_or(true, |it| it.enabled);
+    let now = Clock.unix_time().as_secs();
+    let mut facts = Facts { members, leader: status.leader, managers, leases, users, has_users, now };
     let shadow =
         facts.shadow().and_then(|(shadow, _)| shadow.answer.as_ref().ok()).filter(|it| !it.is_behind);
     if let Some(mut shadow) = shadow.and_then(|shadow| asker.connect(&shadow.endpoint).ok()) {
@@ -105,10 +109,8 @@ impl Asker<'_> {
 
     /// The answer of a member at the first of the endpoints that is its own, or the failure at the first endpoint.
     fn ask_member(&self, listed: &ListedMember, endpoints: &[String]) -> Result<Answer, String> {
-        if listed.client_urls.is_empty() {
-            return Err("it has not started".to_owned());
-        }
-        let mut failure = None;
+        // A wrong list can lack the addresses of a member that runs, so the given ones are tried nevertheless.
+        let mut failure = listed.client_urls.is_empty().then(|| "it has not started".to_owned());
         for endpoint in endpoints {
             match self.ask_at(endpoint, listed.id) {
                 Ok(answer) => return Ok(answer),
@@ -140,12 +142,23 @@ impl Asker<'_> {
             Err(CallError::Unimplemented) => None,
             other => Some(other?),
         };
-        Ok(Answer {
-            endpoint: endpoint.to_owned(),
-            is_behind: status.raft_applied_index < self.committed,
-            status,
-            report,
-        })
+        let list = match &report {
+            Some(report) if !report.members.is_empty() => Some(report.members.clone()),
+            _ => call::<MemberListResponse>(&mut connection, Rpc::MemberList, &[]).ok().map(|it| it.members),
+        };
+        let is_behind = status.raft_applied_index < self.committed;
+        let serves = !status.is_learner && status.leader != 0 && !is_behind;
+        let refusal = serves.then(|| self.read_as_client(endpoint).err()).flatten();
+        Ok(Answer { endpoint: endpoint.to_owned(), status, report, is_behind, list, refusal })
+    }
+
+    /// Logs in and reads, as `etcdctl endpoint health` does. A member can tell its status and still refuse every token.
+    fn read_as_client(&self, endpoint: &str) -> Result<(), String> {
+        let request = RangeRequest { key: "health".into(), ..RangeRequest::default() };
+        match call::<RangeResponse>(&mut self.servers.connect(endpoint)?, Rpc::Range, &encode(&request)) {
+            Err(CallError::Refused(refusal)) if refusal.text == PERMISSION_DENIED.message => Ok(()),
+            answer => answer.map(drop).map_err(|why| why.to_string()),
+        }
     }
 }
 

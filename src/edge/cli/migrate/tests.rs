@@ -42,22 +42,29 @@ fn cluster(letters: &str) -> Facts {
         let answer = Answer {
             endpoint: format!("h{id}:2379"),
             status: StatusResponse {
-                version: "3.5.21".into(),
+                version: "3.5.37".into(),
                 db_size_in_use: 1 << 30,
                 ..StatusResponse::default()
             },
             report: "hs".contains(letter).then_some(report),
             is_behind: false,
+            list: None,
+            refusal: None,
         };
         Member { listed, answer: if "nx".contains(letter) { Err("refused".into()) } else { Ok(answer) } }
     };
-    let members = letters.chars().zip(1..).map(member).collect();
+    let mut members: Vec<Member> = letters.chars().zip(1..).map(member).collect();
+    let list: Vec<ListedMember> = members.iter().map(|member| member.listed.clone()).collect();
+    for answer in members.iter_mut().filter_map(|member| member.answer.as_mut().ok()) {
+        answer.list = Some(list.clone());
+    }
     Facts {
         members,
         leader: 1,
         managers: Vec::new(),
         leases: Agreement::Equal,
         users: Agreement::Equal,
+        has_users: false,
         now: NOW,
     }
 }
@@ -88,6 +95,8 @@ fn each_stage_has_its_next_step() {
         ("eee", "", Stage::NoShadow, 0, "ETCDCTL_ENDPOINTS=h1:2379 etcdctl member add shadow --learner"),
         ("eeen", "", Stage::CatchingUp, 3, "m3=http://h3:2380,shadow=http://h4:2380"),
         ("eees", "--after 72h", Stage::Comparing, 3, "equal for another 47 hours"),
+        ("eees", "--after 72h", Stage::Comparing, 3, "otherwise only once an hour"),
+        ("ehes", "", Stage::Mixed, 0, "`kubeadm join` needs. Before that, remove it"),
         ("eees", "", Stage::Ready, 0, "Replace m2, which is a follower."),
         ("ehes", "--after 72h", Stage::Mixed, 0, "Replace m3, which is a follower."),
         ("ehh", "", Stage::Mixed, 0, "Replace m1, which is the leader."),
@@ -123,7 +132,38 @@ fn each_stage_has_its_next_step() {
 #[test]
 fn no_member_is_named_while_something_is_wrong_or_missing() {
     type Change = fn(&mut Facts);
-    let cases: [(&str, Change, i32, &str); 19] = [
+    let cases: [(&str, Change, i32, &str); 25] = [
+        (
+            "eee",
+            |facts| answer(facts, 2).status.version = "3.6.13".into(),
+            1,
+            "are 3.5.33, 3.6.14 or 3.7.1. Upgrade",
+        ),
+        (
+            "ehhs",
+            |facts| answer(facts, 2).report.as_mut().unwrap().keeps_cluster_version = false,
+            1,
+            "m3 runs without",
+        ),
+        ("hhh", |facts| answer(facts, 2).refusal = Some("timed out".into()), 1, "m3 does not serve a client"),
+        (
+            "eee",
+            |facts| answer(facts, 0).status.errors.push("memberID:9  alarm:NOSPACE".into()),
+            1,
+            "has left it behind",
+        ),
+        (
+            "eees",
+            |facts| answer(facts, 3).list.as_mut().unwrap()[1].is_learner = true,
+            1,
+            "2 is a learner at http://h2:2380 for m4",
+        ),
+        (
+            "eee",
+            |facts| drop(answer(facts, 1).list.as_mut().unwrap().pop()),
+            1,
+            "for m1, m3; but unknown for m2.",
+        ),
         ("eexs", |_| {}, 1, "m3 does not answer (refused)"),
         ("eeel", |_| {}, 1, "m4 is a learner but no shadow"),
         ("ehen", |_| {}, 1, "The learner 4 does not answer"),
@@ -135,7 +175,7 @@ fn no_member_is_named_while_something_is_wrong_or_missing() {
             "eees",
             |facts| answer(facts, 0).status.errors.push("memberID:2 alarm:NOSPACE".into()),
             1,
-            "alarm NOSPACE is active",
+            "alarm NOSPACE is active. Delete keys",
         ),
         (
             "eees",
@@ -169,6 +209,62 @@ fn no_member_is_named_while_something_is_wrong_or_missing() {
         change(&mut facts);
         let (_, exit, text) = told(&facts, "");
         assert!(exit == code && text.contains(said) && !text.contains(" next "), "{said}: {exit} {text}");
+    }
+}
+
+#[test]
+fn a_wrong_list_leads_to_no_advice_about_the_real_voters() {
+    let mut facts = cluster("hee");
+    for nth in [1, 2] {
+        facts.members[nth].listed.is_learner = true;
+        answer(&mut facts, 0).list.as_mut().unwrap()[nth].is_learner = true;
+    }
+    let (_, exit, text) = told(&facts, "");
+    assert!(exit == 1 && text.contains("different lists") && !text.contains("member remove"), "{text}");
+}
+
+#[test]
+fn an_older_etcd_is_in_the_way_only_before_the_first_voter_is_replaced() {
+    for (letters, version, has_users, flags, code, is_told) in [
+        ("eees", "3.5.35", true, "", 1, true),
+        ("eees", "3.5.35", false, "", 0, false),
+        ("eees", "3.5.36", true, "", 0, false),
+        ("eees", "3.7.0-rc.0", false, "", 1, true),
+        ("eees", "3.6.4", true, "--allow-older-etcd", 0, true),
+        ("ehes", "3.6.4", true, "", 0, true),
+        ("es", "3.6.4", true, "", 0, true),
+        ("ehh", "3.6.4", true, "--back", 0, true),
+    ] {
+        let mut facts = Facts { has_users, ..cluster(letters) };
+        answer(&mut facts, 0).status.version = version.into();
+        let (_, exit, text) = told(&facts, flags);
+        let names_it = text.contains(&format!("etcd {version} applies requests that etchd refuses"));
+        assert_eq!((exit, names_it), (code, is_told), "{letters} {version} {flags}: {text}");
+    }
+}
+
+#[test]
+fn an_etcd_that_refuses_users_after_a_snapshot_is_restarted() {
+    let restarts = |letters, version: &str, refusal: Option<&str>| {
+        let mut facts = Facts { has_users: true, ..cluster(letters) };
+        answer(&mut facts, 2).status.version = version.into();
+        answer(&mut facts, 2).refusal = refusal.map(str::to_owned);
+        let (stage, exit, text) = told(&facts, "--back");
+        (stage, exit, text.contains("of m3: # Stop the server. etcd $FLAGS #"))
+    };
+    let refusal = Some("etcdserver: invalid auth token");
+    assert_eq!(restarts("hhl", "3.5.5", None), (Stage::Mixed, 0, true));
+    assert_eq!(restarts("hhl", "3.5.6", None), (Stage::Mixed, 0, false));
+    assert_eq!(restarts("eee", "3.5.1", refusal), (Stage::Mixed, 0, true));
+    assert_eq!(restarts("eee", "3.5.6", refusal), (Stage::Done, 1, false));
+}
+
+#[test]
+fn a_learner_of_etchd_is_in_the_way_only_where_its_place_is_needed() {
+    for (letters, flags, code) in [("hhhs", "", 0), ("ehes", "", 0), ("eees", "", 1), ("hhhs", "--back", 1)] {
+        let mut facts = cluster(letters);
+        answer(&mut facts, 3).report.as_mut().unwrap().verdict = None;
+        assert_eq!(told(&facts, flags).1, code, "{letters} {flags}");
     }
 }
 

@@ -183,6 +183,11 @@ pub const COMMANDS: &[Command] = &[
                 "For how long the data of the shadow has to be equal. The default is 24h.",
             ),
             Word(
+                "--allow-older-etcd",
+                "",
+                "Go on although a release of etcd applies some requests differently, so that members can get different data.",
+            ),
+            Word(
                 "--voters",
                 "NUMBER",
                 "With --back, how many voters the cluster should have. The default is an odd number.",

@@ -2,6 +2,7 @@
 
 use prost::Message;
 
+use super::usage::members;
 use crate::front::admission::Wanted;
 use crate::front::request::{HandlerResult, Request};
 use etchd_state::api::codec::decode_request;
@@ -20,6 +21,7 @@ pub fn report(request: &mut Request<'_>) -> HandlerResult {
         leases_digest: view.leases.digest(),
         cluster_version: view.cluster_version.as_deref().unwrap_or_default().to_owned(),
         keeps_cluster_version: view.keeps_version,
+        members: members(view),
     };
     let mut body = Body::new(0);
     body.out().extend(report.encode_to_vec());

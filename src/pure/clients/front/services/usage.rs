@@ -50,7 +50,7 @@ fn state(view: &View) -> MemberState {
     }
 }
 
-fn members(view: &View) -> Vec<ListedMember> {
+pub(super) fn members(view: &View) -> Vec<ListedMember> {
     let listed = view.members.iter().map(|member| ListedMember {
         id: member.id,
         name: member.name.clone(),

@@ -1,0 +1,46 @@
+//! Compares the lists of members that the members have.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::facts::{Facts, Member};
+use etchd_state::usage::messages::ListedMember;
+use etchd_stdx::text::visible;
+
+/// The members that have caught up and have told their list, each with that list.
+pub(super) fn told(facts: &Facts) -> Vec<(&Member, &[ListedMember])> {
+    let current = facts.members.iter().filter(|member| !member.is_behind());
+    current.filter_map(|member| Some((member, member.answer.as_ref().ok()?.list.as_deref()?))).collect()
+}
+
+/// Says about whom the members disagree, if they do.
+pub(super) fn disagreement(facts: &Facts) -> Option<String> {
+    let lists = told(facts);
+    let ids: BTreeSet<u64> = lists.iter().flat_map(|(_, list)| list.iter().map(|listed| listed.id)).collect();
+    let about = |id: u64| {
+        let mut views: BTreeMap<String, Vec<String>> = BTreeMap::new();
+        for (member, list) in &lists {
+            views.entry(role(list.iter().find(|listed| listed.id == id))).or_default().push(member.name());
+        }
+        let views: Vec<String> =
+            views.iter().map(|(role, names)| format!("{role} for {}", names.join(", "))).collect();
+        (views.len() > 1).then(|| format!("{id:x} is {}.", views.join("; but ")))
+    };
+    let differences: Vec<String> = ids.into_iter().filter_map(about).collect();
+    (!differences.is_empty()).then(|| {
+        format!(
+            "The members have different lists of members. {} If members were just changed, run this again. Otherwise a member that \
+             takes a voter for a learner can lose writes: stop it at once, and replace it by a new member with an empty data \
+             directory. Remove a learner that some members take for a voter, and a member that only some of them know.",
+            differences.join(" ")
+        )
+    })
+}
+
+fn role(listed: Option<&ListedMember>) -> String {
+    let Some(listed) = listed else { return "unknown".to_owned() };
+    format!(
+        "a {} at {}",
+        if listed.is_learner { "learner" } else { "voter" },
+        visible(listed.peer_urls.join(","))
+    )
+}
