@@ -114,17 +114,20 @@ fn decoded(bytes: &[u8]) -> Result<String, String> {
 /// Refuses a tag that a comma follows at once, at which the library panics. go-yaml takes the comma for a part of the
 /// tag, and finds an error behind it.
 fn check_tags(text: &str) -> Result<(), String> {
-    if !text.contains('!') {
+    let may_be_one = |word: &str| word.split_once('!').is_some_and(|(_, rest)| rest.contains(','));
+    if !text.split([' ', '\n']).any(may_be_one) {
         return Ok(());
     }
     // A blank before each comma changes nothing but this.
     let spaced = text.replace(',', " ,");
     let mut scanner = Scanner::new();
     scanner.set_input(spaced.as_bytes());
-    while let Ok(Token { data, end_mark, .. }) = Scanner::scan(&mut scanner) {
+    loop {
+        // The scanner reads ahead, so an error can hide such a tag before it.
+        let Token { data, end_mark, .. } = Scanner::scan(&mut scanner).map_err(|error| text_of(&error))?;
         let rest = spaced.get(end_mark.index as usize..).unwrap_or_default();
         match data {
-            TokenData::StreamEnd => break,
+            TokenData::StreamEnd => return Ok(()),
             TokenData::Tag { .. } if rest.starts_with(" ,") => {
                 return Err(format!(
                     "line {}: did not find expected whitespace or line break",
@@ -134,7 +137,6 @@ fn check_tags(text: &str) -> Result<(), String> {
             _ => {}
         }
     }
-    Ok(())
 }
 
 /// The cause of an error, with its line. go-yaml counts some lines from zero.
@@ -528,6 +530,7 @@ mod tests {
             ("a: b\nc: 0\n\td: e\n", "line 3: found a tab character that violates indentation"),
             ("a: b\nc:\n\t- e\n", "line 3: found character that cannot start any token"),
             ("a: b\nc: d: e\n", "line 2: mapping values are not allowed in this context"),
+            ("[!b,c: @", "line 1: found character that cannot start any token"),
             ("a: b\nc: {d: !!str, e: f}\n", "line 2: did not find expected whitespace or line break"),
         ] {
             assert_eq!(parse(text).err().as_deref(), Some(expected), "{text:?}");
