@@ -7,15 +7,19 @@ The members of etcd have their corruption checks on, so that a shadow which show
 """
 
 import argparse
+import base64
 import contextlib
 import itertools
 import json
 import os
 import re
 import signal
+import socket
 import subprocess
+import threading
 import time
 import types
+import urllib.error
 import urllib.request
 
 import kubeadm
@@ -73,6 +77,25 @@ def check_calm(cluster, term):
     assert cluster.await_leader().status()["raftTerm"] == term
 
 
+def post(member, path, message, token=""):
+    """Returns the answer of the gateway, which may be an error."""
+    request = urllib.request.Request(f"{member.client}/v3/{path}", json.dumps(message).encode(), {"Authorization": token} if token else {})
+    try:
+        with urllib.request.urlopen(request, timeout=PATIENCE) as answer:
+            return json.load(answer)
+    except urllib.error.HTTPError as error:
+        return json.load(error)
+
+
+def check_refusals(cluster, shadow):
+    """Each kind of client gets the refusal after which it asks another member. What a learner serves is served."""
+    key = {"key": base64.b64encode(b"early").decode()}
+    assert [post(shadow, path, key).get("code") for path in ("kv/range", "kv/put", "cluster/member/list")] == [14] * 3
+    assert post(shadow, "kv/range", {**key, "serializable": True})["count"] == "1"
+    for _ in range(6):
+        cluster.ctl("put", "beside", "x", endpoints=[shadow, *cluster.members])
+
+
 def agreement(server, etcd):
     """A shadow finds only equal data, also when it is over its quota, killed or cut off. The clients notice none of that."""
     with Cluster(etcd, etcd, etcd, flags=checks(etcd)) as cluster:
@@ -100,13 +123,14 @@ def agreement(server, etcd):
         assert not complaints, complaints
         check_calm(cluster, term)
         found = comparisons(shadow)
-        code, said = migrate(server, cluster, "--after=1s")
+        code, said = migrate(server, cluster, "--after=1s", "--allow-older-etcd")
         assert found["different"] == 0 and code == 0 and "leases are equal" in " ".join(said.split()), (found, said)
-        assert migrate(server, cluster)[0] == 3, "a day has not passed"
+        assert migrate(server, cluster, "--allow-older-etcd")[0] == 3, "a day has not passed"
+        check_refusals(cluster, shadow)
         # The shadow has to take the tokens of this etcd, because it refuses logins.
         for words in ("user add root:secret", "user grant-role root root", "auth enable"):
             cluster.ctl(*words.split())
-        code, said = migrate(server, cluster, "--after=1s", "--user=root:secret")
+        code, said = migrate(server, cluster, "--after=1s", "--user=root:secret", "--allow-older-etcd")
         assert code == 0 and "users are equal" in " ".join(said.split()), said
         top = [server, "top", "--cluster", f"--endpoints={cluster.members[0].endpoint}", "--user=root:secret"]
         assert "shadow (learner)" in subprocess.run(top, capture_output=True, text=True, timeout=PATIENCE, check=True).stdout
@@ -191,6 +215,55 @@ def difference(server, etcd):
         return "found, remembered, and no alarm"
 
 
+def older_rules(server, etcd):
+    """An etcd before 3.5.28 lets a user write any key in a nested transaction, which etchd refuses. The shadow reports the
+    difference, and `etchd migrate` has named the danger before.
+    """
+    with Cluster(etcd, etcd, etcd, flags=("--bcrypt-cost=4",)) as cluster:
+        cluster.ctl("put", "early", "x")
+        shadow = add_learner(cluster, server, ("--shadow", "--corrupt-check-time=1s", *QUICK))
+        for words in ("user add root:secret", "user grant-role root root", "user add app:secret", "auth enable"):
+            cluster.ctl(*words.split())
+        cluster.until("equal data", lambda: comparisons(shadow)["equal"])
+        code, said = migrate(server, cluster, "--after=0s", "--user=root:secret")
+        assert code == 1 and "checks no permission in a nested transaction" in " ".join(said.split()), said
+        token = post(cluster.members[0], "auth/authenticate", {"name": "app", "password": "secret"})["token"]
+        nested = {"success": [{"request_txn": {"success": [{"request_put": {"key": base64.b64encode(b"nested").decode()}}]}}]}
+        assert post(cluster.members[0], "kv/txn", nested, token).get("succeeded")
+        cluster.ctl("put", "later", "x", "--user=root:secret")
+        cluster.until("the difference", lambda: comparisons(shadow)["different"])
+        code, said = migrate(server, cluster, "--after=0s", "--user=root:secret", "--allow-older-etcd")
+        assert code == 1 and "Do not migrate" in " ".join(said.split()), said
+        shadow.kill()
+        return "named before, and found by the shadow"
+
+
+def balancer(server, etcd):
+    """`etchd migrate` finds all members behind an address that gives each connection to the next one."""
+
+    def pump(source, sink):
+        with contextlib.suppress(OSError):
+            while data := source.recv(65_536):
+                sink.sendall(data)
+            sink.shutdown(socket.SHUT_WR)
+
+    def balance(listener, members):
+        with contextlib.suppress(OSError):
+            for member in itertools.cycle(members):
+                ends = listener.accept()[0], socket.create_connection(("127.0.0.1", int(member.endpoint.rpartition(":")[2])))
+                for pair in (ends, ends[::-1]):
+                    threading.Thread(target=pump, args=pair, daemon=True).start()
+
+    with Cluster(etcd, etcd, etcd) as cluster, socket.create_server(("127.0.0.1", 0)) as listener:
+        threading.Thread(target=balance, args=(listener, cluster.members), daemon=True).start()
+        for _ in cluster.members:
+            code, said = migrate(server, cluster, f"--endpoints=127.0.0.1:{listener.getsockname()[1]}")
+            assert code == 0, said
+        code, said = migrate(server, cluster, f"--endpoints=127.0.0.1:{servers.free_port()}")
+        assert code == 1 and "root" not in said, said
+        return "all members are found"
+
+
 def journey(server, etcd):
     """Goes from three members of etcd to three of etchd and back, with TLS and users, and under load."""
     with Furnished(etcd, etcd, etcd) as cluster:
@@ -220,11 +293,12 @@ def kubernetes(server, etcd):
 
 
 def main():
-    scenes = {scene.__name__: scene for scene in (agreement, shortage, difference, journey, kubernetes)}
+    scenes = {scene.__name__: scene for scene in (agreement, shortage, difference, older_rules, balancer, journey, kubernetes)}
     parser = argparse.ArgumentParser(description=__doc__.split("\n")[0])
     parser.add_argument("--server", required=True, help="the server under test")
     parser.add_argument("--etcd", default=servers.ETCD, help="the real etcd; the default is the newest")
-    parser.add_argument("--only", default=",".join(scenes), help="some of " + ", ".join(scenes))
+    usual = [name for name in scenes if name != "older_rules"]
+    parser.add_argument("--only", default=",".join(usual), help=f"some of {', '.join(usual)}, and older_rules for etcd 3.5.1")
     options = parser.parse_args()
     for name in options.only.split(","):
         print(f"{name}: {scenes[name](os.path.abspath(options.server), os.path.abspath(options.etcd))}", flush=True)

@@ -1,10 +1,13 @@
 #!/usr/bin/env python3
 """Runs two PostgreSQL servers with Patroni, which chooses their leader through the server's JSON gateway.
 
-Usage: patroni.py --server PATH
+Usage: patroni.py --server PATH [--migrate]
 
 Authentication is on, and Patroni has a user that may only touch its own keys. While a client writes, the leader is
 switched over and killed, and the server is killed and restarted. Each row that was acknowledged has to survive.
+
+With --migrate, a cluster of etcd goes to etchd and back below Patroni instead, and its voters are restarted beside the shadow.
+PostgreSQL's leader has to stay the same.
 """
 
 import argparse
@@ -18,6 +21,7 @@ import urllib.error
 import urllib.request
 
 from harness import clusters, servers
+from harness.migration import Operator
 
 FOLDER = os.path.join(servers.ORACLES, "patroni")
 PROGRAMS = os.path.join(FOLDER, "postgresql")
@@ -26,6 +30,8 @@ SCOPE = "shop"
 # Patroni allows no shorter ones. The leader's key ends so many seconds after its death.
 TIMES = {"ttl": 20, "loop_wait": 1, "retry_timeout": 3}
 PATIENCE = 120
+# So many restarts of voters are enough to make Patroni try the shadow.
+RESTARTS_MAX = 45
 
 
 # Ends a program with the test. PostgreSQL refuses to run as root, so it gets another user. In a user namespace this user
@@ -46,7 +52,7 @@ def environment():
 class Node:
     """One PostgreSQL server with its Patroni."""
 
-    def __init__(self, folder, name, endpoint):
+    def __init__(self, folder, name, endpoint, times):
         self.name, self.data, self.log = name, f"{folder}/{name}.data", f"{folder}/{name}.log"
         self.port, self.api = servers.free_port(), f"127.0.0.1:{servers.free_port()}"
         self.file, self.process = f"{folder}/{name}.yml", None
@@ -59,7 +65,7 @@ class Node:
             "etcd3": {"hosts": [endpoint], "username": USER, "password": PASSWORD},
             "bootstrap": {
                 "dcs": {
-                    **TIMES, "synchronous_mode": True,
+                    **TIMES, **times, "synchronous_mode": True,
                     "postgresql": {"use_pg_rewind": True, "parameters": {"wal_log_hints": "on", "max_connections": 25}},
                 },
                 "initdb": [{"encoding": "UTF8"}, {"locale": "C"}, "no-sync"],
@@ -104,12 +110,12 @@ class Node:
 class Shop:
     """The cluster of PostgreSQL servers, with a table to which the test writes."""
 
-    def __init__(self, dcs):
+    def __init__(self, dcs, times=None):
         sys.path.insert(0, FOLDER)
         import psycopg  # pylint: disable=import-outside-toplevel
 
         self.postgres, self.dcs, self.written = psycopg, dcs, 0
-        self.nodes = [Node(dcs.folder, name, dcs.members[0].endpoint) for name in ("anna", "berta")]
+        self.nodes = [Node(dcs.folder, name, dcs.members[0].endpoint, times or {}) for name in ("anna", "berta")]
 
     def __enter__(self):
         for node in self.nodes:
@@ -173,7 +179,7 @@ class Shop:
 def protect(dcs):
     """Turns authentication on. Patroni's user may touch nothing but Patroni's keys."""
     for words in (
-        ["user", "add", "root", "--new-user-password=root"], ["user", "grant-role", "root", "root"],
+        ["user", "add", "root", "--new-user-password=secret"], ["user", "grant-role", "root", "root"],
         ["role", "add", "service"], ["role", "grant-permission", "service", "--prefix=true", "readwrite", "/service/"],
         ["user", "add", USER, f"--new-user-password={PASSWORD}"], ["user", "grant-role", USER, "service"],
         ["auth", "enable"],
@@ -227,12 +233,52 @@ def story(server):
             yield "a wrong password"
 
 
+def migration(server):
+    """Yields the name of each step that has passed."""
+    with clusters.Cluster(*[servers.ETCD] * 3, flags=("--bcrypt-cost=4",)) as dcs:
+        protect(dcs)
+        os.environ["ETCDCTL_USER"] = "root:secret"
+        with Shop(dcs, {"ttl": 30, "retry_timeout": 10}) as shop:
+            shop.until("both servers", shop.is_whole)
+            shop.execute("CREATE TABLE orders (number int PRIMARY KEY)")
+            yield "a leader and its follower"
+            leader, operator = shop.leader(), Operator(server, servers.ETCD, dcs, ("--user=root",))
+
+            def log():
+                with open(leader.log, encoding="utf-8", errors="replace") as file:
+                    return file.read()
+
+            def has_tried_shadow():
+                return f"Retrying on {operator.shadow.client}" in log()
+
+            def settled():
+                # Patroni asks for the members again after a failure, and tries them in a random order.
+                for restarts in range(RESTARTS_MAX):
+                    if has_tried_shadow() and (restarts >= len(dcs.members) or operator.shadow.process.poll() is not None):
+                        break
+                    member = dcs.members[restarts % len(dcs.members)]
+                    member.kill()
+                    time.sleep(3 * TIMES["loop_wait"])
+                    member.again()
+                    dcs.until(f"the return of {member.name}", member.status)
+                assert has_tried_shadow(), "Patroni's leader has never tried the shadow"
+                shop.until("a row", shop.write)
+
+            said = operator.travel(settled)
+            shop.until("both servers", shop.is_whole)
+            shop.check()
+            if shop.leader() is not leader or "demot" in log().lower():
+                raise RuntimeError("PostgreSQL's leader was demoted")
+            yield f"{said}, with {log().count(f'Retrying on {operator.shadow.client}')} visits at the shadow"
+
+
 def main():
     parser = argparse.ArgumentParser(description=__doc__.split("\n")[0])
     parser.add_argument("--server", required=True, help="the server under test")
+    parser.add_argument("--migrate", action="store_true", help="go from etcd to etchd and back")
     options = parser.parse_args()
     steps, start = [], time.monotonic()
-    for name in story(os.path.abspath(options.server)):
+    for name in (migration if options.migrate else story)(os.path.abspath(options.server)):
         steps.append(f"{name} {time.monotonic() - start:.0f} s")
         start = time.monotonic()
     print(f"Patroni: {', '.join(steps)}")

@@ -242,8 +242,8 @@ class Furnished(Cluster):
     them.
     """
 
-    def __init__(self, *binaries):
-        super().__init__(*binaries, secure=True)
+    def __init__(self, *binaries, flags=()):
+        super().__init__(*binaries, flags=flags, secure=True)
 
     def __enter__(self):
         super().__enter__()

@@ -38,8 +38,8 @@ class Operator:
         if flags:
             self.env["ETCDCTL_PASSWORD"] = "secret"
 
-    def follow(self, *words):
-        """Takes one step after the other, and returns their number."""
+    def follow(self, words, settled):
+        """Takes one step after the other, and returns their number. Calls `settled` when the cluster has come to rest after a step."""
         steps = 0
         while "\ndone " not in (said := self.next_step(words)):
             machine = None
@@ -53,6 +53,8 @@ class Operator:
                     self.carry_out(machine, line)
             steps += 1
             assert steps < 20, said
+            self.next_step(words)
+            settled()
         return steps
 
     def next_step(self, words):
@@ -85,11 +87,11 @@ class Operator:
 
         return self.cluster.until(line, succeeds)
 
-    def travel(self):
+    def travel(self, settled=lambda: None):
         """Goes to etchd and back, and checks which program each member runs."""
         counts = []
         for words, program in (((), "etchd"), (("--back",), "etcd")):
-            counts.append(self.follow(*words))
+            counts.append(self.follow(words, settled))
             running = {os.path.basename(os.readlink(f"/proc/{member.process.pid}/exe")) for member in self.cluster.members}
             assert running == {os.path.basename(os.path.realpath(f"{self.cluster.folder}/bin/{program}"))}, running
         assert self.shadow.process.wait(PATIENCE) == 0 and "the data equals that of" in self.shadow.log()
