@@ -26,7 +26,7 @@ ELECTION_SECONDS = 0.5
 FLAGS = ("--heartbeat-interval=50", f"--election-timeout={ELECTION_SECONDS * 1000:.0f}", "--snapshot-count=100", "--bcrypt-cost=4")
 # etcd keeps 5,000 entries for members that are behind, and 3.5.1 has no flag for that.
 ENTRIES_FOR_SNAPSHOT = 5_300
-# The first releases that apply the requests of users as etchd does.
+# The first patch releases for which `etchd migrate` asks for no upgrade, in a cluster with users.
 FITTING = {5: 36, 6: 14, 7: 1}
 
 

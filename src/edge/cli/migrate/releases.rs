@@ -118,7 +118,7 @@ fn release(version: &str) -> Option<(usize, u64)> {
     Some((place, version.split(['.', '-', '+']).nth(2)?.parse().ok()?))
 }
 
-/// The first releases that apply the requests of this cluster as etchd does, such as `3.5.33, 3.6.14 or 3.7.1`.
+/// The first releases that have all [`RULES`] that matter in this cluster, such as `3.5.33, 3.6.14 or 3.7.1`.
 pub(super) fn fitting(facts: &Facts) -> String {
     let first = |place: usize| {
         let patches = RULES.iter().filter(|rule| rule.matters_in(facts)).map(|rule| rule.since[place]);
@@ -135,7 +135,7 @@ pub(super) fn other_rules(facts: &Facts) -> Option<String> {
     let texts: Vec<&str> = lacked.iter().map(|(_, text)| *text).collect();
     Some(format!(
         "etcd {version} applies requests that etchd refuses, so members can get different data without an alarm: it {}. The first \
-         releases that agree with etchd are {}.",
+         releases that do none of this are {}.",
         texts.join("; it "),
         fitting(facts)
     ))
