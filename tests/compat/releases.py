@@ -1,9 +1,9 @@
 #!/usr/bin/env python3
 """Brings etchd by all ways into a cluster of one release of etcd that has a past, and leads that cluster there and back.
 
-Usage: releases.py --server PATH RELEASE [RELEASE]
+Usage: releases.py --server PATH RELEASE...
 
-A release is a version such as 3.5.16, or `newest`. With two of them, the cluster gets its past in the first one, and is then upgraded.
+A release is a version such as 3.5.16, or `newest`. With several, the cluster gets its past in the first one, and is then upgraded.
 scripts/fetch-oracles etcd-VERSION builds a release.
 """
 
@@ -19,7 +19,7 @@ import time
 import upgrade
 from harness import servers
 from harness.client import run
-from harness.clusters import PATIENCE, Furnished, field, import_grpc, repeated
+from harness.clusters import PATIENCE, Cluster, Furnished, field, import_grpc, repeated
 from harness.migration import Operator, migrate
 
 ELECTION_SECONDS = 0.5
@@ -66,7 +66,7 @@ class Aged(Furnished):
     def restart(self, member, command):
         member.process.terminate()
         member.process.wait(PATIENCE)
-        member.binary, member.command = command[0], command
+        member.command = command
         member.again()
         self.until(f"the return of {member.name}", lambda: self.ctl("get", "key1", endpoints=[member], check=False))
 
@@ -188,9 +188,10 @@ def story(server, releases):
     """Yields the name of each way that has passed."""
     etcd = program(releases[-1])
     with Aged(program(releases[0])) as cluster:
-        if len(releases) > 1:
+        for release in releases[1:]:
             for member in cluster.members:
-                cluster.restart(member, [etcd, *member.command[1:]])
+                cluster.restart(member, [program(release), *member.command[1:]])
+        if len(releases) > 1:
             cluster.until("the new version", lambda: all(member.status().get("storageVersion") for member in cluster.members))
         imports(server, cluster)
         yield "import"
@@ -209,7 +210,16 @@ def story(server, releases):
         operator = Operator(server, etcd, cluster, ("--user=operator", "--allow-older-etcd"))
         with cluster.load() as written:
             said = operator.travel(lambda: cluster.check(server))
+        # etcd looks at the storage version of a snapshot only when it starts again.
+        for member in cluster.members:
+            cluster.restart(member, member.command)
+        cluster.check(server)
         yield f"take-over in {said}, beside {len(written):,} writes"
+    with Cluster(etcd) as single:
+        single.ctl("put", "key", "of etcd")
+        Operator(server, etcd, single, ()).travel()
+        assert single.ctl("get", "key", "--print-value-only") == "of etcd\n"
+        yield "a single member there and back"
 
 
 def main():

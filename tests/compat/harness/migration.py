@@ -7,6 +7,7 @@ import subprocess
 import time
 
 from harness import servers
+from harness.client import VERSIONS
 from harness.clusters import PATIENCE, Member
 
 # The flags of a shadow that compares every compaction after half a second.
@@ -32,7 +33,7 @@ class Operator:
         self.machines["shadow"] = (self.shadow, self.shadow.extra)
         programs = os.path.join(cluster.folder, "bin")
         os.mkdir(programs)
-        for name, program in (("etchd", server), ("etcd", etcd), ("etcdctl", servers.ETCDCTL)):
+        for name, program in (("etchd", server), ("etcd", etcd), ("etcdctl", servers.ETCDCTL), ("etcdutl", VERSIONS["newest"][2])):
             os.symlink(os.path.abspath(program), os.path.join(programs, name))
         self.env = {"PATH": f"{programs}:{os.environ['PATH']}", "PEER_URL": self.shadow.peer, "CLIENT_URL": self.shadow.client}
         if flags:
@@ -79,7 +80,9 @@ class Operator:
         env["ETCDCTL_DIAL_TIMEOUT"] = "20s"
 
         def succeeds():
-            done = subprocess.run(["sh", "-c", line], env=env, capture_output=True, text=True, timeout=PATIENCE, check=False)
+            done = subprocess.run(
+                ["sh", "-c", line], cwd=self.cluster.folder, env=env, capture_output=True, text=True, timeout=PATIENCE, check=False
+            )
             # The steps name the errors after which a command has to be repeated.
             if done.returncode and not re.search("unhealthy cluster|in sync with leader", done.stderr):
                 raise RuntimeError(f"{line}\n{done.stdout}{done.stderr}")

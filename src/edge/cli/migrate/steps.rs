@@ -181,10 +181,13 @@ impl<'a> Steps<'a> {
             What::Start(words("etcd $FLAGS")),
         ];
         Step {
-            text: "A single member goes back by a snapshot. Stop its clients first, because later writes do not come along. FLAGS has \
-                   the flags that it had as etcd, and DATA_DIR is its data directory. If it has a --wal-dir, empty that, and give it \
-                   to etcdutl, too. Take the etcdutl of the newest etcd, because early ones of 3.5 lack these flags."
-                .to_owned(),
+            text: format!(
+                "A single member goes back by a snapshot, to {}. To get from 3.7 to etcd 3.6, run `etcdctl downgrade enable 3.6` \
+                 first. Stop the clients, because later writes do not come along. FLAGS has the flags that it had as \
+                 etcd, and DATA_DIR is its data directory. If it has a --wal-dir, empty that, and give it to etcdutl, too. Take the \
+                 etcdutl of the newest etcd, because early ones of 3.5 lack these flags.",
+                self.fitting_etcd()
+            ),
             actions: on(voter, whats),
         }
     }

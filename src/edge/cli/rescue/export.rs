@@ -9,7 +9,6 @@ use std::path::Path;
 use aws_lc_rs::digest::{Context, SHA256};
 
 use super::{Contents, Resting, read, with_progress};
-use etchd_consensus::cluster::{ETCD_CLUSTER_VERSION, major_minor};
 use etchd_member::recovery::OnProgress;
 use etchd_platform::disk::sync_parent;
 use etchd_sequencer::etcd::snapshot::{Parts, Snapshot};
@@ -113,9 +112,7 @@ fn write(view: &View, path: &Path) -> io::Result<u64> {
 }
 
 fn fill(view: &View, file: &mut File, on_progress: OnProgress<'_>) -> io::Result<u64> {
-    // The format of a snapshot is that of the release that made the cluster's data, from the first one that notes it.
-    let version = view.cluster_version.as_deref().filter(|version| major_minor(version) >= Some((3, 6)));
-    let mut parts = Parts::new(Snapshot::new(view, version.unwrap_or(ETCD_CLUSTER_VERSION)));
+    let mut parts = Parts::new(Snapshot::new(view));
     let (mut sum, mut bytes) = (Context::new(&SHA256), 0);
     loop {
         let part = parts.step(&view.kv, &mut Work::new(u32::MAX), |new, _| sum.update(new));

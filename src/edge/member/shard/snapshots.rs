@@ -6,7 +6,6 @@ use std::collections::BTreeMap;
 use std::io;
 use std::time::Duration;
 
-use etchd_consensus::cluster::ETCD_CLUSTER_VERSION;
 use etchd_consensus::peers::{ConnectionId, Peers, SnapshotEvent};
 use etchd_consensus::raft::{HardState, MemberId, Message, SnapshotMeta};
 use etchd_consensus::wal::Identity;
@@ -200,7 +199,7 @@ impl Outgoing {
     fn new(message: Message, view: &View) -> Outgoing {
         let version = view.cluster_version.as_deref().unwrap_or_default();
         let head = Some((message, encode_store(&view.members, &view.removed_members.ids, version)));
-        let snapshot = Snapshot::new(view, ETCD_CLUSTER_VERSION);
+        let snapshot = Snapshot::new(view);
         Outgoing {
             floor: snapshot.floor(),
             head,

@@ -212,6 +212,13 @@ impl<'a> Import<'a> {
                 (identity, applied)
             }
         };
+        // A member that is alone decides its cluster's version when it starts. After a take-over it may be told to keep that of etcd.
+        let may_keep = options.import_as == ImportAs::ItselfInPlace
+            && check_cluster(&tables.membership, identity.member).is_ok();
+        if !keeps_others {
+            tables.downgrade = None;
+            tables.membership.cluster_version.take_if(|_| !may_keep);
+        }
         let compactions = [tables.scheduled_compaction, tables.finished_compaction];
         Ok(Import {
             records,
@@ -225,11 +232,7 @@ impl<'a> Import<'a> {
             applied,
             entries,
             identity,
-            replicated: match replicated(tables) {
-                whole if keeps_others => whole,
-                // A member that is alone decides its cluster's version anew when it starts.
-                whole => Replicated { cluster_version: None, downgrade_target: None, ..whole },
-            },
+            replicated: replicated(tables),
             pages: options.pages,
             keeps_others,
         })

@@ -16,6 +16,7 @@ use super::bolt::{Plan, Writer};
 use super::membership::Membership;
 use super::schema::{Auth, BUCKETS, Downgrade, Lease, Pair, RevisionKey, Tables};
 use crate::node::View;
+use etchd_consensus::cluster::{ETCD_CLUSTER_VERSION, major_minor};
 use etchd_consensus::raft::{ConfState, MemberId};
 use etchd_state::apply::alarms::kind;
 use etchd_state::lease::LeaseTable;
@@ -37,9 +38,9 @@ enum Stage {
 }
 
 impl Snapshot {
-    /// A snapshot of what `view` shows, with the storage version of the release that will read it.
-    pub fn new(view: &View, storage_version: &str) -> Snapshot {
-        let pairs = Pairs::new(view, storage_version);
+    /// A snapshot of what `view` shows, which an etcd of the cluster's version can start with.
+    pub fn new(view: &View) -> Snapshot {
+        let pairs = Pairs::new(view);
         Snapshot { stage: Stage::Measure { pairs: pairs.clone(), plan: Plan::default() }, pairs }
     }
 
@@ -206,7 +207,10 @@ impl AsRef<[u8]> for Stored {
 }
 
 impl Pairs {
-    fn new(view: &View, storage_version: &str) -> Pairs {
+    fn new(view: &View) -> Pairs {
+        // From 3.6 on, etcd refuses to start with the storage version of a later release. 3.5 has none, but would keep one.
+        let version = view.cluster_version.as_deref().unwrap_or(ETCD_CLUSTER_VERSION);
+        let storage_version = (major_minor(version) > Some((3, 5))).then(|| version.to_owned());
         let ids = |is_learner: bool| {
             view.members
                 .iter()
@@ -220,7 +224,7 @@ impl Pairs {
             consistent_index: view.applied,
             term: view.term,
             conf_state: Some(ConfState { voters: ids(false), learners: ids(true) }),
-            storage_version: Some(storage_version.to_owned()),
+            storage_version,
             scheduled_compaction: compaction,
             finished_compaction: compaction,
             auth: Auth::from(&view.auth),

@@ -505,6 +505,21 @@ fn conf_state(voters: &[u64], learners: &[u64]) -> ConfState {
 }
 
 #[test]
+fn a_single_member_that_is_taken_over_may_keep_a_version_that_etchd_can_have() {
+    let case = case!("3.5.1");
+    for (version, import_as, kept) in [
+        ("3.5.0", ImportAs::ItselfInPlace, Some("3.5.0")),
+        ("3.4.0", ImportAs::ItselfInPlace, None),
+        ("3.5.0", ImportAs::ItselfAlone, None),
+    ] {
+        let mut source = Source::of_member(&case.files()).unwrap();
+        source.tables.membership.cluster_version = Some(version.to_owned());
+        let imported = Import::new(source, options(import_as, 0)).unwrap().finish();
+        assert_eq!(imported.replicated.cluster_version.as_deref(), kept);
+    }
+}
+
+#[test]
 fn a_member_that_is_not_in_its_own_list_does_not_go_on_alone() {
     let case = case!("3.5.1");
     let mut source = Source::of_member(&case.files()).unwrap();

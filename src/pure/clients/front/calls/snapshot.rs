@@ -43,9 +43,9 @@ impl SnapshotRead {
     /// complete.
     pub const KEPT_BYTES: usize = 2 * SNAPSHOT_BLOB_BYTES;
 
-    /// Begins a snapshot of this view; `version` is the release whose tools and members take it.
+    /// Begins a snapshot of this view; `version` is what each message tells the client about its storage.
     pub fn new(view: &View, version: String, floors: &mut Floors) -> SnapshotRead {
-        let snapshot = Snapshot::new(view, &version);
+        let snapshot = Snapshot::new(view);
         SnapshotRead {
             _floor: floors.add(snapshot.floor()),
             parts: Parts::new(snapshot),

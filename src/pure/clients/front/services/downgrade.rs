@@ -53,7 +53,7 @@ fn response(to: &Responder<'_>) -> DowngradeResponse {
     }
 }
 
-/// The release whose tools and members take a snapshot. The storage's version goes down with the cluster's, as far as
+/// The storage's version in the messages of a snapshot. It goes down with the cluster's, as far as
 /// releases have one.
 pub fn storage_version(to: &Responder<'_>) -> String {
     let cluster = to.view.cluster_version.as_deref().filter(|version| major_minor(version) >= Some((3, 6)));

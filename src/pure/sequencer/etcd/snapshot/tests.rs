@@ -71,7 +71,7 @@ fn file(
     units: u32,
     mut meanwhile: impl FnMut(&mut Store, Revision),
 ) -> Vec<u8> {
-    let mut snapshot = Snapshot::new(&view(store, leases), "3.7.0");
+    let mut snapshot = Snapshot::new(&view(store, leases));
     let mut next_view = |store: &mut Store, floor: Revision| {
         meanwhile(store, floor);
         store.view()
@@ -190,4 +190,15 @@ fn everything_else_is_there_too() {
         ..Tables::default()
     };
     assert_eq!(tables, expected);
+}
+
+#[test]
+fn the_storage_version_is_that_of_the_cluster() {
+    let mut store = Store::new(1);
+    for (cluster, expected) in [(None, Some("3.7.0")), (Some("3.6.0"), Some("3.6.0")), (Some("3.5.0"), None)]
+    {
+        let view =
+            View { cluster_version: cluster.map(Into::into), ..view(&mut store, &LeaseTable::default()) };
+        assert_eq!(Pairs::new(&view).tables.storage_version.as_deref(), expected);
+    }
 }
