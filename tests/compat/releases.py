@@ -175,11 +175,14 @@ def refuses_wrong_list(server, cluster):
     cluster.members.remove(member)
     member.kill()
     member.command[0] = server
-    checked = subprocess.run([*member.command, "--check"], capture_output=True, text=True, timeout=PATIENCE, check=False)
-    assert "when other members have confirmed who votes" in checked.stdout, checked.stdout
     served = member.log().count("ready to serve")
-    member.again()
-    assert member.process.wait(PATIENCE) == 1 and "the list of members in this data is wrong" in member.log(), member.log()
+    checked = subprocess.run([*member.command, "--check"], capture_output=True, text=True, timeout=PATIENCE, check=False)
+    assert checked.returncode == 1 and "too many learner members" in checked.stdout, checked.stdout
+    # With that flag, only the other members can tell that the list is wrong.
+    for flags, reason in (([], "too many learner members"), (["--max-learners=9"], "they differ about the vote")):
+        member.command += flags
+        member.again()
+        assert member.process.wait(PATIENCE) == 1 and reason in member.log(), member.log()
     assert member.log().count("ready to serve") == served == 1, member.log()
     cluster.expel(number)
 

@@ -104,17 +104,23 @@ fn inspect(data: &DataDirectory, flags: StartFlags, report: &mut String) -> Resu
     if let Some(warning) = log.verdict.warning() {
         line(report, "warning", &warning);
     }
-    let refused = recovery::take_start(&restored, &mut log).and_then(|start| start.check().err());
-    if let Some(refused) = refused.filter(|refused| *refused != StartRefused::NoVoter || !flags.leaves_others)
-    {
-        let error = raft_error(refused);
+    let is_doubtful =
+        restored.replicated.members.len() > 1 && !data.has_checked_members() && !flags.leaves_others;
+    let mut judge = || {
+        if let Some(learners_max) = flags.learners_max.filter(|_| is_doubtful) {
+            recovery::check_learners(&restored, learners_max)?;
+        }
+        match recovery::take_start(&restored, &mut log).map(|start| start.check()) {
+            Some(Err(StartRefused::NoVoter)) if flags.leaves_others => Ok(()),
+            checked => checked.unwrap_or(Ok(())).map_err(raft_error),
+        }
+    };
+    if let Err(error) = judge() {
         line(report, "what to do", &error.advice());
         return Err(error.to_string());
     }
-    let is_doubtful =
-        restored.replicated.members.len() > 1 && !data.has_checked_members() && !flags.leaves_others;
     let condition =
-        if is_doubtful { ", and would serve when other members have confirmed who votes" } else { "" };
+        if is_doubtful { ", but serves only if other members confirm its list of members" } else { "" };
     Ok(format!(
         "good: a start would apply {entries} entries of the log (up to {} of term {}){condition}",
         log.last.1.0, log.last.0.0

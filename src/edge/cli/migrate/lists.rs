@@ -28,9 +28,10 @@ pub(super) fn disagreement(facts: &Facts) -> Option<String> {
     let differences: Vec<String> = ids.into_iter().filter_map(about).collect();
     (!differences.is_empty()).then(|| {
         format!(
-            "The members have different lists of members. {} If members were just changed, run this again. Otherwise a member that \
-             takes a voter for a learner can lose writes: stop it at once, and replace it by a new member with an empty data \
-             directory. Remove a learner that some members take for a voter, and a member that only some of them know.",
+            "The members have different lists of members. {} If members were just changed, run this again. If a learner \
+             that was never promoted is a voter for some, remove that learner. Otherwise the members are wrong that take a voter for a \
+             learner, have a former peer URL, or lack a member that runs. They can lose writes, so replace them now, one after the \
+             other, by new members with empty data directories. Remove a member that does not run and that only some know.",
             differences.join(" ")
         )
     })

@@ -117,6 +117,11 @@ fn rising_version(facts: &Facts) -> impl Iterator<Item = String> {
 /// `may_learn` is true if the member is not in the way as a learner.
 fn of_member(facts: &Facts, member: &Member, may_learn: bool) -> Vec<String> {
     let (name, removal) = (member.name(), format!("`etcdctl member remove {:x}`", member.listed.id));
+    // The only list may be a wrong one, without the vote or the address of a healthy member.
+    let doubt = match lists::told(facts).len() {
+        ..2 => " If it runs, add its address to --endpoints and remove nobody.",
+        _ => "",
+    };
     let answer = match &member.answer {
         Ok(answer) => answer,
         Err(why) if asks_for_user(why) => {
@@ -124,15 +129,10 @@ fn of_member(facts: &Facts, member: &Member, may_learn: bool) -> Vec<String> {
         }
         Err(_) if !member.has_run() && !member.listed.is_learner => {
             return vec![format!(
-                "The voter {name} has never run. Start it. If it was meant to be a learner, remove it with {removal}."
+                "The voter {name} has never run.{doubt} Start it. If it was meant to be a learner, remove it with {removal}."
             )];
         }
         Err(why) if member.listed.is_learner => {
-            // The only list may be a wrong one.
-            let doubt = match lists::told(facts).len() {
-                ..2 => " If it should be a voter, add its address to --endpoints and remove nobody.",
-                _ => "",
-            };
             return vec![format!(
                 "The learner {name} does not answer ({}).{doubt} Start it, or remove it with {removal}.",
                 visible(why)
@@ -140,7 +140,8 @@ fn of_member(facts: &Facts, member: &Member, may_learn: bool) -> Vec<String> {
         }
         Err(why) => {
             return vec![format!(
-                "{name} does not answer ({}). Start it, or wait until it has started. If it is gone for good, remove it with {removal}.",
+                "{name} does not answer ({}).{doubt} Start it, or look in its log why it does not serve yet. If it is gone for \
+                 good, remove it with {removal}.",
                 visible(why)
             )];
         }

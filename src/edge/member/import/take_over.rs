@@ -75,6 +75,8 @@ pub struct StartFlags {
     pub is_shadow: bool,
     /// True with `--force-new-cluster`.
     pub leaves_others: bool,
+    /// The value of `--max-learners`, if it is known.
+    pub learners_max: Option<usize>,
 }
 
 impl StartFlags {
@@ -83,6 +85,7 @@ impl StartFlags {
         StartFlags {
             is_shadow: config.sequencer.shadow.is_some(),
             leaves_others: config.cluster.force_new_cluster,
+            learners_max: Some(config.sequencer.learners_max),
         }
     }
 

@@ -15,7 +15,7 @@ use etchd_platform::os::clock::Clock;
 use etchd_platform::os::huge_pages::STORE_PAGES;
 use etchd_platform::os::memory;
 use etchd_sequencer::node::MemoryUse;
-use etchd_state::checkpoint::{DamageKind, Manifest, Restore};
+use etchd_state::checkpoint::{DamageKind, Manifest, Restore, Restored};
 use etchd_stdx::append::PageSource;
 use etchd_stdx::workers::Workers;
 use etchd_store::files::FileName;
@@ -191,6 +191,28 @@ pub fn recover_error(error: RecoverError<DiskError>, data: &DataDirectory) -> St
             advice: missing_log_advice(),
         },
     }
+}
+
+/// Refuses a list of members that an earlier release has stored if it has more learners than the cluster can have. etcd refuses
+/// such a list, too.
+///
+/// # Errors
+/// Both numbers.
+pub fn check_learners(restored: &Restored, learners_max: usize) -> Result<(), StartError> {
+    let learners = restored.replicated.members.iter().filter(|member| member.is_learner).count();
+    if learners <= learners_max {
+        return Ok(());
+    }
+    Err(StartError::Other {
+        what: format!(
+            "the list of members in this data is wrong: it has {learners} learners, and --max-learners is {learners_max} (membership: \
+             too many learner members in cluster)"
+        ),
+        advice: format!(
+            "an earlier release has taken voters for learners, unless the other members list so many learners, too, and this one lacks \
+             their --max-learners. In the first case, {WRONG_LIST_ADVICE}"
+        ),
+    })
 }
 
 /// The error for the operator if Raft can't resume with the data.

@@ -10,7 +10,8 @@ mod directory;
 
 pub use self::append::append_committed;
 pub use self::directory::{
-    check_memory, data_error, log_is_gone, missing_log_advice, open, raft_error, recover_error,
+    check_learners, check_memory, data_error, log_is_gone, missing_log_advice, open, raft_error,
+    recover_error,
 };
 use etchd_consensus::cluster::{Member, context};
 use etchd_consensus::raft::{self, ConfState, Entry, EntryKind, MemberId, Raft, StartRefused};

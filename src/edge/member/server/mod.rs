@@ -313,6 +313,9 @@ fn start_raft(config: &Config, log: &mut Log) -> Result<Raft, StartError> {
     let standard = raft::Config::standard(MemberId(log.identity.member_id), Clock.entropy_u64());
     let is_forced = leaves_others(config, log);
     let doubts_members = may_have_wrong_list(log) && !is_forced && !files(config).has_checked_members();
+    if doubts_members {
+        recovery::check_learners(&log.restored, config.sequencer.learners_max)?;
+    }
     let raft_config = config.sequencer.raft(raft::Config { doubts_members, ..standard });
     if is_forced {
         log.leave_others();
@@ -507,8 +510,8 @@ fn become_ready<I: HostIo>(
             progress.wait("waiting for another member to send what this one lacks");
         } else if status.doubts_members() {
             progress.wait(
-                "waiting for other members to confirm who votes, because an earlier release has written this data; learners \
-                 count, too, and --force-new-cluster goes on without members that are gone for good",
+                "waiting for half of the voters and all learners but one to confirm the list of members, because an earlier release \
+                 has written this data: start them, or remove those that are gone for good",
             );
         } else if status.has_leader() {
             progress.wait("waiting for the cluster to note where this member serves");
@@ -654,13 +657,15 @@ fn unfit_stop(unfit: &FatalError) -> Stop {
              remove`, remove its data directory, and add it again with `etcdctl member add`"
                 .to_owned(),
         ),
-        FatalError::UnknownVote { teller, voter } => (
+        FatalError::OtherList { teller: MemberId(teller), member: MemberId(member) } => (
             format!(
-                "the list of members in this data is wrong: {:x} has a vote, as {:x} says, and this member takes it for a learner or \
-                 does not know it",
-                voter.0, teller.0
+                "the list of members in this data is wrong, or that of {teller:x}: they differ about the vote, the peer URLs or the \
+                 existence of {member:x}"
             ),
-            WRONG_LIST_ADVICE.to_owned(),
+            format!(
+                "if {member:x} is a learner that was never promoted, an older etcd lists it wrongly after `etcdctl member update`: \
+                 remove that learner, and start this member again. Otherwise {WRONG_LIST_ADVICE}"
+            ),
         ),
         FatalError::TooOld(cluster) => (
             format!(

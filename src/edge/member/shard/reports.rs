@@ -228,11 +228,11 @@ pub(super) fn log(report: &Report, own: &Identity, folders: &Folders, compacting
             "found different hash values from remote peer"
         ),
         Report::ShadowCompared { own, finding } => log_finding(own, *finding),
-        Report::UnknownVote { teller, voter } => tracing::warn!(
+        Report::OtherList { teller, member } => tracing::warn!(
             peer_id = %format_args!("{:x}", teller.0),
-            voter_id = %format_args!("{:x}", voter.0),
-            what_to_do = %format_args!("if it has not become ready in a minute although the others have a leader, {WRONG_LIST_ADVICE}"),
-            "another member knows a voter that this one takes for a learner or does not know, so this one serves nobody until it learns of that vote"
+            about_id = %format_args!("{:x}", member.0),
+            what_to_do = %format_args!("if this member does not become ready although the others have a leader, {WRONG_LIST_ADVICE}"),
+            "another member has another list of members than the one that an earlier release has stored here; this one may only be behind"
         ),
         Report::ShadowHasVote => tracing::error!(
             what_to_do = "if that was not meant, remove it with `etcdctl member remove` before you stop it",

@@ -92,7 +92,7 @@ impl Core {
         self.raft.doubts_members()
     }
 
-    /// True if a majority of all members, learners included, has confirmed that list, so that no later start has to ask.
+    /// True if all learners and a majority of the voters have confirmed that list, so that no later start has to ask.
     pub fn has_confirmed_members(&self) -> bool {
         self.has_confirmed_members
     }

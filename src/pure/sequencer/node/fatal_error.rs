@@ -18,12 +18,12 @@ pub enum FatalError {
     /// The cluster has decided on this version, which is above the member's own. Its log may hold entries that this member does
     /// not know.
     TooOld(String),
-    /// The member has caught up, and its list of members still lacks a vote. It could take a minority for a majority.
-    UnknownVote {
-        /// The member whose list has the vote.
+    /// The member has caught up, and its list of members is still contradicted. It could take a minority for a majority.
+    OtherList {
+        /// A member that has another list.
         teller: MemberId,
-        /// The member that has the vote.
-        voter: MemberId,
+        /// The member about which the lists differ.
+        member: MemberId,
     },
     /// A file is damaged whose records are no longer in memory.
     Damaged {

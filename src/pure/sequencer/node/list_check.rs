@@ -3,7 +3,9 @@
 //! Releases up to 4ca0951 took the list from the database in a snapshot, where etcd 3.5 has promoted voters as learners. Such a
 //! member counts too few votes for a majority, and nothing in its own data shows that.
 //!
-//! Always true: until its list is confirmed, a member only follows. It stands for no election and serves no client.
+//! Always true: a member only follows, and serves no client, while another one contradicts its list, or while two of its learners
+//! have not answered. One voter more than it knows does no harm, because the majorities of the two lists overlap. So it goes on
+//! without one learner, and asks that one until it answers.
 //! Not here: which data directories have such a list (`member::server`).
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -12,16 +14,16 @@ use super::core::Core;
 use super::effects::Effect;
 use super::fatal_error::FatalError;
 use super::messages::Asker;
+use super::read_index::{ReadIndex, Reader};
 use super::reports::Report;
-use super::startup::Startup;
 use super::versions;
 use etchd_consensus::cluster::Member;
 use etchd_consensus::peers::Question;
 use etchd_consensus::raft::MemberId;
 use etchd_stdx::time::Monotonic;
 
-/// A member that has caught up gets so many election timeouts to apply a change that another one has applied just before it.
-const PATIENCE_ELECTIONS: u32 = 5;
+/// A difference has to last for so many election timeouts, in which the other members apply what this one has.
+const PATIENCE_ELECTIONS: u32 = 2;
 
 /// The questions to the other members, and their answers.
 #[derive(Default)]
@@ -30,11 +32,13 @@ pub(super) struct ListCheck {
     began: Option<Monotonic>,
     ask_at: Option<Monotonic>,
     awaited: BTreeSet<MemberId>,
-    /// The voters in the last list of each member that has answered.
-    told: BTreeMap<MemberId, Vec<MemberId>>,
-    has_reported: bool,
-    /// Since when the lists differ although this member has caught up.
-    differs_since: Option<Monotonic>,
+    /// The last list of each member that has answered.
+    told: BTreeMap<MemberId, Vec<Member>>,
+    /// The member about which the lists differ, and since when they do.
+    disputed: Option<(MemberId, Monotonic)>,
+    is_reading: bool,
+    /// This member has applied everything that was committed at this time.
+    caught_up_to: Option<Monotonic>,
 }
 
 impl ListCheck {
@@ -45,68 +49,92 @@ impl ListCheck {
     /// Handles the list of another member, or the failure to ask for it.
     pub(super) fn handle_list(&mut self, member: MemberId, list: Option<Vec<Member>>) {
         self.awaited.remove(&member);
-        if let Some(list) = list {
-            let voters = list.iter().filter(|listed| !listed.is_learner).map(|listed| MemberId(listed.id));
-            self.told.insert(member, voters.collect());
-        }
+        self.told.extend(list.map(|list| (member, list)));
+    }
+
+    /// Handles the end of a linearizable read, with the time of its beginning if it has succeeded.
+    pub(super) fn read_ended(&mut self, asked: Option<Monotonic>) {
+        (self.is_reading, self.caught_up_to) = (false, asked);
     }
 
     /// Judges the answers so far, and asks again when that is due.
-    pub(super) fn turn(&mut self, core: &mut Core) {
-        let is_replaying = self.began.is_none() && core.applied < core.raft.committed();
-        if !core.raft.doubts_members() || is_replaying {
+    pub(super) fn turn(&mut self, core: &mut Core, reads: &mut ReadIndex) {
+        if self.ask_at.is_some() {
+            match self.difference(core) {
+                Some((teller, member)) => self.dispute(core, reads, teller, member),
+                None => self.count_answers(core),
+            }
+        } else if core.raft.doubts_members() && core.applied == core.raft.committed() {
+            (self.began, self.ask_at) = (Some(core.now), Some(core.now));
+        }
+        if self.ask_at.is_none_or(|at| at > core.now) {
             return;
         }
-        if self.began.is_some() && self.judge(core) {
-            self.ask_at = None;
-            core.raft.trust_members();
-            return versions::check_own(core);
-        }
-        if self.ask_at.is_some_and(|at| at > core.now) {
-            return;
-        }
-        self.began.get_or_insert(core.now);
-        self.ask_at = Some(core.now + core.config.heartbeat);
-        let others: Vec<MemberId> = others(core).filter(|member| self.awaited.insert(*member)).collect();
+        let pause = if core.doubts_members() { core.config.heartbeat } else { core.config.election_timeout };
+        self.ask_at = Some(core.now + pause);
+        let others =
+            core.members().iter().map(|member| MemberId(member.id)).filter(|id| *id != core.own_id());
+        let others: Vec<MemberId> = others.filter(|member| self.awaited.insert(*member)).collect();
         let ask = |member| Effect::Ask { member, asker: Asker::ListCheck, question: Question::Members };
         core.effects.extend(others.into_iter().map(ask));
     }
 
-    /// Returns true if this member may go on with its list.
-    fn judge(&mut self, core: &mut Core) -> bool {
-        let election = core.config.election_timeout;
-        let Some((teller, voter)) = self.unknown_vote(core) else {
-            self.differs_since = None;
-            // A member that answers late could be the only one with the right list.
-            let has_waited =
-                self.awaited.is_empty() || self.began.is_some_and(|at| core.now.since(at) >= election);
-            let agreeing = 1 + others(core).filter(|member| self.told.contains_key(member)).count();
-            // Half of all members overlap with every majority, even if all learners have a vote. So a single voter can start
-            // without its one learner.
-            core.has_confirmed_members = 2 * agreeing > core.members().len();
-            return has_waited && 2 * agreeing >= core.members().len();
+    /// Lets this member go on if enough others agree with its list, and ends the check if nothing more can be learnt.
+    fn count_answers(&mut self, core: &mut Core) {
+        self.disputed = None;
+        let conf_state = core.raft.conf_state();
+        let silent = |ids: &[MemberId]| {
+            ids.iter().filter(|id| **id != core.own_id() && !self.told.contains_key(id)).count()
         };
-        if !std::mem::replace(&mut self.has_reported, true) {
-            core.report(Report::UnknownVote { teller, voter });
+        let (voters, silent_voters) = (conf_state.voters.len(), silent(&conf_state.voters));
+        let silent_learners = silent(&conf_state.learners);
+        // A member that answers late could be the only one with the right list.
+        let is_late = self.began.is_some_and(|at| core.now.since(at) >= core.config.election_timeout);
+        if silent_learners > 1 || 2 * silent_voters > voters || !self.awaited.is_empty() && !is_late {
+            return;
         }
-        // Before its own entry is applied, this member may only lack the entry that gave the vote.
-        if core.startup == Startup::Ready {
-            let since = *self.differs_since.get_or_insert(core.now);
-            if core.now.since(since) >= PATIENCE_ELECTIONS * election {
-                core.fatal_error = Some(FatalError::UnknownVote { teller, voter });
+        if silent_learners == 0 && 2 * silent_voters < voters {
+            (core.has_confirmed_members, self.ask_at) = (true, None);
+        }
+        if core.doubts_members() {
+            core.raft.trust_members();
+            versions::check_own(core);
+        }
+    }
+
+    /// Finds out whether this member only lacks the entry that made the difference, and ends it if not.
+    fn dispute(&mut self, core: &mut Core, reads: &mut ReadIndex, teller: MemberId, member: MemberId) {
+        let Some((_, since)) = self.disputed.filter(|(disputed, _)| *disputed == member) else {
+            self.disputed = Some((member, core.now));
+            return core.report(Report::OtherList { teller, member });
+        };
+        if self.caught_up_to.is_none_or(|at| at < since) {
+            if !std::mem::replace(&mut self.is_reading, true) {
+                reads.add(core, Reader::ListCheck(core.now));
             }
+        } else if core.now.since(since) >= PATIENCE_ELECTIONS * core.config.election_timeout {
+            core.fatal_error = Some(FatalError::OtherList { teller, member });
         }
-        false
     }
 
-    /// A member, and a voter in its list that this member takes for a learner or does not know.
-    fn unknown_vote(&self, core: &Core) -> Option<(MemberId, MemberId)> {
-        let (own, removed) = (&core.raft.conf_state().voters, core.removed_members());
-        let is_unknown = |voter: &&MemberId| !own.contains(voter) && !removed.contains(voter);
-        self.told.iter().find_map(|(teller, voters)| Some((*teller, *voters.iter().find(is_unknown)?)))
+    /// Another member, and the member about which its list contradicts that of this one.
+    fn difference(&self, core: &Core) -> Option<(MemberId, MemberId)> {
+        // No vote is ever taken back, so one list is proof of it, however old that list is.
+        let (voters, removed) = (&core.raft.conf_state().voters, core.removed_members());
+        let is_unknown = |id: &MemberId| !voters.contains(id) && !removed.contains(id);
+        let unknown_vote = self.told.iter().find_map(|(teller, list)| {
+            let mut voters =
+                list.iter().filter(|listed| !listed.is_learner).map(|listed| MemberId(listed.id));
+            Some((*teller, voters.find(is_unknown)?))
+        });
+        // In all else a single member may be behind.
+        let is_denied = |own: &&Member| {
+            let knows =
+                |list: &Vec<Member>| list.iter().any(|it| it.id == own.id && it.peer_urls == own.peer_urls);
+            core.doubts_members() && !self.told.values().any(knows)
+        };
+        unknown_vote.or_else(|| {
+            Some((*self.told.keys().next()?, MemberId(core.members().iter().find(is_denied)?.id)))
+        })
     }
-}
-
-fn others(core: &Core) -> impl Iterator<Item = MemberId> {
-    core.members().iter().map(|member| MemberId(member.id)).filter(|id| *id != core.own_id())
 }

@@ -738,7 +738,7 @@ impl Node {
         self.auto_compactor.turn(core);
         self.storage.log.turn(core);
         self.storage.release_held(core);
-        self.list_check.turn(core);
+        self.list_check.turn(core, &mut self.read_index);
         self.raft_clock.turn(core);
         core.raft.resume();
         // A leader has to apply the first entry of its term before. It may have published itself to the leader before it,
@@ -997,6 +997,7 @@ impl Node {
         match reader {
             Reader::Client(ticket) => core.reply(ticket, Reply::ReadIndex),
             Reader::Comparison => self.corruption.judge(core),
+            Reader::ListCheck(asked) => self.list_check.read_ended(Some(asked)),
             Reader::Age(asked) => self.data_age.answered(core, Some(asked)),
             Reader::Learner => {
                 let own = core.own_id();
@@ -1011,6 +1012,7 @@ impl Node {
             match reader {
                 Reader::Client(ticket) => refuse(core, ticket, Refusal::TimedOut),
                 Reader::Comparison => self.corruption.give_up(),
+                Reader::ListCheck(_) => self.list_check.read_ended(None),
                 Reader::Age(_) => self.data_age.answered(core, None),
                 Reader::Learner => self.membership.vote_refused(core),
             }

@@ -30,6 +30,8 @@ pub(super) enum Reader {
     Learner,
     /// This learner, which measures the age of its data, and has asked at this time.
     Age(Monotonic),
+    /// The check of the list of members, which has asked at this time.
+    ListCheck(Monotonic),
 }
 
 /// The time at which a reader is given up, and the reader.

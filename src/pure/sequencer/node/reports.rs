@@ -66,12 +66,12 @@ pub enum Report {
     MemberUpdated(Member),
     /// A learner got its vote.
     MemberPromoted(MemberId),
-    /// This member does not serve yet, because its list of members lacks a vote.
-    UnknownVote {
-        /// The member whose list has the vote.
+    /// The list of members, which an earlier release has stored, is contradicted. This member may only be behind.
+    OtherList {
+        /// A member that has another list.
         teller: MemberId,
-        /// The member that has the vote.
-        voter: MemberId,
+        /// The member about which the lists differ.
+        member: MemberId,
     },
     /// The cluster has another version.
     ClusterVersion {

@@ -39,10 +39,11 @@ impl Desk {
         }
     }
 
-    /// Answers the question of the check with a list of these voters.
-    fn is_listed(&mut self, member: u64, cluster: u64, voters: &[u64]) {
-        let members: Vec<Member> = voters.iter().map(|id| listed(*id, false)).collect();
-        self.is_told_members(member, Asker::ListCheck, cluster, &members);
+    /// Answers the question of the check with the list of this member, after a change.
+    fn is_listed(&mut self, member: u64, change: fn(&mut [Member])) {
+        let mut members = self.node.status().members().to_vec();
+        change(&mut members);
+        self.is_told_members(member, Asker::ListCheck, 9, &members);
     }
 
     pub(super) fn is_told_members(&mut self, member: u64, asker: Asker, cluster: u64, members: &[Member]) {
@@ -58,48 +59,72 @@ impl Desk {
     }
 }
 
+fn promoted(members: &mut [Member]) {
+    members[1].is_learner = false;
+}
+
+const ABOUT_8: FatalError = FatalError::OtherList { teller: MemberId(8), member: MemberId(8) };
+
 #[test]
-fn a_member_leads_only_when_half_of_all_members_know_no_other_voter() {
-    let mut desk = doubting(&[8, 9]);
-    desk.waits(20 * ELECTION);
-    desk.is_listed(9, 1234, &[MEMBER]);
-    assert!(desk.is_held_back(), "only a member of another cluster has answered");
-    desk.is_listed(9, 9, &[MEMBER]);
-    assert!(desk.node.status().is_ready() && desk.node.status().has_confirmed_members());
+fn a_member_leads_only_when_all_learners_but_one_have_agreed() {
+    let mut desk = doubting(&[8, 9, 10]);
+    desk.waits(10 * ELECTION);
+    desk.is_listed(10, |_| {});
+    let members = Arc::clone(desk.node.status().members());
+    desk.is_told_members(9, Asker::ListCheck, 1234, &members);
+    assert!(desk.is_held_back(), "9 is of another cluster, and it would be a majority of three with 8");
+    desk.is_listed(9, |_| {});
+    assert!(desk.node.status().is_ready() && !desk.node.status().has_confirmed_members());
+    desk.is_listed(8, |_| {});
+    assert!(desk.node.status().has_confirmed_members());
 }
 
 #[test]
-fn a_single_voter_starts_without_its_one_learner_and_asks_again_at_the_next_start() {
+fn a_single_voter_starts_without_its_one_learner_and_ends_if_that_has_a_vote() {
     let mut desk = doubting(&[8]);
     assert!(desk.is_held_back(), "the learner may still answer");
     desk.waits(4 * ELECTION);
-    assert!(desk.node.status().is_ready() && !desk.node.status().has_confirmed_members());
+    assert!(desk.node.status().is_ready());
+    desk.is_listed(8, promoted);
+    desk.waits(3 * ELECTION);
+    assert_eq!(desk.node.status().fatal_error(), Some(&ABOUT_8));
 }
 
 #[test]
 fn one_member_that_knows_another_vote_outweighs_those_that_agree() {
     let mut desk = doubting(&[8, 9]);
-    desk.is_listed(9, 9, &[MEMBER]);
-    desk.is_listed(8, 9, &[MEMBER, 8]);
+    desk.is_listed(9, |_| {});
+    desk.is_listed(8, promoted);
     desk.waits(20 * ELECTION);
     assert!(desk.is_held_back() && desk.node.status().fatal_error().is_none(), "it may only be behind");
-    let (teller, voter) = (MemberId(8), MemberId(8));
-    assert_eq!(desk.reports.iter().filter(|it| **it == Report::UnknownVote { teller, voter }).count(), 1);
-    desk.node.core.requests.forget_published();
-    desk.node.core.startup = Startup::Ready;
-    desk.waits(6 * ELECTION);
+    assert_eq!(desk.reports.iter().filter(|report| matches!(report, Report::OtherList { .. })).count(), 1);
+    desk.node.list_check.read_ended(Some(desk.now));
+    desk.settle();
+    assert_eq!(desk.node.status().fatal_error(), Some(&ABOUT_8));
+}
+
+#[test]
+fn another_peer_url_counts_only_if_no_member_has_the_own_one() {
+    let mut desk = doubting(&[8, 9]);
+    desk.waits(ELECTION / 2);
+    for member in [8, 9] {
+        desk.is_listed(member, |members| members[1].peer_urls.clear());
+    }
+    desk.waits(3 * ELECTION);
     assert!(desk.is_held_back());
-    assert_eq!(desk.node.status().fatal_error(), Some(&FatalError::UnknownVote { teller, voter }));
+    desk.is_listed(9, |_| {});
+    assert!(desk.node.status().has_confirmed_members());
 }
 
 #[test]
 fn a_member_that_was_only_behind_goes_on_when_it_has_the_promotion() {
     let mut desk = doubting(&[8]);
-    desk.is_listed(8, 9, &[MEMBER, 8]);
+    desk.waits(2 * ELECTION / 10);
+    desk.is_listed(8, promoted);
     assert!(desk.node.status().doubts_members());
     let context = context::encode_promotion(8).into();
     let promotion = ConfChange { id: 0, kind: ConfChangeKind::AddNode, member: MemberId(8), context };
     assert!(desk.is_sent(EntryKind::ConfChange, promotion.encode()));
-    desk.is_listed(8, 9, &[MEMBER, 8]);
+    desk.waits(ELECTION);
     assert!(!desk.node.status().doubts_members() && desk.node.status().has_confirmed_members());
 }
