@@ -3,9 +3,9 @@
 //! Releases up to 4ca0951 took the list from the database in a snapshot, where etcd 3.5 has promoted voters as learners. Such a
 //! member counts too few votes for a majority, and nothing in its own data shows that.
 //!
-//! Always true: a member only follows, and serves no client, while another one contradicts its list, or while two of its learners
+//! Always true: a member does not begin to lead or to serve while another one contradicts its list, or while two of its learners
 //! have not answered. One voter more than it knows does no harm, because the majorities of the two lists overlap. So it goes on
-//! without one learner, and asks that one until it answers.
+//! without one learner, asks that one until it answers, and ends if it has a vote.
 //! Not here: which data directories have such a list (`member::server`).
 
 use std::collections::{BTreeMap, BTreeSet};
