@@ -248,12 +248,27 @@ fn all_kinds_of_streams() {
         [
             "1 [:status: 200]".to_owned(),
             "3 [:status: 200]".into(),
-            "1 12".into(),
+            "1 6".into(),
+            "1 6".into(),
             format!("1 {OK}"),
             "3 7".into(),
             "3 [grpc-status: 14, grpc-message: etcdserver: no leader] end".into()
         ]
     );
+}
+
+/// Some clients decode only one message for each frame.
+#[test]
+fn each_message_begins_a_frame() {
+    let mut client = Client::greeted(&[]);
+    client.send(&head(1, "Both", &[]));
+    client.events();
+    for length in [1, 0, 3_000, 20_000, 2] {
+        client.session.send_message(StreamId(1), &vec![7; length]);
+    }
+    let frames = client.received().into_iter().filter(|frame| frame.kind == kind::DATA);
+    let lengths: Vec<usize> = frames.map(|frame| frame.payload.len()).collect();
+    assert_eq!(lengths, [6, 5, 3_005, 16_384, 20_005 - 16_384, 7]);
 }
 
 #[test]
@@ -453,7 +468,7 @@ fn a_deadline_never_puts_trailers_behind_half_a_message() {
             16,
             "Both",
             &|session| (0..2).for_each(|_| session.send_message(StreamId(1), b"0123456789")),
-            &[whole[0], "1 16"],
+            &[whole[0], "1 15", "1 1"],
             "1 reset 8",
         ),
         // A part of the only message was passed, and sent.

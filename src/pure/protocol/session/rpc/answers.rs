@@ -35,7 +35,7 @@ impl Rpc {
             return;
         }
         let gzip = self.begin_answer(key);
-        self.connection.send_copied(key, |copied| write_framed(copied, gzip, message));
+        self.connection.begin_message(key, |copied| write_framed(copied, gzip, message));
     }
 
     pub(crate) fn send_pieces(&mut self, stream: StreamId, pieces: Vec<Piece>) {
@@ -49,10 +49,10 @@ impl Rpc {
         if gzip {
             let mut message = Vec::with_capacity(length);
             pieces.iter().for_each(|piece| message.extend_from_slice(piece.as_slice()));
-            self.connection.send_copied(key, |copied| write_framed(copied, true, &message));
+            self.connection.begin_message(key, |copied| write_framed(copied, true, &message));
             return;
         }
-        self.connection.send_copied(key, |copied| copied.extend_from_slice(&prefix(false, length)));
+        self.connection.begin_message(key, |copied| copied.extend_from_slice(&prefix(false, length)));
         self.queue_pieces(key, pieces);
     }
 
@@ -67,7 +67,7 @@ impl Rpc {
         }
         self.begin_answer(key);
         self.connection.app_mut(key).expect("found alive").in_parts = true;
-        self.connection.send_copied(key, |copied| copied.extend_from_slice(&prefix(false, length)));
+        self.connection.begin_message(key, |copied| copied.extend_from_slice(&prefix(false, length)));
         true
     }
 

@@ -51,7 +51,21 @@ impl<T: Default> Connection<T> {
     /// Queues the bytes that `write` appends. This is meant for short messages, which are copied into a
     /// common buffer.
     pub fn send_copied(&mut self, key: Key, write: impl FnOnce(&mut Vec<u8>)) {
+        self.queue_copied(key, false, write);
+    }
+
+    /// Like [`Self::send_copied`], for the beginning of a message. No frame has parts of two messages, as with etcd, because
+    /// some clients decode only one message for each frame.
+    pub fn begin_message(&mut self, key: Key, write: impl FnOnce(&mut Vec<u8>)) {
+        self.queue_copied(key, true, write);
+    }
+
+    #[inline]
+    fn queue_copied(&mut self, key: Key, begins_frame: bool, write: impl FnOnce(&mut Vec<u8>)) {
         let Some(length) = self.with_outbound(key, |out| {
+            if begins_frame && out.bytes > 0 {
+                out.message_starts.push_back(out.sent + out.bytes);
+            }
             let before = out.tail.len();
             write(&mut out.tail);
             let length = out.tail.len() - before;
@@ -141,7 +155,7 @@ impl<T: Default> Connection<T> {
         self.output.extend_from_slice(prefix);
         self.output.extend_from_slice(body);
         frame::write_short_headers(&mut self.output, id, trailers, true);
-        self.note_data(length);
+        self.note_data(length, 1);
         self.resets.earn(1);
         self.finish_local(key);
         true
@@ -245,8 +259,8 @@ impl<T: Default> Connection<T> {
         !self.output.is_empty() || self.send_window > 0 && !self.ready.is_empty()
     }
 
-    /// Appends the next bytes to send: first control replies and heads, then one DATA frame of each ready
-    /// stream in turn.
+    /// Appends the next bytes to send: first control replies and heads, then as much data of each ready
+    /// stream in turn as one frame may have.
     pub fn poll_transmit(&mut self, transmit: &mut Transmit) {
         self.flush_output(transmit);
         while transmit.has_room() && self.send_window > 0 {
@@ -284,7 +298,7 @@ impl<T: Default> Connection<T> {
         }
     }
 
-    /// Sends one DATA frame with at most `wanted` bytes. False if the transmit takes no more parts.
+    /// Sends at most `wanted` bytes, with one DATA frame for each message. False if the transmit takes no more parts.
     fn send_data(&mut self, key: Key, wanted: usize, transmit: &mut Transmit) -> bool {
         // Frames that wait in the output have to be sent before this data.
         self.flush_output(transmit);
@@ -304,34 +318,17 @@ impl<T: Default> Connection<T> {
         if length == 0 {
             return false;
         }
-        let finished = length == out.bytes;
-        let end = finished && matches!(out.end, End::WithData);
-        transmit.copy(|copied| frame::write_data_head(copied, stream.id, length, end));
-        let (mut left, mut freed) = (length, 0);
-        while left > 0 {
-            let start = out.front_sent;
-            let Some(piece) = out.queue.front() else {
-                // The tail comes last and is short.
-                transmit.copy(|copied| copied.extend_from_slice(&out.tail[start..start + left]));
-                out.front_sent += left;
-                break;
-            };
-            let bytes = (piece.len() - start).min(left);
-            if bytes > COPIED_PIECE_BYTES_MAX {
-                transmit.reference(piece.slice(start..start + bytes));
-            } else {
-                transmit.copy(|copied| copied.extend_from_slice(&piece.as_slice()[start..start + bytes]));
-            }
-            left -= bytes;
-            out.front_sent += bytes;
-            if out.front_sent == piece.len() {
-                freed += memory_of(piece);
-                out.queue.pop_front();
-                out.front_sent = 0;
-            }
+        let (mut left, mut frames, mut freed) = (length, 0, 0);
+        let ends_with_data = matches!(out.end, End::WithData);
+        // A later message that does not fit waits for the next time, so that it is not cut without need.
+        while left > 0 && (frames == 0 || out.message_bytes() <= left) {
+            let bytes = out.message_bytes().min(left);
+            freed += out.send_frame(stream.id, bytes, ends_with_data && bytes == out.bytes, transmit);
+            (left, frames) = (left - bytes, frames + 1);
         }
+        let (length, finished) = (length - left, out.bytes == 0);
+        let end = finished && ends_with_data;
         stream.sent_bytes = stream.sent_bytes.saturating_add(u32::try_from(length).unwrap_or(u32::MAX));
-        out.bytes -= length;
         let unsent = out.bytes;
         stream.send_window -= i32::try_from(length).expect("a frame is short");
         if stream.room_wanted && unsent <= self.config.send.stream / 2 {
@@ -350,7 +347,7 @@ impl<T: Default> Connection<T> {
         self.account.release(answers_use, freed);
         self.note_unqueued(is_endless, length);
         self.send_window -= length as i64;
-        self.note_data(length);
+        self.note_data(length, frames);
         if end {
             self.resets.earn(1);
             self.finish_local(key);
@@ -360,11 +357,11 @@ impl<T: Default> Connection<T> {
         true
     }
 
-    fn note_data(&mut self, bytes: usize) {
+    fn note_data(&mut self, bytes: usize, frames: u32) {
         self.counters.data_bytes_sent += bytes as u64;
         self.ping_guard.forgive();
         self.returns.sent(bytes);
-        self.cheap_frames.earn(FRAMES_WITHOUT_EFFECT_EARNED);
+        self.cheap_frames.earn(frames * FRAMES_WITHOUT_EFFECT_EARNED);
     }
 
     /// Ends an answer whose queue is empty.

@@ -7,8 +7,9 @@ use foldhash::fast::FixedState;
 use hashbrown::HashMap;
 
 use super::account::MemoryPurpose;
-use super::transmit::Piece;
-use etchd_stdx::limits::http2::{FINISHED_STREAMS_REMEMBERED, FRAME_BYTES_MAX};
+use super::frame;
+use super::transmit::{Piece, Transmit};
+use etchd_stdx::limits::http2::{COPIED_PIECE_BYTES_MAX, FINISHED_STREAMS_REMEMBERED, FRAME_BYTES_MAX};
 use etchd_stdx::slab::{Key, SLOTS_KEPT, Slab};
 
 /// The id of a stream. Streams of clients have odd ids, which only grow.
@@ -52,6 +53,9 @@ pub(super) struct Outbound {
     pub(super) tail: Vec<u8>,
     /// Bytes of the first piece that were already sent. If there is no piece, they belong to the tail.
     pub(super) front_sent: usize,
+    /// The number of bytes that were sent, and the numbers at which the waiting messages begin, except for the first one.
+    pub(super) sent: usize,
+    pub(super) message_starts: VecDeque<usize>,
     pub(super) end: End,
 }
 
@@ -75,6 +79,8 @@ impl Outbound {
             queue: VecDeque::new(),
             tail: Vec::new(),
             front_sent: 0,
+            sent: 0,
+            message_starts: VecDeque::new(),
             end: End::Unknown,
         })
     }
@@ -82,6 +88,51 @@ impl Outbound {
     /// Bytes of memory that it takes, including the contents.
     pub(super) fn memory(&self) -> usize {
         OUTBOUND_BYTES + self.tail.len() + self.queue.iter().map(memory_of).sum::<usize>()
+    }
+
+    /// The unsent bytes of the first message.
+    pub(super) fn message_bytes(&self) -> usize {
+        self.message_starts.front().map_or(self.bytes, |next| next - self.sent)
+    }
+
+    /// Adds one DATA frame with the next `length` bytes to `transmit`. They have to belong to one message. Returns the bytes of
+    /// memory that this frees.
+    pub(super) fn send_frame(
+        &mut self,
+        stream: u32,
+        length: usize,
+        is_last: bool,
+        transmit: &mut Transmit,
+    ) -> usize {
+        (self.sent, self.bytes) = (self.sent + length, self.bytes - length);
+        if self.message_starts.front() == Some(&self.sent) {
+            self.message_starts.pop_front();
+        }
+        let (mut left, mut freed) = (length, 0);
+        let mut head = Some(|copied: &mut Vec<u8>| frame::write_data_head(copied, stream, length, is_last));
+        while left > 0 {
+            // The tail comes last and is short.
+            let (start, piece) = (self.front_sent, self.queue.front());
+            let whole = piece.map_or(&self.tail[..], Piece::as_slice);
+            let (end, piece_end) = (whole.len().min(start + left), whole.len());
+            let referenced = piece.filter(|_| end - start > COPIED_PIECE_BYTES_MAX);
+            transmit.copy(|copied| {
+                head.take().into_iter().for_each(|write| write(copied));
+                if referenced.is_none() {
+                    copied.extend_from_slice(&whole[start..end]);
+                }
+            });
+            if let Some(piece) = referenced {
+                transmit.reference(piece.slice(start..end));
+            }
+            (left, self.front_sent) = (left - (end - start), end);
+            if end == piece_end
+                && let Some(piece) = self.queue.pop_front()
+            {
+                (freed, self.front_sent) = (freed + memory_of(&piece), 0);
+            }
+        }
+        freed
     }
 
     /// Turns the tail into a piece, because the next piece cannot be copied into it.
