@@ -9,6 +9,7 @@
 
 use std::fs::File;
 use std::io::{self, Read, Write};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::{Receiver, Sender, channel};
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 use std::thread::{self, Builder};
@@ -44,12 +45,16 @@ struct Asker {
 
 /// The queue that all loops write to and all threads read from.
 ///
-/// The semaphore counts the jobs in the queue. It frees the loops from taking a lock that a thread may hold
+/// The semaphores count the jobs in the queue. They free the loops from taking a lock that a thread may hold
 /// while it waits for a processor, which happens often.
 struct Queue {
     sender: Sender<Asked>,
     receiver: Mutex<Receiver<Asked>>,
-    semaphore: File,
+    /// The semaphore of the first thread, which has the priority of the loops, and that of all the nicer ones.
+    first: File,
+    nicer: File,
+    /// True while the first thread has no job. It then gets the next one.
+    is_first_idle: AtomicBool,
 }
 
 /// Empty until the first job.
@@ -101,27 +106,39 @@ impl Asker {
 impl Queue {
     fn new() -> io::Result<Queue> {
         let (sender, receiver) = channel();
-        let semaphore = File::from(system::semaphore()?);
-        Ok(Queue { sender, receiver: Mutex::new(receiver), semaphore })
+        let (first, nicer) = (File::from(system::semaphore()?), File::from(system::semaphore()?));
+        Ok(Queue {
+            sender,
+            receiver: Mutex::new(receiver),
+            first,
+            nicer,
+            is_first_idle: AtomicBool::new(true),
+        })
     }
 
     fn push(&self, asked: Asked) {
         self.sender.send(asked).expect("the queue has its receiver");
-        (&self.semaphore).write_all(&1_u64.to_ne_bytes()).expect("a semaphore counts to 2^64");
+        let mut semaphore =
+            if self.is_first_idle.swap(false, Ordering::Relaxed) { &self.first } else { &self.nicer };
+        semaphore.write_all(&1_u64.to_ne_bytes()).expect("a semaphore counts to 2^64");
     }
 
-    fn pop(&self) -> Asked {
-        (&self.semaphore).read_exact(&mut [0; size_of::<u64>()]).expect("a semaphore can be waited for");
+    fn pop(&self, mut semaphore: &File) -> Asked {
+        semaphore.read_exact(&mut [0; size_of::<u64>()]).expect("a semaphore can be waited for");
         let receiver = self.receiver.lock().unwrap_or_else(PoisonError::into_inner);
         receiver.recv().expect("the queue has its sender")
     }
 
-    fn work(&self) {
+    fn carry_out(&self, semaphore: &File) {
+        let Asked { job, asker } = self.pop(semaphore);
+        let mut random = [0; 16];
+        Clock.entropy(&mut random);
+        asker.tell(job.carry_out(random));
+    }
+
+    fn work(&self) -> ! {
         loop {
-            let Asked { job, asker } = self.pop();
-            let mut random = [0; 16];
-            Clock.entropy(&mut random);
-            asker.tell(job.carry_out(random));
+            self.carry_out(&self.nicer);
         }
     }
 }
@@ -138,16 +155,27 @@ fn queue(processors: &[usize]) -> io::Result<&'static Queue> {
     let queue = Arc::new(Queue::new()?);
     let (first, processors) = (Arc::clone(&queue), processors.to_vec());
     start_thread(move || {
-        leave_the_loops_alone(&processors);
-        // These threads inherit the processors and the nice value of the first one.
-        for _ in 1..thread::available_parallelism().map_or(1, usize::from) {
-            let next = Arc::clone(&first);
-            if let Err(error) = start_thread(move || next.work()) {
+        leave_the_loops_alone(&processors, 0);
+        for started in 0..thread::available_parallelism().map_or(1, usize::from) {
+            let (next, processors) = (Arc::clone(&first), processors.clone());
+            let work = move || {
+                leave_the_loops_alone(&processors, NICENESS);
+                next.work();
+            };
+            if let Err(error) = start_thread(work) {
                 tracing::warn!(%error, "passwords are checked by fewer threads than there are processors");
+                if started == 0 {
+                    // This thread has to take all jobs, and is never idle again after the one that is kept for it.
+                    first.carry_out(&first.first);
+                    first.work();
+                }
                 break;
             }
         }
-        first.work();
+        loop {
+            first.carry_out(&first.first);
+            first.is_first_idle.store(true, Ordering::Relaxed);
+        }
     })?;
     Ok(QUEUE.get_or_init(|| queue))
 }
@@ -156,9 +184,9 @@ fn start_thread(work: impl FnOnce() + Send + 'static) -> io::Result<()> {
     Builder::new().name("etchd-password".into()).spawn(work).map(drop)
 }
 
-/// Reverses what the thread inherited from the loop that started it: the processor and the priority.
-fn leave_the_loops_alone(processors: &[usize]) {
-    let (placed, nicer) = (system::run_thread_on(processors), system::make_thread_nicer(NICENESS));
+/// Reverses what the thread inherited from the loop that started it: the processor and the short time slices.
+fn leave_the_loops_alone(processors: &[usize], niceness: i32) {
+    let (placed, nicer) = (system::run_thread_on(processors), system::make_thread_nicer(niceness));
     if let Err(error) = placed.and(nicer) {
         tracing::warn!(%error, "passwords are checked at the cost of other requests: allow sched_setaffinity and sched_setattr");
     }
