@@ -106,6 +106,9 @@ def departure(server):
             assert leader.process.wait(PATIENCE) == 0
             leader.again()
             assert leader.process.wait(PATIENCE) == 1 and "permanently removed" in leader.log(), leader.log()[-2000:]
+            leader.command.append("--force-new-cluster")
+            leader.again()
+            assert leader.process.wait(PATIENCE) == 1 and "was removed from its cluster" in leader.log(), leader.log()[-2000:]
             leader.name = f"successor{number}"
             cluster.ctl("member", "add", leader.name, f"--peer-urls={leader.peer}", endpoints=rest)
             leader.start("existing", cluster.members)

@@ -110,7 +110,11 @@ fn inspect(data: &DataDirectory, flags: StartFlags, report: &mut String) -> Resu
         if let Some(learners_max) = flags.learners_max.filter(|_| is_doubtful) {
             recovery::check_learners(&restored, learners_max)?;
         }
-        match recovery::take_start(&restored, &mut log).map(|start| start.check()) {
+        let start = recovery::take_start(&restored, &mut log);
+        if let Some(start) = start.as_ref().filter(|_| flags.leaves_others) {
+            recovery::check_own_membership(&restored, start, log.identity)?;
+        }
+        match start.map(|start| start.check()) {
             Some(Err(StartRefused::NoVoter)) if flags.leaves_others => Ok(()),
             checked => checked.unwrap_or(Ok(())).map_err(raft_error),
         }

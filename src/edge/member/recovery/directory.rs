@@ -7,7 +7,9 @@ use std::thread;
 use super::{DataStore, Found, Loaded, Log, RecoverError, create};
 use crate::config::Config;
 use crate::start::{DAMAGED_ADVICE, StartError, WRONG_LIST_ADVICE};
+use etchd_consensus::cluster::change::apply_change;
 use etchd_consensus::raft::StartRefused;
+use etchd_consensus::raft::{self, ConfChange, EntryKind};
 use etchd_consensus::wal::{self, Identity, Refused};
 use etchd_platform::disk::{DataDirectory, DiskError, LogFiles, load_workers};
 use etchd_platform::log::progress::{Progress, Unit};
@@ -212,6 +214,40 @@ pub fn check_learners(restored: &Restored, learners_max: usize) -> Result<(), St
             "an earlier release has taken voters for learners, unless the other members list so many learners, too, and this one lacks \
              their --max-learners. In the first case, {WRONG_LIST_ADVICE}"
         ),
+    })
+}
+
+/// Refuses to go on alone with the data of a member that is not in its own list after the last entry of its log, as `etchd recover`
+/// does. It would take writes, and never start again.
+///
+/// # Errors
+/// The member was removed, or has not got the entry that adds it.
+pub fn check_own_membership(
+    restored: &Restored,
+    start: &raft::Start,
+    identity: wal::Identity,
+) -> Result<(), StartError> {
+    let (mut members, mut removed) =
+        (restored.replicated.members.to_vec(), restored.replicated.removed_members.ids.clone());
+    let entries = start
+        .entries
+        .iter()
+        .filter(|entry| entry.kind == EntryKind::ConfChange && entry.index > start.applied);
+    for change in entries.filter_map(|entry| ConfChange::decode(&entry.payload)) {
+        // A change that is not valid has no effect.
+        _ = apply_change(&mut members, &mut removed, &change, usize::MAX);
+    }
+    if members.is_empty() || members.iter().any(|member| member.id == identity.member_id) {
+        return Ok(());
+    }
+    let why = if removed.contains(&identity.member_id) {
+        "was removed from its cluster"
+    } else {
+        "has never finished joining its cluster"
+    };
+    Err(StartError::Other {
+        what: format!("--force-new-cluster: this data is that of a member that {why}"),
+        advice: "go on with the data of another member, which is newer (see `etchd recover`), or restore a snapshot".to_owned(),
     })
 }
 

@@ -10,9 +10,10 @@ mod directory;
 
 pub use self::append::append_committed;
 pub use self::directory::{
-    check_learners, check_memory, data_error, log_is_gone, missing_log_advice, open, raft_error,
-    recover_error,
+    check_learners, check_memory, check_own_membership, data_error, log_is_gone, missing_log_advice, open,
+    raft_error, recover_error,
 };
+use crate::start::StartError;
 use etchd_consensus::cluster::{Member, context};
 use etchd_consensus::raft::{self, ConfState, Entry, EntryKind, MemberId, Raft, StartRefused};
 use etchd_consensus::wal::{
@@ -471,6 +472,14 @@ impl Log {
     /// The last entry that is in the log.
     pub fn last_index(&self) -> LogIndex {
         self.writer.persisted().index
+    }
+
+    /// See [`check_own_membership`].
+    ///
+    /// # Errors
+    /// The member can't go on alone.
+    pub fn check_own_membership(&self) -> Result<(), StartError> {
+        self.start.as_ref().map_or(Ok(()), |start| check_own_membership(&self.restored, start, self.identity))
     }
 
     /// Makes this member the only voter, so that it continues without the others. The cluster policy then

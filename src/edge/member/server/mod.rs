@@ -311,6 +311,9 @@ fn note_checked_members(data: &DataDirectory) {
 /// Resumes Raft from the log, or starts it for a new member.
 fn start_raft(config: &Config, log: &mut Log) -> Result<Raft, StartError> {
     let standard = raft::Config::standard(MemberId(log.identity.member_id), Clock.entropy_u64());
+    if config.cluster.force_new_cluster {
+        log.check_own_membership()?;
+    }
     let is_forced = leaves_others(config, log);
     let doubts_members = may_have_wrong_list(log) && !is_forced && !files(config).has_checked_members();
     if doubts_members {
