@@ -26,7 +26,7 @@ cargo sim --seed N               one seed, with what happened
 cargo sim --seeds A..B           the seeds from A on, up to B
 cargo sim --seeds N [--from M]   N seeds from M on
 cargo sim .. --without a,b       the same, less some kinds of trouble
-cargo sim --changes N            N seeds of clusters whose members come and go (4294967296 and on)
+cargo sim --changes N            N seeds of clusters whose members come and go (4294967296 and on, or --from M)
 cargo sim --backups N            N seeds of a backup beside a model of a cluster, from --from on
 cargo sim --bugs                 the injected bugs, with a search for a seed that shows each
 cargo sim --bug M8 [--seed N]    one of them
@@ -521,7 +521,7 @@ fn main() -> ExitCode {
             seeds_of_backups(&mut tally, &range(arguments.from, arguments.backups.unwrap_or_default()));
         }
         _ if arguments.changes.is_some() => {
-            let all = range(CHANGING_FROM, arguments.changes.unwrap_or_default());
+            let all = range(CHANGING_FROM + arguments.from - 1, arguments.changes.unwrap_or_default());
             drop(seeds(&mut tally, &all, arguments.without));
         }
         (None, Some(count), None) => {

@@ -446,11 +446,12 @@ pub mod locks {
     pub const LISTED_KEYS_MAX: usize = 64;
     /// Keys of which a shard remembers that their creators hold them. A call that is repeated for an older one marks it.
     pub const TOLD_KEYS_MAX: usize = 4_096;
-    /// Marks that a member remembers. An observer that lags behind by more hears the leader's value once again.
+    /// Marks that a member remembers, and as many shared keys that a clean-up has deleted. An observer that lags behind by more hears
+    /// the leader's value once again, and a waiter fails instead of entering again.
     pub const MARKS_MAX: usize = 1_024;
-    /// Seconds for which the deletion of an abandoned key is repeated if it is lost. They cover several elections. After that
-    /// the key stays until Unlock or the end of its lease.
-    pub const WITHDRAWAL_SECONDS: u64 = 30;
+    /// Seconds for which the deletion of an abandoned key is repeated if it is lost. They are that many election timeouts if
+    /// those are longer. After that the key stays until Unlock or the end of its lease.
+    pub const WITHDRAWAL_SECONDS: u32 = 30;
 }
 
 /// Bounds on watches.
@@ -635,8 +636,8 @@ pub mod raft {
     /// Members without a vote, the default of `--max-learners`. A further one is refused with `etcdserver:
     /// too many learner members in cluster`.
     pub const LEARNERS_MAX_DEFAULT: usize = 1;
-    /// Bytes of entries that the slowest disk writes between two heartbeats. A leader whose disk takes longer gives
-    /// leadership to another member.
+    /// Bytes of entries that the slowest disk writes between two heartbeats. A leader waits that much longer for
+    /// large entries before it takes its disk for stuck.
     pub const DISK_BYTES_PER_TICK_MIN: usize = 1 << 20;
     /// Reads that wait for their read index. When this member's own reads exceed the number, the oldest is
     /// dropped; when those that other members forward exceed it, they are refused.
@@ -691,8 +692,8 @@ pub mod credentials {
     /// over, so a login waits for the jobs of all shards before its own. Further jobs wait in the shard, in a
     /// fair order.
     pub const JOBS_AT_ONCE: usize = 4;
-    /// Niceness of the threads for it, relative to the other threads. When those keep all processors busy,
-    /// logins get half as much time as one of them, and a client waits two seconds for its login.
+    /// Niceness of the threads for it, relative to the other threads. When those keep all processors busy, many logins at once get
+    /// half as much time as one of them on each processor. One more thread is not nicer, so that a single login does not wait longer.
     pub const NICENESS: i32 = 3;
 }
 
@@ -878,9 +879,9 @@ pub mod peers {
     /// Seconds for which an idle connection for POST requests or questions is kept. etcd closes it
     /// after `SILENCE_SECONDS`.
     pub const CALL_IDLE_SECONDS: u64 = 4;
-    /// Seconds that another member has to answer a request, after which the request is given up. Some
-    /// requests wait there for a linearizable read, which takes up to 7 s.
-    pub const CALL_SECONDS: u64 = 10;
+    /// Seconds that another member has to answer a request, besides two election timeouts. After that the request is given up.
+    /// Some requests wait there for a linearizable read, which takes up to 5 s besides those.
+    pub const CALL_SECONDS: u64 = 8;
     /// Connections to a member for each kind of question. They are opened one after the other, and only while the
     /// existing ones are busy. Further questions wait.
     pub const QUESTION_CONNECTIONS_MAX: usize = 16;

@@ -327,6 +327,12 @@ pub struct GroundTruth {
     pub silent_lives: BTreeSet<usize>,
     /// The times in which all other members reached each other meanwhile.
     pub majorities: Vec<Majority>,
+    /// The time in which the cluster has worked under lasting conditions, if the run has no other faults.
+    pub steady: Option<Steady>,
+    /// How much longer anything may take than in a near cluster with the default timeouts.
+    pub slack: Time,
+    /// When a running member has lost its leader or found another one, and the number of its machine.
+    pub lost_leaders: Vec<(Time, usize)>,
     /// The most messages that a member behind a narrow link, or one that sends to it, has dropped from full streams.
     pub dropped_messages: u64,
     /// The error of the clocks in nanoseconds per second, if it is larger than leases allow for.
@@ -363,7 +369,7 @@ pub struct GroundTruth {
 }
 
 /// A client whose user has one role.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Guest {
     /// The number of the client.
     pub client: usize,
@@ -371,6 +377,30 @@ pub struct Guest {
     pub grants: Vec<Permission>,
     /// When the role took effect; `None` if it never did.
     pub since: Option<Time>,
+    /// When the operator asked to take all permissions away.
+    pub until: Option<Time>,
+    /// A revision from which on the client has no permission.
+    pub revoked: Option<Revision>,
+    /// The numbers of the client's watches.
+    pub watches: Vec<usize>,
+}
+
+/// The time in which a cluster has to serve steadily.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Steady {
+    /// When the cluster had had its time to start.
+    pub from: Time,
+    /// When clients asked for the last piece of work.
+    pub until: Time,
+    /// True if a firewall or a proxy has refused connections between members.
+    pub has_barrier: bool,
+}
+
+impl Steady {
+    /// True if this moment belongs to that time.
+    pub fn has(&self, moment: Time) -> bool {
+        (self.from..self.until).contains(&moment)
+    }
 }
 
 /// The end of a member that was removed from the cluster while it knew members that stayed.
@@ -477,6 +507,11 @@ impl GroundTruth {
     /// The last published revision.
     pub fn revision(&self) -> Revision {
         i64::try_from(self.revisions.len()).expect("few revisions") + 1
+    }
+
+    /// The last revision that was published by this time.
+    pub fn revision_at(&self, time: Time) -> Revision {
+        self.revisions.partition_point(|published| published.at <= time) as Revision + 1
     }
 
     /// Raises the high-water mark of each queue. A mark has the queue's name, its current length and its

@@ -49,11 +49,18 @@ pub enum InjectedBug {
     M43,
     M44,
     M45,
+    M46,
+    M47,
+    M48,
+    M49,
+    M50,
+    M51,
+    M52,
 }
 
 impl InjectedBug {
     /// All injected bugs, in the order of their numbers.
-    pub const ALL: [InjectedBug; 45] = [
+    pub const ALL: [InjectedBug; 52] = [
         InjectedBug::M1,
         InjectedBug::M2,
         InjectedBug::M3,
@@ -99,6 +106,13 @@ impl InjectedBug {
         InjectedBug::M43,
         InjectedBug::M44,
         InjectedBug::M45,
+        InjectedBug::M46,
+        InjectedBug::M47,
+        InjectedBug::M48,
+        InjectedBug::M49,
+        InjectedBug::M50,
+        InjectedBug::M51,
+        InjectedBug::M52,
     ];
 
     /// The name by which a run selects this bug, such as `M1`.
@@ -118,31 +132,12 @@ impl InjectedBug {
 
     /// True if the bug shows only in a cluster of several members.
     pub fn is_of_clusters(self) -> bool {
-        use InjectedBug::{
+        use InjectedBug::*;
+        const OF_CLUSTERS: &[InjectedBug] = &[
             M2, M3, M5, M6, M7, M12, M14, M21, M22, M27, M29, M31, M32, M33, M36, M37, M38, M42, M43, M45,
-        };
-        matches!(
-            self,
-            M2 | M3
-                | M5
-                | M6
-                | M7
-                | M12
-                | M14
-                | M21
-                | M22
-                | M27
-                | M29
-                | M31
-                | M32
-                | M33
-                | M36
-                | M37
-                | M38
-                | M42
-                | M43
-                | M45
-        )
+            M47, M48, M49, M50, M51, M52,
+        ];
+        OF_CLUSTERS.contains(&self)
     }
 
     /// Finds a bug by its name, as [`InjectedBug::name`] gives it.
@@ -208,6 +203,15 @@ impl InjectedBug {
             InjectedBug::M43 => ("M43", "C22", "--avoid-leading has no effect"),
             InjectedBug::M44 => ("M44", "C23", "the alarm NOSPACE ends as soon as there is room"),
             InjectedBug::M45 => ("M45", "C6", "the members of a snapshot are taken from its database"),
+            InjectedBug::M46 => ("M46", "C11", "a watch outlives the permission of its user"),
+            InjectedBug::M47 => ("M47", "C24", "a call of MoveLeader takes the place of the one before it"),
+            InjectedBug::M48 => {
+                ("M48", "C25", "the answer to a round of ReadIndex counts only until it is repeated")
+            }
+            InjectedBug::M49 => ("M49", "C26", "a leader hands over after a short stall of its disk"),
+            InjectedBug::M50 => ("M50", "C27", "Raft does not learn that a learner was promoted"),
+            InjectedBug::M51 => ("M51", "C1", "the only voter reads without ReadIndex beside a learner"),
+            InjectedBug::M52 => ("M52", "C24", "the key of a contender stays if several calls have used it"),
             InjectedBug::M33 => {
                 ("M33", "C9", "a checkpoint is written although the log lacks its last entries")
             }

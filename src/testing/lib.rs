@@ -19,7 +19,7 @@
 //!
 //! | question | place |
 //! |---|---|
-//! | Which faults does the simulator cause? | `world/plan.rs`; `world/outages.rs` has silent machines and narrow links |
+//! | Which faults does the simulator cause? | `world/plan.rs`; `world/outages.rs` has silent machines and narrow links, `world/conditions.rs` what lasts for a whole run, `world/flags.rs` the flags, and `world/errands.rs` the calls of operators |
 //! | Which promises does it check in each run? | `checkers/`, one file for each kind |
 
 pub mod backups;

@@ -174,11 +174,12 @@ def disarming(options):
 
 
 def orphan(options):
-    """The leader ends the alarm NOSPACE of a member that was removed."""
+    """The leader ends the alarm NOSPACE of a member that was removed, and one whose id no member has ever had."""
     with Cluster(options.server, flags=["--auto-disarm", *QUICK]) as cluster:
         gone = cluster.ctl("member", "add", "gone", "--learner", f"--peer-urls=http://127.0.0.1:{servers.free_port()}").split()[1]
-        alarm = b'{"action": "ACTIVATE", "alarm": "NOSPACE", "memberID": "%d"}' % int(gone, 16)
-        urllib.request.urlopen(f"{cluster.members[0].client}/v3/maintenance/alarm", alarm, PATIENCE).close()
+        alarm = b'{"action": "ACTIVATE", "alarm": "NOSPACE", "memberID": "%d"}'
+        for request in (alarm % int(gone, 16), alarm % 7):
+            urllib.request.urlopen(f"{cluster.members[0].client}/v3/maintenance/alarm", request, PATIENCE).close()
         cluster.ctl("member", "remove", gone)
         assert "NOSPACE" in cluster.ctl("alarm", "list")
         cluster.until("its end", lambda: time.sleep(0.5) or not cluster.ctl("alarm", "list"))

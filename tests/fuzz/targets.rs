@@ -508,8 +508,15 @@ pub fn member(id: u64) -> Peers {
     let (member, urls, election_timeout) = (MemberId(id), url(id), Duration::from_secs(1));
     let version = "3.7.0".to_owned();
     let timeouts = peers::Timeouts::default();
-    let mut peers =
-        Peers::new(peers::Config { member, cluster: 7, version, urls, election_timeout, timeouts });
+    let mut peers = Peers::new(peers::Config {
+        member,
+        cluster: 7,
+        version,
+        urls,
+        election_timeout,
+        timeouts,
+        avoids_leading: false,
+    });
     peers.set_members(NOW, &[Contact { id: MemberId(3 - id), urls: url(3 - id) }], &[]);
     peers.handle_timeout(NOW);
     peers

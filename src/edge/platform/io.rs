@@ -277,6 +277,9 @@ pub trait SocketIo {
         None
     }
 
+    /// Lets a TCP connection break when bytes that were sent on it stay unacknowledged for this long.
+    fn limit_unacknowledged(&mut self, conn: ConnId, time: Duration);
+
     /// True if the other end of a connection is on the same machine.
     fn is_local(&self, _conn: ConnId) -> bool {
         false

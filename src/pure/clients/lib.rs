@@ -49,6 +49,7 @@
 //! | Which events does a watcher get, with filters and `prev_kv`, and how does a slow one catch up? | `watch/flow.rs` |
 //! | When is a new watch refused, and which id does it get? | `watch/hub.rs`, `create` |
 //! | When do watches, other streams and waiting requests end with `no leader`? | `front/leaderless.rs` |
+//! | When does a watch end with the permission of its user? | `front/permitted.rs` |
 //! | When does a compaction end a watch? | `watch/flow.rs`; `watch/hub.rs` refuses new ones |
 //! | How are events encoded, and when are they cut into fragments? | `watch/event.rs`; `watch/flow.rs`, `queue`, decides on fragments |
 //! | When does a watcher get its periodic progress notification? | `watch/hub.rs` |

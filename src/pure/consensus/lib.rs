@@ -22,7 +22,7 @@
 //! | When is a new member refused because its id or its URL exists, or because there are too many learners? | `cluster/change.rs`, when the entry is applied |
 //! | How are the ids of members and of the cluster computed? | `cluster/mod.rs` |
 //! | Which settings does the crate `raft` get, such as pre-vote? | `raft/elections.rs` |
-//! | When does a member stand for election, and when does a leader with a slow disk or without a quorum give up? | `raft/elections.rs` |
+//! | When does a member stand for election, and when is a leader's disk stuck? | `raft/elections.rs` |
 //! | When does a member forward a write to the leader, and how many may be under way? | `raft/proposals.rs` |
 //! | Which messages go to another member, on which connection? | `peers/sending.rs` |
 //! | When is a connection to another member opened, and when is an attempt given up? | `peers/members.rs`, `peers/connections.rs`; `edge/platform/net/dial.rs` connects, and `testing/world/dials.rs` does so in the simulator |

@@ -39,7 +39,7 @@
 //! | When does a new member serve? | `node/startup.rs` has the steps, and `node/mod.rs`, `publish_if`, takes them |
 //! | When does a member doubt its own list of members, and which list of etcd counts? | `node/list_check.rs`; `etcd/membership.rs` |
 //! | When does a member end because it was removed? | `node/membership.rs`, `has_left`, if its log says so; `pure/consensus/peers/receiving.rs` if only the others do |
-//! | When does a leader hand over before it stops, and to which member? | `node/hand_over.rs` when, `pure/consensus/raft/elections.rs` to which |
+//! | When does a leader hand over, and to which member? | `node/hand_over.rs` |
 //! | Which version does the cluster have, and may it go back to an older one? | `node/versions.rs`; `pure/clients/front/services/downgrade.rs` accepts or refuses a downgrade |
 //! | How often does a member tick, send heartbeats, and count late ones? | `node/raft_clock.rs` |
 //! | How do members compare their data? | `node/corruption.rs` |

@@ -90,9 +90,10 @@ fn late(history: &History, truth: &GroundTruth, life: &LeaseLife) -> Option<Viol
     let restarted = lives.map(|l| l.ready + left(life, l.ready, ttl, truth) + ELECTION).max().unwrap_or(0);
     let due = (renewed.max(life.from) + ttl).max(restarted).max(truth.disturbed_until);
     // While no member led, nobody could expire the lease, and the next leader starts its time again.
-    let was_down = !truth.lives.iter().any(|l| l.ready <= due && due + SECOND + SLACK < l.ended);
+    let was_down =
+        !truth.lives.iter().any(|l| l.ready <= due && due + SECOND + SLACK + truth.slack < l.ended);
     let many = truth.leases.len() as Time * SECOND / 1_000;
-    let unheard = truth.stalled + truth.unheard.min(ttl);
+    let unheard = truth.stalled + truth.unheard.min(ttl) + truth.slack;
     let latest = due + SECOND + many + SLACK + unheard + error(3 * SECOND, truth);
     (end > latest && !was_down).then(|| {
         let text = format!("lease {} was due at {due} and is there until {end}", life.id);
@@ -112,8 +113,7 @@ fn revived(history: &History, life: &LeaseLife) -> Option<Violation> {
 /// When a lease ends, all its keys have to be deleted.
 fn left_behind(truth: &GroundTruth, model: &Model, life: &LeaseLife) -> Option<Violation> {
     let gone = life.gone?;
-    let published = truth.revisions.partition_point(|published| published.at <= gone);
-    let keys = model.attached(life.id, i64::try_from(published).expect("few revisions") + 1);
+    let keys = model.attached(life.id, truth.revision_at(gone));
     let key = keys.first()?;
     Some(Violation::new("C7", format!("lease {} ended at {gone} and left {key:?} behind", life.id)))
 }

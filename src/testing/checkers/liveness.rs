@@ -11,9 +11,8 @@ const CALLS_MIN: usize = 10;
 const CHANCE: Time = 2 * SECOND;
 /// If a minority is faulty, the other members have to answer every call within this time.
 pub const ANSWER_MAX: Time = 4 * SECOND;
-/// Two election timeouts: half of one to notice the hanging disk, and one and a half to hand over the
-/// leadership.
-const LATE_MAX: Time = 2 * SECOND;
+/// Two election timeouts to be sure that the disk hangs, and one and a half to hand over the leadership.
+const LATE_MAX: Time = 7 * SECOND / 2;
 /// A removed member has to stop within this time, because it learns of its removal when it next reaches
 /// another member.
 pub const DEPARTURE_MAX: Time = 5 * SECOND;
@@ -28,7 +27,7 @@ pub fn check(history: &History, truth: &GroundTruth) -> Vec<Violation> {
 }
 
 fn is_stuck(history: &History, truth: &GroundTruth) -> Option<Violation> {
-    let is_judged = |invoked: Time| invoked >= truth.settled && invoked + CHANCE < truth.rest;
+    let is_judged = |invoked: Time| invoked >= truth.settled && invoked + CHANCE + truth.slack < truth.rest;
     let of_core = |call: &&Call| !truth.faulty_lives.contains(&call.life);
     let calls: Vec<_> = history.calls.iter().filter(of_core).filter(|call| is_judged(call.invoked)).collect();
     let is_stuck = calls.len() >= CALLS_MIN && calls.iter().all(|call| call.outcome == Outcome::Unknown);
@@ -69,7 +68,7 @@ fn starves(history: &History, truth: &GroundTruth) -> Option<Violation> {
 
 fn stays(departure: &Departure, truth: &GroundTruth) -> Option<Violation> {
     let Departure { removed, ended } = *departure;
-    (ended > removed.max(truth.settled) + DEPARTURE_MAX).then(|| {
+    (ended > removed.max(truth.settled) + DEPARTURE_MAX + truth.slack).then(|| {
         let text = format!("a member was removed at {removed} and went on until {ended}");
         Violation::new("C12", text)
     })
@@ -77,7 +76,7 @@ fn stays(departure: &Departure, truth: &GroundTruth) -> Option<Violation> {
 
 fn leads_in_vain(late: &LateLead, truth: &GroundTruth) -> Option<Violation> {
     let LateLead { from, until } = *late;
-    (from >= truth.calm && until > from + LATE_MAX).then(|| {
+    (from >= truth.calm && until > from + LATE_MAX + truth.slack).then(|| {
         let text = format!("a leader has waited for its disk from {from} to {until}, and others could lead");
         Violation::new("C12", text)
     })

@@ -34,6 +34,26 @@ impl Tenure<'_> {
     }
 }
 
+/// The keys of all locks over time, for other checkers.
+pub(super) struct Lines<'a> {
+    tenures: Vec<Tenure<'a>>,
+    truth: &'a GroundTruth,
+}
+
+impl<'a> Lines<'a> {
+    pub(super) fn new(history: &History, truth: &'a GroundTruth) -> Lines<'a> {
+        Lines { tenures: tenures(history, truth, &mut Vec::new()), truth }
+    }
+
+    /// If a key exists at this time: when it was created, and whether it is the oldest one of its lock.
+    pub(super) fn place(&self, key: &Bytes, at: Time) -> Option<(Time, bool)> {
+        let revision = self.truth.revision_at(at);
+        let existing = || self.tenures.iter().filter(|tenure| tenure.exists_at(revision));
+        let own = existing().find(|tenure| tenure.key == key)?;
+        Some((self.truth.at(own.created)?.at, !existing().any(|other| own.is_behind(other))))
+    }
+}
+
 /// True if a revision changes only the key of a lock. This checker judges such revisions instead of C1 and C8.
 pub fn is_of_lock(published: &Published) -> bool {
     matches!(&published.changes[..], [change] if change.kv.key.starts_with(PREFIX.as_bytes()))
@@ -58,7 +78,7 @@ pub fn check(history: &History, truth: &GroundTruth) -> Vec<Violation> {
         wrong.extend(judge_yes(call, &tenures[meant], &tenures, truth));
     }
     for tenure in &tenures {
-        wrong.extend(judge_deletion(tenure, history, truth));
+        wrong.extend(judge_deletion(tenure, &tenures, history, truth));
         wrong.extend(judge_revisions(tenure, &tenures));
     }
     wrong.into_iter().map(|text| Violation::new("C15", text)).collect()
@@ -99,7 +119,7 @@ fn judge_yes(call: &LockCall, own: &Tenure<'_>, all: &[Tenure<'_>], truth: &Grou
         return Some(format!("{call:?} was told yes for a key that was gone before it began"));
     }
     // A key that is the oldest stays so. It is therefore enough to look at the last moment.
-    let shown = truth.revisions.partition_point(|published| published.at <= call.returned) as Revision + 1;
+    let shown = truth.revision_at(call.returned);
     let last = own.deleted.map_or(shown, |(deleted, _)| shown.min(deleted - 1));
     if last < own.created {
         return Some(format!("{call:?} was told yes before its key was there"));
@@ -108,10 +128,17 @@ fn judge_yes(call: &LockCall, own: &Tenure<'_>, all: &[Tenure<'_>], truth: &Grou
     Some(format!("{call:?} was told yes while {:?} held the lock", holder.key))
 }
 
-/// Only a release or the end of its lease may delete a key that a client holds, or that several calls have used.
-fn judge_deletion(tenure: &Tenure<'_>, history: &History, truth: &GroundTruth) -> Option<String> {
+/// Only a release or the end of its lease may delete a key that a client holds, or that several calls have used and that is the
+/// first in line.
+fn judge_deletion(
+    tenure: &Tenure<'_>,
+    all: &[Tenure<'_>],
+    history: &History,
+    truth: &GroundTruth,
+) -> Option<String> {
     let (revision, at) = tenure.deleted?;
-    let which = match (tenure.told.is_empty(), tenure.is_shared) {
+    let waits = all.iter().any(|other| other.exists_at(revision) && tenure.is_behind(other));
+    let which = match (tenure.told.is_empty(), tenure.is_shared && !waits) {
         (false, _) => "whose client was told yes",
         (true, true) => "which several calls have used",
         (true, false) => return None,

@@ -17,6 +17,7 @@ pub mod permissions;
 pub mod queues;
 pub mod replay;
 pub mod states;
+pub mod steady;
 pub mod traces;
 pub mod watches;
 
@@ -33,6 +34,7 @@ pub fn all(history: &History, truth: &GroundTruth) -> Vec<Violation> {
     violations.extend(durable::monotone(history, truth));
     violations.extend(liveness::check(history, truth));
     violations.extend(majority::check(history, truth));
+    violations.extend(steady::check(history, truth));
     violations.extend(permissions::check(history, truth));
     violations.extend(queues::check(&truth.queues));
     violations.extend(log::check(&truth.statuses));

@@ -1,14 +1,15 @@
-//! C11: a client with restricted permissions can do what they allow, and nothing else. Logs and metrics never
-//! contain stored data, because reading them needs no permission.
+//! C11: a client with restricted permissions can do what they allow, and nothing else. Its watches show nothing that is
+//! written after it has lost them. Logs and metrics never contain stored data, because reading them needs no permission.
 
 use super::replay::may_be_stale;
-use crate::history::{GroundTruth, Guest, History, Outcome, Refusal, Request, Violation};
+use crate::history::{GroundTruth, Guest, History, Outcome, Refusal, Request, ResponseKind, Time, Violation};
 use etchd_state::api::requests::{Permission, RequestOp, TxnRequest};
 
 /// Judges the calls that the restricted client made while its role was in force.
 pub fn check(history: &History, truth: &GroundTruth) -> Vec<Violation> {
     let Some(guest @ Guest { since: Some(since), .. }) = &truth.guest else { return Vec::new() };
     let calls = history.calls.iter().filter(|call| call.client == guest.client && call.invoked > *since);
+    let calls = calls.filter(|call| guest.until.is_none_or(|until| call.returned < until));
     let wrong = calls.filter(|call| match call.outcome {
         // A member that lags behind may not know of the role yet.
         _ if may_be_stale(&call.request) => false,
@@ -18,7 +19,26 @@ pub fn check(history: &History, truth: &GroundTruth) -> Vec<Violation> {
     });
     let text =
         |what: &dyn std::fmt::Debug, call| format!("{what:?} came to {call:?} with {:?}", guest.grants);
-    wrong.map(|call| Violation::new("C11", text(&call.request, &call.outcome))).collect()
+    let wrong = wrong.map(|call| text(&call.request, &call.outcome));
+    wrong.chain(late_event(history, truth, guest, *since)).map(|text| Violation::new("C11", text)).collect()
+}
+
+/// Reports an event that the client has got although it had lost its permissions before the write. A watch that may be older than
+/// authentication is not judged.
+fn late_event(history: &History, truth: &GroundTruth, guest: &Guest, since: Time) -> Option<String> {
+    let revoked = guest.revoked?;
+    let enabled = truth.revision_at(since);
+    let watches = guest.watches.iter().map(|watch| &history.watches[*watch]);
+    let mut responses =
+        watches.filter(|watch| watch.created > Some(enabled)).flat_map(|watch| &watch.responses);
+    responses.find_map(|response| {
+        let ResponseKind::Events { events, .. } = &response.what else { return None };
+        let revision =
+            events.last().map(|event| event.kv.mod_revision).filter(|revision| *revision > revoked)?;
+        Some(format!(
+            "an event of revision {revision} came to a watch whose user has had no permission since {revoked}"
+        ))
+    })
 }
 
 /// Judges a text that operators can read. Simulated clients store keys such as `k012`, and values with a row

@@ -25,6 +25,8 @@ pub(super) struct Client {
     calls: BTreeMap<u32, usize>,
     /// The calls of contenders on each stream.
     pub(super) lock_calls: BTreeMap<u32, OpenCall>,
+    /// The paths of the calls of operators on each stream.
+    pub(super) errands: BTreeMap<u32, &'static str>,
     watch_stream: Option<u32>,
     /// The open watches of the watch stream, by their ids.
     pub(super) watches: BTreeMap<i64, usize>,
@@ -71,6 +73,7 @@ impl Client {
             ready: false,
             calls: BTreeMap::new(),
             lock_calls: BTreeMap::new(),
+            errands: BTreeMap::new(),
             watch_stream: None,
             watches: BTreeMap::new(),
             next_watch_id: 1,
@@ -230,11 +233,12 @@ impl World {
         self.ask(id, "/etcdserverpb.Maintenance/Defragment", &[]);
     }
 
-    /// Sends a request whose answer is ignored.
-    pub(super) fn ask(&mut self, id: usize, path: &str, message: &[u8]) {
+    /// Sends a request whose answer is ignored, and returns its stream.
+    pub(super) fn ask(&mut self, id: usize, path: &str, message: &[u8]) -> u32 {
         let wire = self.clients[id].wire();
         let stream = wire.open(path);
         wire.message(stream, message, true);
+        stream
     }
 
     /// Sends a request whose answer is ignored through any client that is connected. If none is, nothing
@@ -253,6 +257,10 @@ impl World {
         let client = &mut self.clients[id];
         if client.link != Some(link) {
             return;
+        }
+        if client.errands.remove(&stream).is_some() {
+            client.wire().cancel(stream);
+            return self.flush(id);
         }
         let Some(call) = client.calls.remove(&stream) else { return self.cancel_lock_call(id, stream) };
         client.wire().cancel(stream);
@@ -308,6 +316,9 @@ impl World {
         client.watch_stream = Some(stream);
         client.watches.insert(request.watch_id, self.history.watches.len());
         client.wire().message(stream, &encode(&WatchRequest::Create(request.clone())), false);
+        if let Some(guest) = self.truth.guest.as_mut().filter(|guest| guest.client == id) {
+            guest.watches.push(self.history.watches.len());
+        }
         self.history.watches.push(Watch {
             request,
             sent: now,
@@ -420,8 +431,10 @@ impl World {
                 ServerEvent::Refused { stream } => self.ended(id, stream, Outcome::Unknown, u32::MAX),
                 ServerEvent::Message { stream, message } => self.message(id, stream, &message),
                 ServerEvent::Ended { stream, code, text } => {
+                    let is_of_client = !self.clients[id].errands.contains_key(&stream);
                     if is_of_learner(&text)
-                        && self.plan.operation == super::operations::Operation::LearnersServe
+                        && is_of_client
+                        && self.plan.operation == super::Operation::LearnersServe
                     {
                         self.violation("C21", "a learner that serves has refused a request".to_owned());
                     }
@@ -498,6 +511,7 @@ impl World {
         self.lock_call_ended(id, stream, code);
         let now = self.now;
         let client = &mut self.clients[id];
+        client.errands.remove(&stream);
         if let Some(number) = client.calls.remove(&stream) {
             let call = &mut self.history.calls[number];
             if code != 0 {
@@ -526,6 +540,17 @@ impl World {
         let client = &mut self.clients[id];
         client.latest = client.latest.max(answer.revision);
         let at = |revision, what| WatchResponse { at: now, revision, what };
+        let guest = self.truth.guest.as_ref().filter(|guest| guest.client == id);
+        if answer.created && answer.canceled && guest.is_some() {
+            // The role is gone, or this member does not know it yet. Requests are answered in their order.
+            let refused =
+                client.watches.iter().find(|(_, watch)| self.history.watches[**watch].created.is_none());
+            let (watch_id, watch) = refused.map(|(id, watch)| (*id, *watch)).expect("it has asked");
+            self.history.watches[watch].closed = Some(now);
+            client.watches.remove(&watch_id);
+            return;
+        }
+        let is_revoked = guest.is_some_and(|guest| guest.until.is_some());
         if answer.watch_id == -1 {
             for watch in client.watches.values() {
                 let watch = &mut self.history.watches[*watch];
@@ -555,6 +580,8 @@ impl World {
             client.watches.remove(&answer.watch_id);
             let compact_revision = answer.compact_revision;
             client.compacted |= compact_revision > 0;
+            self.counts.denied_watches += u64::from(is_revoked && compact_revision == 0);
+            watch.cancel_asked |= is_revoked;
             self.counts.compacted_watches += u64::from(compact_revision > 0);
             watch.responses.push(at(answer.revision, ResponseKind::Canceled { compact_revision }));
         } else if answer.events.is_empty() {
@@ -595,6 +622,7 @@ impl World {
         let now = self.now;
         let client = &mut self.clients[id];
         let calls = std::mem::take(&mut client.calls);
+        client.errands.clear();
         for renewal in std::mem::take(&mut client.renewals) {
             self.history.renewals[renewal].returned = now;
         }

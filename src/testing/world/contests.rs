@@ -26,6 +26,8 @@ pub(super) struct Contender {
     held: Option<Revision>,
     /// The number of its calls under way.
     calls: usize,
+    /// It does nothing before this time.
+    rests_until: Time,
 }
 
 /// A call of a contender that is under way.
@@ -37,7 +39,7 @@ pub(super) struct OpenCall {
     number: usize,
 }
 
-fn name_of(contender: usize) -> String {
+pub(super) fn name_of(contender: usize) -> String {
     format!("{PREFIX}{}", ["lock", "election"][contender % 2])
 }
 
@@ -47,11 +49,17 @@ impl World {
         let client = &mut self.clients[id];
         let number = client.prng.below(CONTENDERS as u64) as usize;
         let contender = &mut self.contenders[number];
+        if contender.rests_until > self.now {
+            return;
+        }
         if contender.lease == 0 {
             let Some(lease) = client.leases.last() else { return };
             (contender.lease, contender.held) = (*lease, None);
         }
         let Contender { held, calls, .. } = *contender;
+        if self.plan.is_steady && client.prng.chance(1, 4) {
+            return self.rest(number);
+        }
         match client.prng.below(8) {
             0..=4 if held.is_some() => self.release(id, number),
             // A key that calls have shared stays after all of them were given up.
@@ -65,8 +73,21 @@ impl World {
         }
     }
 
+    /// Lets a contender give up its calls, and do nothing for so long that the others notice what it has left behind.
+    fn rest(&mut self, number: usize) {
+        self.contenders[number].rests_until =
+            self.now + self.plan.slack() + self.later.below(6 * self.plan.election);
+        for id in 0..self.clients.len() {
+            for (stream, _) in
+                self.clients[id].lock_calls.clone().into_iter().filter(|(_, open)| open.contender == number)
+            {
+                self.cancel_lock_call(id, stream);
+            }
+        }
+    }
+
     fn compete(&mut self, id: usize, number: usize) {
-        let Contender { lease, calls, held } = self.contenders[number];
+        let Contender { lease, calls, held, .. } = self.contenders[number];
         self.counts.lock_calls_repeated += u64::from(calls > 0 || held.is_some());
         let name = name_of(number).into();
         if number.is_multiple_of(2) {

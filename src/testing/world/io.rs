@@ -144,6 +144,12 @@ impl SocketIo for SimIo {
         self.alive(|world, process| world.member_closes(process.member, conn.0));
     }
 
+    fn limit_unacknowledged(&mut self, conn: ConnId, time: Duration) {
+        self.alive(|world, process| {
+            world.limit_unacknowledged(process.member, conn.0, time.as_nanos() as Time)
+        });
+    }
+
     fn peer_address(&self, conn: ConnId) -> Option<std::net::SocketAddr> {
         Some((self.world.borrow().client_address(self.process.member, conn.0)?, 0).into())
     }

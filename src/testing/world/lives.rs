@@ -3,13 +3,12 @@
 
 use std::cell::RefCell;
 use std::rc::Rc;
-use std::time::Duration;
 
 use super::forgetful::Memory;
 use super::logs::Logs;
 use super::machine::{Process, segment_name};
 use super::member::Member;
-use super::{Death, FOREVER, MILLI, Options, Phase, RECOVERY, Report, SECOND, World};
+use super::{Death, FOREVER, MILLI, Options, Phase, Report, SECOND, World};
 use crate::checkers;
 use crate::history::Time;
 use etchd_consensus::wal;
@@ -17,10 +16,6 @@ use etchd_stdx::limits::log::BLOCK_BYTES;
 use etchd_stdx::prng::Prng;
 use etchd_stdx::simulated_disk::Survival;
 
-/// The election timeout of all members, as `--election-timeout` would set it.
-pub(crate) const ELECTION: Duration = Duration::from_secs(1);
-/// The shortest TTL of a lease in seconds.
-pub(super) const TTL_SECONDS_MIN: i64 = 2;
 /// The longest time for which a member is down when the faults are about to end.
 pub(super) const DOWN_TIME: Time = 2 * SECOND;
 /// After the run all members have to be ready again within this time.
@@ -40,6 +35,9 @@ fn run_unwatched(seed: u64, options: Options) -> Report {
         (0..world.borrow().machines.len()).map(|number| Member::new(number, options)).collect();
     while !world.borrow().over && world.borrow().violations.is_empty() {
         step(&world, &mut members);
+    }
+    if world.borrow().violations.is_empty() {
+        members.iter_mut().for_each(|member| member.check_leftovers(&mut world.borrow_mut()));
     }
     finish(&world, &mut members, seed)
 }
@@ -99,7 +97,7 @@ fn finish(world: &Rc<RefCell<World>>, members: &mut [Member], seed: u64) -> Repo
                 }
             }
             world.over = false;
-            world.now + LAST_START
+            world.now + LAST_START + world.plan.recovery()
         };
         let are_ready = |members: &[Member]| {
             let machines = &world.borrow().machines;
@@ -162,7 +160,7 @@ impl World {
         }
         if death == Some(Death::Stop) && self.now > self.truth.calm {
             // Requests that were on their way to this member stay unanswered until their clients give up.
-            self.truth.settled = self.truth.settled.max(self.now + RECOVERY);
+            self.truth.settled = self.truth.settled.max(self.now + self.plan.recovery());
         }
         self.abandon_write(member);
         if death == Some(Death::PowerCut) {

@@ -67,6 +67,10 @@ pub(super) struct Machine {
     pub(super) skip_sync: bool,
     /// The disk completes nothing before this time.
     pub(super) disk_stuck_until: Time,
+    /// The member applies no entry before this time.
+    pub(super) applies_from: Time,
+    /// The proxy in front of the peer port refuses connections before this time.
+    pub(super) proxy_down_until: Time,
     /// The number of file jobs under way.
     pub(super) file_jobs: u32,
     /// The pages of mapped files.
@@ -129,6 +133,8 @@ impl Machine {
             write: None,
             skip_sync: false,
             disk_stuck_until: 0,
+            applies_from: 0,
+            proxy_down_until: 0,
             file_jobs: 0,
             page_cache: Arc::default(),
             fetches: 0,

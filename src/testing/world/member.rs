@@ -14,8 +14,8 @@ use super::{Death, FIRST, Options, Outage, Phase, SECOND, World};
 use crate::checkers;
 use crate::checkers::liveness::DEPARTURE_MAX;
 use crate::history::{
-    AppliedState, Change, Committed, Departure, KeyValue, LateLead, LeaseLife, Life, Published, RaftStatus,
-    Seen, SentRaftState, Time,
+    AppliedState, Call, Change, Committed, Departure, KeyValue, LateLead, LeaseLife, Life, Outcome,
+    Published, RaftStatus, Request, Seen, SentRaftState, Time,
 };
 use crate::injected_bug::InjectedBug;
 use etchd_clients::front;
@@ -25,6 +25,7 @@ use etchd_consensus::raft::{self, Message, MessageKind, Role};
 use etchd_member::shard::Stopped;
 use etchd_protocol::wire::h2::frame::HEAD_BYTES;
 use etchd_sequencer::node::{self, View};
+use etchd_state::api::requests::CompactionRequest;
 use etchd_state::apply::alarms::kind;
 use etchd_stdx::limits;
 use etchd_stdx::types::{LogIndex, Revision};
@@ -49,6 +50,8 @@ pub(super) struct Member {
     expires_leases: bool,
     /// The term, whether the member led, and its commit index, when its log was last examined.
     known: (u64, bool, LogIndex),
+    /// The leader that it knew then.
+    leader: Option<raft::MemberId>,
 }
 
 impl Member {
@@ -65,6 +68,7 @@ impl Member {
             leads: None,
             expires_leases: false,
             known,
+            leader: None,
         }
     }
 
@@ -96,7 +100,7 @@ impl Member {
         let Some(mut cores) = self.cores.take() else { return };
         let data_told = checkers::permissions::check_text("metrics", &cores.metrics());
         world.borrow_mut().violations.extend(data_told);
-        (self.is_ready, self.known) = (false, (0, false, LogIndex(0)));
+        (self.is_ready, self.known, self.leader) = (false, (0, false, LogIndex(0)), None);
         let world = &mut *world.borrow_mut();
         if let Some(life) = self.leads.take() {
             world.truth.lives[life].ended = world.now;
@@ -120,12 +124,13 @@ impl Member {
         page_cache.bypass(true);
         world.borrow_mut().machines[self.number].is_reading = cores.is_busy();
         world.borrow_mut().check_faults(self.number);
-        look_at_queues(world, self.number, cores);
+        look_at_queues(world, self.number, cores, core);
         if world.borrow().machines[self.number].is_dead() {
             return;
         }
         if world.borrow().plan.has_others() {
             self.see_log(&mut world.borrow_mut());
+            self.see_votes(&mut world.borrow_mut());
         }
         let cores = self.cores.as_mut().expect("it runs");
         if cores.node().status().has_other_data() {
@@ -135,6 +140,9 @@ impl Member {
         if core == FIRST && world.borrow().plan.operation != Default::default() {
             let has_watchers = cores.fronts().any(|front| front.has_watchers());
             world.borrow_mut().see_operation(self.number, cores.views().enter().load(), has_watchers);
+        }
+        if core == FIRST && !world.borrow().plan.flags.is_empty() {
+            world.borrow_mut().see_reluctance(self.number, cores.node().status().leads());
         }
         let is_shadow = world.borrow().is_shadow(self.number);
         if is_shadow {
@@ -178,7 +186,7 @@ impl Member {
     /// still in the cluster and could have told it.
     fn see_removal(&mut self, world: &mut World) {
         let Some(removed) = world.machines[self.number].left_alone else { return };
-        if world.now <= removed.max(world.truth.settled) + 2 * DEPARTURE_MAX {
+        if world.now <= removed.max(world.truth.settled) + 2 * DEPARTURE_MAX + world.truth.slack {
             return;
         }
         let known = self.cores.as_mut().expect("it runs").node().status().members();
@@ -205,6 +213,11 @@ impl Member {
         let raft = node.testing().raft();
         machine.applied = machine.applied.max(raft.applied().0);
         machine.known = (raft.term().0, machine.known.1.max(raft.last_index().0));
+        if std::mem::replace(&mut self.leader, raft.leader())
+            .is_some_and(|before| Some(before) != raft.leader())
+        {
+            world.truth.lost_leaders.push((world.now, self.number));
+        }
         let known = (raft.term().0, raft.role() == Role::Leader, raft.committed());
         let before = std::mem::replace(&mut self.known, known);
         if known == before {
@@ -220,6 +233,44 @@ impl Member {
         });
         let committed = committed.collect();
         world.truth.statuses.push(RaftStatus { member, term: known.0, leads: known.1, committed });
+    }
+
+    /// Checker C27: the list of members equals Raft's configuration. C6 compares the lists of all members.
+    fn see_votes(&mut self, world: &mut World) {
+        let node = self.cores.as_mut().expect("it runs").node();
+        if !self.is_ready || node.is_replaced() {
+            return;
+        }
+        let members = Arc::clone(node.status().members());
+        let conf = node.testing().raft().conf_state();
+        let is_in_conf = |member: &cluster::Member| {
+            (if member.is_learner { &conf.learners } else { &conf.voters })
+                .contains(&raft::MemberId(member.id))
+        };
+        if members.len() != conf.voters.len() + conf.learners.len() || !members.iter().all(is_in_conf) {
+            world.violation(
+                "C27",
+                format!("member {} lists {members:?}, and its Raft has {conf:?}", self.number),
+            );
+        }
+    }
+
+    /// Checker C24: at the end of a run the member has no call left that waits, and has all its credits.
+    pub(super) fn check_leftovers(&mut self, world: &mut World) {
+        // A member that was paused may still be cleaning up after its clients.
+        let Some(cores) =
+            self.cores.as_mut().filter(|_| world.machines[self.number].paused_until < world.truth.settled)
+        else {
+            return;
+        };
+        for front in cores.fronts() {
+            let (calls, credits) = (front.waiting_calls(), front.queues().requests);
+            if !calls.is_empty() || credits > 0 {
+                let text =
+                    format!("member {} is left with {calls:?}, and lacks {credits} credits", self.number);
+                world.violation("C24", text);
+            }
+        }
     }
 
     /// Records the periods in which this member leads and therefore expires leases.
@@ -303,9 +354,10 @@ impl Member {
     }
 }
 
-/// Switches on the injected bugs that are in the node.
+/// Switches on the injected bugs that are in the node, and lets it apply slowly if the plan says so.
 fn inject_bug(world: &Rc<RefCell<World>>, member: usize, cores: &mut Cores) {
     let world = world.borrow();
+    cores.node().testing().hold_applies(world.machines[member].applies_from > world.now);
     cores.node().testing().inject(node::InjectedBugs {
         wall_ahead: if world.injected_bug == Some(InjectedBug::M13) {
             world.machines[member].wall_ahead
@@ -320,6 +372,8 @@ fn inject_bug(world: &Rc<RefCell<World>>, member: usize, cores: &mut Cores) {
             commits_alone: world.injected_bug == Some(InjectedBug::M2),
             counts_former_terms: world.injected_bug == Some(InjectedBug::M5),
             ignores_late_disk: world.injected_bug == Some(InjectedBug::M22),
+            is_impatient: world.injected_bug == Some(InjectedBug::M49),
+            overlooks_learners: world.injected_bug == Some(InjectedBug::M51),
         },
         sends_early: world.injected_bug == Some(InjectedBug::M3),
         reads_alone: world.injected_bug == Some(InjectedBug::M6),
@@ -334,6 +388,9 @@ fn inject_bug(world: &Rc<RefCell<World>>, member: usize, cores: &mut Cores) {
         stops_slowly: world.injected_bug == Some(InjectedBug::M41),
         ages_from_answer: world.injected_bug == Some(InjectedBug::M42),
         disarms_at_once: world.injected_bug == Some(InjectedBug::M44),
+        forgets_move_leader: world.injected_bug == Some(InjectedBug::M47),
+        forgets_rounds: world.injected_bug == Some(InjectedBug::M48),
+        hides_promotions: world.injected_bug == Some(InjectedBug::M50),
     });
 }
 
@@ -347,8 +404,8 @@ fn repeat(world: &mut World, cores: &mut Cores) {
 }
 
 /// Records for checker C13 how full all queues are after a turn.
-fn look_at_queues(world: &Rc<RefCell<World>>, member: usize, cores: &mut Cores) {
-    let links = cores.links().map(|links| links.queues()).unwrap_or_default();
+fn look_at_queues(world: &Rc<RefCell<World>>, member: usize, cores: &mut Cores, core: usize) {
+    let links = cores.links().filter(|_| core == FIRST).map(|links| links.queues()).unwrap_or_default();
     if matches!(world.borrow().plan.outage, Some(Outage::Narrow { .. })) {
         let truth = &mut world.borrow_mut().truth;
         truth.dropped_messages = truth.dropped_messages.max(links.dropped);
@@ -523,10 +580,28 @@ impl World {
         }
         self.frontier = applied;
         self.see_members(&view.members);
-        self.see_users(&view.auth);
+        self.see_users(&view.auth, view.kv.revision());
         let seen =
             Seen { at: self.now, revision: view.kv.revision(), compact_revision: view.kv.compact_revision() };
         let last = self.truth.seen.last().map(|last| (last.revision, last.compact_revision));
+        let has_compacted = last.is_none_or(|(_, compacted)| compacted < seen.compact_revision);
+        if has_compacted
+            && seen.compact_revision > 0
+            && self.plan.flags.iter().any(|flags| flags.retention.is_some())
+        {
+            // For the checkers, an automatic compaction is the call of a client that has not waited for its answer.
+            let request =
+                Request::Compact(CompactionRequest { revision: seen.compact_revision, physical: false });
+            let (client, life, outcome) = (usize::MAX, usize::MAX, Outcome::Unknown);
+            self.history.calls.push(Call {
+                client,
+                life,
+                invoked: self.now - 1,
+                returned: self.now,
+                request,
+                outcome,
+            });
+        }
         if last != Some((seen.revision, seen.compact_revision)) {
             self.truth.seen.push(seen);
         }

@@ -84,6 +84,7 @@ impl World {
 
     /// Ends all lasting faults.
     pub(super) fn heal_all(&mut self) {
+        self.plan.conditions = Default::default();
         self.mend_network();
         for machine in &mut self.machines {
             (machine.is_faulty, machine.is_lost, machine.paused_until) = (false, false, 0);

@@ -10,9 +10,12 @@
 
 pub mod answers;
 mod client;
+mod conditions;
 mod contests;
 mod cores;
 mod dials;
+mod errands;
+mod flags;
 mod forgetful;
 mod io;
 mod lives;
@@ -44,6 +47,7 @@ pub use lives::run;
 use machine::{Machine, Process};
 pub use minority::LastingFault;
 use network::{LinkFault, Network};
+use operations::Operation;
 use operator::MemberConfig;
 pub use outages::{FlowLimits, Outage};
 pub use plan::{Plan, REMOVABLE_FAULTS};
@@ -78,8 +82,7 @@ const RECOVERY: Time = 8 * SECOND;
 /// By then the cluster has a leader again, whose disk may hang for the rest of the recovery time.
 const LEADER_BACK: Time = 4 * SECOND;
 
-/// A leader whose disk hangs has to be replaced within this time: half an election timeout until it steps
-/// down, and one and a half until another member serves.
+/// While the disk of a leader hangs, the other members have to serve again after this time, which is when it hands over.
 const LEADERLESS_MAX: Time = 2 * SECOND;
 
 /// The largest error of a clock in nanoseconds per second: 500 ppm.
@@ -169,7 +172,11 @@ enum Event {
     LeaderSticks,
     /// The operator changes the membership.
     Operator,
-    /// The operator creates users, until all users of the plan exist.
+    /// Operators make some calls.
+    Errands,
+    /// The next cycle of a lasting condition begins.
+    Recurs(conditions::Recurrence),
+    /// The operator creates users, until all users of the plan exist, and may take their permissions away later.
     Users,
     /// A full disk has room again.
     RoomAgain { member: usize },
@@ -287,6 +294,13 @@ struct Counts {
     denied: u64,
     locks_held: u64,
     lock_calls_repeated: u64,
+    far_clusters: u64,
+    narrow_uplinks: u64,
+    disk_stalls: u64,
+    slow_applies: u64,
+    dials_barred: u64,
+    errands: u64,
+    denied_watches: u64,
     turns: u64,
 }
 
@@ -344,6 +358,13 @@ impl Counts {
             ("calls denied", self.denied),
             ("locks held", self.locks_held),
             ("lock calls repeated", self.lock_calls_repeated),
+            ("far clusters", self.far_clusters),
+            ("narrow uplinks", self.narrow_uplinks),
+            ("stalls of disks", self.disk_stalls),
+            ("slow applies", self.slow_applies),
+            ("dials barred", self.dials_barred),
+            ("calls of operators", self.errands),
+            ("watches denied", self.denied_watches),
             ("turns", self.turns),
         ];
         always.into_iter().chain(some).collect()
@@ -358,7 +379,8 @@ pub fn plan(seed: u64, options: Options) -> Plan {
 /// Makes the plan of a seed. Also returns the generator with which the run continues.
 fn begin(seed: u64, options: Options) -> (Prng, Plan) {
     let mut prng = Prng::new(seed ^ 0x005E_ED0F_E7C4_D000);
-    let changes = seed >= CHANGING_FROM || options.injected_bug == Some(InjectedBug::M21);
+    let changes =
+        seed >= CHANGING_FROM || matches!(options.injected_bug, Some(InjectedBug::M21 | InjectedBug::M50));
     let mut plan = Plan::draw(&mut prng, options.injected_bug, changes);
     if options.injected_bug.is_none() {
         plan.draw_more(&mut Prng::new(seed ^ 0x0000_517E_5000), changes);
@@ -370,8 +392,11 @@ fn begin(seed: u64, options: Options) -> (Prng, Plan) {
     plan.draw_contests(&mut Prng::new(seed ^ 0x0000_10CC_5000), options.injected_bug);
     plan.draw_outage(&mut Prng::new(seed ^ 0x0000_007A_6E00), options.injected_bug);
     plan.draw_memory(&mut Prng::new(seed ^ 0x0000_C01D_0000), options.injected_bug);
+    plan.draw_conditions(&mut Prng::new(seed ^ 0x0000_C02D_1700), options.injected_bug, changes);
     plan.draw_shadows(&mut Prng::new(seed ^ 0x0000_5AD0_0000), options.injected_bug);
     plan.draw_operation(&mut Prng::new(seed ^ 0x0000_09E8_A700), options.injected_bug);
+    plan.draw_flags(&mut Prng::new(seed ^ 0x0000_F1A6_5000), options.injected_bug);
+    plan.draw_errands(&mut Prng::new(seed ^ 0x0000_E22A_D500), options.injected_bug);
     plan.leave_out(options.without);
     (prng, plan)
 }
@@ -427,12 +452,15 @@ impl World {
         if world.plan.spares > 0 {
             world.after(SECOND, Event::Operator);
         }
+        if world.plan.has_errands {
+            world.after(SECOND, Event::Errands);
+        }
         for client in 0..world.clients.len() {
             world.after(MILLI, Event::Client { client });
         }
         if let Some(client) = world.plan.guest() {
             let grants = world.plan.grants.clone();
-            world.truth.guest = Some(Guest { client, grants, since: None });
+            world.truth.guest = Some(Guest { client, grants, ..Guest::default() });
             world.after(SECOND, Event::Users);
         }
         world.truth.modest_wait_max = (world.plan.greed > 0).then(|| world.plan.modest_wait_max());
@@ -448,11 +476,12 @@ impl World {
         world.at(calm, Event::Calm);
         world.at(calm + world.plan.calm_time, Event::Rest);
         let rest = calm + world.plan.calm_time;
-        (world.truth.settled, world.truth.rest) = (calm + RECOVERY, rest);
+        (world.truth.settled, world.truth.rest) = (calm + world.plan.recovery(), rest);
         world.at(rest + world.plan.rest_time, Event::LastWords);
         world.at(rest + world.plan.rest_time + 2 * SECOND, Event::End);
         world.schedule_fault();
         world.begin_outage();
+        world.begin_conditions();
         world
     }
 
@@ -522,6 +551,8 @@ impl World {
             Event::Death { member, death } => self.die(member, death),
             Event::LeaderSticks => self.stick_leader(),
             Event::Operator => self.operate(),
+            Event::Errands => self.run_errands(),
+            Event::Recurs(recurrence) => self.recur(recurrence),
             Event::Users => self.make_users(),
             Event::DiskFails { member } => self.disk_fails(member),
             Event::RoomAgain { member } => {
@@ -536,8 +567,8 @@ impl World {
                 }
                 self.mend_network();
                 self.mend_disks();
-                if self.plan.has_others() {
-                    self.disturb(self.now + RECOVERY);
+                if self.plan.has_others() && !self.plan.is_steady {
+                    self.disturb(self.now + self.plan.recovery());
                 }
                 if self.plan.leader_sticks {
                     self.after(LEADER_BACK, Event::LeaderSticks);
@@ -553,6 +584,7 @@ impl World {
             Event::End => {
                 self.truth.ended = self.now;
                 self.over = true;
+                self.check_errands();
                 self.dismiss_clients();
             }
         }

@@ -63,7 +63,9 @@ struct Pipe {
     segments: VecDeque<(Time, usize)>,
     /// True if the next arrival is scheduled.
     is_scheduled: bool,
+    /// The longest delay of a segment, and the time that each one needs besides that.
     delay: Time,
+    latency: Time,
     /// Bytes a second; `None` for no limit.
     bandwidth: Option<u64>,
     /// When the last byte so far has left.
@@ -98,7 +100,8 @@ impl Pipe {
             let last = self.segments.back().map_or(0, |(at, _)| *at);
             let sending = self.bandwidth.map_or(0, |bandwidth| segment.len() as u64 * SECOND / bandwidth);
             self.busy_until = self.busy_until.max(now) + sending;
-            let arrival = (self.busy_until + super::delay(prng, MILLI / 20, self.delay)).max(last);
+            let arrival =
+                (self.busy_until + self.latency + super::delay(prng, MILLI / 20, self.delay)).max(last);
             self.bytes.extend(segment);
             self.segments.push_back((arrival, segment.len()));
             rest = after;
@@ -167,6 +170,8 @@ struct End {
     paused: bool,
     /// This end reads nothing before this time.
     reads_from: Time,
+    /// The link breaks at this end if bytes that it sends do not arrive within this time.
+    unacknowledged_max: Option<Time>,
     /// True if the member knows that no more data will arrive.
     is_told: bool,
     /// True if this end was closed or given up, or if its process has ended.
@@ -184,6 +189,7 @@ impl End {
             sent_scheduled: false,
             paused: false,
             reads_from: 0,
+            unacknowledged_max: None,
             is_told: false,
             is_gone: false,
         }
@@ -254,8 +260,21 @@ impl World {
         let dialled = LinkOwner::Member(Process { member, life: self.machines[member].life });
         let ends = [End::new(dialler, there), End::new(dialled, back)];
         self.network.links.push(Link { ends });
-        self.after(delay, Event::Connect { link });
+        self.shape(link);
+        self.after(delay + self.network.links[link].ends[DIALLER].out.latency, Event::Connect { link });
         link
+    }
+
+    /// Gives a link between members the bandwidth and the latency that hold now.
+    fn shape(&mut self, link: usize) {
+        let ends = &mut self.network.links[link].ends;
+        let (LinkOwner::Member(a), LinkOwner::Member(b)) = (ends[DIALLER].owner, ends[DIALLED].owner) else {
+            return;
+        };
+        for (end, [from, to]) in ends.iter_mut().zip([[a.member, b.member], [b.member, a.member]]) {
+            end.out.bandwidth = Some(self.plan.bandwidth_between([from, to], self.phase));
+            end.out.latency = self.plan.conditions.latency(from, to);
+        }
     }
 
     /// A client opens a connection to some member. It is established later, if that member serves by then.
@@ -269,10 +288,22 @@ impl World {
 
     /// Begins a link from a member to another one.
     pub(super) fn new_member_link(&mut self, from: Process, to: usize) -> usize {
-        let link = self.new_link(LinkOwner::Member(from), to);
-        let bandwidth = self.plan.bandwidth_between([from.member, to], self.phase);
-        self.network.links[link].ends.iter_mut().for_each(|end| end.out.bandwidth = Some(bandwidth));
-        link
+        self.new_link(LinkOwner::Member(from), to)
+    }
+
+    /// Resets the links that other members have opened to this one.
+    pub(super) fn reset_links_to(&mut self, member: usize) {
+        let open: Vec<usize> = self.machines[member]
+            .connections
+            .iter()
+            .filter(|(_, (_, end))| *end == DIALLED)
+            .map(|(_, (link, _))| *link)
+            .collect();
+        for link in open {
+            if let LinkOwner::Member(_) = self.network.links[link].ends[DIALLER].owner {
+                self.reset(link);
+            }
+        }
     }
 
     pub(super) fn connect(&mut self, link: usize) {
@@ -290,6 +321,10 @@ impl World {
         };
         if is_over || is_cut {
             return;
+        }
+        if matches!(dialler.owner, LinkOwner::Member(from) if self.is_barred(from.member, process.member)) {
+            self.counts.dials_barred += 1;
+            return self.refuse(link);
         }
         if self.network.refuses_until > self.now {
             self.counts.dials_refused += 1;
@@ -309,7 +344,7 @@ impl World {
             LinkOwner::Member(_) => 0,
         };
         if let LinkOwner::Member(_) = dialler.owner {
-            let delay = self.delay(MILLI / 20, self.plan.network_delay);
+            let delay = dialled.out.latency + self.delay(MILLI / 20, self.plan.network_delay);
             self.after(delay, Event::DialEnds { link, result: Ok(()) });
         }
         self.tell(process, FIRST, Completion::Incoming { socket: SimSocket(link, DIALLED), listener });
@@ -505,6 +540,11 @@ impl World {
         let ends = &mut self.network.links[link].ends;
         assert!(!ends[end].sending, "one send at a time for each connection");
         ends[end].sending = true;
+        let End { out, unacknowledged_max, .. } = &mut ends[end];
+        if let Some(time) = unacknowledged_max.take_if(|time| out.is_lost || out.stuck_until > now + *time) {
+            self.after(time, Event::Broken { link, end });
+        }
+        let ends = &mut self.network.links[link].ends;
         if ends[1 - end].is_gone && !ends[end].out.is_lost {
             // The other side is gone: the socket takes the bytes, and a reset comes back.
             let delay = self.delay(MILLI / 20, self.plan.network_delay);
@@ -679,8 +719,8 @@ impl World {
             let is_lost = ends.iter().any(|end| end.out.is_lost);
             for end in ends.iter_mut() {
                 (end.out.reset_after, end.out.is_lost, end.out.stuck_until) = (None, false, 0);
-                end.out.bandwidth = end.out.bandwidth.map(|_| self.plan.bandwidth);
             }
+            self.shape(link);
             if is_lost {
                 self.reset(link);
             }
@@ -693,6 +733,13 @@ impl World {
         let Some((link, end)) = self.machines[member].connections.get(conn).copied() else { return };
         self.network.links[link].ends[end].paused = paused;
         self.schedule_arrival(link, end);
+    }
+
+    /// Lets a member's connection break when its bytes do not arrive within this time.
+    pub(super) fn limit_unacknowledged(&mut self, member: usize, conn: Key, time: Time) {
+        if let Some((link, end)) = self.machines[member].connections.get(conn).copied() {
+            self.network.links[link].ends[end].unacknowledged_max = Some(time);
+        }
     }
 
     /// The address of the client at the other end of a member's connection. `None` if another member is there.

@@ -2,23 +2,20 @@
 //!
 //! - C20: a frozen client does not stretch the stop of a lone member.
 //! - C21: a learner that serves never shows too small an age, and keeps no watcher for long while its data is too old.
-//! - C22: a member that avoids leading does not lead for long while the cluster is calm.
+//! - C22: members that avoid leading do not lead for long while the cluster is calm and has another voter.
 //! - C23: the alarm NOSPACE ends by itself when the data has stayed below the limit for ten seconds, and not before.
 
 use std::collections::BTreeMap;
-use std::time::Duration;
 
-use super::lives::ELECTION;
+use super::machine::Machine;
 use super::plan::{Fault, Plan};
-use super::{Death, MILLI, Phase, SECOND, World};
+use super::{Death, MILLI, SECOND, World};
 use crate::history::Time;
 use crate::injected_bug::InjectedBug;
 use etchd_sequencer::node::View;
 use etchd_state::apply::alarms::kind;
 use etchd_stdx::prng::Prng;
 
-/// The value of `--learner-max-age`.
-pub(super) const LEARNER_AGE_MAX: Duration = Duration::from_secs(1);
 /// The quota of a member with `--auto-disarm`, which a few dozen versions fill.
 pub(super) const SMALL_QUOTA: u64 = 3_000;
 
@@ -32,8 +29,6 @@ pub enum Operation {
     Stops,
     /// The learners have `--learner-serves`.
     LearnersServe,
-    /// So many of the first members have `--avoid-leading`.
-    AvoidLeading(usize),
     /// A lone member has a small quota and `--auto-disarm`.
     Disarms,
 }
@@ -45,8 +40,8 @@ pub(super) struct Observations {
     applied: Vec<(Time, u64)>,
     /// Since when a condition has held without a break, by the machine and its life.
     since: BTreeMap<(usize, usize), Time>,
-    /// The terms that a member which avoids leading has led, and the last one.
-    terms_led: (u32, u64),
+    /// Since when no member has led that does not avoid it.
+    reluctant: Option<Time>,
     has_alarm: bool,
     applied_max: u64,
 }
@@ -57,16 +52,12 @@ impl Plan {
         let is_plain = injected_bug.is_none() && self.flood == 0 && self.greed == 0;
         self.operation = match injected_bug {
             Some(InjectedBug::M41) => Operation::Stops,
-            Some(InjectedBug::M42) => Operation::LearnersServe,
-            Some(InjectedBug::M43) => Operation::AvoidLeading(1),
+            Some(InjectedBug::M42 | InjectedBug::M51) => Operation::LearnersServe,
             Some(InjectedBug::M44) => Operation::Disarms,
             _ if !is_plain => Operation::None,
-            _ if self.only_learners_join && !self.has_shadows => Operation::LearnersServe,
+            _ if self.only_learners_join && self.spares > 0 && !self.has_shadows => Operation::LearnersServe,
             _ if !self.has_others() && prng.chance(1, 10) => {
                 [Operation::Stops, Operation::Disarms][prng.below(2) as usize]
-            }
-            _ if self.members > 2 && self.spares == 0 && !self.leader_sticks && prng.chance(1, 8) => {
-                Operation::AvoidLeading(if prng.chance(1, 4) { self.members } else { 1 })
             }
             _ => Operation::None,
         };
@@ -79,13 +70,8 @@ impl Plan {
             Operation::Disarms => {
                 (self.compact_every, self.calm_time) = (20, self.calm_time.max(15 * SECOND))
             }
-            Operation::None | Operation::AvoidLeading(_) => {}
+            Operation::None => {}
         }
-    }
-
-    /// True if the member of this machine has `--avoid-leading`.
-    pub(super) fn avoids_leading(&self, machine: usize) -> bool {
-        matches!(self.operation, Operation::AvoidLeading(count) if machine < count)
     }
 }
 
@@ -113,7 +99,6 @@ impl World {
                 }
             }
             Operation::LearnersServe => self.see_age(number, view, has_watchers),
-            Operation::AvoidLeading(count) => self.see_reluctance(number, view, count),
             Operation::Disarms => self.see_alarm(number, view),
         }
     }
@@ -133,29 +118,36 @@ impl World {
             );
             return self.violation("C21", text);
         }
-        let is_too_old = machine.clock(self.now).since(fresh_at) > LEARNER_AGE_MAX;
-        if self.lasted(number, is_too_old) > 4 * ELECTION.as_nanos() as Time && has_watchers {
+        let is_too_old = machine.clock(self.now).since(fresh_at).as_nanos() as Time > self.plan.election;
+        if self.lasted(number, is_too_old) > 4 * self.plan.election + self.truth.slack && has_watchers {
             self.violation("C21", format!("learner {number} keeps watchers although its data is too old"));
         }
     }
 
-    fn see_reluctance(&mut self, number: usize, view: &View, count: usize) {
-        let id = self.machines[number].member_config.as_ref().map(|config| config.id);
-        let leads = self.plan.avoids_leading(number) && Some(view.leader) == id;
-        if leads {
-            // It is about to hand over, which extends the leases.
-            self.disturb(self.now);
-            let (terms, last) = &mut self.observations.terms_led;
-            let is_new = std::mem::replace(last, view.term.0) != view.term.0;
-            (*terms, self.counts.reluctant_terms) =
-                (*terms + u32::from(is_new), self.counts.reluctant_terms + u64::from(is_new));
+    /// Checks a member after a turn of its first core, in a run with flags.
+    pub(super) fn see_reluctance(&mut self, number: usize, leads: bool) {
+        if !leads {
+            return;
         }
-        let is_calm = self.phase != Phase::Faults
-            && self.now > self.truth.settled
-            && self.truth.faulty_lives.is_empty();
-        let wait = (ELECTION.as_nanos() as Time) << self.observations.terms_led.0.min(8);
-        if self.lasted(number, leads && is_calm) > wait + SECOND && count == 1 {
-            self.violation("C22", format!("member {number} avoids leading, and goes on leading"));
+        if !self.plan.flags_of(number).avoids_leading {
+            self.observations.reluctant = None;
+            return;
+        }
+        let is_willing = |(other, machine): (usize, &Machine)| {
+            let id = machine.member_config.as_ref().map(|config| config.id);
+            let votes = self.members.iter().any(|member| Some(member.id) == id && !member.is_learner);
+            votes && !machine.is_faulty && !self.plan.flags_of(other).avoids_leading
+        };
+        if !self.machines.iter().enumerate().any(is_willing) || self.machines[number].is_faulty {
+            self.observations.reluctant = None;
+            return;
+        }
+        self.counts.reluctant_terms += u64::from(self.observations.reluctant.is_none());
+        let since = *self.observations.reluctant.get_or_insert(self.now);
+        // The pause after attempts that have failed is as long as all earlier ones together.
+        let calm = self.truth.steady.map_or(self.truth.settled, |steady| steady.from).max(since);
+        if self.now > calm + (calm - since) + 3 * self.plan.election + self.truth.slack {
+            self.violation("C22", format!("only members that avoid it have led since {since}"));
         }
     }
 

@@ -13,13 +13,16 @@ use super::machine::Machine;
 use super::network::peer_url;
 use super::start::first_members;
 use super::{Death, Event, Phase, SECOND, World};
+use crate::history::{Guest, Time};
 use etchd_consensus::cluster::Member;
 use etchd_state::api::codec::encode;
 use etchd_state::api::requests::{
-    AuthRoleAddRequest, AuthRoleGrantPermissionRequest, AuthUserAddRequest, AuthUserGrantRoleRequest,
-    MemberAddRequest, MemberPromoteRequest, MemberRemoveRequest, UserAddOptions,
+    AuthRoleAddRequest, AuthRoleDeleteRequest, AuthRoleGrantPermissionRequest, AuthUserAddRequest,
+    AuthUserDeleteRequest, AuthUserGrantRoleRequest, AuthUserRevokeRoleRequest, MemberAddRequest,
+    MemberPromoteRequest, MemberRemoveRequest, UserAddOptions,
 };
 use etchd_state::auth::{Auth, ROOT};
+use etchd_stdx::types::Revision;
 
 /// The user and the role of the client with restricted permissions.
 pub(super) const GUEST: &str = "guest";
@@ -49,7 +52,7 @@ impl MemberConfig {
 impl World {
     /// Does what is due, and schedules the operator's next action.
     pub(super) fn operate(&mut self) {
-        let next = self.delay(SECOND / 4, 3 * SECOND);
+        let next = self.delay(SECOND / 4, 3 * self.plan.election);
         self.after(next, Event::Operator);
         for machine in 0..self.machines.len() {
             self.assign_member(machine);
@@ -139,14 +142,18 @@ impl World {
     /// Requests the users of the plan, and authentication. All requests are sent at once, and repeated until
     /// everything exists.
     pub(super) fn make_users(&mut self) {
-        if self.truth.guest.as_ref().is_none_or(|guest| guest.since.is_some()) {
+        let Some(Guest { since, until: None, .. }) = self.truth.guest else { return };
+        if since.is_some() && !self.plan.revokes || self.phase == Phase::Rest {
             return;
         }
-        self.after(SECOND / 4, Event::Users);
+        self.after(SECOND / 4 + self.truth.slack, Event::Users);
         let ready = (0..self.clients.len()).filter(|client| self.is_ready(*client));
         let Some(client) = ready.into_iter().find(|client| self.plan.guest() != Some(*client)) else {
             return;
         };
+        if let Some(since) = since {
+            return self.revoke_if_due(client, since);
+        }
         let user = |name: &str| {
             let options = Some(UserAddOptions { no_password: true });
             encode(&AuthUserAddRequest { name: name.to_owned(), options, ..AuthUserAddRequest::default() })
@@ -172,14 +179,32 @@ impl World {
         self.flush(client);
     }
 
+    /// Takes all permissions from the restricted client when it has had them for a while, in one of three ways.
+    fn revoke_if_due(&mut self, client: usize, since: Time) {
+        if self.now < since + self.plan.election || !self.later.chance(1, 4) {
+            return;
+        }
+        let (name, role) = (GUEST.to_owned(), GUEST.to_owned());
+        let (method, message) = match self.later.below(3) {
+            0 => ("UserRevokeRole", encode(&AuthUserRevokeRoleRequest { name, role })),
+            1 => ("UserDelete", encode(&AuthUserDeleteRequest { name })),
+            _ => ("RoleDelete", encode(&AuthRoleDeleteRequest { role })),
+        };
+        self.truth.guest.as_mut().expect("it has had permissions").until = Some(self.now);
+        self.ask(client, &format!("/etcdserverpb.Auth/{method}"), &message);
+        self.flush(client);
+    }
+
     /// Records the users as of the newest entry.
-    pub(super) fn see_users(&mut self, auth: &Auth) {
+    pub(super) fn see_users(&mut self, auth: &Auth, revision: Revision) {
         let (now, Some(guest)) = (self.now, &mut self.truth.guest) else { return };
         let has_role = auth.user(GUEST).is_some_and(|user| user.has_role(GUEST));
         let granted = auth.role(GUEST).map_or(0, |role| role.permissions.len());
         if auth.is_enabled() && has_role && granted == guest.grants.len() {
             guest.since.get_or_insert(now);
         }
+        // A request that was long on its way may give the role back.
+        guest.revoked = guest.revoked.or(Some(revision)).filter(|_| guest.since.is_some() && !has_role);
     }
 
     /// Records the members as of the newest entry.

@@ -92,7 +92,7 @@ impl Plan {
         }
     }
 
-    /// The bytes a second that a new connection between two members carries in each direction.
+    /// The bytes a second that a new connection between two members carries from the first to the second.
     pub(super) fn bandwidth_between(&self, members: [usize; 2], phase: Phase) -> u64 {
         match self.outage {
             Some(Outage::Narrow { member, bandwidth })
@@ -100,7 +100,7 @@ impl Plan {
             {
                 bandwidth
             }
-            _ => self.bandwidth,
+            _ => self.bandwidth.min(self.conditions.bandwidth(members[0])),
         }
     }
 }

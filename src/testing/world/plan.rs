@@ -2,6 +2,8 @@
 
 use bytes::Bytes;
 
+use super::conditions::Conditions;
+use super::flags::Flags;
 use super::forgetful::Forgets;
 use super::lives::DOWN_TIME;
 use super::minority::{self, LastingFault};
@@ -21,6 +23,18 @@ pub struct Plan {
     pub members: usize,
     /// The number of spare machines. If there are any, members are added and removed.
     pub spares: usize,
+    /// The value of `--max-learners`.
+    pub learners_max: usize,
+    /// The value of `--election-timeout`, in whole seconds.
+    pub election: Time,
+    /// The other flags of each machine. Machines beyond the list have the defaults.
+    pub flags: Vec<Flags>,
+    /// The conditions that last for the whole run.
+    pub conditions: Conditions,
+    /// True if the run has no faults besides these conditions.
+    pub is_steady: bool,
+    /// True if operators make calls as long as faults may happen.
+    pub has_errands: bool,
     /// True if the leader's disk hangs for a while after the other faults.
     pub leader_sticks: bool,
     /// For how long the leader's disk hangs.
@@ -139,6 +153,8 @@ pub struct Plan {
     /// The permissions of the last client's user, while all other clients may do everything. If this is
     /// empty, there are no users.
     pub grants: Vec<Permission>,
+    /// True if that client watches, and loses all its permissions after a while.
+    pub revokes: bool,
     /// How long faults happen.
     pub fault_time: Time,
     /// How long clients continue to work after the last fault.
@@ -227,6 +243,10 @@ pub const REMOVABLE_FAULTS: &[RemovableFault] = &[
     ("mapped-files", |plan| plan.memory_budget = None),
     ("shadows", |plan| plan.has_shadows = false),
     ("operations", |plan| plan.operation = Default::default()),
+    ("conditions", |plan| plan.conditions = Conditions::default()),
+    ("flags", |plan| plan.flags.clear()),
+    ("errands", |plan| plan.has_errands = false),
+    ("revocations", |plan| plan.revokes = false),
     ("floods", |plan| plan.flood = 0),
     ("greed", |plan| plan.greed = 0),
     ("locks", |plan| plan.has_contests = false),
@@ -263,6 +283,12 @@ impl Plan {
         let mut plan = Plan {
             members,
             spares: 0,
+            learners_max: 1,
+            election: SECOND,
+            flags: Vec::new(),
+            conditions: Conditions::default(),
+            is_steady: false,
+            has_errands: false,
             leader_sticks: false,
             leader_sticks_for: LEADER_BACK,
             lasting_faults: Vec::new(),
@@ -319,6 +345,7 @@ impl Plan {
             greed: 0,
             has_contests: false,
             grants: Vec::new(),
+            revokes: false,
             fault_time: (3 + prng.below(9)) * SECOND,
             calm_time: (4 + prng.below(2)) * SECOND,
             rest_time: 60 * SECOND,
@@ -444,7 +471,7 @@ impl Plan {
     /// Draws users for some clusters. They have a generator of their own, and without them the plan stays as
     /// it is.
     pub(super) fn draw_users(&mut self, prng: &mut Prng, injected_bug: Option<InjectedBug>) {
-        if injected_bug != Some(InjectedBug::M20) && (injected_bug.is_some() || !prng.chance(1, 4)) {
+        if !injected_bug.map_or_else(|| prng.chance(1, 4), |bug| bug.checker() == "C11") {
             return;
         }
         self.clients = self.clients.max(2);
@@ -459,6 +486,7 @@ impl Plan {
                 self.grants.push(grant);
             }
         }
+        self.revokes = injected_bug.map_or(prng.chance(1, 2), |bug| bug == InjectedBug::M46);
     }
 
     /// Draws greedy clients for some single members. Everything else that makes a client wait is taken out.
@@ -559,7 +587,7 @@ impl Plan {
                 self.expect_fault(Fault::Part);
                 self.expect_fault(Fault::Kill);
             }
-            Some(InjectedBug::M22) => self.leader_sticks = true,
+            Some(InjectedBug::M22) => (self.leader_sticks, self.leader_sticks_for) = (true, 10 * SECOND),
             Some(InjectedBug::M33) => {
                 (self.leader_sticks, self.checkpoint_log_bytes, self.defragments) = (true, 32 << 10, true)
             }
@@ -611,30 +639,7 @@ impl Plan {
                 (self.credits, self.send, self.flood) = (2, SMALL_SEND, 200);
                 (self.keys, self.value_bytes, self.queue_bytes_max) = (40, 600, 4 << 10);
             }
-            Some(
-                InjectedBug::M11
-                | InjectedBug::M14
-                | InjectedBug::M19
-                | InjectedBug::M20
-                | InjectedBug::M24
-                | InjectedBug::M28
-                | InjectedBug::M34
-                | InjectedBug::M35
-                | InjectedBug::M36
-                | InjectedBug::M37
-                | InjectedBug::M38
-                | InjectedBug::M39
-                | InjectedBug::M40
-                | InjectedBug::M41
-                | InjectedBug::M42
-                | InjectedBug::M43
-                | InjectedBug::M44
-                | InjectedBug::M29
-                | InjectedBug::M30
-                | InjectedBug::M31
-                | InjectedBug::M32,
-            )
-            | None => {}
+            _ => {}
         }
     }
 

@@ -8,12 +8,13 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use super::cores::Cores;
-use super::lives::{ELECTION, TTL_SECONDS_MIN};
+use super::flags::Flags;
 use super::machine::{Machine, segment_name};
 use super::network::peer_url;
-use super::operations::{LEARNER_AGE_MAX, Operation, SMALL_QUOTA};
+use super::operations::{Operation, SMALL_QUOTA};
 use super::operator::GUEST;
 use super::operator::MemberConfig;
+use super::plan::Plan;
 use super::received::{self, OWN};
 use super::{Death, MILLI, Options, Phase, SECOND, World};
 use crate::history::Time;
@@ -29,7 +30,7 @@ use etchd_member::shard::Links;
 use etchd_member::shard::assemble::{Wiring, assemble};
 use etchd_platform::tls;
 use etchd_protocol::wire::h2::connection::SendLimits;
-use etchd_sequencer::node::{self, ClusterPolicy, CorruptionChecks};
+use etchd_sequencer::node::{self, AutoCompaction, ClusterPolicy, CorruptionChecks};
 use etchd_state::api::log_payload::RequestIds;
 use etchd_state::auth::ROOT;
 use etchd_state::checkpoint::{DamageKind, Restore};
@@ -271,13 +272,22 @@ pub(super) fn start(
     };
     let mut log = recover(config, &store, loaded, identity, &mut seeds)?;
     world.borrow_mut().machines[number].rotten.clear();
-    let avoids_leading = plan.avoids_leading(number) && options.injected_bug != Some(InjectedBug::M43);
+    let (flags, election_timeout) = (plan.flags_of(number), Duration::from_nanos(plan.election));
+    let avoids_leading = flags.avoids_leading && options.injected_bug != Some(InjectedBug::M43);
     let seed = seeds.next_u64();
     // Some starts are like the first one after an upgrade. With two learners that are away, such a start would wait for them.
     let doubts_members =
         seed.is_multiple_of(4) && log.has_checkpoint() && log.has_others() && plan.spares < 2;
     let standard = raft::Config::standard(MemberId(identity.member_id), seed);
-    let raft_config = raft::Config { avoids_leading, doubts_members, ..standard };
+    let Flags { election_ticks, pre_vote, catch_up_entries, .. } = flags;
+    let raft_config = raft::Config {
+        election_ticks,
+        pre_vote,
+        avoids_leading,
+        doubts_members,
+        catch_up_entries,
+        ..standard
+    };
     let is_new = log.is_new();
     let raft = match is_new {
         false => log.resume_raft(raft_config).expect("log and checkpoint fit together"),
@@ -296,15 +306,20 @@ pub(super) fn start(
     let mut node_config = node::Config {
         name: format!("member{number}"),
         client_urls: vec!["http://localhost:2379".to_owned()],
-        election_timeout: ELECTION,
-        heartbeat: ELECTION / 10,
+        election_timeout,
+        heartbeat: election_timeout / election_ticks,
         can_be_joined: plan.spares > 0,
-        ttl_seconds_min: TTL_SECONDS_MIN,
+        ttl_seconds_min: (plan.election * 3 / 2).div_ceil(SECOND) as i64,
+        checkpoint_entries: flags.checkpoint_entries,
         checkpoint_log_bytes: plan.checkpoint_log_bytes,
         reserve_bytes: (256 << 10) + plan.segment_bytes,
         delete_order_seed: (options.injected_bug == Some(InjectedBug::M19)).then_some(options.entropy),
         ..node::Config::standard(identity.member_id)
     };
+    node_config.settings.quota_bytes = flags.quota_bytes;
+    node_config.settings.auto_compaction = flags
+        .retention
+        .map_or(AutoCompaction::Off, |kept| AutoCompaction::Periodic(Duration::from_nanos(kept)));
     if is_shadow && plan.is_shadow_over_quota {
         node_config.settings.quota_bytes = Some(1);
     }
@@ -321,7 +336,10 @@ pub(super) fn start(
     let mut wiring = Wiring { cores: plan.cores, connections_max: u64::MAX, ..Wiring::default() };
     wiring.has_to_stop = Some(Box::new(move || asked.load(Ordering::Relaxed)));
     if plan.has_others() {
-        wiring.links.insert(links(identity, number, &member_config)).set_stream_bytes_max(plan.flow.stream);
+        wiring
+            .links
+            .insert(links(identity, number, &member_config, &plan))
+            .set_stream_bytes_max(plan.flow.stream);
         wiring.peer_listeners = 1;
         // These turns stand for the time that the start from a received snapshot takes to prepare.
         let mut turns = seeds.below(10);
@@ -347,6 +365,7 @@ pub(super) fn start(
         let lock_bug = match options.injected_bug {
             Some(InjectedBug::M29) => Some(front::LockBug::DeletesUsedKey),
             Some(InjectedBug::M30) => Some(front::LockBug::TellsOldRevision),
+            Some(InjectedBug::M52) => Some(front::LockBug::LeavesSharedKey),
             _ => None,
         };
         front.inject_bugs(lock_bug, fetch_bug);
@@ -355,12 +374,16 @@ pub(super) fn start(
     let corruption_checks =
         CorruptionChecks { at_start: plan.compares_data, present: often, compactions: often };
     let notes_lease_times = plan.notes_lease_times.map(Duration::from_nanos);
-    let learner_age_max = (plan.operation == Operation::LearnersServe).then_some(LEARNER_AGE_MAX);
+    let learner_age_max = (plan.operation == Operation::LearnersServe).then_some(election_timeout);
     let policy = ClusterPolicy {
         corruption_checks,
         notes_lease_times,
         learner_age_max,
-        disarms,
+        disarms: disarms || flags.disarms,
+        learners_max: plan.learners_max,
+        is_strict: flags.is_strict,
+        asks_for_vote: flags.asks_for_vote,
+        keeps_version: flags.keeps_version,
         ..ClusterPolicy::default()
     };
     cores.node().set_policy(policy, is_shadow.then(|| world.borrow().start_shadow(number)));
@@ -372,14 +395,16 @@ pub(super) fn start(
 }
 
 /// To the other members.
-fn links(identity: Identity, number: usize, member_config: &MemberConfig) -> Links {
+fn links(identity: Identity, number: usize, member_config: &MemberConfig, plan: &Plan) -> Links {
+    let timeout = Duration::from_nanos(plan.flags_of(number).link_timeout);
     let config = peers::Config {
         member: MemberId(identity.member_id),
         cluster: identity.cluster_id,
         version: "3.7.0".to_owned(),
         urls: vec![peer_url(number)],
-        election_timeout: ELECTION,
-        timeouts: peers::Timeouts::default(),
+        election_timeout: Duration::from_nanos(plan.election),
+        timeouts: peers::Timeouts { read: timeout, write: timeout },
+        avoids_leading: plan.flags_of(number).avoids_leading,
     };
     let mut links = Links::new(config, None, tls::Clients::default(), None);
     if member_config.joins {
@@ -438,9 +463,10 @@ fn front_config(world: &World, identity: Identity, ids: RequestIds, seeds: &mut 
     };
     front::Config {
         session,
-        leaderless_max: limits::raft::LEADERLESS_ELECTIONS_MAX * ELECTION,
+        leaderless_max: limits::raft::LEADERLESS_ELECTIONS_MAX * Duration::from_nanos(world.plan.election),
         bcrypt_cost: etchd_state::credentials::password::COST_MIN,
         hub,
+        cancels_denied_watches: world.injected_bug != Some(InjectedBug::M46),
         ..standard
     }
 }

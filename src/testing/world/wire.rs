@@ -222,17 +222,12 @@ impl Wire {
         let window = self.window;
         let Some(state) = self.streams.get_mut(&head.stream) else { return };
         let mut rest = payload;
-        while !rest.is_empty() {
-            match state
-                .assembler
-                .feed(&mut rest, MESSAGE_BYTES_MAX)
-                .expect("the server's messages are shorter")
-            {
-                Some(framed) => {
-                    got.push(ServerEvent::Message { stream: head.stream, message: framed.bytes.into() })
-                }
-                None => break,
-            }
+        if !rest.is_empty()
+            && let Some(framed) =
+                state.assembler.feed(&mut rest, MESSAGE_BYTES_MAX).expect("the server's messages are shorter")
+        {
+            assert!(rest.is_empty(), "a frame has parts of two messages");
+            got.push(ServerEvent::Message { stream: head.stream, message: framed.bytes.into() });
         }
         assert!(!head.has(flag::END_STREAM), "gRPC answers end with trailers");
         state.owed += head.length;

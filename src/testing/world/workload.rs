@@ -2,13 +2,13 @@
 
 use bytes::Bytes;
 
-use super::World;
 use super::client::Client;
 use super::plan::Plan;
+use super::{SECOND, World};
 use crate::history::Request;
 use etchd_state::api::requests::{
     CompactionRequest, Compare, CompareOperand, DeleteRangeRequest, LeaseGrantRequest, LeaseRevokeRequest,
-    PutRequest, RangeRequest, RequestOp, TxnRequest, WatchCreateRequest, WatchFilters,
+    Permission, PutRequest, RangeRequest, RequestOp, TxnRequest, WatchCreateRequest, WatchFilters,
 };
 use etchd_stdx::prng::Prng;
 
@@ -160,7 +160,8 @@ impl Client {
                 let known = self.leases.last().copied().filter(|_| self.prng.chance(1, 8));
                 self.next_lease += 1;
                 let id = known.unwrap_or((self.id as i64 + 1) * LEASES_PER_CLIENT + self.next_lease);
-                let seconds = if plan.notes_lease_times.is_some() { 6 } else { 1 };
+                let is_long = plan.notes_lease_times.is_some() || plan.is_steady && plan.has_contests;
+                let seconds = (plan.election / SECOND) as i64 * if is_long { 6 } else { 1 };
                 Request::Grant(LeaseGrantRequest { ttl: seconds * (1 + self.prng.below(4) as i64), id })
             }
             _ => match self.leases.first().copied() {
@@ -242,8 +243,15 @@ impl World {
             self.call(id, request);
             return;
         }
-        if self.plan.guest() == Some(id) {
-            if self.calls_waiting(id) < self.plan.calls_at_once {
+        if let Some(guest) = self.truth.guest.as_ref().filter(|guest| guest.client == id) {
+            let client = &mut self.clients[id];
+            let may_watch = self.plan.revokes && guest.since.is_some() && client.watches.len() < WATCHES_MAX;
+            if may_watch && client.prng.chance(1, 10) {
+                let Permission { key, range_end, .. } =
+                    guest.grants[client.prng.below(guest.grants.len() as u64) as usize].clone();
+                let request = WatchCreateRequest { key, range_end, ..client.watch_request(&self.plan) };
+                self.watch(id, request);
+            } else if self.calls_waiting(id) < self.plan.calls_at_once {
                 let request = self.clients[id].guest_request(&self.plan);
                 self.call(id, request);
             }

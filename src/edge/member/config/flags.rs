@@ -742,6 +742,13 @@ pub const FLAGS: &[Flag] = &[
     ),
     works(
         Etchd,
+        "cancel-denied-watches",
+        Bool,
+        "true",
+        "Cancel a watch when its user may no longer read its keys. With false it goes on, as in etcd.",
+    ),
+    works(
+        Etchd,
         "keep-cluster-version",
         Bool,
         "false",

@@ -43,6 +43,8 @@ pub struct Requests {
     pub progress_notify_interval: Duration,
     /// Whether revokes of leases are accepted with a longer backlog (the feature gate `PriorityRequest`).
     pub has_priorities: bool,
+    /// Whether a watch ends with the permission of its user (`--cancel-denied-watches`).
+    pub cancels_denied_watches: bool,
     /// The limits for each client (`--client-max-requests-per-second` and the like).
     pub client_limits: ClientLimits,
     /// The part of each core that a greedy client gets while it is paced (`--greedy-client-percent`).
@@ -102,6 +104,7 @@ impl Requests {
             slow_request: options.positive("warning-unary-request-duration").unwrap_or(SLOW_REQUEST_DEFAULT),
             progress_notify_interval: progress_interval(options, &mut found.notices),
             has_priorities: options.gate("PriorityRequest"),
+            cancels_denied_watches: options.bool("cancel-denied-watches"),
             client_limits: ClientLimits {
                 requests_per_second: limit("client-max-requests-per-second"),
                 watches: limit("client-max-watches"),
@@ -125,6 +128,7 @@ impl Requests {
             extensive_metrics,
             progress_notify_interval,
             has_priorities,
+            cancels_denied_watches,
             // These are in `Config::settings`.
             slow_request: _,
             client_limits: _,
@@ -147,6 +151,7 @@ impl Requests {
             request_bytes_max: limits.request_bytes_max,
             is_timed: extensive_metrics,
             has_priorities,
+            cancels_denied_watches,
             hub: HubConfig::new(standard.hub.seed, limits.request_bytes_max, progress_notify_interval),
             ..standard
         }

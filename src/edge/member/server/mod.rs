@@ -357,6 +357,7 @@ fn links(
         urls: config.addresses.advertise_peer_urls.clone(),
         election_timeout: config.sequencer.election,
         timeouts: config.cluster.timeouts,
+        avoids_leading: config.sequencer.avoids_leading,
     };
     let accepted = match &secure {
         Some(secure) => {

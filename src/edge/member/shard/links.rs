@@ -392,14 +392,15 @@ impl Links {
         self.peers.set_members(now, &contacts, &removed);
     }
 
-    /// Tells the node which members are connected, and whether all voters mark locks.
+    /// Tells the node which members are connected, and what the other voters have said about themselves.
     fn tell_about_members(&self, node: &mut Node, now: Monotonic) {
         let ids = self.members.iter().map(|member| MemberId(member.id));
         let connected = ids.filter_map(|id| Some((id, self.peers.connected_since(id)?))).collect();
         node.handle_event(NodeEvent::Connected(connected), now);
-        let mut voters = self.members.iter().filter(|member| !member.is_learner);
-        let all_mark = voters.all(|member| self.peers.marks_locks(MemberId(member.id)));
-        node.handle_event(NodeEvent::OthersMarkLocks(all_mark), now);
+        let voters =
+            self.members.iter().filter(|member| !member.is_learner && member.id != self.identity.member_id);
+        let traits = voters.map(|member| MemberId(member.id)).map(|id| (id, self.peers.traits(id)));
+        node.handle_event(NodeEvent::Voters(traits.collect()), now);
     }
 
     fn carry_out(&mut self, io: &mut impl Io, node: &mut Node, now: Monotonic) -> Result<bool, Removed> {
@@ -418,6 +419,9 @@ impl Links {
                     } else if is_dialled {
                         io.cancel_dial(connection.0);
                     }
+                }
+                Effect::LimitUnacknowledged(connection, time) => {
+                    self.with_socket(connection, |conn| io.limit_unacknowledged(conn, time));
                 }
                 Effect::Pause(connection) => self.with_socket(connection, |conn| io.pause_receive(conn)),
                 Effect::Resume(connection) => self.with_socket(connection, |conn| io.resume_receive(conn)),

@@ -12,7 +12,7 @@ use etchd_consensus::wal::Identity;
 use etchd_platform::disk::DataDirectory;
 use etchd_platform::log::ROUTINE;
 use etchd_platform::log::repeats::Repeats;
-use etchd_sequencer::node::{AutoCompaction, Compared, Disk, Finding, Report};
+use etchd_sequencer::node::{AutoCompaction, Compared, Disk, Finding, HandOverReason, Report};
 use etchd_state::apply::status_of;
 use etchd_state::usage::printable;
 use etchd_stdx::limits::files::ROOM_AGAIN_BYTES;
@@ -151,6 +151,20 @@ pub(super) fn log(report: &Report, own: &Identity, folders: &Folders, compacting
         }
         // The next leader may follow at once, so [`Leaderless`] decides about the warning.
         Report::LeaderChanged { leader: None, .. } => {}
+        Report::HandOver { to, reason } => tracing::info!(
+            local_member_id = own,
+            current_leader_member_id = own,
+            transferee_member_id = %format_args!("{:x}", to.0),
+            reason = match reason {
+                HandOverReason::Operator => "an operator has asked for it",
+                HandOverReason::Stop => "this member stops",
+                HandOverReason::Removal => "this member is to be removed",
+                HandOverReason::StuckDisk => "the disk of this member's log is stuck",
+                HandOverReason::Memory { .. } => "this member is short of memory",
+                HandOverReason::Reluctance => "this member has --avoid-leading",
+            },
+            "leadership transfer starting"
+        ),
         Report::MemberAdded(member) => tracing::info!(
             target: ROUTINE,
             cluster_id = cluster,

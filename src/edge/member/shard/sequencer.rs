@@ -34,6 +34,7 @@ const TURNS_UNTIMED: u32 = 63;
 #[derive(Clone, Copy, Default)]
 struct Watched {
     revision: Revision,
+    auth_revision: u64,
     has_leader: bool,
     is_left_behind: bool,
 }
@@ -205,7 +206,7 @@ impl Sequencer {
         let (new, old) = (self.published, std::mem::replace(&mut self.announced, self.published));
         if (new.has_leader, new.is_left_behind) != (old.has_leader, old.is_left_behind) {
             to_wake.fill(true);
-        } else if new.revision != old.revision {
+        } else if (new.revision, new.auth_revision) != (old.revision, old.auth_revision) {
             mark_interested(slots, to_wake);
         }
     }
@@ -221,6 +222,7 @@ impl Sequencer {
                     let compact_revision = view.kv.compact_revision();
                     self.published = Watched {
                         revision: view.kv.revision(),
+                        auth_revision: view.auth.revision(),
                         has_leader: view.leader != 0,
                         is_left_behind: view.is_left_behind,
                     };

@@ -265,6 +265,13 @@ pub fn local_address(socket: BorrowedFd<'_>) -> Option<SocketAddr> {
     canonical(TcpStream::from(socket.try_clone_to_owned().ok()?).local_addr())
 }
 
+/// Lets a TCP connection break when bytes that were sent on it stay unacknowledged for this long.
+pub(crate) fn limit_unacknowledged(socket: BorrowedFd<'_>, time: std::time::Duration) {
+    let milliseconds = i32::try_from(time.as_millis()).unwrap_or(i32::MAX);
+    // A unix socket refuses the option, and loses no bytes.
+    _ = system::set_socket_option(socket, libc::IPPROTO_TCP, libc::TCP_USER_TIMEOUT, milliseconds);
+}
+
 fn canonical(address: io::Result<SocketAddr>) -> Option<SocketAddr> {
     let address = address.ok()?;
     Some(SocketAddr::new(address.ip().to_canonical(), address.port()))

@@ -46,6 +46,8 @@ pub struct Config {
     pub is_timed: bool,
     /// The feature gate `PriorityRequest`: requests have the priorities of their RPCs.
     pub has_priorities: bool,
+    /// `--cancel-denied-watches`: a watch or an observer of an election ends when its user may no longer read its keys.
+    pub cancels_denied_watches: bool,
     /// The figures about clients, which all shards of the member share.
     pub board: Arc<Board>,
     /// How many of a million requests are recorded whose clients are not traced themselves; `None` if requests are not
@@ -93,6 +95,7 @@ impl Config {
             leaderless_max: limits::raft::LEADERLESS_ELECTIONS_MAX * Duration::from_secs(1),
             is_timed: false,
             has_priorities: false,
+            cancels_denied_watches: true,
             board: Arc::default(),
             traced_per_million: None,
             version: ETCD_VERSION,

@@ -30,6 +30,7 @@ use etchd_state::credentials::JobQueue;
 use etchd_state::usage::{Held, Holding};
 use etchd_stdx::limits::account::LONG_ANSWERS_MAX;
 use etchd_stdx::limits::locks::WITHDRAWAL_SECONDS;
+use etchd_stdx::limits::raft::LEADERLESS_ELECTIONS_MAX;
 use etchd_stdx::slab::Key;
 use etchd_stdx::time::Monotonic;
 use etchd_store::mvcc::Version;
@@ -97,6 +98,8 @@ pub enum LockBug {
     DeletesUsedKey,
     /// M30: a client that had to wait is told the revision of its entry.
     TellsOldRevision,
+    /// M52: no clean-up deletes a key that several calls have used.
+    LeavesSharedKey,
 }
 
 impl Context {
@@ -280,17 +283,21 @@ impl Context {
         }
     }
 
-    /// Cleans up after a contender whose request has failed or whose client has gone. A key that it has created is deleted.
+    /// Cleans up after a contender whose request has failed or whose client has gone. Its key is deleted if no other call can
+    /// have been told yes for it.
     pub(super) fn withdraw(&mut self, origin: Origin, contender: &mut Contender) {
         let has_waited = contender.has_rivals;
         self.leave_line(contender);
-        let Some(admission) = contender.admission.take_if(|_| contender.is_creator) else { return };
+        let Some(admission) = contender.admission.take_if(|_| contender.created > 0) else { return };
+        let election_timeout = self.config.leaderless_max / LEADERLESS_ELECTIONS_MAX;
         let withdrawal = Withdrawal {
             is_as_in_etcd: has_waited && admission.caller().name.is_empty(),
             admission,
+            name: contender.name.clone(),
+            is_creator: contender.is_creator,
             key: contender.key(),
             created: contender.created,
-            until: self.now + Duration::from_secs(WITHDRAWAL_SECONDS),
+            until: self.now + election_timeout.max(Duration::from_secs(1)) * WITHDRAWAL_SECONDS,
         };
         let call = self.calls.insert(Call::new(origin, State::Withdrawal(Box::new(withdrawal))));
         self.steps.push_back(call);
@@ -312,19 +319,22 @@ impl Context {
     /// Proposes to delete a key that a client has left behind.
     pub(super) fn propose_withdrawal(&mut self, key: Key, view: &View) {
         let Some(Call { state: State::Withdrawal(withdrawal), .. }) = self.calls.get(key) else { return };
-        if !view.others_mark_locks && !withdrawal.is_as_in_etcd {
-            self.calls.remove(key);
-            return;
-        }
-        let txn = withdrawal.txn();
+        let txn = withdrawal.txn(view.lock_rules);
         #[cfg(any(test, feature = "testing"))]
         let txn = match self.lock_bug {
-            Some(LockBug::DeletesUsedKey) => super::locks::contender::if_created(
-                &withdrawal.key,
-                withdrawal.created,
-                txn.success[0].clone(),
-            ),
+            Some(LockBug::DeletesUsedKey) => txn.filter(|_| withdrawal.is_creator).map(|txn| {
+                super::locks::contender::if_created(
+                    &withdrawal.key,
+                    withdrawal.created,
+                    txn.success[0].clone(),
+                )
+            }),
+            Some(LockBug::LeavesSharedKey) => withdrawal.txn(etchd_consensus::peers::LockRules::Marks),
             _ => txn,
+        };
+        let Some(txn) = txn else {
+            self.calls.remove(key);
+            return;
         };
         let id = self.config.ids.next();
         let username = withdrawal.admission.caller().name;
@@ -342,10 +352,8 @@ impl Context {
     pub(super) fn handle_late_reply(&mut self, call: &mut Call, reply: &Reply) -> bool {
         match &mut call.state {
             State::Contender(contender) if contender.is_abandoned => {
-                if let Reply::Applied(Outcome::Txn(txn)) = reply
-                    && txn.succeeded
-                {
-                    (contender.created, contender.is_creator) = (txn.header.revision, true);
+                if let Reply::Applied(Outcome::Txn(txn)) = reply {
+                    contender.note_entry(txn);
                 }
                 self.withdraw(call.origin, contender);
             }

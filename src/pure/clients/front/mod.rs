@@ -31,6 +31,7 @@ mod leaderless;
 mod locks;
 mod overtaking;
 mod parting;
+mod permitted;
 mod reads;
 mod record;
 mod request;
@@ -226,7 +227,7 @@ impl Front {
                 reads::resume(&mut ConnectionScope { context, connection, view }, call, work);
             });
         }
-        self.context.watches.turn(&view.kv, now);
+        self.context.watches.turn(view, now);
         while let Some(call) = self.context.watches.poll_ready() {
             let Some(connection) = self.context.calls.get(call).map(|call| call.origin.connection) else {
                 continue;
@@ -247,7 +248,7 @@ impl Front {
         if view.leader == 0 && std::mem::take(&mut self.context.has_abandoned) {
             abandoned::give_up_proposals(&mut self.context, &mut self.connections);
         }
-        self.context.watches.hub.has_work(&view.kv)
+        self.context.watches.hub.has_work(&view.kv) || self.context.watches.permitted.is_checking()
     }
 
     /// True if [`Front::read`] has something to do.
@@ -673,6 +674,19 @@ impl Front {
     #[cfg(any(test, feature = "testing"))]
     pub fn inject_bugs(&mut self, of_locks: Option<LockBug>, of_fetches: Option<FetchBug>) {
         (self.context.lock_bug, self.context.calls.fetch_bug) = (of_locks, of_fetches);
+    }
+
+    /// The RPCs of the calls that wait for something else than their clients.
+    #[cfg(any(test, feature = "testing"))]
+    pub fn waiting_calls(&self) -> Vec<etchd_state::api::rpcs::Rpc> {
+        let is_stream =
+            |call: &calls::Call| call.is_endless() && !matches!(call.state, calls::State::Contender(_));
+        self.context
+            .calls
+            .iter()
+            .filter(|(_, call)| !is_stream(call))
+            .map(|(_, call)| call.origin.rpc)
+            .collect()
     }
 
     /// How full the queues are now, for the checker of bounded memory.

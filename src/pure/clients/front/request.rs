@@ -205,6 +205,11 @@ impl<'a> DerefMut for Admitted<'_, 'a> {
 }
 
 impl Admitted<'_, '_> {
+    /// The user with whose permission a watch of this request has to end, if there is one.
+    pub(super) fn watching_user(&self) -> Option<std::sync::Arc<str>> {
+        self.admission.user().filter(|_| self.context.config.cancels_denied_watches).cloned()
+    }
+
     /// Answers a unary RPC.
     pub(super) fn answer(self, message: &impl Encode) -> Handled {
         self.responder.answer(message);

@@ -5,17 +5,19 @@
 
 use hashbrown::HashMap;
 
+use super::permitted::Permitted;
 use crate::watch::{Hub, HubConfig, StreamKey};
+use etchd_sequencer::node::View;
 use etchd_stdx::limits;
 use etchd_stdx::prng::Prng;
 use etchd_stdx::slab::Key;
 use etchd_stdx::time::Monotonic;
 use etchd_stdx::work::Work;
-use etchd_store::mvcc::KvView;
 
 /// The watches of a shard.
 pub(super) struct Watches {
     pub(super) hub: Hub,
+    pub(super) permitted: Permitted,
     /// Calls by the hub's names of their streams.
     calls: HashMap<u64, Key, foldhash::fast::FixedState>,
     /// Random numbers for the jitter of periodic progress notifications.
@@ -26,6 +28,7 @@ impl Watches {
     pub(super) fn new(hub: HubConfig, seed: u64) -> Watches {
         Watches {
             hub: Hub::new(hub),
+            permitted: Permitted::default(),
             calls: HashMap::with_hasher(foldhash::fast::FixedState::with_seed(seed)),
             prng: Prng::new(seed),
         }
@@ -44,14 +47,19 @@ impl Watches {
     /// Closes a stream whose call has ended.
     pub(super) fn close(&mut self, stream: StreamKey) {
         self.calls.remove(&stream.to_u64());
+        self.permitted.remove(stream);
         self.hub.close_stream(stream);
     }
 
     /// Reads a part of what is new in the key space, and does everything that is due.
-    pub(super) fn turn(&mut self, kv: &KvView, now: Monotonic) {
+    pub(super) fn turn(&mut self, view: &View, now: Monotonic) {
         let mut work = Work::new(limits::slice::WATCH_UNITS);
+        self.permitted.check(&mut self.hub, view, &mut work);
+        if self.permitted.is_checking() {
+            return;
+        }
         // The hub itself reports whether more is left.
-        _ = self.hub.pump(kv, &mut work);
+        _ = self.hub.pump(&view.kv, &mut work);
         if self.hub.next_timeout().is_some_and(|at| at <= now) {
             self.hub.handle_timeout(now, &mut work);
         }

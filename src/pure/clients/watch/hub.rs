@@ -182,6 +182,7 @@ impl Hub {
         flags.set(Flags::PREV_KV, request.prev_kv);
         flags.set(Flags::NOTIFY, request.progress_notify);
         flags.set(Flags::FRAGMENT, request.fragment);
+        flags.set(Flags::OF_USER, request.is_of_user);
         let next_revision = if start == 0 { revision + 1 } else { start };
         let is_behind = next_revision < self.head.next_for_joiners();
         flags.set(Flags::FUTURE, start != 0 && !is_behind);
@@ -202,6 +203,32 @@ impl Hub {
         };
         self.registry.push(key, Queued::Canceled { watch_id: id, revision: view.revision() });
         self.remove(number);
+    }
+
+    /// The ids of a stream's watches that were created with [`WatchCreate::is_of_user`].
+    pub fn watches_of_user(&self, key: StreamKey) -> impl Iterator<Item = i64> {
+        let numbers = self.registry.streams.get(key.0).into_iter().flat_map(|stream| &stream.ids);
+        let watchers = numbers.map(|number| &self.registry.watchers[*number]);
+        watchers.filter(|watcher| watcher.flags.has(Flags::OF_USER)).map(|watcher| watcher.id)
+    }
+
+    /// Cancels a watch as denied, unless `may_read` accepts its key and its range end. Events that are already queued come first.
+    pub fn cancel_unless(
+        &mut self,
+        key: StreamKey,
+        id: i64,
+        view: &KvView,
+        may_read: impl FnOnce(&[u8], &[u8]) -> bool,
+    ) {
+        let Some(number) = self.registry.streams.get(key.0).and_then(|stream| self.registry.find(stream, id))
+        else {
+            return;
+        };
+        let (first, range_end) = self.registry.index.range_of(number);
+        if !may_read(first, &range_end) {
+            self.registry.push(key, Queued::Denied { watch_id: id, revision: view.revision() });
+            self.remove(number);
+        }
     }
 
     /// Handles the cancel request for a watch that a compaction has already cancelled. Its id is free from

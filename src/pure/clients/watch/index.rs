@@ -237,6 +237,22 @@ impl Index {
         }
     }
 
+    /// The key and the range end of a watcher's interval, as a request would name them.
+    pub fn range_of(&self, watcher: u32) -> (&[u8], Vec<u8>) {
+        let node = &self.nodes[self.places[watcher as usize].node];
+        let range_end = match node.kind {
+            Kind::Point => Vec::new(),
+            Kind::Between => node.end().to_vec(),
+            Kind::From => vec![0],
+            Kind::Prefix => {
+                let last =
+                    node.start().iter().rposition(|&byte| byte != 0xff).expect("such a prefix has an end");
+                [&node.start()[..last], &[node.start()[last] + 1]].concat()
+            }
+        };
+        (node.start(), range_end)
+    }
+
     /// The class of a watcher.
     #[cfg(any(test, feature = "internals"))]
     pub fn class(&self, watcher: u32) -> Class {

@@ -68,6 +68,8 @@ pub struct WatchCreate {
     pub progress_notify: bool,
     /// True if large responses may come in fragments.
     pub fragment: bool,
+    /// True if the watch is to end when its user loses the permission (see [`Hub::watches_of_user`]).
+    pub is_of_user: bool,
 }
 
 /// The configuration of a hub.

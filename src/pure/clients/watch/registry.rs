@@ -91,6 +91,7 @@ impl Flags {
     pub const FUTURE: Flags = Flags(32);
     /// The watcher got events since the last tick.
     pub const SENT: Flags = Flags(64);
+    pub const OF_USER: Flags = Flags(128);
 
     pub fn has(self, flag: Flags) -> bool {
         self.0 & flag.0 != 0

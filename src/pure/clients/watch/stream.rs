@@ -15,6 +15,7 @@ use std::time::Duration;
 use hashbrown::HashTable;
 
 use super::message::{Batch, WatchMessage};
+use etchd_state::api::status;
 use etchd_stdx::limits::watch::{MESSAGE_OVERHEAD_BYTES, QUEUES_PARTS, STALLED_QUEUE_BYTES_PER_WATCH};
 use etchd_stdx::time::Monotonic;
 use etchd_stdx::types::Revision;
@@ -68,6 +69,7 @@ pub(super) enum Queued {
     Created { watch_id: i64, revision: Revision },
     Refused { revision: Revision, reason: Box<str> },
     Canceled { watch_id: i64, revision: Revision },
+    Denied { watch_id: i64, revision: Revision },
     Compacted { watch_id: i64, compact_revision: Revision },
 }
 
@@ -233,6 +235,7 @@ impl Queued {
             | Queued::Created { .. }
             | Queued::Refused { .. }
             | Queued::Canceled { .. }
+            | Queued::Denied { .. }
             | Queued::Compacted { .. } => 0,
         }
     }
@@ -246,6 +249,7 @@ impl Queued {
                 Queued::Progress { .. }
                 | Queued::Created { .. }
                 | Queued::Canceled { .. }
+                | Queued::Denied { .. }
                 | Queued::Compacted { .. } => 0,
             }
     }
@@ -276,6 +280,10 @@ impl Queued {
             }
             Queued::Canceled { watch_id, revision } => {
                 WatchMessage { watch_id, revision, canceled: true, ..empty }
+            }
+            Queued::Denied { watch_id, revision } => {
+                let cancel_reason = status::PERMISSION_DENIED.to_string().into();
+                WatchMessage { watch_id, revision, canceled: true, cancel_reason, ..empty }
             }
             Queued::Compacted { watch_id, compact_revision } => {
                 WatchMessage { watch_id, canceled: true, compact_revision, ..empty }

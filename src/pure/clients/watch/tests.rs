@@ -499,6 +499,7 @@ impl World {
             _ => 0,
         };
         let request = WatchCreate {
+            is_of_user: false,
             key: key.into(),
             range_end: range_end.into(),
             start_revision,

@@ -13,8 +13,7 @@ use super::{ConnectionId, Effect, Peers};
 use crate::peer_wire::Sink;
 use crate::raft::MemberId;
 use etchd_stdx::limits::peers::{
-    CALL_IDLE_SECONDS, CALL_SECONDS, PIPELINED_BUSY, PIPELINED_MAX, QUESTION_CONNECTIONS_MAX,
-    REDIAL_MILLISECONDS,
+    CALL_IDLE_SECONDS, PIPELINED_BUSY, PIPELINED_MAX, QUESTION_CONNECTIONS_MAX, REDIAL_MILLISECONDS,
 };
 use etchd_stdx::time::Monotonic;
 
@@ -34,15 +33,14 @@ pub(super) struct Pool {
     waiting: VecDeque<(QuestionId, Monotonic, Question)>,
 }
 
-const CALL: Duration = Duration::from_secs(CALL_SECONDS);
-
 impl Peers {
     /// Asks a member a question. Exactly one [`Effect::Answered`] follows.
     pub fn ask(&mut self, now: Monotonic, to: MemberId, question: Question) -> QuestionId {
         self.last_question.0 += 1;
         let (id, kind) = (self.last_question, question.kind());
         if self.members.contains_key(&to) {
-            self.pools.entry((to, kind)).or_default().waiting.push_back((id, now + CALL, question));
+            let until = now + self.call_timeout();
+            self.pools.entry((to, kind)).or_default().waiting.push_back((id, until, question));
             self.send_questions(now, to, kind);
         } else {
             self.fail_questions([id], CallFailed::Lost);
@@ -91,7 +89,7 @@ impl Peers {
 
     fn open_for_questions(&mut self, now: Monotonic, to: MemberId, kind: Kind) {
         let url = self.members[&to].urls.pick().to_owned();
-        let call = Call::new(Purpose::Ask { to, kind }, now);
+        let call = Call::new(Purpose::Ask { to, kind }, now, self.call_timeout());
         let connection = self.dial(now, &url, Vec::new(), Role::Calling(call));
         let pool = self.pools.get_mut(&(to, kind)).expect("it has a question");
         (pool.opening, pool.dial_at) = (Some(connection), now + Duration::from_millis(REDIAL_MILLISECONDS));
@@ -102,8 +100,8 @@ impl Peers {
         let patience = match awaited {
             None => Duration::from_secs(CALL_IDLE_SECONDS),
             // A keepalive then has time left for another connection.
-            Some(kind) if kind.is_pipelined() => self.config.timeouts.read,
-            Some(_) => CALL,
+            Some(kind) if kind.is_pipelined() => self.config.timeouts.read.max(self.config.election_timeout),
+            Some(_) => self.call_timeout(),
         };
         let Role::Calling(call) = &mut self.touch(connection).role else { unreachable!("pools have calls") };
         call.until = now + patience;

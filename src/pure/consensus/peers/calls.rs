@@ -68,8 +68,8 @@ pub(super) struct Call {
 }
 
 impl Call {
-    pub(super) fn new(purpose: Purpose, now: Monotonic) -> Call {
-        let until = now + Duration::from_secs(CALL_SECONDS);
+    pub(super) fn new(purpose: Purpose, now: Monotonic, timeout: Duration) -> Call {
+        let until = now + timeout;
         Call {
             purpose,
             input: vec![],
@@ -105,6 +105,11 @@ impl Call {
 }
 
 impl Peers {
+    /// Returns how long another member may take to answer a request.
+    pub(super) fn call_timeout(&self) -> Duration {
+        Duration::from_secs(CALL_SECONDS) + 2 * self.config.election_timeout
+    }
+
     pub(super) fn probe(&mut self, now: Monotonic, id: MemberId) {
         self.call_member(now, id, Purpose::Probe(id), &Question::Clock.http_request());
     }
@@ -118,7 +123,7 @@ impl Peers {
     ) {
         let url = self.members[&id].urls.pick().to_owned();
         let request = self.request(&url, http_request);
-        self.dial(now, &url, request, Role::Calling(Call::new(purpose, now)));
+        self.dial(now, &url, request, Role::Calling(Call::new(purpose, now, self.call_timeout())));
     }
 
     /// Sends the next request on a connection whose last request was answered.
@@ -130,9 +135,10 @@ impl Peers {
     ) {
         let url = self.connections[&connection].url.clone();
         let request = self.request(&url, http_request);
+        let timeout = self.call_timeout();
         let state = self.touch(connection);
         let Role::Calling(call) = &mut state.role else { unreachable!("it was one") };
-        *call = Call::new(call.purpose, now);
+        *call = Call::new(call.purpose, now, timeout);
         state.output.buffer().extend_from_slice(&request);
     }
 

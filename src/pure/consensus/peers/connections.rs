@@ -45,10 +45,10 @@ impl Connection {
         }
     }
 
-    /// Returns true while this member tries to open the connection to that one.
+    /// Returns the member to which this one still tries to open the connection.
     #[cfg(any(test, feature = "testing"))]
-    pub(super) fn is_being_opened_to(&self, member: MemberId) -> bool {
-        !self.is_open && self.role.member() == Some(member)
+    pub(super) fn being_opened_to(&self) -> Option<MemberId> {
+        self.role.member().filter(|_| !self.is_open)
     }
 
     /// Returns when the connection needs attention if nothing happens until then.

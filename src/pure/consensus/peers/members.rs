@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use super::sending::Posts;
-use super::{ConnectionId, Contact, DialFailed, Effect, News, Peers};
+use super::{ConnectionId, Contact, DialFailed, Effect, News, Peers, Traits};
 use crate::peer_wire::Channel;
 use crate::raft::MemberId;
 use etchd_stdx::limits::peers::{PROBE_SECONDS, REDIAL_MILLISECONDS, REMOTES_MAX, URLS_MAX};
@@ -28,8 +28,10 @@ pub(super) struct Peer {
     /// Since when there has been a stream from the member. Without one, messages to it may be lost for a long
     /// time.
     pub(super) connected_since: Option<Monotonic>,
-    /// True if the member's last stream has said that it marks the key of a lock for a repeated call.
-    pub(super) marks_locks: bool,
+    /// True if there has been a stream to or from the member since it was last reported as gone.
+    pub(super) was_reached: bool,
+    /// What the member's last stream has said about it.
+    pub(super) traits: Traits,
     pub(super) probe_at: Monotonic,
     /// The member's clock is not reported again before this time.
     pub(super) warn_at: Monotonic,
@@ -60,7 +62,8 @@ impl Peer {
             posts: Posts::default(),
             snapshot: None,
             connected_since: None,
-            marks_locks: false,
+            was_reached: false,
+            traits: Traits::default(),
             probe_at: Monotonic::default(),
             warn_at: Monotonic::default(),
             snapshot_failure: None,
@@ -103,9 +106,8 @@ impl Urls {
         &self.all[self.picked]
     }
 
-    /// Switches to the next URL, unless that has already been done since. Returns true if nobody listens at
-    /// any of them.
-    fn handle_failure(&mut self, url: &str, why: DialFailed) -> bool {
+    /// Switches to the next URL, unless that has already been done since.
+    fn handle_failure(&mut self, url: &str, why: DialFailed) {
         if self.pick() == url {
             self.picked = (self.picked + 1) % self.all.len();
         }
@@ -113,6 +115,9 @@ impl Urls {
             DialFailed::Refused => self.refused.insert(url.to_owned()),
             DialFailed::Other => self.refused.remove(url),
         };
+    }
+
+    fn are_all_refused(&self) -> bool {
         self.all.iter().all(|url| self.refused.contains(url))
     }
 }
@@ -175,7 +180,7 @@ impl Peers {
         self.members.get(&id).is_some_and(|peer| !peer.is_remote)
     }
 
-    /// Returns true if [`Peers::connected_since`] or [`Peers::marks_locks`] may have changed since the last call.
+    /// Returns true if [`Peers::connected_since`] or [`Peers::traits`] may have changed since the last call.
     pub fn take_changed(&mut self) -> bool {
         std::mem::take(&mut self.has_changed)
     }
@@ -185,9 +190,9 @@ impl Peers {
         self.members.get(&id)?.connected_since
     }
 
-    /// Returns true if a member is known to mark the key of a lock for a repeated call, as this one does.
-    pub fn marks_locks(&self, id: MemberId) -> bool {
-        id == self.config.member || self.members.get(&id).is_some_and(|peer| peer.marks_locks)
+    /// Returns what another member has said about itself.
+    pub fn traits(&self, id: MemberId) -> Traits {
+        self.members.get(&id).map_or_else(Traits::default, |peer| peer.traits)
     }
 
     /// Asks for missing streams and sends probes, as far as they are due.
@@ -229,8 +234,15 @@ impl Peers {
     /// Handles a failed attempt to use a URL.
     pub(super) fn note_failure(&mut self, id: MemberId, url: &str, why: DialFailed) {
         let Some(peer) = self.members.get_mut(&id) else { return };
-        // A member whose stream is still open only accepts no new connections.
-        if peer.urls.handle_failure(url, why) && peer.connected_since.is_none() {
+        peer.urls.handle_failure(url, why);
+        self.report_if_gone(id);
+    }
+
+    /// Reports a member whose process has ended, once for each time that it has run.
+    pub(super) fn report_if_gone(&mut self, id: MemberId) {
+        let Some(peer) = self.members.get_mut(&id) else { return };
+        let has_stream = peer.connected_since.is_some() || !peer.sending.is_empty();
+        if !has_stream && peer.urls.are_all_refused() && std::mem::take(&mut peer.was_reached) {
             self.effects.push_back(Effect::Gone(id));
         }
     }
@@ -249,6 +261,7 @@ impl Peers {
         let is_heard = peer.receiving.values().any(|stream| stream.is_open);
         let was_heard = peer.connected_since.is_some();
         peer.connected_since = peer.connected_since.or(Some(now)).filter(|_| is_heard);
+        peer.was_reached |= is_heard;
         if is_heard {
             self.note_news(id, News::Heard(id));
         } else if was_heard {

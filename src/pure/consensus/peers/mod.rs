@@ -29,6 +29,7 @@
 //! that has lost a stream connects again at once, but not twice within 100 ms. If a URL fails, it tries the
 //! next one. Each purpose has a fixed number of connections to each member, and an attempt counts among them
 //! until it has failed or was closed. So a silent member takes nothing from the others.
+//! A refused connection alone is no sign of a death, because a firewall or a proxy may refuse one direction.
 //!
 //! # How to drive it
 //!
@@ -105,6 +106,30 @@ pub struct Config {
     pub election_timeout: Duration,
     /// When a connection to another member is considered dead.
     pub timeouts: Timeouts,
+    /// `--avoid-leading`, which the others are told.
+    pub avoids_leading: bool,
+}
+
+/// What a member says about itself at the beginning of its streams. A member of etcd says nothing.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Traits {
+    /// What the member's calls of Lock and Campaign can bear.
+    pub lock_rules: LockRules,
+    /// True if the member has `--avoid-leading`.
+    pub avoids_leading: bool,
+}
+
+/// What the calls of Lock and Campaign do at a member, on which the clean-up of other calls relies. Each value includes those
+/// before it. Decision 0020 has the rules.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub enum LockRules {
+    /// They behave as those of etcd.
+    #[default]
+    OfEtcd,
+    /// A repeated call marks its key.
+    Marks,
+    /// A call that waits enters again if the clean-up of another one has deleted its key.
+    EntersAgain,
 }
 
 /// The times after which a connection to another member is considered dead. None is shorter than the default, because
@@ -169,6 +194,8 @@ pub enum Effect {
     /// Close this connection, even if something is in progress on it. No further event on it has to be
     /// reported.
     Close(ConnectionId),
+    /// Let this connection break when bytes that were written to it stay unacknowledged for this long.
+    LimitUnacknowledged(ConnectionId, Duration),
     /// Stop reading from this connection until [`Effect::Resume`].
     Pause(ConnectionId),
     /// Read from this connection again.
@@ -177,8 +204,8 @@ pub enum Effect {
     Deliver(Message),
     /// Report to Raft that something for this member was lost.
     Unreachable(MemberId),
-    /// Nobody listens at any URL of this member. Its process is gone, so there is no need to wait for a
-    /// timeout.
+    /// All streams to and from this member have ended, and nobody listens at any of its URLs. Its process is gone, so there is
+    /// no need to wait for a timeout.
     Gone(MemberId),
     /// The other members say that this member was removed from the cluster. It has to stop.
     Removed,
@@ -341,12 +368,13 @@ impl Peers {
     #[cfg(any(test, feature = "testing"))]
     pub fn queues(&self) -> Queues {
         let (connections, members) = (|| self.connections.values(), self.members.values());
-        let attempts = |to: &MemberId| connections().filter(|one| one.is_being_opened_to(*to)).count();
+        let opened: Vec<MemberId> = connections().filter_map(Connection::being_opened_to).collect();
+        let attempts = |to: &MemberId| opened.iter().filter(|other| *other == to).count();
         Queues {
             output_bytes: connections().map(|one| one.output.waiting_bytes()).max().unwrap_or(0),
             posts: members.map(|member| member.posts.waiting()).max().unwrap_or(0),
             snapshot_bytes: connections().map(Connection::unkept_bytes).max().unwrap_or(0),
-            attempts: self.members.keys().map(attempts).max().unwrap_or(0),
+            attempts: opened.iter().map(attempts).max().unwrap_or(0),
             dropped: self.dropped,
         }
     }

@@ -6,10 +6,10 @@ use super::connections::Role;
 use super::gate::cluster_of;
 use super::members::Wanted;
 use super::questions::HttpRequest;
-use super::{Config, ConnectionId, Effect, News, Peers};
+use super::{Config, ConnectionId, Effect, LockRules, News, Peers, Traits};
 use crate::peer_wire::{Channel, Decoder};
 use crate::raft::{MemberId, Message, MessageKind};
-use etchd_protocol::wire::http1::{Body, take_response};
+use etchd_protocol::wire::http1::{Body, Response, take_response};
 use etchd_stdx::time::Monotonic;
 
 /// A stream from another member.
@@ -60,12 +60,11 @@ impl Peers {
         };
         stream.input.extend_from_slice(bytes);
         if stream.body.is_none() {
-            let (status, cluster, marks_locks) = match take_response(&mut stream.input) {
+            let (status, cluster, traits) = match take_response(&mut stream.input) {
                 Ok(None) => return,
                 Ok(Some((response, body))) => {
                     stream.body = Some(body);
-                    let marks_locks = response.field("x-etchd-marks-locks").is_some();
-                    (response.status, cluster_of(response.field("x-etcd-cluster-id")), marks_locks)
+                    (response.status, cluster_of(response.field("x-etcd-cluster-id")), traits_of(&response))
                 }
                 Err(_) => return self.close(now, connection),
             };
@@ -80,7 +79,7 @@ impl Peers {
                 return self.close(now, connection);
             }
             self.wanted(from, channel).expect("it was").is_open = true;
-            self.members.get_mut(&from).expect("it was").marks_locks = marks_locks;
+            self.members.get_mut(&from).expect("it was").traits = traits;
             self.note_streams(now, from);
         }
         self.deliver_all(now, connection);
@@ -107,6 +106,15 @@ impl Peers {
         }
         is_taken
     }
+}
+
+fn traits_of(head: &Response) -> Traits {
+    let lock_rules = match head.field("x-etchd-marks-locks") {
+        None => LockRules::OfEtcd,
+        Some(b"1") => LockRules::Marks,
+        Some(_) => LockRules::EntersAgain,
+    };
+    Traits { lock_rules, avoids_leading: head.field("x-etchd-avoids-leading").is_some() }
 }
 
 /// Returns false for messages from removed members, and for messages to another member. The latter happens

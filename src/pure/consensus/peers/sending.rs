@@ -102,11 +102,20 @@ impl Peers {
         to: MemberId,
         channel: Channel,
     ) {
-        let head = self.versioned(self.named(Response::empty(200))).with("X-Etchd-Marks-Locks", "1".into());
+        let mut head =
+            self.versioned(self.named(Response::empty(200))).with("X-Etchd-Marks-Locks", "2".into());
+        if self.config.avoids_leading {
+            head = head.with("X-Etchd-Avoids-Leading", "1".into());
+        }
+        // etcd never gives up a silent stream. After a partition, its messages would wait until TCP repeats a packet, which
+        // may take as long as the partition did. Without the stream they are posted.
+        let patience = self.config.timeouts.write.max(self.config.election_timeout);
+        self.effects.push_back(Effect::LimitUnacknowledged(connection, patience));
         let state = self.touch(connection);
         head.write_stream_head(state.output.buffer());
         state.role = Role::Sending(Outbound { to, channel, encoder: Encoder::new(channel) });
         let peer = self.members.get_mut(&to).expect("let in as a member");
+        peer.was_reached = true;
         if let Some(older) = peer.sending.insert(channel, connection) {
             self.close(now, older);
         }
@@ -120,6 +129,7 @@ impl Peers {
             peer.sending.remove(&stream.channel);
         }
         self.report_unreachable(stream.to);
+        self.report_if_gone(stream.to);
     }
 
     /// Reports a loss, because Raft otherwise assumes that everything it has sent to this member arrives.

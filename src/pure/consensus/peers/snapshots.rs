@@ -130,7 +130,7 @@ impl Peers {
         let url = peer.urls.pick().to_owned();
         let mut request = self.request_head(&url, &http_request);
         request.extend_from_slice(b"\r\n");
-        let call = Call::new(Purpose::Snapshot { to, source: Source::Ready }, now);
+        let call = Call::new(Purpose::Snapshot { to, source: Source::Ready }, now, self.call_timeout());
         let connection = self.dial(now, &url, request, Role::Calling(call));
         self.touch(connection).output.put_chunk(|out| encode_snapshot_head(message, data, out));
         self.members.get_mut(&to).expect("looked up above").snapshot = Some(connection);

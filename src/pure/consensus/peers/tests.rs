@@ -181,6 +181,29 @@ fn a_process_that_is_gone_is_known_at_once() {
     assert_eq!(network.members[0].members[&id(1)].sending.len(), 2);
 }
 
+#[test]
+fn a_member_behind_a_firewall_is_gone_only_when_its_own_connections_end() {
+    let mut network = Network::new(2, 5);
+    network.rejected.insert((0, 1));
+    network.run(Duration::from_secs(3));
+    assert!(!network.was_told(0, &Effect::Gone(id(1))));
+    network.stop(1);
+    network.run(Duration::from_secs(3));
+    assert_eq!(network.told[0].iter().filter(|(_, told)| *told == Effect::Gone(id(1))).count(), 1);
+}
+
+#[test]
+fn a_stream_tells_the_traits_of_its_sender_and_limits_unacknowledged_bytes() {
+    let mut network = Network::new(3, 5);
+    assert_eq!(network.members[0].traits(id(2)), Traits::default());
+    network.run(MOMENT);
+    for (member, avoids_leading) in [(1, false), (2, true)] {
+        let said = Traits { lock_rules: LockRules::EntersAgain, avoids_leading };
+        assert_eq!(network.members[0].traits(id(member)), said);
+    }
+    assert_eq!(network.limits, [Duration::from_secs(5); 12], "each member has two streams to each other one");
+}
+
 /// A member with several URLs counts as gone when nobody listens at any of them. Until then the next one is
 /// tried.
 #[test]

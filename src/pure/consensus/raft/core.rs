@@ -40,6 +40,8 @@ pub struct Raft {
     standing: Standing,
     /// While this member leads: index of the entry that began its term.
     pub(super) term_start: LogIndex,
+    /// The commit index at the last change of members. A member that was removed then may have applied that much.
+    shared_to: LogIndex,
     /// The term and vote that the disk was given last, and the last entry that it was given.
     pub(super) promised: (u64, u64),
     pub(super) given: LogIndex,
@@ -78,6 +80,10 @@ pub struct RaftBugs {
     pub counts_former_terms: bool,
     /// M22: a leader continues to lead although its disk is stuck.
     pub ignores_late_disk: bool,
+    /// M49: a disk counts as stuck after half an election timeout.
+    pub is_impatient: bool,
+    /// M51: the only voter reads without ReadIndex beside a learner.
+    pub overlooks_learners: bool,
 }
 
 /// Settings that do not change while the member runs.
@@ -89,7 +95,7 @@ pub struct Config {
     pub election_ticks: u32,
     /// Whether a candidate asks the others before it raises the term, `--pre-vote`.
     pub pre_vote: bool,
-    /// `--avoid-leading`: the member stands for election after the others, and hands the leadership over.
+    /// `--avoid-leading`: the member stands for election after the others.
     pub avoids_leading: bool,
     /// The member may be wrong about who votes, and stands for no election before [`Raft::trust_members`].
     pub doubts_members: bool,
@@ -255,6 +261,7 @@ impl Raft {
             forwarding_room: usize::MAX,
             standing,
             term_start: LogIndex(0),
+            shared_to: LogIndex(0),
             given: last,
             snapshot: None,
             overrides: None,
@@ -346,6 +353,7 @@ impl Raft {
             self.send_last_probe(removal.member);
         }
         if let Some(change) = change.and_then(convert::conf_change) {
+            self.shared_to = self.committed();
             let conf = self.engine.apply_conf_change(&change).map_err(|_| NoVoterLeft)?;
             let conf = convert::conf_state_back(&conf);
             // A member that has just joined applies changes from before the leader joined.
@@ -384,6 +392,11 @@ impl Raft {
         }
         self.tell_engine(MessageType::MsgTransferLeader, target, false);
         Ok(())
+    }
+
+    /// Returns the voter to which this leader is transferring its leadership.
+    pub fn transferee(&self) -> Option<MemberId> {
+        self.engine.lead_transferee.map(MemberId)
     }
 
     /// Reports that a message to that member was lost.
@@ -530,10 +543,13 @@ impl Raft {
         progress.map(|progress| LogIndex(progress.matched))
     }
 
-    /// Returns true if a linearizable read needs no other member. That is the case if this member is the only
-    /// voter, leads, and has applied an entry of its term, so that no acknowledged entry is missing.
+    /// Returns true if a linearizable read needs no ReadIndex, because nobody can have applied more than this member. That is
+    /// not so beside a learner, which may apply a committed entry first and tell its clients.
     pub fn reads_locally(&self) -> bool {
-        self.leads() && self.is_sole() && self.term_start <= self.applied()
+        let is_alone = self.is_alone();
+        #[cfg(any(test, feature = "testing"))]
+        let is_alone = is_alone || self.injected_bugs.overlooks_learners && self.is_sole();
+        self.leads() && is_alone && self.term_start.max(self.shared_to) <= self.applied()
     }
 
     /// Returns true if an entry of the leader's own term is committed. Only then does the leader know the

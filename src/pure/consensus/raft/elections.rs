@@ -1,4 +1,4 @@
-//! Decides when this member stands for election, and when it gives up leadership.
+//! Decides when this member stands for election, and tells a leader what it needs to know for a hand-over.
 //!
 //! The engine would take its random timeouts from the system. Here they come from the seed, and the engine
 //! never starts a campaign by itself.
@@ -13,13 +13,15 @@ use super::log::Log;
 use super::types::MemberId;
 use etchd_stdx::limits::slice::APPEND_BYTES;
 use etchd_stdx::prng::Prng;
+use etchd_stdx::types::LogIndex;
 
 /// Ticks between the first campaigns of the members that survive a dead leader. They campaign one after the
 /// other, and this is enough time for one to win.
 const RANK_TICKS: u64 = 2;
 
-/// A member that avoids leading forgets its hand-overs if it has not led for so many times its present wait.
-const FORGET_AFTER_WAITS: u64 = 32;
+/// Election timeouts after which a leader's disk is stuck. Followers of etcd have elected another leader by then, and may sit any
+/// shorter stall out. Meanwhile the others commit without this disk.
+const STUCK_DISK_ELECTIONS: u64 = 2;
 
 /// Election timeouts for which a leader waits for its stuck disk if the other voters that answer it are no majority. The election
 /// would need several writes of that disk, and a request needs only one. The wait is bounded, because the silent voters may still
@@ -37,24 +39,24 @@ pub(super) struct Elections {
     patience: u64,
     /// Set while the leader's process is known to be dead: a shorter patience, valid until a given tick.
     hurry: Option<Hurry>,
-    /// It is there if the member avoids leading.
-    reluctance: Option<Reluctance>,
+    /// Ticks that the member waits longer than others, because it avoids leading.
+    reluctance: u64,
     /// The tick of each member's last answer to a heartbeat. Answers that are older than half an election timeout are dropped
     /// at the leader's ticks.
     answered: BTreeMap<MemberId, u64>,
 }
 
-/// When a member that avoids leading hands over.
+/// What a leader knows of another voter.
 #[derive(Clone, Copy, Debug)]
-struct Reluctance {
-    /// Ticks for which it leads before that. It waits at all because the former leader may be stopping. Each hand-over doubles this, so
-    /// that a cluster makes progress in which all members avoid leading.
-    wait: u64,
-    /// The tick from which the wait counts, and the last one at which it has led.
-    since: u64,
-    led_at: u64,
-    /// The last member that it has followed. If that one has stopped, it has not handed over out of reluctance.
-    predecessor: Option<MemberId>,
+pub struct Follower {
+    /// The voter's id.
+    pub id: MemberId,
+    /// True if it has answered a heartbeat within half an election timeout.
+    pub answers: bool,
+    /// True while it is sent each new entry, and false after a message to it was lost.
+    pub is_replicating: bool,
+    /// The last entry that it is known to have.
+    pub matched: LogIndex,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -67,12 +69,7 @@ impl Elections {
     pub(super) fn new(config: &Config) -> Elections {
         let election_ticks = u64::from(config.election_ticks.max(2));
         let prng = Prng::new(config.seed);
-        let reluctance = config.avoids_leading.then_some(Reluctance {
-            wait: election_ticks,
-            since: 0,
-            led_at: 0,
-            predecessor: None,
-        });
+        let reluctance = if config.avoids_leading { election_ticks } else { 0 };
         let answered = BTreeMap::new();
         let mut elections =
             Elections { prng, election_ticks, now: 0, patience: 0, hurry: None, reluctance, answered };
@@ -95,16 +92,14 @@ impl Elections {
         if calm {
             self.hurry = None;
         }
+        self.answered.clear();
         self.draw();
     }
 
     fn draw(&mut self) {
         let random = self.prng.below(self.election_ticks);
         let hurry = self.hurry.filter(|hurry| self.now < hurry.until);
-        self.patience = hurry
-            .map_or(self.election_ticks * (1 + u64::from(self.reluctance.is_some())) + random, |hurry| {
-                hurry.patience
-            });
+        self.patience = hurry.map_or(self.election_ticks + self.reluctance + random, |hurry| hurry.patience);
     }
 }
 
@@ -133,10 +128,6 @@ impl Raft {
     /// Handles a tick, which is one heartbeat interval.
     pub fn handle_tick(&mut self) {
         self.elections.now += 1;
-        let followed = self.leader().filter(|leader| *leader != self.config.id);
-        if let Some(reluctance) = &mut self.elections.reluctance {
-            reluctance.predecessor = followed.or(reluctance.predecessor);
-        }
         match self.role() {
             Role::Leader => {
                 if self.engine.election_elapsed as u64 + 1 >= self.elections.election_ticks {
@@ -144,8 +135,7 @@ impl Raft {
                     self.were_active = active.map(|(id, _)| *id).collect();
                 }
                 self.engine.tick();
-                self.give_way_if_disk_is_late();
-                self.give_way_if_reluctant();
+                self.tick_disk();
                 if self.leads() {
                     self.tick_windows();
                 }
@@ -171,15 +161,10 @@ impl Raft {
         }
     }
 
-    /// Reports that a member is gone: its host refuses connections, or it was removed. If it was the leader,
+    /// Reports that a member is gone: its connections have ended and its host refuses new ones, or it was removed. If it was the leader,
     /// the other members need not wait for the election timeout. They stand for election one after the other,
     /// in the order of their ids. If the leader is alive after all, its next heartbeat ends this.
     pub fn handle_peer_dead(&mut self, member: MemberId) {
-        if let Some(reluctance) = &mut self.elections.reluctance
-            && reluctance.predecessor.take_if(|predecessor| *predecessor == member).is_some()
-        {
-            reluctance.wait = self.elections.election_ticks;
-        }
         if self.leader() != Some(member) || self.leads() {
             return;
         }
@@ -236,71 +221,47 @@ impl Raft {
         self.elections.draw();
     }
 
-    /// Gives up leadership if this member's disk is stuck. This leader soon can't answer clients any more, but
-    /// another one can. If all disks are slow, nothing is gained, and each change of the leader would fail requests
-    /// and extend all leases.
-    fn give_way_if_disk_is_late(&mut self) {
-        #[cfg(any(test, feature = "testing"))]
-        if self.injected_bugs.ignores_late_disk {
-            return;
-        }
-        let others = self.conf_state().voters.iter().filter(|voter| **voter != self.config.id);
-        if let Some(copied) = others.filter_map(|voter| self.match_index(*voter)).max() {
-            self.disk.note_copied(copied, self.elections.now);
-        }
+    /// Notes how quick the disks of the other voters are, and forgets their older answers.
+    fn tick_disk(&mut self) {
         let Elections { now, election_ticks, .. } = self.elections;
         self.elections.answered.retain(|_, at| now - *at <= election_ticks / 2);
-        let voters = &self.conf_state().voters;
-        let answering = voters.iter().filter(|voter| self.elections.answered.contains_key(voter)).count();
-        let is_needed = answering < self.conf_state().quorum();
-        let patience = if is_needed { election_ticks * NEEDED_DISK_ELECTIONS } else { election_ticks / 2 };
-        if self.disk.is_stuck(now, patience) {
-            self.give_way();
+        if let Some(copied) = self.followers().map(|voter| voter.matched).max() {
+            self.disk.note_copied(copied, now);
         }
     }
 
-    /// Hands the leadership over if this member avoids it, has waited, and another voter has all that is committed.
-    fn give_way_if_reluctant(&mut self) {
-        let Some(mut reluctance) = self.elections.reluctance else { return };
-        let now = self.elections.now;
-        match now - std::mem::replace(&mut reluctance.led_at, now) {
-            1 => {}
-            pause if pause / FORGET_AFTER_WAITS > reluctance.wait => {
-                (reluctance.since, reluctance.wait) = (now, self.elections.election_ticks)
-            }
-            _ => reluctance.since = now,
-        }
-        let is_fit = |voter: &MemberId| {
-            let is_active = self.engine.prs().get(voter.0).is_some_and(|progress| progress.recent_active);
-            *voter != self.config.id && is_active && self.match_index(*voter) >= Some(self.committed())
+    /// Returns true if this member leads, and another one should because its disk is stuck. If all disks are slow, nothing is
+    /// gained by that.
+    pub fn is_disk_stuck(&self) -> bool {
+        let is_needed = self.followers().filter(|voter| voter.answers).count() < self.conf_state().quorum();
+        let elections = if is_needed { NEEDED_DISK_ELECTIONS } else { STUCK_DISK_ELECTIONS };
+        let patience = elections * self.elections.election_ticks;
+        #[cfg(any(test, feature = "testing"))]
+        let patience = match self.injected_bugs {
+            bugs if bugs.ignores_late_disk => return false,
+            bugs if bugs.is_impatient => self.elections.election_ticks / 2,
+            _ => patience,
         };
-        if now - reluctance.since >= reluctance.wait && self.conf_state().voters.iter().any(is_fit) {
-            (reluctance.since, reluctance.wait) = (now, reluctance.wait * 2);
-            self.give_way();
-        }
-        self.elections.reluctance = Some(reluctance);
+        self.leads() && self.disk.is_stuck(self.elections.now, patience)
     }
 
-    /// Transfers leadership to the voter that is active and has most of the log. Does nothing if this member
-    /// does not lead or has no other voter.
-    pub fn give_way(&mut self) {
-        self.give_way_among(|_| true);
+    /// Returns true with [`Config::avoids_leading`].
+    pub fn avoids_leading(&self) -> bool {
+        self.config.avoids_leading
     }
 
-    /// Like [`Self::give_way`], but considers only the voters that `is_candidate` accepts.
-    pub fn give_way_among(&mut self, is_candidate: impl Fn(MemberId) -> bool) {
-        if !self.leads() || self.engine.lead_transferee.is_some() {
-            return;
-        }
-        // A member that has just stopped still counts as active, but the loss of its connection has made the engine probe it.
-        let fitness = |voter: MemberId| {
-            let progress = self.engine.prs().get(voter.0)?;
-            Some((progress.recent_active, progress.matched, progress.state == ProgressState::Replicate))
-        };
-        let others = self.conf_state().voters.iter().filter(|voter| **voter != self.config.id);
-        let candidates = others.copied().filter(|voter| is_candidate(*voter));
-        if let Some(best) = candidates.max_by_key(|voter| (fitness(*voter), *voter)) {
-            self.transfer_leader(best).expect("it leads, and the other one votes");
-        }
+    /// Returns the other voters if this member leads, and nothing otherwise.
+    pub fn followers(&self) -> impl Iterator<Item = Follower> {
+        let others =
+            self.conf_state().voters.iter().filter(|voter| self.leads() && **voter != self.config.id);
+        others.filter_map(|id| {
+            let progress = self.engine.prs().get(id.0)?;
+            Some(Follower {
+                id: *id,
+                answers: self.elections.answered.contains_key(id),
+                is_replicating: progress.state == ProgressState::Replicate,
+                matched: LogIndex(progress.matched),
+            })
+        })
     }
 }

@@ -69,6 +69,7 @@ pub use core::RaftBugs;
 pub use core::{Config, NoVoterLeft, Raft, Role, Start, StartRefused, TransferRefused};
 pub use disk::PersistedRefused;
 pub use effects::{Effect, Persist};
+pub use elections::Follower;
 pub use message::{Message, MessageKind, SnapshotMeta};
 pub use proposals::ProposeRefused;
 pub use reads::ReadRefused;

@@ -44,6 +44,9 @@ pub(super) struct Apply {
     fetched: LogIndex,
     /// No entry is applied while records are fetched for one.
     pub(super) wait: Wait,
+    /// No entry is applied while a test lets this member be slow.
+    #[cfg(any(test, feature = "testing"))]
+    pub(super) is_held: bool,
     /// A request that begins as soon as the state is published.
     next: Option<(LogIndex, InternalRequest)>,
     /// The entry that is half applied.
@@ -68,6 +71,8 @@ impl Apply {
             prefetched: applied,
             fetched: applied,
             wait: Wait::default(),
+            #[cfg(any(test, feature = "testing"))]
+            is_held: false,
             next: None,
             running: None,
             units: 0,
@@ -81,7 +86,16 @@ impl Apply {
 
     /// True if a slice would find work.
     pub(super) fn has_work(&self, core: &Core) -> bool {
-        (self.is_running() || !core.committed.is_empty()) && self.wait.is_over()
+        (self.is_running() || !core.committed.is_empty()) && self.may_go_on()
+    }
+
+    /// False while no entry may be applied.
+    pub(super) fn may_go_on(&self) -> bool {
+        #[cfg(any(test, feature = "testing"))]
+        if self.is_held {
+            return false;
+        }
+        self.wait.is_over()
     }
 
     /// The units of work that the entry has taken which was applied last.

@@ -21,7 +21,7 @@ use super::requests::{Requests, Waiter};
 use super::settings::{Operator, Settings, SettingsChange, SettingsChanged};
 use super::startup::Startup;
 use etchd_consensus::cluster::Member;
-use etchd_consensus::peers::Question;
+use etchd_consensus::peers::{LockRules, Question};
 use etchd_consensus::raft::{Entry, MemberId, Raft, RaftStatus, Role};
 use etchd_state::api::log_payload;
 use etchd_state::api::requests::{InternalRequest, Operation};
@@ -36,6 +36,17 @@ use etchd_store::files::{FileJob, JobToken};
 /// The time for a request, to which two election timeouts are added, as in etcd. A leader may be lost and
 /// another one elected meanwhile.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// How far the stop of the member has come.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Stop {
+    /// The member serves.
+    No,
+    /// It finishes the requests that it has.
+    Finishing,
+    /// It takes no more proposals and entries.
+    Done,
+}
 
 /// The shared state. Only the node and its parts change it.
 pub struct Core {
@@ -58,15 +69,17 @@ pub struct Core {
     pub(super) has_confirmed_members: bool,
     /// The time at which a write of another member's client was last applied.
     pub(super) others_wrote_at: Option<Monotonic>,
-    /// False while a voter is not known to mark the key of a lock for a repeated call.
-    pub(super) others_mark_locks: bool,
+    /// What all voters are known to do for calls of Lock and Campaign.
+    pub(super) lock_rules: LockRules,
+    /// For each of the other members, the time since which it has been heard without a break. Members that
+    /// are away are not in the list.
+    pub(super) connected: Vec<(MemberId, Monotonic)>,
     /// The time that was passed with the last call.
     pub(super) now: Monotonic,
     /// True if this member was the whole cluster when the last turn began, so that there is no other member
     /// to notify or to ask.
     pub(super) is_alone: bool,
-    /// True when the member is stopping, and takes no more proposals and entries.
-    pub(super) is_stopping: bool,
+    pub(super) stop: Stop,
     /// True if something that views show has changed since the last one was published.
     pub(super) is_view_outdated: bool,
     pub(super) fatal_error: Option<FatalError>,
@@ -201,6 +214,11 @@ impl Core {
         self.started_as_shadow && !self.raft.conf_state().voters.contains(&self.own_id())
     }
 
+    /// The time since which a stream from another member has been open, or `None` if there is none.
+    pub(super) fn connected_since(&self, member: MemberId) -> Option<Monotonic> {
+        self.connected.iter().find(|(id, _)| *id == member).map(|(_, since)| *since)
+    }
+
     /// How long a request may take.
     pub(super) fn request_timeout(&self) -> Duration {
         REQUEST_TIMEOUT + 2 * self.config.election_timeout
@@ -317,9 +335,14 @@ impl Core {
         Some(since + self.request_timeout())
     }
 
-    /// Why a request was not answered in time.
+    /// The refusal of a request that is given up. A member that stops does that early if it can't get an answer.
+    pub(super) fn late_refusal(&self) -> Refusal {
+        if self.stop == Stop::No { Refusal::TimedOut } else { Refusal::Stopped }
+    }
+
+    /// Why a proposal was not applied in time.
     pub(super) fn timeout_refusal(&self) -> Refusal {
         let lost_leader = self.requests.timeouts.lost_leader_within(self.request_timeout());
-        if lost_leader { Refusal::LeaderFailed } else { Refusal::TimedOut }
+        if lost_leader && self.stop == Stop::No { Refusal::LeaderFailed } else { self.late_refusal() }
     }
 }

@@ -30,13 +30,13 @@ pub enum Event {
     /// For each of the other members, the time since which it has been heard without a break. Members that
     /// are away are not in the list.
     Connected(Vec<(MemberId, Monotonic)>),
-    /// Whether all other voters have said that they mark the key of a lock for a repeated call.
-    OthersMarkLocks(bool),
+    /// What the other voters have said about themselves.
+    Voters(Vec<(MemberId, peers::Traits)>),
     /// The stream to the leader takes this many bytes of proposals now.
     ForwardingRoom(usize),
     /// A message to this member was lost.
     Unreachable(MemberId),
-    /// Nothing listens at this member's addresses: its process is gone.
+    /// This member's connections have ended, and nothing listens at its addresses: its process is gone.
     Gone(MemberId),
     /// The transfer of a snapshot has ended.
     SnapshotSent {

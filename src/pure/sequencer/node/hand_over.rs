@@ -1,47 +1,182 @@
-//! Hands over the leadership before a leader stops, so that clients do not have to wait for an election.
-
-use std::time::Duration;
+//! Hands the leadership to another voter. Every reason for that comes here, and all but an operator's call share one choice of
+//! the successor.
+//!
+//! Each hand-over fails some requests and gives all leases their time again, so none is made where etcd would keep its leader,
+//! unless a flag asks for it.
 
 use super::core::Core;
-use super::membership::Membership;
+use super::messages::{Refusal, Reply, Ticket};
+use super::reports::{HandOverReason, Report};
+use etchd_consensus::raft::{Follower, MemberId, TransferRefused};
 use etchd_stdx::time::Monotonic;
+use etchd_stdx::types::LogIndex;
 
-/// After another member was elected, other members may regard this one as the leader for this long.
-const FORMER_LEADER: Duration = Duration::from_millis(50);
+/// The pause between the attempts of a leader that avoids leading is doubled so many times at most.
+const DOUBLINGS_MAX: u32 = 8;
 
-/// The progress of a hand-over.
+/// The state of hand-overs.
 #[derive(Default)]
 pub(super) struct HandOver {
-    /// The time at which this member began to stop, if it led then.
-    leaving_since: Option<Monotonic>,
+    /// The calls of MoveLeader that wait, oldest first.
+    calls: Vec<MoveLeader>,
+    /// The members that are known to have `--avoid-leading`.
+    pub(super) avoiders: Vec<MemberId>,
+    /// The time at which this member began to stop.
+    stopping_since: Option<Monotonic>,
     /// The time at which the current leader was found.
     leader_since: Option<Monotonic>,
+    /// The attempts since then.
+    attempts: Option<Attempts>,
+    /// The commit index at the last two ticks, the earlier one first.
+    committed: [LogIndex; 2],
+}
+
+struct MoveLeader {
+    ticket: Ticket,
+    to: MemberId,
+    until: Monotonic,
+}
+
+/// Attempts to hand over. All of them have failed, or the last one is under way.
+#[derive(Clone, Copy)]
+struct Attempts {
+    count: u32,
+    last_at: Monotonic,
+    last_to: MemberId,
 }
 
 impl HandOver {
-    /// Begins when this member is about to stop. If it leads, a connected voter has to take over.
-    pub(super) fn begin(&mut self, core: &mut Core, membership: &Membership) {
-        if core.leads() && !core.is_alone {
-            self.leaving_since = Some(core.now);
-            core.raft.give_way_among(|voter| membership.is_connected(voter));
+    pub(super) fn next_timeout(&self) -> Option<Monotonic> {
+        self.calls.first().map(|call| call.until)
+    }
+
+    /// Hands over to the best successor. Does nothing if this member does not lead, hands over already, or has no successor.
+    pub(super) fn begin(&mut self, core: &mut Core, reason: HandOverReason) {
+        if !core.raft.is_between_leaders()
+            && let Some(to) = self.successor(core, reason)
+        {
+            let count = self.attempts.map_or(1, |attempts| attempts.count + 1);
+            self.attempts = Some(Attempts { count, last_at: core.now, last_to: to });
+            transfer(core, to, reason).expect("it leads, and the other one votes");
         }
+    }
+
+    /// Chooses among the voters that this leader reaches. Writes wait until the successor has the whole log, so it counts most
+    /// that it answers and keeps up.
+    fn successor(&self, core: &Core, reason: HandOverReason) -> Option<MemberId> {
+        let keeps_up = |voter: &Follower| voter.answers && voter.matched >= self.committed[0];
+        let is_willing = |voter: &Follower| !self.avoiders.contains(&voter.id);
+        let is_better = |voter: &Follower| match reason {
+            HandOverReason::Reluctance => keeps_up(voter) && is_willing(voter),
+            // The others may be short of memory, too.
+            HandOverReason::Memory { has_room } => voter.id == has_room,
+            _ => true,
+        };
+        let rank = |voter: &Follower| {
+            let is_untried = self.attempts.is_none_or(|attempts| attempts.last_to != voter.id);
+            (
+                keeps_up(voter),
+                voter.answers,
+                is_untried,
+                is_willing(voter),
+                voter.matched,
+                voter.is_replicating,
+                voter.id,
+            )
+        };
+        let voters = core.raft.followers().filter(|voter| is_reached(core, voter));
+        voters.filter(is_better).max_by_key(rank).map(|voter| voter.id)
+    }
+
+    /// Hands over if the disk is stuck, or if this member avoids leading. Call it after each tick of Raft.
+    pub(super) fn tick(&mut self, core: &mut Core) {
+        if core.raft.is_disk_stuck() {
+            self.begin(core, HandOverReason::StuckDisk);
+        } else if core.raft.avoids_leading() && self.has_led_long_enough(core) {
+            self.begin(core, HandOverReason::Reluctance);
+        }
+        self.committed = [self.committed[1], core.raft.committed()];
+    }
+
+    /// A leader that avoids leading first waits, because the former one may be stopping. An attempt that fails holds all writes up
+    /// for an election timeout, so the pauses between attempts grow.
+    fn has_led_long_enough(&self, core: &Core) -> bool {
+        let (since, doublings) = match self.attempts {
+            Some(Attempts { count, last_at, .. }) => (Some(last_at), count.min(DOUBLINGS_MAX)),
+            None => (self.leader_since, 0),
+        };
+        since.is_some_and(|since| core.now.since(since) >= core.config.election_timeout * (1 << doublings))
+    }
+
+    /// Hands over to the member that an operator has named. Calls may overlap, and the last one decides.
+    pub(super) fn move_leader(&mut self, core: &mut Core, ticket: Ticket, to: MemberId) {
+        if core.bugs().forgets_move_leader {
+            self.calls.clear();
+        }
+        match transfer(core, to, HandOverReason::Operator) {
+            Ok(()) => self.calls.push(MoveLeader { ticket, to, until: core.now + core.request_timeout() }),
+            Err(TransferRefused::NotLeader(_)) => core.refuse(ticket, Refusal::NotLeader),
+            Err(TransferRefused::NoSuchVoter) => core.refuse(ticket, Refusal::BadTransferee),
+        }
+    }
+
+    /// Answers the calls whose member leads, and those whose time ends at `until` or earlier.
+    pub(super) fn end_calls(&mut self, core: &mut Core, until: Monotonic) {
+        self.calls.retain(|call| {
+            match core.leader() == Some(call.to) {
+                true => core.reply(call.ticket, Reply::Done),
+                false if call.until <= until => core.refuse(call.ticket, core.late_refusal()),
+                false => return true,
+            }
+            false
+        });
     }
 
     /// Notes that another member leads, or that there is no leader.
     pub(super) fn leader_changed(&mut self, has_leader: bool, now: Monotonic) {
-        self.leader_since = has_leader.then_some(now);
+        (self.leader_since, self.attempts) = (has_leader.then_some(now), None);
     }
 
-    /// True while other members may still send requests here that are meant for the leader, and no other
-    /// member could take them. Without a connected voter there is no successor to wait for.
-    pub(super) fn is_under_way(&self, core: &Core, membership: &Membership, now: Monotonic) -> bool {
-        self.leaving_since.is_some_and(|leaving| match self.leader_since.filter(|found| *found >= leaving) {
-            Some(found) if !core.leads() => now < found + FORMER_LEADER,
-            _ => {
-                let voters = &core.raft.conf_state().voters;
-                now < leaving + core.config.election_timeout
-                    && voters.iter().any(|voter| membership.is_connected(*voter))
-            }
+    /// Begins the stop of this member, whose clients should not have to wait for an election.
+    pub(super) fn begin_stop(&mut self, core: &mut Core) {
+        self.begin(core, HandOverReason::Stop);
+        self.stopping_since = (core.leads() && core.raft.is_between_leaders()).then_some(core.now);
+    }
+
+    /// True while other members may still send requests to this stopping one that are meant for the leader.
+    pub(super) fn delays_stop(&self, core: &Core, now: Monotonic) -> bool {
+        self.stopping_since.is_some_and(|since| match self.leader_since.filter(|found| *found >= since) {
+            // The others have learned of the new leader at about the same time, and their last messages are under way.
+            Some(found) if !core.leads() => now < found + core.config.heartbeat / 2,
+            _ => now < since + core.config.election_timeout && may_commit(core),
         })
     }
+}
+
+fn transfer(core: &mut Core, to: MemberId, reason: HandOverReason) -> Result<(), TransferRefused> {
+    let is_new = to != core.own_id() && core.raft.transferee() != Some(to);
+    core.raft.transfer_leader(to)?;
+    if is_new {
+        core.report(Report::HandOver { to, reason });
+    }
+    Ok(())
+}
+
+/// The loss of its connections has made the leader probe a voter that has just stopped. One behind a firewall may only have those
+/// that it has opened itself.
+fn is_reached(core: &Core, voter: &Follower) -> bool {
+    voter.is_replicating || core.connected_since(voter.id).is_some()
+}
+
+/// False if this member follows no leader and reaches too few voters, so that no request can end before one of them returns.
+pub(super) fn may_commit(core: &Core) -> bool {
+    let voters = &core.raft.conf_state().voters;
+    let reached = match core.leader() {
+        Some(_) if core.leads() => 1 + core.raft.followers().filter(|voter| is_reached(core, voter)).count(),
+        Some(_) => return true,
+        None => {
+            voters.iter().filter(|id| **id == core.own_id() || core.connected_since(**id).is_some()).count()
+        }
+    };
+    reached > voters.len() / 2
 }

@@ -22,7 +22,7 @@ pub struct InjectedBugs {
     pub checkpoints_early: bool,
     /// M34: the file of a segment is mapped before a durable checkpoint names it.
     pub maps_early: bool,
-    /// M2, M5 and M22.
+    /// M2, M5, M22, M49 and M51.
     #[cfg(any(test, feature = "testing"))]
     pub raft: raft::RaftBugs,
     /// M3: messages are sent before the entries that they acknowledge are on disk.
@@ -53,6 +53,12 @@ pub struct InjectedBugs {
     pub ages_from_answer: bool,
     /// M44: the alarm NOSPACE ends as soon as the data is below the limit.
     pub disarms_at_once: bool,
+    /// M47: a call of MoveLeader takes the place of the one before it.
+    pub forgets_move_leader: bool,
+    /// M48: a round of ReadIndex is forgotten when it is repeated.
+    pub forgets_rounds: bool,
+    /// M50: Raft is not told of a promotion.
+    pub hides_promotions: bool,
 }
 
 impl InjectedBugs {
@@ -64,7 +70,13 @@ impl InjectedBugs {
         checkpoints_early: false,
         maps_early: false,
         #[cfg(any(test, feature = "testing"))]
-        raft: raft::RaftBugs { commits_alone: false, counts_former_terms: false, ignores_late_disk: false },
+        raft: raft::RaftBugs {
+            commits_alone: false,
+            counts_former_terms: false,
+            ignores_late_disk: false,
+            is_impatient: false,
+            overlooks_learners: false,
+        },
         sends_early: false,
         reads_alone: false,
         reuses_rounds: false,
@@ -80,6 +92,9 @@ impl InjectedBugs {
         stops_slowly: false,
         ages_from_answer: false,
         disarms_at_once: false,
+        forgets_move_leader: false,
+        forgets_rounds: false,
+        hides_promotions: false,
     };
 }
 

@@ -78,6 +78,12 @@ impl LeaderQueries {
         }
     }
 
+    /// Gives up all questions.
+    pub(super) fn give_up_all(&mut self, core: &mut Core) {
+        let asked = std::mem::take(&mut self.asked).into_values();
+        self.waiting.drain(..).chain(asked).for_each(|waiting| give_up(core, &waiting));
+    }
+
     /// Answers the question if this member can. Otherwise keeps it until the leader has answered.
     pub(super) fn ask(
         &mut self,
@@ -227,7 +233,7 @@ impl Leader<'_> {
 }
 
 fn give_up(core: &mut Core, waiting: &Waiting) {
-    let refusal = if core.has_leader() { Refusal::TimedOut } else { Refusal::NoLeader };
+    let refusal = if core.has_leader() { core.late_refusal() } else { Refusal::NoLeader };
     tell(core, waiting.recipient, &waiting.question, Reply::Refused(refusal));
 }
 

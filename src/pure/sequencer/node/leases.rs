@@ -74,11 +74,13 @@ impl Leases {
         });
     }
 
-    pub(super) fn leader_changed(&mut self, core: &Core) {
+    /// Returns the keepalives that have waited for a revoke. The next leader may keep their leases, and has to be asked.
+    pub(super) fn leader_changed(&mut self, core: &Core) -> Vec<(Ticket, LeaseId)> {
         self.expired.clear();
         if !core.bugs().forwards_revokes {
             self.deadlines = None;
         }
+        std::mem::take(&mut self.keepalives)
     }
 
     pub(super) fn granted(&mut self, core: &mut Core, id: LeaseId, ttl: i64) {

@@ -1,4 +1,4 @@
-//! Changes of the cluster's members, and transfers of the leadership for clients.
+//! Changes of the cluster's members.
 //!
 //! A change is checked twice. The member that proposes it checks whether it could cost the quorum
 //! (`--strict-reconfig-check`), and every member checks it when it is applied.
@@ -8,16 +8,16 @@ use std::time::Duration;
 
 use super::core::Core;
 use super::effects::Effect;
-use super::messages::{Refusal, Reply, Ticket};
+use super::hand_over::HandOver;
+use super::messages::{Refusal, Ticket};
 use super::read_index::{ReadIndex, Reader};
-use super::reports::Report;
+use super::reports::{HandOverReason, Report};
 use super::requests::Waiter;
 use etchd_consensus::cluster::change::MembershipError;
 use etchd_consensus::cluster::{Member, context, urls};
 use etchd_consensus::peers::{Answer, PeerRequest};
 use etchd_consensus::raft::{
     ConfChange, ConfChangeKind, Entry, EntryKind, MemberId, Message, MessageKind, ProposeRefused,
-    TransferRefused,
 };
 use etchd_state::apply::{ApplyError, Outcome};
 use etchd_stdx::time::Monotonic;
@@ -27,9 +27,6 @@ use etchd_stdx::types::{LogIndex, Term};
 const STABLE: Duration = Duration::from_secs(5);
 /// A member that was removed continues for this long, so that the others learn of the removal.
 const FAREWELL: Duration = Duration::from_secs(1);
-/// The leader gets a change again after this time, because it may have lost it, or had to finish another one
-/// first.
-const SEND_AGAIN: Duration = Duration::from_millis(500);
 /// A learner that got no vote asks again after this time.
 const ASK_FOR_VOTE_AGAIN: Duration = Duration::from_secs(1);
 
@@ -37,21 +34,17 @@ const ASK_FOR_VOTE_AGAIN: Duration = Duration::from_secs(1);
 const NOT_LEARNER: &str = "membership: can only promote a learner member";
 const NOT_FOUND: &str = "membership: ID not found";
 
-/// The changes of members that this member wants, and the transfer of the leadership.
+/// The changes of members that this member wants.
 #[derive(Default)]
 pub(super) struct Membership {
     /// Changes that were not applied yet. They are proposed one after the other.
     wanted: VecDeque<Wanted>,
-    transfer: Option<Transfer>,
     /// The time at which this member was removed from the cluster.
     removed_at: Option<Monotonic>,
     /// Set on a member that continues without the others. Changes up to this entry have no effect in Raft.
     former: Option<LogIndex>,
     /// The next time at which this learner tries to get its vote.
     vote_at: Option<Monotonic>,
-    /// For each of the other members, the time since which it has been heard without a break. Members that
-    /// are away are not in the list.
-    connected: Vec<(MemberId, Monotonic)>,
 }
 
 struct Wanted {
@@ -68,37 +61,17 @@ impl Wanted {
     }
 }
 
-/// A transfer of the leadership that a client has requested.
-struct Transfer {
-    ticket: Ticket,
-    to: MemberId,
-    until: Monotonic,
-}
-
 impl Membership {
-    pub(super) fn next_timeout(&self) -> Option<Monotonic> {
-        let transfer = self.transfer.as_ref().map(|transfer| transfer.until);
-        let again = self.wanted.front().and_then(|wanted| wanted.given).map(|(_, since)| since + SEND_AGAIN);
+    pub(super) fn next_timeout(&self, core: &Core) -> Option<Monotonic> {
+        let again =
+            self.wanted.front().and_then(|wanted| wanted.given).map(|(_, since)| send_again_at(core, since));
         let removed = self.removed_at.map(|at| at + FAREWELL);
-        [transfer, again, removed, self.vote_at].into_iter().flatten().min()
-    }
-
-    pub(super) fn set_connected(&mut self, connected: Vec<(MemberId, Monotonic)>) {
-        self.connected = connected;
-    }
-
-    fn connected_since(&self, member: u64) -> Option<Monotonic> {
-        self.connected.iter().find(|(id, _)| id.0 == member).map(|(_, since)| *since)
-    }
-
-    /// True if a stream from this other member is open.
-    pub(super) fn is_connected(&self, member: MemberId) -> bool {
-        self.connected_since(member.0).is_some()
+        [again, removed, self.vote_at].into_iter().flatten().min()
     }
 
     /// Proposes a change of the members, if enough of them would be left for a quorum.
     pub(super) fn change(&mut self, core: &mut Core, change: ConfChange, waiter: Waiter) {
-        let Err(refusal) = self.may_change(core, &change) else {
+        let Err(refusal) = Membership::may_change(core, &change) else {
             core.wait_for(change.id, waiter);
             return self.wanted.push_back(Wanted::new(change));
         };
@@ -167,11 +140,13 @@ impl Membership {
     }
 
     /// Checks whether enough members would be left for a quorum.
-    fn may_change(&self, core: &Core, change: &ConfChange) -> Result<(), Refusal> {
+    fn may_change(core: &Core, change: &ConfChange) -> Result<(), Refusal> {
         let own = core.config.member_id;
         let is_there = |member: &Member| {
             member.id == own
-                || self.connected_since(member.id).is_some_and(|since| core.now.since(since) >= STABLE)
+                || core
+                    .connected_since(MemberId(member.id))
+                    .is_some_and(|since| core.now.since(since) >= STABLE)
         };
         let voters = || core.members().iter().filter(|member| !member.is_learner);
         let others = || voters().filter(|member| member.id != change.member.0);
@@ -206,7 +181,7 @@ impl Membership {
                     return Err(Refusal::NotEnoughStarted);
                 }
                 // Removing a member that is away does not weaken the quorum.
-                if member.id != own && !self.is_connected(MemberId(member.id)) {
+                if member.id != own && core.connected_since(MemberId(member.id)).is_none() {
                     return Ok(());
                 }
                 let there = voters().filter(|member| is_there(member)).count();
@@ -232,18 +207,6 @@ impl Membership {
         if all == 1 || there >= majority(all + 1) { Ok(()) } else { Err(Refusal::Unhealthy) }
     }
 
-    /// Transfers the leadership to another member, for a client.
-    pub(super) fn move_leader(&mut self, core: &mut Core, ticket: Ticket, to: MemberId) {
-        match core.raft.transfer_leader(to) {
-            Ok(()) => {
-                let until = core.now + core.request_timeout();
-                self.transfer = Some(Transfer { ticket, to, until });
-            }
-            Err(TransferRefused::NotLeader(_)) => core.refuse(ticket, Refusal::NotLeader),
-            Err(TransferRefused::NoSuchVoter) => core.refuse(ticket, Refusal::BadTransferee),
-        }
-    }
-
     /// Notes that the client of a change has gone. If no leader has the change yet, it is dropped.
     pub(super) fn give_up(&self, core: &mut Core, ticket: Ticket) {
         let is_its =
@@ -254,19 +217,12 @@ impl Membership {
         }
     }
 
-    /// Passes changes to Raft, one after the other, and checks the progress of a transfer.
-    pub(super) fn turn(&mut self, core: &mut Core) {
+    /// Passes changes to Raft, one after the other.
+    pub(super) fn turn(&mut self, core: &mut Core, hand_over: &mut HandOver) {
         // If a change has no waiter, it was applied or given up.
         self.wanted.retain(|wanted| core.requests.waiter(wanted.change.id).is_some());
         if let Some(wanted) = self.wanted.front_mut() {
-            hand_to_leader(core, wanted);
-        }
-        let leader = core.raft.leader();
-        if let Some(done) = self.transfer.take_if(|transfer| leader == Some(transfer.to)) {
-            core.reply(done.ticket, Reply::Done);
-        }
-        if let Some(late) = self.transfer.take_if(|transfer| transfer.until <= core.now) {
-            core.refuse(late.ticket, Refusal::TimedOut);
+            hand_to_leader(core, hand_over, wanted);
         }
     }
 
@@ -312,6 +268,9 @@ impl Membership {
             )
         };
         let counts = result.is_ok() && self.former.is_none_or(|former| entry.index > former);
+        let is_hidden =
+            core.bugs().hides_promotions && former.as_ref().is_some_and(|member| member.is_learner);
+        let counts = counts && !(is_hidden && change.kind == ConfChangeKind::AddNode);
         core.raft.apply_conf_change(counts.then_some(&change)).expect("a voter is left");
         if change.kind == ConfChangeKind::AddNode && core.leads() {
             match result {
@@ -366,13 +325,18 @@ fn is_ready_to_vote(core: &Core, learner: MemberId) -> bool {
     !core.raft.conf_state().learners.contains(&learner) || has.0 * 10 >= core.raft.last_index().0 * 9
 }
 
+/// When the leader gets a change again, because it may have lost it, or had to finish another one first.
+fn send_again_at(core: &Core, given: Monotonic) -> Monotonic {
+    given + core.config.election_timeout / 2
+}
+
 /// Passes a change to the leader, and repeats this if the former leader may have lost it. The repetition is
 /// harmless: the second of two equal changes has no effect, unless a later change of the same URLs came
 /// between them.
-fn hand_to_leader(core: &mut Core, wanted: &mut Wanted) {
+fn hand_to_leader(core: &mut Core, hand_over: &mut HandOver, wanted: &mut Wanted) {
     let term = core.raft.term();
     let is_due = wanted.given.is_none_or(|(given, since)| {
-        let is_lost = given != term || !core.leads() && core.now.since(since) >= SEND_AGAIN;
+        let is_lost = given != term || !core.leads() && core.now >= send_again_at(core, since);
         is_lost && wanted.change.kind != ConfChangeKind::UpdateNode
     });
     if !is_due {
@@ -383,7 +347,7 @@ fn hand_to_leader(core: &mut Core, wanted: &mut Wanted) {
     // itself.
     if core.leads() && removes_itself(core, &wanted.change) && !wanted.has_given_way {
         wanted.has_given_way = true;
-        core.raft.give_way();
+        hand_over.begin(core, HandOverReason::Removal);
     }
     match core.raft.propose_conf_change(&wanted.change) {
         Ok(()) => wanted.given = Some((term, core.now)),

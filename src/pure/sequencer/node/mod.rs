@@ -69,7 +69,7 @@ pub use fatal_error::FatalError;
 pub use injected_bugs::InjectedBugs;
 pub use memory_use::{MemoryUse, START_BYTES_PER_KEY, memory_to_hold};
 pub use messages::{Ask, Asker, FromSequencer, Proposal, Refusal, Reply, Ticket, ToSequencer};
-pub use reports::{Compared, Disk, Finding, Report};
+pub use reports::{Compared, Disk, Finding, HandOverReason, Report};
 pub use settings::{
     AccessLogSettings, AutoCompaction, LogLevel, Operator, Settings, SettingsChange, SettingsChanged,
 };
@@ -81,6 +81,7 @@ pub use view::View;
 
 use apply::{Apply, Next};
 use auto_compaction::AutoCompactor;
+use core::Stop;
 use corruption::CorruptionChecker;
 use data_age::DataAge;
 use hand_over::HandOver;
@@ -103,7 +104,7 @@ use storage::Storage;
 use tokens::Tokens;
 use versions::Versions;
 
-use etchd_consensus::peers::{Answer, PeerRequest, Question};
+use etchd_consensus::peers::{Answer, LockRules, PeerRequest, Question};
 use etchd_consensus::raft::{
     Effect as RaftEffect, HardState, MemberId, Message, MessageRefused, Raft, SnapshotMeta,
 };
@@ -176,7 +177,8 @@ impl Node {
                 requests: Requests::new(ids),
                 committed: VecDeque::new(),
                 others_wrote_at: None,
-                others_mark_locks: true,
+                lock_rules: LockRules::EntersAgain,
+                connected: Vec::new(),
                 reported_to,
                 applied,
                 applied_term,
@@ -184,7 +186,7 @@ impl Node {
                 has_confirmed_members: false,
                 now: Monotonic::default(),
                 is_alone: false,
-                is_stopping: false,
+                stop: Stop::No,
                 is_view_outdated: true,
                 fatal_error: None,
                 replies: Vec::new(),
@@ -279,7 +281,7 @@ impl Node {
             Ask::Promote { learner, token } => {
                 self.ask_leader(Recipient::Client(ticket), Question::Promote { member: learner, token });
             }
-            Ask::MoveLeader(to) => self.membership.move_leader(core, ticket, to),
+            Ask::MoveLeader(to) => self.hand_over.move_leader(core, ticket, to),
             Ask::Defragment => self.storage.cleaner.defragment(ticket),
             Ask::ChangeSettings(change) => {
                 if core.change_settings(*change) {
@@ -306,7 +308,9 @@ impl Node {
             install.answer(core, &message);
             return Ok(());
         }
-        if self.membership.take_own_removal(core, &message) || !self.storage.takes(core, &message) {
+        if self.membership.take_own_removal(core, &message)
+            || !self.storage.takes(core, &mut self.hand_over, &message)
+        {
             return Ok(());
         }
         let acknowledged = message.commit;
@@ -389,9 +393,13 @@ impl Node {
                 let cluster = self.storage.identity().cluster_id;
                 self.list_check.handle_list(member, answer.ok().and_then(|answer| answer.members(cluster)));
             }
-            Event::Connected(connected) => self.membership.set_connected(connected),
-            Event::OthersMarkLocks(all) => {
-                core.is_view_outdated |= std::mem::replace(&mut core.others_mark_locks, all) != all;
+            Event::Connected(connected) => core.connected = connected,
+            Event::Voters(voters) => {
+                let rules =
+                    voters.iter().map(|(_, traits)| traits.lock_rules).fold(LockRules::EntersAgain, Ord::min);
+                core.is_view_outdated |= std::mem::replace(&mut core.lock_rules, rules) != rules;
+                let avoiders = voters.into_iter().filter(|(_, traits)| traits.avoids_leading);
+                self.hand_over.avoiders = avoiders.map(|(id, _)| id).collect();
             }
             Event::ForwardingRoom(bytes) => core.raft.set_forwarding_room(bytes),
             Event::Unreachable(member) => core.raft.handle_unreachable(member),
@@ -405,8 +413,11 @@ impl Node {
             Event::Blocked(time) => self.leases.did_not_listen(time, now),
             Event::KeepAlivesHeld(are_held) => self.leases.are_keepalives_held = are_held,
             Event::ApplyTimed(time) => core.counters.apply_times.set_short_apply(time),
-            Event::Stopping => self.hand_over.begin(core, &self.membership),
-            Event::Stopped => core.is_stopping = true,
+            Event::Stopping => {
+                core.stop = Stop::Finishing;
+                self.hand_over.begin_stop(core);
+            }
+            Event::Stopped => core.stop = Stop::Done,
         }
     }
 
@@ -527,7 +538,7 @@ impl Node {
             leader_queries,
             membership,
             list_check,
-            hand_over: _,
+            hand_over,
             versions,
             corruption,
             shadow,
@@ -551,7 +562,8 @@ impl Node {
             data_age.next_timeout(core, true),
             leases.next_timeout(core),
             leader_queries.next_timeout(),
-            membership.next_timeout(),
+            membership.next_timeout(core),
+            hand_over.next_timeout(),
             list_check.next_timeout(),
             versions.next_timeout(),
             corruption.next_timeout(),
@@ -604,7 +616,7 @@ impl Node {
             settings: core.config.settings,
             others_wrote_at: core.others_wrote_at,
             marks: core.applier.marks().clone(),
-            others_mark_locks: core.others_mark_locks,
+            lock_rules: core.lock_rules,
             verdict: self.shadow.as_ref().map(|shadow| Arc::clone(shadow.verdict())),
             keeps_version: core.policy.keeps_version,
         }
@@ -691,7 +703,7 @@ impl Node {
     pub fn is_idle(&self, now: Monotonic) -> bool {
         let is_writing = self.shadow.as_ref().is_some_and(|shadow| shadow.is_writing());
         let has_work = !self.core.requests.is_empty() || self.apply.is_running() || is_writing;
-        !has_work && !self.hand_over.is_under_way(&self.core, &self.membership, now)
+        !has_work && !self.hand_over.delays_stop(&self.core, now)
     }
 
     /// True if this member was removed from the cluster, and the others have had time to learn of it.
@@ -717,6 +729,7 @@ impl Node {
         };
         Testing {
             core: &mut self.core,
+            holds_applies: &mut self.apply.is_held,
             is_replaced: self.install.is_some(),
             expires_leases: self.leases.deadlines.is_some(),
             queues,
@@ -739,7 +752,9 @@ impl Node {
         self.storage.log.turn(core);
         self.storage.release_held(core);
         self.list_check.turn(core, &mut self.read_index);
-        self.raft_clock.turn(core);
+        if self.raft_clock.turn(core) {
+            self.hand_over.tick(core);
+        }
         core.raft.resume();
         // A leader has to apply the first entry of its term before. It may have published itself to the leader before it,
         // with whom that was lost.
@@ -751,9 +766,14 @@ impl Node {
             self.give_up_requests(until, Core::refuse);
         }
         self.give_up_requests(self.core.now, Core::refuse);
+        if self.core.stop == Stop::Finishing && !hand_over::may_commit(&self.core) {
+            self.leader_queries.give_up_all(&mut self.core);
+            self.give_up_all(|core, ticket, _| core.refuse(ticket, Refusal::Stopped));
+        }
         let core = &mut self.core;
         self.leader_queries.turn(core, &mut self.leases, &mut self.read_index, &mut self.membership);
-        self.membership.turn(core);
+        self.membership.turn(core, &mut self.hand_over);
+        self.hand_over.end_calls(core, core.now);
         self.membership.ask_for_vote(core, &mut self.read_index, self.storage.is_unfit_to_vote(core));
         self.versions.turn(core);
         self.corruption.turn(core, &mut self.hashes);
@@ -816,24 +836,33 @@ impl Node {
         if leader.is_some() {
             self.read_index.leader_found(core);
         }
-        self.leases.leader_changed(core);
+        let keepalives = self.leases.leader_changed(core);
         self.leader_queries.leader_changed(core);
         self.hand_over.leader_changed(leader.is_some(), core.now);
         let late = self.read_index.turn(core, self.storage.log.writing_since());
         self.give_up_reads(late, Core::refuse);
+        for (ticket, lease) in keepalives {
+            self.ask_leader(Recipient::Client(ticket), Question::RenewLease(lease));
+        }
     }
 
     /// Begins to replace the state of this member by a leader's snapshot. Everything that waits for the
     /// cluster is given up.
     fn begin_install(&mut self, hard_state: HardState) {
         let mut install = SnapshotInstall::default();
-        let mut hold = |core: &mut Core, ticket, _| install.hold(core, ticket);
         self.outbox.clear();
         self.core.effects.push_back(Effect::Restore(hard_state));
-        self.give_up_requests(self.core.now + self.core.request_timeout(), &mut hold);
-        let readers = self.read_index.take_all();
-        self.give_up_reads(readers, hold);
+        self.give_up_all(|core, ticket, _| install.hold(core, ticket));
         self.install = Some(install);
+    }
+
+    /// Gives up all requests and reads. `refuse` gets those for which nothing was done.
+    fn give_up_all(&mut self, mut refuse: impl FnMut(&mut Core, Ticket, Refusal)) {
+        let until = self.core.now + self.core.request_timeout();
+        self.give_up_requests(until, &mut refuse);
+        self.hand_over.end_calls(&mut self.core, until);
+        let readers = self.read_index.take_all();
+        self.give_up_reads(readers, refuse);
     }
 
     fn ask_leader(&mut self, recipient: Recipient, question: Question) {
@@ -845,7 +874,7 @@ impl Node {
     }
 
     fn apply_entries(&mut self) {
-        if !self.apply.wait.is_over() {
+        if !self.apply.may_go_on() {
             return;
         }
         let mut work = Work::fetching(limits::slice::APPLY_UNITS);

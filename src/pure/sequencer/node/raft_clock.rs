@@ -15,15 +15,16 @@ impl RaftClock {
         self.next_tick
     }
 
-    pub(super) fn turn(&mut self, core: &mut Core) {
+    /// Returns true if Raft has had a tick.
+    pub(super) fn turn(&mut self, core: &mut Core) -> bool {
         if core.is_alone {
             self.next_tick = None;
-            return;
+            return false;
         }
         let (now, heartbeat) = (core.now, core.config.heartbeat);
         let at = *self.next_tick.get_or_insert(now + heartbeat);
         if at > now {
-            return;
+            return false;
         }
         // As in etcd, a heartbeat is late if it is sent more than two intervals after the one before.
         if now.since(at) > heartbeat && core.leads() {
@@ -33,5 +34,6 @@ impl RaftClock {
         // first listens.
         core.raft.handle_tick();
         self.next_tick = Some(now + heartbeat);
+        true
     }
 }

@@ -2,7 +2,8 @@
 //!
 //! The leader confirms with a round of heartbeats that it still leads, and returns the index up to which
 //! entries are committed. Reads that wait when a round begins share it. A read can't use a round that began before it came,
-//! so rounds overlap. A member that is alone needs no round (see `View::local_read_ok`).
+//! so rounds overlap. A round stays open until its readers are given up, because its answer may only be late.
+//! A member that is alone needs no round (see `View::local_read_ok`).
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -12,12 +13,12 @@ use super::messages::Ticket;
 use etchd_stdx::time::Monotonic;
 use etchd_stdx::types::LogIndex;
 
-/// A round without an answer is repeated after this time, as in etcd.
+/// If the newest round has no answer after this time, another one begins, as in etcd.
 const ROUND_RETRY: Duration = Duration::from_millis(500);
 /// The least time between the beginnings of rounds that overlap. Under load each turn would begin one otherwise.
 const SPACING_MIN: Duration = Duration::from_micros(200);
 /// That time is also at least this part of the time over which the open rounds began. A read then waits for a small part of a
-/// round trip, and fewer than 64 rounds are open if none is answered.
+/// round trip, and the number of open rounds grows slowly if none is answered.
 const SPACING_PART: u32 = 8;
 
 /// The part that needs a linearizable read.
@@ -58,25 +59,31 @@ struct Round {
     /// The number of the round in Raft's messages.
     context: u64,
     began: Monotonic,
-    retry_at: Monotonic,
+    /// Its readers in the order of their times, none of which is later than `until`.
     readers: Vec<Waiting>,
+    /// The time at which the round is given up.
+    until: Monotonic,
 }
 
 impl ReadIndex {
     pub(super) fn next_timeout(&self) -> Option<Monotonic> {
-        let retry = self.rounds.front().map(|round| round.retry_at);
+        let oldest =
+            self.rounds.front().map(|round| round.readers.first().map_or(round.until, |(until, _)| *until));
         let given_up = self.waiting.front().map(|(until, _)| *until);
-        [retry, given_up, self.next_round_at().filter(|_| self.needs_round())].into_iter().flatten().min()
+        [oldest, given_up, self.next_round_at()].into_iter().flatten().min()
     }
 
-    fn needs_round(&self) -> bool {
+    fn is_needed(&self) -> bool {
         self.is_wanted || !self.waiting.is_empty()
     }
 
-    /// The earliest time for another round, or `None` if no round is open.
+    /// The time for a round beside the open ones. It is `None` if none is open, or if nobody needs another one.
     fn next_round_at(&self) -> Option<Monotonic> {
         let (oldest, newest) = (self.rounds.front()?.began, self.rounds.back()?.began);
-        Some(newest + (newest.since(oldest) / SPACING_PART).max(SPACING_MIN))
+        if self.is_needed() {
+            return Some(newest + (newest.since(oldest) / SPACING_PART).clamp(SPACING_MIN, ROUND_RETRY));
+        }
+        self.rounds.iter().any(|round| !round.readers.is_empty()).then(|| newest + ROUND_RETRY)
     }
 
     pub(super) fn add(&mut self, core: &Core, reader: Reader) {
@@ -86,11 +93,20 @@ impl ReadIndex {
     /// Begins a round if one is due. Returns the readers whose time is over. `writing_since` is the beginning of the log write
     /// that is under way.
     pub(super) fn turn(&mut self, core: &mut Core, writing_since: Option<Monotonic>) -> Vec<Reader> {
-        while self.rounds.front().is_some_and(|round| round.retry_at <= core.now) {
+        while core.bugs().forgets_rounds
+            && self.rounds.front().is_some_and(|round| round.began + ROUND_RETRY <= core.now)
+        {
             self.wait_again(0);
         }
-        // This happens between two rounds, so that rounds are not repeated for ever for the same reader.
         let mut given_up = Vec::new();
+        while let Some(oldest) = self.rounds.front_mut() {
+            let late = oldest.readers.partition_point(|(until, _)| *until <= core.now);
+            given_up.extend(oldest.readers.drain(..late).map(|(_, reader)| reader));
+            if oldest.until > core.now {
+                break;
+            }
+            self.rounds.pop_front();
+        }
         while self.waiting.front().is_some_and(|(until, _)| *until <= core.now) {
             given_up.extend(self.waiting.pop_front().map(|(_, reader)| reader));
         }
@@ -106,7 +122,7 @@ impl ReadIndex {
             core.counters.slow_read_indexes += 1;
         }
         // Without a leader, the readers wait for one.
-        if self.needs_round() && self.next_round_at().is_none_or(|at| at <= core.now) && core.has_leader() {
+        if self.next_round_at().map_or(self.is_needed(), |at| at <= core.now) && core.has_leader() {
             self.begin_round(core);
         }
         given_up
@@ -114,7 +130,8 @@ impl ReadIndex {
 
     /// Counts the readers that wait while another leader is found. etcd refuses them.
     pub(super) fn leader_found(&self, core: &mut Core) {
-        core.counters.read_indexes_failed += u64::from(!self.waiting.is_empty() || !self.rounds.is_empty());
+        core.counters.read_indexes_failed +=
+            u64::from(!self.waiting.is_empty() || self.rounds.iter().any(|round| !round.readers.is_empty()));
     }
 
     fn begin_round(&mut self, core: &mut Core) {
@@ -127,14 +144,11 @@ impl ReadIndex {
         }
         let context = if core.bugs().reuses_rounds { core.config.member_id } else { context };
         core.raft.read_index(context).expect("there is a leader");
-        // A late answer is ignored, so a learner behind a slow line needs more time.
-        let patience =
-            if core.is_serving_learner() { core.config.election_timeout / 2 } else { Duration::ZERO };
         self.rounds.push_back(Round {
             context,
             began: core.now,
-            retry_at: core.now + patience.max(ROUND_RETRY),
             readers,
+            until: core.now + core.request_timeout(),
         });
     }
 
@@ -174,10 +188,11 @@ impl ReadIndex {
     }
 
     /// True if this member, which leads as far as it knows, led at that time or later. Otherwise a round
-    /// finds out, which begins unless one has begun since then.
+    /// finds out, which begins unless one has begun since then, and only a short while ago.
     pub(super) fn has_led_since(&mut self, core: &Core, time: Monotonic) -> bool {
         let has_led = core.is_alone || time <= self.confirmed;
-        self.is_wanted |= !has_led && self.rounds.back().is_none_or(|newest| newest.began < time);
+        let is_useless = |newest: &Round| newest.began < time || newest.began + ROUND_RETRY <= core.now;
+        self.is_wanted |= !has_led && self.rounds.back().is_none_or(is_useless);
         has_led
     }
 }

@@ -58,6 +58,13 @@ pub enum Report {
         /// The present term.
         term: Term,
     },
+    /// This leader begins to hand the leadership over.
+    HandOver {
+        /// The successor.
+        to: MemberId,
+        /// Why it does so.
+        reason: HandOverReason,
+    },
     /// A member joined the cluster.
     MemberAdded(Member),
     /// A member was removed. These are its last attributes.
@@ -178,6 +185,26 @@ pub enum Report {
         /// Bytes of the records that are retained.
         bytes_in_use: u64,
     },
+}
+
+/// Why a leader hands the leadership over.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum HandOverReason {
+    /// An operator has called MoveLeader.
+    Operator,
+    /// It is about to stop.
+    Stop,
+    /// It is about to be removed from the cluster.
+    Removal,
+    /// Its disk is stuck.
+    StuckDisk,
+    /// Its memory has no room for the proposals of another member.
+    Memory {
+        /// That member, which would have refused its clients if it had no room.
+        has_room: MemberId,
+    },
+    /// It has `--avoid-leading`.
+    Reluctance,
 }
 
 /// The disk that lacks room. The log and the data may be on the same one.

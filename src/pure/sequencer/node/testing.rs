@@ -10,6 +10,7 @@ use etchd_state::api::requests::Operation;
 /// A member that is controlled by a test.
 pub struct Testing<'a> {
     pub(super) core: &'a mut Core,
+    pub(super) holds_applies: &'a mut bool,
     /// True if a leader's snapshot has replaced the state of the member.
     pub(super) is_replaced: bool,
     /// True while this member keeps the deadlines of leases.
@@ -36,6 +37,11 @@ impl<'a> Testing<'a> {
         self.core.raft.inject(bugs.raft);
         self.core.applier.inject_skips_nested(bugs.skips_nested);
         self.core.bugs = bugs;
+    }
+
+    /// Lets the member apply nothing while `is_held` is true, as if its entries took long.
+    pub fn hold_applies(self, is_held: bool) {
+        *self.holds_applies = is_held;
     }
 
     /// Records messages from now on, for [`Testing::take_sent`] and [`Testing::repeat_message`].

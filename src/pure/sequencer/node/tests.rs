@@ -22,6 +22,7 @@ use etchd_stdx::fetch::cold::Cache;
 use etchd_store::files::{FileJob, FileName};
 
 mod files;
+mod hand_overs;
 mod lists;
 mod majority;
 mod policies;
@@ -83,6 +84,15 @@ fn desk_as(config: wal::Config, configure: impl FnOnce(&mut Config)) -> Desk {
 
 /// The node of the first of these members.
 fn desk_among(members: &[u64], config: wal::Config, configure: impl FnOnce(&mut Config)) -> Desk {
+    desk_with_raft(members, config, false, configure)
+}
+
+fn desk_with_raft(
+    members: &[u64],
+    config: wal::Config,
+    avoids_leading: bool,
+    configure: impl FnOnce(&mut Config),
+) -> Desk {
     let recovery =
         Recovery::new(config, RecoveryStart::WHOLE, Vec::new()).expect("an empty directory is fine");
     let Ok(WalOutcome::NoLog(none)) = recovery.finish() else { panic!("there is no log yet") };
@@ -95,8 +105,11 @@ fn desk_among(members: &[u64], config: wal::Config, configure: impl FnOnce(&mut 
         client_urls: vec![],
         is_learner: false,
     };
-    let raft_config =
-        raft::Config { uncommitted_bytes_max: 64 << 20, ..raft::Config::standard(MemberId(MEMBER), 1) };
+    let raft_config = raft::Config {
+        uncommitted_bytes_max: 64 << 20,
+        avoids_leading,
+        ..raft::Config::standard(MemberId(MEMBER), 1)
+    };
     let members = members.iter().map(|id| (MemberId(*id), context::encode(&member(*id)).into()));
     let raft = Raft::bootstrap(raft_config, members.collect());
     let mut node_config = Config {

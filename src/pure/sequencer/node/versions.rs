@@ -21,8 +21,6 @@ use etchd_stdx::types::LogIndex;
 
 /// The leader asks the other members for their versions at this interval, as in etcd.
 const INTERVAL: Duration = Duration::from_secs(4);
-/// The interval while the cluster has no version yet.
-const FIRST_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The major and the minor number of a version.
 type MajorMinor = (u64, u64);
@@ -43,14 +41,17 @@ impl Versions {
     /// Asks the other members, if there are any and this member leads.
     pub(super) fn turn(&mut self, core: &mut Core) {
         if core.is_alone || !core.leads() {
-            self.ask_at = None;
+            *self = Versions::default();
             return;
         }
         if self.ask_at.is_some_and(|at| at > core.now) {
             return;
         }
-        let interval = if core.applier.cluster_version().is_some() { INTERVAL } else { FIRST_INTERVAL };
-        *self = Versions { known: Vec::new(), ask_at: Some(core.now + interval) };
+        // A new cluster needs its version soon. Answers that take longer than that interval still count.
+        let has_version = core.applier.cluster_version().is_some();
+        self.known.retain(|_| !has_version);
+        self.ask_at =
+            Some(core.now + if has_version { INTERVAL } else { core.config.heartbeat.min(INTERVAL) });
         core.ask_others(Asker::Version, &Question::Versions);
     }
 

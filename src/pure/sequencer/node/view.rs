@@ -6,6 +6,7 @@ use super::memory_use::MemoryUse;
 use super::reports::Disk;
 use super::settings::Settings;
 use etchd_consensus::cluster::{Member, RemovedMembers};
+use etchd_consensus::peers::LockRules;
 use etchd_state::api::responses::AlarmMember;
 use etchd_state::apply::alarms::kind;
 use etchd_state::apply::{Alarms, Applier, Marks};
@@ -72,10 +73,10 @@ pub struct View {
     pub settings: Settings,
     /// The time at which a write of another member's client was last applied here.
     pub others_wrote_at: Option<Monotonic>,
-    /// The newest revisions that have only marked the key of a lock.
+    /// The newest marks on keys of locks, and the shared keys that a clean-up has deleted.
     pub marks: Marks,
-    /// True if all other voters are known to mark the key of a lock for a repeated call.
-    pub others_mark_locks: bool,
+    /// What all voters are known to do for calls of Lock and Campaign.
+    pub lock_rules: LockRules,
     /// What the member has found, if it was started as a shadow.
     pub verdict: Option<Arc<Verdict>>,
     /// True with `--keep-cluster-version`.
@@ -118,7 +119,7 @@ impl View {
             settings: Settings::STANDARD,
             others_wrote_at: None,
             marks: Marks::default(),
-            others_mark_locks: false,
+            lock_rules: LockRules::OfEtcd,
             verdict: None,
             keeps_version: false,
         }

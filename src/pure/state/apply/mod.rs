@@ -130,7 +130,7 @@ impl Applier {
         &self.leases
     }
 
-    /// The newest revisions that have only marked the key of a lock.
+    /// The newest marks on keys of locks, and the shared keys that a clean-up has deleted.
     pub fn marks(&self) -> &Marks {
         &self.marks
     }

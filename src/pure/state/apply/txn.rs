@@ -102,6 +102,11 @@ impl TxnState for Applier {
     }
 
     fn begin_delete(&mut self, request: &DeleteRangeRequest) -> DeleteRun {
+        if request.range_end.strip_suffix(b"\0") == Some(&request.key)
+            && let Some(version) = self.store.live(&request.key)
+        {
+            self.marks.add_withdrawn(version.create);
+        }
         DeleteRun::new(request)
     }
 

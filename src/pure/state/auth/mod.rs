@@ -82,8 +82,23 @@ struct Account {
 
 impl Account {
     #[inline]
+    fn allows(&self, access: AccessKind, key: &[u8], range_end: &[u8]) -> bool {
+        self.user.has_role(ROOT) || self.grants().allow(access, key, range_end)
+    }
+
+    #[inline]
     fn grants(&self) -> &Grants {
         self.grants.get_or_init(|| Grants::of(self.roles.iter().map(|role| &**role)))
+    }
+}
+
+/// The permissions of a user at one moment. Two values are equal only if neither the user nor a role of it has changed between them.
+#[derive(Clone, Debug)]
+pub struct Permissions(Arc<Account>);
+
+impl PartialEq for Permissions {
+    fn eq(&self, other: &Permissions) -> bool {
+        Arc::ptr_eq(&self.0, &other.0)
     }
 }
 
@@ -155,6 +170,17 @@ impl Auth {
     /// All roles, in the order of their names.
     pub fn roles(&self) -> impl Iterator<Item = &Role> {
         self.roles.iter().map(|(_, role)| &**role)
+    }
+
+    /// The permissions of a user, or `None` if there is no such user.
+    pub fn permissions(&self, name: &str) -> Option<Permissions> {
+        self.users.find(|key| (**key).cmp(name)).map(|(_, account)| Permissions(Arc::clone(account)))
+    }
+
+    /// True if a user may read an interval now, whatever has become of the user's tokens.
+    pub fn may_read(&self, name: &str, key: &[u8], range_end: &[u8]) -> bool {
+        let allows = |account: &Account| account.allows(AccessKind::Read, key, range_end);
+        !self.enabled || self.account(name).is_some_and(allows)
     }
 
     #[inline]

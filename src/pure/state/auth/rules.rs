@@ -33,8 +33,7 @@ fn check_keys(auth: &Auth, caller: Caller<'_>, access: AccessKind, key: &[u8], r
     if !auth.is_enabled() {
         return Ok(());
     }
-    let account = account(auth, caller)?;
-    match account.user.has_role(ROOT) || account.grants().allow(access, key, range_end) {
+    match account(auth, caller)?.allows(access, key, range_end) {
         true => Ok(()),
         false => Err(AuthError::PermissionDenied),
     }

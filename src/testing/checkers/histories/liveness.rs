@@ -104,7 +104,7 @@ const OTHERS: &[(&str, &str, TruthEdit, TruthEdit)] = &[
     (
         "a leader whose disk stands still goes on",
         "waited for its disk",
-        |t| t.late_leads.push(LateLead { from: SECOND, until: 3 * SECOND }),
+        |t| t.late_leads.push(LateLead { from: SECOND, until: 9 * SECOND / 2 }),
         |t| t.late_leads[0].until += 1,
     ),
     (

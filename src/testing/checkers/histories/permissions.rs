@@ -80,7 +80,7 @@ const TEXTS: &[(&str, &str, &str)] = &[
 
 pub(super) fn judge() -> Vec<Judged> {
     let truth = |since| GroundTruth {
-        guest: Some(Guest { client: 1, grants: grants(), since: Some(since) }),
+        guest: Some(Guest { client: 1, grants: grants(), since: Some(since), ..Guest::default() }),
         ..GroundTruth::default()
     };
     let judge = |request: &Request, outcome: Outcome, client, since| {

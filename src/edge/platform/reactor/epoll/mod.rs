@@ -237,6 +237,10 @@ impl SocketIo for Epoll {
         self.sockets.peer_address(conn)
     }
 
+    fn limit_unacknowledged(&mut self, conn: ConnId, time: Duration) {
+        self.sockets.limit_unacknowledged(conn, time);
+    }
+
     fn is_local(&self, conn: ConnId) -> bool {
         self.sockets.is_local(conn)
     }

@@ -322,6 +322,10 @@ impl SocketIo for Ring {
         self.sockets.peer_address(conn)
     }
 
+    fn limit_unacknowledged(&mut self, conn: ConnId, time: Duration) {
+        self.sockets.limit_unacknowledged(conn, time);
+    }
+
     fn is_local(&self, conn: ConnId) -> bool {
         self.sockets.is_local(conn)
     }

@@ -89,6 +89,13 @@ impl Sockets {
         peer_address(self.connections.get(conn.0)?.socket.as_fd())
     }
 
+    /// Lets a connection break when its bytes stay unacknowledged for this long.
+    pub(super) fn limit_unacknowledged(&self, conn: ConnId, time: std::time::Duration) {
+        if let Some(connection) = self.connections.get(conn.0) {
+            crate::net::limit_unacknowledged(connection.socket.as_fd(), time);
+        }
+    }
+
     /// True if the other end of a connection is on the same machine.
     pub(super) fn is_local(&self, conn: ConnId) -> bool {
         self.connections.get(conn.0).is_some_and(|connection| is_local(connection.socket.as_fd()))

@@ -11,6 +11,7 @@ use crate::front::admission::Admission;
 use crate::watch::StreamKey;
 use etchd_protocol::session::Meta;
 use etchd_state::api::requests::{Compare, CompareOperand, RequestOp, TxnRequest};
+use etchd_state::api::responses::{ResponseOp, TxnResponse};
 use etchd_stdx::types::{LeaseId, Revision};
 use etchd_stdx::work::{Step, Work};
 use etchd_store::mvcc::{KeyRange, KvView, RangeQuery, RangeWalk, Reads, SortOrder, SortTarget};
@@ -55,6 +56,8 @@ pub struct Contender {
 pub enum Stage {
     /// The sequencer grants a lease or adds the key.
     Entering,
+    /// The clean-up of another call has deleted the key, which has to be added again.
+    Withdrawn,
     /// Looks for older keys. It has a walk of its own only if the waiting line is too long.
     Searching(Option<Box<RangeWalk>>),
     /// The search is over. It has found this key at this revision, or none.
@@ -80,6 +83,26 @@ impl Contender {
             has_rivals: false,
             is_abandoned: false,
         }
+    }
+
+    /// Notes the result of the transaction that adds the key. Returns true if the lock has other keys.
+    pub fn note_entry(&mut self, txn: &TxnResponse) -> bool {
+        let revision = txn.header.revision;
+        let Some((ResponseOp::Range(all), before)) = txn.responses.split_last() else {
+            unreachable!("the transaction ends with a count")
+        };
+        self.is_creator = txn.succeeded;
+        (self.created, self.entered) = match before {
+            [ResponseOp::Put(_)] => (revision, revision),
+            [ResponseOp::Range(found), rest @ ..] => {
+                let has_proclaimed = matches!(rest, [ResponseOp::Txn(proclaim), _mark] if proclaim.succeeded);
+                // As in etcd, the header of the answer is older than the value.
+                let entered = if has_proclaimed { revision - 1 } else { revision };
+                (found.records.first().map_or(0, |record| record.create()), entered)
+            }
+            _ => unreachable!("the transaction has these operations"),
+        };
+        all.count > 1
     }
 
     /// The contender's key: the name, `/`, and the lease in hexadecimal digits.

@@ -71,8 +71,9 @@ pub fn observe(request: &mut Request<'_>) -> HandlerResult {
 
 fn search(request: &mut Request<'_>, LeaderRequest { name }: LeaderRequest) -> HandlerResult {
     let (first, end) = (prefix(&name), prefix_end(&name));
-    let observer = Observer::new(name, request.meta.require_leader);
+    let requires_leader = request.meta.require_leader;
     let admitted = request.admit(Wanted::Keys(&first, &end))?;
+    let observer = Observer::new(name, requires_leader, admitted.watching_user());
     Ok(admitted.read(State::Observer(Box::new(observer))))
 }
 
@@ -85,6 +86,10 @@ pub fn read(to: &mut Responder<'_>, call: &mut Call, work: &mut Work) -> Slice {
         return to.wait_for_room();
     }
     let Step::Done((leader, revision)) = observer.search(&to.view.kv, work) else { return Slice::More };
+    if observer.is_denied(&to.view.auth) {
+        to.end(&status::PERMISSION_DENIED);
+        return Slice::Done;
+    }
     let header = to.header(revision);
     let found =
         leader.as_ref().map(|record| LeaderResponse { header, kv: EncodedKeyValue(record.kv_bytes()) });
@@ -151,6 +156,9 @@ pub fn deliver(scope: &mut ConnectionScope<'_>, key: Key) {
         };
         let (origin, Stage::Watching { hub_stream, has_leader }) = (*origin, &observer.stage) else { return };
         let (hub_stream, has_leader) = (*hub_stream, *has_leader);
+        if observer.is_denied(&scope.view.auth) {
+            return scope.context.end_stream(scope.connection, key, &status::PERMISSION_DENIED);
+        }
         let room = scope.connection.session.stream_room(origin.stream);
         let Some(message) = scope.context.watches.hub.poll_message(hub_stream, room) else {
             if room == 0 {

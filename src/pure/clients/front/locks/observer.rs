@@ -1,9 +1,13 @@
 //! Requests for the leader of an election among clients.
 
+use std::sync::Arc;
+
 use bytes::Bytes;
 
 use super::contender::keys_of;
+use super::waiting_lines::{prefix, prefix_end};
 use crate::watch::StreamKey;
+use etchd_state::auth::Auth;
 use etchd_stdx::types::Revision;
 use etchd_stdx::work::{Step, Work};
 use etchd_store::mvcc::{KvView, RangeQuery, RangeWalk, Reads, RecordRef, SortOrder, SortTarget};
@@ -14,6 +18,8 @@ pub struct Observer {
     pub name: Bytes,
     /// True if the stream has to end when no leader of the cluster is known.
     pub requires_leader: bool,
+    /// The user with whose permission the stream has to end.
+    pub user: Option<Arc<str>>,
     pub stage: Stage,
 }
 
@@ -28,8 +34,15 @@ pub enum Stage {
 }
 
 impl Observer {
-    pub fn new(name: Bytes, requires_leader: bool) -> Observer {
-        Observer { name, requires_leader, stage: Stage::Searching(None) }
+    pub fn new(name: Bytes, requires_leader: bool, user: Option<Arc<str>>) -> Observer {
+        Observer { name, requires_leader, user, stage: Stage::Searching(None) }
+    }
+
+    /// True if the user may no longer read the keys of the election.
+    pub fn is_denied(&self, auth: &Auth) -> bool {
+        self.user
+            .as_ref()
+            .is_some_and(|user| !auth.may_read(user, &prefix(&self.name), &prefix_end(&self.name)))
     }
 
     /// Looks for the oldest key, which leads. The result has the revision of the search.

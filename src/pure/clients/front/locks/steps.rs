@@ -12,32 +12,12 @@ use crate::front::calls::{Call, Origin, Slice, State};
 use crate::front::request::{ConnectionScope, Request, Responder};
 use crate::watch::WatchCreate;
 use etchd_sequencer::node::{Ask, Reply};
-use etchd_state::api::responses::{ResponseOp, TxnResponse};
 use etchd_state::api::rpcs::Rpc;
 use etchd_state::api::status::{self, Code, Status};
 use etchd_state::apply::Outcome;
 use etchd_stdx::slab::Key;
 use etchd_stdx::types::Revision;
 use etchd_stdx::work::Work;
-
-/// Notes the result of the transaction that adds the key.
-fn note_entry(contender: &mut Contender, txn: &TxnResponse) {
-    let revision = txn.header.revision;
-    let Some((ResponseOp::Range(all), before)) = txn.responses.split_last() else {
-        unreachable!("the transaction ends with a count")
-    };
-    (contender.is_creator, contender.has_rivals) = (txn.succeeded, all.count > 1);
-    (contender.created, contender.entered) = match before {
-        [ResponseOp::Put(_)] => (revision, revision),
-        [ResponseOp::Range(found), rest @ ..] => {
-            let has_proclaimed = matches!(rest, [ResponseOp::Txn(proclaim), _mark] if proclaim.succeeded);
-            // As in etcd, the header of the answer is older than the value.
-            let entered = if has_proclaimed { revision - 1 } else { revision };
-            (found.records.first().map_or(0, |record| record.create()), entered)
-        }
-        _ => unreachable!("the transaction has these operations"),
-    };
-}
 
 /// Continues a contender that has the sequencer's reply. Returns its call if it has to read now.
 pub fn handle_reply(
@@ -54,14 +34,10 @@ pub fn handle_reply(
     match outcome_of(reply) {
         Ok(Outcome::LeaseGrant { id, .. }) => {
             contender.lease = id;
-            let (meta, message) = (contender.meta.clone(), Bytes::new());
-            let mut request = Request::new(scope.responder(origin), meta, &message);
-            if let Err(status) = enter(&mut request, contender) {
-                request.without_admission().end(&without_code(status));
-            }
+            add_key(scope.responder(origin), contender);
         }
         Ok(Outcome::Txn(txn)) => {
-            note_entry(&mut contender, &txn);
+            contender.has_rivals = contender.note_entry(&txn);
             if !contender.has_rivals {
                 own(&mut scope.responder(origin), contender);
                 return None;
@@ -76,6 +52,14 @@ pub fn handle_reply(
     None
 }
 
+fn add_key(to: Responder<'_>, contender: Box<Contender>) {
+    let (meta, message) = (contender.meta.clone(), Bytes::new());
+    let mut request = Request::new(to, meta, &message);
+    if let Err(status) = enter(&mut request, contender) {
+        request.without_admission().end(&without_code(status));
+    }
+}
+
 /// Runs a slice of the search for older keys. What follows has to wait for the next turn if it needs the sequencer or a watch.
 pub fn search(to: &mut Responder<'_>, call: &mut Call, work: &mut Work) -> Slice {
     let State::Contender(contender) = &mut call.state else { unreachable!("the caller has found it") };
@@ -87,7 +71,12 @@ pub fn search(to: &mut Responder<'_>, call: &mut Call, work: &mut Work) -> Slice
         unreachable!("it was there just now")
     };
     let is_first = matches!(contender.stage, Stage::Found(None, _));
-    if !contender.has_key(&to.view.kv) {
+    let has_key = contender.has_key(&to.view.kv);
+    if !has_key && to.view.marks.is_withdrawn(contender.created) {
+        to.context.leave_line(&mut contender);
+        (contender.stage, contender.created, contender.is_creator) = (Stage::Withdrawn, 0, false);
+        to.resume_later(State::Contender(contender));
+    } else if !has_key {
         lose(to, &mut contender);
     } else if is_first && to.view.local_read_ok {
         own(to, contender);
@@ -104,6 +93,11 @@ pub fn resume(to: &mut Responder<'_>, mut contender: Box<Contender>) {
         Stage::Found(None, _) => {
             let call = to.open_charged_call(State::Contender(contender));
             to.context.ask(call, Ask::ReadIndex);
+        }
+        Stage::Withdrawn => {
+            contender.stage = Stage::Entering;
+            let origin = to.origin;
+            add_key(to.scope().responder(origin), contender);
         }
         _ => unreachable!("its search is over"),
     }

@@ -71,6 +71,7 @@ fn stream_of(scope: &ConnectionScope<'_>, call: Key) -> Option<StreamKey> {
 /// Returns the id of the watch, if it was created.
 fn create(request: &mut Request<'_>, hub_stream: StreamKey, watch: WatchCreateRequest) -> Option<i64> {
     let permitted = request.admit(Wanted::Watch(&watch.key, &watch.range_end));
+    let user = permitted.as_ref().ok().and_then(|admitted| admitted.watching_user());
     let permitted = permitted.map(|_| ()).map_err(|status| status.to_string());
     let permitted = permitted.and_then(|()| count_watch(request, &watch.key));
     let create = WatchCreate {
@@ -83,10 +84,14 @@ fn create(request: &mut Request<'_>, hub_stream: StreamKey, watch: WatchCreateRe
         prev_kv: watch.prev_kv,
         progress_notify: watch.progress_notify,
         fragment: watch.fragment,
+        is_of_user: user.is_some(),
     };
     let ConnectionScope { context, view, .. } = request.scope();
     // The hub queues the answer on the stream, whether or not the watch was created.
     let id = context.watches.hub.create(hub_stream, &create, permitted, &view.kv);
+    if let Some(user) = user {
+        context.watches.permitted.add(hub_stream, user, &view.auth);
+    }
     context.recorder.counters.bounds_reached[Bound::Watches as usize] += context.watches.hub.drain_refused();
     id
 }

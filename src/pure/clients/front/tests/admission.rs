@@ -98,6 +98,41 @@ fn a_token_counts_until_it_ends() {
     assert_eq!(world.reads(connection, &meta, b"anna"), Err(status::INVALID_AUTH_TOKEN));
 }
 
+#[test]
+fn a_watch_ends_with_the_permission_for_its_range_before_any_later_event() {
+    for is_on in [true, false] {
+        let (mut world, mut store) = (world(), Store::new(1));
+        world.front.context.config.cancels_denied_watches = is_on;
+        let with_roles = |revision, roles: &[&str]| {
+            let mut users: Vec<User> = users(1).users().cloned().collect();
+            users[0].roles = roles.iter().map(|role| (*role).into()).collect();
+            Auth::restore(true, revision, users, self::users(1).roles().cloned().collect())
+        };
+        let mut tokens = SimpleTokens::new(Duration::from_secs(300));
+        tokens.assign("t.1".into(), "anna".into(), world.now);
+        (world.view.kv, world.view.auth) = (store.view(), with_roles(1, &["anna", "ben"]));
+        world.view.tokens = tokens.table().clone();
+        let fields = [&request::fields("/etcdserverpb.Watch/Watch", "localhost")[..], &[("token", "t.1")]];
+        let creates = [framed(b"\x0a\x06\x0a\x04anna"), framed(b"\x0a\x05\x0a\x03ben")];
+        let client = world.connect();
+        world
+            .send(client, &[headers(1, false, &fields.concat()), data(1, false, &creates.concat())].concat());
+        assert_eq!(world.front.gauges().watch.watchers, 2);
+
+        // The end of the token ends no watch.
+        tokens.end_all_of("anna");
+        store.put(b"anna", b"still shown", 0);
+        store.put(b"ben", b"secret", 0);
+        store.end_txn();
+        (world.view.kv, world.view.auth) = (store.view(), with_roles(2, &["anna"]));
+        world.view.tokens = tokens.table().clone();
+        world.settle();
+        let sent = String::from_utf8_lossy(&world.sent[&client].0);
+        assert!(sent.contains("still shown"));
+        assert_eq!((sent.contains("permission denied"), sent.contains("secret")), (is_on, !is_on));
+    }
+}
+
 /// A member that is behind the log may not know a login that another member has answered.
 #[test]
 fn a_token_is_waited_for_until_its_login_is_applied() {

@@ -3,9 +3,11 @@
 use super::*;
 use crate::front::locks::contender::keys_of;
 use crate::front::locks::waiting_lines::WaitingLines;
+use etchd_consensus::peers::LockRules;
 use etchd_state::api::log_payload;
 use etchd_state::api::requests::{
-    CompactionRequest, DeleteRangeRequest, LeaseRevokeRequest, LockRequest, Operation, Permission, Secret,
+    AuthOperation, AuthRoleDeleteRequest, CompactionRequest, DeleteRangeRequest, LeaseRevokeRequest,
+    LockRequest, Operation, Permission, Secret,
 };
 use etchd_state::apply::{Applier, Outcome};
 use etchd_state::auth::{Auth, Caller, PasswordHash, Role, User};
@@ -336,6 +338,19 @@ fn steps_are_authorized_as_the_client() {
     contest.leave(clients[1]);
     assert_eq!(contest.callers, [("both".to_owned(), 5)]);
     assert_eq!(contest.keys().len(), 1);
+
+    let observer = contest.send("election/observe", r#"{"name":"bA=="}"#, "Authorization: reads.1\r\n");
+    contest.settle();
+    assert!(contest.answer(observer).contains(r#""key":"#));
+    let deletion = AuthOperation::RoleDelete(AuthRoleDeleteRequest { role: "reads".into() });
+    let root = Caller { name: "root", revision: 5 };
+    contest.apply(root, Operation::Auth(deletion));
+    let put =
+        PutRequest { key: contest.keys().remove(0).into(), value: "new".into(), ..PutRequest::default() };
+    contest.apply(Caller { revision: 6, ..root }, Operation::Put(put));
+    contest.settle();
+    let answer = contest.answer(observer);
+    assert!(answer.contains("permission denied") && !answer.contains("bmV3"), "{answer}");
 }
 
 #[test]
@@ -383,7 +398,10 @@ fn a_repeated_call_keeps_its_key_in_every_order() {
                     contest.reply(reply);
                     clean_up = clean_up.or_else(|| contest.world.front.poll_request());
                 }
-                assert!(clean_up.is_none(), "only the creator of a key cleans up");
+                if let Some(entry) = clean_up {
+                    let reply = contest.carry_out(entry);
+                    contest.reply(reply);
+                }
                 contest.call("lock/unlock", r#"{"key":"bC8x"}"#);
                 let rival = contest.call(path, &lock(3));
                 assert!(contest.answer(new).contains(KEY_2), "{path}, {order}: {}", contest.answer(new));
@@ -395,18 +413,47 @@ fn a_repeated_call_keeps_its_key_in_every_order() {
 }
 
 #[test]
-fn a_key_that_two_calls_have_waited_with_stays_until_it_is_unlocked() {
+fn a_key_goes_when_all_calls_that_have_waited_with_it_are_given_up() {
     for path in BOTH_SERVICES {
-        let mut contest = Contest::new();
-        (1..=2).for_each(|lease| contest.grant(lease));
-        contest.call(path, &lock(1));
-        let calls = [0, 1].map(|_| contest.call(path, &lock(2)));
-        for call in calls {
-            contest.leave(call);
-            assert_eq!(contest.keys(), ["l/1", "l/2"]);
+        for first_to_leave in [0, 1] {
+            let mut contest = Contest::new();
+            (1..=2).for_each(|lease| contest.grant(lease));
+            contest.call(path, &lock(1));
+            let calls = [0, 1].map(|_| contest.call(path, &lock(2)));
+            contest.leave(calls[first_to_leave]);
+            assert_eq!(contest.keys(), ["l/1", "l/2"], "the other call has entered again");
+            assert_eq!(contest.answer(calls[1 - first_to_leave]), "");
+            contest.leave(calls[1 - first_to_leave]);
+            assert_eq!(contest.keys(), ["l/1"]);
         }
-        contest.call("lock/unlock", r#"{"key":"bC8y"}"#);
-        assert_eq!(contest.keys(), ["l/1"]);
+    }
+}
+
+#[test]
+fn a_shared_key_stays_if_it_has_become_the_first_before_the_clean_up() {
+    let mut contest = Contest::new();
+    (1..=2).for_each(|lease| contest.grant(lease));
+    contest.call("lock/lock", &lock(1));
+    let [gone, told] = [0, 1].map(|_| contest.call("lock/lock", &lock(2)));
+    contest.hang_up(gone);
+    let clean_up = contest.hold_next();
+    contest.call("lock/unlock", r#"{"key":"bC8x"}"#);
+    assert!(contest.answer(told).contains(KEY_2));
+    let reply = contest.carry_out(clean_up);
+    contest.reply(reply);
+    assert_eq!(contest.keys(), ["l/2"]);
+}
+
+/// A waiting call at a member of the last release would fail if its key were deleted.
+#[test]
+fn a_shared_key_stays_beside_members_that_do_not_enter_again() {
+    let mut contest = Contest::new();
+    contest.world.view.lock_rules = LockRules::Marks;
+    (1..=2).for_each(|lease| contest.grant(lease));
+    contest.call("lock/lock", &lock(1));
+    for call in [0, 1].map(|_| contest.call("lock/lock", &lock(2))) {
+        contest.leave(call);
+        assert_eq!(contest.keys(), ["l/1", "l/2"]);
     }
 }
 
@@ -431,7 +478,7 @@ fn a_clean_up_comes_before_the_next_request_of_its_connection() {
 #[test]
 fn beside_members_that_do_not_mark_only_the_clean_ups_of_etcd_are_made() {
     let mut contest = Contest::new();
-    contest.world.view.others_mark_locks = false;
+    contest.world.view.lock_rules = LockRules::OfEtcd;
     (1..=3).for_each(|lease| contest.grant(lease));
     let early = contest.send("lock/lock", &lock(1), "");
     contest.leave(early);

@@ -28,10 +28,14 @@ pub struct Network {
     pub members: Vec<Peers>,
     /// The effects of each member, except for those that concern connections.
     pub told: Vec<Vec<(Monotonic, Effect)>>,
+    /// The limits on unacknowledged bytes that connections were given.
+    pub limits: Vec<Duration>,
     /// Members whose process does not run.
     pub stopped: BTreeSet<usize>,
     /// Pairs of sender and receiver between which nothing arrives. Neither side is told.
     pub cut: BTreeSet<(usize, usize)>,
+    /// Pairs of a member and another one to which a firewall rejects its new connections.
+    pub rejected: BTreeSet<(usize, usize)>,
     /// One in this many sent parts breaks its connection. 0 means none.
     pub resets: u64,
     /// If true, the receiver of a snapshot writes to disk only when the test calls [`Network::keep`].
@@ -77,6 +81,7 @@ pub fn config(member: usize) -> Config {
         urls: vec![url(member)],
         election_timeout: Duration::from_secs(1),
         timeouts: Timeouts::default(),
+        avoids_leading: member == 2,
     }
 }
 
@@ -87,8 +92,10 @@ impl Network {
             now: Monotonic(1),
             members: (0..members).map(|member| Peers::new(config(member))).collect(),
             told: vec![Vec::new(); members],
+            limits: Vec::new(),
             stopped: BTreeSet::new(),
             cut: BTreeSet::new(),
+            rejected: BTreeSet::new(),
             resets: 0,
             is_disk_stuck: false,
             holds_answers: false,
@@ -176,6 +183,7 @@ impl Network {
                     self.write((member, connection), &pieces.concat().into())
                 }
                 Effect::Close(connection) => self.close((member, connection)),
+                Effect::LimitUnacknowledged(_, time) => self.limits.push(time),
                 Effect::Pause(connection) => drop(self.paused.insert((member, connection), Vec::new())),
                 Effect::Resume(connection) => {
                     let waiting = self.paused.remove(&(member, connection)).expect("it was paused");
@@ -251,7 +259,7 @@ impl Network {
 
     fn connect(&mut self, from: End, url: &str) {
         let to = (0..self.members.len()).find(|member| url == self::url(*member));
-        match to.filter(|to| !self.stopped.contains(to)) {
+        match to.filter(|to| !self.stopped.contains(to) && !self.rejected.contains(&(from.0, *to))) {
             None => self.schedule(LATENCY, from, Event::Refused),
             Some(to) if self.cut.contains(&(from.0, to)) || self.cut.contains(&(to, from.0)) => {}
             Some(to) => {

@@ -224,20 +224,21 @@ fn a_learner_forgets_a_silent_leader() {
 
 #[test]
 fn a_leader_keeps_leading_if_the_disks_of_the_others_are_as_slow() {
-    for (ticks_of_other, gives_way) in [(12, false), (6, false), (3, true)] {
+    for (ticks_of_other, is_stuck) in [(24, false), (12, false), (6, true)] {
         let mut raft = leader_with(0);
         raft.propose([Bytes::from_static(b"c")]).unwrap();
         poll(&mut raft);
-        let mut has_given_way = false;
-        for tick in 1..=12 {
+        let mut was_stuck = false;
+        for tick in 1..=24 {
             raft.handle_tick();
             for member in [OTHER, THIRD] {
                 answer(&mut raft, member, MessageKind::HeartbeatResponse, 0);
             }
             answer(&mut raft, OTHER, MessageKind::AppendResponse, if tick >= ticks_of_other { 4 } else { 3 });
-            has_given_way |= !sent(&mut raft, OTHER, MessageKind::TimeoutNow).is_empty();
+            poll(&mut raft);
+            was_stuck |= raft.is_disk_stuck();
         }
-        assert_eq!(has_given_way, gives_way, "{ticks_of_other}");
+        assert_eq!(was_stuck, is_stuck, "{ticks_of_other}");
     }
 }
 

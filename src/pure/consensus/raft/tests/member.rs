@@ -149,7 +149,7 @@ fn changes_of_members_keep_the_bytes_of_etcd() {
         "a learner is no voter, whatever the engine's numbers"
     );
     raft.handle_applied(LogIndex(3));
-    assert!(raft.reads_locally(), "a learner has no say");
+    assert!(!raft.reads_locally(), "a learner may apply an entry first");
 
     // A change of addresses does not concern Raft, and neither does a change that had no effect.
     let update = ConfChange { kind: ConfChangeKind::UpdateNode, member: THIRD, ..ConfChange::default() };
@@ -437,16 +437,16 @@ fn answer(heartbeat: &Bytes) -> Message {
     Message { context: heartbeat.clone(), ..from_other(MessageKind::HeartbeatResponse, 2) }
 }
 
-/// Returns the ticks after which a leader whose disk does not answer asks another member to lead. It proposes `payload`, and
+/// Returns the ticks after which a leader takes its silent disk for stuck. It proposes `payload`, and
 /// then `later_bytes` in each tick.
-fn ticks_until_it_gives_way(payload: Vec<u8>, later_bytes: usize) -> usize {
+fn ticks_until_stuck(payload: Vec<u8>, later_bytes: usize) -> usize {
     let mut raft = elected({
         let config = Config { uncommitted_bytes_max: 100 << 20, ..config() };
         let entries = vec![entry(1, 1, b"a"), entry(1, 2, b"b")];
         Raft::restart(config, Start { entries, ..start_of_three() }).unwrap()
     });
     raft.propose([Bytes::from(payload)]).unwrap();
-    let gives_way = |raft: &mut Raft| {
+    let is_stuck = |raft: &mut Raft| {
         raft.handle_tick();
         // The other members are alive, and one of them has the whole log.
         for from in [OTHER, THIRD] {
@@ -456,19 +456,18 @@ fn ticks_until_it_gives_way(payload: Vec<u8>, later_bytes: usize) -> usize {
         let index = raft.last_index();
         let there = Message { index, ..from_other(MessageKind::AppendResponse, 2) };
         raft.handle_message(OTHER, there).unwrap();
-        let has_asked = poll(raft).iter().any(|effect| effect.starts_with("TimeoutNow"));
-        // A leader that hands over refuses proposals.
-        let _ = raft.propose([Bytes::from(vec![0; later_bytes])]);
-        has_asked
+        poll(raft);
+        raft.propose([Bytes::from(vec![0; later_bytes])]).unwrap();
+        raft.is_disk_stuck()
     };
-    (1..1_000).find(|_| gives_way(&mut raft)).expect("a stuck disk is noticed")
+    (1..1_000).find(|_| is_stuck(&mut raft)).expect("a stuck disk is noticed")
 }
 
 #[test]
-fn a_leader_with_a_stuck_disk_gives_way_but_large_entries_have_their_time() {
-    assert_eq!(ticks_until_it_gives_way(vec![0; 100], 1), 7);
-    assert_eq!(ticks_until_it_gives_way(vec![0; 100], 2 << 20), 7, "later entries are not being written");
-    assert_eq!(ticks_until_it_gives_way(vec![0; 30 << 20], 1), 37);
+fn a_disk_is_stuck_after_two_election_timeouts_but_large_entries_have_their_time() {
+    assert_eq!(ticks_until_stuck(vec![0; 100], 1), 22);
+    assert_eq!(ticks_until_stuck(vec![0; 100], 2 << 20), 22, "later entries are not being written");
+    assert_eq!(ticks_until_stuck(vec![0; 30 << 20], 1), 52);
 }
 
 /// An etcd repeats a request with the same context until it is answered. Answers to the heartbeats of the

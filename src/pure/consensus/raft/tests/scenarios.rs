@@ -66,7 +66,6 @@ impl Scenario {
                 let moved = self.raft(number(id)?)?.transfer_leader(target);
                 moved.map_err(|refused| format!("{refused:?}"))?;
             }
-            ["leave", id] => self.raft(number(id)?)?.give_way(),
             ["read", id, context] => cluster.read(number(id)?, number(context)?),
             ["dead", id, "seen", "by", witness] => {
                 let id = MemberId(number(id)?);
@@ -173,6 +172,7 @@ impl Scenario {
             "applied" => raft.applied().0.to_string(),
             "voters" => ids(&raft.conf_state().voters),
             "learners" => ids(&raft.conf_state().learners),
+            "disk" => if raft.is_disk_stuck() { "stuck" } else { "works" }.to_owned(),
             "log" => log,
             "last" => raft.last_index().0.to_string(),
             "forgot" => raft.engine.raft_log.store.before().1.0.to_string(),

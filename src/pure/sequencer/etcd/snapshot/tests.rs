@@ -41,7 +41,7 @@ fn view(store: &mut Store, leases: &LeaseTable) -> View {
         settings: crate::node::Settings::STANDARD,
         others_wrote_at: None,
         marks: Default::default(),
-        others_mark_locks: true,
+        lock_rules: etchd_consensus::peers::LockRules::EntersAgain,
         verdict: None,
         keeps_version: false,
         serves_as_learner: false,

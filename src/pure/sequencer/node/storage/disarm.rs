@@ -1,7 +1,7 @@
 //! Ends this member's alarm NOSPACE when the data has stayed well below its quota (`--auto-disarm`).
 //!
-//! Each member ends only the alarm with its own id, because the others may have other quotas. The leader also ends those of removed
-//! members.
+//! Each member ends only the alarm with its own id, because the others may have other quotas. The leader also ends those whose id no
+//! member has: that of a removed member, or one that came with a restored snapshot.
 
 use std::time::Duration;
 
@@ -30,7 +30,7 @@ impl Disarm {
     fn alarm(core: &Core) -> Option<u64> {
         let alarms =
             Some(core.applier.alarms()).filter(|alarms| core.policy.disarms && alarms.has(kind::NO_SPACE))?;
-        let is_orphan = |id: &u64| core.leads() && core.applier.removed_members().ids.contains(id);
+        let is_orphan = |id: &u64| core.leads() && core.members().iter().all(|member| member.id != *id);
         let mut ids = alarms.list(kind::NO_SPACE).into_iter().map(|alarm| alarm.member_id);
         ids.find(|id| *id == core.config.member_id || is_orphan(id))
     }

@@ -33,10 +33,12 @@ use quota::Quota;
 use reserve::Reserve;
 use scrubber::Scrubber;
 
-use super::core::Core;
+use super::core::{Core, Stop};
 use super::fatal_error::FatalError;
+use super::hand_over::HandOver;
 use super::memory_use::{MemoryUse, StoreUse};
 use super::messages::{Proposal, Refusal, Reply, Ticket};
+use super::reports::HandOverReason;
 use super::reports::{Disk, Report};
 use super::requests::Waiter;
 use etchd_consensus::raft::{Message, MessageKind};
@@ -154,7 +156,7 @@ impl Storage {
             Priority::Normal => limits::request::APPLY_BACKLOG_ENTRIES_MAX,
             Priority::High => 2 * limits::request::APPLY_BACKLOG_ENTRIES_MAX,
         };
-        if core.is_stopping {
+        if core.stop == Stop::Done {
             MayWrite::Failed(Refusal::Stopped)
         } else if self.is_left_behind(core) {
             MayWrite::Failed(Refusal::NotHere)
@@ -175,8 +177,8 @@ impl Storage {
 
     /// Returns false for a message that has to be dropped, because it would add data while the member stops, its checkpoints lag or its
     /// memory is exhausted. A leader sends its entries again later. If this member leads and lacks memory, another one takes over.
-    pub(super) fn takes(&mut self, core: &mut Core, message: &Message) -> bool {
-        if core.is_stopping && matches!(message.kind, MessageKind::Append | MessageKind::Propose) {
+    pub(super) fn takes(&mut self, core: &mut Core, hand_over: &mut HandOver, message: &Message) -> bool {
+        if core.stop == Stop::Done && matches!(message.kind, MessageKind::Append | MessageKind::Propose) {
             return false;
         }
         let is_append = message.kind == MessageKind::Append;
@@ -201,8 +203,7 @@ impl Storage {
             return true;
         }
         if message.kind == MessageKind::Propose && core.leads() {
-            // The sender has room, or it would have refused its client. If it has no vote, a later sender is asked.
-            let _ = core.raft.transfer_leader(message.from);
+            hand_over.begin(core, HandOverReason::Memory { has_room: message.from });
         }
         if is_append {
             self.memory.refused_term = Some(message.term);

@@ -2,7 +2,7 @@
 
 use super::*;
 
-fn leader() -> Desk {
+pub(super) fn leader() -> Desk {
     let mut desk = desk_among(&[MEMBER, 8, 9], wal::Config::standard(), |_| {});
     desk.settle();
     desk.is_elected();
@@ -12,7 +12,7 @@ fn leader() -> Desk {
 
 impl Desk {
     /// Delivers the answer of a member that has the whole log, and runs turns without completing the current write.
-    fn is_answered_by(&mut self, member: u64, kind: MessageKind, context: Bytes) {
+    pub(super) fn is_answered_by(&mut self, member: u64, kind: MessageKind, context: Bytes) {
         let (term, index) = (self.node.core.raft.term(), self.node.core.raft.last_index());
         let (from, to) = (MemberId(member), MemberId(MEMBER));
         let message = Message { kind, from, to, term, index, context, ..Message::default() };
@@ -39,6 +39,37 @@ fn rounds_of_reads_overlap_and_none_serves_a_later_read() {
     // The answer to the second round is lost.
     desk.is_answered_by(8, MessageKind::HeartbeatResponse, third);
     assert_eq!(desk.replies(), [1, 2, 3]);
+}
+
+#[test]
+fn a_late_answer_to_a_round_still_counts() {
+    let mut desk = leader();
+    let first = desk.read(1);
+    for _ in 0..8 {
+        desk.now = desk.now + Duration::from_millis(100);
+        desk.settle();
+    }
+    assert!(desk.heartbeat_context != first, "another round has begun");
+    desk.is_answered_by(8, MessageKind::HeartbeatResponse, first);
+    assert!(matches!(desk.reply(1), Reply::ReadIndex));
+}
+
+/// The revoke may be lost with the leader that has proposed it.
+#[test]
+fn a_keepalive_that_waits_for_a_revoke_is_passed_to_the_next_leader() {
+    let mut desk = leader();
+    desk.propose(1, Operation::LeaseGrant(LeaseGrantRequest { ttl: 2, id: 5 }));
+    desk.settle();
+    desk.hear(MessageKind::AppendResponse);
+    desk.now = desk.now + Duration::from_millis(2_100);
+    desk.ask(2, Ask::KeepAlive(5));
+    desk.settle();
+    desk.is_answered_by(8, MessageKind::HeartbeatResponse, desk.heartbeat_context.clone());
+    assert_eq!(desk.node.testing().queues().expiring, 1);
+    desk.is_led_by(8);
+    desk.now = desk.now + desk.node.core.request_timeout();
+    desk.settle();
+    assert!(matches!(desk.reply(2), Reply::Refused(_)), "the next leader has not answered in time");
 }
 
 #[test]

@@ -1,0 +1,112 @@
+//! Tests of when a leader of three hands over, and to whom.
+
+use super::majority::leader;
+use super::*;
+use etchd_consensus::peers::Traits;
+
+impl Desk {
+    /// Lets these members answer a heartbeat, and confirm the whole log.
+    fn is_followed_by(&mut self, members: &[u64]) {
+        for member in members {
+            self.is_answered_by(*member, MessageKind::HeartbeatResponse, Bytes::new());
+            self.is_answered_by(*member, MessageKind::AppendResponse, Bytes::new());
+        }
+        let connected = members.iter().map(|member| (MemberId(*member), self.now)).collect();
+        self.node.handle_event(Event::Connected(connected), self.now);
+    }
+
+    fn hears_of_avoiders(&mut self, members: &[u64]) {
+        let traits = |id: u64| Traits { avoids_leading: members.contains(&id), ..Traits::default() };
+        self.node.handle_event(Event::Voters([8, 9].map(|id| (MemberId(id), traits(id))).into()), self.now);
+    }
+
+    fn hand_overs(&mut self) -> Vec<(u64, HandOverReason)> {
+        self.settle();
+        let begun = self.reports.iter().filter_map(|report| match report {
+            Report::HandOver { to, reason } => Some((to.0, *reason)),
+            _ => None,
+        });
+        begun.collect()
+    }
+
+    /// Lets so many heartbeat intervals pass, in which both other members answer.
+    fn leads_for(&mut self, ticks: u32) {
+        for _ in 0..ticks {
+            self.now = self.now + Duration::from_millis(100);
+            self.settle();
+            self.is_followed_by(&[8, 9]);
+        }
+    }
+}
+
+#[test]
+fn a_leader_that_stops_chooses_a_member_that_runs_and_wants_to_lead() {
+    let stopped = |prepare: fn(&mut Desk)| {
+        let mut desk = leader();
+        desk.is_followed_by(&[8, 9]);
+        prepare(&mut desk);
+        desk.node.handle_event(Event::Stopping, desk.now);
+        desk.hand_overs()
+    };
+    assert_eq!(stopped(|_| {}), [(9, HandOverReason::Stop)]);
+    assert_eq!(stopped(|desk| desk.hears_of_avoiders(&[9])), [(8, HandOverReason::Stop)]);
+    assert_eq!(stopped(|desk| desk.hears_of_avoiders(&[8, 9])), [(9, HandOverReason::Stop)]);
+    let has_just_stopped = |desk: &mut Desk| {
+        desk.is_followed_by(&[8]);
+        desk.node.handle_event(Event::Unreachable(MemberId(9)), desk.now);
+    };
+    assert_eq!(stopped(has_just_stopped), [(8, HandOverReason::Stop)]);
+}
+
+#[test]
+fn a_leader_that_avoids_leading_hands_over_only_to_a_member_that_does_not() {
+    let mut desk = desk_with_raft(&[MEMBER, 8, 9], wal::Config::standard(), true, |_| {});
+    desk.settle();
+    desk.is_elected();
+    desk.hears_of_avoiders(&[8, 9]);
+    desk.leads_for(100);
+    assert_eq!(desk.hand_overs(), []);
+    desk.hears_of_avoiders(&[9]);
+    desk.leads_for(1);
+    assert_eq!(desk.hand_overs(), [(8, HandOverReason::Reluctance)]);
+    // The successor never stands for election. Further attempts follow after 2, 4 and 8 s.
+    desk.leads_for(150);
+    assert_eq!(desk.hand_overs().len(), 4);
+}
+
+#[test]
+fn all_calls_that_move_the_leader_are_answered() {
+    let mut desk = leader();
+    desk.is_followed_by(&[8, 9]);
+    for (request, to) in [(1, 9), (2, 8), (3, 8)] {
+        desk.ask(request, Ask::MoveLeader(MemberId(to)));
+    }
+    assert_eq!(desk.hand_overs(), [(9, HandOverReason::Operator), (8, HandOverReason::Operator)]);
+    desk.is_led_by(8);
+    assert!(matches!([desk.reply(2), desk.reply(3)], [Reply::Done, Reply::Done]));
+    desk.now = desk.now + desk.node.core.request_timeout();
+    desk.settle();
+    assert!(matches!(desk.reply(1), Reply::Refused(Refusal::TimedOut)));
+}
+
+#[test]
+fn a_member_that_stops_waits_for_its_requests_only_if_a_majority_is_there() {
+    for has_majority in [true, false] {
+        let mut desk = leader();
+        desk.is_followed_by(&[8]);
+        desk.put(1, "a");
+        desk.ask(2, Ask::ReadIndex);
+        desk.settle();
+        if !has_majority {
+            desk.is_followed_by(&[]);
+            desk.node.handle_event(Event::Unreachable(MemberId(8)), desk.now);
+        }
+        desk.node.handle_event(Event::Stopping, desk.now);
+        desk.settle();
+        assert_eq!(desk.node.is_idle(desk.now), !has_majority);
+        if !has_majority {
+            let replies = [desk.reply(1), desk.reply(2)];
+            assert!(matches!(replies, [Reply::Refused(Refusal::Stopped), Reply::Refused(Refusal::Stopped)]));
+        }
+    }
+}

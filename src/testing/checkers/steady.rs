@@ -1,0 +1,118 @@
+//! The promises of a run whose conditions last, and that has no other faults.
+//!
+//! - C24: the key of a contender goes when all its calls were given up. The world checks that every call ends.
+//! - C25: a member that answers its puts also answers its linearizable reads, keepalives and locks.
+//! - C26: no member loses its leader. C7 then holds each lease to its time.
+
+use std::collections::BTreeMap;
+
+use super::locks::Lines;
+use super::replay::may_be_stale;
+use crate::history::{GroundTruth, History, LockRpc, Outcome, Request, Steady, Time, Violation};
+
+const SECOND: Time = 1_000_000_000;
+/// The time in which a near cluster has done what a call or its end asks for.
+const PROMPT: Time = 2 * SECOND;
+/// Fewer calls than this prove nothing.
+const CALLS_MIN: usize = 5;
+/// Calls are answered steadily if at least so many percent of them are.
+const STEADY_PERCENT: usize = 90;
+
+/// Judges a steady run. Other runs are not judged.
+pub fn check(history: &History, truth: &GroundTruth) -> Vec<Violation> {
+    let Some(steady) = &truth.steady else { return Vec::new() };
+    let lines = Lines::new(history, truth);
+    // Behind a barrier, etcd also loses proposals and fails to pass keepalives on.
+    let is_open = |_: &String| !steady.has_barrier;
+    let found = [
+        ("C24", unwanted_key(history, truth, steady, &lines).filter(is_open)),
+        ("C25", unanswered(history, steady)),
+        ("C25", untold_holder(history, truth, steady, &lines).filter(is_open)),
+        ("C26", lost_leader(truth, steady)),
+    ];
+    found.into_iter().filter_map(|(checker, text)| Some(Violation::new(checker, text?))).collect()
+}
+
+/// The number of calls that were answered, and that of all calls.
+#[derive(Clone, Copy, Default)]
+struct Share(usize, usize);
+
+impl Share {
+    fn add(&mut self, is_answered: bool) {
+        *self = Share(self.0 + usize::from(is_answered), self.1 + 1);
+    }
+
+    /// `None` if there are too few calls to tell.
+    fn is_steady(self) -> Option<bool> {
+        (self.1 >= CALLS_MIN).then_some(self.0 * 100 >= self.1 * STEADY_PERCENT)
+    }
+}
+
+fn unanswered(history: &History, steady: &Steady) -> Option<String> {
+    // The puts, the linearizable reads and the keepalives of each life of a member.
+    let mut lives: BTreeMap<usize, [Share; 3]> = BTreeMap::new();
+    for call in history.calls.iter().filter(|call| steady.has(call.invoked)) {
+        let kind = match &call.request {
+            Request::Put(_) => 0,
+            read @ Request::Range(_) if !may_be_stale(read) => 1,
+            _ => continue,
+        };
+        lives.entry(call.life).or_default()[kind].add(call.outcome != Outcome::Unknown);
+    }
+    for renewal in history.renewals.iter().filter(|renewal| steady.has(renewal.sent) && !steady.has_barrier) {
+        lives.entry(renewal.life).or_default()[2].add(renewal.ttl.is_some());
+    }
+    lives.into_iter().filter(|(_, [puts, ..])| puts.is_steady() == Some(true)).find_map(|(life, shares)| {
+        let kinds = [("linearizable reads", shares[1]), ("keepalives", shares[2])];
+        let (kind, Share(answered, all)) =
+            kinds.into_iter().find(|(_, share)| share.is_steady() == Some(false))?;
+        Some(format!("life {life} answers its puts, but only {answered} of {all} {kind}"))
+    })
+}
+
+fn untold_holder(
+    history: &History,
+    truth: &GroundTruth,
+    steady: &Steady,
+    lines: &Lines<'_>,
+) -> Option<String> {
+    let calls = history.lock_calls.iter().filter(|call| call.rpc != LockRpc::Release && call.told.is_none());
+    calls.filter(|call| steady.has(call.invoked)).find_map(|call| {
+        let ended = call.returned.min(truth.ended);
+        let since = ended.checked_sub(PROMPT + truth.slack).filter(|since| *since >= call.invoked)?;
+        let (created, is_first) = lines.place(&call.key, since)?;
+        (is_first && lines.place(&call.key, ended) == Some((created, true)))
+            .then(|| format!("{call:?} was not told yes, although its key has been the first since {since}"))
+    })
+}
+
+/// A key that is the first in line may stay, because a yes may have been on its way.
+fn unwanted_key(
+    history: &History,
+    truth: &GroundTruth,
+    steady: &Steady,
+    lines: &Lines<'_>,
+) -> Option<String> {
+    let calls = || history.lock_calls.iter().filter(|call| call.rpc != LockRpc::Release);
+    calls().filter(|call| steady.has(call.invoked) && call.returned < truth.ended).find_map(|call| {
+        let due = call.returned + PROMPT + truth.slack;
+        let is_wanted = calls()
+            .any(|other| other.key == call.key && other.invoked <= due && other.returned > call.returned);
+        let (created, is_first) = lines.place(&call.key, due).filter(|_| !is_wanted)?;
+        (!is_first && steady.has(created)).then(|| {
+            format!(
+                "{:?} is in line at {due}, although its last call has ended at {}",
+                call.key, call.returned
+            )
+        })
+    })
+}
+
+fn lost_leader(truth: &GroundTruth, steady: &Steady) -> Option<String> {
+    let mut losses = truth.lost_leaders.iter().filter(|(at, _)| *at >= steady.from && *at < truth.ended);
+    let (at, machine) = losses.next()?;
+    Some(format!(
+        "member {machine} has lost its leader at {at} without a cause, and {} more losses follow",
+        losses.count()
+    ))
+}

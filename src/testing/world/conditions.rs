@@ -1,0 +1,262 @@
+//! Conditions that last for a whole run: far members, a narrow uplink, disks that stall again and again, slow applies, and
+//! firewalls and proxies that refuse connections in one direction.
+//!
+//! etcd keeps its leader and answers its clients under each of them. A run that has no other faults is *steady*, and the checkers
+//! C24 to C26 hold it to the same.
+
+use super::machine::Process;
+use super::outages::FlowLimits;
+use super::plan::Plan;
+use super::{Event, FIRST, MILLI, RECOVERY, SECOND, World};
+use crate::history::{Steady, Time};
+use crate::injected_bug::InjectedBug;
+use etchd_stdx::limits::raft::LOG_BYTES_KEPT;
+use etchd_stdx::prng::Prng;
+
+/// Something that lasts for `length`, and begins again in each `period`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Cycle {
+    length: Time,
+    period: Time,
+}
+
+/// A link that carries everything that one machine sends to the others.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Uplink {
+    machine: usize,
+    /// The bytes a second for each connection.
+    bandwidth: u64,
+    /// The time that a packet waits in the queue of the link, which other traffic keeps full.
+    queue: Time,
+}
+
+/// What refuses new connections between members. Those in the other direction work.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Barrier {
+    /// A firewall rejects all connections that this machine opens.
+    From(usize),
+    /// A firewall rejects all connections to this machine.
+    To(usize),
+    /// A proxy in front of this machine's peer port is restarted again and again.
+    Proxy(usize, Cycle),
+}
+
+/// The conditions of a run.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Conditions {
+    /// The round trip between a far machine and each other one.
+    round_trip: Time,
+    /// Bit `n` is set if machine `n` is far.
+    far_machines: u64,
+    uplink: Option<Uplink>,
+    /// Each disk stands still once in a period, one after the other.
+    stalls: Option<Cycle>,
+    /// This machine applies no entries for a part of each period.
+    slow_applies: Option<(usize, Cycle)>,
+    barrier: Option<Barrier>,
+}
+
+/// The beginning of the next cycle of a condition.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Recurrence {
+    Stall { machine: usize },
+    SlowApply,
+    ProxyRestart,
+}
+
+impl Conditions {
+    fn draw(prng: &mut Prng, machines: usize, election: Time) -> Conditions {
+        // The first machine is the only voter of a small cluster.
+        let machine = |prng: &mut Prng| (prng.below(machines as u64) * prng.below(2)) as usize;
+        let cycle =
+            |prng: &mut Prng, length| Cycle { length, period: length + length * (1 + prng.below(8)) / 4 };
+        let mut conditions = Conditions::default();
+        if election > SECOND {
+            // The manual asks for an election timeout of ten round trips.
+            conditions.round_trip = election / 10;
+            conditions.far_machines = if prng.chance(1, 2) { u64::MAX } else { 1 << machine(prng) };
+        } else if prng.chance(1, 3) {
+            let (bandwidth, queue) = (300_000 + prng.below(300_000), (100 + prng.below(500)) * MILLI);
+            conditions.uplink = Some(Uplink { machine: machine(prng), bandwidth, queue });
+        }
+        if prng.chance(1, 3) {
+            let length = election * (3 + prng.below(6)) / 10;
+            conditions.stalls = Some(Cycle { length, period: election * (5 + prng.below(3)) });
+        }
+        if prng.chance(1, 3) {
+            let length = (20 + prng.below(600)) * MILLI;
+            conditions.slow_applies = Some((machine(prng), cycle(prng, length)));
+        }
+        if conditions.round_trip == 0 && conditions.uplink.is_none() && prng.chance(1, 2) {
+            let restarts = Cycle { length: (50 + prng.below(1_500)) * MILLI, period: 4 * SECOND };
+            let machine = machine(prng);
+            let barriers = [Barrier::From(machine), Barrier::To(machine), Barrier::Proxy(machine, restarts)];
+            conditions.barrier = Some(barriers[prng.below(3) as usize]);
+        }
+        conditions
+    }
+
+    /// The time that a packet needs from one machine to another, besides the usual delay of the network.
+    pub(super) fn latency(&self, from: usize, to: usize) -> Time {
+        let is_far = self.far_machines & (1 << from | 1 << to) != 0;
+        let queue = self.uplink.filter(|uplink| uplink.machine == from).map_or(0, |uplink| uplink.queue);
+        queue + if is_far { self.round_trip / 2 } else { 0 }
+    }
+
+    /// The most bytes a second that a connection carries from this machine.
+    pub(super) fn bandwidth(&self, from: usize) -> u64 {
+        self.uplink.filter(|uplink| uplink.machine == from).map_or(u64::MAX, |uplink| uplink.bandwidth)
+    }
+
+    /// How much longer a call may take because of these conditions. A lock needs four round trips at a follower.
+    fn delay(&self) -> Time {
+        let round_trip = self.round_trip + self.uplink.map_or(0, |uplink| uplink.queue);
+        let cycles = [self.stalls, self.slow_applies.map(|(_, cycle)| cycle)];
+        4 * round_trip + 2 * cycles.into_iter().flatten().map(|cycle| cycle.length).sum::<Time>()
+    }
+}
+
+impl Plan {
+    /// Draws lasting conditions for some runs, with a generator of their own. Two in three of these runs are steady.
+    pub(super) fn draw_conditions(
+        &mut self,
+        prng: &mut Prng,
+        injected_bug: Option<InjectedBug>,
+        changes: bool,
+    ) {
+        use InjectedBug::{M48, M49, M51, M52};
+        let is_wanted = match injected_bug {
+            Some(bug) => matches!(bug, M48 | M49 | M51 | M52),
+            None => self.greed == 0 && self.outage.is_none() && prng.chance(2, 5),
+        };
+        if !is_wanted {
+            return;
+        }
+        if !changes {
+            self.members = [1, 1, 2, 3, 3, 3, 3, 4, 5][prng.below(9) as usize];
+            self.spares =
+                if self.members == 1 { 1 + prng.below(2) } else { prng.below(5).saturating_sub(2) } as usize;
+            (self.only_learners_join, self.learners_max) = (true, 2);
+        }
+        self.election = [1, 1, 1, 1, 3, 6, 10][prng.below(7) as usize] * SECOND;
+        self.conditions = Conditions::draw(prng, self.members + self.spares, self.election);
+        self.is_steady = !changes && (injected_bug.is_some() || prng.chance(2, 3));
+        match injected_bug {
+            Some(M48) => {
+                (self.election, self.conditions) = (6 * SECOND, Conditions::draw(prng, 1, 6 * SECOND))
+            }
+            Some(M51) => (self.members, self.spares) = (1, 1),
+            Some(M52) => self.has_contests = true,
+            _ => {}
+        }
+        if matches!(self.conditions.barrier, Some(Barrier::From(_) | Barrier::To(_))) {
+            // No snapshot passes a firewall, so that no member may need one.
+            if self.is_steady && self.spares == 0 {
+                self.log_bytes_kept = LOG_BYTES_KEPT;
+            } else {
+                self.conditions.barrier = None;
+            }
+        }
+        (self.leader_sticks, self.forgetful, self.flood) = (false, None, 0);
+        self.lasting_faults.clear();
+        self.value_bytes = self.value_bytes.min(600);
+        if self.is_steady {
+            self.make_steady(prng);
+        }
+        if self.conditions.uplink.is_some() {
+            (self.value_bytes, self.keys, self.window) = (16 << 10, self.keys.min(4), 1 << 20);
+            (self.clients, self.call_every) = (self.clients.min(4), self.call_every.max(100 * MILLI));
+        }
+        self.stretch_times();
+    }
+
+    /// Takes all other faults out, and everything that makes a client wait for itself.
+    fn make_steady(&mut self, prng: &mut Prng) {
+        (self.fault_every, self.repeat_every, self.cut_recovery, self.read_errors) = (0, 0, false, false);
+        (self.clients, self.call_every, self.calls_at_once) = (4, (60 + prng.below(60)) * MILLI, 64);
+        (self.credits, self.streams_max, self.flow) = (4_096, u32::MAX, FlowLimits::REAL);
+        (self.call_timeout, self.patience, self.keepalive_idle) = (8 * SECOND, 8 * SECOND, 0);
+        (self.fault_time, self.fetch_delay) = (RECOVERY + (15 + prng.below(10)) * SECOND, MILLI);
+        (self.window, self.socket_bytes) = (self.window.max(65_535), self.socket_bytes.max(64 << 10));
+        self.log_bytes_kept = LOG_BYTES_KEPT;
+    }
+
+    /// Lets everything take as many election timeouts as in a near cluster.
+    fn stretch_times(&mut self) {
+        let factor = self.election / SECOND;
+        let Plan { call_every, call_timeout, fault_every, down_time, fault_time, calm_time, .. } = self;
+        for time in [call_every, call_timeout, fault_every, down_time, fault_time, calm_time] {
+            *time *= factor;
+        }
+        // Only a small window lets clients read for longer than the calls of a cut-off member take to time out.
+        self.rest_time = (45 * self.election).max(if self.window < 65_535 { self.rest_time } else { 0 });
+    }
+
+    /// How much longer anything may take than in a near cluster with the default timeouts.
+    pub(super) fn slack(&self) -> Time {
+        self.election - SECOND + self.conditions.delay()
+    }
+
+    /// The time that the cluster has to recover after the last fault, or to get going after its start.
+    pub(super) fn recovery(&self) -> Time {
+        RECOVERY * (self.election / SECOND) + 2 * self.conditions.delay()
+    }
+}
+
+impl World {
+    /// Schedules the first cycles, and tells the checkers what they may expect.
+    pub(super) fn begin_conditions(&mut self) {
+        let Conditions { round_trip, uplink, stalls, slow_applies, barrier, .. } = self.plan.conditions;
+        self.counts.far_clusters += u64::from(round_trip > 0);
+        self.counts.narrow_uplinks += u64::from(uplink.is_some());
+        let first = [
+            stalls.map(|_| Recurrence::Stall { machine: 0 }),
+            slow_applies.map(|_| Recurrence::SlowApply),
+            barrier.map(|_| Recurrence::ProxyRestart),
+        ];
+        first.into_iter().flatten().for_each(|recurrence| self.after(SECOND, Event::Recurs(recurrence)));
+        self.truth.slack = self.plan.slack();
+        self.truth.steady = self.plan.is_steady.then(|| Steady {
+            from: self.now + self.plan.recovery(),
+            until: self.truth.rest,
+            has_barrier: barrier.is_some(),
+        });
+    }
+
+    /// Begins a cycle, and schedules the next one.
+    pub(super) fn recur(&mut self, recurrence: Recurrence) {
+        let (now, machines) = (self.now, self.machines.len());
+        match (recurrence, self.plan.conditions) {
+            (Recurrence::Stall { machine }, Conditions { stalls: Some(cycle), .. }) => {
+                self.counts.disk_stalls += 1;
+                let until = &mut self.machines[machine].disk_stuck_until;
+                *until = (now + cycle.length).max(*until);
+                let next = Recurrence::Stall { machine: (machine + 1) % machines };
+                self.after(cycle.period / machines as u64, Event::Recurs(next));
+            }
+            (Recurrence::SlowApply, Conditions { slow_applies: Some((member, cycle)), .. }) => {
+                self.counts.slow_applies += 1;
+                let member = member % machines;
+                self.machines[member].applies_from = now + cycle.length;
+                let process = Process { member, life: self.machines[member].life };
+                self.after(cycle.length, Event::Wake { process, core: FIRST });
+                self.after(cycle.period, Event::Recurs(recurrence));
+            }
+            (Recurrence::ProxyRestart, Conditions { barrier: Some(Barrier::Proxy(member, cycle)), .. }) => {
+                let member = member % machines;
+                self.machines[member].proxy_down_until = now + cycle.length;
+                self.reset_links_to(member);
+                self.after(cycle.period, Event::Recurs(recurrence));
+            }
+            _ => {}
+        }
+    }
+
+    /// True if a firewall or a proxy refuses a new connection from one member to another.
+    pub(super) fn is_barred(&self, from: usize, to: usize) -> bool {
+        let barrier = self.plan.conditions.barrier;
+        barrier == Some(Barrier::From(from))
+            || barrier == Some(Barrier::To(to))
+            || self.machines[to].proxy_down_until > self.now
+    }
+}

@@ -1,0 +1,88 @@
+//! The flags in which the members of a cluster may differ. The plan itself has those that all of them share.
+
+use super::plan::Plan;
+use super::{Operation, SECOND};
+use crate::history::Time;
+use crate::injected_bug::InjectedBug;
+use etchd_stdx::limits::raft::CATCH_UP_ENTRIES;
+use etchd_stdx::prng::Prng;
+
+/// The flags of one machine.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Flags {
+    /// `--election-timeout` divided by `--heartbeat-interval`.
+    pub(super) election_ticks: u32,
+    /// `--pre-vote`.
+    pub(super) pre_vote: bool,
+    /// `--avoid-leading`.
+    pub(super) avoids_leading: bool,
+    /// `--auto-promote`.
+    pub(super) asks_for_vote: bool,
+    /// `--strict-reconfig-check`.
+    pub(super) is_strict: bool,
+    /// `--keep-cluster-version`.
+    pub(super) keeps_version: bool,
+    /// `--snapshot-catchup-entries`.
+    pub(super) catch_up_entries: u64,
+    /// `--snapshot-count`.
+    pub(super) checkpoint_entries: u64,
+    /// `--auto-compaction-retention`.
+    pub(super) retention: Option<Time>,
+    /// `--quota-backend-bytes`.
+    pub(super) quota_bytes: Option<u64>,
+    /// `--auto-disarm`.
+    pub(super) disarms: bool,
+    /// `--raft-read-timeout` and `--raft-write-timeout`.
+    pub(super) link_timeout: Time,
+}
+
+impl Flags {
+    const DEFAULT: Flags = Flags {
+        election_ticks: 10,
+        pre_vote: true,
+        avoids_leading: false,
+        asks_for_vote: false,
+        is_strict: true,
+        keeps_version: false,
+        catch_up_entries: CATCH_UP_ENTRIES,
+        checkpoint_entries: u64::MAX,
+        retention: None,
+        quota_bytes: None,
+        disarms: false,
+        link_timeout: 5 * SECOND,
+    };
+
+    fn draw(prng: &mut Prng, plan: &Plan) -> Flags {
+        Flags {
+            election_ticks: [5, 10, 10, 20][prng.below(4) as usize],
+            pre_vote: prng.chance(2, 3),
+            avoids_leading: !plan.leader_sticks && prng.chance(1, 3),
+            asks_for_vote: !plan.only_learners_join && prng.chance(1, 2),
+            is_strict: prng.chance(3, 4),
+            keeps_version: prng.chance(1, 8),
+            catch_up_entries: if prng.chance(1, 4) { 1 + prng.below(50) } else { CATCH_UP_ENTRIES },
+            checkpoint_entries: if prng.chance(1, 4) { 20 + prng.below(200) } else { u64::MAX },
+            retention: prng.chance(1, 6).then(|| (1 + prng.below(4)) * plan.election),
+            quota_bytes: prng.chance(1, 20).then(|| 10_000 + prng.below(100_000)),
+            disarms: prng.chance(1, 2),
+            link_timeout: if prng.chance(1, 6) { 8 * SECOND } else { Flags::DEFAULT.link_timeout },
+        }
+    }
+}
+
+impl Plan {
+    /// Draws the flags of each machine for half of the runs, with a generator of their own.
+    pub(super) fn draw_flags(&mut self, prng: &mut Prng, injected_bug: Option<InjectedBug>) {
+        let is_special = self.greed > 0 || matches!(self.operation, Operation::Stops | Operation::Disarms);
+        if injected_bug == Some(InjectedBug::M43) {
+            self.flags = vec![Flags { avoids_leading: true, ..Flags::DEFAULT }];
+        } else if injected_bug.is_none() && !is_special && self.outage.is_none() && prng.chance(1, 2) {
+            self.flags = (0..self.members + self.spares).map(|_| Flags::draw(prng, self)).collect();
+        }
+    }
+
+    /// The flags of a machine.
+    pub(super) fn flags_of(&self, machine: usize) -> Flags {
+        self.flags.get(machine).copied().unwrap_or(Flags::DEFAULT)
+    }
+}
