@@ -170,10 +170,10 @@ class Host(Place):
             run(*self.within, "nft", "delete", "table", "ip", "faults")
 
     @contextlib.contextmanager
-    def narrow(self, megabits):
-        """Limits the link in both directions. Packets that would wait for more than a tenth of a second are lost."""
+    def narrow(self, megabits, queue_ms=100):
+        """Limits the link in both directions. Packets that would wait for more than `queue_ms` are lost."""
         ends = (((), self.name), (self.within, self.device))
-        queue = f"tbf rate {megabits}mbit burst 64k latency 100ms".split()
+        queue = f"tbf rate {megabits}mbit burst 64k latency {queue_ms}ms".split()
         for within, device in ends:
             run(*within, "tc", "qdisc", "add", "dev", device, "root", *queue)
         try:
