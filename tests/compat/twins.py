@@ -72,7 +72,7 @@ class Twin:
         return self.bed.until(what, lambda: self.ask(next(members), path, **request))
 
     def count(self, kind, answer):
-        self.answers[kind].append(bool(answer))
+        self.answers[kind].append(answer is not None)
 
     def term(self):
         found = at_once(lambda member: self.ask(member, "maintenance/status"), self.voters)
@@ -82,7 +82,7 @@ class Twin:
         return text(b"lock%d" % next(self.names))
 
     def calls(self):
-        """Returns a function for each kind of call. It gives a true value if the member has answered."""
+        """Returns a function for each kind of call. It gives None unless the member has answered."""
 
         def keepalive(member):
             return (self.ask(member, "lease/keepalive", ID=self.lease) or {}).get("result", {}).get("TTL")

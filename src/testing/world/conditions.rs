@@ -149,6 +149,10 @@ impl Plan {
             Some(M52) => self.has_contests = true,
             _ => {}
         }
+        if self.members == 1 && (injected_bug == Some(M51) || prng.chance(1, 2)) {
+            // The learners then apply entries before the only voter does.
+            self.conditions.slow_applies = Some((0, Cycle { length: 300 * MILLI, period: 500 * MILLI }));
+        }
         if matches!(self.conditions.barrier, Some(Barrier::From(_) | Barrier::To(_))) {
             // No snapshot passes a firewall, so that no member may need one.
             if self.is_steady && self.spares == 0 {

@@ -280,6 +280,11 @@ impl World {
     /// A client opens a connection to some member. It is established later, if that member serves by then.
     pub(super) fn dial(&mut self, client: usize) -> usize {
         let mut member = self.prng.below(self.machines.len() as u64) as usize;
+        // Connections last in a steady run, so that no client would come to a learner, which joins later.
+        let tries_learner = self.plan.is_steady && self.plan.operation == super::Operation::LearnersServe;
+        if tries_learner && client % 2 == 1 && self.phase == Phase::Faults {
+            member = self.plan.members;
+        }
         while self.phase == Phase::Rest && self.machines[member].is_faulty {
             member = (member + 1) % self.machines.len();
         }

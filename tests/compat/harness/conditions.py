@@ -6,6 +6,7 @@ import dataclasses
 import itertools
 import time
 from collections.abc import Callable
+from concurrent.futures import ThreadPoolExecutor
 
 from harness import clusters, servers
 from harness.testbed import at_once, call, put
@@ -82,25 +83,29 @@ def proxy_restarts(twin):
 
 @contextlib.contextmanager
 def operators(twin):
-    """Eight calls at once move the leader, beside calls that are given up at once and other work of operators."""
+    """Eight calls at once move the leader, beside calls that are given up and other work of operators."""
     numbers = {member: member.number() for member in twin.voters}
 
     def move():
         leader = twin.bed.await_leader()
-        target = numbers[twin.voters[(twin.voters.index(leader) + 1) % len(twin.voters)]]
+        target = twin.voters[(twin.voters.index(leader) + 1) % len(twin.voters)]
 
         def ask(seconds):
-            return call(leader, "maintenance/transfer-leadership", seconds, targetID=target)
+            return call(leader, "maintenance/transfer-leadership", seconds, targetID=numbers[target])
 
-        for answer in at_once(ask, [0.002] * 4 + [5] * 8)[4:]:
-            twin.count("operator", answer)
+        # The successor can't stand for election before all calls have come.
+        with ThreadPoolExecutor(12) as pool, target.host.frozen():
+            asked = [pool.submit(ask, seconds) for seconds in [5] * 8 + [0.05] * 4]
+            time.sleep(0.3)
+        for answer in asked[:8]:
+            twin.count("operator", answer.result())
 
     def maintain():
         paths = ("maintenance/defragment", "maintenance/hash", "maintenance/alarm", "cluster/member/list")
         for answer in at_once(lambda pair: call(*pair, 5), list(itertools.product(twin.voters, paths))):
             twin.count("operator", answer)
 
-    with every(9, move), every(3, maintain):
+    with every(10, move), every(3, maintain):
         yield
 
 
