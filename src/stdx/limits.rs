@@ -163,7 +163,7 @@ pub mod http2 {
     /// Bytes of frames that are ready to be sent and wait for no window (heads, trailers, control frames).
     /// More of them close the connection. From a quarter of this on the session takes no input.
     pub const OUTPUT_BYTES_MAX: usize = 1 << 20;
-    /// Bytes of those frames up to which complete short answers are appended to them directly. When there are
+    /// Bytes of those frames up to which short answers and messages are appended to them directly. When there are
     /// more, answers are queued on their streams.
     pub const DIRECT_OUTPUT_BYTES_MAX: usize = 64 * 1024;
     /// Bytes of a piece of an answer up to which it is copied together with others. Longer pieces are sent

@@ -247,11 +247,11 @@ fn all_kinds_of_streams() {
         client.words(),
         [
             "1 [:status: 200]".to_owned(),
-            "3 [:status: 200]".into(),
             "1 6".into(),
+            "3 [:status: 200]".into(),
+            "3 7".into(),
             "1 6".into(),
             format!("1 {OK}"),
-            "3 7".into(),
             "3 [grpc-status: 14, grpc-message: etcdserver: no leader] end".into()
         ]
     );
@@ -263,12 +263,13 @@ fn each_message_begins_a_frame() {
     let mut client = Client::greeted(&[]);
     client.send(&head(1, "Both", &[]));
     client.events();
-    for length in [1, 0, 3_000, 20_000, 2] {
+    // The first two are sent at once, and the others wait in the queue of the stream.
+    for length in [1, 0, 20_000, 3_000, 2] {
         client.session.send_message(StreamId(1), &vec![7; length]);
     }
     let frames = client.received().into_iter().filter(|frame| frame.kind == kind::DATA);
     let lengths: Vec<usize> = frames.map(|frame| frame.payload.len()).collect();
-    assert_eq!(lengths, [6, 5, 3_005, 16_384, 20_005 - 16_384, 7]);
+    assert_eq!(lengths, [6, 5, 16_384, 20_005 - 16_384, 3_005, 7]);
 }
 
 #[test]
@@ -528,7 +529,7 @@ fn a_stream_has_some_room_whatever_waits_on_others() {
     client.session.send_message(StreamId(1), &vec![0; CONNECTION_SEND_BYTES_MAX + (2 << 20)]);
     client.received();
     assert_eq!(client.session.stream_room(StreamId(3)), STREAM_SEND_BYTES_MIN);
-    client.session.send_message(StreamId(3), &vec![0; STREAM_SEND_BYTES_MIN]);
+    client.session.send_message_pieces(StreamId(3), vec![vec![0; STREAM_SEND_BYTES_MIN].into()]);
     assert_eq!(client.session.stream_room(StreamId(3)), 0);
     client.session.want_room(StreamId(3));
     client.received();

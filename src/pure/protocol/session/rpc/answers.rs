@@ -35,7 +35,9 @@ impl Rpc {
             return;
         }
         let gzip = self.begin_answer(key);
-        self.connection.begin_message(key, |copied| write_framed(copied, gzip, message));
+        if gzip || !self.connection.send_frame(key, &prefix(false, message.len()), message) {
+            self.connection.begin_message(key, |copied| write_framed(copied, gzip, message));
+        }
     }
 
     pub(crate) fn send_pieces(&mut self, stream: StreamId, pieces: Vec<Piece>) {

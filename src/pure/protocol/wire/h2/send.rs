@@ -137,28 +137,52 @@ impl<T: Default> Connection<T> {
         body: &[u8],
         trailers: &'static [u8],
     ) -> bool {
-        let Some(stream) = self.streams.get_mut(key) else { return true };
         let length = prefix.len() + body.len();
-        let window = i64::from(stream.send_window).min(self.send_window);
-        let fits = length as i64 <= window && length <= self.peer.frame_bytes_max;
-        let is_next = stream.queue_bytes() == 0 && !self.peer.table_update_owed;
-        if !fits || !is_next || self.output.len() > DIRECT_OUTPUT_BYTES_MAX {
+        if self.peer.table_update_owed {
             return false;
         }
-        let id = stream.id;
-        self.send_window -= length as i64;
-        if self.output.capacity() < OUTPUT_ROOM_MIN {
-            self.output.reserve(self.output_room.max(OUTPUT_ROOM_MIN));
-        }
+        let Some(id) = self.make_direct_room(key, length) else { return false };
         frame::write_short_headers(&mut self.output, id, head, false);
         frame::write_data_head(&mut self.output, id, length, false);
         self.output.extend_from_slice(prefix);
         self.output.extend_from_slice(body);
         frame::write_short_headers(&mut self.output, id, trailers, true);
-        self.note_data(length, 1);
         self.resets.earn(1);
         self.finish_local(key);
         true
+    }
+
+    /// Sends one DATA frame with `prefix` and `body` at once, which costs far less than its way through the queue. False if the
+    /// windows or the output do not allow it, or if it would overtake another stream; then nothing was done.
+    #[inline]
+    pub fn send_frame(&mut self, key: Key, prefix: &[u8], body: &[u8]) -> bool {
+        let length = prefix.len() + body.len();
+        if !self.ready.is_empty() {
+            return false;
+        }
+        let Some(id) = self.make_direct_room(key, length) else { return false };
+        frame::write_data_head(&mut self.output, id, length, false);
+        self.output.extend_from_slice(prefix);
+        self.output.extend_from_slice(body);
+        true
+    }
+
+    /// Counts a DATA frame as sent if it may be appended to the output now, and returns the id of its stream.
+    #[inline]
+    fn make_direct_room(&mut self, key: Key, length: usize) -> Option<u32> {
+        let stream = self.streams.get_mut(key)?;
+        let window = i64::from(stream.send_window).min(self.send_window);
+        let fits = length as i64 <= window && length <= self.peer.frame_bytes_max;
+        if !fits || stream.queue_bytes() > 0 || self.output.len() > DIRECT_OUTPUT_BYTES_MAX {
+            return None;
+        }
+        stream.note_sent(length);
+        let id = stream.id;
+        self.note_data(length, 1);
+        if self.output.capacity() < OUTPUT_ROOM_MIN {
+            self.output.reserve(self.output_room.max(OUTPUT_ROOM_MIN));
+        }
+        Some(id)
     }
 
     /// Drops everything that is queued on a stream, because its answer will end without it.
@@ -328,9 +352,7 @@ impl<T: Default> Connection<T> {
         }
         let (length, finished) = (length - left, out.bytes == 0);
         let end = finished && ends_with_data;
-        stream.sent_bytes = stream.sent_bytes.saturating_add(u32::try_from(length).unwrap_or(u32::MAX));
         let unsent = out.bytes;
-        stream.send_window -= i32::try_from(length).expect("a frame is short");
         if stream.room_wanted && unsent <= self.config.send.stream / 2 {
             stream.room_wanted = false;
             self.rooms.push_back(StreamId(stream.id));
@@ -340,13 +362,13 @@ impl<T: Default> Connection<T> {
             freed += out.memory();
             trailers = std::mem::replace(&mut out.end, End::Unknown);
         }
+        stream.note_sent(length);
         let (answers_use, is_endless) = (stream.answers_use(), stream.is_endless);
         if finished {
             stream.out = None;
         }
         self.account.release(answers_use, freed);
         self.note_unqueued(is_endless, length);
-        self.send_window -= length as i64;
         self.note_data(length, frames);
         if end {
             self.resets.earn(1);
@@ -358,6 +380,7 @@ impl<T: Default> Connection<T> {
     }
 
     fn note_data(&mut self, bytes: usize, frames: u32) {
+        self.send_window -= bytes as i64;
         self.counters.data_bytes_sent += bytes as u64;
         self.ping_guard.forgive();
         self.returns.sent(bytes);

@@ -192,6 +192,14 @@ impl<T: Default> Stream<T> {
 }
 
 impl<T> Stream<T> {
+    /// Takes bytes that were sent out of the window. They are at most those of one frame.
+    #[inline]
+    pub(super) fn note_sent(&mut self, bytes: usize) {
+        let bytes = i32::try_from(bytes).expect("a frame is short");
+        self.send_window -= bytes;
+        self.sent_bytes = self.sent_bytes.saturating_add(bytes.unsigned_abs());
+    }
+
     /// Bytes of the answer that wait to be sent.
     pub(super) fn queue_bytes(&self) -> usize {
         self.out.as_ref().map_or(0, |out| out.bytes)
