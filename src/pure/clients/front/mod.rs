@@ -368,11 +368,7 @@ impl Front {
         let mut close = false;
         self.visit(key, |context, connection| {
             (connection.ended, context.has_abandoned) = (true, true);
-            connection.session.handle_disconnect();
-            if !connection.session.is_closed() {
-                context.end_costly(connection);
-            }
-            events::take(&mut ConnectionScope { context, connection, view }, now);
+            end_input(&mut ConnectionScope { context, connection, view }, now);
             close = at_once || connection.session.wants_close() && !connection.is_sending;
         });
         if close {
@@ -545,6 +541,10 @@ impl Front {
             let scope = &mut ConnectionScope { context, connection, view };
             gateway::begin(scope, origin.stream, request, fields, now);
             events::take(scope, now);
+            // The end of the client's data may have come together with its request.
+            if scope.connection.ended {
+                end_input(scope, now);
+            }
         });
     }
 
@@ -707,4 +707,13 @@ impl Front {
             watch_bytes: self.context.watches.hub.queued_event_bytes_max(),
         }
     }
+}
+
+/// Ends the calls that a client can't want any more, because it has closed its side of the connection.
+fn end_input(scope: &mut ConnectionScope<'_>, now: Monotonic) {
+    scope.connection.session.handle_disconnect();
+    if !scope.connection.session.is_closed() {
+        scope.context.end_costly(scope.connection);
+    }
+    events::take(scope, now);
 }

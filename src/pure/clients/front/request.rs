@@ -147,6 +147,11 @@ impl<'a> Request<'a> {
         self.responder.origin
     }
 
+    /// True if the client has closed its side of the connection.
+    pub(super) fn has_client_gone(&self) -> bool {
+        self.responder.connection.ended
+    }
+
     /// The connection of the request, with the parts of the shard.
     pub(super) fn scope(&mut self) -> ConnectionScope<'_> {
         self.responder.scope()

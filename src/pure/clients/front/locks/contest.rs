@@ -58,6 +58,10 @@ pub fn outcome_of(reply: Reply) -> Result<Outcome, Status> {
 
 /// Proposes the next entry for a client that competes: its lease if it has none, and then its key.
 pub fn enter(request: &mut Request<'_>, mut contender: Box<Contender>) -> HandlerResult {
+    // The request may have waited for its turn, or for the check of its token.
+    if request.has_client_gone() {
+        return Err(status::CONTEXT_CANCELED);
+    }
     let rpc = request.origin().rpc;
     let grant =
         (contender.lease == 0).then(|| LeaseGrantRequest { ttl: LEASE_SECONDS, id: lease::new_id(request) });

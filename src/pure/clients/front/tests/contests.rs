@@ -104,6 +104,13 @@ impl Contest {
 
     /// Sends a request by a new client, and does nothing else.
     fn send(&mut self, path: &str, body: &str, token: &str) -> Key {
+        let key = self.receive(path, body, token);
+        self.begin();
+        key
+    }
+
+    /// Lets the shard read the request of a new client.
+    fn receive(&mut self, path: &str, body: &str, token: &str) -> Key {
         let world = &mut self.world;
         let key = world.keys.insert(());
         world.front.handle_accepted(key, 0, Peer::default(), world.now);
@@ -113,9 +120,13 @@ impl Contest {
             body.len()
         );
         world.front.handle_bytes(key, request.as_bytes(), &world.view, world.now);
+        key
+    }
+
+    fn begin(&mut self) {
+        let world = &mut self.world;
         let (origin, request) = world.front.poll_http().expect("a request has come");
         world.front.begin_json(origin, &request, Vec::new(), &world.view, world.now);
-        key
     }
 
     fn call(&mut self, path: &str, body: &str) -> Key {
@@ -247,6 +258,23 @@ fn a_key_that_nobody_knows_of_is_deleted() {
     let again = contest.send("lock/lock", &lock(1), "");
     contest.leave(again);
     assert_eq!(contest.keys(), ["l/1"]);
+}
+
+#[test]
+fn a_call_whose_client_has_gone_before_it_begins_leaves_nothing() {
+    let mut contest = Contest::new();
+    (1..=2).for_each(|lease| contest.grant(lease));
+    contest.call("lock/lock", &lock(1));
+    let watch = r#"{"create_request":{"key":"aw=="}}"#;
+    for (path, body) in [("lock/lock", &*lock(2)), ("election/campaign", &lock(2)), ("watch", watch)] {
+        let client = contest.receive(path, body, "");
+        assert!(!contest.world.front.handle_closed(client, false, &contest.world.view, contest.world.now));
+        contest.begin();
+        contest.settle();
+        assert!(contest.world.is_closed(client), "{path}");
+        assert_eq!(contest.keys(), ["l/1"]);
+        assert_eq!(contest.world.front.gauges().watch.streams, 0);
+    }
 }
 
 /// The sequencer takes few requests at once. All keys are deleted all the same, and a deletion that is lost is repeated.
