@@ -30,7 +30,7 @@ pub struct Uplink {
     queue: Time,
 }
 
-/// What refuses new connections between members. Those in the other direction work.
+/// What refuses new connections between members.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Barrier {
     /// A firewall rejects all connections that this machine opens.
@@ -39,6 +39,8 @@ pub enum Barrier {
     To(usize),
     /// A proxy in front of this machine's peer port is restarted again and again.
     Proxy(usize, Cycle),
+    /// The proxies of all machines are restarted together, which takes a small part of an election timeout.
+    AllProxies(Cycle),
 }
 
 /// The conditions of a run.
@@ -90,8 +92,10 @@ impl Conditions {
         if conditions.round_trip == 0 && conditions.uplink.is_none() && prng.chance(1, 2) {
             let restarts = Cycle { length: (50 + prng.below(1_500)) * MILLI, period: 4 * SECOND };
             let machine = machine(prng);
-            let barriers = [Barrier::From(machine), Barrier::To(machine), Barrier::Proxy(machine, restarts)];
-            conditions.barrier = Some(barriers[prng.below(3) as usize]);
+            let all = Barrier::AllProxies(Cycle { length: restarts.length / 5, ..restarts });
+            let barriers =
+                [Barrier::From(machine), Barrier::To(machine), Barrier::Proxy(machine, restarts), all];
+            conditions.barrier = Some(barriers[prng.below(4) as usize]);
         }
         conditions
     }
@@ -247,13 +251,21 @@ impl World {
                 self.after(cycle.period, Event::Recurs(recurrence));
             }
             (Recurrence::ProxyRestart, Conditions { barrier: Some(Barrier::Proxy(member, cycle)), .. }) => {
-                let member = member % machines;
-                self.machines[member].proxy_down_until = now + cycle.length;
-                self.reset_links_to(member);
-                self.after(cycle.period, Event::Recurs(recurrence));
+                self.restart_proxies([member % machines], cycle);
+            }
+            (Recurrence::ProxyRestart, Conditions { barrier: Some(Barrier::AllProxies(cycle)), .. }) => {
+                self.restart_proxies(0..machines, cycle);
             }
             _ => {}
         }
+    }
+
+    fn restart_proxies(&mut self, members: impl IntoIterator<Item = usize>, cycle: Cycle) {
+        for member in members {
+            self.machines[member].proxy_down_until = self.now + cycle.length;
+            self.reset_links_to(member);
+        }
+        self.after(cycle.period, Event::Recurs(Recurrence::ProxyRestart));
     }
 
     /// True if a firewall or a proxy refuses a new connection from one member to another.

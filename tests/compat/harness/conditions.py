@@ -71,14 +71,16 @@ def firewall(twin):
         yield
 
 
-def proxy_restarts(twin):
-    """The proxy in front of the leader's peer port is away for half a second in every four."""
+def proxy_restarts(members, seconds):
+    """The proxies in front of the peer ports of some members are away for so many seconds in every four."""
 
-    def restart():
-        with twin.relays[twin.leader].stopped():
-            time.sleep(0.5)
+    def restart(twin):
+        with contextlib.ExitStack() as stopped:
+            for member in members(twin):
+                stopped.enter_context(twin.relays[member].stopped())
+            time.sleep(seconds)
 
-    return every(4, restart)
+    return lambda twin: every(4, lambda: restart(twin))
 
 
 @contextlib.contextmanager
@@ -145,6 +147,7 @@ CONDITIONS = {
     "long-stalls": Condition(stalls(3, 18)),
     "slow-applies": Condition(slow_applies),
     "firewall": Condition(firewall),
-    "proxy": Condition(proxy_restarts, round_trip=0),
+    "leaders-proxy": Condition(proxy_restarts(lambda twin: [twin.leader], 0.5), round_trip=0),
+    "all-proxies": Condition(proxy_restarts(lambda twin: twin.voters, 0.2), round_trip=0),
     "operators": Condition(operators),
 }

@@ -181,6 +181,13 @@ impl Raft {
         self.settle();
     }
 
+    /// Goes back to the usual election timeout after [`Raft::handle_peer_dead`].
+    pub fn doubt_death(&mut self) {
+        if self.elections.hurry.take().is_some() {
+            self.elections.draw();
+        }
+    }
+
     /// Starts a campaign if this member is the only voter, since there is nothing to wait for. It first
     /// applies everything that is known to be committed, because that may add members.
     pub(super) fn campaign_if_sole(&mut self) {

@@ -219,6 +219,13 @@ impl Core {
         self.connected.iter().find(|(id, _)| *id == member).map(|(_, since)| *since)
     }
 
+    /// True if this member and the voters from which a stream is open are a majority.
+    pub(super) fn hears_majority(&self) -> bool {
+        let voters = &self.raft.conf_state().voters;
+        let heard = voters.iter().filter(|id| **id == self.own_id() || self.connected_since(**id).is_some());
+        heard.count() > voters.len() / 2
+    }
+
     /// How long a request may take.
     pub(super) fn request_timeout(&self) -> Duration {
         REQUEST_TIMEOUT + 2 * self.config.election_timeout

@@ -4,7 +4,7 @@
 //! Each hand-over fails some requests and gives all leases their time again, so none is made where etcd would keep its leader,
 //! unless a flag asks for it.
 
-use super::core::Core;
+use super::core::{Core, Stop};
 use super::messages::{Refusal, Reply, Ticket};
 use super::reports::{HandOverReason, Report};
 use etchd_consensus::raft::{Follower, MemberId, TransferRefused};
@@ -120,12 +120,14 @@ impl HandOver {
         }
     }
 
-    /// Answers the calls whose member leads, and those whose time ends at `until` or earlier.
+    /// Answers the calls whose member leads, and those whose time ends at `until` or earlier. A member that stops does not
+    /// wait for calls that another one has overtaken.
     pub(super) fn end_calls(&mut self, core: &mut Core, until: Monotonic) {
+        let is_over = core.stop != Stop::No && core.has_leader() && !core.leads();
         self.calls.retain(|call| {
             match core.leader() == Some(call.to) {
                 true => core.reply(call.ticket, Reply::Done),
-                false if call.until <= until => core.refuse(call.ticket, core.late_refusal()),
+                false if is_over || call.until <= until => core.refuse(call.ticket, core.late_refusal()),
                 false => return true,
             }
             false
@@ -170,13 +172,9 @@ fn is_reached(core: &Core, voter: &Follower) -> bool {
 
 /// False if this member follows no leader and reaches too few voters, so that no request can end before one of them returns.
 pub(super) fn may_commit(core: &Core) -> bool {
-    let voters = &core.raft.conf_state().voters;
-    let reached = match core.leader() {
-        Some(_) if core.leads() => 1 + core.raft.followers().filter(|voter| is_reached(core, voter)).count(),
-        Some(_) => return true,
-        None => {
-            voters.iter().filter(|id| **id == core.own_id() || core.connected_since(**id).is_some()).count()
-        }
-    };
-    reached > voters.len() / 2
+    if !core.leads() {
+        return core.has_leader() || core.hears_majority();
+    }
+    let reached = core.raft.followers().filter(|voter| is_reached(core, voter)).count();
+    1 + reached > core.raft.conf_state().voters.len() / 2
 }

@@ -393,7 +393,12 @@ impl Node {
                 let cluster = self.storage.identity().cluster_id;
                 self.list_check.handle_list(member, answer.ok().and_then(|answer| answer.members(cluster)));
             }
-            Event::Connected(connected) => core.connected = connected,
+            Event::Connected(connected) => {
+                core.connected = connected;
+                if !core.hears_majority() {
+                    core.raft.doubt_death();
+                }
+            }
             Event::Voters(voters) => {
                 let rules =
                     voters.iter().map(|(_, traits)| traits.lock_rules).fold(LockRules::EntersAgain, Ord::min);
@@ -403,6 +408,8 @@ impl Node {
             }
             Event::ForwardingRoom(bytes) => core.raft.set_forwarding_room(bytes),
             Event::Unreachable(member) => core.raft.handle_unreachable(member),
+            // If most members seem to be gone at once, their proxies may be restarting. Nobody could be elected meanwhile anyway.
+            Event::Gone(_) if !core.hears_majority() => {}
             Event::Gone(member) => core.raft.handle_peer_dead(member),
             Event::SnapshotSent { member, has_arrived } => {
                 core.raft.handle_snapshot_sent(member, has_arrived)

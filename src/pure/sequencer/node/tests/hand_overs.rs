@@ -76,17 +76,23 @@ fn a_leader_that_avoids_leading_hands_over_only_to_a_member_that_does_not() {
 
 #[test]
 fn all_calls_that_move_the_leader_are_answered() {
-    let mut desk = leader();
-    desk.is_followed_by(&[8, 9]);
-    for (request, to) in [(1, 9), (2, 8), (3, 8)] {
-        desk.ask(request, Ask::MoveLeader(MemberId(to)));
+    for stops in [false, true] {
+        let mut desk = leader();
+        desk.is_followed_by(&[8, 9]);
+        for (request, to) in [(1, 9), (2, 8), (3, 8)] {
+            desk.ask(request, Ask::MoveLeader(MemberId(to)));
+        }
+        assert_eq!(desk.hand_overs(), [(9, HandOverReason::Operator), (8, HandOverReason::Operator)]);
+        desk.is_led_by(8);
+        assert!(matches!([desk.reply(2), desk.reply(3)], [Reply::Done, Reply::Done]));
+        match stops {
+            true => desk.node.handle_event(Event::Stopping, desk.now),
+            false => desk.now = desk.now + desk.node.core.request_timeout(),
+        }
+        desk.settle();
+        let refusal = if stops { Refusal::Stopped } else { Refusal::TimedOut };
+        assert!(matches!(desk.reply(1), Reply::Refused(told) if *told == refusal));
     }
-    assert_eq!(desk.hand_overs(), [(9, HandOverReason::Operator), (8, HandOverReason::Operator)]);
-    desk.is_led_by(8);
-    assert!(matches!([desk.reply(2), desk.reply(3)], [Reply::Done, Reply::Done]));
-    desk.now = desk.now + desk.node.core.request_timeout();
-    desk.settle();
-    assert!(matches!(desk.reply(1), Reply::Refused(Refusal::TimedOut)));
 }
 
 #[test]

@@ -41,6 +41,28 @@ fn rounds_of_reads_overlap_and_none_serves_a_later_read() {
     assert_eq!(desk.replies(), [1, 2, 3]);
 }
 
+/// When the proxies of all members restart, each one looks dead to the others.
+#[test]
+fn a_follower_hurries_to_an_election_only_while_it_hears_a_majority() {
+    let campaigns = |before: &[u64], after: &[u64]| {
+        let mut desk = leader();
+        desk.is_led_by(8);
+        let now = desk.now;
+        let heard = |ids: &[u64]| Event::Connected(ids.iter().map(|id| (MemberId(*id), now)).collect());
+        for event in [heard(before), Event::Gone(MemberId(8)), heard(after)] {
+            desk.node.handle_event(event, now);
+        }
+        for _ in 0..8 {
+            desk.now = desk.now + Duration::from_millis(100);
+            desk.settle();
+        }
+        desk.sent.iter().filter(|kind| **kind == MessageKind::PreVote).count() / 2
+    };
+    assert!(campaigns(&[9], &[9]) > 1);
+    assert_eq!(campaigns(&[9], &[]), 1);
+    assert_eq!(campaigns(&[], &[]), 0);
+}
+
 #[test]
 fn a_late_answer_to_a_round_still_counts() {
     let mut desk = leader();
