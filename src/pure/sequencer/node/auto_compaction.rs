@@ -28,6 +28,8 @@ pub(super) struct AutoCompactor {
     next: Monotonic,
     /// The time of the last successful compaction, or of the member's start.
     succeeded_at: Monotonic,
+    /// No further compaction is proposed before this time, because the last one is under way.
+    awaited_until: Monotonic,
     /// The revision of the last successful compaction.
     compacted: Revision,
     /// The revisions noted within the retention, oldest first.
@@ -42,8 +44,14 @@ impl AutoCompactor {
 
     /// Begins now with the current revision. The times of older revisions are not known.
     fn new(kept: AutoCompaction, revision: Revision, now: Monotonic) -> AutoCompactor {
-        let mut compactor =
-            AutoCompactor { kept, next: now, succeeded_at: now, compacted: 0, noted: VecDeque::new() };
+        let mut compactor = AutoCompactor {
+            kept,
+            next: now,
+            succeeded_at: now,
+            awaited_until: now,
+            compacted: 0,
+            noted: VecDeque::new(),
+        };
         compactor.note(revision);
         compactor.next = now + compactor.interval();
         compactor
@@ -110,7 +118,8 @@ impl AutoCompactor {
     /// Compacts if it is time.
     pub(super) fn turn(&mut self, core: &mut Core) {
         let (present, leads, now) = (core.applier.store().revision(), core.leads(), core.now);
-        let Some(revision) = self.poll(present, leads, now) else { return };
+        let Some(revision) = self.poll(present, leads && self.awaited_until <= now, now) else { return };
+        self.awaited_until = now + core.request_timeout();
         let request = CompactionRequest { revision, physical: false };
         core.propose(Operation::Compaction(request), Some(Waiter::AutoCompaction(revision, now)));
         core.report(Report::AutoCompactionBegins { kept: self.kept, revision });
@@ -123,6 +132,7 @@ impl AutoCompactor {
             Outcome::Failed(error) if *error != ApplyError::Compacted => Some(*error),
             _ => None,
         };
+        self.awaited_until = core.now;
         if error.is_none() {
             self.succeeded(revision, core.now);
         }

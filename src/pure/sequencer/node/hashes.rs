@@ -27,6 +27,9 @@ pub(super) struct Hashes {
     /// The requested hashes. The first one may have begun.
     asked: VecDeque<(Requester, Revision)>,
     walk: Option<Box<HashWalk>>,
+    /// True from the end of a requested hash to the end of the cleaner's next pass. Hashes of data on the disk can take longer than
+    /// the interval of comparisons, and no compaction would ever free its space.
+    pub(super) lets_cleaner_go_first: bool,
     /// True if a key is known to be live at the revision of the last hash that was found.
     pub(super) had_keys: bool,
 }
@@ -67,9 +70,14 @@ impl Hashes {
         self.asked.push_back((requester, revision));
     }
 
-    /// True while the cleaner has to wait.
+    /// True while a hash is being computed, or waits for that.
     pub(super) fn is_taking(&self) -> bool {
         self.taking.is_some() || !self.asked.is_empty()
+    }
+
+    /// True if a cleaner that has work has to wait.
+    pub(super) fn holds_cleaner_up(&self) -> bool {
+        self.taking.is_some() || self.walk.is_some() || !self.asked.is_empty() && !self.lets_cleaner_go_first
     }
 
     /// Continues for a slice. Returns a requested hash when it is complete.
@@ -110,6 +118,7 @@ impl Hashes {
             Err(why) => Err(why),
         };
         self.asked.pop_front();
+        self.lets_cleaner_go_first = true;
         Some((requester, found))
     }
 

@@ -669,8 +669,10 @@ impl Node {
         assert!(!core.applier.is_busy(), "cleaning waits for the entry to end");
         let is_urgent = self.storage.cleaner.is_forced();
         let work = &mut Work::fetching(limits::slice::CLEAN_UNITS);
-        if !self.hashes.is_taking() {
+        let is_due = !self.hashes.holds_cleaner_up() && self.storage.wants_cleaning(core, floor);
+        if is_due || !self.hashes.is_taking() {
             self.storage.clean(core, floor, self.hashes.taken(), work);
+            self.hashes.lets_cleaner_go_first &= self.storage.cleaner.is_in_pass();
             core.fetch(work, &mut self.cleaning_wait);
             self.flush();
             return is_urgent;

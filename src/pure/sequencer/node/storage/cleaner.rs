@@ -81,6 +81,11 @@ impl Cleaner {
         self.room_demanded || !self.defragments.is_empty()
     }
 
+    /// True if a pass has begun and has not ended.
+    pub fn is_in_pass(&self) -> bool {
+        self.pass.is_some()
+    }
+
     /// True if a slice would find work.
     pub(super) fn wants(&self, compact_revision: Revision, floor: Option<Revision>) -> bool {
         let floor = compact_revision.min(floor.unwrap_or(Revision::MAX));

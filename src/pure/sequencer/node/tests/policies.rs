@@ -52,6 +52,29 @@ fn a_checkpoint_follows_a_burst_of_writes_in_the_next_pause() {
     assert_eq!(segments(&desk), 1, "there are few records again");
 }
 
+/// With data on the disk, the next request for a hash can always be there before the last one is answered.
+#[test]
+fn cleaning_has_its_turn_between_the_hashes_that_other_members_ask_for() {
+    let mut desk = desk();
+    (0..200).for_each(|n| desk.put(n, "a"));
+    desk.propose(200, Operation::Compaction(CompactionRequest { revision: 150, physical: true }));
+    desk.settle();
+    for _ in 0..3 {
+        assert!(
+            desk.node
+                .answer_member(PEER_REQUEST, &Question::HashKv { revision: 0 }, None, desk.now)
+                .is_none()
+        );
+    }
+    while !desk.replies().contains(&200) {
+        desk.node.clean(None);
+        desk.settle();
+    }
+    assert_eq!(desk.answers.len(), 1);
+    desk.clean();
+    assert_eq!(desk.answers.len(), 3);
+}
+
 /// A node with a quota of this many bytes.
 fn desk_of(quota: u64) -> Desk {
     let mut desk = desk_as(wal::Config::standard(), |config| config.settings.quota_bytes = Some(quota));
