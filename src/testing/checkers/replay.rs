@@ -421,16 +421,19 @@ fn refusals(history: &History, truth: &GroundTruth) -> Vec<Violation> {
                         && life.from < call.invoked
                         && life.gone.is_none_or(|gone| gone > call.returned)
                 };
-                // A lease that is revoked and granted again within one turn never disappears from the views.
-                let revoked = || {
-                    let revokes = history.calls.iter().filter(
-                        |other| matches!(&other.request, Request::Revoke(revoke) if revoke.id == lease),
-                    );
-                    revokes
-                        .into_iter()
-                        .any(|other| other.invoked <= call.returned && other.returned >= call.invoked)
+                // A lease that is revoked or expires, and is granted again within one turn, never disappears from the views.
+                let is_replaced = |other: &Call| {
+                    let ends_it = match &other.request {
+                        Request::Revoke(revoke) => revoke.id == lease,
+                        Request::Grant(grant) => {
+                            grant.id == lease && !matches!(other.outcome, Outcome::Refused(_))
+                        }
+                        _ => false,
+                    };
+                    ends_it && other.invoked <= call.returned && other.returned >= call.invoked
                 };
-                lease != 0 && (!truth.leases.iter().any(|life| sure(&life)) || revoked())
+                lease != 0
+                    && (!truth.leases.iter().any(|life| sure(&life)) || history.calls.iter().any(is_replaced))
             }),
             Refusal::LeaseExists => {
                 let Request::Grant(grant) = &call.request else { return violations };

@@ -173,6 +173,8 @@ impl Plan {
         }
         if self.conditions.uplink.is_some() {
             (self.value_bytes, self.keys, self.window) = (16 << 10, self.keys.min(4), 1 << 20);
+            // With a small window the link would carry less than the clients write.
+            self.flow = FlowLimits::REAL;
             (self.clients, self.call_every) = (self.clients.min(4), self.call_every.max(100 * MILLI));
         }
         self.stretch_times();

@@ -469,7 +469,8 @@ fn look_at_shard(world: &mut World, front: front::Queues, shared: &Shared) {
         ("bytes of unfinished messages", front.session.unfinished_bytes, unfinished),
         ("bytes of a watch stream's events", front.watch_bytes, watch_bytes),
         ("committed entries", node.committed, limits::request::APPLY_BACKLOG_ENTRIES_MAX + all_credits + lag),
-        ("requests that wait for entries", node.waiting, all_credits + 2),
+        // The member's own are two about itself, a compaction, the alarm NOSPACE and its end, and its wish for a vote.
+        ("requests that wait for entries", node.waiting, all_credits + 6),
         (
             "keepalives of others that wait for entries",
             node.keepalives_of_others,

@@ -51,7 +51,10 @@ impl Machine {
                 self.write_file(unfinished, text.as_bytes())?;
                 self.disk.sync(unfinished)?;
                 self.disk.rename(unfinished, MARK)?;
-                self.disk.sync_directory()
+                self.disk.sync_directory()?;
+                // The mark has the term, so that the member may answer heartbeats while it installs the snapshot.
+                self.on_disk.0 = InstallMark::parse(&text).map_or(0, |mark| mark.term.0).max(self.on_disk.0);
+                Ok(())
             }
         }
     }
