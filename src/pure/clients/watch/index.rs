@@ -751,6 +751,12 @@ mod tests {
                         let interval = interval(&mut prng);
                         index.insert(watcher as u32, interval.interval());
                         index.set_class(watcher as u32, class);
+                        let (first, range_end) = match interval.clone() {
+                            Owned::Point(key) => (key, Vec::new()),
+                            Owned::Between(start, end) => (start, end),
+                            Owned::From(start) => (start, vec![0]),
+                        };
+                        assert_eq!(index.range_of(watcher as u32), (&first[..], range_end));
                         model[watcher] = Some((interval, class));
                     }
                     Some(_) if prng.chance(1, 2) => {

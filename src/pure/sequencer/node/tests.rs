@@ -26,6 +26,7 @@ mod hand_overs;
 mod lists;
 mod majority;
 mod policies;
+mod refusals;
 mod room;
 mod shadow;
 mod told;

@@ -57,7 +57,9 @@ fn a_checkpoint_follows_a_burst_of_writes_in_the_next_pause() {
 fn cleaning_has_its_turn_between_the_hashes_that_other_members_ask_for() {
     let mut desk = desk();
     (0..200).for_each(|n| desk.put(n, "a"));
-    desk.propose(200, Operation::Compaction(CompactionRequest { revision: 150, physical: true }));
+    let compaction = Operation::Compaction(CompactionRequest { revision: 150, physical: true });
+    let proposal = Proposal { until_clean: true, ..desk.proposal(compaction) };
+    desk.ask(200, Ask::Propose(proposal));
     desk.settle();
     for _ in 0..3 {
         assert!(
