@@ -68,7 +68,8 @@ fn early(history: &History, truth: &GroundTruth, life: &LeaseLife) -> Option<Vio
     let gone = life.gone.filter(|gone| !is_revoked(history, life.id, *gone))?;
     let grants = history.calls.iter().filter(|call| {
         let grants = matches!(&call.request, Request::Grant(grant) if grant.id == life.id);
-        grants && matches!(call.outcome, Outcome::Answered { .. })
+        // A later grant of the same id has made another lease.
+        grants && call.invoked <= life.from && matches!(call.outcome, Outcome::Answered { .. })
     });
     let renewals = history.renewals.iter().filter(|renewal| {
         renewal.lease == life.id && renewal.ttl.is_some_and(|ttl| ttl > 0) && renewal.sent <= gone

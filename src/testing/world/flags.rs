@@ -12,25 +12,25 @@ use etchd_stdx::prng::Prng;
 pub struct Flags {
     /// `--election-timeout` divided by `--heartbeat-interval`.
     pub(super) election_ticks: u32,
-    /// `--pre-vote`.
+    /// The value of `--pre-vote`.
     pub(super) pre_vote: bool,
-    /// `--avoid-leading`.
+    /// The value of `--avoid-leading`.
     pub(super) avoids_leading: bool,
-    /// `--auto-promote`.
+    /// The value of `--auto-promote`.
     pub(super) asks_for_vote: bool,
-    /// `--strict-reconfig-check`.
+    /// The value of `--strict-reconfig-check`.
     pub(super) is_strict: bool,
-    /// `--keep-cluster-version`.
+    /// The value of `--keep-cluster-version`.
     pub(super) keeps_version: bool,
-    /// `--snapshot-catchup-entries`.
+    /// The value of `--snapshot-catchup-entries`.
     pub(super) catch_up_entries: u64,
-    /// `--snapshot-count`.
+    /// The value of `--snapshot-count`.
     pub(super) checkpoint_entries: u64,
-    /// `--auto-compaction-retention`.
+    /// The value of `--auto-compaction-retention`.
     pub(super) retention: Option<Time>,
-    /// `--quota-backend-bytes`.
+    /// The value of `--quota-backend-bytes`.
     pub(super) quota_bytes: Option<u64>,
-    /// `--auto-disarm`.
+    /// The value of `--auto-disarm`.
     pub(super) disarms: bool,
     /// `--raft-read-timeout` and `--raft-write-timeout`.
     pub(super) link_timeout: Time,
