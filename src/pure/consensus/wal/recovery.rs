@@ -529,8 +529,15 @@ impl Recovery {
         let (mut fresh, mut resume) =
             frame_fresh(&self.config, &spec, self.tail.iter().map(kept_frames).collect());
         // A segment whose batches are being moved is never recycled: until the fresh segment has its header,
-        // it holds their only copy.
-        let is_spare = |segment: &&Segment| segment.used.is_none() && segment.bytes >= fresh.segment_bytes;
+        // it holds their only copy. Nor is one that only a header overrides which was perhaps never synced.
+        let may_count_again = |segment: &Segment| {
+            !self.segment_header_is_durable
+                && segment.header.is_some()
+                && segment.end >= self.segment_first_lsn
+        };
+        let is_spare = |segment: &&Segment| {
+            segment.used.is_none() && !may_count_again(segment) && segment.bytes >= fresh.segment_bytes
+        };
         let spare = self.segments.iter().filter(is_spare).min_by_key(|segment| segment.bytes);
         let spare = spare.map(|segment| (segment.number, segment.bytes));
         // A segment that was moved as a whole is not needed any more either.

@@ -744,6 +744,7 @@ fn a_fresh_header_that_was_never_synced_is_not_relied_on() {
     carry_out_but_last_sync(&fresh, &mut disk, |_| Ok(())).unwrap();
     // The process dies here.
     let (fresh, _) = fresh_of(&disk);
+    assert_eq!(fresh.recycled, None, "the first segment has the only copy that is sure to be durable");
     carry_out(&fresh, &mut disk, |_| Ok(())).unwrap();
     disk.power_cut(0, |_| Survival::Old);
     assert_eq!(fresh_of(&disk).1, 2, "the second start has taken both over");
