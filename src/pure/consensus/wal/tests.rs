@@ -744,10 +744,22 @@ fn a_fresh_header_that_was_never_synced_is_not_relied_on() {
     carry_out_but_last_sync(&fresh, &mut disk, |_| Ok(())).unwrap();
     // The process dies here.
     let (fresh, _) = fresh_of(&disk);
-    assert_eq!(fresh.recycled, None, "the first segment has the only copy that is sure to be durable");
     carry_out(&fresh, &mut disk, |_| Ok(())).unwrap();
     disk.power_cut(0, |_| Survival::Old);
     assert_eq!(fresh_of(&disk).1, 2, "the second start has taken both over");
+}
+
+/// A short log is moved as a whole. Its former segment counts again if the new header is lost.
+#[test]
+fn a_segment_is_not_reused_while_only_an_unsynced_header_overrides_it() {
+    let (config, mut disk) = (Config { segment_bytes_first: 1 << 16, ..small() }, SimDisk::default());
+    carry_out(&NoLog::EMPTY.create(&config, SALT, IDENTITY).0, &mut disk, |_| Ok(())).unwrap();
+    let fresh_of = |disk: &SimDisk| match recover(config, &images(disk), false).unwrap().0 {
+        Outcome::Log(recovered) => recovered.fresh.clone(),
+        Outcome::NoLog(_) => panic!("there is a log"),
+    };
+    carry_out_but_last_sync(&fresh_of(&disk), &mut disk, |_| Ok(())).unwrap();
+    assert_eq!(fresh_of(&disk).recycled, None);
 }
 
 /// The very first header was written but never synced, and the second start gets no further than the first
