@@ -20,9 +20,9 @@ import time
 from concurrent.futures import ThreadPoolExecutor
 
 from harness import clusters, hosts, servers
-from harness.conditions import CONDITIONS, every, text
+from harness.conditions import CONDITIONS, every
 from harness.relays import Relay
-from harness.testbed import Testbed, at_once, call, put
+from harness.testbed import Testbed, at_once, call, put, text
 
 # The server is worse if its share of answered calls of one kind is below this part of etcd's,
 ANSWERED_MIN = 0.95

@@ -1,6 +1,5 @@
 """The lasting conditions of the twin runs. The simulator draws the same ones, in `world/conditions.rs`."""
 
-import base64
 import contextlib
 import dataclasses
 import itertools
@@ -9,11 +8,7 @@ from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 
 from harness import clusters, servers
-from harness.testbed import at_once, call, put
-
-
-def text(data):
-    return base64.b64encode(data).decode()
+from harness.testbed import at_once, call, put, text
 
 
 def every(seconds, step):

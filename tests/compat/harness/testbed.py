@@ -42,8 +42,13 @@ def call(member, path, seconds=1, **request):
         connection.close()
 
 
+def text(data):
+    """Encodes bytes for the JSON gateway."""
+    return base64.b64encode(data).decode()
+
+
 def put(member, key, value, seconds=1):
-    return call(member, "kv/put", seconds, key=base64.b64encode(key).decode(), value=base64.b64encode(value).decode())
+    return call(member, "kv/put", seconds, key=text(key), value=text(value))
 
 
 def at_once(ask, members):

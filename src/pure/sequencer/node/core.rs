@@ -221,9 +221,9 @@ impl Core {
 
     /// True if this member and the voters from which a stream is open are a majority.
     pub(super) fn hears_majority(&self) -> bool {
-        let voters = &self.raft.conf_state().voters;
-        let heard = voters.iter().filter(|id| **id == self.own_id() || self.connected_since(**id).is_some());
-        heard.count() > voters.len() / 2
+        let conf = self.raft.conf_state();
+        let is_heard = |id: &&MemberId| **id == self.own_id() || self.connected_since(**id).is_some();
+        conf.voters.iter().filter(is_heard).count() >= conf.quorum()
     }
 
     /// How long a request may take.

@@ -176,5 +176,5 @@ pub(super) fn may_commit(core: &Core) -> bool {
         return core.has_leader() || core.hears_majority();
     }
     let reached = core.raft.followers().filter(|voter| is_reached(core, voter)).count();
-    1 + reached > core.raft.conf_state().voters.len() / 2
+    1 + reached >= core.raft.conf_state().quorum()
 }
