@@ -41,6 +41,8 @@ pub(super) struct Elections {
     hurry: Option<Hurry>,
     /// Ticks that the member waits longer than others, because it avoids leading.
     reluctance: u64,
+    /// The last tick at which the member knew a leader, or stood for election.
+    led_at: u64,
     /// The tick of each member's last answer to a heartbeat. Answers that are older than half an election timeout are dropped
     /// at the leader's ticks.
     answered: BTreeMap<MemberId, u64>,
@@ -71,8 +73,16 @@ impl Elections {
         let prng = Prng::new(config.seed);
         let reluctance = if config.avoids_leading { election_ticks } else { 0 };
         let answered = BTreeMap::new();
-        let mut elections =
-            Elections { prng, election_ticks, now: 0, patience: 0, hurry: None, reluctance, answered };
+        let mut elections = Elections {
+            prng,
+            election_ticks,
+            now: 0,
+            patience: 0,
+            hurry: None,
+            reluctance,
+            led_at: 0,
+            answered,
+        };
         elections.draw();
         elections
     }
@@ -128,6 +138,9 @@ impl Raft {
     /// Handles a tick, which is one heartbeat interval.
     pub fn handle_tick(&mut self) {
         self.elections.now += 1;
+        if self.leader().is_some() {
+            self.elections.led_at = self.elections.now;
+        }
         match self.role() {
             Role::Leader => {
                 if self.engine.election_elapsed as u64 + 1 >= self.elections.election_ticks {
@@ -144,7 +157,11 @@ impl Raft {
             Role::PreCandidate | Role::Candidate if !self.is_quiet() => {}
             Role::Follower | Role::PreCandidate | Role::Candidate => {
                 self.engine.tick();
-                if self.engine.election_elapsed as u64 >= self.elections.patience {
+                // A candidate without pre-vote restarts the engine's count with each term. A member that waits longer than that
+                // candidate would never stand, although only its log may win.
+                let Elections { now, led_at, reluctance, patience, .. } = self.elections;
+                let leaderless = if reluctance > 0 { now - led_at } else { 0 };
+                if leaderless.max(self.engine.election_elapsed as u64) >= patience {
                     self.campaign();
                     self.forget_silent_leader();
                 }
@@ -221,7 +238,7 @@ impl Raft {
         if !self.may_campaign() {
             return;
         }
-        self.engine.election_elapsed = 0;
+        (self.engine.election_elapsed, self.elections.led_at) = (0, self.elections.now);
         let mut message = eraftpb::Message::default();
         (message.msg_type, message.from) = (MessageType::MsgHup, self.config.id.0);
         self.step(message);

@@ -725,3 +725,27 @@ pub(super) fn next_effect(raft: &mut Raft) -> Option<Effect> {
         }
     }
 }
+
+#[test]
+fn a_member_that_avoids_leading_stands_beside_a_candidate_that_can_not_win() {
+    let start = Start { entries: vec![entry(1, 1, b"a"), entry(1, 2, b"b")], ..start_of_three() };
+    let mut raft = Raft::restart(Config { avoids_leading: true, ..config() }, start).unwrap();
+    let mut stands = false;
+    for tick in 0..40 {
+        if tick % 10 == 0 {
+            raft.handle_message(OTHER, from_other(MessageKind::Vote, 5 + tick)).unwrap();
+        }
+        raft.handle_tick();
+        while let Some(effect) = next_effect(&mut raft) {
+            match effect {
+                Effect::Persist(Persist { ticket, .. }) => {
+                    let (term, index) = raft.engine.raft_log.store.last();
+                    raft.handle_persisted(Persisted { ticket, term, index }).unwrap();
+                }
+                Effect::Send { message, .. } => stands |= message.kind == MessageKind::PreVote,
+                _ => {}
+            }
+        }
+    }
+    assert!(stands);
+}
