@@ -96,17 +96,23 @@ fn describe(contents: &Contents, saved: &str) -> String {
     report
 }
 
-/// Writes the snapshot, and returns its length in bytes. Without its last bytes, which are the checksum, no program takes it.
+/// Writes the snapshot, and returns its length in bytes. It gets its name only when it is complete.
 fn write(view: &View, path: &Path) -> io::Result<u64> {
-    let mut file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(path)?;
+    let mut part = path.as_os_str().to_owned();
+    part.push(format!(".{}.part", std::process::id()));
+    let mut file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(&part)?;
     let written = with_progress(|on_progress| fill(view, &mut file, on_progress)).and_then(|bytes| {
         file.sync_all()?;
+        if fs::symlink_metadata(path).is_ok() {
+            return Err(ErrorKind::AlreadyExists.into());
+        }
+        fs::rename(&part, path)?;
         sync_parent(path)?;
         Ok(bytes)
     });
     if written.is_err() {
         // Only the first error is reported.
-        drop(fs::remove_file(path));
+        drop(fs::remove_file(part));
     }
     written
 }
