@@ -17,7 +17,7 @@ use etchd_testing::backups;
 use etchd_testing::checkers::{histories, traces};
 use etchd_testing::history::{Trace, TraceEvent, Violation};
 use etchd_testing::injected_bug::InjectedBug;
-use etchd_testing::world::{CHANGING_FROM, Options, REMOVABLE_FAULTS, Report, plan, run};
+use etchd_testing::world::{CHANGING_FROM, LIMITED_FROM, Options, REMOVABLE_FAULTS, Report, plan, run};
 
 const HELP: &str = "\
 cargo sim                        the set of every commit: histories, seeds, determinism, injected bugs
@@ -27,6 +27,7 @@ cargo sim --seeds A..B           the seeds from A on, up to B
 cargo sim --seeds N [--from M]   N seeds from M on
 cargo sim .. --without a,b       the same, less some kinds of trouble
 cargo sim --changes N            N seeds of clusters whose members come and go (4294967296 and on, or --from M)
+cargo sim --limits N             N seeds of members with small limits of memory (8589934592 and on, or --from M)
 cargo sim --backups N            N seeds of a backup beside a model of a cluster, from --from on
 cargo sim --bugs                 the injected bugs, with a search for a seed that shows each
 cargo sim --bug M8 [--seed N]    one of them
@@ -39,6 +40,8 @@ const SEEDS: u64 = 200;
 const SEEDS_QUICK: u64 = 100;
 /// The number of seeds for every commit in which members join and leave the cluster.
 const SEEDS_CHANGING: u64 = 20;
+/// The number of seeds for every commit in which members have small limits of memory.
+const SEEDS_LIMITED: u64 = 60;
 /// The number of seeds for every commit in which a backup runs.
 const SEEDS_OF_BACKUPS: u64 = 300;
 /// Seeds that once found a bug, each with a note about it.
@@ -55,6 +58,7 @@ struct Arguments {
     seed: Option<u64>,
     seeds: Option<u64>,
     changes: Option<u64>,
+    limits: Option<u64>,
     backups: Option<u64>,
     from: u64,
     injected_bug: Option<InjectedBug>,
@@ -112,7 +116,7 @@ impl Selection {
 type Test = fn(&mut Tally, &Arguments);
 
 /// The set of every commit.
-const TESTS: [(&str, Test); 6] = [
+const TESTS: [(&str, Test); 7] = [
     ("sim::histories", |tally, _| unit_histories(tally)),
     ("sim::known_seeds", |tally, _| drop(seeds(tally, &known(), 0))),
     ("sim::seeds", |tally, arguments| {
@@ -121,6 +125,7 @@ const TESTS: [(&str, Test); 6] = [
         determinism(tally, &kept);
     }),
     ("sim::changing_members", |tally, _| drop(seeds(tally, &range(CHANGING_FROM, SEEDS_CHANGING), 0))),
+    ("sim::limited_memory", |tally, _| drop(seeds(tally, &range(LIMITED_FROM, SEEDS_LIMITED), 0))),
     ("sim::backups", |tally, _| seeds_of_backups(tally, &range(1, SEEDS_OF_BACKUPS))),
     ("sim::injected_bugs", |tally, _| injected_bugs(tally, &InjectedBug::ALL)),
 ];
@@ -151,6 +156,7 @@ fn parse() -> Result<Arguments, String> {
                 }
             }
             "--changes" => arguments.changes = Some(number()?),
+            "--limits" => arguments.limits = Some(number()?),
             "--backups" => arguments.backups = Some(number()?),
             "--from" => arguments.from = number()?,
             "--trace" => arguments.traces.push(number()?),
@@ -519,6 +525,10 @@ fn main() -> ExitCode {
         (None, _, Some(bug)) => injected_bugs(&mut tally, &[bug]),
         _ if arguments.backups.is_some() => {
             seeds_of_backups(&mut tally, &range(arguments.from, arguments.backups.unwrap_or_default()));
+        }
+        _ if arguments.limits.is_some() => {
+            let all = range(LIMITED_FROM + arguments.from - 1, arguments.limits.unwrap_or_default());
+            drop(seeds(&mut tally, &all, arguments.without));
         }
         _ if arguments.changes.is_some() => {
             let all = range(CHANGING_FROM + arguments.from - 1, arguments.changes.unwrap_or_default());

@@ -159,6 +159,9 @@ pub trait Backing: Debug + Send + Sync {
     fn touched(&self, _bytes: &[u8]) {}
 }
 
+/// The numbers by which the records in a buffer are ordered among those of all buffers.
+pub type Span = std::ops::Range<(i64, i64)>;
+
 /// A buffer of fixed capacity, whose written part never changes. [`Appender::new`] creates it.
 #[derive(Debug)]
 pub struct AppendBuf {
@@ -168,6 +171,7 @@ pub struct AppendBuf {
     kept: OnceLock<usize>,
     len: AtomicUsize,
     backing: OnceLock<Box<dyn Backing>>,
+    span: OnceLock<Span>,
     source: PageSource,
     lives: Lives,
 }
@@ -220,13 +224,32 @@ impl AppendBuf {
         self.backing.set(backing).expect("a buffer moves to a file once");
     }
 
+    /// What the buffer holds, if its owner has noted that. It is in memory, whatever happens to a file.
+    pub fn span(&self) -> Option<&Span> {
+        self.span.get()
+    }
+
+    /// Notes what a complete buffer holds, unless that was done before.
+    pub fn note_span(&self, span: Span) {
+        self.span.get_or_init(|| span);
+    }
+
     /// Makes a complete buffer of memory that is already filled.
     ///
     /// # Safety
     /// The `len` bytes at `start` never change, and stay valid until `source` is asked to unmap them.
     pub unsafe fn adopt(start: NonNull<u8>, len: usize, source: PageSource) -> AppendBuf {
         let (kept, lives, backing) = (OnceLock::from(len), Lives::new(len), OnceLock::new());
-        AppendBuf { start, capacity: len, kept, len: AtomicUsize::new(len), backing, source, lives }
+        AppendBuf {
+            start,
+            capacity: len,
+            kept,
+            len: AtomicUsize::new(len),
+            backing,
+            span: OnceLock::new(),
+            source,
+            lives,
+        }
     }
 
     /// The number of bytes for which the buffer has room in all.
@@ -268,7 +291,16 @@ impl Appender {
     pub fn new(capacity: usize, source: PageSource) -> Appender {
         let Some(start) = (source.map)(capacity) else { handle_alloc_error(page_layout(capacity)) };
         let (kept, lives, backing) = (OnceLock::new(), Lives::new(capacity), OnceLock::new());
-        let buffer = AppendBuf { start, capacity, kept, len: AtomicUsize::new(0), backing, source, lives };
+        let buffer = AppendBuf {
+            span: OnceLock::new(),
+            start,
+            capacity,
+            kept,
+            len: AtomicUsize::new(0),
+            backing,
+            source,
+            lives,
+        };
         Appender { buffer: Arc::new(buffer), len: 0, prepared: 0 }
     }
 

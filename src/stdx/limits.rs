@@ -35,7 +35,8 @@ pub mod request {
     /// Proposals of one shard that the sequencer has not answered yet (the shard's credits). While there are
     /// as many, the shard takes no further requests from its clients.
     pub const PROPOSALS_OUTSTANDING_MAX: usize = 4_096;
-    /// Bytes of those proposals. While they take as much, the shard takes no further requests either.
+    /// Bytes of those proposals. While they take as much, the shard takes no further requests either. With little
+    /// memory left, all shards share a quarter of that.
     pub const PROPOSAL_BYTES_OUTSTANDING_MAX: usize = 64 << 20;
 }
 
@@ -991,6 +992,8 @@ pub mod memory {
     pub const MARGIN_BYTES_MIN: u64 = 2 * super::log::SEGMENT_BYTES;
     /// Bytes below which `--memory-bytes` only moves values to files, and is no limit for the keys. No server can run in fewer.
     pub const LIMIT_BYTES_MIN: u64 = 32 << 20;
+    /// About the bytes that a member takes without any data or clients.
+    pub const EMPTY_MEMBER_BYTES: u64 = 8 << 20;
     /// Bytes of the greatest margin. More would refuse writes that a large machine has room for.
     pub const MARGIN_BYTES_MAX: u64 = 256 << 20;
     /// Bytes of tombstones from which on a lease has memory reserved for its end. Those of smaller leases fit into the margin.
@@ -999,8 +1002,9 @@ pub mod memory {
     pub const LARGE_ANSWER_BYTES_MIN: usize = 1 << 20;
     /// Bytes for each nanosecond by which such answers are taken to grow at most, on all cores together.
     pub const GROWTH_BYTES_PER_NANOSECOND_MAX: u64 = 8;
-    /// Committed entries that a follower may have to apply while it takes more and is short of memory. No measurement shows their keys.
-    pub const UNAPPLIED_ENTRIES_MAX: u64 = 1_000;
+    /// A plain request takes at most this many times its size in memory, beside one more version for each key of the store. The
+    /// worst case is a transaction that puts new keys of a few bytes.
+    pub const PLAIN_GROWTH_MAX: u64 = 16;
 }
 
 /// Bounds on reading records that lie in mapped files.

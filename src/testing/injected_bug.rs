@@ -56,11 +56,14 @@ pub enum InjectedBug {
     M50,
     M51,
     M52,
+    M53,
+    M54,
+    M55,
 }
 
 impl InjectedBug {
     /// All injected bugs, in the order of their numbers.
-    pub const ALL: [InjectedBug; 52] = [
+    pub const ALL: [InjectedBug; 55] = [
         InjectedBug::M1,
         InjectedBug::M2,
         InjectedBug::M3,
@@ -113,6 +116,9 @@ impl InjectedBug {
         InjectedBug::M50,
         InjectedBug::M51,
         InjectedBug::M52,
+        InjectedBug::M53,
+        InjectedBug::M54,
+        InjectedBug::M55,
     ];
 
     /// The name by which a run selects this bug, such as `M1`.
@@ -135,7 +141,7 @@ impl InjectedBug {
         use InjectedBug::*;
         const OF_CLUSTERS: &[InjectedBug] = &[
             M2, M3, M5, M6, M7, M12, M14, M21, M22, M27, M29, M31, M32, M33, M36, M37, M38, M42, M43, M45,
-            M47, M48, M49, M50, M51, M52,
+            M47, M48, M49, M50, M51, M52, M53, M54, M55,
         ];
         OF_CLUSTERS.contains(&self)
     }
@@ -212,6 +218,11 @@ impl InjectedBug {
             InjectedBug::M50 => ("M50", "C27", "Raft does not learn that a learner was promoted"),
             InjectedBug::M51 => ("M51", "C1", "the only voter reads without ReadIndex beside a learner"),
             InjectedBug::M52 => ("M52", "C24", "the key of a contender stays if several calls have used it"),
+            InjectedBug::M53 => ("M53", "C28", "an entry is applied however much memory it needs"),
+            InjectedBug::M54 => ("M54", "C28", "each request is admitted as if it were the only one"),
+            InjectedBug::M55 => {
+                ("M55", "C28", "the log for other members is kept whatever the limit of memory")
+            }
             InjectedBug::M33 => {
                 ("M33", "C9", "a checkpoint is written although the log lacks its last entries")
             }

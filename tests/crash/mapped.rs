@@ -1,28 +1,37 @@
-//! Tests of a server whose segments lie in mapped files that the disk damages.
+//! Tests of a server whose segments lie in mapped files that the disk damages, or that it may not ask the kernel about.
 
 use std::fs::{self, File};
 use std::os::unix::fs::FileExt;
 use std::path::Path;
+use std::process::Command;
 use std::time::{Duration, Instant};
 
 use etchd_state::api::requests::EmptyRequest;
 
-use super::client::{PATIENCE, ask, get, keys, path, put};
+use super::client::{Client, PATIENCE, ask, get, keys, path, put};
 use super::server::{Server, on};
-use super::system::{Scratch, free_port};
+use super::system::{Scratch, free_port, kill_at_calls};
 
-/// Damages the file behind a second key. The server has to end when it reads that key, and not before. Returns its log.
-fn ends_at(name: &str, damage: impl FnOnce(&File, u64)) -> String {
-    let (scratch, port) = (Scratch::new(name), free_port());
-    let mut server = Server::start_with(on(&scratch.0.join("data"), port).arg("--memory-bytes=1"), port);
-    let (mut client, value) = (server.connect(), [b'v'; 20_000]);
-    [b"a", b"b"].iter().for_each(|key| drop(client.unary(path::PUT, &put(*key, &value)).expect("it puts")));
+static VALUE: [u8; 20_000] = [b'v'; 20_000];
+
+/// Starts a server, and has it move the keys `a` and `b` to a file.
+fn with_mapped_keys(command: &mut Command, port: u16) -> (Server, Client) {
+    let server = Server::start_with(command.arg("--memory-bytes=1"), port);
+    let mut client = server.connect();
+    [b"a", b"b"].iter().for_each(|key| drop(client.unary(path::PUT, &put(*key, &VALUE)).expect("it puts")));
     client.unary(path::DEFRAGMENT, &EmptyRequest).expect("it waits for a checkpoint");
     let deadline = Instant::now() + PATIENCE;
     while !ask(port, "/metrics").contains("\netchd_store_bytes{place=\"memory\"} 0\n") {
         assert!(Instant::now() < deadline, "nothing is mapped:\n{}", server.log());
         std::thread::sleep(Duration::from_millis(10));
     }
+    (server, client)
+}
+
+/// Damages the file behind a second key. The server has to end when it reads that key, and not before. Returns its log.
+fn ends_at(name: &str, damage: impl FnOnce(&File, u64)) -> String {
+    let (scratch, port) = (Scratch::new(name), free_port());
+    let (mut server, mut client) = with_mapped_keys(&mut on(&scratch.0.join("data"), port), port);
     let files = fs::read_dir(scratch.0.join("data/member/etchd/data")).expect("it is there");
     let is_records = |file: &Path| file.extension().is_some_and(|end| end == "records");
     let file = files
@@ -32,7 +41,7 @@ fn ends_at(name: &str, damage: impl FnOnce(&File, u64)) -> String {
     let opened = File::options().write(true).open(&file).expect("it is there");
     damage(&opened, opened.metadata().expect("it is there").len() - 10_000);
 
-    assert_eq!(keys(&client.unary(path::RANGE, &get(b"a")).expect("it is whole"))[0].value, value);
+    assert_eq!(keys(&client.unary(path::RANGE, &get(b"a")).expect("it is whole"))[0].value, VALUE);
     assert!(client.unary(path::RANGE, &get(b"b")).is_err());
     assert_eq!(server.wait_exit().code(), Some(74));
     let (log, name) = (server.log(), file.file_name().expect("it has one").to_string_lossy());
@@ -50,4 +59,14 @@ fn a_changed_byte_is_never_served() {
 fn a_page_that_can_not_be_read_is_named() {
     let log = ends_at("mapped-page", |file, at| file.set_len(at).expect("it cuts"));
     assert!(log.contains("can't be read"), "{log}");
+}
+
+#[test]
+fn a_filter_that_kills_for_calls_which_etcd_does_not_make_is_no_harm() {
+    let (scratch, port) = (Scratch::new("mapped-filter"), free_port());
+    let mut command = on(&scratch.0.join("data"), port);
+    kill_at_calls(&mut command, &[libc::SYS_mincore, libc::SYS_io_uring_setup]);
+    let (server, mut client) = with_mapped_keys(&mut command, port);
+    assert_eq!(keys(&client.unary(path::RANGE, &get(b"b")).expect("it reads"))[0].value, VALUE);
+    server.stop();
 }

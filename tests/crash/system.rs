@@ -277,8 +277,13 @@ pub fn harden(command: &mut Command) {
         libc::SYS_setpriority,
         libc::SYS_setrlimit,
     ];
+    kill_at_calls(command, &RESOURCES);
+}
+
+/// Has the program of `command` killed at once if it makes one of these calls. All other calls work.
+pub fn kill_at_calls(command: &mut Command, calls: &[libc::c_long]) {
     let mut filter = Filter::new();
-    RESOURCES.iter().for_each(|call| filter.on(*call, libc::SECCOMP_RET_KILL_PROCESS));
+    calls.iter().for_each(|call| filter.on(*call, libc::SECCOMP_RET_KILL_PROCESS));
     filter.otherwise(libc::SECCOMP_RET_ALLOW);
     filter.install(command);
 }

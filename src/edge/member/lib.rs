@@ -45,6 +45,7 @@
 //! | What does `/health` or `/readyz` check? | `status/http.rs` |
 //! | What is at `/debug/vars`, and how is a CPU profile made? | `status/debug.rs`, `edge/platform/profile/mod.rs` |
 //! | What happens at a start? | `server/mod.rs`; `start.rs` has the errors that end it, with advice |
+//! | What is an operator told about data that does not fit into the memory? | `shortage.rs` |
 //! | Which commit does `--version` name? | `scripts/commit` |
 //! | Which exit code does the process have? | `server/program.rs` |
 //! | How long does a stop wait for clients? | `shard/mod.rs` |
@@ -58,6 +59,7 @@ pub mod import;
 pub mod recovery;
 pub mod server;
 pub mod shard;
+mod shortage;
 pub mod start;
 pub mod status;
 pub mod traces;

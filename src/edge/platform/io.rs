@@ -8,6 +8,7 @@
 //! [`SocketIo::close`] no completion names that connection again. An error of the log's disk is final.
 //! Not here: the implementations (`platform::reactor::ring`, `platform::reactor::epoll`, the simulator), and the meaning of the bytes.
 
+use std::collections::BTreeSet;
 use std::fmt;
 use std::io;
 use std::net::SocketAddr;
@@ -23,7 +24,7 @@ use etchd_stdx::fetch::Fetch;
 use etchd_stdx::limits;
 use etchd_stdx::slab::Key;
 use etchd_stdx::time::Monotonic;
-use etchd_store::files::{FileJob, JobToken};
+use etchd_store::files::{FileJob, FileName, JobToken};
 
 pub use crate::os::buffer::{AlignedBuffer, ReceivedBytes};
 use crate::os::clock::Clock;
@@ -135,6 +136,8 @@ pub enum FileError {
     NoSpace,
     /// A file does not hold what was written. The text describes the difference.
     Damaged(String),
+    /// These files are not there.
+    Missing(BTreeSet<FileName>),
     /// Any other error. It is final, because what is on the disk is unknown.
     Failed(io::Error),
 }
@@ -145,6 +148,7 @@ impl From<FileError> for io::Error {
         match error {
             FileError::NoSpace => io::Error::from_raw_os_error(libc::ENOSPC),
             FileError::Damaged(damage) => io::Error::other(damage),
+            FileError::Missing(_) => io::ErrorKind::NotFound.into(),
             FileError::Failed(error) => error,
         }
     }

@@ -20,6 +20,7 @@
 //! | Which user makes a request, and what may that user do? | `front/identity.rs` (token or certificate), `pure/state/auth/rules.rs` (permissions), `pure/state/auth/grants.rs` (keys of all roles together) |
 //! | How is an answer sent, and what is in its header? | `front/request.rs`, `Responder` |
 //! | Which long read gets the next slice? | `front/calls/mod.rs`, `next_to_read`; `front/reads.rs` runs the slice |
+//! | Who waits for a previous version that is only on the disk? | `watch/unread.rs` |
 //! | When is an answer given up for lack of memory? | `front/headroom.rs` |
 //! | When is a login refused? | `front/services/auth.rs` |
 //! | Which checks does a request pass before it runs, when authentication is on? | `front/admission.rs`; a write is checked when it is applied, by `pure/state/apply/mod.rs`, `check_caller` |

@@ -30,7 +30,7 @@
 //! | How much does the leader send a slow member, and when does it try a failed snapshot again? | `raft/flow.rs` |
 //! | When does the log warn of another member's clock? | `peers/news.rs` |
 //! | Which requests of other members are refused? | `peers/gate.rs` |
-//! | Which entries are kept for members that lag? | `raft/progress.rs`, `forget_applied`; `pure/sequencer/node/memory_use.rs`, `room_for_log`, says how much memory they get |
+//! | Which entries are kept for members that lag? | `raft/progress.rs`, `may_forget`; `pure/sequencer/node/storage/memory.rs` says how much memory they get |
 //! | When does a member get a snapshot instead of entries? | `raft/log.rs` tells the crate `raft` that the entries are gone |
 //! | What does `/version` say? | `cluster/mod.rs`, `versions` |
 //! | Which messages of other members are refused before Raft sees them? | `raft/check.rs` |

@@ -34,6 +34,7 @@
 //! | How are the sizes of prefixes found? | `usage/size.rs` |
 //! | What does a put, a delete or another entry of the log change, and when does it fail? | `apply/mod.rs` |
 //! | How does a transaction compare, and what do its operations see? | `apply/txn.rs` |
+//! | How much memory does an operation take? | `apply/need.rs` |
 //! | When is a compaction refused? | `apply/mod.rs`, `compact` |
 //! | When does a lease end, and how fast are many expired leases revoked? | `lease/deadlines.rs` |
 //! | How are the keys of a revoked lease deleted, and which grants are refused? | `apply/mod.rs`, `RevokeRun` and `grant` |

@@ -4,6 +4,7 @@
 //! durable or has failed. Callers are responsible for the order: they request a job that depends on another
 //! one only when that one is done.
 
+use std::collections::BTreeSet;
 use std::fmt;
 use std::sync::Arc;
 
@@ -110,6 +111,8 @@ pub enum JobToken {
     Reserve,
     /// A file of the last checkpoint is checked.
     Check(FileName),
+    /// The files of the last checkpoint are looked for.
+    Find,
     /// A segment moves from memory to its file.
     Map,
     /// The state that another member sends is stored.
@@ -159,6 +162,11 @@ pub enum FileJob {
     Check {
         /// The file's name.
         name: FileName,
+    },
+    /// Finds out whether files of a checkpoint are still there.
+    Find {
+        /// Their names.
+        names: BTreeSet<FileName>,
     },
     /// Maps the durable file of a segment at the address of its memory, which the kernel gets back. The segment stays in memory if the
     /// file is missing or has another size, or if nothing can be mapped.

@@ -18,6 +18,7 @@
 //! | How are keys found and counted, also at older revisions? | `mvcc/index/look.rs`; `mvcc/index/mod.rs` explains the tree |
 //! | When does the revision rise, and which version and create revision does a key get? | `mvcc/store.rs` |
 //! | Which revisions can still be read after a compaction? | `mvcc/view.rs`, `resolve` |
+//! | How much memory do the keys take, and what would a change add? | `mvcc/footprint.rs` |
 //! | What may the cleaner remove after a compaction? | `mvcc/clean.rs`; `edge/member/shard/sequencer.rs` collects what readers need |
 //! | When is a record in a mapped file read and checked? | `mvcc/records.rs`, `RecordRef`; `mvcc/cursor.rs` for walks in the order of revisions |
 //! | How is the hash of the data computed? | `mvcc/hash.rs` |

@@ -23,7 +23,7 @@ use etchd_state::usage::ProcessorWaits;
 use etchd_stdx::fetch::Fetch;
 use etchd_stdx::simulated_disk::{DiskError, SECTOR_BYTES};
 use etchd_stdx::time::Monotonic;
-use etchd_store::files::{FileJob, FileName, JobToken};
+use etchd_store::files::{FileJob, FileName, JobToken, ReceiveJob};
 
 /// The longest time that a turn of the event loop takes.
 const TURN_COST: Time = MILLI / 20;
@@ -329,7 +329,13 @@ impl World {
             if let FileJob::WriteVerdict(text) = &job {
                 self.write_verdict(process.member, text);
             }
-            let done = self.machines[process.member].carry_out(job);
+            let is_too_large = matches!(job, FileJob::Receive(ReceiveJob::Sync))
+                && self.has_received_too_much(process.member);
+            let done = if is_too_large {
+                Err(DiskError::NoSpace)
+            } else {
+                self.machines[process.member].carry_out(job)
+            };
             return self.file_done(process, token, done);
         };
         let (is_manifest, name) = (matches!(name, FileName::Unfinished(_)), name.to_string());

@@ -90,6 +90,7 @@ fn finish(world: &Rc<RefCell<World>>, members: &mut [Member], seed: u64) -> Repo
         let until = {
             let world = &mut *world.borrow_mut();
             world.heal_all();
+            world.even_limits();
             for member in 0..members.len() {
                 if world.machines[member].member_config.is_some() {
                     world.power_cut(member);
@@ -129,7 +130,7 @@ fn finish(world: &Rc<RefCell<World>>, members: &mut [Member], seed: u64) -> Repo
         world.violations.extend(checkers::all(&world.history, &world.truth));
     }
     let answered = world.history.calls.iter().filter(|call| call.revision().is_some()).count();
-    let counts = world.counts.list(world.plan.spares > 0);
+    let counts = world.counts.list(&world.plan);
     let happened: Vec<String> = counts.iter().map(|(what, times)| format!("{times} {what}")).collect();
     let summary = format!(
         "seed {seed}: {} members, {} calls ({answered} answered), {} keepalives, {} watches, revision {}, {} lives, {}, {} s",

@@ -73,6 +73,9 @@ pub(super) struct Machine {
     pub(super) proxy_down_until: Time,
     /// The number of file jobs under way.
     pub(super) file_jobs: u32,
+    /// The limit of memory in a run with limits, and what the member has needed of it after its last turn, in bytes.
+    pub(super) memory_limit: u64,
+    pub(super) memory_needed: u64,
     /// The pages of mapped files.
     pub(super) page_cache: Arc<Cache>,
     /// The number of fetches from them that are under way, including those of earlier lives.
@@ -136,6 +139,8 @@ impl Machine {
             applies_from: 0,
             proxy_down_until: 0,
             file_jobs: 0,
+            memory_limit: u64::MAX,
+            memory_needed: 0,
             page_cache: Arc::default(),
             fetches: 0,
             is_reading: false,
@@ -199,8 +204,8 @@ impl Machine {
             FileJob::RemoveLogSegment { number } => self.disk.remove(&segment_name(number)),
             FileJob::MakeReserve { bytes } => is_there(self.disk.create(RESERVE, bytes), DiskError::Exists),
             FileJob::FreeReserve => is_there(self.disk.remove(RESERVE), DiskError::NotFound),
-            // Runs are shorter than the interval after which files are checked.
-            FileJob::Check { .. } => Ok(()),
+            // Runs are shorter than the interval after which files are checked, and no file disappears.
+            FileJob::Check { .. } | FileJob::Find { .. } => Ok(()),
             // They change nothing on the simulated disk.
             FileJob::Map { .. } | FileJob::WriteVerdict(_) => Ok(()),
             FileJob::Rename { source, target } => self.disk.rename(&source.to_string(), &target.to_string()),

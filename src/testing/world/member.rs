@@ -115,8 +115,13 @@ impl Member {
         if core == FIRST {
             repeat(&mut world.borrow_mut(), cores);
         }
-        if let Some(memory) = world.borrow().memory_use().filter(|_| core == FIRST) {
+        let has_limit = core == FIRST && world.borrow().plan.limits.is_some();
+        let held = has_limit.then(|| cores.node().testing().held());
+        if let Some(memory) = world.borrow().memory_use(self.number, held).filter(|_| core == FIRST) {
             cores.watch_memory(memory);
+            if !has_limit {
+                cores.node().testing().keep_log_bytes(world.borrow().plan.log_bytes_kept);
+            }
         }
         let page_cache = Arc::clone(&world.borrow().machines[self.number].page_cache);
         page_cache.bypass(false);
@@ -127,6 +132,11 @@ impl Member {
         look_at_queues(world, self.number, cores, core);
         if world.borrow().machines[self.number].is_dead() {
             return;
+        }
+        if has_limit && turned.is_ok() {
+            let is_refusing =
+                cores.views().enter().load().full_memory.is_some() && !cores.node().testing().is_blocked;
+            world.borrow_mut().check_memory(self.number, cores.node().testing().held(), is_refusing);
         }
         if world.borrow().plan.has_others() {
             self.see_log(&mut world.borrow_mut());
@@ -391,6 +401,9 @@ fn inject_bug(world: &Rc<RefCell<World>>, member: usize, cores: &mut Cores) {
         forgets_move_leader: world.injected_bug == Some(InjectedBug::M47),
         forgets_rounds: world.injected_bug == Some(InjectedBug::M48),
         hides_promotions: world.injected_bug == Some(InjectedBug::M50),
+        applies_anything: world.injected_bug == Some(InjectedBug::M53),
+        reserves_nothing: world.injected_bug == Some(InjectedBug::M54),
+        keeps_any_log: world.injected_bug == Some(InjectedBug::M55),
     });
 }
 

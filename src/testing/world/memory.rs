@@ -6,17 +6,16 @@ use std::sync::Arc;
 
 use super::machine::Process;
 use super::{Event, MILLI, World};
-use etchd_sequencer::node::MemoryUse;
+use etchd_sequencer::node::{Held, MemoryUse};
 use etchd_stdx::append::AppendBuf;
 use etchd_stdx::fetch::Fetch;
 use etchd_store::files::FileName;
 use etchd_store::revfile::HEADER_BYTES;
 
 impl World {
-    /// What a member measures in a run with a budget. The limit leaves as much room for the log as the plan has.
-    pub(super) fn memory_use(&self) -> Option<MemoryUse> {
-        let full = MemoryUse { limit: 1 << 50, used: 0, budget: Some(self.plan.memory_budget?) };
-        Some(MemoryUse { used: full.limit - full.margin() - 2 * self.plan.log_bytes_kept as u64, ..full })
+    /// What a member measures that holds so much, in a run with a budget. Without limits, only the budget is small.
+    pub(super) fn memory_use(&self, member: usize, held: Option<Held>) -> Option<MemoryUse> {
+        self.measure(member, held).or(Some(MemoryUse::within(1 << 50, 0, Some(self.plan.memory_budget?))))
     }
 
     /// Checks a file that a member has decided to map.

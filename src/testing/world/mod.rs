@@ -18,6 +18,7 @@ mod errands;
 mod flags;
 mod forgetful;
 mod io;
+mod limits;
 mod lives;
 mod logs;
 mod machine;
@@ -70,8 +71,10 @@ pub(super) const MILLI: Time = 1_000_000;
 /// Nanoseconds in a second.
 pub(super) const SECOND: Time = 1_000 * MILLI;
 
-/// With this seed and all greater ones, members join and leave the cluster.
+/// From this seed on, members join and leave the cluster.
 pub const CHANGING_FROM: u64 = 1 << 32;
+/// From this seed on, members have small limits of memory instead.
+pub const LIMITED_FROM: u64 = 1 << 33;
 
 /// A time later than the end of every run.
 const FOREVER: Time = Time::MAX / 4;
@@ -178,6 +181,8 @@ enum Event {
     Recurs(conditions::Recurrence),
     /// The operator creates users, until all users of the plan exist, and may take their permissions away later.
     Users,
+    /// The limit of memory of a member changes.
+    LimitChanges,
     /// A full disk has room again.
     RoomAgain { member: usize },
     /// A disk starts to lie, or is about to lose data.
@@ -238,6 +243,7 @@ struct World {
     leader: usize,
     counts: Counts,
     observations: operations::Observations,
+    filling: limits::Filling,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -301,12 +307,29 @@ struct Counts {
     dials_barred: u64,
     errands: u64,
     denied_watches: u64,
+    limits_changed: u64,
+    turns_short: u64,
+    deletes_refused: u64,
     turns: u64,
 }
 
 impl Counts {
-    /// The counts that can differ from 0 in this kind of run. With `changes` no minority stays faulty.
-    fn list(&self, changes: bool) -> Vec<(&'static str, u64)> {
+    /// The counts that can differ from 0 in this kind of run. With spare machines no minority stays faulty.
+    fn list(&self, plan: &Plan) -> Vec<(&'static str, u64)> {
+        if plan.limits.is_some() {
+            return vec![
+                ("kills", self.kills),
+                ("power cuts", self.power_cuts),
+                ("leaders", self.leaders),
+                ("segments mapped", self.mapped),
+                ("states of other members taken", self.restored),
+                ("limits changed", self.limits_changed),
+                ("turns short of memory", self.turns_short),
+                ("deletes refused", self.deletes_refused),
+                ("turns", self.turns),
+            ];
+        }
+        let changes = plan.spares > 0;
         let of_members = [
             ("changes of members", self.changes),
             ("removed members left alone", self.departures),
@@ -379,6 +402,12 @@ pub fn plan(seed: u64, options: Options) -> Plan {
 /// Makes the plan of a seed. Also returns the generator with which the run continues.
 fn begin(seed: u64, options: Options) -> (Prng, Plan) {
     let mut prng = Prng::new(seed ^ 0x005E_ED0F_E7C4_D000);
+    if options.injected_bug.map_or(seed >= LIMITED_FROM, |bug| bug.checker() == "C28") {
+        let mut plan = Plan::draw(&mut prng, options.injected_bug, false);
+        plan.draw_limits(&mut Prng::new(seed ^ 0x0000_11A1_7500));
+        plan.leave_out(options.without);
+        return (prng, plan);
+    }
     let changes =
         seed >= CHANGING_FROM || matches!(options.injected_bug, Some(InjectedBug::M21 | InjectedBug::M50));
     let mut plan = Plan::draw(&mut prng, options.injected_bug, changes);
@@ -438,6 +467,7 @@ impl World {
             leader: 0,
             counts: Counts::default(),
             observations: Default::default(),
+            filling: Default::default(),
             plan,
         };
         for member in 0..world.plan.members {
@@ -482,6 +512,7 @@ impl World {
         world.schedule_fault();
         world.begin_outage();
         world.begin_conditions();
+        world.begin_limits();
         world
     }
 
@@ -555,6 +586,7 @@ impl World {
             Event::Recurs(recurrence) => self.recur(recurrence),
             Event::Users => self.make_users(),
             Event::DiskFails { member } => self.disk_fails(member),
+            Event::LimitChanges => self.change_limit(),
             Event::RoomAgain { member } => {
                 self.set_capacity(member, None);
                 self.disturb(self.now);
@@ -575,10 +607,12 @@ impl World {
                 }
                 self.release_all();
                 self.start_lasting_faults();
+                self.even_limits();
             }
             Event::Rest => {
                 self.phase = Phase::Rest;
                 self.leave_faulty_members();
+                self.check_way_out();
             }
             Event::LastWords => self.ask_progress_at_end(),
             Event::End => {

@@ -77,7 +77,7 @@ impl Plan {
 
 impl World {
     /// For how long a condition has held at a machine, without the time for which that stood still.
-    fn lasted(&mut self, number: usize, holds: bool) -> Time {
+    pub(super) fn lasted(&mut self, number: usize, holds: bool) -> Time {
         let (machine, since) = (&self.machines[number], &mut self.observations.since);
         if !holds {
             since.remove(&(number, machine.life));

@@ -5,6 +5,7 @@ use bytes::Bytes;
 use super::conditions::Conditions;
 use super::flags::Flags;
 use super::forgetful::Forgets;
+use super::limits::Limits;
 use super::lives::DOWN_TIME;
 use super::minority::{self, LastingFault};
 use super::outages::{FlowLimits, Outage};
@@ -137,6 +138,8 @@ pub struct Plan {
     pub down_time: Time,
     /// The budget of memory in bytes, beyond which segments move to their files. With `None`, nothing is measured.
     pub memory_budget: Option<u64>,
+    /// The limits of memory, if they are so small that clients fill them.
+    pub limits: Option<Limits>,
     /// The longest duration of a fetch from such a file.
     pub fetch_delay: Time,
     /// True if members compare their data, before they serve and every second.
@@ -338,6 +341,7 @@ impl Plan {
             log_bytes_kept: LOG_BYTES_KEPT,
             down_time: DOWN_TIME,
             memory_budget: None,
+            limits: None,
             fetch_delay: MILLI,
             compares_data: false,
             defragments: prng.chance(1, 3),
@@ -569,9 +573,9 @@ impl Plan {
     }
 
     /// The approximate length of the longest answer to a single call, in bytes. It belongs to a transaction
-    /// with three ranges over all keys.
+    /// with three ranges over all keys. The lists of a run with limits fit into the memory, and their answers are some times as long.
     pub(super) fn answer_bytes_max(&self) -> u64 {
-        4 * self.keys * (self.value_bytes + 100) + 1_000
+        4 * self.keys * (self.value_bytes + 100) + 1_000 + self.limits.map_or(0, |limits| 4 * limits.bytes)
     }
 
     /// Sets the conditions without which an injected bug can't show. The seed decides how and when it shows.

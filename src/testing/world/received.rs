@@ -7,6 +7,7 @@
 
 use std::cell::Cell;
 
+use super::World;
 use super::machine::Machine;
 use super::start::{NotStarted, Store};
 use crate::injected_bug::InjectedBug;
@@ -71,6 +72,19 @@ impl Machine {
 
     fn has_folder(&self, folder: &str) -> bool {
         self.disk.names_in(folder).next().is_some()
+    }
+}
+
+impl World {
+    /// True if a member has received a state with which it could not start, and refuses it.
+    pub(super) fn has_received_too_much(&self, member: usize) -> bool {
+        let (Some(memory), Ok(database)) =
+            (self.measure(member, None), self.machines[member].disk.read(DATABASE))
+        else {
+            return false;
+        };
+        Source::of_database(database)
+            .is_ok_and(|source| source.excess(database.len() as u64, memory).is_some())
     }
 }
 

@@ -30,7 +30,7 @@ use etchd_member::shard::Links;
 use etchd_member::shard::assemble::{Wiring, assemble};
 use etchd_platform::tls;
 use etchd_protocol::wire::h2::connection::SendLimits;
-use etchd_sequencer::node::{self, AutoCompaction, ClusterPolicy, CorruptionChecks};
+use etchd_sequencer::node::{self, AutoCompaction, ClusterPolicy, CorruptionChecks, MemoryUse};
 use etchd_state::api::log_payload::RequestIds;
 use etchd_state::auth::ROOT;
 use etchd_state::checkpoint::{DamageKind, Restore};
@@ -145,8 +145,14 @@ impl DataStore for Store<'_> {
         Ok(segments)
     }
 
-    fn step_bytes(&self, restore: &Restore) -> Option<u64> {
-        self.world.borrow().memory_use()?.start_step(restore.bytes(), restore.keys()).map(|_| 8 << 10)
+    fn memory(&self) -> Option<MemoryUse> {
+        let world = self.world.borrow();
+        // Without limits, a small one only makes the start read few segments at a time.
+        world.measure(self.member, None).or(Some(MemoryUse::within(
+            128 << 10,
+            0,
+            Some(world.plan.memory_budget?),
+        )))
     }
 
     fn segments(&self) -> Result<Vec<(u64, u64)>, DiskError> {
@@ -316,6 +322,9 @@ pub(super) fn start(
         delete_order_seed: (options.injected_bug == Some(InjectedBug::M19)).then_some(options.entropy),
         ..node::Config::standard(identity.member_id)
     };
+    if plan.limits.is_some() {
+        node_config.clean_units = 8;
+    }
     node_config.settings.quota_bytes = flags.quota_bytes;
     node_config.settings.auto_compaction = flags
         .retention
@@ -391,6 +400,9 @@ pub(super) fn start(
     cores.node().testing().set_record_segment_bytes(plan.record_segment_bytes);
     cores.node().testing().keep_log_bytes(plan.log_bytes_kept);
     cores.node().testing().set_window(plan.flow.window, plan.flow.message);
+    if plan.limits.is_some() {
+        world.borrow_mut().check_start(number, cores.node().testing().held());
+    }
     Ok(cores)
 }
 

@@ -44,9 +44,14 @@ fn some_interval(prng: &mut Prng, plan: &Plan) -> (Bytes, Bytes) {
 impl Client {
     /// A value that no other put has.
     fn value(&mut self, plan: &Plan) -> Bytes {
+        self.value_of(plan.value_bytes)
+    }
+
+    /// Such a value, which is filled up to fewer than so many bytes.
+    pub(super) fn value_of(&mut self, bytes: u64) -> Bytes {
         self.next_value += 1;
         let mut value = format!("{}-{}.", self.id, self.next_value).into_bytes();
-        let length = self.prng.below(plan.value_bytes) as usize;
+        let length = self.prng.below(bytes) as usize;
         value.resize(value.len().max(length), b'x');
         value.into()
     }
@@ -131,7 +136,7 @@ impl Client {
         TxnRequest { compare: vec![compare], success: ops.clone(), failure: ops }
     }
 
-    fn request(&mut self, plan: &Plan) -> Request {
+    pub(super) fn request(&mut self, plan: &Plan) -> Request {
         let has_files = plan.memory_budget.is_some();
         if has_files && self.prng.chance(1, 6) {
             return Request::Txn(self.conditional_read(plan));
@@ -222,6 +227,9 @@ impl World {
         }
         if !self.is_working() {
             return;
+        }
+        if let Some(limits) = self.plan.limits {
+            return self.fill(id, limits);
         }
         if self.plan.greed > 0 {
             let calls = if id == 0 { 1 } else { self.plan.greed };

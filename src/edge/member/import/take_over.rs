@@ -38,6 +38,7 @@ use etchd_platform::os::memory;
 use etchd_sequencer::etcd::import::ImportAs;
 use etchd_sequencer::etcd::source::Source;
 use etchd_sequencer::node::MemoryUse;
+use etchd_stdx::limits::memory::EMPTY_MEMBER_BYTES;
 
 /// Takes over the data of an etcd, if the directory has any that was not taken over yet. Returns true if it has.
 ///
@@ -132,12 +133,13 @@ pub(super) fn check_memory(opened: &Opened, before: MemoryUse) -> Result<(), Fai
     // The import reports a source that can't be read.
     let Opened::Member(member) = opened else { return Ok(()) };
     let Ok(source) = Source::of_member(&member.files()) else { return Ok(()) };
-    let Some(needed) = memory::lacks_room_for(&source, opened.bytes(), before) else { return Ok(()) };
+    let before = MemoryUse { used: before.used.max(EMPTY_MEMBER_BYTES), ..before };
+    let Some(after) = source.shortage(opened.bytes(), before) else { return Ok(()) };
     let advice = format!(
         "Nothing was changed, so etcd can start here again. {}, or make the data smaller with etcd",
-        memory::advice()
+        crate::shortage::advice()
     );
-    Err(Failure::new(memory::shortage("the data of etcd", needed, before.limit), &advice))
+    Err(Failure::new(after.shortage("the data of etcd"), &advice))
 }
 
 /// Returns what is wrong if data is missing, or if there is data of an etcd beside etchd's that was not

@@ -107,8 +107,8 @@ impl DataStore for DataDirectory {
         self.files().read_segments(restore, on_read)
     }
 
-    fn step_bytes(&self, restore: &Restore) -> Option<u64> {
-        memory::measure().start_step(restore.bytes(), restore.keys())
+    fn memory(&self) -> Option<MemoryUse> {
+        Some(memory::measure())
     }
 
     fn workers(bytes: u64) -> Workers {
@@ -151,16 +151,12 @@ pub fn check_memory(data: &DataDirectory) -> Result<(), StartError> {
         Some(_) => manifest.marks.keys.saturating_mul(KEY_BYTES_MIN),
         None => manifest.segments.iter().fold(0, |sum: u64, segment| sum.saturating_add(segment.bytes)),
     };
-    let records = MemoryUse { used, ..memory };
-    if used <= records.limit {
+    if used <= memory.hard_limit {
         return Ok(());
     }
-    let what = memory::shortage(
-        &format!("the data in {}", data.files().path().display()),
-        records.needed(),
-        records.limit,
-    );
-    Err(StartError::Other { what, advice: memory::advice().to_owned() })
+    let what =
+        MemoryUse { used, ..memory }.shortage(&format!("the data in {}", data.files().path().display()));
+    Err(StartError::Other { what, advice: crate::shortage::advice().to_owned() })
 }
 
 /// The error for the operator if the data was refused.

@@ -20,6 +20,7 @@ use etchd_consensus::wal::{
     self, FreshSegment, Identity, NoLog, Outcome, Recovered, Recovery, RecoveryStart, Refused, Resume,
     SegmentBlock, Writer,
 };
+use etchd_sequencer::node::MemoryUse;
 use etchd_state::checkpoint::{Damage, DamageKind, Restore, Restored};
 use etchd_stdx::append::PageSource;
 use etchd_stdx::types::{LogIndex, Term};
@@ -70,8 +71,8 @@ pub trait DataStore {
         on_read: &mut (dyn FnMut(u64) + Send),
     ) -> Result<Vec<Result<ScannedSegment, DamageKind>>, Self::Error>;
 
-    /// If the records of a checkpoint have to stay in their files, the bytes of them that are read at a time.
-    fn step_bytes(&self, restore: &Restore) -> Option<u64>;
+    /// The memory of the process, or `None` if it is endless.
+    fn memory(&self) -> Option<MemoryUse>;
 
     /// The threads that make a store of so many bytes of records.
     fn workers(_bytes: u64) -> Workers {
@@ -177,12 +178,14 @@ pub fn read<S: DataStore>(
     hash_seed: u64,
     on_progress: OnProgress<'_>,
 ) -> Result<(Restored, Outcome), RecoverError<S::Error>> {
-    read_with(config, store, None, hash_seed, on_progress)
+    read_with(config, store, None, None, hash_seed, on_progress)
 }
 
+/// If `memory` may be too little for the checkpoint beside the log, the entries that the checkpoint contains are left out.
 fn read_with<S: DataStore>(
     config: wal::Config,
     store: &S,
+    memory: Option<MemoryUse>,
     loaded: Option<Loaded>,
     hash_seed: u64,
     on_progress: OnProgress<'_>,
@@ -190,7 +193,7 @@ fn read_with<S: DataStore>(
     let names = store.names().map_err(RecoverError::Store)?;
     let loaded = loaded.map(|loaded| loaded.of(store, &names)).transpose().map_err(RecoverError::Store)?;
     let with_log = |restored: Restored, on_progress| {
-        let log = read_log(config, store, restored.log, on_progress);
+        let log = read_log(config, store, restored.log, None, on_progress);
         (restored, log)
     };
     let (restored, log) = match (loaded.flatten(), Restore::newest(&names)) {
@@ -201,12 +204,21 @@ fn read_with<S: DataStore>(
             let (manifest, state) = ((newest, read(newest)?), read(FileName::State(newest.number()))?);
             let restore = begin_restore::<S>(&manifest, &state, hash_seed)?;
             let start = restore.log();
-            // The log was written without the page cache, so reading it waits for the disk. It is short, and only
-            // the progress of the checkpoint is shown.
-            store.read_beside(
-                || load(store, restore, &names, on_progress),
-                |store| read_log(config, store, start, &mut |_, _, _| ()),
-            )?
+            let log_bytes =
+                store.segments().map_err(RecoverError::Store)?.iter().map(|(_, bytes)| bytes).sum();
+            let bytes = restore.bytes().saturating_add(log_bytes);
+            if memory.is_some_and(|memory| memory.is_tight_for_start(bytes, restore.keys())) {
+                // Reading the log takes two of its segments for a moment, for which there is room only before the keys are there.
+                let log = read_log(config, store, start, Some(restore.applied()), &mut |_, _, _| ());
+                (load(store, restore, &names, on_progress)?, log)
+            } else {
+                // The log was written without the page cache, so reading it waits for the disk. It is short, and only
+                // the progress of the checkpoint is shown.
+                store.read_beside(
+                    || load(store, restore, &names, on_progress),
+                    |store| read_log(config, store, start, None, &mut |_, _, _| ()),
+                )?
+            }
         }
     };
     match log.and_then(|outcome| fits_checkpoint(outcome, &restored)) {
@@ -219,11 +231,12 @@ fn read_with<S: DataStore>(
     }
 }
 
-/// Reads the log from `start` on.
+/// Reads the log from `start` on. The entries up to `unwanted` are checked, and not kept.
 fn read_log<S: DataStore>(
     config: wal::Config,
     store: &S,
     start: RecoveryStart,
+    unwanted: Option<LogIndex>,
     on_progress: OnProgress<'_>,
 ) -> Result<Outcome, RecoverError<S::Error>> {
     let segments = store.segments().map_err(RecoverError::Store)?;
@@ -245,8 +258,14 @@ fn read_log<S: DataStore>(
         let image = store.read_segment(number).map_err(RecoverError::Store)?;
         read += image.len() as u64;
         recovery.handle_segment(number, image.into()).map_err(RecoverError::Refused)?;
+        unwanted.into_iter().for_each(|index| recovery.drop_payloads(index));
     }
-    recovery.finish().map_err(RecoverError::Refused)
+    let mut outcome = recovery.finish().map_err(RecoverError::Refused)?;
+    if let (Outcome::Log(log), Some(index)) = (&mut outcome, unwanted) {
+        log.entries.retain(|entry| entry.index > index);
+        log.entries.shrink_to_fit();
+    }
+    Ok(outcome)
 }
 
 /// Returns the log if it belongs to the checkpoint.
@@ -271,7 +290,7 @@ pub fn recover<S: DataStore>(
     hash_seed: u64,
     on_progress: OnProgress<'_>,
 ) -> Result<Found, RecoverError<S::Error>> {
-    let (restored, outcome) = read_with(config, store, loaded, hash_seed, on_progress)?;
+    let (restored, outcome) = read_with(config, store, store.memory(), loaded, hash_seed, on_progress)?;
     let recovered = match outcome {
         Outcome::NoLog(none) => return Ok(Found::Nothing(none, Box::new(restored))),
         Outcome::Log(recovered) => recovered,
@@ -311,10 +330,10 @@ pub fn take_start(restored: &Restored, recovered: &mut Recovered) -> Option<raft
 }
 
 /// Returns the log's entries and the position before them. Entries before the segment where reading began may
-/// have been replaced in that segment. If so, only those that the checkpoint does not contain are returned.
+/// have been replaced in that segment, or left out. If so, only those that the checkpoint does not contain are returned.
 fn after_checkpoint(restored: &Restored, mut entries: Vec<Entry>) -> ((Term, LogIndex), Vec<Entry>) {
     let before = restored.log.before;
-    if entries.first().is_none_or(|first| first.index == before.1.next()) {
+    if entries.first().map_or(before.1 >= restored.applied.1, |first| first.index == before.1.next()) {
         return (before, entries);
     }
     entries.retain(|entry| entry.index > restored.applied.1);
@@ -338,7 +357,10 @@ fn resume_in_place<S: DataStore>(
     on_progress: OnProgress<'_>,
 ) -> Result<(Box<Recovered>, Writer), RecoverError<S::Error>> {
     store.settle_segments().map_err(RecoverError::Store)?;
-    let outcome = fits_checkpoint(read_log(config, store, restored.log, on_progress)?, restored)?;
+    let outcome = fits_checkpoint(
+        read_log(config, store, restored.log, Some(restored.applied.1), on_progress)?,
+        restored,
+    )?;
     let Outcome::Log(recovered) = outcome else {
         return Err(RecoverError::LogMissing);
     };
@@ -366,7 +388,8 @@ fn load<S: DataStore>(
 ) -> Result<Restored, RecoverError<S::Error>> {
     let (total, mut done) = (restore.bytes(), 0);
     on_progress("reading the checkpoint", 0, total);
-    store.step_bytes(&restore).into_iter().for_each(|bytes| restore.leave_in_files(bytes));
+    let step = store.memory().and_then(|memory| memory.start_step(total, restore.keys()));
+    step.into_iter().for_each(|bytes| restore.leave_in_files(bytes));
     while let next @ [_, ..] = &restore.next_segments()[..] {
         let segments = store
             .read_segments(&restore, &mut |read| on_progress("reading the checkpoint", done + read, total));

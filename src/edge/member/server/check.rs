@@ -74,7 +74,7 @@ fn judge(config: &Config) -> Report {
     if is_new {
         check_members(config, &mut report);
     }
-    if let Some(warning) = memory::quota_warning(config.sequencer.quota_bytes, memory::measure()) {
+    if let Some(warning) = crate::shortage::quota_warning(config.sequencer.quota_bytes, memory::measure()) {
         report.add(WARNING, warning);
     }
     let is_running = is_in_use(&config.storage.data_dir);

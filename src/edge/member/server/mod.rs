@@ -116,7 +116,7 @@ pub fn serve(config: Config) -> Result<Stop, StartError> {
             advice: "raise the limit of processes".to_owned(),
         })?;
     }
-    if let Some(warning) = memory::quota_warning(config.sequencer.quota_bytes, memory::measure()) {
+    if let Some(warning) = crate::shortage::quota_warning(config.sequencer.quota_bytes, memory::measure()) {
         tracing::warn!("{warning}");
     }
     if config.addresses.shares_ports {
@@ -629,6 +629,7 @@ fn ended<I: HostIo>(
 /// Applies `--memory-bytes` and `--memory-mlock` to the process.
 fn set_up_memory(config: &Config) {
     config.storage.memory_bytes.into_iter().for_each(memory::choose);
+    mapped::prepare();
     match config.storage.memory_lock.then(system::lock_memory) {
         None => {}
         Some(Ok(())) => {

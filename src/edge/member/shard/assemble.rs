@@ -94,6 +94,7 @@ pub fn assemble<S: Send>(
         }
         let (slot, slots) = (slots[core].clone(), Arc::clone(&slots));
         let serving = (0..cores).filter(|core| placement::serves(*core, cores)).count();
+        front.shards = serving;
         front.connections_max = usize::try_from(connections_max).unwrap_or(usize::MAX) / serving;
         let (front, http) = (Front::new(front), Http::default());
         let foreign = ForeignClients::default();

@@ -311,12 +311,17 @@ pub(super) fn log(report: &Report, own: &Identity, folders: &Folders, compacting
             what_to_do = "raise the limit of memory, or delete keys and compact",
             "no space in memory: until there is, this member refuses what would add to the data; reads, deletes and compactions work"
         ),
-        Report::DeleteRefused { needed, left } => tracing::warn!(
+        Report::RequestTooLarge { needed, left } => tracing::warn!(
             mib_needed = needed.div_ceil(1 << 20),
             mib_left = left >> 20,
-            what_to_do =
-                "delete fewer keys at a time and compact after each part, or raise the limit of memory",
-            "no space in memory for a delete, which was refused: deleted keys take more memory until they are compacted"
+            what_to_do = "name fewer keys at a time, and compact after each part of a delete, or raise the limit of memory",
+            "no space in memory for a request, which was refused: lists take memory, and so do deleted keys until they are compacted"
+        ),
+        Report::EntryWaits { needed, left } => tracing::error!(
+            mib_needed = needed.div_ceil(1 << 20),
+            mib_left = left >> 20,
+            what_to_do = "raise the limit of memory; no restart is needed",
+            "no space in memory for the next entry of the log: this member has stopped following its cluster, and takes no writes"
         ),
         Report::MemoryHasRoom => tracing::info!("there is space in memory again"),
         Report::LearnerOverQuota { bytes, quota } => tracing::warn!(

@@ -336,6 +336,10 @@ impl Sequencer {
                 self.node.handle_event(Event::FileDamaged(name, damage), now);
                 return Ok(());
             }
+            Err(FileError::Missing(names)) => {
+                names.into_iter().for_each(|name| self.node.handle_event(Event::FileMissing(name), now));
+                Ok(())
+            }
             Err(FileError::Failed(error)) => return Err(Stopped::LogFailed(error)),
         };
         self.node.handle_file_done(token, result, now);

@@ -1,6 +1,7 @@
 //! The files of checkpoints.
 
 use std::cell::Cell;
+use std::collections::BTreeSet;
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Read, Write};
 use std::os::fd::AsFd;
@@ -247,6 +248,13 @@ impl DataFiles {
             }
             Err(error) => Err(FileError::Failed(error)),
         }
+    }
+
+    /// Fails with those of the files that are not there. If the folder can't be listed, the next write reports that.
+    pub(super) fn find(&self, mut names: BTreeSet<FileName>) -> Result<(), FileError> {
+        let Ok(found) = self.names() else { return Ok(()) };
+        found.iter().for_each(|name| _ = names.remove(name));
+        if names.is_empty() { Ok(()) } else { Err(FileError::Missing(names)) }
     }
 
     /// Makes the file that reserves space on the disk, unless it exists.

@@ -107,6 +107,7 @@ fn carry_out(
         FileJob::MakeReserve { bytes } => files.make_reserve(bytes),
         FileJob::FreeReserve => files.free_reserve(),
         FileJob::Check { name } => files.check(name),
+        FileJob::Find { names } => files.find(names),
         FileJob::Write { name, content } => {
             let cache =
                 if matches!(content, Content::ShortLived(_)) { PageCache::Bypass } else { PageCache::Fill };

@@ -5,8 +5,7 @@ use std::io::{self, Write};
 use std::os::fd::AsFd;
 use std::os::unix::fs::{DirBuilderExt, symlink};
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use super::directory::{no_space, read_note, sync_directory, sync_parent, write_note};
 use super::layout::{MEMBER, RECEIVED, RECEIVED_MARK as MARK, home};
@@ -17,6 +16,7 @@ use crate::os::system::MappedFile;
 use etchd_sequencer::etcd::source::Source;
 use etchd_sequencer::node::MemoryUse;
 use etchd_stdx::limits::import::ROOM_BYTES;
+use etchd_stdx::limits::memory::EMPTY_MEMBER_BYTES;
 use etchd_store::files::ReceiveJob;
 
 /// Name of the database in the folder.
@@ -28,8 +28,8 @@ pub struct ReceivedFiles {
     folder: PathBuf,
     /// Where earlier releases look for the folder.
     former: PathBuf,
-    /// The limit of memory that was too low for the last database, or 0.
-    outgrown: Arc<AtomicU64>,
+    /// The limit of memory that was too low for the last database, and the bytes of that database.
+    outgrown: Arc<Mutex<Option<(u64, u64)>>>,
 }
 
 impl ReceivedFiles {
@@ -63,9 +63,15 @@ impl ReceivedFiles {
         done.map_err(no_space)
     }
 
+    fn outgrown(&self) -> MutexGuard<'_, Option<(u64, u64)>> {
+        self.outgrown.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
     fn begin(&self, expected_bytes: u64) -> io::Result<()> {
         self.remove()?;
-        if expected_bytes > 0 && memory::measure().limit <= self.outgrown.load(Ordering::Relaxed) {
+        // Another transfer is worth its price once the limit has risen, or the data has shrunk by an eighth.
+        let is_hopeless = |(limit, bytes)| memory::measure().limit <= limit && expected_bytes > bytes / 8 * 7;
+        if self.outgrown().is_some_and(is_hopeless) {
             return Err(io::Error::new(
                 io::ErrorKind::OutOfMemory,
                 "the last state did not fit into the memory",
@@ -90,7 +96,7 @@ impl ReceivedFiles {
         self.require_room(&file, file.metadata()?.len())?;
         let memory = memory::measure();
         let checked = check_memory(&file, memory);
-        self.outgrown.store(if checked.is_err() { memory.limit } else { 0 }, Ordering::Relaxed);
+        *self.outgrown() = checked.is_err().then_some((memory.limit, file.metadata()?.len()));
         if let Err(error) = checked {
             self.remove()?;
             return Err(error);
@@ -151,13 +157,10 @@ fn check_memory(file: &File, memory: MemoryUse) -> io::Result<()> {
     let database = MappedFile::new(file.as_fd())?;
     // The import reports a database that can't be read.
     let Ok(source) = Source::of_database(&database) else { return Ok(()) };
-    let (before, limit) = (MemoryUse { used: 0, ..memory }, memory.limit);
-    match memory::lacks_room_for(&source, database.len() as u64, before) {
-        Some(needed) if needed - before.margin() / 2 > limit => {
-            Err(io::Error::new(io::ErrorKind::OutOfMemory, memory::shortage("the state", needed, limit)))
-        }
-        Some(_) | None => Ok(()),
-    }
+    let before = MemoryUse { used: memory.used.min(EMPTY_MEMBER_BYTES), ..memory };
+    let excess = source.excess(database.len() as u64, before);
+    excess
+        .map_or(Ok(()), |after| Err(io::Error::new(io::ErrorKind::OutOfMemory, after.shortage("the state"))))
 }
 
 #[cfg(test)]
@@ -173,7 +176,7 @@ mod tests {
         let (path, database) = (scratch.0.join(DATABASE), etchd_sequencer::etcd::samples::long_database(1));
         fs::write(&path, &database).expect("writes");
         let check = |limit: usize, budget| {
-            let memory = MemoryUse { limit: limit as u64, used: 0, budget };
+            let memory = MemoryUse::within(limit as u64, 0, budget);
             check_memory(&File::open(&path).expect("opens"), memory).map_err(|error| error.kind())
         };
         let refused = Err(io::ErrorKind::OutOfMemory);
@@ -186,15 +189,16 @@ mod tests {
     }
 
     #[test]
-    fn after_a_state_beyond_the_memory_the_next_is_refused_unseen_until_the_limit_rises() {
+    fn after_a_state_beyond_the_memory_the_next_is_refused_unseen_until_the_limit_rises_or_the_data_shrinks()
+    {
         let scratch = Scratch::new("received");
         fs::create_dir(scratch.0.join(MEMBER)).expect("makes a folder");
         let (received, limit) = (ReceivedFiles::new(&scratch.0), memory::measure().limit);
         let begins = |outgrown, expected_bytes| {
-            received.outgrown.store(outgrown, Ordering::Relaxed);
+            *received.outgrown() = Some((outgrown, 80));
             received.begin(expected_bytes).is_ok()
         };
-        assert_eq!([begins(limit, 1), begins(limit, 0), begins(limit - 1, 1)], [false, true, true]);
+        assert_eq!([begins(limit, 80), begins(limit, 70), begins(limit - 1, 80)], [false, true, true]);
     }
 
     #[test]

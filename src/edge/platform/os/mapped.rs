@@ -38,6 +38,15 @@ static COUNT_MAX: LazyLock<usize> = LazyLock::new(|| {
     allowed.trim().parse().unwrap_or(65_530) / 4 * 3
 });
 
+/// False under `SystemCallFilter=@system-service` of systemd. All bytes then count as absent, and a thread for fetches touches them first.
+static MAY_ASK_FOR_PAGES: LazyLock<bool> =
+    LazyLock::new(|| system::may_call(&[libc::SYS_mincore]) != Some(false));
+
+/// Finds out how mapped files can be read. That may take a child process, which is cheap only while this one is small.
+pub fn prepare() {
+    LazyLock::force(&MAY_ASK_FOR_PAGES);
+}
+
 /// Keeps all further segments in memory.
 pub fn turn_off() {
     IS_OFF.store(true, Ordering::Relaxed);
@@ -85,12 +94,13 @@ fn runs(bytes: &[u8], run_bytes: usize) -> impl Iterator<Item = (*mut libc::c_vo
 impl Backing for Mapped {
     fn is_resident(&self, bytes: &[u8]) -> bool {
         const PAGES_MAX: usize = 256;
-        runs(bytes, PAGES_MAX * system::page_bytes()).all(|(start, length)| {
-            let mut pages = [1_u8; PAGES_MAX];
-            // SAFETY: the kernel writes one byte for each page, and there are at most as many. If it fails, all count as resident.
-            unsafe { libc::mincore(start, length, pages.as_mut_ptr()) };
-            pages[..length.div_ceil(system::page_bytes())].iter().all(|page| page & 1 == 1)
-        })
+        *MAY_ASK_FOR_PAGES
+            && runs(bytes, PAGES_MAX * system::page_bytes()).all(|(start, length)| {
+                let mut pages = [1_u8; PAGES_MAX];
+                // SAFETY: the kernel writes one byte for each page, and there are at most as many. If it fails, all count as resident.
+                unsafe { libc::mincore(start, length, pages.as_mut_ptr()) };
+                pages[..length.div_ceil(system::page_bytes())].iter().all(|page| page & 1 == 1)
+            })
     }
 
     fn announce(&self, bytes: &[u8]) {

@@ -1,8 +1,8 @@
 //! How much memory the process has, and how much it may have.
 //!
 //! Owns: how the figures of the machine and of control groups, in versions 1 and 2, are read.
-//! Always true: cached files do not count as used, because the kernel drops them. A limit that can't be read is ignored. [`measure`]
-//! errs on the side of too much room: it counts no other process, and counts swap space as memory.
+//! Always true: cached files do not count as used, because the kernel drops them. A limit that can't be read is ignored. What other
+//! processes take lowers only the budget, never a limit.
 //! Not here: what a member does when its memory is short (`sequencer::node`).
 
 use std::path::{Path, PathBuf};
@@ -11,7 +11,6 @@ use std::time::Duration;
 
 use crate::os::system::{self, field};
 use crate::os::{heap, huge_pages, mapped};
-use etchd_sequencer::etcd::source::Source;
 use etchd_sequencer::node::MemoryUse;
 use etchd_stdx::limits::memory::LIMIT_BYTES_MIN;
 use etchd_stdx::time::Monotonic;
@@ -27,40 +26,33 @@ pub fn choose(bytes: u64) {
     CHOSEN.get_or_init(|| bytes);
 }
 
-/// What an operator can do about data that does not fit.
-pub fn advice() -> &'static str {
-    match mapped::is_possible() {
-        true => "etchd keeps all keys in memory: raise the limit of memory",
-        false => {
-            "with --memory-mlock, etchd keeps all data in memory: raise the limit of memory or leave that flag out"
-        }
-    }
-}
-
-/// The bytes that the process may have, and those that it should stay within.
+/// The bytes of [`MemoryUse`] that do not depend on what the process uses.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Limits {
-    most: u64,
+    hard: u64,
+    soft: u64,
     budget: u64,
 }
 
 impl Limits {
-    /// Reads those of the machine and of the control groups.
+    /// Reads those of the machine and of the control groups, and applies `--memory-bytes`.
     fn read() -> Limits {
-        limits_in(Path::new("/"))
-    }
-
-    /// Applies `--memory-bytes`.
-    fn chosen(self) -> Limits {
-        let Some(&chosen) = CHOSEN.get() else { return self };
+        let (root, chosen) = (Path::new("/"), CHOSEN.get().copied());
+        let Limits { hard, soft, budget } = limits_in(root);
+        let soft = soft.min(chosen.filter(|chosen| *chosen >= LIMIT_BYTES_MIN).unwrap_or(u64::MAX));
+        let (budget, left_by_others) =
+            (chosen.unwrap_or(budget), used_in(root).saturating_add(available_in(root)));
+        // The kernel's figures differ a little even for a process that is alone.
         Limits {
-            most: if chosen < LIMIT_BYTES_MIN { self.most } else { self.most.min(chosen) },
-            budget: chosen,
+            hard,
+            soft,
+            budget: if left_by_others < budget - budget / 16 { left_by_others } else { budget },
         }
     }
 
     fn with(self, used: u64) -> MemoryUse {
-        MemoryUse { limit: self.most, used, budget: mapped::is_possible().then_some(self.budget) }
+        let budget = mapped::is_possible().then_some(self.budget);
+        MemoryUse { limit: self.soft, hard_limit: self.hard, used, budget }
     }
 }
 
@@ -76,32 +68,10 @@ impl Gauge {
     /// Measures the memory. If it is short, or if the member `is_refusing` writes, what the allocator has kept is given back first. A
     /// member needs more than its margin to take writes again.
     pub fn measure(&mut self, is_refusing: bool, now: Monotonic) -> MemoryUse {
-        self.measure_within(Limits::chosen, is_refusing, now)
-    }
-
-    /// Measures the bytes that answers may still take. `--memory-bytes` does not count, because no process is killed for that.
-    pub fn room_for_answers(&mut self, now: Monotonic) -> u64 {
-        let room = |gauge: &mut Gauge| gauge.measure_within(|limits| limits, false, now).room_for_request();
-        match room(self) {
-            0 => {
-                // The memory of an answer that was just given up may be enough for the others.
-                self.returned_at = None;
-                room(self)
-            }
-            room => room,
-        }
-    }
-
-    fn measure_within(
-        &mut self,
-        lower: fn(Limits) -> Limits,
-        is_refusing: bool,
-        now: Monotonic,
-    ) -> MemoryUse {
         let known = self.limit.filter(|(_, at)| now.since(*at) < REFRESH);
         let (limit, _) = *self.limit.insert(known.unwrap_or_else(|| (Limits::read(), now)));
         let leaving = huge_pages::leaving_bytes();
-        let measure = || lower(limit).with(used_in(Path::new("/")).saturating_sub(leaving));
+        let measure = || limit.with(used_in(Path::new("/")).saturating_sub(leaving));
         let memory = measure();
         if !(is_refusing || memory.is_short()) || self.returned_at.is_some_and(|at| now.since(at) < REFRESH) {
             return memory;
@@ -112,44 +82,23 @@ impl Gauge {
         system::return_freed_memory();
         measure()
     }
+
+    /// Measures the bytes that answers may still take.
+    pub fn room_for_answers(&mut self, now: Monotonic) -> u64 {
+        match self.measure(false, now).room_for_answers() {
+            0 => {
+                // The memory of an answer that was just given up may be enough for the others.
+                self.returned_at = None;
+                self.measure(false, now).room_for_answers()
+            }
+            room => room,
+        }
+    }
 }
 
 /// Measures the memory once.
 pub fn measure() -> MemoryUse {
-    Limits::read().chosen().with(used_in(Path::new("/")))
-}
-
-/// Returns the memory that a member would need with the data of a source, if that is more than the limit. `bytes` is the size of the
-/// source's database, and `before` the memory without any data.
-pub fn lacks_room_for(source: &Source<'_>, bytes: u64, before: MemoryUse) -> Option<u64> {
-    /// Even the smallest keys take less than this many times their bytes in a database. Data that fits so need not be read.
-    const GROWTH_MAX: u64 = 8;
-    let with = |bytes| MemoryUse { used: before.used.saturating_add(bytes), ..before };
-    let after = with(bytes.saturating_mul(GROWTH_MAX))
-        .is_short()
-        .then(|| with(source.memory_bytes(before.budget.is_some())))?;
-    (after.is_short() && after.is_due_to(after.used - before.used)).then(|| after.needed())
-}
-
-/// Says that something does not fit, with both figures.
-pub fn shortage(what: &str, needed: u64, limit: u64) -> String {
-    format!(
-        "{what} needs about {} MiB of memory, and this process may have {} MiB",
-        needed.div_ceil(1 << 20),
-        limit >> 20
-    )
-}
-
-/// Returns a warning if data up to the quota could not fit into the memory, and has to.
-pub fn quota_warning(quota: Option<u64>, memory: MemoryUse) -> Option<String> {
-    let quota =
-        quota.filter(|quota| memory.budget.is_none() && MemoryUse { used: *quota, ..memory }.is_short())?;
-    Some(format!(
-        "the quota of {} MiB is more than fits into the {} MiB of memory that this process may have, and --memory-mlock keeps all data \
-         in memory: writes will be refused before the quota is reached. Set --quota-backend-bytes to half of the memory, or raise its limit",
-        quota >> 20,
-        memory.limit >> 20
-    ))
+    Limits::read().with(used_in(Path::new("/")))
 }
 
 /// Returns how many bytes this process may still take without harm to others. It considers the machine's memory and the limit of each
@@ -185,11 +134,20 @@ fn limits_in(root: &Path) -> Limits {
     let machine = read(&root.join("proc/meminfo"));
     let mut memory = kilobytes(&machine, "MemTotal:").unwrap_or(u64::MAX);
     let (mut swap, mut both, mut high) = (kilobytes(&machine, "SwapTotal:").unwrap_or(0), u64::MAX, u64::MAX);
+    let mut swappiness = None;
     for group in groups(root) {
         match group {
+            // These figures cover the groups above, which a container may not see.
             Group::V1(folder) => {
-                memory = memory.min(limit(&folder, "memory.limit_in_bytes"));
-                both = both.min(limit(&folder, "memory.memsw.limit_in_bytes"));
+                let stat = read(&folder.join("memory.stat"));
+                let inherited = |name| field(&stat, name).unwrap_or(u64::MAX);
+                memory = memory
+                    .min(limit(&folder, "memory.limit_in_bytes"))
+                    .min(inherited("hierarchical_memory_limit "));
+                both = both
+                    .min(limit(&folder, "memory.memsw.limit_in_bytes"))
+                    .min(inherited("hierarchical_memsw_limit "));
+                swappiness = swappiness.or(number(&folder.join("memory.swappiness")));
             }
             Group::V2(folder) => {
                 memory = memory.min(limit(&folder, "memory.max"));
@@ -198,7 +156,12 @@ fn limits_in(root: &Path) -> Limits {
             }
         }
     }
-    Limits { most: memory.saturating_add(swap).min(both), budget: memory.min(high) }
+    // At the limit of a group, the kernel kills a process rather than to swap with a swappiness of 0.
+    let shuns_swap = swappiness.or(number(&root.join("proc/sys/vm/swappiness"))) == Some(0);
+    let is_locked = kilobytes(&read(&root.join("proc/self/status")), "VmLck:").is_some_and(|bytes| bytes > 0);
+    let with_swap =
+        |bytes: u64| bytes.saturating_add(if shuns_swap || is_locked { 0 } else { swap }).min(both);
+    Limits { hard: with_swap(memory), soft: with_swap(memory.min(high)), budget: memory.min(high) }
 }
 
 fn used_in(root: &Path) -> u64 {
@@ -223,7 +186,11 @@ fn read(path: &Path) -> String {
 }
 
 fn limit(folder: &Path, name: &str) -> u64 {
-    read(&folder.join(name)).trim().parse().unwrap_or(u64::MAX)
+    number(&folder.join(name)).unwrap_or(u64::MAX)
+}
+
+fn number(path: &Path) -> Option<u64> {
+    read(path).trim().parse().ok()
 }
 
 /// Returns the bytes of a field that counts kilobytes.
@@ -246,7 +213,7 @@ mod tests {
     fn the_least_limit_of_all_groups_counts() {
         let scratch = Scratch::new("groups");
         let write = |path, text| write(&scratch, path, text);
-        let found = || (available_in(&scratch.0) >> 20, limits_in(&scratch.0).most >> 20);
+        let found = || (available_in(&scratch.0) >> 20, limits_in(&scratch.0).hard >> 20);
         assert_eq!(found(), (u64::MAX >> 20, u64::MAX >> 20), "nothing is known");
         write("proc/meminfo", "MemTotal: 9216000 kB\nMemAvailable:    4096000 kB\n");
         assert_eq!(found(), (4_000, 9_000));
@@ -267,13 +234,16 @@ mod tests {
         write("sys/fs/cgroup/memory/memory.limit_in_bytes", "104857600\n");
         write("sys/fs/cgroup/memory/memory.stat", "rss 1\ntotal_rss 10485760\n");
         assert_eq!(found(), (90, 100));
+        // A group above, which the container can't see.
+        write("sys/fs/cgroup/memory/memory.stat", "hierarchical_memory_limit 52428800\ntotal_rss 10485760\n");
+        assert_eq!(found().1, 50);
     }
 
     #[test]
     fn swap_is_room_and_cached_files_take_none() {
         let scratch = Scratch::new("swap");
         let write = |path, text| write(&scratch, path, text);
-        let limit = || limits_in(&scratch.0).most >> 20;
+        let limit = || limits_in(&scratch.0).hard >> 20;
         write("proc/meminfo", "MemTotal: 9216000 kB\nSwapTotal: 1024000 kB\n");
         write("proc/self/cgroup", "0::/\n");
         write("sys/fs/cgroup/memory.max", "209715200\n");
@@ -284,8 +254,13 @@ mod tests {
         );
         write("sys/fs/cgroup/memory.high", "104857600\n");
         assert_eq!((limit(), limits_in(&scratch.0).budget >> 20), (1_200, 100));
+        for (path, text) in [("proc/sys/vm/swappiness", "0\n"), ("proc/self/status", "VmLck:\t 4 kB\n")] {
+            write(path, text);
+            assert_eq!(limit(), 200, "{path}");
+            write(path, "");
+        }
         write("sys/fs/cgroup/memory.swap.max", "0\n");
-        assert_eq!(limit(), 200);
+        assert_eq!((limit(), limits_in(&scratch.0).soft >> 20), (200, 100));
         write("proc/self/cgroup", "4:memory:/\n");
         write("sys/fs/cgroup/memory/memory.limit_in_bytes", "104857600\n");
         assert_eq!(limit(), 1_100);
@@ -296,17 +271,5 @@ mod tests {
             "VmRSS:\t 900 kB\nRssAnon:\t 100 kB\nRssFile:\t 800 kB\nVmPTE:\t 3 kB\nVmSwap:\t 20 kB\n",
         );
         assert_eq!(used_in(&scratch.0), 123 << 10);
-    }
-
-    #[test]
-    fn only_a_quota_that_can_not_fit_is_warned_of() {
-        let warning = |quota, limit, budget| quota_warning(quota, MemoryUse { limit, used: 0, budget });
-        assert!(
-            warning(Some(2 << 30), 128 << 20, None)
-                .is_some_and(|text| text.contains("2048 MiB") && text.contains("128 MiB"))
-        );
-        assert_eq!(warning(Some(2 << 30), 128 << 20, Some(128 << 20)), None);
-        assert_eq!(warning(Some(2 << 30), 3 << 30, None), None);
-        assert_eq!(warning(None, 3 << 30, None), None);
     }
 }

@@ -337,49 +337,50 @@ pub fn allowed_cpus() -> Vec<usize> {
     (0..libc::CPU_SETSIZE as usize).filter(|cpu| unsafe { libc::CPU_ISSET(*cpu, &set) }).collect()
 }
 
-/// Returns true if the process may change the scheduling of its threads. With `SystemCallFilter=~@resources`
-/// in a systemd unit, the kernel kills a process that tries, and nothing is logged. So if there is any filter
-/// of system calls, a child process tries first.
+/// Returns true if the process may change the scheduling of its threads. `SystemCallFilter=~@resources` of systemd forbids that.
 fn may_schedule() -> bool {
     static MAY: OnceLock<bool> = OnceLock::new();
     *MAY.get_or_init(|| {
-        let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
-        field(&status, "Seccomp:") == Some(0) || survives_scheduling()
+        may_call(&[libc::SYS_sched_getattr, libc::SYS_sched_setattr, libc::SYS_sched_setaffinity])
+            == Some(true)
     })
 }
 
-/// Makes the scheduling calls in a child process, with arguments that have no effect. Returns whether the
-/// child survives.
-fn survives_scheduling() -> bool {
+/// Returns true unless one of these system calls would kill the process, or `None` if that is not known. A filter of system calls
+/// kills without a word in any log, so if there is one, a child process tries first. Each call must have no effect if all its
+/// arguments are 0.
+pub(crate) fn may_call(calls: &[libc::c_long]) -> Option<bool> {
+    if field(&std::fs::read_to_string("/proc/self/status").unwrap_or_default(), "Seccomp:") == Some(0) {
+        return Some(true);
+    }
     // SAFETY: the child only makes system calls until it ends. It takes no locks, because it may have a copy
     // of one that nobody will release.
     let child = unsafe { libc::fork() };
     if child == 0 {
-        let (none, no_flags) = (std::ptr::null::<u8>(), 0);
-        // SAFETY: the child writes no core file, and the kernel refuses the null pointers.
+        // SAFETY: the child writes no core file, and the calls change nothing.
         unsafe {
             libc::prctl(libc::PR_SET_DUMPABLE, 0, 0, 0, 0);
-            libc::syscall(libc::SYS_sched_getattr, 0, none, 0, no_flags);
-            libc::syscall(libc::SYS_sched_setattr, 0, none, no_flags);
-            libc::syscall(libc::SYS_sched_setaffinity, 0, 0, none);
+            for call in calls {
+                libc::syscall(*call, 0_usize, 0_usize, 0_usize, 0_usize, 0_usize, 0_usize);
+            }
             libc::_exit(0);
         }
     }
     let mut status = -1;
     // SAFETY: the kernel writes one number into `status`.
     let waited = uninterrupted(|| unsafe { libc::waitpid(child, &raw mut status, 0) });
-    child > 0 && waited.is_ok() && status == 0
+    (child > 0 && waited.is_ok()).then_some(status == 0)
 }
 
-/// Returns the error that replaces a scheduling call which would kill the process.
-fn scheduling_is_deadly() -> io::Error {
+/// Returns the error that replaces a call which would kill the process.
+pub(crate) fn call_is_deadly() -> io::Error {
     io::Error::new(io::ErrorKind::PermissionDenied, "a filter of system calls kills processes that do this")
 }
 
 /// Restricts the calling thread to these processors.
 pub fn run_thread_on(cpus: &[usize]) -> io::Result<()> {
     if !may_schedule() {
-        return Err(scheduling_is_deadly());
+        return Err(call_is_deadly());
     }
     let mut set = std::mem::MaybeUninit::<libc::cpu_set_t>::zeroed();
     // SAFETY: a set of zeros is valid and empty.
@@ -419,7 +420,7 @@ pub(crate) fn never_preempt() -> io::Result<()> {
 /// Changes how the calling thread is scheduled, if it has the default scheduling policy.
 fn change_scheduling(change: impl FnOnce(&mut libc::sched_attr)) -> io::Result<()> {
     if !may_schedule() {
-        return Err(scheduling_is_deadly());
+        return Err(call_is_deadly());
     }
     let mut attributes = std::mem::MaybeUninit::<libc::sched_attr>::zeroed();
     let (bytes, this_thread, no_flags) = (size_of::<libc::sched_attr>(), 0, 0);

@@ -22,6 +22,8 @@ use etchd_stdx::prng::Prng;
 pub struct Config {
     /// The shard's number.
     pub shard: u16,
+    /// The number of shards that serve clients.
+    pub shards: usize,
     /// Configuration of the sessions.
     pub session: session::Config,
     /// What each listener serves, by its number. A listener that is not listed serves all clients.
@@ -83,6 +85,7 @@ impl Config {
         session.h2.seed = seeds.next_u64();
         Config {
             shard: 0,
+            shards: 1,
             session,
             listeners: Vec::new(),
             cluster_id,

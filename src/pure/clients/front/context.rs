@@ -342,8 +342,14 @@ impl Context {
         let auth_revision = if username.is_empty() { 0 } else { view.auth.revision() };
         let payload = log_payload::encode_typed(&Header { id, username, auth_revision }, &txn);
         // It reduces the load, because others wait for it.
-        let proposal =
-            Proposal { id, payload: payload.into(), priority: Priority::High, cost: 0, until_clean: false };
+        let proposal = Proposal {
+            id,
+            payload: payload.into(),
+            priority: Priority::High,
+            cost: 0,
+            is_plain: true,
+            until_clean: false,
+        };
         self.ask(key, Ask::Propose(proposal));
     }
 

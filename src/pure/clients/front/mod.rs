@@ -178,6 +178,7 @@ impl Front {
     pub fn turn(&mut self, view: &View, now: Monotonic) -> bool {
         self.set_time(now);
         self.context.recorder.counters.slow_after = view.settings.slow_request;
+        self.context.sequencer.set_room(view.room_for_requests / self.context.config.shards);
         self.context.limits_memory = view.settings.client_limits.bytes.is_some();
         self.context.scheduler.begin_turn(view, &self.context.config.board, now);
         for key in self.connections.take_due(now) {

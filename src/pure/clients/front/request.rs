@@ -337,7 +337,7 @@ impl Admitted<'_, '_> {
         let has_priorities = self.responder.context.config.has_priorities;
         let priority =
             if has_priorities { self.responder.origin.rpc.row().priority } else { Priority::Normal };
-        Proposal { id, payload: payload.into(), priority, cost, until_clean: false }
+        Proposal { id, payload: payload.into(), priority, cost, is_plain: true, until_clean: false }
     }
 
     /// An entry for an operation that is not itself the message of a client. It adds nothing to the data.

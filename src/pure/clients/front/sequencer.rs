@@ -41,6 +41,8 @@ pub(super) struct SequencerLink {
     outstanding: Outstanding,
     /// The most requests that may be outstanding.
     credits: usize,
+    /// The most bytes that they may have.
+    bytes_max: usize,
     /// True while a notice was not answered yet. The next one waits for that.
     is_notifying: bool,
     /// The requests whose clients have gone, for the next notice.
@@ -57,6 +59,7 @@ impl SequencerLink {
             requests: VecDeque::new(),
             outstanding: Outstanding::default(),
             credits: PROPOSALS_OUTSTANDING_MAX,
+            bytes_max: PROPOSAL_BYTES_OUTSTANDING_MAX,
             is_notifying: false,
             given_up: Vec::new(),
             read_indexes: VecDeque::new(),
@@ -142,16 +145,21 @@ impl SequencerLink {
         self.outstanding.remove(bytes);
     }
 
+    /// Sets the bytes of requests for which the memory has room.
+    pub(super) fn set_room(&mut self, bytes: usize) {
+        self.bytes_max = bytes.min(PROPOSAL_BYTES_OUTSTANDING_MAX);
+    }
+
     /// True if the shard may send more requests.
     pub(super) fn has_credit(&self) -> bool {
-        self.outstanding.requests < self.credits && self.outstanding.bytes < PROPOSAL_BYTES_OUTSTANDING_MAX
+        self.outstanding.requests < self.credits && self.outstanding.bytes < self.bytes_max
     }
 
     /// How much more the shard may send.
     pub(super) fn free(&self) -> Outstanding {
         Outstanding {
             requests: self.credits.saturating_sub(self.outstanding.requests),
-            bytes: PROPOSAL_BYTES_OUTSTANDING_MAX.saturating_sub(self.outstanding.bytes),
+            bytes: self.bytes_max.saturating_sub(self.outstanding.bytes),
         }
     }
 

@@ -45,6 +45,7 @@ fn config() -> Config {
     Config {
         listeners: Vec::new(),
         shard: 0,
+        shards: 1,
         session: session::Config::new(resolve),
         cluster_id: 1,
         member_id: 2,
@@ -89,6 +90,7 @@ fn view(store: &mut Store) -> View {
         is_left_behind: false,
         full_disk: None,
         full_memory: None,
+        room_for_requests: usize::MAX,
         local_read_ok: true,
         alarms: Alarms::default(),
         hashes: Arc::default(),

@@ -64,6 +64,8 @@ pub struct Raft {
     pub(super) log_bytes_kept: usize,
     /// Bytes that the memory has room for. If they are more, the last [`Config::catch_up_entries`] may take them.
     pub(super) catch_up_room: usize,
+    /// The bytes of the whole log for which the memory has room.
+    pub(super) log_room: usize,
     /// The members that were active before the leader's last check of the quorum. The engine forgets them at that check.
     pub(super) were_active: Vec<u64>,
     #[cfg(any(test, feature = "testing"))]
@@ -272,6 +274,7 @@ impl Raft {
             effects: VecDeque::new(),
             log_bytes_kept: LOG_BYTES_KEPT,
             catch_up_room: LOG_BYTES_KEPT,
+            log_room: usize::MAX,
             were_active: Vec::new(),
             #[cfg(any(test, feature = "testing"))]
             injected_bugs: RaftBugs::default(),
@@ -325,7 +328,10 @@ impl Raft {
             MessageKind::TransferLeader if !self.leads() => return Err(MessageRefused::NoLeader),
             MessageKind::TimeoutNow if !self.may_campaign() => return Err(MessageRefused::NotReady),
             MessageKind::AppendResponse if self.take_late_answer(&message) => return Ok(()),
-            MessageKind::Append if !message.entries.is_empty() && self.is_log_full() => {
+            // If nothing can be applied, only further entries lead to a commit, and so to room.
+            MessageKind::Append
+                if !message.entries.is_empty() && self.is_log_full() && self.applied() < self.committed() =>
+            {
                 return Err(MessageRefused::Full);
             }
             MessageKind::HeartbeatResponse => self.elections.note_answer(sender),

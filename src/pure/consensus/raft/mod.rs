@@ -34,7 +34,8 @@
 //! bytes of applied entries for members that are a little behind, or the last [`Config::catch_up_entries`], both
 //! as far as [`Raft::set_catch_up_room`] allows. The log on disk goes back no further, so entries are never read
 //! back from disk: a member that needs older ones gets a snapshot. While a member catches up, with or without a
-//! snapshot, the entries that it still needs stay in memory, up to that number or until the log is full (`LOG_BYTES_MAX`).
+//! snapshot, the entries that it still needs stay in memory, up to that number or until the log is full (`LOG_BYTES_MAX`),
+//! but never beyond [`Raft::set_log_room`].
 //! A single member keeps no entry that it has handed out to be applied; the first member that joins it gets a snapshot.
 //!
 //! Always true: there is at most one leader in a term. An entry that was applied anywhere is in the log of

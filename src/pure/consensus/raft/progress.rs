@@ -80,10 +80,20 @@ impl Raft {
         self.catch_up_room = bytes;
     }
 
+    /// Sets the bytes of the whole log for which the memory has room. Beyond them no applied entry stays, whoever lacks it.
+    pub fn set_log_room(&mut self, bytes: usize) {
+        self.log_room = bytes;
+    }
+
+    /// Returns the bytes of memory that the entries take which are kept, whether they are applied or not.
+    pub fn log_bytes(&self) -> usize {
+        self.engine.raft_log.store.bytes()
+    }
+
     /// Returns true if a follower has to apply entries before it takes more, and a leader keeps no more for members that catch up.
     pub(super) fn is_log_full(&self) -> bool {
         let beside_large_data = self.catch_up_room.saturating_sub(self.log_bytes_kept);
-        self.engine.raft_log.store.bytes().saturating_sub(beside_large_data) > LOG_BYTES_MAX
+        self.log_bytes() > self.log_room.min(LOG_BYTES_MAX.saturating_add(beside_large_data))
     }
 
     /// Goes on with what is too long for one turn: sends the next entries to members that catch up, and removes applied entries
@@ -116,7 +126,7 @@ impl Raft {
         if first > log.applied().min(self.persisted()) {
             return false;
         }
-        if self.is_alone() {
+        if self.is_alone() || log.bytes() > self.log_room {
             return true;
         }
         if log.bytes() <= self.log_bytes_kept.min(self.catch_up_room) {
@@ -135,9 +145,7 @@ impl Raft {
                 let is_active = progress.recent_active || self.were_active.contains(id);
                 let is_served = match progress.state {
                     ProgressState::Probe => is_active,
-                    // A member that stands still must not take the memory that the others need to go on.
-                    ProgressState::Replicate => is_active || self.catch_up_room >= self.log_bytes_kept,
-                    ProgressState::Snapshot => true,
+                    ProgressState::Replicate | ProgressState::Snapshot => true,
                 };
                 let has = progress.matched.max(progress.pending_snapshot);
                 *id != self.config.id.0 && is_served && has < index.0

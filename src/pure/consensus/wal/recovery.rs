@@ -465,6 +465,12 @@ impl Recovery {
         Ok(())
     }
 
+    /// Gives up the payloads of the entries up to `index`. The caller must not use these entries.
+    pub fn drop_payloads(&mut self, index: LogIndex) {
+        let entries = self.state.entries.iter_mut().take_while(|entry| entry.index <= index);
+        entries.for_each(|entry| entry.payload = Bytes::new());
+    }
+
     /// Hands out the entries that no later record can override, in order and each once.
     #[cfg(any(test, feature = "internals"))]
     pub fn drain_committed(&mut self, mut each: impl FnMut(Entry)) {

@@ -5,7 +5,10 @@
 use std::time::Duration;
 
 use super::core::Core;
+use super::messages::Refusal;
 use super::reports::Report;
+use super::requests::Waiter;
+use super::storage::{MayApply, Memory};
 use etchd_consensus::raft::{Entry, EntryKind};
 use etchd_state::api::log_payload;
 use etchd_state::api::requests::{InternalRequest, Operation, RequestOp};
@@ -103,17 +106,17 @@ impl Apply {
         self.units
     }
 
-    /// Continues until something happens that the node has to handle. Returns `None` if the slice is over or
-    /// no entry is left.
-    pub(super) fn next(&mut self, core: &mut Core, work: &mut Work) -> Option<Next> {
+    /// Continues until something happens that the node has to handle. Returns `None` if the slice is over, no
+    /// entry is left, or the memory has no room for the next one.
+    pub(super) fn next(&mut self, core: &mut Core, memory: &mut Memory, work: &mut Work) -> Option<Next> {
         let before = work.used();
-        let next = self.resume(core, work);
+        let next = self.resume(core, memory, work);
         self.units = self.units.saturating_add(work.used() - before);
         next
     }
 
     #[inline]
-    fn resume(&mut self, core: &mut Core, work: &mut Work) -> Option<Next> {
+    fn resume(&mut self, core: &mut Core, memory: &mut Memory, work: &mut Work) -> Option<Next> {
         if let Some((index, request)) = self.next.take()
             && let Some(applied) = self.begin(core, index, request)
         {
@@ -142,6 +145,9 @@ impl Apply {
             EntryKind::ConfChange | EntryKind::ConfChangeV2 => None,
         };
         if let Some((header, put)) = put {
+            if !memory.may_put(core, &put, entry.payload.len()) {
+                return None;
+            }
             if put.ignore_value && index > self.fetched {
                 core.applier.require_value(put.key, work);
                 if work.must_fetch() {
@@ -166,8 +172,19 @@ impl Apply {
                 return None;
             }
         }
-        core.applied_term = entry.term;
+        if let Some(InternalRequest { id, operation, .. }) = &request {
+            match memory.may_apply(core, entry, operation, || core.requests.waiter(*id).is_some()) {
+                MayApply::Yes => {}
+                MayApply::No => return None,
+                // The client is told what it is told after a timeout: that the request may have taken effect.
+                MayApply::WithoutAnswer => match core.requests.take_waiter(*id) {
+                    Some(Waiter::Client(ticket)) => core.refuse(ticket, Refusal::TimedOut),
+                    _ => unreachable!("only clients ask for lists"),
+                },
+            }
+        }
         let entry = core.committed.pop_front().expect("it was just seen");
+        core.applied_term = entry.term;
         Some(self.apply_other(core, entry, request, work))
     }
 
@@ -231,6 +248,10 @@ impl Apply {
         let (id, operation) = (Some(request.id), request.operation.name());
         let caller = Caller { name: &request.username, revision: request.auth_revision };
         let Some(outcome) = core.applier.begin(caller, request.operation) else {
+            // As in etcd, only the member that was asked makes the answer.
+            if core.requests.waiter(request.id).is_none() {
+                core.applier.forgo_answer();
+            }
             self.running = Some(Running { index, id, operation, since: core.now });
             return None;
         };

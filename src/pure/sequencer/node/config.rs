@@ -32,6 +32,8 @@ pub struct Config {
     pub token_ttl: Duration,
     /// A checkpoint is due when the log has grown by this many bytes since the last one.
     pub checkpoint_log_bytes: u64,
+    /// The units of work in a slice of cleaning, each of which may copy a KiB into memory.
+    pub clean_units: u32,
     /// Bytes that are kept back on the disk for the requests that free space when the disk is full.
     pub reserve_bytes: u64,
     /// A checkpoint is due after this many entries, however small they were.
@@ -60,6 +62,7 @@ impl Config {
             ttl_seconds_min: 2,
             token_ttl: Duration::from_secs(300),
             checkpoint_log_bytes: limits::files::CHECKPOINT_LOG_BYTES,
+            clean_units: limits::slice::CLEAN_UNITS,
             reserve_bytes: limits::files::RESERVE_BYTES,
             checkpoint_entries: u64::MAX,
             #[cfg(any(test, feature = "testing"))]

@@ -286,8 +286,20 @@ impl Core {
     /// Registers `waiter` for the request with this id. It is served when the request was applied or is given
     /// up.
     pub(super) fn wait_for(&mut self, id: u64, waiter: Waiter) {
+        self.wait_with_reserve(id, waiter, 0);
+    }
+
+    /// Does the same, and reserves so many bytes of memory until then.
+    pub(super) fn wait_with_reserve(&mut self, id: u64, waiter: Waiter, bytes: u64) {
         let timeout = (!self.is_alone).then(|| self.request_timeout());
-        self.requests.wait(id, waiter, timeout);
+        self.requests.wait(id, waiter, bytes, timeout);
+    }
+
+    /// The bytes of memory that entries of the log take. Those of a member that is alone leave Raft when they are committed, and the
+    /// time grows with their number.
+    pub(super) fn log_bytes(&self) -> u64 {
+        let committed = self.committed.iter().map(|entry| entry.payload.len() + size_of::<Entry>());
+        (self.raft.log_bytes() + if self.raft.is_alone() { committed.sum() } else { 0 }) as u64
     }
 
     /// Proposes an operation of the member itself.

@@ -51,6 +51,8 @@ pub enum Event {
     Restarting,
     /// A file of the last checkpoint is damaged, as the text describes.
     FileDamaged(FileName, String),
+    /// A file that was looked for is not there. The job ends as usual.
+    FileMissing(FileName),
     /// The loop has not handled clients for this long.
     Blocked(Duration),
     /// Whether a shard does not read a connection that renews leases, because its earlier requests wait.

@@ -69,7 +69,9 @@ impl HandOver {
         let is_better = |voter: &Follower| match reason {
             HandOverReason::Reluctance => keeps_up(voter) && is_willing(voter),
             // The others may be short of memory, too.
-            HandOverReason::Memory { has_room } => voter.id == has_room,
+            HandOverReason::Memory { has_room } => {
+                has_room.map_or(keeps_up(voter), |member| voter.id == member)
+            }
             _ => true,
         };
         let rank = |voter: &Follower| {
@@ -88,10 +90,12 @@ impl HandOver {
         voters.filter(is_better).max_by_key(rank).map(|voter| voter.id)
     }
 
-    /// Hands over if the disk is stuck, or if this member avoids leading. Call it after each tick of Raft.
-    pub(super) fn tick(&mut self, core: &mut Core) {
+    /// Hands over if the disk is stuck, if the memory `is_exhausted`, or if this member avoids leading. Call it after each tick of Raft.
+    pub(super) fn tick(&mut self, core: &mut Core, is_exhausted: bool) {
         if core.raft.is_disk_stuck() {
             self.begin(core, HandOverReason::StuckDisk);
+        } else if is_exhausted && self.has_led_long_enough(core) {
+            self.begin(core, HandOverReason::Memory { has_room: None });
         } else if core.raft.avoids_leading() && self.has_led_long_enough(core) {
             self.begin(core, HandOverReason::Reluctance);
         }

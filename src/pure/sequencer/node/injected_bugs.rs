@@ -59,6 +59,12 @@ pub struct InjectedBugs {
     pub forgets_rounds: bool,
     /// M50: Raft is not told of a promotion.
     pub hides_promotions: bool,
+    /// M53: an entry is applied however much memory it needs.
+    pub applies_anything: bool,
+    /// M54: each request is admitted as if it were the only one.
+    pub reserves_nothing: bool,
+    /// M55: the log for other members is kept whatever the limit of memory.
+    pub keeps_any_log: bool,
 }
 
 impl InjectedBugs {
@@ -95,6 +101,9 @@ impl InjectedBugs {
         forgets_move_leader: false,
         forgets_rounds: false,
         hides_promotions: false,
+        applies_anything: false,
+        reserves_nothing: false,
+        keeps_any_log: false,
     };
 }
 

@@ -124,6 +124,8 @@ pub struct Proposal {
     pub priority: Priority,
     /// The number of bytes that the request may add to the data. 0 means that it needs no room.
     pub cost: u64,
+    /// False for a transaction that may need far more memory than its size (see `apply::need::is_plain`).
+    pub is_plain: bool,
     /// The request frees space (a physical compaction), and is answered when that is back.
     pub until_clean: bool,
 }
@@ -183,6 +185,8 @@ impl Reply {
 pub enum Refusal {
     /// The log or the quota has no room: `etcdserver: mvcc: database space exceeded`.
     NoSpace,
+    /// The request needs more memory than this member has left. It was not proposed.
+    NoMemory,
     /// This member can't serve the request, but others may. Its disk is full, or a snapshot is about to
     /// replace its state. The text is `there is no connection available`.
     NotHere,
@@ -228,6 +232,7 @@ impl Refusal {
     pub fn status(self) -> Status {
         match self {
             Refusal::NoSpace => status::NO_SPACE,
+            Refusal::NoMemory => status::NO_MEMORY_FOR_REQUEST,
             Refusal::NotHere => status::NOT_HERE,
             Refusal::Corrupt => status::CORRUPT,
             Refusal::TooManyRequests => status::REQUEST_TOO_MANY_REQUESTS,

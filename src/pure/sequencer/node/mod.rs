@@ -75,7 +75,7 @@ pub use settings::{
 };
 pub use stages::Stages;
 #[cfg(any(test, feature = "testing"))]
-pub use testing::{Queues, Testing};
+pub use testing::{Held, Queues, Testing};
 pub use tokens::KeptTokens;
 pub use view::View;
 
@@ -308,11 +308,10 @@ impl Node {
             install.answer(core, &message);
             return Ok(());
         }
-        if self.membership.take_own_removal(core, &message)
-            || !self.storage.takes(core, &mut self.hand_over, &message)
-        {
+        if self.membership.take_own_removal(core, &message) {
             return Ok(());
         }
+        let Some(message) = self.storage.take(core, &mut self.hand_over, message) else { return Ok(()) };
         let acknowledged = message.commit;
         let taken = core.raft.handle_message(message.from, message);
         // Only a loss of data causes this, and never the order of events. An entry that a leader counts for
@@ -417,6 +416,7 @@ impl Node {
             Event::RestoreSaved => self.install.iter_mut().for_each(|install| install.is_saved = true),
             Event::Restarting => self.install.get_or_insert_default().restart(core),
             Event::FileDamaged(name, damage) => self.storage.file_damaged(core, name, damage),
+            Event::FileMissing(name) => self.storage.file_missing(core, name),
             Event::Blocked(time) => self.leases.did_not_listen(time, now),
             Event::KeepAlivesHeld(are_held) => self.leases.are_keepalives_held = are_held,
             Event::ApplyTimed(time) => core.counters.apply_times.set_short_apply(time),
@@ -462,12 +462,13 @@ impl Node {
         }
     }
 
-    /// Calls `measure` if the memory of the process has to be measured, and tells it whether writes are refused for lack of memory.
+    /// Calls `measure` if the memory of the process has to be measured, and tells it whether writes are refused or wait for lack of memory.
     /// Without such calls the memory counts as endless.
     pub fn watch_memory(&mut self, now: Monotonic, measure: impl FnOnce(bool) -> MemoryUse) {
         if self.storage.wants_memory_measured(&self.core, now) {
             self.core.now = now;
-            let memory = measure(self.storage.memory_shortage().is_some());
+            let memory =
+                measure(self.storage.memory_shortage().is_some() || self.storage.memory.is_blocking());
             self.storage.memory_measured(&mut self.core, memory);
         }
     }
@@ -493,7 +494,7 @@ impl Node {
             // Readers still see what is committed, but nothing else begins.
             self.apply_entries();
             self.flush();
-            return self.apply.has_work(&self.core) || lists_wait;
+            return self.may_apply() || lists_wait;
         }
         self.do_what_is_due();
         let still_serves = self.feed_raft();
@@ -521,7 +522,8 @@ impl Node {
         if self.core.is_view_outdated {
             self.flush();
         }
-        self.apply.has_work(&self.core)
+        self.may_apply()
+            || self.storage.has_news_for_held(&self.core)
             || self.core.raft.is_busy()
             || self.core.requests.may_propose()
                 && group_commit::waits_until(&self.core, self.storage.log.writing_since()).is_none()
@@ -562,7 +564,7 @@ impl Node {
         }
         let timeouts = [
             core.requests.timeouts.next_timeout(),
-            storage.next_timeout(),
+            storage.next_timeout(core),
             group_commit::waits_until(core, storage.log.writing_since()),
             raft_clock.next_timeout(),
             read_index.next_timeout(),
@@ -614,6 +616,7 @@ impl Node {
             is_left_behind: self.storage.is_left_behind(core) || self.data_age.is_too_old,
             full_disk: self.storage.full_disk(),
             full_memory: self.storage.memory_shortage(),
+            room_for_requests: self.storage.room_for_requests(),
             local_read_ok: core.raft.reads_locally(),
             tokens: self.tokens.table().clone(),
             alarms: core.applier.alarms().clone(),
@@ -668,7 +671,7 @@ impl Node {
         let core = &mut self.core;
         assert!(!core.applier.is_busy(), "cleaning waits for the entry to end");
         let is_urgent = self.storage.cleaner.is_forced();
-        let work = &mut Work::fetching(limits::slice::CLEAN_UNITS);
+        let work = &mut Work::fetching(core.config.clean_units);
         let is_due = !self.hashes.holds_cleaner_up() && self.storage.wants_cleaning(core, floor);
         if is_due || !self.hashes.is_taking() {
             self.storage.clean(core, floor, self.hashes.taken(), work);
@@ -740,6 +743,8 @@ impl Node {
             core: &mut self.core,
             holds_applies: &mut self.apply.is_held,
             is_replaced: self.install.is_some(),
+            is_blocked: self.storage.memory.is_blocking(),
+            waiting_bytes: self.storage.admission.waiting_bytes,
             expires_leases: self.leases.deadlines.is_some(),
             queues,
         }
@@ -759,10 +764,10 @@ impl Node {
         self.tokens.turn(core);
         self.auto_compactor.turn(core);
         self.storage.log.turn(core);
-        self.storage.release_held(core);
+        self.storage.release_held(core, &mut self.hand_over);
         self.list_check.turn(core, &mut self.read_index);
         if self.raft_clock.turn(core) {
-            self.hand_over.tick(core);
+            self.hand_over.tick(core, self.storage.memory.is_exhausted());
         }
         core.raft.resume();
         // A leader has to apply the first entry of its term before. It may have published itself to the leader before it,
@@ -791,6 +796,10 @@ impl Node {
         }
         let late = self.read_index.turn(core, self.storage.log.writing_since());
         self.give_up_reads(late, Core::refuse);
+        if self.storage.memory.is_exhausted() {
+            let readers = self.read_index.take_all();
+            self.give_up_reads(readers, |core, ticket, _| core.refuse(ticket, Refusal::NotHere));
+        }
     }
 
     /// Passes new requests to Raft, and carries out the results. Returns false if Raft has taken a snapshot.
@@ -882,14 +891,19 @@ impl Node {
         leader_queries.ask(core, leases, read_index, membership, recipient, question);
     }
 
+    /// True if a slice of applying would find work.
+    fn may_apply(&self) -> bool {
+        self.apply.has_work(&self.core) && !self.storage.memory.is_blocking()
+    }
+
     fn apply_entries(&mut self) {
-        if !self.apply.may_go_on() {
+        if !self.apply.may_go_on() || self.storage.memory.is_blocking() {
             return;
         }
         let mut work = Work::fetching(limits::slice::APPLY_UNITS);
         let bytes_end = self.core.applier.store().bytes().total + limits::slice::APPLY_BYTES as u64;
         while self.core.applier.store().bytes().total < bytes_end
-            && let Some(next) = self.apply.next(&mut self.core, &mut work)
+            && let Some(next) = self.apply.next(&mut self.core, &mut self.storage.memory, &mut work)
         {
             match next {
                 Next::Applied { index, id, outcome } => self.finish_entry(index, id, outcome),

@@ -151,11 +151,18 @@ pub enum Report {
     },
     /// The memory is so short that nothing is added to the data.
     MemoryFull(MemoryUse),
-    /// A delete was refused, because its tombstones do not fit into the memory.
-    DeleteRefused {
-        /// The bytes that they would take.
+    /// A request was refused, because it does not fit into the memory.
+    RequestTooLarge {
+        /// The bytes that it would take.
         needed: u64,
-        /// The bytes that are left for them.
+        /// The bytes that are left for it.
+        left: u64,
+    },
+    /// The next entry does not fit into the memory, so that this member applies no more.
+    EntryWaits {
+        /// The bytes that it would take.
+        needed: u64,
+        /// The bytes that are left for it.
         left: u64,
     },
     /// There is enough memory again.
@@ -198,10 +205,10 @@ pub enum HandOverReason {
     Removal,
     /// Its disk is stuck.
     StuckDisk,
-    /// Its memory has no room for the proposals of another member.
+    /// Its memory has no room for the next entry, or for the proposals of another member.
     Memory {
         /// That member, which would have refused its clients if it had no room.
-        has_room: MemberId,
+        has_room: Option<MemberId>,
     },
     /// It has `--avoid-leading`.
     Reluctance,

@@ -68,7 +68,9 @@ pub(super) struct Requests {
     queue: VecDeque<(u64, Bytes)>,
     /// True if Raft has accepted nothing the last time, for lack of a leader or of room.
     is_raft_full: bool,
-    waiters: HashMap<u64, Waiter, BuildHasherDefault<IdHasher>>,
+    /// The waiters, each with the bytes of memory that are reserved for its request, and the sum of those.
+    waiters: HashMap<u64, (Waiter, u64), BuildHasherDefault<IdHasher>>,
+    reserved_bytes: u64,
     pub(super) timeouts: RequestTimeouts,
 }
 
@@ -79,6 +81,7 @@ impl Requests {
             queue: VecDeque::new(),
             is_raft_full: false,
             waiters: HashMap::default(),
+            reserved_bytes: 0,
             timeouts: RequestTimeouts::default(),
         }
     }
@@ -97,8 +100,9 @@ impl Requests {
     ///
     /// # Panics
     /// Panics if another request with this id has a waiter.
-    pub(super) fn wait(&mut self, id: u64, waiter: Waiter, timeout: Option<Duration>) {
-        let earlier = self.waiters.insert(id, waiter);
+    pub(super) fn wait(&mut self, id: u64, waiter: Waiter, reserved_bytes: u64, timeout: Option<Duration>) {
+        self.reserved_bytes += reserved_bytes;
+        let earlier = self.waiters.insert(id, (waiter, reserved_bytes));
         assert!(earlier.is_none(), "the id {id:x} of a request was given twice");
         if let Some(timeout) = timeout {
             self.timeouts.add(id, timeout);
@@ -106,24 +110,36 @@ impl Requests {
     }
 
     pub(super) fn waiter(&self, id: u64) -> Option<&Waiter> {
-        self.waiters.get(&id)
+        self.waiters.get(&id).map(|(waiter, _)| waiter)
     }
 
     pub(super) fn take_waiter(&mut self, id: u64) -> Option<Waiter> {
-        self.waiters.remove(&id)
+        let (waiter, reserved_bytes) = self.waiters.remove(&id)?;
+        self.reserved_bytes -= reserved_bytes;
+        Some(waiter)
+    }
+
+    /// The bytes of memory that are reserved for the requests with a waiter.
+    pub(super) fn reserved_bytes(&self) -> u64 {
+        self.reserved_bytes
+    }
+
+    /// The number of those requests.
+    pub(super) fn waiters(&self) -> usize {
+        self.waiters.len()
     }
 
     /// Removes the waiters for the entries with which this member publishes itself, because these are
     /// proposed again.
     pub(super) fn forget_published(&mut self) {
-        self.waiters.retain(|_, waiter| !matches!(waiter, Waiter::Published));
+        self.waiters.retain(|_, (waiter, _)| !matches!(waiter, Waiter::Published));
     }
 
     /// The next waiter whose time ends at `until` or earlier. The flag is true if there was no leader to whom
     /// the request could be sent. It was then withdrawn, and its client may repeat it.
     pub(super) fn take_late(&mut self, until: Monotonic) -> Option<(Waiter, bool)> {
         while let Some(id) = self.timeouts.take_late(until) {
-            if let Some(waiter) = self.waiters.remove(&id) {
+            if let Some(waiter) = self.take_waiter(id) {
                 let place = self.queue.iter().position(|(of, _)| *of == id);
                 return Some((waiter, place.and_then(|place| self.queue.remove(place)).is_some()));
             }
@@ -135,10 +151,11 @@ impl Requests {
     pub(super) fn withdraw(&mut self, tickets: &BTreeSet<Ticket>) -> Vec<Ticket> {
         let mut withdrawn = Vec::new();
         self.queue.retain(|(id, _)| match self.waiters.get(id) {
-            Some(Waiter::Client(ticket) | Waiter::ClientAfterCleaning(ticket))
+            Some((Waiter::Client(ticket) | Waiter::ClientAfterCleaning(ticket), reserved_bytes))
                 if tickets.contains(ticket) =>
             {
                 withdrawn.push(*ticket);
+                self.reserved_bytes -= reserved_bytes;
                 self.waiters.remove(id);
                 false
             }
@@ -181,7 +198,7 @@ impl Requests {
     #[cfg(any(test, feature = "testing"))]
     pub(super) fn waiting(&self) -> (usize, usize) {
         let is_of_other = |waiter: &&Waiter| matches!(waiter, Waiter::KeepAlive(Recipient::Member(_), ..));
-        let of_others = self.waiters.values().filter(is_of_other).count();
+        let of_others = self.waiters.values().map(|(waiter, _)| waiter).filter(is_of_other).count();
         (self.waiters.len() - of_others, of_others)
     }
 }

@@ -2,6 +2,7 @@
 
 use super::core::Core;
 use super::injected_bugs::InjectedBugs;
+use super::memory_use::START_BYTES_PER_KEY;
 use super::startup::Startup;
 use etchd_consensus::raft::{Entry, EntryKind, Message, Raft};
 use etchd_state::api::log_payload;
@@ -15,6 +16,9 @@ pub struct Testing<'a> {
     pub(super) is_replaced: bool,
     /// True while this member keeps the deadlines of leases.
     pub(super) expires_leases: bool,
+    /// True while the next entry waits for memory.
+    pub is_blocked: bool,
+    pub(super) waiting_bytes: u64,
     pub(super) queues: Queues,
 }
 
@@ -31,7 +35,34 @@ pub struct Queues {
     pub expiring: usize,
 }
 
+/// The bytes of memory that the structures of a member hold.
+#[derive(Clone, Copy, Debug)]
+pub struct Held {
+    /// Keys and the lists of their versions.
+    pub keys: u64,
+    /// What a start needs beyond them.
+    pub start: u64,
+    /// Records that lie in no mapped file.
+    pub records: u64,
+    /// Entries of the log, and requests that wait for memory.
+    pub log: u64,
+    /// The answer of the entry that is being applied.
+    pub answer: u64,
+}
+
 impl<'a> Testing<'a> {
+    /// The memory that the member holds.
+    pub fn held(self) -> Held {
+        let applier = &self.core.applier;
+        Held {
+            keys: applier.store().key_bytes(),
+            start: applier.store().known_keys() * START_BYTES_PER_KEY,
+            records: applier.store().record_bytes_in_memory(),
+            log: self.core.log_bytes() + self.waiting_bytes,
+            answer: applier.answer_bytes() as u64,
+        }
+    }
+
     /// Injects bugs.
     pub fn inject(self, bugs: InjectedBugs) {
         self.core.raft.inject(bugs.raft);

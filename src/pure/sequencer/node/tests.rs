@@ -25,6 +25,7 @@ mod files;
 mod hand_overs;
 mod lists;
 mod majority;
+mod memory;
 mod policies;
 mod refusals;
 mod room;
@@ -125,6 +126,7 @@ fn desk_with_raft(
         ttl_seconds_min: 2,
         token_ttl: Duration::from_secs(300),
         checkpoint_log_bytes: 1 << 20,
+        clean_units: limits::slice::CLEAN_UNITS,
         reserve_bytes: 1 << 20,
         checkpoint_entries: u64::MAX,
         delete_order_seed: None,
@@ -236,7 +238,7 @@ impl Desk {
         let id = self.ids.next();
         let request = InternalRequest { id, username: String::new(), auth_revision: 0, operation };
         let payload = log_payload::encode(&request).into();
-        Proposal { id, payload, priority: Priority::Normal, cost: 0, until_clean: false }
+        Proposal { id, payload, priority: Priority::Normal, cost: 0, is_plain: false, until_clean: false }
     }
 
     fn propose(&mut self, request: u64, operation: Operation) {
@@ -1078,7 +1080,8 @@ fn nobody_is_woken_while_a_file_is_looked_at() {
         desk.now = desk.now + Duration::from_secs(24 * 3_600);
         desk.turn();
     }
-    let checks = desk.jobs.iter().filter(|(_, job)| matches!(job, FileJob::Check { .. }));
+    let checks =
+        desk.jobs.iter().filter(|(_, job)| matches!(job, FileJob::Check { .. } | FileJob::Find { .. }));
     assert_eq!(checks.count(), 1, "{:?}", desk.jobs);
     assert!(desk.node.next_timeout().is_none_or(|next| next > desk.now));
 }

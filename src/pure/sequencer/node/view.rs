@@ -55,6 +55,8 @@ pub struct View {
     pub full_disk: Option<Disk>,
     /// The memory of this member, if it has no room.
     pub full_memory: Option<MemoryUse>,
+    /// The bytes of unanswered requests of all shards for which the memory has room.
+    pub room_for_requests: usize,
     /// True if a read of this view is linearizable without a round of messages. That is so if this member is
     /// the only voter, leads, and has applied an entry of its own term. Before that entry, the view may lack
     /// something that clients were told.
@@ -110,6 +112,7 @@ impl View {
             is_left_behind: false,
             full_disk: None,
             full_memory: None,
+            room_for_requests: usize::MAX,
             local_read_ok: false,
             tokens: TokenTable::default(),
             alarms: state.alarms().clone(),

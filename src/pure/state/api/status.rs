@@ -180,6 +180,11 @@ pub const NO_MEMORY_FOR_ANSWER: Status = Status::new(
     Code::ResourceExhausted,
     "etchd: the answer does not fit into the memory of this member; ask for fewer keys, or raise its limit of memory",
 );
+/// A write would take more memory than is left. Scripts that delete in smaller parts after a refusal look for the words about space.
+pub const NO_MEMORY_FOR_REQUEST: Status = Status::new(
+    Code::ResourceExhausted,
+    "etchd: database space exceeded: the request does not fit into the memory of this member; name fewer keys, or raise its limit of memory",
+);
 /// The client cancelled the call before the answer.
 pub const CONTEXT_CANCELED: Status = Status::new(Code::Canceled, "context canceled");
 /// The client's deadline passed before the answer.

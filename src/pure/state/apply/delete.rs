@@ -22,7 +22,7 @@ pub struct Deleted {
 /// A delete that has begun.
 pub struct DeleteRun {
     keys: KeyRange,
-    wants_previous: bool,
+    pub(super) wants_previous: bool,
     /// The last key that was deleted.
     after: Option<Bytes>,
     deleted: Deleted,

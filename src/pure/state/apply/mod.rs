@@ -11,6 +11,7 @@ pub mod align;
 mod delete;
 pub mod entries;
 mod marks;
+pub mod need;
 mod outcome;
 pub mod replay;
 mod statuses;
@@ -113,6 +114,12 @@ impl Applier {
     /// True while an entry is partly applied. Nothing may be published then.
     pub fn is_busy(&self) -> bool {
         self.running.is_some()
+    }
+
+    /// About the bytes of memory that the answer of the entry holds which is partly applied.
+    #[cfg(any(test, feature = "testing"))]
+    pub fn answer_bytes(&self) -> usize {
+        if let Some(Running::Txn(run)) = &self.running { run.kept_bytes() } else { 0 }
     }
 
     /// The key space, for cleaning and counting. Only entries may change what it contains.
@@ -324,6 +331,15 @@ impl Applier {
     fn run(&mut self, running: Running) -> Option<Outcome> {
         self.running = Some(running);
         None
+    }
+
+    /// Lets the operation that has begun make no lists for its answer, because nobody gets that. Its effect is the same.
+    pub fn forgo_answer(&mut self) {
+        match &mut self.running {
+            Some(Running::Txn(run)) => run.is_answered = false,
+            Some(Running::Delete(run)) => run.wants_previous = false,
+            Some(Running::Revoke(_)) | None => {}
+        }
     }
 
     /// Continues the current operation for a slice.

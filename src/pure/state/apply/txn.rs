@@ -219,6 +219,8 @@ struct CompareRun {
     walk: Option<Box<RangeWalk>>,
     /// True if the value for the compare at `next` was fetched.
     has_fetched: bool,
+    /// True if the walk has found a key.
+    has_found: bool,
 }
 
 /// An operation that can need more than one slice.
@@ -231,13 +233,15 @@ enum OpRun {
 pub struct TxnRun {
     path: Vec<PathStep>,
     pass: Pass,
+    /// False if nobody gets the answer. Ranges are then checked, and not executed.
+    pub(super) is_answered: bool,
 }
 
 impl TxnRun {
     /// Begins a transaction that was validated.
     pub fn new(txn: TxnRequest) -> TxnRun {
         let todo = vec![Todo::Txn(txn)];
-        TxnRun { path: Vec::new(), pass: Pass::Compare { todo, current: None } }
+        TxnRun { path: Vec::new(), pass: Pass::Compare { todo, current: None }, is_answered: true }
     }
 
     /// The approximate number of bytes of the references to records in the answer so far.
@@ -286,7 +290,7 @@ impl TxnRun {
                         *ahead += LOOK_AHEAD;
                         prefetch(&path[*next..path.len().min(*ahead)], state);
                     }
-                    execute_one(path, next, op, open, state, work)
+                    execute_one(path, next, op, open, self.is_answered, state, work)
                 }
             };
             match step {
@@ -321,7 +325,7 @@ fn compare_some(
             None => return Step::Done(()),
             Some(Todo::Step(step)) => path.push(step),
             Some(Todo::Txn(txn)) => {
-                *current = Some(CompareRun { txn, next: 0, walk: None, has_fetched: false })
+                *current = Some(CompareRun { txn, next: 0, walk: None, has_fetched: false, has_found: false })
             }
         }
         return Step::More;
@@ -358,8 +362,7 @@ impl CompareRun {
                 return Step::Done(holds_for_missing(compare));
             };
             if compare.target != VALUE {
-                let Version { version, create, main, lease, .. } = version;
-                return Step::Done(decide(compare.result, number_of(compare, version, create, main, lease)));
+                return Step::Done(holds_for_numbers(compare, version));
             }
             let record = state.record(&version);
             if !self.has_fetched {
@@ -376,14 +379,38 @@ impl CompareRun {
                 ..RangeQuery::plain(keys, state.working_revision())
             }))
         });
-        let Step::Done(found) = walk.step(&state.view(), work) else { return Step::More };
+        // Keys are compared as they are found, so that no list of all of them is in memory.
+        let (records, is_complete) = match walk.step(&state.view(), work) {
+            Step::More => (walk.take_found(), false),
+            Step::Done(found) => (found.records, true),
+        };
+        work.charge(u32::try_from(records.len() / 4).unwrap_or(u32::MAX));
+        self.has_found |= !records.is_empty();
+        let all_hold = records.iter().all(|record| holds(compare, record));
+        if all_hold && !is_complete {
+            return Step::More;
+        }
         self.walk = None;
-        work.charge(u32::try_from(found.records.len() / 4).unwrap_or(u32::MAX));
-        Step::Done(match found.records.is_empty() {
-            true => holds_for_missing(compare),
-            false => found.records.iter().all(|record| holds(compare, record)),
-        })
+        Step::Done(if std::mem::take(&mut self.has_found) { all_hold } else { holds_for_missing(compare) })
     }
+}
+
+/// The result of a compare, if it is known without a walk and without a read of the disk.
+pub(super) fn foresee(compare: &Compare, state: &impl TxnState) -> Option<bool> {
+    if !compare.range_end.is_empty() {
+        return None;
+    }
+    let Some(found) = state.live(&compare.key) else { return Some(holds_for_missing(compare)) };
+    if compare.target == VALUE {
+        return Some(state.record(&found))
+            .filter(|record| !record.is_unread())
+            .map(|record| holds(compare, &record));
+    }
+    Some(holds_for_numbers(compare, found))
+}
+
+fn holds_for_numbers(compare: &Compare, found: Version) -> bool {
+    decide(compare.result, number_of(compare, found.version, found.create, found.main, found.lease))
 }
 
 /// Compares a key that does not exist. It counts as one whose numbers are all 0, but a VALUE compare is
@@ -478,6 +505,7 @@ fn execute_one(
     next: &mut usize,
     op: &mut Option<OpRun>,
     open: &mut Vec<TxnResponse>,
+    is_answered: bool,
     state: &mut impl TxnState,
     work: &mut Work,
 ) -> Step<()> {
@@ -504,8 +532,12 @@ fn execute_one(
             }
         }
         PathStep::Op(RequestOp::Put(put)) => respond(open, execute_put(put, state)),
-        PathStep::Op(RequestOp::Range(range)) => *op = Some(OpRun::range(range, state)),
-        PathStep::Op(RequestOp::DeleteRange(delete)) => *op = Some(OpRun::Delete(state.begin_delete(delete))),
+        PathStep::Op(RequestOp::Range(range)) => *op = is_answered.then(|| OpRun::range(range, state)),
+        PathStep::Op(RequestOp::DeleteRange(delete)) => {
+            let mut run = state.begin_delete(delete);
+            run.wants_previous &= is_answered;
+            *op = Some(OpRun::Delete(run));
+        }
         PathStep::Op(RequestOp::None | RequestOp::Txn(_)) => unreachable!("refused before it was proposed"),
     }
     Step::More

@@ -225,6 +225,11 @@ impl Restore {
         self.manifest.log
     }
 
+    /// The last entry whose effect is in the checkpoint.
+    pub fn applied(&self) -> LogIndex {
+        self.manifest.applied.1
+    }
+
     /// Has the segments mapped instead of being kept in memory. They are read about `step_bytes` at a time, and the page cache should
     /// have room for as many.
     pub fn leave_in_files(&mut self, step_bytes: u64) {

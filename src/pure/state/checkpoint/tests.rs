@@ -47,6 +47,7 @@ impl Disk {
             | FileJob::MakeReserve { .. }
             | FileJob::FreeReserve
             | FileJob::Check { .. }
+            | FileJob::Find { .. }
             | FileJob::Map { .. }
             | FileJob::WriteVerdict(_)
             | FileJob::Receive(_) => panic!("not a checkpoint's"),

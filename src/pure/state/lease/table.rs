@@ -23,7 +23,7 @@ pub struct Lease {
     /// The attached keys, in key order.
     pub keys: Map<Bytes, Attached>,
     /// The bytes of memory that the tombstones of those keys will take.
-    tombstones_bytes: u64,
+    pub tombstones_bytes: u64,
 }
 
 impl Lease {

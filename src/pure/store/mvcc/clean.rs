@@ -47,6 +47,10 @@ pub(super) struct Cleaner {
     rewrite: Option<Rewrite>,
     /// Lists that were cut off and still have to be taken apart.
     detached: Vec<Chain>,
+    /// The bytes of the longest copy for which the memory has room, if that is known.
+    copy_bytes_max: Option<u64>,
+    /// True if a forced scan has left a segment as it is for that reason.
+    has_skipped: bool,
 }
 
 struct Pass {
@@ -111,6 +115,11 @@ impl Cleaner {
 }
 
 impl Store {
+    /// Lets cleaning leave segments as they are of which it would have to copy more than so many bytes into memory.
+    pub fn set_copy_bytes_max(&mut self, bytes: u64) {
+        self.cleaner.copy_bytes_max = Some(bytes);
+    }
+
     /// Does a slice of cleaning: reclaims what compactions up to `floor` have made unnecessary, and joins
     /// sparse segments. Reads at or above `floor` lose nothing. If `forced` is set, every segment with a dead
     /// byte is rewritten.
@@ -123,7 +132,10 @@ impl Store {
             if let Some(chain) = self.cleaner.detached.last_mut() {
                 work.charge(16);
                 match chain.peel() {
-                    Some(piece) => self.holds.discard(Garbage::Chunks { _chain: piece }),
+                    Some(piece) => {
+                        self.footprint.key_bytes -= piece.bytes();
+                        self.holds.discard(Garbage::Chunks { _chain: piece });
+                    }
                     None => drop(self.cleaner.detached.pop()),
                 }
             } else if self.cleaner.pass.is_some() {
@@ -135,7 +147,10 @@ impl Store {
             } else if target > self.cleaner.cleaned {
                 let cursor = LogCursor::at(self.cleaner.cleaned);
                 self.cleaner.pass = Some(Pass { floor: target, cursor, ahead: 0, long: HashSet::default() });
-            } else if forced && self.log.bytes().retained < self.log.bytes().total {
+            } else if !std::mem::take(&mut self.cleaner.has_skipped)
+                && forced
+                && self.log.bytes().retained < self.log.bytes().total
+            {
                 self.log.seal_if_dead();
                 self.cleaner.scan = Some(Scan { from: Position::default(), forced: true });
             } else {
@@ -175,6 +190,7 @@ impl Store {
             let cut =
                 entry.entry().cut(floor, self.cleaner.cleaned, &mut self.cleaner.detached, self.keys.pool());
             work.charge(cut.chunks / 8);
+            self.footprint.add_key_bytes(cut.allocated);
             if cut.kept && cut.chunks >= LONG_CHUNKS {
                 pass.long.insert(entry);
             }
@@ -201,6 +217,10 @@ impl Store {
         let retained: u64 = inputs.iter().map(|(_, s)| s.record_bytes() - self.log.dead(s)).sum();
         let sparse = inputs.iter().any(|(_, s)| self.is_sparse(s, scan.forced));
         if !sparse && inputs.len() < 2 {
+            return;
+        }
+        if self.cleaner.copy_bytes_max.is_some_and(|most| retained > most) {
+            self.cleaner.has_skipped |= scan.forced;
             return;
         }
         let (output, file) = self.log.begin_segment(retained as usize, false);

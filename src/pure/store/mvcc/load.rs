@@ -19,9 +19,11 @@ use etchd_stdx::append::{AppendBuf, PageSource};
 use etchd_stdx::types::{LeaseId, Revision};
 use etchd_stdx::workers::Workers;
 
+use super::footprint::Footprint;
 use super::index::Index;
 use super::segments::SealedSegment;
 use super::store::Store;
+use super::versions::EntryRef;
 
 mod check;
 mod foreign;
@@ -61,6 +63,13 @@ pub struct Cut {
     pub marks: Marks,
     /// All segments in revision order. None of them grows any more.
     pub segments: Vec<SealedSegment>,
+}
+
+/// What one thread notes about its keys while the index is built.
+#[derive(Default)]
+struct Part {
+    footprint: Footprint,
+    leased: Vec<(LeaseId, EntryRef)>,
 }
 
 /// Takes the segments of a checkpoint, and makes a store of them.
@@ -140,10 +149,14 @@ impl Loader {
         // Keys that were created more than once were counted more than once.
         workers.map(store.keys.tables().0, |mut table| table.shrink());
         let sorted = sort::by_key(store.keys.iter(), store.keys.len(), workers);
-        let mut leased;
-        (store.index, leased) = Index::from_sorted(&sorted, workers, |entry, newest| {
-            (newest.is_live() && newest.lease != 0).then_some((newest.lease, entry))
+        let parts;
+        (store.index, parts) = Index::from_sorted(&sorted, workers, |part: &mut Part, entry, newest| {
+            part.footprint.add_entry(entry.entry());
+            part.leased.extend((newest.is_live() && newest.lease != 0).then_some((newest.lease, entry)));
         });
+        drop(sorted);
+        parts.iter().for_each(|part| store.footprint.merge(part.footprint));
+        let mut leased: Vec<_> = parts.into_iter().flat_map(|part| part.leased).collect();
         // The keys of each lease stay in key order.
         leased.sort_by_key(|(lease, _)| *lease);
         for (lease, entry) in &leased {

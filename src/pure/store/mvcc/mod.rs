@@ -9,6 +9,7 @@ use etchd_stdx::types::{LeaseId, Revision};
 
 mod clean;
 mod cursor;
+mod footprint;
 mod hash;
 mod holds;
 mod index;
@@ -32,6 +33,7 @@ mod loom {
 }
 
 pub use cursor::LogCursor;
+pub use footprint::tombstone_bytes;
 pub use hash::{CompactionHashWalk, HashKv, HashWalk, HistoryHash};
 pub use load::{
     CheckedImage, Cut, ForeignLog, ForeignRecord, Loader, LostRecords, Marks, SalvagedSegment,
@@ -42,7 +44,8 @@ pub use range::RangeWalk;
 pub use records::{RecordRef, require_some};
 pub use segments::SealedSegment;
 pub use snapshot::SnapshotWalk;
-pub use store::{LOOK_AHEAD, Retired, Store, tombstone_bytes};
+pub use store::{LOOK_AHEAD, Retired, Store};
+pub use versions::{bytes_of_key, bytes_of_versions};
 pub use view::{KvView, OutOfReach};
 
 /// Where a record lies: the number of its segment, its byte offset there, and nearly always its length.

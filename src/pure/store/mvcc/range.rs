@@ -134,6 +134,15 @@ impl RangeWalk {
         self.finish(view, work)
     }
 
+    /// Takes the records that a walk in key order and without a limit has found so far. Its answer then lacks them.
+    pub fn take_found(&mut self) -> Vec<RecordRef> {
+        let Found::InKeyOrder(records) = &mut self.found else {
+            unreachable!("sorted records are not in their places yet")
+        };
+        self.stubs.bytes = self.stubs.bytes.min(Stubs::BLOCK_BYTES_MAX);
+        std::mem::take(records)
+    }
+
     /// The revision that the walk reads. It has to stay a floor of cleaning while the walk runs.
     pub fn revision(&self) -> Revision {
         self.query.revision

@@ -126,8 +126,8 @@ impl Change<'_> {
 /// A reference to a record, which keeps the record's segment in memory. It holds the `KeyValue` message
 /// exactly as it is sent. Cloning it only increments a reference count, and it may be sent to any thread.
 ///
-/// Making a reference reads nothing. If the segment lies in a file, the first read compares the checksum, and ends the process if
-/// that is wrong.
+/// Making a reference reads nothing. If the segment lies in a file, the first read compares the checksum and the position, and
+/// ends the process if one of them is wrong.
 pub struct RecordRef {
     segment: Arc<AppendBuf>,
     /// The offset in the segment, and the bit [`CHECKED`].
@@ -205,10 +205,24 @@ impl RecordRef {
         if !self.was_in_memory {
             file.touched(record);
         }
-        if check(record).is_none_or(|checked| checked.length != record.len()) {
+        // The checksum covers no position, so it is right for a block of another file, too.
+        let belongs =
+            |Position { main, sub }| self.segment.span().is_none_or(|span| span.contains(&(main, sub)));
+        if check(record).is_none_or(|checked| checked.length != record.len() || !belongs(checked.position)) {
             file.damaged(segment, offset);
         }
         self.start.fetch_or(CHECKED, Ordering::Relaxed);
+    }
+
+    /// Does the same if that needs no wait for the disk.
+    #[cold]
+    pub fn check_if_resident(&self, work: &mut Work) {
+        let mut trial = Work::fetching(u32::MAX);
+        self.require(&mut trial);
+        work.charge(if trial.must_fetch() { 1 } else { trial.used() });
+        if !trial.must_fetch() {
+            self.check();
+        }
     }
 
     /// True if the record lies in a file, and was not read through this reference yet.
@@ -334,13 +348,14 @@ pub(super) struct Stubs {
 }
 
 impl Stubs {
+    pub const BLOCK_BYTES_MAX: usize = 64 * 1024;
+
     /// Makes a record with all that the index knows of a version.
     pub fn make(&mut self, key: &[u8], version: Version) -> RecordRef {
-        const BLOCK_BYTES_MAX: usize = 64 * 1024;
         let change = Change { sub: 0, version, key, value: &[] };
         self.block.take_if(|block| block.room() < change.bytes_max());
         let block = self.block.get_or_insert_with(|| {
-            let bytes = self.bytes.min(BLOCK_BYTES_MAX).max(change.bytes_max());
+            let bytes = self.bytes.min(Stubs::BLOCK_BYTES_MAX).max(change.bytes_max());
             self.bytes += bytes;
             Appender::new(bytes, PageSource::HEAP)
         });

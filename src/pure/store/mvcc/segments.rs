@@ -274,6 +274,10 @@ impl Log {
     /// Ends the growing segment, so that the next record begins a new one. Returns all segments in order.
     pub fn seal(&mut self) -> Vec<SealedSegment> {
         self.active = None;
+        let ends = self.table.iter().skip(1).map(|(next, _)| (next.main, next.sub)).chain([self.after_end()]);
+        for ((first, segment), end) in self.table.iter().zip(ends) {
+            segment.buffer.note_span((first.main, first.sub)..end);
+        }
         let seal = |segment: &Segment| SealedSegment {
             file: segment.file,
             image: Arc::clone(&segment.buffer),
@@ -284,7 +288,11 @@ impl Log {
         self.table.iter().map(|(_, segment)| seal(segment)).collect()
     }
 
-    /// Adds a segment of a checkpoint, under the number that [`Log::place`] gave it.
+    fn after_end(&self) -> (Revision, i64) {
+        (self.end.main, self.end.sub + 1)
+    }
+
+    /// Adds a segment of a checkpoint, under the number that [`Log::place`] gave it. The log has to end with it.
     pub fn add_sealed(
         &mut self,
         first: Position,
@@ -294,6 +302,7 @@ impl Log {
         dead: Option<Arc<DeadRecords>>,
         dead_bytes: u64,
     ) {
+        buffer.note_span((first.main, first.sub)..self.after_end());
         let segment = Segment { buffer: Arc::clone(buffer), number, file };
         self.bytes_total += segment.record_bytes();
         self.bytes_dead += dead_bytes;

@@ -12,10 +12,10 @@ use etchd_stdx::limits;
 use etchd_stdx::pool::Allocate;
 use etchd_stdx::prefetch;
 use etchd_stdx::types::{LeaseId, Revision};
-use etchd_stdx::work::Work;
 
 use super::clean::Cleaner;
 use super::cursor::LogCursor;
+use super::footprint::Footprint;
 use super::holds::Holds;
 use super::index::{From, Index};
 use super::keys::{KeyHash, Keys};
@@ -38,6 +38,7 @@ pub struct Store {
     pub(super) log: Log,
     pub(super) holds: Holds,
     pub(super) cleaner: Cleaner,
+    pub(super) footprint: Footprint,
     pages: Arc<Pages>,
 }
 
@@ -45,11 +46,6 @@ pub struct Store {
 pub const LOOK_AHEAD: usize = 32;
 /// With fewer keys than this, the index is in the processor's cache anyway.
 pub(super) const PREFETCH_KEYS_MIN: usize = 16 * 1024;
-
-/// About the bytes of memory that a deleted key takes until the next compaction: its record, its version, and its part of the copied index.
-pub fn tombstone_bytes(key: &[u8]) -> u64 {
-    128 + key.len() as u64
-}
 
 impl Store {
     /// An empty key space at revision 1 that was never compacted (-1). `hash_seed` is the seed of the private
@@ -75,6 +71,7 @@ impl Store {
             log: Log::new(segment_bytes, pages),
             holds: Holds::new(),
             cleaner: Cleaner::default(),
+            footprint: Footprint::default(),
             pages: Arc::default(),
         }
     }
@@ -182,7 +179,7 @@ impl Store {
         let version = self.write(key, value, Version { main, create, version, lease, addr: Addr(0) });
         match (found, newest) {
             (Some(entry), Some(newest)) => {
-                add_version(entry, newest, version, self.keys.pool());
+                self.footprint.add_key_bytes(add_version(entry, newest, version, self.keys.pool()));
                 if replaced.is_none() {
                     // The index counts live keys, so a key that is created again changes the count, though no
                     // entry is added.
@@ -191,6 +188,7 @@ impl Store {
             }
             (_, _) => {
                 let entry = self.keys.make(key, version);
+                self.footprint.add_key(key);
                 self.keys.insert(hash, entry);
                 self.index.insert(entry, main);
             }
@@ -213,7 +211,7 @@ impl Store {
         let main = self.revision + 1;
         let tombstone = Version { main, create: 0, version: 0, lease: 0, addr: Addr(0) };
         let version = self.write(entry.entry().key(), &[], tombstone);
-        add_version(entry, newest, version, self.keys.pool());
+        self.footprint.add_key_bytes(add_version(entry, newest, version, self.keys.pool()));
     }
 
     /// Writes tombstones for the next live keys of an interval after the key `after`, at most [`LOOK_AHEAD`],
@@ -244,24 +242,11 @@ impl Store {
         last.map(|entry| bytes::Bytes::copy_from_slice(entry.entry().key()))
     }
 
-    /// About the bytes of memory that deleting these keys would take until the next compaction, in O(log n). The first key stands
-    /// for the length of all.
-    pub fn tombstones_bytes(&self, keys: &KeyRange) -> u64 {
-        let (look, from) = (self.index.look(), From { key: range::start(keys), is_after: false });
-        let count = match keys {
-            KeyRange::Point(key) => u64::from(self.live(key).is_some()),
-            KeyRange::Between(start, end) if start >= end => 0,
-            KeyRange::From(_) | KeyRange::Between(..) => {
-                look.count(from, range::end(keys), Revision::MAX, &mut Work::new(u32::MAX)).0
-            }
-        };
-        count * look.live_from(from, Revision::MAX).next().map_or(0, |entry| tombstone_bytes(entry.key()))
-    }
-
     /// Appends the record of a change, and returns the version with its address.
     fn write(&mut self, key: &[u8], value: &[u8], version: Version) -> Version {
         let addr = self.log.append(Change { sub: self.changes, version, key, value });
         self.changes += 1;
+        self.footprint.add_record(key, value);
         Version { addr, ..version }
     }
 
@@ -365,6 +350,11 @@ impl Store {
         self.index.len() as u64
     }
 
+    /// The number of live keys.
+    pub fn live_keys(&self) -> u64 {
+        self.index.look().live()
+    }
+
     /// The floor up to which cleaning is complete, -1 if there was no compaction.
     pub fn cleaned_to(&self) -> Revision {
         if self.compact_revision < 0 { -1 } else { self.cleaner.cleaned() }
@@ -385,20 +375,21 @@ impl Store {
     /// Removes an entry from the index and the hash map.
     pub(super) fn remove_entry(&mut self, entry: EntryRef) {
         assert!(!entry.entry().newest().is_live(), "only dead entries are removed");
+        self.footprint.key_bytes -= entry.entry().bytes();
         self.index.remove(entry, |entry| self.holds.discard(Garbage::Entry { entry }));
         self.keys.remove(entry.entry().key());
     }
 }
 
 /// Adds a version to an entry. If the open transaction has already changed the key, the version replaces that
-/// change.
-pub(super) fn add_version(entry: EntryRef, newest: Version, version: Version, pool: &impl Allocate) {
-    if newest.main == version.main {
-        let former = entry.entry().replace_newest(version);
-        assert_eq!(former, newest);
-    } else {
-        entry.entry().append(version, pool);
+/// change. Returns the bytes that were allocated.
+pub(super) fn add_version(entry: EntryRef, newest: Version, version: Version, pool: &impl Allocate) -> u64 {
+    if newest.main != version.main {
+        return entry.entry().append(version, pool);
     }
+    let former = entry.entry().replace_newest(version);
+    assert_eq!(former, newest);
+    0
 }
 
 impl Drop for Store {

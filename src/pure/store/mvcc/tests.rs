@@ -593,7 +593,7 @@ fn a_hot_key_shrinks_to_its_last_version() {
     }
     drop(view);
     let chunks = store.keys.find(b"hot").expect("it is live").entry().chunks();
-    assert!(chunks <= 15, "a read of the oldest version looks at {chunks} chunks");
+    assert!(chunks <= 50, "a read of the oldest version looks at {chunks} chunks");
     for (compact, left) in [(10_000, 10_002), (20_001, 1)] {
         store.compact(compact);
         let mut slices = 0;
@@ -917,4 +917,23 @@ fn readers_on_threads_see_what_was_written() {
         }
     });
     assert!(store.compact_revision() > 100);
+}
+
+#[test]
+fn the_memory_of_versions_is_foreseen_counted_and_given_back() {
+    let mut store = Store::new(1);
+    for versions in 0..5_000 {
+        let (before, foreseen) = (store.grown_bytes(), store.put_bytes(b"key", 1, 0));
+        put(&mut store, "key", "v");
+        assert_eq!(store.grown_bytes() - before, foreseen);
+        assert_eq!(store.key_bytes(), bytes_of_key(3) + bytes_of_versions(versions));
+        assert!(versions < 500 || store.key_bytes() < 50 * versions, "{} for {versions}", store.key_bytes());
+    }
+    store.delete(b"key");
+    let revision = store.end_txn();
+    for floor in [revision / 2, revision] {
+        store.compact(floor);
+        while store.clean(floor, false, &mut Work::new(100)) == Step::More {}
+    }
+    assert_eq!(store.key_bytes(), 0);
 }

@@ -29,11 +29,14 @@ use etchd_stdx::prefetch;
 use etchd_stdx::sync::{AtomicI64, AtomicPtr, AtomicU16, AtomicU64, Life, Ordering, owned};
 use etchd_stdx::types::Revision;
 
-/// The possible numbers of slots in a chunk. A growing list begins with the second size, and takes the next
-/// larger one for each new chunk. The first size serves lists that only get a tombstone, and what a cut
-/// leaves. A read at an old revision looks at one chunk after the other, so there must be few of them,
-/// however many versions a key has.
-const CAPACITIES: [u16; 10] = [1, 4, 16, 64, 128, 256, 512, 1_024, 2_048, 4_096];
+/// The number of slots in a chunk is 1 or a multiple of this, so that the pool has few sizes.
+const CAPACITY_STEP: u16 = 4;
+/// Each chunk of a growing list is larger than the last one by this part. Keys that are written in turn all get their next chunks at
+/// the same moment, which takes at most this part of their memory again. Less would mean more chunks, and a read at an old revision
+/// looks at one after the other.
+const GROWTH_PART: u16 = 8;
+/// The most slots in a chunk.
+const CAPACITY_MAX: u16 = 4_096;
 /// The most chunks that one piece of garbage frees, so that freeing a long list can be spread over time.
 const CHUNKS_PER_PIECE: usize = 4;
 
@@ -96,6 +99,10 @@ impl Chunk {
     fn layout(capacity: u16) -> Layout {
         let slots = Layout::array::<Slot>(usize::from(capacity)).expect("some thousand slots");
         Layout::new::<Chunk>().extend(slots).expect("some thousand slots").0.pad_to_align()
+    }
+
+    fn bytes(capacity: u16) -> u64 {
+        Chunk::layout(capacity).size() as u64
     }
 
     /// Allocates a chunk without used slots. The caller owns it.
@@ -164,8 +171,18 @@ impl<'a> ChunkRef<'a> {
         unsafe { ChunkRef::new(self.header.older.load(Ordering::Acquire)) }
     }
 
+    /// The bytes of this chunk and of all older ones.
+    fn bytes_with_older(self) -> u64 {
+        let chunks = std::iter::successors(Some(self), |chunk| chunk.older());
+        chunks.map(|chunk| Chunk::bytes(chunk.header.capacity)).sum()
+    }
+
     fn len(self) -> usize {
         usize::from(self.header.len.load(Ordering::Acquire))
+    }
+
+    fn free_slots(self) -> usize {
+        usize::from(self.header.capacity) - self.len()
     }
 
     fn first(self) -> usize {
@@ -208,6 +225,26 @@ impl<'a> ChunkRef<'a> {
     }
 }
 
+/// The number of slots in the chunk that follows `head`. The chunk of a single tombstone does not set the growth back.
+fn next_capacity(head: Option<ChunkRef<'_>>) -> u16 {
+    let last_two = std::iter::successors(head, |chunk| chunk.older()).take(2);
+    capacity_after(last_two.map(|chunk| chunk.header.capacity).max().unwrap_or(0))
+}
+
+fn capacity_after(last: u16) -> u16 {
+    (last + last / GROWTH_PART + 1).next_multiple_of(CAPACITY_STEP).min(CAPACITY_MAX)
+}
+
+/// The bytes of the chunks of a key that has got so many versions after its first one.
+pub fn bytes_of_versions(mut versions: u64) -> u64 {
+    let (mut capacity, mut bytes) = (0, 0);
+    while versions > 0 {
+        capacity = capacity_after(capacity);
+        (versions, bytes) = (versions.saturating_sub(capacity.into()), bytes + Chunk::bytes(capacity));
+    }
+    bytes
+}
+
 /// The front of an entry's memory. The bytes of the key follow in the same allocation.
 #[repr(C)]
 struct Front {
@@ -232,6 +269,13 @@ impl Front {
     }
 }
 
+/// About the bytes of memory that a key of this length takes with its first version.
+pub fn bytes_of_key(length: usize) -> u64 {
+    /// Its places in the hash map and in the index, both of which are about two thirds full.
+    const PLACES_BYTES: usize = 48;
+    (offset_of!(Front, key) + length + PLACES_BYTES) as u64
+}
+
 /// A key and the list of its versions, alive for `'a`.
 #[derive(Clone, Copy)]
 pub(super) struct Entry<'a> {
@@ -247,6 +291,8 @@ pub(super) struct Cut {
     pub kept: bool,
     /// The number of chunks that were looked through, as a measure of the work.
     pub chunks: u32,
+    /// The bytes of a smaller chunk to which versions have moved, or 0.
+    pub allocated: u64,
 }
 
 impl<'a> Entry<'a> {
@@ -312,23 +358,35 @@ impl<'a> Entry<'a> {
         }
     }
 
-    /// Adds a version that is newer than all others. Chunks are allocated from `pool`. Only for the writer.
-    pub fn append(self, version: Version, pool: &impl Allocate) {
+    /// About the bytes of memory that the key takes with all its versions. Only for the writer.
+    pub fn bytes(self) -> u64 {
+        bytes_of_key(self.front.key_length as usize) + self.head().map_or(0, ChunkRef::bytes_with_older)
+    }
+
+    /// The bytes of the next chunk if one of the next `versions` needs it, or 0. Only for the writer.
+    pub fn growth(self, versions: usize) -> u64 {
+        let head = self.head();
+        if head.is_some_and(|head| head.free_slots() >= versions) {
+            0
+        } else {
+            Chunk::bytes(next_capacity(head))
+        }
+    }
+
+    /// Adds a version that is newer than all others. Returns the bytes that were allocated for it from `pool`. Only for the writer.
+    pub fn append(self, version: Version, pool: &impl Allocate) -> u64 {
         let head = self.head();
         assert!(version.main > self.newest_slot().main(), "mains of a list strictly ascend");
-        let capacity = match head {
-            Some(head) if head.len() < usize::from(head.header.capacity) => {
-                let len = head.len();
-                head.slot(len).fill(version);
-                head.header.len.store(len as u16 + 1, Ordering::Release);
-                return;
-            }
-            Some(head) => CAPACITIES.into_iter().find(|c| *c > head.header.capacity),
-            // A key that was put once and then deleted rarely gets another version.
-            None => Some(CAPACITIES[usize::from(version.is_live())]),
-        };
+        if let Some(head) = head.filter(|head| head.free_slots() > 0) {
+            let len = head.len();
+            head.slot(len).fill(version);
+            head.header.len.store(len as u16 + 1, Ordering::Release);
+            return 0;
+        }
+        // A key that was deleted rarely gets another version, and deletes have to work when the memory is short.
+        let capacity = if version.is_live() { next_capacity(head) } else { 1 };
         let older = head.map_or(ptr::null_mut(), |head| head.chunk);
-        let fresh = Chunk::alloc(capacity.unwrap_or(CAPACITIES[CAPACITIES.len() - 1]), older, pool);
+        let fresh = Chunk::alloc(capacity, older, pool);
         // SAFETY: the chunk was just allocated, and belongs to this list from now on.
         let chunk = unsafe { ChunkRef::new(fresh) }.expect("allocated");
         chunk.slot(0).fill(version);
@@ -337,6 +395,7 @@ impl<'a> Entry<'a> {
             chunk.header.tail.store(head.header.tail.load(Ordering::Relaxed), Ordering::Relaxed);
         }
         self.front.head.store(fresh, Ordering::Release);
+        Chunk::bytes(capacity)
     }
 
     /// Replaces the newest version by one with the same main revision, which must not be published yet.
@@ -359,7 +418,12 @@ impl<'a> Entry<'a> {
         let (mut newer, mut next, mut chunks) = (None, self.head(), 1);
         let (here, at) = loop {
             let Some(here) = next else {
-                return Cut { dead: None, kept: self.cut_first(floor, newer.is_some()), chunks };
+                return Cut {
+                    dead: None,
+                    kept: self.cut_first(floor, newer.is_some()),
+                    chunks,
+                    allocated: 0,
+                };
             };
             if let Some(at) = here.newest_at(floor) {
                 break (here, at);
@@ -377,16 +441,17 @@ impl<'a> Entry<'a> {
             garbage.push(Chain(rest));
         }
         let from = if kept.is_live() { at } else { at + 1 };
+        let mut allocated = 0;
         if from < here.len() {
-            self.cut_inside(newer, here, from, garbage, pool);
+            allocated = self.cut_inside(newer, here, from, garbage, pool);
         } else if let Some(newer) = newer {
             newer.header.older.store(ptr::null_mut(), Ordering::Release);
             self.set_tail(newer.chunk);
             garbage.push(Chain(here.chunk));
         } else {
-            return Cut { dead, kept: false, chunks };
+            return Cut { dead, kept: false, chunks, allocated };
         }
-        Cut { dead, kept: true, chunks }
+        Cut { dead, kept: true, chunks, allocated }
     }
 
     /// Cuts off the first version if it is a tombstone at the floor. Returns false if nothing is left then.
@@ -401,7 +466,8 @@ impl<'a> Entry<'a> {
         has_newer
     }
 
-    /// Makes slot `from` of the chunk `here` the oldest of the list. All older chunks were cut off before.
+    /// Makes slot `from` of the chunk `here` the oldest of the list. All older chunks were cut off before. Returns the
+    /// bytes that were allocated.
     fn cut_inside(
         self,
         newer: Option<ChunkRef<'_>>,
@@ -409,15 +475,15 @@ impl<'a> Entry<'a> {
         from: usize,
         garbage: &mut Vec<Chain>,
         pool: &Pool,
-    ) {
+    ) -> u64 {
         let live = here.len() - from;
         if live * 2 > usize::from(here.header.capacity) {
             here.header.first.store(from as u16, Ordering::Release);
             self.set_tail(here.chunk);
-            return;
+            return 0;
         }
         // Most of the slots are dead, so the others move to a chunk of a fitting size.
-        let capacity = CAPACITIES.into_iter().find(|c| usize::from(*c) >= live).expect("fewer than before");
+        let capacity = if live == 1 { 1 } else { (live as u16).next_multiple_of(CAPACITY_STEP) };
         let fresh = Chunk::alloc(capacity, ptr::null_mut(), pool);
         // SAFETY: the chunk was just allocated, and belongs to this list from now on.
         let chunk = unsafe { ChunkRef::new(fresh) }.expect("allocated");
@@ -427,6 +493,7 @@ impl<'a> Entry<'a> {
         link.store(fresh, Ordering::Release);
         self.set_tail(fresh);
         garbage.push(Chain(here.chunk));
+        Chunk::bytes(capacity)
     }
 
     /// Changes the address of the version of `main` to `to` if it is `from`. Returns true if it was, and the
@@ -478,6 +545,12 @@ unsafe impl Send for Chain {}
 unsafe impl Sync for Chain {}
 
 impl Chain {
+    /// The bytes of all its chunks.
+    pub fn bytes(&self) -> u64 {
+        // SAFETY: the chain owns its chunks.
+        unsafe { ChunkRef::new(self.0) }.map_or(0, ChunkRef::bytes_with_older)
+    }
+
     /// Takes off a piece at the front that is small enough to be freed at once.
     pub fn peel(&mut self) -> Option<Chain> {
         let piece = self.0;

@@ -17,6 +17,7 @@ use super::queue::{Plain, Queue, Reaped, Wait};
 use super::receive::{self, ReceivePool};
 use super::token::Token;
 use crate::io::SetupError;
+use crate::os::system;
 use crate::reactor::host::Operation;
 
 /// The features that a kernel has, or that a ring shall use.
@@ -57,6 +58,10 @@ impl Features {
     /// # Errors
     /// The reason why no ring can be made at all.
     pub fn probe() -> Result<Features, SetupError> {
+        let calls = [libc::SYS_io_uring_setup, libc::SYS_io_uring_register, libc::SYS_io_uring_enter];
+        if system::may_call(&calls) == Some(false) {
+            return Err(SetupError::Forbidden("use io_uring", system::call_is_deadly()));
+        }
         let mut queue = Queue::new(true)?;
         let mut features = Features {
             messages: queue.has_messages(),

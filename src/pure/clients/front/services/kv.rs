@@ -25,8 +25,8 @@ use etchd_state::api::responses::{
 use etchd_state::api::rpcs::Rpc;
 use etchd_state::api::status::{self, Status};
 use etchd_state::api::{cost, log_payload, validate};
-use etchd_state::apply::status_of;
 use etchd_state::apply::{ReadState, TxnRun, range_query};
+use etchd_state::apply::{need, status_of};
 use etchd_stdx::limits;
 use etchd_stdx::limits::response::{SMALL_BYTES, WHOLE_RECORDS_MAX};
 use etchd_stdx::types::Revision;
@@ -291,8 +291,9 @@ pub fn txn(request: &mut Request<'_>) -> HandlerResult {
         return Ok(admitted.read(State::Txn { run, revision, compact_revision }));
     }
     let mut admitted = request.admit(Wanted::Entry)?;
-    let proposal =
+    let mut proposal =
         admitted.proposal(cost::of_txn(&txn), |header| log_payload::encode_raw(header, message, &txn))?;
+    proposal.is_plain = need::is_plain(&txn);
     Ok(if lists_keys(&txn) {
         admitted.ask_alone(Ask::Propose(proposal), |_| State::Asked)
     } else {

@@ -163,20 +163,19 @@ fn a_long_snapshot_is_followed_by_entries_as_far_as_there_is_room_for_them() {
 }
 
 #[test]
-fn entries_stay_for_a_silent_member_only_while_memory_is_plenty() {
-    for (room, is_silent, stay) in [(100 * MIB, true, true), (10 * MIB, false, true), (10 * MIB, true, false)]
-    {
+fn entries_stay_for_a_slow_member_only_as_far_as_the_memory_has_room() {
+    for (room, stay) in [(210 * MIB, true), (100 * MIB, false)] {
         let mut raft = leader_with(200);
         answer(&mut raft, THIRD, MessageKind::AppendResponse, 3);
-        raft.set_catch_up_room(room);
+        raft.set_log_room(room);
         poll(&mut raft);
         raft.handle_persisted(on_disk(3, 2, 203)).unwrap();
         answer(&mut raft, OTHER, MessageKind::AppendResponse, 203);
         poll(&mut raft);
-        raft.engine.mut_prs().get_mut(THIRD.0).unwrap().recent_active = !is_silent;
         raft.handle_applied(LogIndex(203));
         poll(&mut raft);
-        assert_eq!(raft.engine.raft_log.store.bytes() > 190 * MIB, stay, "{room} bytes, silent: {is_silent}");
+        assert!(raft.log_bytes() <= room);
+        assert_eq!(raft.log_bytes() > 190 * MIB, stay, "{room} bytes");
     }
 }
 

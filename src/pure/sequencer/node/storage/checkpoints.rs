@@ -7,6 +7,7 @@ use super::log::Log;
 use crate::node::core::Core;
 use crate::node::messages::{Refusal, Reply, Ticket};
 use crate::node::reports::Report;
+use etchd_consensus::raft::Entry;
 use etchd_consensus::wal::Lsn;
 use etchd_state::checkpoint::{Checkpointer, Done, Snapshot};
 use etchd_stdx::time::Monotonic;
@@ -32,6 +33,8 @@ pub struct Checkpoints {
     begun_at: Lsn,
     /// The last entry whose effect is in the last checkpoint.
     applied: LogIndex,
+    /// These two for the last checkpoint that has become durable.
+    durable: (Lsn, LogIndex),
     /// The bytes of all records when the last checkpoint began, which are the bytes in its files.
     records_bytes: u64,
     /// Set if there was no room for the last checkpoint. The next one does not begin before this time.
@@ -64,6 +67,7 @@ impl Checkpoints {
             taken: None,
             begun_at,
             applied,
+            durable: (begun_at, applied),
             records_bytes,
             retry_at: None,
             pause_at: None,
@@ -108,6 +112,21 @@ impl Checkpoints {
     /// The bytes of new records that are in no file, not even in one of the checkpoint that is under way.
     pub(super) fn unwritten_bytes(&self, core: &Core) -> u64 {
         core.applier.store().unwritten_bytes(|file| self.writer.has_file(file))
+    }
+
+    /// The bytes of the segments in memory that can't move to a durable file yet.
+    pub(super) fn undurable_bytes(&self, core: &Core) -> u64 {
+        let in_memory = core.applier.store().segments().filter(|(_, image)| !image.is_in_file());
+        let undurable = in_memory.filter(|(file, _)| !self.files().contains(&FileName::Records(*file)));
+        undurable.map(|(_, image)| image.len() as u64).sum()
+    }
+
+    /// About the bytes of memory in which a start would hold the log: now, and once the last checkpoint that has begun is durable.
+    pub(super) fn replayed_bytes(&self, core: &Core, log: &Log) -> (u64, u64) {
+        let since = |(lsn, applied): (Lsn, LogIndex)| {
+            log.writer.bytes_since(lsn) + (core.applied.0 - applied.0) * 2 * size_of::<Entry>() as u64
+        };
+        (since(self.durable), since((self.begun_at, self.applied)))
     }
 
     /// Tries again at once to make a checkpoint that had no room, because there may be room now.
@@ -212,6 +231,7 @@ impl Checkpoints {
         match self.writer.handle_done(result) {
             Done::Step => Ok(()),
             Done::Durable(start) => {
+                self.durable = (self.begun_at, self.applied);
                 core.applier.store_mut().keep_originals(|file| self.writer.has_file(file));
                 self.lacks_room = self.writer.is_stepping();
                 log.writer.release(start);

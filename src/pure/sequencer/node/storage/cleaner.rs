@@ -21,6 +21,8 @@ pub struct Cleaner {
     room_demanded: bool,
     /// True when a pass has made the room for which the quota has waited.
     room_made: bool,
+    /// The compact revision up to which all dead records were removed because the memory is short.
+    squeezed_to: Option<Revision>,
 }
 
 #[derive(Clone, Copy)]
@@ -47,6 +49,7 @@ impl Cleaner {
             defragments: Vec::new(),
             room_demanded: false,
             room_made: false,
+            squeezed_to: None,
         }
     }
 
@@ -69,6 +72,16 @@ impl Cleaner {
     /// Requests that everything dead is removed. [`Cleaner::take_room_made`] reports when this was done.
     pub(super) fn demand_room(&mut self) {
         self.room_demanded = true;
+    }
+
+    /// Requests the same once for each compact revision. `None` means that the memory is not short.
+    pub(super) fn squeeze(&mut self, to: Option<Revision>) {
+        self.room_demanded |= std::mem::replace(&mut self.squeezed_to, to) != to && to.is_some();
+    }
+
+    /// True if memory is being given back.
+    pub(super) fn is_at_work(&self) -> bool {
+        self.is_in_pass() || self.is_forced()
     }
 
     /// Returns true once after a requested pass has ended.

@@ -1,157 +1,445 @@
-//! Notices that the keys approach the memory which the process may have, before the kernel kills it. Records count, too, where they
-//! can't move to files (`eviction`).
+//! The owner of the member's memory. It hears measurements, is in one [`State`], and says how much room there is for what.
 //!
-//! ```text
-//! Enough --less than the margin is left--> Short --less than half of it is left--> Exhausted
-//! ```
+//! The kernel kills a process that exceeds its limit, and kills it again at each start if its keys are the reason. So nothing takes
+//! much memory unasked. A request is admitted only if there is room for it beside all that were admitted before (`admission.rs`), and
+//! an entry is applied only if there is room for it now ([`Memory::may_apply`]).
 //!
-//! A member that is short of memory refuses what its own clients would add, as with a full disk. It still follows its leader, so that a
-//! cluster of equal members stops in this state, where deletes and compactions work. Only the writes of members with more memory take it
-//! further. It then takes no more of them, and lets another member lead, so that the others go on without it.
+//! Records can move to their files, and the log can be forgotten. Everything else *lasts*, and so does what the next start and the
+//! ends of large leases will need. All rules count with what that *leaves* of the limit.
 //!
-//! Deleted keys take more memory until they are compacted. A delete whose tombstones do not fit is refused, because it would kill the
-//! member, and again at each start.
+//! Take a limit of 256 MiB, whose margin is 32 MiB. If 96 MiB last, 160 MiB are left, and 128 MiB beside the margin. Records may keep
+//! half of these, and the log half of the rest. When more keys have left only the margin, puts are refused. Deletes may take half of
+//! it, because they are the way out. The writes of members with more memory are applied until 4 MiB are left.
+//!
+//! Always true: a member that nobody measures has endless room.
 
 use std::time::Duration;
 
-use bytes::Bytes;
-
-use crate::node::memory_use::{MemoryUse, StoreUse};
-use etchd_consensus::raft::{Entry, EntryKind};
-use etchd_state::api::requests::{DeleteRangeRequest, Operation, RequestOp, TxnRequest};
-use etchd_state::api::{cost, log_payload};
-use etchd_state::apply::key_range;
+use super::checkpoints::Checkpoints;
+use super::log::Log;
+use crate::node::core::Core;
+use crate::node::memory_use::{MemoryUse, START_BYTES_PER_KEY};
+use crate::node::reports::Report;
+use etchd_consensus::raft::Entry;
+use etchd_state::api::requests::{Operation, PutView};
+use etchd_state::apply::need::{self, LEASE_BYTES, Outlook};
+use etchd_stdx::limits::memory::{LIMIT_BYTES_MIN, PLAIN_GROWTH_MAX};
+use etchd_stdx::limits::raft::LOG_BYTES_KEPT;
 use etchd_stdx::time::Monotonic;
-use etchd_stdx::types::Term;
-use etchd_store::mvcc::{KeyRange, Store};
 
-/// The time between two measurements while the memory is short.
+/// The longest time between two measurements, and that for a process which is too small to be short of memory.
 const INTERVAL: Duration = Duration::from_secs(1);
+const INTERVAL_WHILE_SMALL: Duration = Duration::from_secs(10);
 /// The memory is measured this often while writes could use up the margin.
 const MEASUREMENTS_IN_MARGIN: u64 = 32;
 
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-enum Level {
+/// The states of the memory.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+enum State {
     #[default]
-    Enough,
+    Roomy,
+    /// Writes are too far ahead of the checkpoints, or the next entry waits for the room that a checkpoint makes.
+    Holding,
+    /// The cleaner's copies of records are too far ahead of them, too.
+    Crowded,
+    /// Less than the margin is left.
     Short,
+    /// The memory is short, and the checkpoints lag as well.
+    Jammed,
+    /// The next entry does not fit, and nothing is left that could make room.
     Exhausted,
 }
 
-/// What the last measurement has shown. A member that nobody measures always has enough.
-#[derive(Default)]
-pub(super) struct Memory {
-    level: Level,
-    last: Option<Measured>,
-    /// True if something has happened that calls for another measurement.
-    pub(super) is_outdated: bool,
-    /// True if records that wait for their files have filled half of the margin.
-    is_overrun: bool,
-    /// The bytes that are left for deletes, if they are too few to delete all keys.
-    room_for_tombstones: Option<u64>,
-    /// The last term whose leader has sent entries that were not taken, since the memory is exhausted.
-    pub(super) refused_term: Option<Term>,
+/// What becomes of a write.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Write {
+    /// It is taken if it fits.
+    Taken,
+    /// It waits for a checkpoint. An entry is dropped, and its leader sends it again.
+    Delayed,
+    Refused,
 }
 
+/// What the cleaner does.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Cleaning {
+    Usual,
+    /// It removes all dead records after each compaction.
+    Thorough,
+    /// It waits, because it copies records into memory.
+    Paused,
+}
+
+/// What a state means.
 #[derive(Clone, Copy)]
-struct Measured {
-    memory: MemoryUse,
+pub(super) struct Rules {
+    /// For a request of this member's client that adds data.
+    pub put: Write,
+    /// For a leader's entry, and for the put of another member's client.
+    pub entry: Write,
+    /// The eighths of the margin that the log may take for other members, beside its part of the spare memory.
+    log_eighths: u64,
+    pub cleaning: Cleaning,
+}
+
+impl State {
+    fn rules(self) -> Rules {
+        use {Cleaning::*, Write::*};
+        let (put, entry, log_eighths, cleaning) = match self {
+            State::Roomy => (Taken, Taken, 1, Usual),
+            State::Holding => (Delayed, Delayed, 1, Usual),
+            State::Crowded => (Delayed, Delayed, 1, Paused),
+            State::Short => (Refused, Taken, 1, Thorough),
+            State::Jammed => (Refused, Delayed, 1, Paused),
+            State::Exhausted => (Refused, Refused, 0, Thorough),
+        };
+        Rules { put, entry, log_eighths, cleaning }
+    }
+}
+
+/// What the last measurement has left, in bytes.
+#[derive(Clone, Copy)]
+pub(super) struct Room {
+    /// The measurement, in which only what lasts counts as used.
+    lasting: MemoryUse,
+    /// The part of that which the store and the leases count, and the rest of the process.
+    data: u64,
+    others: u64,
+    margin: u64,
+    /// What is left of the limit beside that.
+    left: u64,
+    /// The same, but no more than could be made free at this moment, and without what the next entry waits for.
+    reach: u64,
+    /// What can be taken at once before the kernel kills the process.
+    free: u64,
+    /// What entries may take, as far as the next start is concerned.
+    before_start_fails: u64,
+    /// What answers may take.
+    pub for_answer: u64,
+    /// What requests may reserve without being looked at. It is 0 unless each key could get another version, too.
+    pub unchecked: u64,
+    /// What the store had grown by at that time.
+    grown: u64,
+    /// The entries that other members have sent since.
+    received: u64,
+}
+
+impl Room {
+    /// `passing` are the bytes of requests that wait for room, and `wanted` those of an entry that does. `last` is the measurement
+    /// before, with its age.
+    fn new(
+        core: &Core,
+        memory: MemoryUse,
+        passing: u64,
+        wanted: u64,
+        last: Option<(&Room, Duration)>,
+    ) -> Room {
+        let (store, leases, margin) = (core.applier.store(), core.applier.leases(), memory.margin());
+        let records = store.record_bytes_in_memory();
+        let movable = if memory.budget.is_some() { records } else { 0 };
+        let passing = passing + movable + core.log_bytes();
+        let data = store.key_bytes() + leases.len() as u64 * LEASE_BYTES + records - movable;
+        // Nothing tells how long the rest lasts. Buffers of clients come and go, so it may grow only with the data, or slowly.
+        let others_max = last.map_or(u64::MAX, |(last, age)| {
+            last.others + data.saturating_sub(last.data) + (margin as f64 / 8.0 * age.as_secs_f64()) as u64
+        });
+        let others_max = others_max.min(memory.limit - margin - memory.room_for_data_min());
+        let others = memory.used.saturating_sub(passing + data).min(others_max);
+        let at_start = data + others + store.known_keys() * START_BYTES_PER_KEY;
+        let lasting = MemoryUse { used: at_start + leases.reserved_bytes(), ..memory };
+        let (left, free) =
+            (memory.limit.saturating_sub(lasting.used), memory.hard_limit.saturating_sub(memory.used));
+        // The entries of a member that is alone have all been admitted here. Until a member serves, only the kernel may stop it.
+        let start_limit = if core.is_ready() { memory.limit } else { memory.hard_limit };
+        let before_start_fails =
+            if core.raft.is_alone() { u64::MAX } else { start_limit.saturating_sub(at_start) };
+        let is_ample = left.saturating_sub(margin) / 4 >= store.key_bytes();
+        Room {
+            lasting,
+            data,
+            others,
+            margin,
+            left,
+            reach: left.min(free.saturating_add(passing)).saturating_sub(wanted),
+            free,
+            before_start_fails,
+            for_answer: memory.room_for_answers().max(margin / 64),
+            unchecked: if is_ample { left / 8 } else { 0 },
+            grown: store.grown_bytes(),
+            received: 0,
+        }
+    }
+
+    /// What the store and the entries of other members have taken since the measurement.
+    fn spent(&self, core: &Core) -> u64 {
+        core.applier.store().grown_bytes() - self.grown + self.received
+    }
+
+    /// What applying an entry may take. An eighth of the margin stays free.
+    pub fn for_entry(&self, is_lasting: bool) -> u64 {
+        let most = if is_lasting { self.before_start_fails } else { u64::MAX };
+        self.free.min(most).saturating_sub(self.margin / 8)
+    }
+
+    /// What requests may take that are admitted now. Deletes may take more of the margin than those that add data, because they
+    /// are the way out. The requests of other members may take more than its own, because no two members use exactly the same.
+    pub fn for_writes(&self, core: &Core, adds: bool, are_own: bool) -> u64 {
+        let (store, left) = (core.applier.store(), self.left.saturating_sub(self.spent(core)));
+        let beyond = |eighths: u64| left.saturating_sub(self.margin / 8 * eighths);
+        let usual = beyond(if adds { 5 } else { 3 } + u64::from(are_own));
+        // Whatever else has taken the margin, a delete is possible after each compaction.
+        let is_first_delete = !adds && store.known_keys() == store.live_keys();
+        if is_first_delete { usual.max(beyond(1) / if are_own { 4 } else { 2 }) } else { usual }
+    }
+
+    /// What all requests may hold that are under way. A start has to read them from the log.
+    pub fn for_requests(&self) -> u64 {
+        self.reach.max(self.margin / 2) / 4
+    }
+
+    /// What may wait for a checkpoint. A start holds it twice: as records, and as entries of the log.
+    fn ahead_max(&self) -> u64 {
+        (self.reach.saturating_sub(self.margin / 2) / 2).max(self.margin / 16)
+    }
+
+    /// The bytes of records that may stay in memory, of so many. All do up to half of the budget. The more there are beyond it, the
+    /// more memory goes to the page cache, which keeps what is read instead of what is new.
+    fn for_records(&self, records: u64) -> u64 {
+        let of_budget = |budget: u64| budget.saturating_sub(records).max(budget / 8);
+        let half_of_spare = self.reach.saturating_sub(self.margin) / 2;
+        self.lasting.budget.map_or(u64::MAX, |budget| of_budget(budget).min(half_of_spare))
+    }
+}
+
+/// The decision about an entry.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(in crate::node) enum MayApply {
+    Yes,
+    /// Its effect fits, and the lists of its answer do not.
+    WithoutAnswer,
+    /// Not before the next measurement.
+    No,
+}
+
+/// An entry that waits for room.
+#[derive(Clone, Copy)]
+struct Blocked {
+    bytes: u64,
+    /// False if its bytes were kept back for it, so that they do not endanger the next start.
+    is_lasting: bool,
+    since: Monotonic,
+}
+
+/// The facts at the last measurement whose change calls for the next one.
+#[derive(Clone, Copy, Default)]
+struct Marks {
     at: Monotonic,
     written: u64,
+    /// Cleaning copies segments, which each get a file.
     next_file: u64,
+    is_ready: bool,
+}
+
+/// The memory of a member.
+#[derive(Default)]
+pub(in crate::node) struct Memory {
+    state: State,
+    room: Option<Room>,
+    blocked: Option<Blocked>,
+    marks: Marks,
+    /// True if something else has happened that calls for a measurement.
+    pub(super) is_outdated: bool,
+}
+
+/// What the other parts of the storage know at a measurement.
+pub(super) struct Circumstances<'a> {
+    pub log: &'a Log,
+    pub checkpoints: &'a mut Checkpoints,
+    pub is_cleaning: bool,
+    /// The bytes of the requests that wait for room.
+    pub waiting_bytes: u64,
+    /// A number that grows by at least the bytes that writes take.
+    pub written: u64,
 }
 
 impl Memory {
-    /// True if a measurement is due. `written` is the sum of the bytes of records and of the log so far.
-    pub(super) fn is_due(&self, store: &Store, written: u64, holds_writes: bool, now: Monotonic) -> bool {
-        self.last.is_none_or(|last| {
-            last.written.abs_diff(written) > last.memory.margin() / MEASUREMENTS_IN_MARGIN
-                || self.is_outdated
-                // Cleaning copies segments, and the sum stays the same.
-                || last.next_file != store.next_file()
-                || self.next_timeout(holds_writes).is_some_and(|at| at <= now)
-                // A delete that was refused writes nothing, and the limit may have been raised for it.
-                || self.room_for_tombstones.is_some() && last.at + INTERVAL <= now
-        })
+    pub(super) fn rules(&self) -> Rules {
+        self.state.rules()
     }
 
-    /// The time of the next measurement while the memory is short or the member `holds_writes`, even if nothing is written.
-    pub(super) fn next_timeout(&self, holds_writes: bool) -> Option<Monotonic> {
-        self.last.filter(|_| self.level > Level::Enough || holds_writes).map(|last| last.at + INTERVAL)
-    }
-
-    /// Takes a measurement.
-    pub(super) fn measured(
-        &mut self,
-        memory: MemoryUse,
-        store: &Store,
-        size: StoreUse,
-        written: u64,
-        now: Monotonic,
-    ) {
-        let (records, room) = (store.bytes().total, memory.room_for_request());
-        let all = store.tombstones_bytes(&KeyRange::From(Bytes::new())).max(records);
-        self.room_for_tombstones = (memory.is_due_to(all) && all > room).then_some(room);
-        self.is_overrun =
-            memory.is_due_to(records) && memory.limit.saturating_sub(memory.used) < memory.margin() / 2;
-        let memory = memory.least(size);
-        (self.last, self.is_outdated) =
-            (Some(Measured { memory, at: now, written, next_file: store.next_file() }), false);
-        let (left, margin) = (memory.limit.saturating_sub(memory.used), memory.margin());
-        // A level ends later than it begins, so that it does not change with each request.
-        let is_below = |level, bytes| left < bytes + if self.level >= level { margin / 8 } else { 0 };
-        self.level = if !memory.is_due_to(records) || !is_below(Level::Short, margin) {
-            Level::Enough
-        } else if is_below(Level::Exhausted, margin / 2) {
-            Level::Exhausted
-        } else {
-            Level::Short
-        };
-        self.refused_term = self.refused_term.filter(|_| self.is_exhausted());
+    /// What the last measurement has left, if there was one.
+    pub(super) fn room(&self) -> Option<&Room> {
+        self.room.as_ref()
     }
 
     /// The last measurement, if clients may add nothing.
     pub(super) fn shortage(&self) -> Option<MemoryUse> {
-        self.last.filter(|_| self.level > Level::Enough).map(|last| last.memory)
+        self.room.filter(|_| self.rules().put == Write::Refused).map(|room| room.lasting)
     }
 
-    /// The bytes that the tombstones of a request would take and those that are left for them, if the latter are fewer.
-    pub(super) fn lacks_room_to_delete(&self, payload: &Bytes, store: &Store) -> Option<(u64, u64)> {
-        // Other requests are not decoded a second time.
-        let room = self.room_for_tombstones.filter(|_| log_payload::peek_txn_or_delete(payload).is_some())?;
-        let needed = match log_payload::decode(payload).ok()?.operation {
-            Operation::DeleteRange(delete) => tombstones_bytes(&delete, store),
-            Operation::Txn(txn) => tombstones_bytes_of_txn(&txn, store),
-            _ => 0,
-        };
-        (needed > room).then_some((needed, room))
+    /// True if this member has stopped applying entries.
+    pub(in crate::node) fn is_exhausted(&self) -> bool {
+        self.state == State::Exhausted
     }
 
-    /// True if other members may add nothing either.
-    pub(super) fn is_exhausted(&self) -> bool {
-        self.level == Level::Exhausted || self.is_overrun
+    /// True while the next entry waits for room.
+    pub(in crate::node) fn is_blocking(&self) -> bool {
+        self.blocked.is_some()
     }
-}
 
-/// True if the entry would be refused as a request of a client.
-pub(super) fn adds_data(entry: &Entry) -> bool {
-    entry.kind == EntryKind::Normal
-        && log_payload::decode(&entry.payload).is_ok_and(|request| match &request.operation {
-            Operation::Txn(txn) => cost::of_txn(txn) > 0,
-            operation => matches!(operation, Operation::Put(_) | Operation::LeaseGrant(_)),
+    /// Lets the next measurement count as if all that it finds had been there for long.
+    #[cfg(test)]
+    pub(in crate::node) fn forget_measurement(&mut self) {
+        self.room = None;
+    }
+
+    /// True if a measurement is due.
+    pub(super) fn is_due(&self, core: &Core, written: u64, now: Monotonic) -> bool {
+        self.room.as_ref().is_none_or(|room| {
+            written.abs_diff(self.marks.written).max(room.received) > room.margin / MEASUREMENTS_IN_MARGIN
+                || self.marks.next_file != core.applier.store().next_file()
+                || self.marks.is_ready != core.is_ready()
+                || self.next_timeout().is_some_and(|at| at <= now)
         })
-}
+    }
 
-fn tombstones_bytes(delete: &DeleteRangeRequest, store: &Store) -> u64 {
-    store.tombstones_bytes(&key_range(&delete.key, &delete.range_end))
-}
+    /// The time of the next measurement if nothing is written. Limits change, and so does what other processes take.
+    pub(super) fn next_timeout(&self) -> Option<Monotonic> {
+        let is_small =
+            self.room.as_ref()?.lasting.used < LIMIT_BYTES_MIN && self.room.as_ref()?.unchecked > 0;
+        let interval = if is_small { INTERVAL_WHILE_SMALL } else { INTERVAL };
+        Some(if self.is_outdated { self.marks.at } else { self.marks.at + interval })
+    }
 
-/// The estimate for the branch that deletes more.
-fn tombstones_bytes_of_txn(txn: &TxnRequest, store: &Store) -> u64 {
-    let of_operation = |operation: &RequestOp| match operation {
-        RequestOp::DeleteRange(delete) => tombstones_bytes(delete, store),
-        RequestOp::Txn(nested) => tombstones_bytes_of_txn(nested, store),
-        RequestOp::Put(_) | RequestOp::Range(_) | RequestOp::None => 0,
-    };
-    u64::max(txn.success.iter().map(of_operation).sum(), txn.failure.iter().map(of_operation).sum())
+    /// Takes a measurement. Returns true if a segment should move to its file.
+    pub(super) fn measured(&mut self, core: &mut Core, memory: MemoryUse, around: Circumstances<'_>) -> bool {
+        let Circumstances { log, checkpoints, is_cleaning, waiting_bytes, written } = around;
+        let wanted = self.blocked.map_or(0, |blocked| blocked.bytes);
+        let last = self.room.as_ref().map(|room| (room, core.now.since(self.marks.at)));
+        let mut room = Room::new(core, memory, waiting_bytes, wanted, last);
+        self.blocked.take_if(|blocked| blocked.bytes <= room.for_entry(blocked.is_lasting));
+        let store = core.applier.store();
+        let (records, in_memory) = (store.bytes().total, store.record_bytes_in_memory());
+        self.marks = Marks { at: core.now, written, next_file: store.next_file(), is_ready: core.is_ready() };
+        self.is_outdated = false;
+
+        let (ahead_max, may_move) = (room.ahead_max(), memory.budget.is_some() && in_memory > 0);
+        let has_too_many = may_move && (in_memory > room.for_records(records) || self.is_blocking());
+        let undurable = if has_too_many { checkpoints.undurable_bytes(core) } else { 0 };
+        let is_crowded = undurable > ahead_max;
+        // Each file of a checkpoint lessens the unwritten bytes, so writes wait for one segment at a time. A whole checkpoint can take
+        // longer than their timeout.
+        let is_ahead =
+            may_move && in_memory > ahead_max / 2 && checkpoints.unwritten_bytes(core) > ahead_max / 2;
+        let (since_durable, since_begun) = checkpoints.replayed_bytes(core, log);
+        let lags = is_crowded || is_ahead || since_durable > ahead_max || self.is_blocking() && may_move;
+        if is_crowded || is_ahead || since_begun > ahead_max / 2 || self.is_blocking() && undurable > 0 {
+            checkpoints.want();
+        }
+
+        // A shortage ends later than it begins, so that it does not change with each request. A start needs more for a moment.
+        let wanted_left = room.margin + if self.shortage().is_some() { room.margin / 8 } else { 0 };
+        let is_short = room.left < wanted_left && (core.is_ready() || !core.raft.is_alone());
+        let has_waited = self.blocked.is_some_and(|blocked| blocked.since + INTERVAL <= core.now);
+        let state = match (is_short, lags) {
+            (_, false) if has_waited && !is_cleaning => State::Exhausted,
+            (true, true) => State::Jammed,
+            (true, false) => State::Short,
+            (false, _) if is_crowded => State::Crowded,
+            (false, _) if lags || self.is_blocking() => State::Holding,
+            (false, _) => State::Roomy,
+        };
+        room.unchecked = if state == State::Roomy { room.unchecked } else { 0 };
+        self.enter(core, state, room);
+
+        let spare =
+            room.reach.saturating_sub(room.margin + if memory.budget.is_some() { in_memory } else { 0 });
+        let for_log = if core.bugs().keeps_any_log {
+            u64::MAX
+        } else {
+            spare / 2 + room.margin / 8 * self.rules().log_eighths
+        };
+        // Beyond half of the data, a snapshot is hardly longer than the entries. A follower needs room for new ones, too.
+        let for_absent = (records / 2).max(LOG_BYTES_KEPT as u64).min(for_log / 2);
+        core.applier.store_mut().set_copy_bytes_max(room.for_entry(false));
+        core.raft.set_log_room(usize::try_from(for_log).unwrap_or(usize::MAX));
+        core.raft.set_catch_up_room(usize::try_from(for_absent).unwrap_or(usize::MAX));
+        (core.counters.memory_budget, core.counters.bytes_in_files) = (memory.budget, records - in_memory);
+        has_too_many
+    }
+
+    /// Changes the state, and tells the operator what has changed for clients.
+    fn enter(&mut self, core: &mut Core, state: State, room: Room) {
+        let before = std::mem::replace(&mut self.state, state);
+        let was_short = before.rules().put == Write::Refused;
+        self.room = Some(room);
+        match (self.blocked.filter(|_| self.is_exhausted() && before != state), was_short, self.shortage()) {
+            (Some(Blocked { bytes, is_lasting, .. }), ..) => {
+                core.report(Report::EntryWaits { needed: bytes, left: room.for_entry(is_lasting) });
+            }
+            (None, false, Some(memory)) => core.report(Report::MemoryFull(memory)),
+            (None, true, None) => core.report(Report::MemoryHasRoom),
+            (None, ..) => {}
+        }
+        core.is_view_outdated |=
+            was_short != self.shortage().is_some() || self.is_exhausted() != (before == State::Exhausted);
+    }
+
+    /// Decides about a message with entries of so many bytes. They may take half of what is kept free while entries are applied.
+    pub(super) fn may_receive(&mut self, core: &Core, bytes: u64) -> bool {
+        let Some(room) = &mut self.room else { return true };
+        let fits = bytes == 0 || room.spent(core) + bytes + room.margin / 16 <= room.free;
+        room.received += if fits { bytes } else { 0 };
+        fits
+    }
+
+    /// Decides about a put of so many bytes in the log. The chunk of versions that it may need fits into what is kept free.
+    #[inline]
+    pub(in crate::node) fn may_put(&mut self, core: &Core, put: &PutView<'_>, bytes: usize) -> bool {
+        let bytes = if put.ignore_value { core.applier.need_of_put(put, 0).data } else { bytes as u64 };
+        self.fits(core, bytes, true)
+    }
+
+    /// Decides about any other entry, which has this operation. `is_answered` tells whether a client of this member waits for it.
+    pub(in crate::node) fn may_apply(
+        &mut self,
+        core: &Core,
+        entry: &Entry,
+        operation: &Operation,
+        is_answered: impl FnOnce() -> bool,
+    ) -> MayApply {
+        let Some(room) = &self.room else { return MayApply::Yes };
+        let left = room.for_entry(true).saturating_sub(room.spent(core));
+        let most = entry.payload.len() as u64 * PLAIN_GROWTH_MAX + 3 * core.applier.store().key_bytes();
+        let (need, is_lasting) = match operation {
+            Operation::LeaseRevoke(revoke) => {
+                let data = core.applier.leases().get(revoke.id).map_or(0, |lease| lease.tombstones_bytes);
+                (need::Need { data, ..need::Need::default() }, false)
+            }
+            Operation::Txn(txn) if most <= left && need::is_plain(txn) => return MayApply::Yes,
+            Operation::DeleteRange(_) if most <= left => return MayApply::Yes,
+            _ => (core.applier.need(operation, Outlook { ahead: 0, room: left }), true),
+        };
+        let (small, for_answer) = (room.margin / 64, room.for_answer.saturating_sub(room.spent(core)));
+        if need.data > 0 && !self.fits(core, need.data, is_lasting) {
+            return MayApply::No;
+        }
+        if need.answer <= small || !is_answered() || core.bugs().applies_anything {
+            return MayApply::Yes;
+        }
+        self.room.iter_mut().for_each(|room| room.for_answer = room.for_answer.saturating_sub(need.answer));
+        self.is_outdated = true;
+        if need.answer <= for_answer { MayApply::Yes } else { MayApply::WithoutAnswer }
+    }
+
+    /// True if an entry may take so many bytes. Otherwise it waits for the next measurement.
+    #[inline]
+    fn fits(&mut self, core: &Core, bytes: u64, is_lasting: bool) -> bool {
+        let fits =
+            self.room.as_ref().is_none_or(|room| room.spent(core) + bytes <= room.for_entry(is_lasting));
+        if !fits && !core.bugs().applies_anything {
+            (self.blocked, self.is_outdated) = (Some(Blocked { bytes, is_lasting, since: core.now }), true);
+        }
+        !self.is_blocking()
+    }
 }

@@ -13,6 +13,7 @@
 //! useless, so a checkpoint is made, which removes them. When nothing waits for room and the reserve is there
 //! again, all writes are accepted.
 
+mod admission;
 mod checkpoints;
 mod cleaner;
 mod disarm;
@@ -23,12 +24,14 @@ mod quota;
 mod reserve;
 mod scrubber;
 
+use admission::{Admission, Prospects, Request, Verdict};
 use checkpoints::Checkpoints;
 use cleaner::Cleaner;
 use disarm::Disarm;
 use eviction::Eviction;
 use log::Log;
-use memory::Memory;
+use memory::{Circumstances, Cleaning, Write};
+pub(super) use memory::{MayApply, Memory};
 use quota::Quota;
 use reserve::Reserve;
 use scrubber::Scrubber;
@@ -36,7 +39,7 @@ use scrubber::Scrubber;
 use super::core::{Core, Stop};
 use super::fatal_error::FatalError;
 use super::hand_over::HandOver;
-use super::memory_use::{MemoryUse, StoreUse};
+use super::memory_use::MemoryUse;
 use super::messages::{Proposal, Refusal, Reply, Ticket};
 use super::reports::HandOverReason;
 use super::reports::{Disk, Report};
@@ -62,10 +65,9 @@ pub(super) struct Storage {
     disarm: Disarm,
     pub(super) cleaner: Cleaner,
     scrubber: Scrubber,
-    memory: Memory,
+    pub(super) memory: Memory,
+    pub(super) admission: Admission,
     eviction: Eviction,
-    /// The compact revision up to which all dead records were removed because the memory is short.
-    squeezed_to: Option<Revision>,
     /// The full disk of which the operator was last told. The next field is what the last view showed.
     reported_full: Option<Disk>,
     shown_left_behind: bool,
@@ -73,18 +75,16 @@ pub(super) struct Storage {
 
 /// The decision whether a request may be written.
 enum MayWrite {
-    Yes,
+    /// Yes, with so many bytes of memory reserved.
+    Yes(u64),
     /// Not yet. The decision is repeated when the cleaner has freed all dead bytes.
     AfterCleaning,
-    /// Not yet. The decision is repeated when a checkpoint has made room in memory.
-    AfterCheckpoint,
+    /// Not yet. The decision is repeated when there may be room in memory.
+    AfterOthers,
     /// No, because the quota is exceeded. The client is told when the alarm was raised.
     OverQuota,
-    /// No, because it deletes so many keys that their tombstones need more bytes of memory than are left.
-    DeletesTooMuch {
-        needed: u64,
-        left: u64,
-    },
+    /// No, because it needs more bytes of memory than are left.
+    TooLarge { needed: u64, left: u64 },
     /// No, because of an alarm or a full disk.
     Refused(Refusal),
     /// No, and the request counts as a proposal that has failed.
@@ -115,27 +115,24 @@ impl Storage {
             cleaner: Cleaner::new(cleaned_to),
             scrubber: Scrubber::default(),
             memory: Memory::default(),
+            admission: Admission::default(),
             eviction: Eviction::default(),
-            squeezed_to: None,
             reported_full: None,
             shown_left_behind: false,
         }
     }
 
     /// Decides whether a request may be written. The quota and the reserve matter only if the request adds
-    /// data, so that its `cost` is above 0.
-    fn may_write(&self, core: &Core, proposal: &Proposal) -> MayWrite {
+    /// data, so that its `cost` is above 0. `is_behind_held` is true if earlier requests wait for memory.
+    fn may_write(&self, core: &Core, proposal: &Proposal, is_behind_held: bool) -> MayWrite {
+        // The clients of a member that is alone can't go to another one.
+        let no_room = if core.is_alone { Refusal::NoSpace } else { Refusal::NotHere };
         if proposal.cost > 0 {
             if let Some(error) = core.applier.alarms().refuse_more() {
                 return MayWrite::Refused(refusal_of(error));
             }
-            if self.is_disk_full() || self.memory.shortage().is_some() {
-                // The clients of a member that is alone can't go to another one.
-                let refusal = if core.is_alone { Refusal::NoSpace } else { Refusal::NotHere };
-                return MayWrite::Refused(refusal);
-            }
-            if self.eviction.holds_writes {
-                return MayWrite::AfterCheckpoint;
+            if self.is_disk_full() || self.memory.rules().put == Write::Refused {
+                return MayWrite::Refused(no_room);
             }
             if self.quota.is_raising {
                 return MayWrite::OverQuota;
@@ -147,11 +144,6 @@ impl Storage {
                 return if may_gain { MayWrite::AfterCleaning } else { MayWrite::OverQuota };
             }
         }
-        if let Some((needed, left)) =
-            self.memory.lacks_room_to_delete(&proposal.payload, core.applier.store())
-        {
-            return MayWrite::DeletesTooMuch { needed, left };
-        }
         let backlog_max = match proposal.priority {
             Priority::Normal => limits::request::APPLY_BACKLOG_ENTRIES_MAX,
             Priority::High => 2 * limits::request::APPLY_BACKLOG_ENTRIES_MAX,
@@ -160,55 +152,94 @@ impl Storage {
             MayWrite::Failed(Refusal::Stopped)
         } else if self.is_left_behind(core) {
             MayWrite::Failed(Refusal::NotHere)
+        } else if self.memory.is_exhausted() {
+            MayWrite::Failed(no_room)
         } else if Writer::cost_of(proposal.payload.len()) > self.log.writer.room() {
             MayWrite::Failed(Refusal::NoSpace)
         } else if core.committed.len() as u64 > backlog_max {
             MayWrite::Failed(Refusal::TooManyRequests)
+        } else if is_behind_held {
+            MayWrite::AfterOthers
         } else {
-            MayWrite::Yes
+            match self.admission.judge_own(core, &self.memory, proposal, self.prospects()) {
+                Verdict::Fits(bytes) => MayWrite::Yes(bytes),
+                Verdict::Waits => MayWrite::AfterOthers,
+                Verdict::TooLarge { needed, left } => MayWrite::TooLarge { needed, left },
+            }
         }
+    }
+
+    #[inline]
+    fn prospects(&self) -> Prospects {
+        Prospects { has_checkpoints: !self.is_disk_full(), is_cleaning: self.cleaner.is_at_work() }
     }
 
     /// True if the disk or the memory has no room for the entries of the leader. The other members continue without this
     /// one, and should serve its clients.
     pub(super) fn is_left_behind(&self, core: &Core) -> bool {
-        !core.is_alone && !core.leads() && (self.log.writer.room() == 0 || self.memory.refused_term.is_some())
+        !core.is_alone && !core.leads() && (self.log.writer.room() == 0 || self.memory.is_exhausted())
     }
 
-    /// Returns false for a message that has to be dropped, because it would add data while the member stops, its checkpoints lag or its
-    /// memory is exhausted. A leader sends its entries again later. If this member leads and lacks memory, another one takes over.
-    pub(super) fn takes(&mut self, core: &mut Core, hand_over: &mut HandOver, message: &Message) -> bool {
-        if core.stop == Stop::Done && matches!(message.kind, MessageKind::Append | MessageKind::Propose) {
-            return false;
-        }
-        let is_append = message.kind == MessageKind::Append;
-        if is_append && self.eviction.holds_writes && !self.is_disk_full() {
-            return false;
-        }
-        let unapplied = || core.raft.committed().0.saturating_sub(core.raft.applied().0);
-        if is_append
-            && self.memory.shortage().is_some()
-            && unapplied() > limits::memory::UNAPPLIED_ENTRIES_MAX
+    /// Returns a message of another member if Raft may get it now. Entries are dropped while the member stops or has no room for
+    /// them, and their leader sends them again later. Proposals may wait here.
+    pub(super) fn take(
+        &mut self,
+        core: &mut Core,
+        hand_over: &mut HandOver,
+        message: Message,
+    ) -> Option<Message> {
+        let has_entries = matches!(message.kind, MessageKind::Append | MessageKind::Propose);
+        if has_entries
+            && (core.stop == Stop::Done || !self.memory.may_receive(core, admission::bytes_of(&message)))
         {
-            return false;
+            return None;
         }
-        if !self.memory.is_exhausted() {
-            return true;
+        match message.kind {
+            MessageKind::Append => match self.memory.rules().entry {
+                Write::Taken => Some(message),
+                // No checkpoint would end the delay, and deletes have to come through.
+                Write::Delayed if self.is_disk_full() => Some(message),
+                Write::Delayed | Write::Refused => None,
+            },
+            MessageKind::Propose if core.leads() || self.holds_for_next_leader(core) => {
+                let is_behind_held = self.admission.has_waiting();
+                match self.judge_forwarded(core, hand_over, &message, is_behind_held) {
+                    Verdict::Fits(_) => return Some(message),
+                    Verdict::Waits => self.admission.hold(Request::Forwarded(message), core.now),
+                    Verdict::TooLarge { .. } => {}
+                }
+                None
+            }
+            _ => Some(message),
         }
-        // An answer to this leader's probe would bring a whole window of the refused entries again, at each heartbeat.
-        if is_append && self.memory.refused_term == Some(message.term) {
-            return false;
+    }
+
+    /// True if proposals of other members have to wait here for the next leader. Raft would not have them judged if that is this member.
+    fn holds_for_next_leader(&self, core: &Core) -> bool {
+        core.raft.is_between_leaders() && self.memory.room().is_some_and(|room| room.unchecked == 0)
+    }
+
+    /// Judges the proposals of another member. If they do not fit, that member has more room than this one, and should lead. They
+    /// wait until it does.
+    fn judge_forwarded(
+        &mut self,
+        core: &mut Core,
+        hand_over: &mut HandOver,
+        message: &Message,
+        is_behind_held: bool,
+    ) -> Verdict {
+        let verdict = match self.memory.rules().entry {
+            Write::Refused => Verdict::TooLarge { needed: admission::bytes_of(message), left: 0 },
+            _ if is_behind_held || self.holds_for_next_leader(core) => Verdict::Waits,
+            _ => self.admission.judge_forwarded(core, &self.memory, message, self.prospects()),
+        };
+        if let Verdict::TooLarge { .. } = verdict {
+            hand_over.begin(core, HandOverReason::Memory { has_room: Some(message.from) });
+            if core.raft.is_between_leaders() {
+                return Verdict::Waits;
+            }
         }
-        if !message.entries.iter().any(memory::adds_data) {
-            return true;
-        }
-        if message.kind == MessageKind::Propose && core.leads() {
-            hand_over.begin(core, HandOverReason::Memory { has_room: message.from });
-        }
-        if is_append {
-            self.memory.refused_term = Some(message.term);
-        }
-        false
+        verdict
     }
 
     /// True if a learner should not ask for its vote, with which it would refuse writes or stop those of the whole cluster.
@@ -221,45 +252,34 @@ impl Storage {
         self.memory.shortage()
     }
 
-    /// True if the memory should be measured now. A member that is alone takes nothing while it starts, which needs more for a moment.
+    /// The bytes that the requests of all shards may hold until they are answered, as far as the memory is concerned.
+    pub(super) fn room_for_requests(&self) -> usize {
+        self.memory.room().and_then(|room| usize::try_from(room.for_requests()).ok()).unwrap_or(usize::MAX)
+    }
+
+    /// True if the memory should be measured now.
     pub(super) fn wants_memory_measured(&self, core: &Core, now: Monotonic) -> bool {
-        self.memory.is_due(core.applier.store(), self.written(core), self.eviction.holds_writes, now)
-            && (core.is_ready() || !core.raft.is_alone())
+        self.memory.is_due(core, self.written(core), now)
     }
 
-    /// A number that changes by at least the bytes that are written.
+    /// A number that changes by at least the bytes that writes take.
     fn written(&self, core: &Core) -> u64 {
-        self.log.writer.end().0 + core.applier.store().bytes().total
+        self.log.writer.end().0 + core.applier.store().grown_bytes() + self.admission.waiting_bytes
     }
 
-    /// Takes a measurement of the memory, and tells the operator when it has become short.
+    /// Takes a measurement of the memory.
     pub(super) fn memory_measured(&mut self, core: &mut Core, memory: MemoryUse) {
-        let was_short = self.memory.shortage().is_some();
-        let size = StoreUse::of(&core.applier);
-        self.memory.measured(memory, core.applier.store(), size, self.written(core), core.now);
-        self.eviction.measured(core, &self.checkpoints, memory, size);
-        if self.eviction.holds_writes {
-            self.checkpoints.want();
+        let around = Circumstances {
+            written: self.written(core),
+            log: &self.log,
+            checkpoints: &mut self.checkpoints,
+            is_cleaning: self.cleaner.is_at_work(),
+            waiting_bytes: self.admission.waiting_bytes,
+        };
+        if self.memory.measured(core, memory, around) {
+            self.eviction.move_oldest(core, &self.checkpoints);
         }
-        core.raft.set_catch_up_room(memory.room_for_log(size.records));
-        match (was_short, self.memory.shortage().is_some()) {
-            (false, true) => {
-                core.report(Report::MemoryFull(memory.least(size)));
-                // A start has to hold the log after the last checkpoint beside the data.
-                self.checkpoints.want();
-            }
-            (true, false) => core.report(Report::MemoryHasRoom),
-            (false, false) | (true, true) => return,
-        }
-        core.is_view_outdated = true;
-    }
-
-    /// Has all dead records removed while the memory is short, once for each compaction.
-    fn squeeze(&mut self, core: &Core) {
-        let wanted = self.memory.shortage().map(|_| core.applier.store().compact_revision());
-        if std::mem::replace(&mut self.squeezed_to, wanted) != wanted && wanted.is_some() {
-            self.cleaner.demand_room();
-        }
+        self.eviction.report(core, memory.budget.unwrap_or(memory.limit));
     }
 
     /// Requests the segments that the log is going to need.
@@ -283,24 +303,31 @@ impl Storage {
     }
 
     /// Proposes a client's request if it may be written.
+    #[inline]
     pub(super) fn propose(&mut self, core: &mut Core, ticket: Ticket, proposal: Proposal) {
-        match self.may_write(core, &proposal) {
-            MayWrite::Yes => {
+        let decision = self.may_write(core, &proposal, self.admission.has_waiting());
+        self.carry_out(core, ticket, proposal, decision);
+    }
+
+    #[inline]
+    fn carry_out(&mut self, core: &mut Core, ticket: Ticket, proposal: Proposal, decision: MayWrite) {
+        match decision {
+            MayWrite::Yes(reserved) => {
                 let Proposal { id, payload, until_clean, .. } = proposal;
                 core.requests.push(id, payload);
                 let waiter =
                     if until_clean { Waiter::ClientAfterCleaning(ticket) } else { Waiter::Client(ticket) };
-                core.wait_for(id, waiter);
+                core.wait_with_reserve(id, waiter, reserved);
             }
             MayWrite::AfterCleaning => {
                 self.quota.waiting.push((ticket, proposal));
                 self.cleaner.demand_room();
             }
-            MayWrite::AfterCheckpoint => self.eviction.hold(ticket, proposal, core.now),
+            MayWrite::AfterOthers => self.admission.hold(Request::Own(ticket, proposal), core.now),
             MayWrite::OverQuota => self.quota.refuse(core, ticket),
-            MayWrite::DeletesTooMuch { needed, left } => {
-                core.report(Report::DeleteRefused { needed, left });
-                core.refuse(ticket, Refusal::NoSpace);
+            MayWrite::TooLarge { needed, left } => {
+                core.report(Report::RequestTooLarge { needed, left });
+                core.refuse(ticket, Refusal::NoMemory);
             }
             MayWrite::Refused(refusal) => core.refuse(ticket, refusal),
             MayWrite::Failed(refusal) => {
@@ -312,14 +339,38 @@ impl Storage {
         }
     }
 
-    /// Decides again about the requests that have waited for room in memory.
+    /// Decides again about the requests that have waited for room in memory, and gives up those that have waited too long.
     #[inline]
-    pub(super) fn release_held(&mut self, core: &mut Core) {
-        let is_hopeless =
-            self.eviction.holds_writes && (self.is_disk_full() || self.memory.shortage().is_some());
-        while let Some((ticket, proposal)) = self.eviction.release(core, is_hopeless) {
-            self.propose(core, ticket, proposal);
+    pub(super) fn release_held(&mut self, core: &mut Core, hand_over: &mut HandOver) {
+        self.admission.release_applied(core);
+        while let Some((since, request)) = self.admission.take_first(core) {
+            let is_late = core.now.since(since) >= core.request_timeout();
+            match request {
+                Request::Own(ticket, _) if is_late => core.refuse(ticket, Refusal::NotProposed),
+                Request::Own(ticket, proposal) => match self.may_write(core, &proposal, false) {
+                    MayWrite::AfterOthers => {
+                        return self.admission.put_back(since, Request::Own(ticket, proposal));
+                    }
+                    decision => self.carry_out(core, ticket, proposal, decision),
+                },
+                // The other member lets its clients time out, as for any proposal that is lost.
+                Request::Forwarded(_) if is_late || core.stop == Stop::Done => {}
+                Request::Forwarded(message) if core.has_leader() && !core.leads() => {
+                    _ = core.raft.handle_message(message.from, message)
+                }
+                Request::Forwarded(message) => match self.judge_forwarded(core, hand_over, &message, false) {
+                    Verdict::Fits(_) => _ = core.raft.handle_message(message.from, message),
+                    Verdict::Waits => return self.admission.put_back(since, Request::Forwarded(message)),
+                    Verdict::TooLarge { .. } => {}
+                },
+            }
         }
+    }
+
+    /// True if requests that wait for memory have to be judged again at once.
+    #[inline]
+    pub(super) fn has_news_for_held(&self, core: &Core) -> bool {
+        self.admission.has_news(core)
     }
 
     /// Continues the checkpoint. This is done before the replies of a turn are sent, because some of them
@@ -336,11 +387,12 @@ impl Storage {
         self.report_room(core);
         self.quota.turn(core, &mut self.cleaner);
         self.disarm.turn(core, &mut self.cleaner);
-        self.squeeze(core);
+        let is_thorough = self.memory.rules().cleaning == Cleaning::Thorough;
+        self.cleaner.squeeze(is_thorough.then(|| core.applier.store().compact_revision()));
         self.scrubber.turn(core, &self.checkpoints);
     }
 
-    pub(super) fn next_timeout(&self) -> Option<Monotonic> {
+    pub(super) fn next_timeout(&self, core: &Core) -> Option<Monotonic> {
         // This names every part, so that the compiler reports a new one that is missing.
         let Storage {
             log,
@@ -351,8 +403,8 @@ impl Storage {
             cleaner: _,
             scrubber,
             memory,
-            eviction,
-            squeezed_to: _,
+            admission,
+            eviction: _,
             reported_full: _,
             shown_left_behind: _,
         } = self;
@@ -362,7 +414,8 @@ impl Storage {
             reserve.next_timeout(self.lacks_room()),
             scrubber.next_timeout(),
             disarm.check_at,
-            memory.next_timeout(eviction.holds_writes),
+            memory.next_timeout(),
+            admission.next_timeout(core),
         ];
         timeouts.into_iter().flatten().min()
     }
@@ -396,7 +449,7 @@ impl Storage {
                 self.checkpoints.log_segment_removed();
                 Ok(())
             }
-            JobToken::Check(_) => {
+            JobToken::Check(_) | JobToken::Find => {
                 self.scrubber.file_checked();
                 Ok(())
             }
@@ -434,6 +487,14 @@ impl Storage {
         }
     }
 
+    /// Handles a file that somebody has removed, unless that was a later checkpoint. A mapping still has its content.
+    pub(super) fn file_missing(&mut self, core: &mut Core, name: FileName) {
+        if self.checkpoints.files().contains(&name) {
+            core.report(Report::FileDamaged { name, damage: "it was removed".to_owned() });
+            self.write_again(core, name);
+        }
+    }
+
     /// Has a checkpoint made now, which replaces a file.
     fn write_again(&mut self, core: &mut Core, name: FileName) {
         if let FileName::Records(file) = name {
@@ -449,8 +510,8 @@ impl Storage {
 
     /// True if a compaction has left something that may be cleaned with this floor.
     pub(super) fn wants_cleaning(&self, core: &Core, floor: Option<Revision>) -> bool {
-        // Cleaning copies records into memory.
-        !self.eviction.is_crowded && self.cleaner.wants(core.applier.store().compact_revision(), floor)
+        self.memory.rules().cleaning != Cleaning::Paused
+            && self.cleaner.wants(core.applier.store().compact_revision(), floor)
     }
 
     /// Cleans for a slice. `hashes` are those of the newest compactions.
@@ -466,6 +527,7 @@ impl Storage {
         if self.cleaner.cleaned_to() > cleaned_to && core.is_ready() {
             self.report_cleaned(core, hashes);
         }
+        self.memory.is_outdated |= !self.cleaner.is_in_pass();
         if self.cleaner.take_room_made() {
             for (ticket, proposal) in self.quota.take_fitting(core) {
                 // The bytes of these requests were already counted.

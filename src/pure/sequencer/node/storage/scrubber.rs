@@ -1,6 +1,6 @@
 //! Reads every file of the last checkpoint once a day. A file that the disk has damaged is written again
 //! while memory still has its content. Otherwise the next start would find the damage and could not continue
-//! without the file. If the file is mapped, the member stops.
+//! without the file. If the file is mapped, the member stops. Once a minute it looks whether all files are still there.
 
 use std::time::Duration;
 
@@ -14,31 +14,40 @@ const ROUND: Duration = Duration::from_secs(24 * 3_600);
 /// The shortest pause between two files.
 const PAUSE_MIN: Duration = Duration::from_secs(1);
 
+/// The pause between two searches for all files.
+const FIND_PAUSE: Duration = Duration::from_secs(60);
+
 /// The progress of the current round.
 #[derive(Default)]
 pub(super) struct Scrubber {
     /// The time at which the next file is due, or `None` if there are no files.
     next: Option<Monotonic>,
-    /// True while a file is being read.
+    /// The time of the next search, if there are files.
+    find_at: Option<Monotonic>,
+    /// True while a file is being read, or all are looked for.
     is_checking: bool,
     last: Option<FileName>,
 }
 
 impl Scrubber {
     pub(super) fn next_timeout(&self) -> Option<Monotonic> {
-        self.next.filter(|_| !self.is_checking)
+        self.next.min(self.find_at).filter(|_| !self.is_checking)
     }
 
     /// Starts to read the next file if it is due.
     pub(super) fn turn(&mut self, core: &mut Core, checkpoints: &Checkpoints) {
         let now = core.now;
-        if self.is_checking || !core.is_ready() || self.next.is_some_and(|at| now < at) {
+        if self.is_checking || !core.is_ready() || self.next_timeout().is_some_and(|at| now < at) {
             return;
         }
         let files = checkpoints.files();
         if files.is_empty() {
-            self.next = None;
+            (self.next, self.find_at) = (None, None);
             return;
+        }
+        if *self.find_at.get_or_insert(now + FIND_PAUSE) <= now {
+            (self.find_at, self.is_checking) = (Some(now + FIND_PAUSE), true);
+            return core.start_job(JobToken::Find, FileJob::Find { names: files.clone() });
         }
         let pause = (ROUND / u32::try_from(files.len()).unwrap_or(u32::MAX)).max(PAUSE_MIN);
         let last = self.last;

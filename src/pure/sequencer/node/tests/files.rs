@@ -17,7 +17,7 @@ impl Desk {
             .filter(|(_, image)| !image.is_in_file())
             .map(|(_, image)| image.len() as u64)
             .sum();
-        self.node.watch_memory(self.now, |_| MemoryUse { limit: LIMIT, used, budget: Some(budget) });
+        self.node.watch_memory(self.now, |_| MemoryUse::within(LIMIT, used, Some(budget)));
     }
 
     fn put_large(&mut self, request: u64) {
@@ -177,4 +177,21 @@ fn a_damaged_file_ends_the_member_if_it_is_the_only_copy() {
     let (name, damage) = (FileName::Records(1), "a bit".to_owned());
     desk.node.handle_event(Event::FileDamaged(name, damage.clone()), desk.now);
     assert_eq!(desk.node.status().fatal_error(), Some(&FatalError::Damaged { name, damage }));
+}
+
+#[test]
+fn a_mapped_file_that_was_removed_is_written_again() {
+    let mut desk = desk_with_files();
+    desk.now = desk.now + Duration::from_secs(61);
+    desk.turn();
+    assert!(
+        desk.jobs
+            .iter()
+            .any(|(_, job)| matches!(job, FileJob::Find { names } if names.contains(&FileName::Records(1))))
+    );
+    desk.files.clear();
+    desk.node.handle_event(Event::FileMissing(FileName::Records(1)), desk.now);
+    desk.settle();
+    assert!(desk.files.iter().any(|job| matches!(job, Job::Written(FileName::Records(2)))));
+    assert_eq!(desk.node.status().fatal_error(), None);
 }

@@ -38,12 +38,12 @@ fn fill(leaf: &Leaf, sorted: &[EntryRef], nth: usize, mut each: impl FnMut(Entry
 }
 
 impl Index {
-    /// Makes an index of entries whose keys ascend. Reading all entries is slow, so `pick` can use the occasion: it
-    /// gets each with its newest version, and what it picks is returned in key order.
-    pub fn from_sorted<T: Send>(
+    /// Makes an index of entries whose keys ascend. Reading all entries is slow, so `visit` can use the occasion: it gets each with its
+    /// newest version, and with what it has noted about that part of the keys. These notes are returned in key order.
+    pub fn from_sorted<T: Default + Send>(
         sorted: &[EntryRef],
         workers: Workers,
-        pick: impl Fn(EntryRef, &Version) -> Option<T> + Sync,
+        visit: impl Fn(&mut T, EntryRef, &Version) + Sync,
     ) -> (Index, Vec<T>) {
         let mut index = Index { keys: sorted.len(), ..Index::default() };
         let leaves = sorted.iter().step_by(KEYS).enumerate().map(|(nth, first)| {
@@ -52,13 +52,13 @@ impl Index {
             Child { first: Some(*first).filter(|_| nth > 0), node, totals: Totals::default() }
         });
         let mut level: Vec<Child> = leaves.collect();
-        let picked = workers.map(level.chunks_mut(LEAVES_PER_PART).enumerate(), |(part, children)| {
-            let mut picked = Vec::new();
+        let notes = workers.map(level.chunks_mut(LEAVES_PER_PART).enumerate(), |(part, children)| {
+            let mut noted = T::default();
             for (child, nth) in children.iter_mut().zip(part * LEAVES_PER_PART..) {
-                let each = |entry, newest: &Version| picked.extend(pick(entry, newest));
+                let each = |entry, newest: &Version| visit(&mut noted, entry, newest);
                 child.totals = fill(index.leaves.get(child.node), sorted, nth, each);
             }
-            picked
+            noted
         });
         while level.len() > 1 {
             level = index.above(&level);
@@ -67,7 +67,7 @@ impl Index {
         if let Some(root) = level.pop() {
             index.root = Root { node: root.node, totals: root.totals, ..index.root };
         }
-        (index, picked.into_iter().flatten().collect())
+        (index, notes)
     }
 
     /// Makes the nodes above a level. Each gets about the same number of subtrees.

@@ -155,7 +155,11 @@ impl World {
     /// Builds the index anew, as a start does.
     fn reload(&mut self) {
         let sorted: Vec<EntryRef> = self.model.values().map(|(entry, _)| *entry).collect();
-        let (index, picked) = Index::from_sorted(&sorted, Workers::spawned(2), |entry, _| Some(entry));
+        let (index, picked) =
+            Index::from_sorted(&sorted, Workers::spawned(2), |picked: &mut Vec<_>, entry, _| {
+                picked.push(entry)
+            });
+        let picked = picked.concat();
         assert_eq!(picked, sorted);
         let mut former = std::mem::replace(&mut self.index, index);
         // Nodes of the former index are not known to the new one.

@@ -55,7 +55,7 @@ fn prefetch_records(notes: &[Note], images: &[&[u8]]) {
 }
 
 fn add(table: &mut KeyTable<'_>, note: Note, images: &[&[u8]], batch: &Batch<'_>) {
-    let append = |to: EntryRef, version: Version| add_version(to, to.entry().newest(), version, batch);
+    let append = |to: EntryRef, version: Version| _ = add_version(to, to.entry().newest(), version, batch);
     match note {
         // The entry is not in the processor's cache, so it is read only if the hash is already there.
         Note::Made { hash, entry, .. } => match table.find(hash, |other| other == entry.entry().key()) {

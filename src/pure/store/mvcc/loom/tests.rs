@@ -31,7 +31,7 @@ struct Stage {
 
 fn stage(versions: &[Version]) -> (Stage, EntryRef, Reader<Revision>) {
     let entry = EntryRef::alloc(b"k", versions[0], &heap());
-    versions[1..].iter().for_each(|version| entry.entry().append(*version, &heap()));
+    versions[1..].iter().for_each(|version| _ = entry.entry().append(*version, &heap()));
     let newest = entry.entry().newest().main;
     let (publisher, mut readers) = published(newest, 1);
     (Stage { entry, publisher }, entry, readers.pop().expect("one was made"))

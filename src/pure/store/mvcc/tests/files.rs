@@ -141,3 +141,35 @@ fn an_address_keeps_any_place() {
     move_to_files(&mut store, &cache);
     assert_eq!(store.record(store.live(b"long").expect("it was put").addr).value().len(), 3 << 20);
 }
+
+#[test]
+fn a_whole_record_of_another_file_is_not_served() {
+    let mut store = Store::new(1);
+    let images = ["a", "b"].map(|key| {
+        put(&mut store, key, "value");
+        store.cut().segments.pop().expect("it has a record").image
+    });
+    let (offset, cache) = (crate::revfile::HEADER_BYTES, Arc::<Cache>::default());
+    for (content, place) in [(0, 0), (0, 1), (1, 0), (1, 1)] {
+        let mut appender = Appender::new(images[content].len(), PageSource::HEAP);
+        appender.append(&[images[content].bytes()]);
+        let image = Arc::clone(appender.buffer());
+        drop(appender);
+        image.note_span(images[place].span().expect("it is sealed").clone());
+        cache.map(&image);
+        let read = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| RecordRef::open(image, offset)));
+        assert_eq!(read.is_ok(), content == place);
+    }
+}
+
+#[test]
+fn a_segment_whose_copy_does_not_fit_stays_as_it_is() {
+    for (room, is_rewritten) in [(10, false), (1_000, true)] {
+        let mut store = Store::new(1);
+        (0..5).for_each(|_| put(&mut store, "key", "value"));
+        store.compact(store.revision());
+        store.set_copy_bytes_max(room);
+        assert_eq!(store.clean(store.revision(), true, &mut Work::new(1_000)), Step::Done(()));
+        assert_eq!(store.bytes().total == store.bytes().retained, is_rewritten);
+    }
+}

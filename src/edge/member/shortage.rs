@@ -1,0 +1,43 @@
+//! What an operator is told about data that does not fit into the memory.
+
+use etchd_platform::os::mapped;
+use etchd_sequencer::node::MemoryUse;
+
+/// What an operator can do about it.
+pub fn advice() -> &'static str {
+    match mapped::is_possible() {
+        true => "etchd keeps all keys in memory: raise the limit of memory",
+        false => {
+            "with --memory-mlock, etchd keeps all data in memory: raise the limit of memory or leave that flag out"
+        }
+    }
+}
+
+/// Returns a warning if data up to the quota could not fit into the memory, and has to.
+pub fn quota_warning(quota: Option<u64>, memory: MemoryUse) -> Option<String> {
+    let quota =
+        quota.filter(|quota| memory.budget.is_none() && MemoryUse { used: *quota, ..memory }.is_short())?;
+    Some(format!(
+        "the quota of {} MiB is more than fits into the {} MiB of memory that this process may have, and --memory-mlock keeps all data \
+         in memory: writes will be refused before the quota is reached. Set --quota-backend-bytes to half of the memory, or raise its limit",
+        quota >> 20,
+        memory.limit >> 20
+    ))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_quota_that_can_not_fit_is_warned_of() {
+        let warning = |quota, limit, budget| quota_warning(quota, MemoryUse::within(limit, 0, budget));
+        assert!(
+            warning(Some(2 << 30), 128 << 20, None)
+                .is_some_and(|text| text.contains("2048 MiB") && text.contains("128 MiB"))
+        );
+        assert_eq!(warning(Some(2 << 30), 128 << 20, Some(128 << 20)), None);
+        assert_eq!(warning(Some(2 << 30), 3 << 30, None), None);
+        assert_eq!(warning(None, 3 << 30, None), None);
+    }
+}

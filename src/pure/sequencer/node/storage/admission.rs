@@ -1,0 +1,232 @@
+//! Admits requests to the log as far as the memory has room for them (`memory.rs`).
+//!
+//! What a request needs is reserved until it is applied. One that does not fit beside the reservations waits until they are over.
+//! It is refused only if it does not fit alone, by what it needs at that moment. A leader judges the requests of other members in the
+//! same way, because each of them knows only its own.
+//!
+//! Always true: requests that wait keep their order, and no later one overtakes them. The clean-up of a lock relies on that.
+
+use std::collections::VecDeque;
+
+use bytes::Bytes;
+
+use super::memory::{Memory, Room, Write};
+use crate::node::core::Core;
+use crate::node::messages::{Proposal, Ticket};
+use etchd_consensus::raft::Message;
+use etchd_state::api::log_payload;
+use etchd_state::apply::need::{Need, Outlook};
+use etchd_stdx::limits::memory::PLAIN_GROWTH_MAX;
+use etchd_stdx::time::Monotonic;
+use etchd_stdx::types::LogIndex;
+
+/// What wants to be written.
+pub(super) enum Request {
+    /// The request of a client of this member. It uses one of a shard's credits, which limits their number.
+    Own(Ticket, Proposal),
+    /// The proposals that another member has sent to this leader.
+    Forwarded(Message),
+}
+
+impl Request {
+    fn bytes(&self) -> u64 {
+        match self {
+            Request::Own(_, proposal) => proposal.payload.len() as u64,
+            Request::Forwarded(message) => bytes_of(message),
+        }
+    }
+}
+
+/// The bytes of a message's entries.
+pub(super) fn bytes_of(message: &Message) -> u64 {
+    message.entries.iter().map(|entry| entry.payload.len() as u64).sum()
+}
+
+/// The decision about a request.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Verdict {
+    /// It may be proposed, with so many bytes reserved.
+    Fits(u64),
+    /// It has to be judged again later.
+    Waits,
+    /// It needs more bytes than are left.
+    TooLarge { needed: u64, left: u64 },
+}
+
+/// What the other parts of the storage know when a request is judged.
+#[derive(Clone, Copy)]
+pub(super) struct Prospects {
+    /// False while the disk is full, so that no checkpoint makes room.
+    pub has_checkpoints: bool,
+    /// True while the cleaner gives memory back.
+    pub is_cleaning: bool,
+}
+
+/// The reservations for other members, and the requests that wait. [`Requests`](crate::node::requests::Requests) has this member's
+/// own reservations.
+#[derive(Default)]
+pub(in crate::node) struct Admission {
+    /// The index of the last entry of each forwarded message, with its bytes, and the sum of those.
+    forwarded: VecDeque<(LogIndex, u64)>,
+    forwarded_bytes: u64,
+    waiting: VecDeque<(Monotonic, Request)>,
+    pub(in crate::node) waiting_bytes: u64,
+    /// The last entry that was applied when the first of them was judged.
+    judged_at: LogIndex,
+}
+
+impl Admission {
+    /// Judges the request of a client.
+    #[inline]
+    pub(super) fn judge_own(
+        &self,
+        core: &Core,
+        memory: &Memory,
+        proposal: &Proposal,
+        prospects: Prospects,
+    ) -> Verdict {
+        let Some(room) = memory.room() else { return Verdict::Fits(0) };
+        match self.guess(core, room, proposal.payload.len() as u64).filter(|_| proposal.is_plain) {
+            Some(bytes) => Verdict::Fits(bytes),
+            None => self.judge(core, memory, &[&proposal.payload], true, prospects),
+        }
+    }
+
+    /// Judges the proposals of another member, and reserves their bytes if they fit.
+    pub(super) fn judge_forwarded(
+        &mut self,
+        core: &Core,
+        memory: &Memory,
+        message: &Message,
+        prospects: Prospects,
+    ) -> Verdict {
+        let Some(room) = memory.room() else { return Verdict::Fits(0) };
+        let payloads = || message.entries.iter().map(|entry| &entry.payload).collect::<Vec<_>>();
+        let guess = self.guess(core, room, bytes_of(message));
+        let verdict =
+            guess.map_or_else(|| self.judge(core, memory, &payloads(), false, prospects), Verdict::Fits);
+        if let Verdict::Fits(bytes) = verdict {
+            self.forwarded
+                .push_back((LogIndex(core.raft.last_index().0 + message.entries.len() as u64), bytes));
+            self.forwarded_bytes += bytes;
+        }
+        verdict
+    }
+
+    /// The bytes that are reserved. A request that has timed out has no reservation, and may still be in the log.
+    #[inline]
+    fn reserved(&self, core: &Core) -> u64 {
+        if core.bugs().reserves_nothing {
+            return 0;
+        }
+        (core.requests.reserved_bytes() + self.forwarded_bytes).max(core.raft.uncommitted_bytes() as u64)
+    }
+
+    /// The most that plain requests of this size can need, if there is so much room that they need not be decoded.
+    #[inline]
+    fn guess(&self, core: &Core, room: &Room, bytes: u64) -> Option<u64> {
+        Some(bytes * PLAIN_GROWTH_MAX).filter(|most| self.reserved(core) + most < room.unchecked)
+    }
+
+    #[cold]
+    fn judge(
+        &self,
+        core: &Core,
+        memory: &Memory,
+        payloads: &[&Bytes],
+        is_own: bool,
+        prospects: Prospects,
+    ) -> Verdict {
+        let (room, reserved) = (memory.room().expect("the caller has looked"), self.reserved(core));
+        let requests: Vec<_> =
+            payloads.iter().filter_map(|payload| log_payload::decode(payload).ok()).collect();
+        let need_after = |ahead| {
+            let outlook = Outlook { ahead, room: room.for_writes(core, true, is_own) };
+            let need: Need =
+                requests.iter().map(|request| core.applier.need(&request.operation, outlook)).sum();
+            Need { answer: if is_own { need.answer } else { 0 }, ..need }
+        };
+        let now = need_after(0);
+        let rule = if is_own { memory.rules().put } else { memory.rules().entry };
+        if now.adds && rule == Write::Delayed && prospects.has_checkpoints {
+            return Verdict::Waits;
+        }
+        let left = room.for_writes(core, now.adds, is_own);
+        if now.data > left {
+            return if prospects.is_cleaning {
+                Verdict::Waits
+            } else {
+                Verdict::TooLarge { needed: now.data, left }
+            };
+        }
+        if now.answer > room.for_answer {
+            return Verdict::TooLarge { needed: now.answer, left: room.for_answer };
+        }
+        // Nothing is reserved for the entries of former leaders.
+        if core.leads() && core.applied_term != core.raft.term() && room.unchecked == 0 {
+            return Verdict::Waits;
+        }
+        let unapplied = core.raft.last_index().0.saturating_sub(core.applied.0) as usize;
+        let Need { data, answer, adds } =
+            if reserved == 0 { now } else { need_after(1 + unapplied + core.requests.waiters()) };
+        let fits = |bytes, room| bytes == 0 || reserved + bytes <= room;
+        let fits_beside_others = reserved < room.for_requests()
+            && fits(data, room.for_writes(core, adds, is_own))
+            && fits(answer, room.for_answer);
+        let bytes: usize = payloads.iter().map(|payload| payload.len()).sum();
+        if reserved == 0 || fits_beside_others {
+            Verdict::Fits(bytes as u64 + data + answer)
+        } else {
+            Verdict::Waits
+        }
+    }
+
+    /// True if a new request has to wait behind others.
+    #[inline]
+    pub(super) fn has_waiting(&self) -> bool {
+        !self.waiting.is_empty()
+    }
+
+    /// Lets a request wait behind all others.
+    pub(super) fn hold(&mut self, request: Request, now: Monotonic) {
+        self.waiting_bytes += request.bytes();
+        self.waiting.push_back((now, request));
+    }
+
+    /// Takes the first request that waits, with the time since which it does.
+    #[inline]
+    pub(super) fn take_first(&mut self, core: &Core) -> Option<(Monotonic, Request)> {
+        let first = self.waiting.pop_front()?;
+        self.waiting_bytes -= first.1.bytes();
+        self.judged_at = core.applied;
+        Some(first)
+    }
+
+    /// Lets that request wait on.
+    pub(super) fn put_back(&mut self, since: Monotonic, request: Request) {
+        self.waiting_bytes += request.bytes();
+        self.waiting.push_front((since, request));
+    }
+
+    /// True if reservations may have ended since the first request was judged.
+    #[inline]
+    pub(super) fn has_news(&self, core: &Core) -> bool {
+        self.has_waiting() && self.judged_at != core.applied
+    }
+
+    /// The time at which the first request has to be judged again, at the latest.
+    pub(super) fn next_timeout(&self, core: &Core) -> Option<Monotonic> {
+        self.waiting.front().map(|(since, _)| *since + core.request_timeout())
+    }
+
+    /// Ends the reservations for forwarded entries that are applied, or that Raft has not taken.
+    #[inline]
+    pub(super) fn release_applied(&mut self, core: &Core) {
+        while let Some(&(index, bytes)) = self.forwarded.front()
+            && (index <= core.applied || index > core.raft.last_index() || !core.leads())
+        {
+            self.forwarded.pop_front();
+            self.forwarded_bytes -= bytes;
+        }
+    }
+}

@@ -1,0 +1,270 @@
+//! Tests of a member whose memory is short. All its records have to stay in memory.
+
+use super::room::{follower, large_put};
+use super::*;
+use etchd_state::api::cost;
+use etchd_state::api::requests::{Compare, CompareOperand, RangeRequest, RequestOp, TxnRequest};
+use etchd_state::apply::alarms::kind;
+
+/// Of a limit so small, the margin is a quarter.
+const LIMIT: u64 = 400_000;
+const SHORT: u64 = 310_000;
+
+fn key(nth: u64) -> Bytes {
+    format!("k{nth:04}").into()
+}
+
+fn put(key: Bytes) -> PutRequest {
+    PutRequest { key, ..PutRequest::default() }
+}
+
+fn put_of(bytes: usize) -> Operation {
+    Operation::Put(PutRequest { value: vec![b'v'; bytes].into(), ..put("a".into()) })
+}
+
+fn delete(from: u64, to: u64) -> DeleteRangeRequest {
+    DeleteRangeRequest { key: key(from), range_end: key(to), prev_kv: false }
+}
+
+fn txn(success: Vec<RequestOp>) -> TxnRequest {
+    TxnRequest { success, ..TxnRequest::default() }
+}
+
+/// A put beside so many lists of a thousand keys.
+fn lists(count: usize) -> Operation {
+    let list =
+        RequestOp::Range(RangeRequest { key: key(0), range_end: key(1_000), ..RangeRequest::default() });
+    Operation::Txn(txn([vec![RequestOp::Put(put("a".into()))], vec![list; count]].concat()))
+}
+
+fn thousand_keys() -> Operation {
+    Operation::Txn(txn((0..1_000).map(|nth| RequestOp::Put(put(key(nth)))).collect()))
+}
+
+impl Desk {
+    /// Lets time pass, and tells the node that it uses so much beside its log, once what its next start needs is added.
+    fn uses(&mut self, used: u64, after: Duration) {
+        self.now = self.now + after;
+        let core = &self.node.core;
+        let used = used + core.log_bytes() - core.applier.store().known_keys() * START_BYTES_PER_KEY;
+        self.node.core.now = self.now;
+        self.node.storage.memory.forget_measurement();
+        self.node.storage.memory_measured(&mut self.node.core, MemoryUse::within(LIMIT, used, None));
+    }
+
+    /// Does the same at once, and again after the checkpoint and the cleaning that the measurement may ask for.
+    fn has_memory(&mut self, used: u64) {
+        for _ in 0..2 {
+            self.uses(used, Duration::ZERO);
+            self.settle();
+            while self.node.wants_cleaning(None) {
+                self.node.clean(None);
+            }
+        }
+    }
+
+    fn asks(&mut self, request: u64, operation: Operation) {
+        let cost = match &operation {
+            Operation::Put(put) => cost::of_put(&put.into()),
+            Operation::Txn(txn) => cost::of_txn(txn),
+            _ => 0,
+        };
+        let proposal = Proposal { cost, ..self.proposal(operation) };
+        self.ask(request, Ask::Propose(proposal));
+    }
+
+    fn refused(&mut self, request: u64) -> Option<Refusal> {
+        if let Reply::Refused(refusal) = self.reply(request) { Some(*refusal) } else { None }
+    }
+
+    fn refusal_of(&mut self, request: u64, operation: Operation) -> Option<Refusal> {
+        self.asks(request, operation);
+        self.settle();
+        self.refused(request)
+    }
+
+    fn gets_proposal(&mut self, operation: Operation) {
+        let entries = vec![Entry { payload: self.proposal(operation).payload, ..Entry::default() }];
+        let (from, to) = (MemberId(8), MemberId(MEMBER));
+        let forwarded = Message { kind: MessageKind::Propose, from, to, entries, ..Message::default() };
+        self.node.handle_message(forwarded).expect("it is a member");
+        self.turn();
+    }
+}
+
+fn desk_with_keys() -> Desk {
+    let mut desk = desk();
+    assert_eq!(desk.refusal_of(0, thousand_keys()), None);
+    desk
+}
+
+fn follower_with_keys() -> Desk {
+    let mut desk = follower(None);
+    assert!(desk.follows(thousand_keys()));
+    desk
+}
+
+#[test]
+fn short_memory_refuses_puts_until_deletes_have_made_room() {
+    let mut desk = desk();
+    desk.has_memory(SHORT);
+    assert_eq!(desk.refusal_of(1, large_put()), None, "the data is not what fills the memory");
+    desk.has_memory(LIMIT * 3 / 4);
+    assert_eq!(desk.refusal_of(2, put_of(0)), None, "the margin is left");
+    desk.has_memory(SHORT);
+    assert_eq!(desk.refusal_of(3, put_of(0)), Some(Refusal::NoSpace));
+    let view = desk.view();
+    assert_eq!(
+        (view.shown_alarms(MEMBER, kind::NO_SPACE).len(), view.alarms.has(kind::NO_SPACE)),
+        (1, false)
+    );
+
+    desk.propose(
+        4,
+        Operation::DeleteRange(DeleteRangeRequest { key: "a".into(), ..DeleteRangeRequest::default() }),
+    );
+    desk.propose(5, Operation::Compaction(CompactionRequest { revision: 4, physical: false }));
+    desk.settle();
+    while desk.node.wants_cleaning(None) {
+        desk.node.clean(None);
+    }
+    desk.settle();
+    assert!(desk.view().db_bytes < 100, "no defragmentation is needed");
+    desk.has_memory(LIMIT / 2);
+    assert!(desk.refusal_of(6, put_of(0)).is_none() && !desk.view().is_full());
+    let told =
+        desk.reports.iter().filter(|report| matches!(report, Report::MemoryFull(_) | Report::MemoryHasRoom));
+    assert!(told.eq(&[Report::MemoryFull(MemoryUse::within(LIMIT, SHORT, None)), Report::MemoryHasRoom]));
+}
+
+#[test]
+fn what_clients_hold_for_a_moment_refuses_no_put() {
+    let mut desk = desk_with_keys();
+    desk.has_memory(LIMIT / 2);
+    let mut is_short_after = |seconds| {
+        desk.now = desk.now + Duration::from_secs(seconds);
+        desk.node.watch_memory(desk.now, |_| MemoryUse::within(LIMIT, SHORT, None));
+        desk.node.view().full_memory.is_some()
+    };
+    assert_eq!([1, 1, 10].map(&mut is_short_after), [false, false, true]);
+}
+
+#[test]
+fn a_request_is_judged_by_what_it_needs_now() {
+    let deletes = |deletes: &[(u64, u64)]| {
+        deletes.iter().map(|(from, to)| RequestOp::DeleteRange(delete(*from, *to))).collect()
+    };
+    let unless_version = |version| {
+        let compare = Compare {
+            result: 0,
+            target: 0,
+            key: key(0),
+            operand: CompareOperand::Version(version),
+            range_end: Bytes::new(),
+        };
+        Operation::Txn(TxnRequest {
+            compare: vec![compare],
+            success: Vec::new(),
+            failure: deletes(&[(0, 1_000)]),
+        })
+    };
+    let cases = [
+        (Operation::DeleteRange(delete(0, 1_000)), false),
+        (Operation::DeleteRange(delete(0, 400)), true),
+        (Operation::Txn(txn(vec![RequestOp::Txn(txn(deletes(&[(0, 600)])))])), false),
+        (Operation::Txn(txn(deletes(&[(0, 300), (300, 600)]))), false),
+        (Operation::Txn(txn(deletes(&[(100, 400), (0, 300), (0, 400)]))), true),
+        (unless_version(1), true),
+        (unless_version(2), false),
+        (lists(1), true),
+        (lists(10), false),
+    ];
+    for (nth, (operation, fits)) in cases.into_iter().enumerate() {
+        let mut desk = desk_with_keys();
+        desk.has_memory(290_000);
+        assert_eq!(desk.refusal_of(1, operation), (!fits).then_some(Refusal::NoMemory), "{nth}");
+        let is_told = desk.reports.iter().any(|report| matches!(report, Report::RequestTooLarge { .. }));
+        assert_eq!(is_told, !fits, "{nth}");
+    }
+}
+
+#[test]
+fn requests_that_each_fit_alone_are_not_all_admitted() {
+    let mut desk = desk_with_keys();
+    desk.has_memory(290_000);
+    (1..=3).for_each(|nth| desk.asks(nth, Operation::DeleteRange(delete(nth * 200 - 200, nth * 200))));
+    desk.asks(4, Operation::DeleteRange(delete(999, 1_000)));
+    desk.settle();
+    assert_eq!(
+        [1, 2, 3, 4].map(|request| desk.refused(request)),
+        [None, None, Some(Refusal::NoMemory), None]
+    );
+    assert_eq!(desk.node.core.requests.reserved_bytes(), 0);
+}
+
+#[test]
+fn a_follower_makes_no_lists_for_the_clients_of_others() {
+    let mut desk = follower_with_keys();
+    desk.has_memory(SHORT);
+    let payload = desk.proposal(lists(100)).payload;
+    let index = desk.gets_entries(1, EntryKind::Normal, payload);
+    while desk.node.core.applied < index {
+        desk.turn();
+        assert_eq!(desk.node.core.applier.answer_bytes(), 0);
+    }
+}
+
+#[test]
+fn a_follower_that_can_not_apply_an_entry_waits_for_more_memory() {
+    let mut desk = follower_with_keys();
+    desk.has_memory(SHORT);
+    assert!(desk.follows(put_of(20_000)), "a leader of the same size stops by itself");
+    assert_eq!(desk.refusal_of(1, large_put()), Some(Refusal::NotHere));
+    desk.has_memory(SHORT);
+    assert!(!desk.follows(Operation::DeleteRange(delete(0, 1_000))));
+    desk.has_memory(SHORT);
+    assert!(!desk.view().is_left_behind, "what others hold may be given back in a moment");
+    desk.uses(SHORT, Duration::from_secs(1));
+    desk.settle();
+    assert!(
+        desk.view().is_left_behind
+            && desk.reports.iter().any(|report| matches!(report, Report::EntryWaits { .. }))
+    );
+    desk.sent.clear();
+    assert!(!desk.is_sent(EntryKind::Normal, Bytes::new()) && desk.sent.is_empty(), "no probe is answered");
+    desk.has_memory(LIMIT / 2);
+    assert_eq!((desk.view().kv.live_keys(), desk.view().is_left_behind), (1, false));
+    assert!(desk.follows(put_of(20_000)));
+}
+
+#[test]
+fn a_leader_without_memory_hands_over_to_a_member_with_room() {
+    let mut desk = follower_with_keys();
+    desk.is_elected();
+    desk.has_memory(SHORT);
+    let last = desk.node.core.raft.last_index();
+    desk.gets_proposal(large_put());
+    assert!(desk.sent.contains(&MessageKind::TimeoutNow), "{:?}", desk.sent);
+    assert_eq!(desk.node.core.raft.last_index(), last);
+}
+
+#[test]
+fn a_leader_reserves_memory_for_the_requests_of_other_members() {
+    let mut desk = follower_with_keys();
+    desk.is_elected();
+    desk.has_memory(290_000);
+    let last = desk.node.core.raft.last_index();
+    (0..2).for_each(|nth| desk.gets_proposal(Operation::DeleteRange(delete(nth * 400, nth * 400 + 400))));
+    assert_eq!(desk.node.core.raft.last_index(), last.next());
+}
+
+#[test]
+fn what_the_end_of_a_large_lease_needs_is_kept_back() {
+    let mut desk = desk();
+    desk.propose(1, Operation::LeaseGrant(LeaseGrantRequest { id: 7, ttl: 60 }));
+    let long_key = Bytes::from(vec![b'k'; 1 << 20]);
+    desk.propose(2, Operation::Put(PutRequest { lease: 7, ..put(long_key) }));
+    desk.settle();
+    desk.node.watch_memory(desk.now, |_| MemoryUse::within(8 << 20, 5_500_000, None));
+    assert!(desk.node.view().full_memory.is_some_and(|memory| memory.used > 6_500_000));
+}

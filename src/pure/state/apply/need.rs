@@ -1,0 +1,147 @@
+//! Estimates the memory that an operation takes if it is applied to the present state. That can be far more than its own size.
+
+use super::{Applier, key_range, txn};
+use crate::api::requests::{DeleteRangeRequest, Operation, PutView, RangeRequest, RequestOp, TxnRequest};
+use etchd_store::mvcc::{KeyRange, RecordRef, tombstone_bytes};
+
+/// About the bytes of memory that a lease takes with its deadline.
+pub const LEASE_BYTES: u64 = 200;
+/// A list has room for up to twice as many records as it holds.
+const LISTED_BYTES: u64 = 2 * size_of::<RecordRef>() as u64;
+/// About the bytes that each record of a sorted list takes in addition.
+const SORTED_BYTES: u64 = 64;
+/// A range with a limit of at most this many keys counts as plain.
+const SHORT_LIST_MAX: i64 = 16;
+
+/// Bytes of memory.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Need {
+    /// For keys, versions, records and leases, on every member.
+    pub data: u64,
+    /// For lists in the answer, only on the member that was asked.
+    pub answer: u64,
+    /// True if the operation puts a key or grants a lease.
+    pub adds: bool,
+}
+
+impl std::iter::Sum for Need {
+    fn sum<I: Iterator<Item = Need>>(needs: I) -> Need {
+        needs.fold(Need::default(), |a, b| Need {
+            data: a.data + b.data,
+            answer: a.answer + b.answer,
+            adds: a.adds || b.adds,
+        })
+    }
+}
+
+/// The circumstances of an estimate.
+#[derive(Clone, Copy, Debug)]
+pub struct Outlook {
+    /// The number of entries that may be applied first. With any, each branch of a transaction may be taken.
+    pub ahead: usize,
+    /// The bytes that the need is compared with. Below them an estimate may be far too high, which makes it quick.
+    pub room: u64,
+}
+
+/// True if a transaction copies no stored value and makes no long list. It then needs a small multiple of its size, and at most one
+/// further version of each key.
+pub fn is_plain(txn: &TxnRequest) -> bool {
+    txn.success.iter().chain(&txn.failure).all(|op| match op {
+        RequestOp::Put(put) => !put.ignore_value,
+        RequestOp::Range(range) => {
+            range.range_end.is_empty() || range.count_only || (1..=SHORT_LIST_MAX).contains(&range.limit)
+        }
+        RequestOp::Txn(nested) => is_plain(nested),
+        RequestOp::DeleteRange(_) | RequestOp::None => true,
+    })
+}
+
+impl Applier {
+    /// The need of an operation. The end of a lease has none here, because it can't be refused.
+    pub fn need(&self, operation: &Operation, outlook: Outlook) -> Need {
+        match operation {
+            Operation::Put(put) => self.need_of_put(&PutView::from(put), outlook.ahead),
+            Operation::DeleteRange(delete) => self.need_of_deletes(vec![delete], outlook),
+            Operation::Txn(txn) => self.need_of_txn(txn, outlook),
+            Operation::LeaseGrant(_) => Need { data: LEASE_BYTES, answer: 0, adds: true },
+            _ => Need::default(),
+        }
+    }
+
+    /// The need of a put after at most `ahead` other entries.
+    pub fn need_of_put(&self, put: &PutView<'_>, ahead: usize) -> Need {
+        let kept = put.ignore_value.then(|| self.store.live(put.key)).flatten();
+        let value_bytes = kept.map_or(put.value.len(), |version| self.store.record(version.addr).kv_len());
+        // The lease has a copy of the key.
+        let of_lease = if put.lease == 0 { 0 } else { tombstone_bytes(put.key) };
+        Need { data: self.store.put_bytes(put.key, value_bytes, ahead) + of_lease, answer: 0, adds: true }
+    }
+
+    fn need_of_txn(&self, txn: &TxnRequest, outlook: Outlook) -> Need {
+        let foreseen = |result| {
+            let is_result = |compare| txn::foresee(compare, self) == Some(result);
+            outlook.ahead == 0
+                && if result { txn.compare.iter().all(is_result) } else { txn.compare.iter().any(is_result) }
+        };
+        let of = |branch, is_ruled_out| {
+            if is_ruled_out { Need::default() } else { self.need_of_branch(branch, outlook) }
+        };
+        let (a, b) = (of(&txn.success, foreseen(false)), of(&txn.failure, foreseen(true)));
+        Need { data: a.data.max(b.data), answer: a.answer.max(b.answer), adds: a.adds || b.adds }
+    }
+
+    fn need_of_branch(&self, branch: &[RequestOp], outlook: Outlook) -> Need {
+        // Rough estimates must not add up to more than the room.
+        let outlook = Outlook { room: outlook.room / branch.len().max(1) as u64, ..outlook };
+        let mut deletes = Vec::new();
+        let others = branch.iter().map(|op| match op {
+            RequestOp::Put(put) => self.need_of_put(&PutView::from(put), outlook.ahead),
+            RequestOp::Range(range) => Need { answer: self.list_bytes(range, outlook), ..Need::default() },
+            RequestOp::Txn(nested) => self.need_of_txn(nested, outlook),
+            RequestOp::DeleteRange(delete) => {
+                deletes.push(delete);
+                Need::default()
+            }
+            RequestOp::None => Need::default(),
+        });
+        let others = others.sum();
+        [others, self.need_of_deletes(deletes, outlook)].into_iter().sum()
+    }
+
+    /// A key that several of the deletes name counts once.
+    fn need_of_deletes(&self, mut deletes: Vec<&DeleteRangeRequest>, outlook: Outlook) -> Need {
+        deletes.sort_unstable_by_key(|delete| &delete.key);
+        let (mut need, mut counted_to) = (Need::default(), &bytes::Bytes::new());
+        for delete in deletes {
+            let keys = key_range((&delete.key).max(counted_to), &delete.range_end);
+            if delete.range_end.is_empty() && delete.key < *counted_to {
+                continue;
+            }
+            need.data += self.store.tombstones_bytes(&keys, outlook.room);
+            need.answer += if delete.prev_kv { self.store.count(&keys) * LISTED_BYTES } else { 0 };
+            if matches!(keys, KeyRange::From(_)) {
+                break;
+            }
+            counted_to = counted_to.max(&delete.range_end);
+        }
+        need
+    }
+
+    fn list_bytes(&self, range: &RangeRequest, outlook: Outlook) -> u64 {
+        if range.count_only {
+            return 0;
+        }
+        let keys = key_range(&range.key, &range.range_end);
+        let live = self.store.count(&keys);
+        // Any deleted key may have been in the interval at an older revision.
+        let deleted = || self.store.known_keys() - self.store.live_keys();
+        let all = live + if range.revision > 0 && !range.range_end.is_empty() { deleted() } else { 0 };
+        let count =
+            u64::try_from(range.limit).ok().filter(|limit| *limit > 0).map_or(all, |limit| all.min(limit));
+        let of_sorting = if range.sort_order == 0 && range.sort_target == 0 { 0 } else { SORTED_BYTES };
+        // A key without its value is a copy, which is about as long as a tombstone.
+        let of_copy =
+            if range.keys_only { self.store.tombstones_bytes(&keys, outlook.room) / live.max(1) } else { 0 };
+        count * (LISTED_BYTES + of_sorting + of_copy)
+    }
+}

@@ -1,0 +1,116 @@
+//! The memory that the key space takes, and what changes would add to it.
+//!
+//! Owns: the counts of the bytes that keys and their versions take.
+//! Always true: the counts follow from the operations alone. What the allocator wastes is not in them.
+//! Not here: how much memory there is, and what is refused (`sequencer::node`).
+
+use etchd_stdx::types::Revision;
+use etchd_stdx::work::Work;
+
+use super::index::From;
+use super::store::Store;
+use super::versions::{Entry, bytes_of_key};
+use super::{KeyRange, range};
+
+/// About the bytes of a record beside its key and its value.
+const RECORD_BYTES: u64 = 40;
+
+/// About the bytes that a deleted key takes beside a copy of the key: its record, its version, and its part of the copied index.
+const TOMBSTONE_BYTES: u64 = 128;
+
+/// The lengths of keys up to this many bytes hardly matter beside that.
+const SHORT_KEY_BYTES_MAX: usize = 32;
+
+/// About the bytes of memory that a deleted key takes until the next compaction.
+pub fn tombstone_bytes(key: &[u8]) -> u64 {
+    TOMBSTONE_BYTES + key.len() as u64
+}
+
+/// The counts.
+#[derive(Clone, Copy, Default)]
+pub(super) struct Footprint {
+    pub key_bytes: u64,
+    grown_bytes: u64,
+    /// The length of the longest key that there has been.
+    key_length_max: usize,
+}
+
+impl Footprint {
+    pub fn add_key_bytes(&mut self, bytes: u64) {
+        self.key_bytes += bytes;
+        self.grown_bytes += bytes;
+    }
+
+    pub fn add_key(&mut self, key: &[u8]) {
+        self.add_key_bytes(bytes_of_key(key.len()));
+        self.key_length_max = self.key_length_max.max(key.len());
+    }
+
+    pub fn add_record(&mut self, key: &[u8], value: &[u8]) {
+        self.grown_bytes += RECORD_BYTES + (key.len() + value.len()) as u64;
+    }
+
+    /// Counts a key that was loaded.
+    pub fn add_entry(&mut self, entry: Entry<'_>) {
+        self.key_bytes += entry.bytes();
+        self.key_length_max = self.key_length_max.max(entry.key().len());
+    }
+
+    /// Adds the keys that another thread has loaded.
+    pub fn merge(&mut self, other: Footprint) {
+        self.key_bytes += other.key_bytes;
+        self.key_length_max = self.key_length_max.max(other.key_length_max);
+    }
+}
+
+impl Store {
+    /// About the bytes of memory that all keys and the lists of their versions take. They can't move to files.
+    pub fn key_bytes(&self) -> u64 {
+        self.footprint.key_bytes
+    }
+
+    /// About the bytes of memory that changes have taken since the store was made or loaded, records included. It never falls.
+    pub fn grown_bytes(&self) -> u64 {
+        self.footprint.grown_bytes
+    }
+
+    /// The bytes of the records that lie in no mapped file. The time grows with the number of segments.
+    pub fn record_bytes_in_memory(&self) -> u64 {
+        let in_memory = self.log.table.iter().filter(|(_, segment)| !segment.buffer.is_in_file());
+        in_memory.map(|(_, segment)| segment.record_bytes()).sum()
+    }
+
+    /// About the bytes of memory that a put takes, after at most `ahead` other transactions.
+    pub fn put_bytes(&self, key: &[u8], value_bytes: usize, ahead: usize) -> u64 {
+        let of_key =
+            self.keys.find(key).map_or(bytes_of_key(key.len()), |entry| entry.entry().growth(ahead + 1));
+        of_key + RECORD_BYTES + (key.len() + value_bytes) as u64
+    }
+
+    /// The number of live keys in an interval, in O(log n).
+    pub fn count(&self, keys: &KeyRange) -> u64 {
+        match keys {
+            KeyRange::Point(key) => u64::from(self.live(key).is_some()),
+            KeyRange::Between(start, end) if start >= end => 0,
+            KeyRange::From(key) | KeyRange::Between(key, _) => {
+                let from = From { key, is_after: false };
+                self.index.look().count(from, range::end(keys), Revision::MAX, &mut Work::new(u32::MAX)).0
+            }
+        }
+    }
+
+    /// About the bytes of memory that deleting these keys takes until the next compaction. All keys count as the longest of the store,
+    /// unless that is far too many bytes, and more than `room`. The keys are then looked at, one by one.
+    pub fn tombstones_bytes(&self, keys: &KeyRange, room: u64) -> u64 {
+        let count = self.count(keys);
+        let most = count * (TOMBSTONE_BYTES + self.footprint.key_length_max as u64);
+        match keys {
+            KeyRange::Point(key) => count * tombstone_bytes(key),
+            _ if most <= room || self.footprint.key_length_max <= SHORT_KEY_BYTES_MAX => most,
+            KeyRange::From(key) | KeyRange::Between(key, _) => {
+                let entries = self.index.look().live_from(From { key, is_after: false }, Revision::MAX);
+                entries.zip(0..count).map(|(entry, _)| tombstone_bytes(entry.key())).sum()
+            }
+        }
+    }
+}

@@ -1,0 +1,298 @@
+//! Members with a small limit of memory, clients that fill it, and checker C28.
+//!
+//! C28: a member never holds more than its limit, not at a start either. It refuses writes only while its keys are what fills the
+//! memory. Once a majority has the same limit, deletes and compactions lead back to an empty store that takes writes.
+//!
+//! The limits are some hundred KiB, and requests, segments, windows and slices of cleaning are smaller to match.
+
+use bytes::Bytes;
+
+use super::outages::FlowLimits;
+use super::plan::{Fault, Plan};
+use super::{Event, MILLI, Phase, SECOND, World};
+use crate::history::{Outcome, Refusal, Request, Time};
+use etchd_sequencer::node::{Held, MemoryUse};
+use etchd_state::api::requests::{
+    CompactionRequest, DeleteRangeRequest, PutRequest, RangeRequest, RequestOp, TxnRequest,
+};
+use etchd_stdx::prng::Prng;
+
+/// A process without data takes this part of the limit that the run begins with.
+const BASE_PART: u64 = 16;
+/// The longest request has this part of it.
+const REQUEST_PART: u64 = 64;
+/// For this long a member may refuse writes although its keys leave room, because it measures only once a second.
+const NOTICE_MAX: Time = 3 * SECOND;
+
+/// The limits of a run.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Limits {
+    /// The limit that the members begin with, in bytes.
+    pub(super) bytes: u64,
+    growth: Growth,
+    /// True if limits are raised and lowered while faults happen.
+    are_changing: bool,
+    /// The member that has half as much to the end.
+    small_member: Option<usize>,
+}
+
+/// What the clients fill the memory with.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Growth {
+    ShortKeys,
+    LongKeys,
+    /// Versions of a hundred keys, all of which each transaction writes.
+    History,
+    /// Large values of a few keys. They can move to files, so that nothing may be refused.
+    Values,
+}
+
+/// What the clients and the checker remember.
+#[derive(Default)]
+pub(super) struct Filling {
+    /// All keys that fill the memory have a lower number.
+    keys: u64,
+    /// True once a member has refused writes. Clients then try to delete keys, all at once.
+    has_been_short: bool,
+    way_out: WayOut,
+}
+
+/// The operator who empties the store after the faults, as the manual says.
+#[derive(Default)]
+struct WayOut {
+    step: Step,
+    /// The call of that step, once it was made.
+    call: Option<usize>,
+    /// The keys below this number are deleted.
+    from: u64,
+    /// How often a delete was refused. Each is half as large as the last one that was.
+    refusals: u32,
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+enum Step {
+    #[default]
+    Read,
+    Compact,
+    Delete,
+    Put,
+    Done,
+}
+
+fn key(number: u64) -> Bytes {
+    format!("g{number:06}").into()
+}
+
+fn delete(from: u64, to: u64) -> Request {
+    Request::Delete(DeleteRangeRequest { key: key(from), range_end: key(to), prev_kv: false })
+}
+
+impl Plan {
+    /// Makes this a run with small limits. It keeps the faults of processes, disks and links.
+    pub(super) fn draw_limits(&mut self, prng: &mut Prng) {
+        let growth = [Growth::ShortKeys, Growth::LongKeys, Growth::History, Growth::Values];
+        let (bytes, growth) = ((256 + prng.below(256)) << 10, growth[prng.below(4) as usize]);
+        let small_member = (self.members > 1 && prng.chance(1, 4)).then(|| prng.below(3) as usize);
+        self.limits = Some(Limits { bytes, growth, are_changing: prng.chance(1, 3), small_member });
+        self.members = self.members.min(if prng.chance(1, 2) { 3 } else { 5 });
+        self.faults[Fault::NoSpace as usize] = 0;
+        if self.members > 1 && growth == Growth::Values {
+            (self.faults[Fault::StickDisk as usize], self.fault_every) = (4, SECOND);
+        }
+        (self.clients, self.calls_at_once) = (2 + prng.below(3) as usize, 1 + prng.below(8) as usize);
+        (self.call_every, self.call_timeout) =
+            ((20 + prng.below(30)) * MILLI, self.call_timeout.max(2 * SECOND));
+        (self.value_bytes, self.keys, self.flood, self.window) = (200, self.keys.min(6), 0, 1 << 20);
+        (self.socket_bytes, self.streams_max) = (self.socket_bytes.max(32 << 10), u32::MAX);
+        self.compact_every = [0, 0, 100][prng.below(3) as usize];
+        (self.record_segment_bytes, self.checkpoint_log_bytes) = (2 << 10, 256 << 10);
+        self.flow = FlowLimits { window: 32 << 10, message: 4 << 10, ..FlowLimits::REAL };
+        (self.memory_budget, self.log_bytes_kept) = (Some(bytes), 128 << 10);
+        (self.fault_time, self.calm_time) = ((4 + prng.below(4)) * SECOND, 30 * SECOND);
+        (self.rest_time, self.rot) = (10 * SECOND, false);
+    }
+}
+
+impl World {
+    /// Gives the machines their limits.
+    pub(super) fn begin_limits(&mut self) {
+        let Some(limits) = self.plan.limits else { return };
+        for (number, machine) in self.machines.iter_mut().enumerate() {
+            machine.memory_limit = limits.bytes >> u32::from(limits.small_member == Some(number));
+        }
+        if limits.are_changing {
+            self.after(SECOND, Event::LimitChanges);
+        }
+    }
+
+    /// What a member would measure that holds so much.
+    pub(super) fn measure(&self, member: usize, held: Option<Held>) -> Option<MemoryUse> {
+        let (base, limit) = (self.plan.limits?.bytes / BASE_PART, self.machines[member].memory_limit);
+        let used = base + held.map_or(0, |held| held.keys + held.records + held.log + held.answer);
+        Some(MemoryUse::within(limit, used, Some(limit)))
+    }
+
+    /// Changes the limit of a member that runs. It stays above what the member holds by a margin.
+    pub(super) fn change_limit(&mut self) {
+        let Some(limits) = self.plan.limits.filter(|_| self.phase == Phase::Faults) else { return };
+        self.after(SECOND, Event::LimitChanges);
+        let member = self.later.below(self.machines.len() as u64) as usize;
+        let wanted = limits.bytes / 2 + self.later.below(limits.bytes);
+        let machine = &mut self.machines[member];
+        if machine.running && limits.small_member != Some(member) {
+            machine.memory_limit = wanted.max((machine.memory_needed * 4 / 3).min(machine.memory_limit));
+            self.counts.limits_changed += 1;
+            self.disturb(self.truth.calm);
+        }
+    }
+
+    /// Gives all members but the small one the same limit, which is at least the greatest that any may have had.
+    pub(super) fn even_limits(&mut self) {
+        let Some(limits) = self.plan.limits else { return };
+        for (number, machine) in self.machines.iter_mut().enumerate() {
+            if limits.small_member == Some(number) && !self.over {
+                machine.is_faulty = true;
+                self.truth.faulty_lives.insert(machine.life);
+            } else if limits.are_changing || limits.small_member.is_some() {
+                machine.memory_limit = if limits.are_changing { limits.bytes * 3 / 2 } else { limits.bytes };
+            }
+        }
+    }
+
+    /// Checks a member that has just read its data.
+    pub(super) fn check_start(&mut self, member: usize, held: Held) {
+        self.check_fit(member, Held { keys: held.keys + held.start, ..held }, "at its start");
+    }
+
+    /// Checks a member after a turn of its first core.
+    pub(super) fn check_memory(&mut self, member: usize, held: Held, is_refusing: bool) {
+        self.check_fit(member, held, "while it runs");
+        let lasting = Held { keys: held.keys + held.start, records: 0, log: 0, answer: 0, ..held };
+        let Some(memory) = self.measure(member, Some(lasting)) else { return };
+        self.counts.turns_short += u64::from(is_refusing);
+        self.filling.has_been_short |= is_refusing;
+        let has_room = memory.needed() + memory.margin() / 2 < memory.limit;
+        if self.lasted(member, is_refusing && has_room) > NOTICE_MAX {
+            self.violation(
+                "C28",
+                format!(
+                    "member {member} refuses writes although its keys leave room: {held:?} of {}",
+                    memory.limit
+                ),
+            );
+        }
+    }
+
+    fn check_fit(&mut self, member: usize, held: Held, when: &str) {
+        let Some(MemoryUse { used, limit, .. }) = self.measure(member, Some(held)) else { return };
+        self.machines[member].memory_needed = used + held.start;
+        if used > limit {
+            self.violation("C28", format!("member {member} is killed {when}: {held:?} of {limit}"));
+        }
+    }
+
+    /// Checks that the operator has had time to empty the store.
+    pub(super) fn check_way_out(&mut self) {
+        let WayOut { step, from, refusals, .. } = self.filling.way_out;
+        if self.plan.limits.is_some() && step != Step::Done {
+            let keys = self.filling.keys;
+            self.violation(
+                "C28",
+                format!("no way out: {step:?} at key {from} of {keys}, after {refusals} refused deletes"),
+            );
+        }
+    }
+
+    /// Lets a connected client do one thing in a run with limits.
+    pub(super) fn fill(&mut self, id: usize, limits: Limits) {
+        if self.phase != Phase::Faults {
+            if id == 0 {
+                self.seek_way_out(id);
+            }
+        } else if self.calls_waiting(id) < self.plan.calls_at_once {
+            let request = self.filling_request(id, limits);
+            self.call(id, request);
+        }
+    }
+
+    fn filling_request(&mut self, id: usize, limits: Limits) -> Request {
+        let (client, Filling { keys, has_been_short, .. }) = (&mut self.clients[id], &mut self.filling);
+        let dice = client.prng.below(100);
+        if dice < 10 {
+            return client.request(&self.plan);
+        }
+        if dice < 50 && *has_been_short {
+            let from = client.prng.below(*keys + 1);
+            return delete(from, from + 1 + (*keys >> client.prng.below(6)));
+        }
+        let bytes = limits.bytes / REQUEST_PART;
+        let (first, count, padding, value_bytes) = match limits.growth {
+            Growth::ShortKeys => (*keys, 24, 0, 1),
+            Growth::LongKeys => (*keys, 2, client.prng.below(bytes / 2), 1),
+            Growth::History => (0, 100, 0, 1),
+            Growth::Values => (client.prng.below(8), 1, 0, bytes),
+        };
+        *keys = (first + count).max(*keys);
+        let value = client.value_of(value_bytes);
+        let put = |number| {
+            let key = [&key(number)[..], &vec![b'k'; padding as usize]].concat().into();
+            RequestOp::Put(PutRequest { key, value: value.clone(), ..PutRequest::default() })
+        };
+        let mut success: Vec<RequestOp> = (first..first + count).map(put).collect();
+        if dice == 99 && limits.growth == Growth::ShortKeys {
+            let all = RangeRequest { key: key(0), range_end: key(*keys), ..RangeRequest::default() };
+            success.extend(vec![RequestOp::Range(all); 1 << client.prng.below(6)]);
+        }
+        Request::Txn(TxnRequest { success, ..TxnRequest::default() })
+    }
+
+    /// Takes the next step of the operator, who deletes a part of the keys and compacts, again and again.
+    fn seek_way_out(&mut self, id: usize) {
+        let (keys, way) = (self.filling.keys, &mut self.filling.way_out);
+        let end = |way: &WayOut| way.from + 1 + (keys >> way.refusals.min(20));
+        if let Some(call) = way.call.map(|call| &self.history.calls[call]) {
+            if call.returned == Time::MAX {
+                return;
+            }
+            way.call = None;
+            way.step = match (way.step, &call.outcome) {
+                (_, Outcome::Unknown) => {
+                    // Another member may have more memory.
+                    let link = self.clients[id].link.expect("the client is connected");
+                    return self.hang_up(link, false);
+                }
+                (Step::Read, Outcome::Answered { .. }) => Step::Compact,
+                (Step::Compact, _) if way.from >= keys => Step::Put,
+                (Step::Compact, _) => Step::Delete,
+                (Step::Delete, Outcome::Answered { .. }) => {
+                    way.from = end(way);
+                    Step::Compact
+                }
+                (Step::Delete, Outcome::Refused(Refusal::NoSpace)) => {
+                    way.refusals += 1;
+                    self.counts.deletes_refused += 1;
+                    Step::Read
+                }
+                (Step::Put, Outcome::Answered { .. }) => Step::Done,
+                (_, _) => Step::Read,
+            };
+        }
+        let request = match way.step {
+            Step::Read => {
+                Request::Range(RangeRequest { key: key(0), count_only: true, ..RangeRequest::default() })
+            }
+            Step::Compact => {
+                Request::Compact(CompactionRequest { revision: self.clients[id].latest, physical: true })
+            }
+            Step::Delete => delete(0, end(way)),
+            Step::Put => Request::Put(PutRequest {
+                key: key(0),
+                value: self.clients[id].value_of(1),
+                ..PutRequest::default()
+            }),
+            Step::Done => return,
+        };
+        way.call = Some(self.history.calls.len());
+        self.call(id, request);
+    }
+}
