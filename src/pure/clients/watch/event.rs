@@ -77,14 +77,14 @@ impl Events {
     /// Encodes an event and returns its number.
     pub fn encode(&mut self, record: &RecordRef, previous: Option<&RecordRef>) -> u32 {
         let first_part = self.parts.len();
-        let kv_bytes = record.kv_bytes().len();
-        let prev_field_bytes = previous.map_or(0, |previous| field_bytes(previous.kv_bytes().len()));
+        let kv_bytes = record.kv_len();
+        let prev_field_bytes = previous.map_or(0, |previous| field_bytes(previous.kv_len()));
         let mut start = self.text.len();
         put_event_head(&mut self.text, record.is_tombstone(), kv_bytes, prev_field_bytes);
         let mut bytes = self.text.len() - start + kv_bytes + prev_field_bytes;
         self.put_record(record, &mut start);
         if let Some(previous) = previous {
-            put_prev_head(&mut self.text, previous.kv_bytes().len());
+            put_prev_head(&mut self.text, previous.kv_len());
             self.put_record(previous, &mut start);
         }
         if start < self.text.len() {
@@ -97,12 +97,12 @@ impl Events {
         self.events.len() as u32 - 1
     }
 
-    /// Copies a small record, and refers to a large one. `start` is the beginning of the part of the text
+    /// Copies a small record, and refers to a large or an unread one. `start` is the beginning of the part of the text
     /// that is not finished yet.
     fn put_record(&mut self, record: &RecordRef, start: &mut usize) {
-        let bytes = record.kv_bytes().len();
+        let bytes = record.kv_len();
         let saves_memory = self.text.len() > COPIED_BYTES_MAX && bytes > COPIED_SHARED_PIECE_BYTES_MAX;
-        if bytes < RECORD_SHARED_BYTES_MIN && !saves_memory {
+        if bytes < RECORD_SHARED_BYTES_MIN && !saves_memory && !record.is_unread() {
             self.text.extend_from_slice(record.kv_bytes());
             return;
         }
@@ -218,6 +218,7 @@ impl Events {
     fn build(&self, order: &[u32], header_revision: Revision) -> Batch {
         let parts = order.iter().flat_map(|&event| &self.parts[self.events[event as usize].parts.clone()]);
         let (mut pieces, mut text, mut bytes) = (Vec::with_capacity(1), Vec::new(), 0);
+        let mut has_unread = false;
         for part in parts {
             bytes += part.len();
             match part {
@@ -225,13 +226,20 @@ impl Events {
                 Part::Record(record) => {
                     pieces.push(Piece::Bytes(Bytes::from(std::mem::take(&mut text))));
                     pieces.push(Piece::Record(record.clone()));
+                    has_unread |= record.is_unread();
                 }
             }
         }
         if !text.is_empty() {
             pieces.push(Piece::Bytes(Bytes::from(text)));
         }
-        Batch { revision: header_revision, events: order.len() as u32, bytes, pieces: pieces.into() }
+        Batch {
+            revision: header_revision,
+            events: order.len() as u32,
+            bytes,
+            has_unread,
+            pieces: pieces.into(),
+        }
     }
 }
 
@@ -239,7 +247,7 @@ impl Part {
     fn len(&self) -> usize {
         match self {
             Part::Text(range) => range.len(),
-            Part::Record(record) => record.kv_bytes().len(),
+            Part::Record(record) => record.kv_len(),
         }
     }
 }

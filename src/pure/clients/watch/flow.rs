@@ -19,11 +19,10 @@ use super::registry::{Flags, NONE, Place, Registry};
 use super::stream::Queued;
 use super::{StreamKey, WatchBug};
 use etchd_stdx::fetch::Wait;
-use etchd_stdx::limits::fetch::RECORDS_MAX;
 use etchd_stdx::limits::watch::{CATCH_UP_REVISIONS_MAX, MESSAGE_OVERHEAD_BYTES};
 use etchd_stdx::types::Revision;
 use etchd_stdx::work::{Step, Work};
-use etchd_store::mvcc::{KvView, LogCursor, RecordRef, require_some};
+use etchd_store::mvcc::{KvView, LogCursor, RecordRef};
 
 /// A flow. For each revision it passes through these phases:
 ///
@@ -60,14 +59,8 @@ pub(super) struct Flow {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Phase {
     Reading,
-    /// `has_fetched` is true if the version before that record was fetched.
-    Matching {
-        record: usize,
-        has_fetched: bool,
-    },
-    Committing {
-        at: usize,
-    },
+    Matching { record: usize },
+    Committing { at: usize },
 }
 
 /// The events that a watcher gets in this slice.
@@ -266,7 +259,7 @@ impl Flow {
                         self.next = revision;
                         self.shows_previous =
                             self.place == Place::Synced || revision > view.compact_revision();
-                        self.phase = Phase::Matching { record: 0, has_fetched: false };
+                        self.phase = Phase::Matching { record: 0 };
                     }
                     Step::Done(None) => {
                         // There is nothing left up to `last`, because revision 1 has no record and compacted
@@ -279,16 +272,15 @@ impl Flow {
                     }
                     Step::More => return Step::More,
                 },
-                Phase::Matching { record, .. } if record == self.records.len() => {
+                Phase::Matching { record } if record == self.records.len() => {
                     self.phase = Phase::Committing { at: 0 };
                 }
-                Phase::Matching { record, has_fetched } => {
+                Phase::Matching { record } => {
                     if work.is_spent() {
                         return Step::More;
                     }
-                    self.match_record(registry, view, record, has_fetched, work);
-                    let has_fetched = work.must_fetch();
-                    self.phase = Phase::Matching { record: record + usize::from(!has_fetched), has_fetched };
+                    self.match_record(registry, view, record, work);
+                    self.phase = Phase::Matching { record: record + 1 };
                 }
                 Phase::Committing { at } if at == self.touched.len() => {
                     self.touched.clear();
@@ -379,27 +371,8 @@ impl Flow {
         is_end
     }
 
-    /// Requires the version before the record at `at`. If that has to be fetched, so are those before the records that follow.
-    #[cold]
-    fn require_previous(&self, previous: &RecordRef, view: &KvView, at: usize, work: &mut Work) {
-        previous.require(work);
-        if work.must_fetch() {
-            let following = self.records[at + 1..].iter().chain(&self.ahead).take(RECORDS_MAX);
-            let following = following.filter(|record| record.main() > view.compact_revision());
-            let versions = following.filter_map(|record| view.previous(record.key(), record.main()));
-            require_some(versions.map(|version| view.record(version.addr)), work);
-        }
-    }
-
-    /// Adds a record to the lists of its watchers, unless something has to be fetched first.
-    fn match_record(
-        &mut self,
-        registry: &mut Registry,
-        view: &KvView,
-        at: usize,
-        has_fetched: bool,
-        work: &mut Work,
-    ) {
+    /// Adds a record to the lists of its watchers.
+    fn match_record(&mut self, registry: &mut Registry, view: &KvView, at: usize, work: &mut Work) {
         let record = &self.records[at];
         let revision = record.main();
         self.matched.clear();
@@ -425,12 +398,11 @@ impl Flow {
             None
         };
         let previous = version.map(|version| view.record(version.addr));
-        if let Some(previous) = previous.as_ref().filter(|previous| previous.is_unread() && !has_fetched) {
-            self.require_previous(previous, view, at, work);
-            if work.must_fetch() {
-                return;
-            }
-        }
+        // A version that is only on the disk stays unread. Only the streams that get it wait for it (`unread.rs`).
+        previous
+            .iter()
+            .filter(|previous| previous.is_unread())
+            .for_each(|previous| previous.check_if_resident(work));
         let (mut plain, mut with_prev) = (None, None);
         for &number in &self.matched {
             let watcher = &mut watchers[number];

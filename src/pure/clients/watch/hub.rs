@@ -16,9 +16,10 @@ use super::index::Interval;
 use super::message::WatchMessage;
 use super::registry::{Flags, NONE, Place, Registry, Watcher};
 use super::stream::{Queued, Stream};
+use super::unread::Unread;
 use super::{HubConfig, StreamKey, WatchCreate};
 use etchd_state::api::status::watch_reason;
-use etchd_stdx::fetch::Fetch;
+use etchd_stdx::fetch::{Fetch, Wait};
 use etchd_stdx::limits::watch::{MESSAGE_OVERHEAD_BYTES, NEAR_REVISIONS, QUANTUM_UNITS};
 use etchd_stdx::prng::Prng;
 use etchd_stdx::time::Monotonic;
@@ -32,7 +33,8 @@ pub struct Hub {
     head: Flow,
     near: Flow,
     far: Flow,
-    /// At most one for each flow.
+    unread: Unread,
+    /// At most one for each flow, and one for the unread events.
     fetches: Vec<Fetch>,
     /// Watchers of closed streams that are still to be removed.
     closing: VecDeque<hash_table::IntoIter<u32>>,
@@ -83,6 +85,7 @@ impl Hub {
             head: Flow::head(0),
             near: Flow::near(),
             far: Flow::far(),
+            unread: Unread::default(),
             fetches: Vec::new(),
             closing: VecDeque::new(),
             ticks: BTreeSet::new(),
@@ -280,12 +283,20 @@ impl Hub {
             let steps = [
                 self.quantum(work, |hub, work| hub.run_chores(work)),
                 self.run_flow(
-                    |hub| &mut hub.head,
+                    |hub| &mut hub.head.wait,
                     work,
                     |hub, work| hub.head.run_head(&mut hub.registry, view, work),
                 ),
-                self.run_flow(|hub| &mut hub.near, work, |hub, work| hub.run_near(view, work)),
-                self.run_flow(|hub| &mut hub.far, work, |hub, work| hub.run_far(view, work)),
+                self.run_flow(|hub| &mut hub.near.wait, work, |hub, work| hub.run_near(view, work)),
+                self.run_flow(|hub| &mut hub.far.wait, work, |hub, work| hub.run_far(view, work)),
+                match self.unread.is_empty() {
+                    true => Step::Done(()),
+                    false => self.run_flow(
+                        |hub| &mut hub.unread.wait,
+                        work,
+                        |hub, work| hub.unread.run(&mut hub.registry, work),
+                    ),
+                },
             ];
             if steps.iter().all(|step| *step == Step::Done(())) && self.registry.released.is_empty() {
                 break Step::Done(());
@@ -328,6 +339,7 @@ impl Hub {
             || !self.registry.answerable.is_empty();
         // Sweeps and answers may wait for the head.
         flows_have_work && self.head.wait.is_over()
+            || !self.unread.is_empty() && self.unread.wait.is_over()
             || !self.registry.released.is_empty()
             || !self.closing.is_empty()
     }
@@ -347,11 +359,16 @@ impl Hub {
 
     /// Takes the next message of a stream, if there is one and if the client's stream has `room` for more
     /// bytes. A message that is larger than the room is returned whole. If there is no room, the stream
-    /// counts as stalled until the client has taken everything, and little is queued on it.
+    /// counts as stalled until the client has taken everything, and little is queued on it. A message that has to be read from
+    /// the disk first is not returned, and the stream becomes ready again when that is done.
     pub fn poll_message(&mut self, key: StreamKey, room: usize) -> Option<WatchMessage> {
         let stream = self.registry.streams.get_mut(key.0)?;
         if room == 0 {
             stream.is_stalled = !stream.is_drained();
+            return None;
+        }
+        if stream.begins_unread() {
+            self.unread.add(key, stream);
             return None;
         }
         let message = stream.pop()?;
@@ -517,17 +534,17 @@ impl Hub {
     #[inline]
     fn run_flow(
         &mut self,
-        flow: fn(&mut Hub) -> &mut Flow,
+        wait: fn(&mut Hub) -> &mut Wait,
         work: &mut Work,
         run: impl FnOnce(&mut Hub, &mut Work) -> Step<()>,
     ) -> Step<()> {
-        if !flow(self).wait.is_over() {
+        if !wait(self).is_over() {
             return Step::More;
         }
         self.quantum(work, |hub, work| {
             let step = run(hub, work);
             if let Some(fetch) = work.take_fetch() {
-                flow(hub).wait = fetch.wait();
+                *wait(hub) = fetch.wait();
                 hub.fetches.push(fetch);
             }
             step

@@ -53,6 +53,8 @@ pub struct Batch {
     pub(super) revision: Revision,
     pub(super) events: u32,
     pub(super) bytes: usize,
+    /// True if some of its records lay unread in files when it was made.
+    pub(super) has_unread: bool,
     pub(super) pieces: Box<[Piece]>,
 }
 

@@ -24,6 +24,7 @@ mod registry;
 mod stream;
 #[cfg(test)]
 mod tests;
+mod unread;
 
 use std::time::Duration;
 

@@ -14,8 +14,9 @@ use std::time::Duration;
 
 use hashbrown::HashTable;
 
-use super::message::{Batch, WatchMessage};
+use super::message::{Batch, Piece, WatchMessage};
 use etchd_state::api::status;
+use etchd_stdx::limits::fetch::RECORDS_MAX;
 use etchd_stdx::limits::watch::{MESSAGE_OVERHEAD_BYTES, QUEUES_PARTS, STALLED_QUEUE_BYTES_PER_WATCH};
 use etchd_stdx::time::Monotonic;
 use etchd_stdx::types::Revision;
@@ -32,6 +33,10 @@ pub(super) struct Stream {
     queue: VecDeque<Queued>,
     /// True if the stream is in the hub's list of ready streams.
     pub is_ready: bool,
+    /// The number of pieces that were read, of the queued batches that had unread ones.
+    pub read_pieces: usize,
+    /// True if the stream is in the hub's list of streams whose first message has unread pieces.
+    pub is_being_read: bool,
     /// True if the client had no room for the queued messages. This ends when it has taken all of them.
     pub is_stalled: bool,
     /// The size of everything that is queued, or that sweeps have gathered for this stream, in bytes.
@@ -125,6 +130,8 @@ impl Stream {
             next_id: 0,
             queue: VecDeque::new(),
             is_ready: false,
+            read_pieces: 0,
+            is_being_read: false,
             is_stalled: false,
             queued_bytes: 0,
             congested: false,
@@ -185,9 +192,21 @@ impl Stream {
         self.queue.len() == 1 && !std::mem::replace(&mut self.is_ready, true)
     }
 
-    /// Takes the first message.
+    /// True if the first message can't be sent without waiting for the disk.
+    #[inline]
+    pub fn begins_unread(&self) -> bool {
+        self.queue.front().is_some_and(|message| message.unread_pieces().len() > self.read_pieces)
+    }
+
+    /// The next pieces that may have to be read from the disk, of the first messages.
+    pub fn unread_pieces(&self) -> impl Iterator<Item = &Piece> {
+        self.queue.iter().take(RECORDS_MAX).flat_map(Queued::unread_pieces).skip(self.read_pieces)
+    }
+
+    /// Takes the first message, which must not be unread.
     pub fn pop(&mut self) -> Option<Queued> {
         let message = self.queue.pop_front()?;
+        self.read_pieces -= message.unread_pieces().len();
         self.queued_bytes -= message.cost();
         if self.queue.is_empty() {
             self.is_stalled = false;
@@ -227,6 +246,15 @@ impl Stream {
 }
 
 impl Queued {
+    /// All its pieces if some of them were unread when it was made, and none otherwise.
+    #[inline]
+    fn unread_pieces(&self) -> &[Piece] {
+        match self {
+            Queued::Events { batch, .. } if batch.has_unread => &batch.pieces,
+            _ => &[],
+        }
+    }
+
     /// The number of events in the message.
     pub fn events(&self) -> u64 {
         match self {

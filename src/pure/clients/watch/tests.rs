@@ -1319,3 +1319,35 @@ fn messages_of_one_encoder_are_those_of_new_ones() {
         assert_eq!(encoder.whole(&message), Encoder::new(IDS).whole(&message));
     }
 }
+
+#[test]
+fn only_the_stream_that_gets_a_previous_version_waits_for_the_disk() {
+    let mut scene = Scene::new(|_| {});
+    scene.create(WatchCreate { prev_kv: true, ..on("a") });
+    let cold = std::mem::replace(&mut scene.stream, scene.hub.open_stream(Monotonic(0), &mut Prng::new(1)));
+    scene.create(on("a"));
+    scene.log.put("a", b"old");
+    let cache = std::sync::Arc::<etchd_stdx::fetch::cold::Cache>::default();
+    let cut = scene.log.store.cut();
+    scene.log.put("b", b"in memory");
+    scene.all();
+    while scene.hub.poll_message(cold, usize::MAX).is_some() {}
+    cut.segments.iter().for_each(|segment| cache.map(&segment.image));
+    cache.clear();
+
+    let revision = scene.log.put("a", b"new");
+    let view = scene.log.store.view();
+    assert_eq!(scene.hub.pump(&view, &mut Work::fetching(1_000)), Step::Done(()));
+    assert_eq!(scene.taken().iter().map(revision_of).collect::<Vec<_>>(), [revision]);
+    assert!(scene.hub.poll_message(cold, usize::MAX).is_none() && scene.hub.has_work(&view));
+    _ = scene.hub.pump(&view, &mut Work::fetching(1_000));
+    let fetch = scene.hub.poll_fetch().expect("the version is on the disk");
+    assert!(!scene.hub.has_work(&view));
+    fetch.carry_out();
+    while scene.hub.poll_ready().is_some() {}
+    _ = scene.hub.pump(&view, &mut Work::fetching(1_000));
+    assert_eq!(scene.hub.poll_ready(), Some(cold));
+    scene.stream = cold;
+    assert!(scene.taken()[0].events == scene.log.history[revision as usize]);
+    assert_eq!(cache.take_faults(), 0);
+}

@@ -1,0 +1,85 @@
+//! Reads the previous versions in queued events from the disk, so that only the streams that get them wait for that.
+//!
+//! Owns: the streams whose first message has such records. They take turns, with one fetch at a time.
+//! Always true: the first messages of a stream stay in its queue while it is here.
+
+use std::collections::VecDeque;
+
+use super::StreamKey;
+use super::message::Piece;
+use super::registry::Registry;
+use super::stream::Stream;
+use etchd_stdx::fetch::Wait;
+use etchd_stdx::limits::fetch::{BYTES_MAX, BYTES_PER_UNIT, RECORDS_MAX};
+use etchd_stdx::work::{Step, Work};
+
+/// The streams that wait for the disk.
+#[derive(Default)]
+pub(super) struct Unread {
+    streams: VecDeque<StreamKey>,
+    /// The number of pieces of the first stream that were required.
+    required: usize,
+    /// No stream gets a slice while records are fetched.
+    pub wait: Wait,
+}
+
+impl Unread {
+    /// Adds a stream, unless it is here.
+    pub fn add(&mut self, key: StreamKey, stream: &mut Stream) {
+        if !std::mem::replace(&mut stream.is_being_read, true) {
+            self.streams.push_back(key);
+        }
+    }
+
+    /// True if no stream is here.
+    pub fn is_empty(&self) -> bool {
+        self.streams.is_empty()
+    }
+
+    /// Reads for a slice. A stream becomes ready when its first message was read.
+    pub fn run(&mut self, registry: &mut Registry, work: &mut Work) -> Step<()> {
+        while let Some(&key) = self.streams.front() {
+            if work.is_spent() {
+                return Step::More;
+            }
+            if let Some(stream) = registry.streams.get_mut(key.0) {
+                if self.required == 0 {
+                    self.required = require(stream, work);
+                    if work.must_fetch() {
+                        return Step::More;
+                    }
+                }
+                for piece in stream.unread_pieces().take(self.required) {
+                    if let Piece::Record(record) = piece {
+                        record.check();
+                        work.charge(1 + (record.kv_len() / BYTES_PER_UNIT) as u32);
+                    }
+                }
+                stream.read_pieces += self.required;
+                stream.is_being_read = stream.begins_unread();
+                if stream.is_being_read {
+                    self.streams.push_back(key);
+                } else if !std::mem::replace(&mut stream.is_ready, true) {
+                    registry.ready.push_back(key);
+                }
+            }
+            self.streams.pop_front();
+            self.required = 0;
+        }
+        Step::Done(())
+    }
+}
+
+/// Requires as many of the next pieces as are fetched at a time, and returns their number. Every second piece is a record.
+fn require(stream: &Stream, work: &mut Work) -> usize {
+    let mut bytes = 0;
+    let pieces = stream.unread_pieces().take(2 * RECORDS_MAX).take_while(|piece| {
+        let has_room = bytes < BYTES_MAX;
+        if let (Piece::Record(record), true) = (piece, has_room) {
+            record.require(work);
+            bytes += record.kv_len();
+        }
+        has_room
+    });
+    pieces.count()
+}
