@@ -141,7 +141,7 @@ impl InjectedBug {
         use InjectedBug::*;
         const OF_CLUSTERS: &[InjectedBug] = &[
             M2, M3, M5, M6, M7, M12, M14, M21, M22, M27, M29, M31, M32, M33, M36, M37, M38, M42, M43, M45,
-            M47, M48, M49, M50, M51, M52, M53, M54, M55,
+            M47, M48, M49, M50, M51, M52, M53, M55,
         ];
         OF_CLUSTERS.contains(&self)
     }

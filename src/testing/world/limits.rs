@@ -11,6 +11,7 @@ use super::outages::FlowLimits;
 use super::plan::{Fault, Plan};
 use super::{Event, MILLI, Phase, SECOND, World};
 use crate::history::{Outcome, Refusal, Request, Time};
+use crate::injected_bug::InjectedBug;
 use etchd_sequencer::node::{Held, MemoryUse};
 use etchd_state::api::requests::{
     CompactionRequest, DeleteRangeRequest, PutRequest, RangeRequest, RequestOp, TxnRequest,
@@ -89,7 +90,7 @@ fn delete(from: u64, to: u64) -> Request {
 
 impl Plan {
     /// Makes this a run with small limits. It keeps the faults of processes, disks and links.
-    pub(super) fn draw_limits(&mut self, prng: &mut Prng) {
+    pub(super) fn draw_limits(&mut self, prng: &mut Prng, bug: Option<InjectedBug>) {
         let growth = [Growth::ShortKeys, Growth::LongKeys, Growth::History, Growth::Values];
         let (bytes, growth) = ((256 + prng.below(256)) << 10, growth[prng.below(4) as usize]);
         let small_member = (self.members > 1 && prng.chance(1, 4)).then(|| prng.below(3) as usize);
@@ -110,6 +111,12 @@ impl Plan {
         (self.memory_budget, self.log_bytes_kept) = (Some(bytes), 128 << 10);
         (self.fault_time, self.calm_time) = ((4 + prng.below(4)) * SECOND, 30 * SECOND);
         (self.rest_time, self.rot) = (10 * SECOND, false);
+        if bug == Some(InjectedBug::M54) {
+            // Only reservations protect a member that is alone, and many deletes of long keys at once need them most.
+            let growth = Growth::LongKeys;
+            self.limits = Some(Limits { bytes, growth, are_changing: false, small_member: None });
+            (self.members, self.clients, self.calls_at_once, self.call_every) = (1, 4, 8, 2 * MILLI);
+        }
     }
 }
 

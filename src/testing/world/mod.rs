@@ -404,7 +404,7 @@ fn begin(seed: u64, options: Options) -> (Prng, Plan) {
     let mut prng = Prng::new(seed ^ 0x005E_ED0F_E7C4_D000);
     if options.injected_bug.map_or(seed >= LIMITED_FROM, |bug| bug.checker() == "C28") {
         let mut plan = Plan::draw(&mut prng, options.injected_bug, false);
-        plan.draw_limits(&mut Prng::new(seed ^ 0x0000_11A1_7500));
+        plan.draw_limits(&mut Prng::new(seed ^ 0x0000_11A1_7500), options.injected_bug);
         plan.leave_out(options.without);
         return (prng, plan);
     }
