@@ -31,6 +31,7 @@ use etchd_platform::os::clock::Clock;
 use etchd_platform::os::memory;
 use etchd_platform::os::system;
 use etchd_sequencer::etcd::import::Import;
+use etchd_sequencer::node::memory_to_hold;
 use etchd_stdx::limits::import::{ROOM_BYTES, SEGMENTS_AHEAD, STEP_BYTES};
 use etchd_store::files::FileName;
 
@@ -129,11 +130,13 @@ impl Target {
         let options = DiskOptions { data_dir: self.unfinished.clone(), wal_dir: None, syncs: Syncs::On };
         let data = DataDirectory::open_unfinished(&options).map_err(disk_failed)?;
         self.copy(&mut import, origin, &data)?;
-        if memory::available() < origin.bytes + ROOM_BYTES {
+        let imported = import.finish();
+        let records = imported.manifest.segments.iter().map(|segment| segment.bytes).sum();
+        if memory::available() < memory_to_hold(records, imported.manifest.marks.keys) {
             return Ok(None);
         }
         // If a file is damaged, the start finds and reports that.
-        Ok(steps::load(&import.finish(), &data, Clock.entropy_u64()).ok())
+        Ok(steps::load(&imported, &data, Clock.entropy_u64()).ok())
     }
 
     fn fill_locked(

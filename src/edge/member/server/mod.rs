@@ -140,6 +140,8 @@ pub fn serve(config: Config) -> Result<Stop, StartError> {
                 if let Some(signal) = signals::received() {
                     return Ok(Stop::Signal(signal));
                 }
+                // Other threads read the new state, and can't use what the allocator has kept of the former one.
+                system::return_freed_memory();
                 loaded = kept.loaded;
                 process.unsaved.set(Some(kept.unsaved));
                 entrance = Some(Entrance::resume(

@@ -54,10 +54,10 @@ impl MemoryUse {
     }
 
     /// True if a start may lack the memory for so many bytes of records or of the log, with so many keys. It can't know how long the
-    /// keys are, which may take as much memory again as the records.
+    /// keys are and how many versions they have, which may take more memory than the records.
     pub fn is_tight_for_start(self, bytes: u64, keys: u64) -> bool {
-        let most = bytes.saturating_mul(2).saturating_add(keys.saturating_mul(KEY_BYTES));
-        most > self.budget.unwrap_or(self.limit) / 4 * 3
+        let most = (bytes / 2).saturating_mul(5).saturating_add(keys.saturating_mul(KEY_BYTES));
+        most.saturating_add(self.used) > self.budget.unwrap_or(self.limit) / 4 * 3
     }
 
     /// If a start has to leave a checkpoint of so many bytes and keys in its files, returns the bytes to read at a time.
