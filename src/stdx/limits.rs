@@ -922,7 +922,7 @@ pub mod peers {
     /// URLs of a member. Further ones are not used.
     pub const URLS_MAX: usize = 16;
     /// Bytes of an incoming snapshot that are not written to disk yet. While there are more, reading pauses.
-    pub const SNAPSHOT_BYTES_AHEAD: usize = 4 << 20;
+    pub const SNAPSHOT_BYTES_AHEAD: usize = 1 << 20;
     /// Snapshots that a member refuses at their beginning after one did not fit, as long as its disk or its memory has
     /// too little room for that one. They take about half a minute. The next one is received, because the store may have shrunk.
     pub const SNAPSHOTS_REFUSED_UNSEEN_MAX: u32 = 12;

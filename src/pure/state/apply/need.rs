@@ -1,7 +1,10 @@
 //! Estimates the memory that an operation takes if it is applied to the present state. That can be far more than its own size.
 
 use super::{Applier, key_range, txn};
-use crate::api::requests::{DeleteRangeRequest, Operation, PutView, RangeRequest, RequestOp, TxnRequest};
+use crate::api::requests::{
+    AuthOperation, DeleteRangeRequest, Operation, Permission, PutView, RangeRequest, RequestOp, TxnRequest,
+};
+use crate::auth::Auth;
 use etchd_store::mvcc::{KeyRange, RecordRef, tombstone_bytes};
 
 /// About the bytes of memory that a lease takes with its deadline.
@@ -10,17 +13,21 @@ pub const LEASE_BYTES: u64 = 200;
 const LISTED_BYTES: u64 = 2 * size_of::<RecordRef>() as u64;
 /// About the bytes that each record of a sorted list takes in addition.
 const SORTED_BYTES: u64 = 64;
+/// About the bytes that a user, a role or a permission takes beside its text.
+const AUTH_ITEM_BYTES: u64 = 100;
+/// Each checkpoint encodes all users and roles, so that they are in memory so many times for a moment.
+const AUTH_COPIES: u64 = 4;
 /// A range with a limit of at most this many keys counts as plain.
 const SHORT_LIST_MAX: i64 = 16;
 
 /// Bytes of memory.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Need {
-    /// For keys, versions, records and leases, on every member.
+    /// For keys, versions, records, leases, users and roles, on every member.
     pub data: u64,
     /// For lists in the answer, only on the member that was asked.
     pub answer: u64,
-    /// True if the operation puts a key or grants a lease.
+    /// True if the operation puts a key, grants a lease, or adds to the users and roles.
     pub adds: bool,
 }
 
@@ -56,6 +63,38 @@ pub fn is_plain(txn: &TxnRequest) -> bool {
     })
 }
 
+fn auth_item(text_bytes: usize) -> u64 {
+    (AUTH_ITEM_BYTES + text_bytes as u64) * AUTH_COPIES
+}
+
+fn permission_bytes(permission: &Permission) -> u64 {
+    auth_item(permission.key.len() + permission.range_end.len())
+}
+
+/// About the most bytes that all users and roles take. The time grows with their number.
+pub fn auth_bytes(auth: &Auth) -> u64 {
+    let of_users = auth.users().map(|user| {
+        let roles = user.roles.iter().map(|role| auth_item(role.len()));
+        auth_item(user.name.len() + user.password.0.len()) + roles.sum::<u64>()
+    });
+    let of_roles = auth
+        .roles()
+        .map(|role| auth_item(role.name.len()) + role.permissions.iter().map(permission_bytes).sum::<u64>());
+    of_users.chain(of_roles).sum()
+}
+
+fn need_of_auth(operation: &AuthOperation) -> Need {
+    let data = match operation {
+        AuthOperation::UserAdd(add) => auth_item(add.name.len() + add.hashed_password.0.len()),
+        AuthOperation::UserChangePassword(change) => auth_item(change.hashed_password.0.len()),
+        AuthOperation::UserGrantRole(grant) => auth_item(grant.role.len()),
+        AuthOperation::RoleAdd(add) => auth_item(add.name.len()),
+        AuthOperation::RoleGrantPermission(grant) => grant.perm.as_ref().map_or(0, permission_bytes),
+        _ => 0,
+    };
+    Need { data, answer: 0, adds: data > 0 }
+}
+
 impl Applier {
     /// The need of an operation. The end of a lease has none here, because it can't be refused.
     pub fn need(&self, operation: &Operation, outlook: Outlook) -> Need {
@@ -64,6 +103,7 @@ impl Applier {
             Operation::DeleteRange(delete) => self.need_of_deletes(vec![delete], outlook),
             Operation::Txn(txn) => self.need_of_txn(txn, outlook),
             Operation::LeaseGrant(_) => Need { data: LEASE_BYTES, answer: 0, adds: true },
+            Operation::Auth(operation) => need_of_auth(operation),
             _ => Need::default(),
         }
     }

@@ -9,7 +9,7 @@
 //!
 //! Take a limit of 256 MiB, whose margin is 32 MiB. If 96 MiB last, 160 MiB are left, and 128 MiB beside the margin. Records may keep
 //! half of these, and the log half of the rest. When more keys have left only the margin, puts are refused. Deletes may take half of
-//! it, because they are the way out. The writes of members with more memory are applied until 4 MiB are left.
+//! it, because they are the way out. The writes of members with more memory are applied until 12 MiB are left, and their deletes until 4 MiB are.
 //!
 //! Always true: a member that nobody measures has endless room.
 
@@ -102,9 +102,11 @@ impl State {
 pub(super) struct Room {
     /// The measurement, in which only what lasts counts as used.
     lasting: MemoryUse,
-    /// The part of that which the store and the leases count, and the rest of the process.
+    /// The part of that which the store, the leases, the users and the roles count, and the rest of the process.
     data: u64,
     others: u64,
+    /// The revision of users and roles, and their part of the data.
+    auth: (u64, u64),
     margin: u64,
     /// What is left of the limit beside that.
     left: u64,
@@ -138,7 +140,10 @@ impl Room {
         let records = store.record_bytes_in_memory();
         let movable = if memory.budget.is_some() { records } else { 0 };
         let passing = passing + movable + core.log_bytes();
-        let data = store.key_bytes() + leases.len() as u64 * LEASE_BYTES + records - movable;
+        let revision = core.applier.auth().revision();
+        let known = last.map(|(last, _)| last.auth).filter(|(known, _)| *known == revision);
+        let auth = known.unwrap_or_else(|| (revision, need::auth_bytes(core.applier.auth())));
+        let data = store.key_bytes() + leases.len() as u64 * LEASE_BYTES + auth.1 + records - movable;
         // Nothing tells how long the rest lasts. Buffers of clients come and go, so it may grow only with the data, or slowly.
         let others_max = last.map_or(u64::MAX, |(last, age)| {
             last.others + data.saturating_sub(last.data) + (margin as f64 / 8.0 * age.as_secs_f64()) as u64
@@ -158,6 +163,7 @@ impl Room {
             lasting,
             data,
             others,
+            auth,
             margin,
             left,
             reach: left.min(free.saturating_add(passing)).saturating_sub(wanted),
@@ -175,9 +181,14 @@ impl Room {
         core.applier.store().grown_bytes() - self.grown + self.received
     }
 
-    /// What applying an entry may take. An eighth of the margin stays free.
-    pub fn for_entry(&self, is_lasting: bool) -> u64 {
-        let most = if is_lasting { self.before_start_fails } else { u64::MAX };
+    /// What applying an entry may take. An eighth of the margin stays free. One that adds data leaves more, because a member that has
+    /// stopped following is sent snapshots.
+    pub fn for_entry(&self, effect: Effect) -> u64 {
+        let most = match effect {
+            Effect::Reserved => u64::MAX,
+            Effect::Deletes => self.before_start_fails,
+            Effect::Adds => self.before_start_fails.saturating_sub(self.margin / 4),
+        };
         self.free.min(most).saturating_sub(self.margin / 8)
     }
 
@@ -221,12 +232,20 @@ pub(in crate::node) enum MayApply {
     No,
 }
 
+/// What an entry takes memory for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Effect {
+    /// For bytes that were kept back, so that they do not endanger the next start.
+    Reserved,
+    Deletes,
+    Adds,
+}
+
 /// An entry that waits for room.
 #[derive(Clone, Copy)]
 struct Blocked {
     bytes: u64,
-    /// False if its bytes were kept back for it, so that they do not endanger the next start.
-    is_lasting: bool,
+    effect: Effect,
     since: Monotonic,
 }
 
@@ -317,7 +336,7 @@ impl Memory {
         let wanted = self.blocked.map_or(0, |blocked| blocked.bytes);
         let last = self.room.as_ref().map(|room| (room, core.now.since(self.marks.at)));
         let mut room = Room::new(core, memory, waiting_bytes, wanted, last);
-        self.blocked.take_if(|blocked| blocked.bytes <= room.for_entry(blocked.is_lasting));
+        self.blocked.take_if(|blocked| blocked.bytes <= room.for_entry(blocked.effect));
         let store = core.applier.store();
         let (records, in_memory) = (store.bytes().total, store.record_bytes_in_memory());
         self.marks = Marks { at: core.now, written, next_file: store.next_file(), is_ready: core.is_ready() };
@@ -361,7 +380,7 @@ impl Memory {
         };
         // Beyond half of the data, a snapshot is hardly longer than the entries. A follower needs room for new ones, too.
         let for_absent = (records / 2).max(LOG_BYTES_KEPT as u64).min(for_log / 2);
-        core.applier.store_mut().set_copy_bytes_max(room.for_entry(false));
+        core.applier.store_mut().set_copy_bytes_max(room.for_entry(Effect::Reserved));
         core.raft.set_log_room(usize::try_from(for_log).unwrap_or(usize::MAX));
         core.raft.set_catch_up_room(usize::try_from(for_absent).unwrap_or(usize::MAX));
         (core.counters.memory_budget, core.counters.bytes_in_files) = (memory.budget, records - in_memory);
@@ -374,8 +393,8 @@ impl Memory {
         let was_short = before.rules().put == Write::Refused;
         self.room = Some(room);
         match (self.blocked.filter(|_| self.is_exhausted() && before != state), was_short, self.shortage()) {
-            (Some(Blocked { bytes, is_lasting, .. }), ..) => {
-                core.report(Report::EntryWaits { needed: bytes, left: room.for_entry(is_lasting) });
+            (Some(Blocked { bytes, effect, .. }), ..) => {
+                core.report(Report::EntryWaits { needed: bytes, left: room.for_entry(effect) });
             }
             (None, false, Some(memory)) => core.report(Report::MemoryFull(memory)),
             (None, true, None) => core.report(Report::MemoryHasRoom),
@@ -397,7 +416,7 @@ impl Memory {
     #[inline]
     pub(in crate::node) fn may_put(&mut self, core: &Core, put: &PutView<'_>, bytes: usize) -> bool {
         let bytes = if put.ignore_value { core.applier.need_of_put(put, 0).data } else { bytes as u64 };
-        self.fits(core, bytes, true)
+        self.fits(core, bytes, Effect::Adds)
     }
 
     /// Decides about any other entry, which has this operation. `is_answered` tells whether a client of this member waits for it.
@@ -409,19 +428,22 @@ impl Memory {
         is_answered: impl FnOnce() -> bool,
     ) -> MayApply {
         let Some(room) = &self.room else { return MayApply::Yes };
-        let left = room.for_entry(true).saturating_sub(room.spent(core));
+        let left = room.for_entry(Effect::Adds).saturating_sub(room.spent(core));
         let most = entry.payload.len() as u64 * PLAIN_GROWTH_MAX + 3 * core.applier.store().key_bytes();
-        let (need, is_lasting) = match operation {
+        let (need, effect) = match operation {
             Operation::LeaseRevoke(revoke) => {
                 let data = core.applier.leases().get(revoke.id).map_or(0, |lease| lease.tombstones_bytes);
-                (need::Need { data, ..need::Need::default() }, false)
+                (need::Need { data, ..need::Need::default() }, Effect::Reserved)
             }
             Operation::Txn(txn) if most <= left && need::is_plain(txn) => return MayApply::Yes,
             Operation::DeleteRange(_) if most <= left => return MayApply::Yes,
-            _ => (core.applier.need(operation, Outlook { ahead: 0, room: left }), true),
+            _ => {
+                let need = core.applier.need(operation, Outlook { ahead: 0, room: left });
+                (need, if need.adds { Effect::Adds } else { Effect::Deletes })
+            }
         };
         let (small, for_answer) = (room.margin / 64, room.for_answer.saturating_sub(room.spent(core)));
-        if need.data > 0 && !self.fits(core, need.data, is_lasting) {
+        if need.data > 0 && !self.fits(core, need.data, effect) {
             return MayApply::No;
         }
         if need.answer <= small || !is_answered() || core.bugs().applies_anything {
@@ -434,11 +456,10 @@ impl Memory {
 
     /// True if an entry may take so many bytes. Otherwise it waits for the next measurement.
     #[inline]
-    fn fits(&mut self, core: &Core, bytes: u64, is_lasting: bool) -> bool {
-        let fits =
-            self.room.as_ref().is_none_or(|room| room.spent(core) + bytes <= room.for_entry(is_lasting));
+    fn fits(&mut self, core: &Core, bytes: u64, effect: Effect) -> bool {
+        let fits = self.room.as_ref().is_none_or(|room| room.spent(core) + bytes <= room.for_entry(effect));
         if !fits && !core.bugs().applies_anything {
-            (self.blocked, self.is_outdated) = (Some(Blocked { bytes, is_lasting, since: core.now }), true);
+            (self.blocked, self.is_outdated) = (Some(Blocked { bytes, effect, since: core.now }), true);
         }
         !self.is_blocking()
     }

@@ -3,7 +3,10 @@
 use super::room::{follower, large_put};
 use super::*;
 use etchd_state::api::cost;
-use etchd_state::api::requests::{Compare, CompareOperand, RangeRequest, RequestOp, TxnRequest};
+use etchd_state::api::requests::{
+    AuthOperation, AuthRoleAddRequest, AuthRoleGrantPermissionRequest, Compare, CompareOperand, Permission,
+    RangeRequest, RequestOp, TxnRequest,
+};
 use etchd_state::apply::alarms::kind;
 
 /// Of a limit so small, the margin is a quarter.
@@ -200,6 +203,20 @@ fn requests_that_each_fit_alone_are_not_all_admitted() {
         [None, None, Some(Refusal::NoMemory), None]
     );
     assert_eq!(desk.node.core.requests.reserved_bytes(), 0);
+}
+
+#[test]
+fn permissions_count_as_data() {
+    let mut desk = desk();
+    desk.propose(0, Operation::Auth(AuthOperation::RoleAdd(AuthRoleAddRequest { name: "r".into() })));
+    let granted = (1..100).take_while(|nth| {
+        desk.has_memory(0);
+        let perm = Some(Permission { key: vec![*nth; 10_000].into(), ..Permission::default() });
+        let grant =
+            AuthOperation::RoleGrantPermission(AuthRoleGrantPermissionRequest { name: "r".into(), perm });
+        desk.refusal_of((*nth).into(), Operation::Auth(grant)).is_none()
+    });
+    assert_eq!(granted.count(), 8);
 }
 
 #[test]
