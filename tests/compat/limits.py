@@ -29,10 +29,10 @@ LIMIT = 64 * MIB
 PATIENCE = 60
 GUEST = os.path.join(servers.ORACLES, "guest")
 # The drivers for the disks and the shared folders, in the order in which they can be loaded.
-DRIVERS = """
-virtio_ring virtio virtio_pci_legacy_dev virtio_pci_modern_dev virtio_pci virtio_blk crc16 crc32c_generic mbcache jbd2
-ext4 netfs fscache 9pnet 9pnet_virtio 9p
-""".split()
+DRIVERS = (
+    "virtio_ring", "virtio", "virtio_pci_legacy_dev", "virtio_pci_modern_dev", "virtio_pci", "virtio_blk", "crc16",
+    "crc32c_generic", "mbcache", "jbd2", "ext4", "netfs", "fscache", "9pnet", "9pnet_virtio", "9p",
+)  # fmt: skip
 
 
 class Member:
