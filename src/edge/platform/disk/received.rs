@@ -5,7 +5,8 @@ use std::io::{self, Write};
 use std::os::fd::AsFd;
 use std::os::unix::fs::{DirBuilderExt, symlink};
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use super::directory::{no_space, read_note, sync_directory, sync_parent, write_note};
 use super::layout::{MEMBER, RECEIVED, RECEIVED_MARK as MARK, home};
@@ -17,7 +18,13 @@ use etchd_sequencer::etcd::source::Source;
 use etchd_sequencer::node::MemoryUse;
 use etchd_stdx::limits::import::ROOM_BYTES;
 use etchd_stdx::limits::memory::EMPTY_MEMBER_BYTES;
+use etchd_stdx::limits::peers::SNAPSHOT_BYTES_AHEAD;
+use etchd_stdx::limits::shard::{RECEIVE_BUFFER_BYTES, RECEIVE_BUFFERS};
 use etchd_store::files::ReceiveJob;
+
+/// Bytes of memory that the buffers of a transfer can take.
+const TRANSFER_BYTES: u64 =
+    (RECEIVE_BUFFERS as usize * RECEIVE_BUFFER_BYTES + 3 * SNAPSHOT_BYTES_AHEAD) as u64;
 
 /// Name of the database in the folder.
 const DATABASE: &str = "db";
@@ -28,8 +35,8 @@ pub struct ReceivedFiles {
     folder: PathBuf,
     /// Where earlier releases look for the folder.
     former: PathBuf,
-    /// The limit of memory that was too low for the last database, and the bytes of that database.
-    outgrown: Arc<Mutex<Option<(u64, u64)>>>,
+    /// The limit of memory that was too low for the last database, or 0.
+    outgrown: Arc<AtomicU64>,
 }
 
 impl ReceivedFiles {
@@ -63,15 +70,13 @@ impl ReceivedFiles {
         done.map_err(no_space)
     }
 
-    fn outgrown(&self) -> MutexGuard<'_, Option<(u64, u64)>> {
-        self.outgrown.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     fn begin(&self, expected_bytes: u64) -> io::Result<()> {
         self.remove()?;
-        // Another transfer is worth its price once the limit has risen, or the data has shrunk by an eighth.
-        let is_hopeless = |(limit, bytes)| memory::measure().limit <= limit && expected_bytes > bytes / 8 * 7;
-        if self.outgrown().is_some_and(is_hopeless) {
+        let memory = memory::measure();
+        if memory.hard_limit.saturating_sub(memory.used) < TRANSFER_BYTES {
+            return Err(io::Error::new(io::ErrorKind::OutOfMemory, "no memory is left for the transfer"));
+        }
+        if expected_bytes > 0 && memory.limit <= self.outgrown.load(Ordering::Relaxed) {
             return Err(io::Error::new(
                 io::ErrorKind::OutOfMemory,
                 "the last state did not fit into the memory",
@@ -96,7 +101,7 @@ impl ReceivedFiles {
         self.require_room(&file, file.metadata()?.len())?;
         let memory = memory::measure();
         let checked = check_memory(&file, memory);
-        *self.outgrown() = checked.is_err().then_some((memory.limit, file.metadata()?.len()));
+        self.outgrown.store(if checked.is_err() { memory.limit } else { 0 }, Ordering::Relaxed);
         if let Err(error) = checked {
             self.remove()?;
             return Err(error);
@@ -189,16 +194,15 @@ mod tests {
     }
 
     #[test]
-    fn after_a_state_beyond_the_memory_the_next_is_refused_unseen_until_the_limit_rises_or_the_data_shrinks()
-    {
+    fn after_a_state_beyond_the_memory_the_next_is_refused_unseen_until_the_limit_rises() {
         let scratch = Scratch::new("received");
         fs::create_dir(scratch.0.join(MEMBER)).expect("makes a folder");
         let (received, limit) = (ReceivedFiles::new(&scratch.0), memory::measure().limit);
         let begins = |outgrown, expected_bytes| {
-            *received.outgrown() = Some((outgrown, 80));
+            received.outgrown.store(outgrown, Ordering::Relaxed);
             received.begin(expected_bytes).is_ok()
         };
-        assert_eq!([begins(limit, 80), begins(limit, 70), begins(limit - 1, 80)], [false, true, true]);
+        assert_eq!([begins(limit, 1), begins(limit, 0), begins(limit - 1, 1)], [false, true, true]);
     }
 
     #[test]

@@ -9,7 +9,7 @@
 //!
 //! Take a limit of 256 MiB, whose margin is 32 MiB. If 96 MiB last, 160 MiB are left, and 128 MiB beside the margin. Records may keep
 //! half of these, and the log half of the rest. When more keys have left only the margin, puts are refused. Deletes may take half of
-//! it, because they are the way out. The writes of members with more memory are applied until 12 MiB are left, and their deletes until 4 MiB are.
+//! it, because they are the way out. The writes of members with more memory are applied until 4 MiB are left.
 //!
 //! Always true: a member that nobody measures has endless room.
 
@@ -181,14 +181,9 @@ impl Room {
         core.applier.store().grown_bytes() - self.grown + self.received
     }
 
-    /// What applying an entry may take. An eighth of the margin stays free. One that adds data leaves more, because a member that has
-    /// stopped following is sent snapshots.
-    pub fn for_entry(&self, effect: Effect) -> u64 {
-        let most = match effect {
-            Effect::Reserved => u64::MAX,
-            Effect::Deletes => self.before_start_fails,
-            Effect::Adds => self.before_start_fails.saturating_sub(self.margin / 4),
-        };
+    /// What applying an entry may take. An eighth of the margin stays free.
+    pub fn for_entry(&self, is_lasting: bool) -> u64 {
+        let most = if is_lasting { self.before_start_fails } else { u64::MAX };
         self.free.min(most).saturating_sub(self.margin / 8)
     }
 
@@ -232,20 +227,12 @@ pub(in crate::node) enum MayApply {
     No,
 }
 
-/// What an entry takes memory for.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Effect {
-    /// For bytes that were kept back, so that they do not endanger the next start.
-    Reserved,
-    Deletes,
-    Adds,
-}
-
 /// An entry that waits for room.
 #[derive(Clone, Copy)]
 struct Blocked {
     bytes: u64,
-    effect: Effect,
+    /// False if its bytes were kept back for it, so that they do not endanger the next start.
+    is_lasting: bool,
     since: Monotonic,
 }
 
@@ -336,7 +323,7 @@ impl Memory {
         let wanted = self.blocked.map_or(0, |blocked| blocked.bytes);
         let last = self.room.as_ref().map(|room| (room, core.now.since(self.marks.at)));
         let mut room = Room::new(core, memory, waiting_bytes, wanted, last);
-        self.blocked.take_if(|blocked| blocked.bytes <= room.for_entry(blocked.effect));
+        self.blocked.take_if(|blocked| blocked.bytes <= room.for_entry(blocked.is_lasting));
         let store = core.applier.store();
         let (records, in_memory) = (store.bytes().total, store.record_bytes_in_memory());
         self.marks = Marks { at: core.now, written, next_file: store.next_file(), is_ready: core.is_ready() };
@@ -380,7 +367,7 @@ impl Memory {
         };
         // Beyond half of the data, a snapshot is hardly longer than the entries. A follower needs room for new ones, too.
         let for_absent = (records / 2).max(LOG_BYTES_KEPT as u64).min(for_log / 2);
-        core.applier.store_mut().set_copy_bytes_max(room.for_entry(Effect::Reserved));
+        core.applier.store_mut().set_copy_bytes_max(room.for_entry(false));
         core.raft.set_log_room(usize::try_from(for_log).unwrap_or(usize::MAX));
         core.raft.set_catch_up_room(usize::try_from(for_absent).unwrap_or(usize::MAX));
         (core.counters.memory_budget, core.counters.bytes_in_files) = (memory.budget, records - in_memory);
@@ -393,8 +380,8 @@ impl Memory {
         let was_short = before.rules().put == Write::Refused;
         self.room = Some(room);
         match (self.blocked.filter(|_| self.is_exhausted() && before != state), was_short, self.shortage()) {
-            (Some(Blocked { bytes, effect, .. }), ..) => {
-                core.report(Report::EntryWaits { needed: bytes, left: room.for_entry(effect) });
+            (Some(Blocked { bytes, is_lasting, .. }), ..) => {
+                core.report(Report::EntryWaits { needed: bytes, left: room.for_entry(is_lasting) });
             }
             (None, false, Some(memory)) => core.report(Report::MemoryFull(memory)),
             (None, true, None) => core.report(Report::MemoryHasRoom),
@@ -416,7 +403,7 @@ impl Memory {
     #[inline]
     pub(in crate::node) fn may_put(&mut self, core: &Core, put: &PutView<'_>, bytes: usize) -> bool {
         let bytes = if put.ignore_value { core.applier.need_of_put(put, 0).data } else { bytes as u64 };
-        self.fits(core, bytes, Effect::Adds)
+        self.fits(core, bytes, true)
     }
 
     /// Decides about any other entry, which has this operation. `is_answered` tells whether a client of this member waits for it.
@@ -428,22 +415,19 @@ impl Memory {
         is_answered: impl FnOnce() -> bool,
     ) -> MayApply {
         let Some(room) = &self.room else { return MayApply::Yes };
-        let left = room.for_entry(Effect::Adds).saturating_sub(room.spent(core));
+        let left = room.for_entry(true).saturating_sub(room.spent(core));
         let most = entry.payload.len() as u64 * PLAIN_GROWTH_MAX + 3 * core.applier.store().key_bytes();
-        let (need, effect) = match operation {
+        let (need, is_lasting) = match operation {
             Operation::LeaseRevoke(revoke) => {
                 let data = core.applier.leases().get(revoke.id).map_or(0, |lease| lease.tombstones_bytes);
-                (need::Need { data, ..need::Need::default() }, Effect::Reserved)
+                (need::Need { data, ..need::Need::default() }, false)
             }
             Operation::Txn(txn) if most <= left && need::is_plain(txn) => return MayApply::Yes,
             Operation::DeleteRange(_) if most <= left => return MayApply::Yes,
-            _ => {
-                let need = core.applier.need(operation, Outlook { ahead: 0, room: left });
-                (need, if need.adds { Effect::Adds } else { Effect::Deletes })
-            }
+            _ => (core.applier.need(operation, Outlook { ahead: 0, room: left }), true),
         };
         let (small, for_answer) = (room.margin / 64, room.for_answer.saturating_sub(room.spent(core)));
-        if need.data > 0 && !self.fits(core, need.data, effect) {
+        if need.data > 0 && !self.fits(core, need.data, is_lasting) {
             return MayApply::No;
         }
         if need.answer <= small || !is_answered() || core.bugs().applies_anything {
@@ -456,10 +440,11 @@ impl Memory {
 
     /// True if an entry may take so many bytes. Otherwise it waits for the next measurement.
     #[inline]
-    fn fits(&mut self, core: &Core, bytes: u64, effect: Effect) -> bool {
-        let fits = self.room.as_ref().is_none_or(|room| room.spent(core) + bytes <= room.for_entry(effect));
+    fn fits(&mut self, core: &Core, bytes: u64, is_lasting: bool) -> bool {
+        let fits =
+            self.room.as_ref().is_none_or(|room| room.spent(core) + bytes <= room.for_entry(is_lasting));
         if !fits && !core.bugs().applies_anything {
-            (self.blocked, self.is_outdated) = (Some(Blocked { bytes, effect, since: core.now }), true);
+            (self.blocked, self.is_outdated) = (Some(Blocked { bytes, is_lasting, since: core.now }), true);
         }
         !self.is_blocking()
     }
