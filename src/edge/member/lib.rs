@@ -59,7 +59,7 @@ pub mod import;
 pub mod recovery;
 pub mod server;
 pub mod shard;
-mod shortage;
+pub mod shortage;
 pub mod start;
 pub mod status;
 pub mod traces;

@@ -52,7 +52,7 @@ impl Limits {
 
     fn with(self, used: u64) -> MemoryUse {
         let budget = mapped::is_possible().then_some(self.budget);
-        MemoryUse { limit: self.soft, hard_limit: self.hard, used, budget }
+        MemoryUse { hard_limit: self.hard, ..MemoryUse::within(self.soft, used, budget) }
     }
 }
 

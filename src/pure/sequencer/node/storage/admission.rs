@@ -65,12 +65,12 @@ pub(super) struct Prospects {
 /// The reservations for other members, and the requests that wait. [`Requests`](crate::node::requests::Requests) has this member's
 /// own reservations.
 #[derive(Default)]
-pub(in crate::node) struct Admission {
+pub struct Admission {
     /// The index of the last entry of each forwarded message, with its bytes, and the sum of those.
     forwarded: VecDeque<(LogIndex, u64)>,
     forwarded_bytes: u64,
     waiting: VecDeque<(Monotonic, Request)>,
-    pub(in crate::node) waiting_bytes: u64,
+    pub waiting_bytes: u64,
     /// The last entry that was applied when the first of them was judged.
     judged_at: LogIndex,
 }

@@ -219,7 +219,7 @@ impl Room {
 
 /// The decision about an entry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(in crate::node) enum MayApply {
+pub enum MayApply {
     Yes,
     /// Its effect fits, and the lists of its answer do not.
     WithoutAnswer,
@@ -248,7 +248,7 @@ struct Marks {
 
 /// The memory of a member.
 #[derive(Default)]
-pub(in crate::node) struct Memory {
+pub struct Memory {
     state: State,
     room: Option<Room>,
     blocked: Option<Blocked>,
@@ -284,18 +284,18 @@ impl Memory {
     }
 
     /// True if this member has stopped applying entries.
-    pub(in crate::node) fn is_exhausted(&self) -> bool {
+    pub fn is_exhausted(&self) -> bool {
         self.state == State::Exhausted
     }
 
     /// True while the next entry waits for room.
-    pub(in crate::node) fn is_blocking(&self) -> bool {
+    pub fn is_blocking(&self) -> bool {
         self.blocked.is_some()
     }
 
     /// Lets the next measurement count as if all that it finds had been there for long.
     #[cfg(test)]
-    pub(in crate::node) fn forget_measurement(&mut self) {
+    pub fn forget_measurement(&mut self) {
         self.room = None;
     }
 
@@ -401,13 +401,13 @@ impl Memory {
 
     /// Decides about a put of so many bytes in the log. The chunk of versions that it may need fits into what is kept free.
     #[inline]
-    pub(in crate::node) fn may_put(&mut self, core: &Core, put: &PutView<'_>, bytes: usize) -> bool {
+    pub fn may_put(&mut self, core: &Core, put: &PutView<'_>, bytes: usize) -> bool {
         let bytes = if put.ignore_value { core.applier.need_of_put(put, 0).data } else { bytes as u64 };
         self.fits(core, bytes, true)
     }
 
     /// Decides about any other entry, which has this operation. `is_answered` tells whether a client of this member waits for it.
-    pub(in crate::node) fn may_apply(
+    pub fn may_apply(
         &mut self,
         core: &Core,
         entry: &Entry,
