@@ -231,16 +231,16 @@ poweroff -f
 
 
 def run_guest(options, folder):
-    tools = f"{folder}/root/tools"
+    tools = f"{folder}/initramfs/tools"
     os.makedirs(tools)
     shutil.copy(f"{GUEST}/bin/busybox", tools)
     shutil.copy(options.server, f"{tools}/etchd")
     for driver in DRIVERS:
         shutil.copy(glob.glob(f"{GUEST}/lib/modules/*/kernel/**/{driver}.ko", recursive=True)[0], tools)
-    with open(f"{folder}/root/init", "w", encoding="utf-8") as script:
+    with open(f"{folder}/initramfs/init", "w", encoding="utf-8") as script:
         script.write(first_program(["/tests/limits.py", "--server=/tools/etchd", "--here", *options.only]))
     prepare = "chmod +x init && find . | cpio -o -H newc --quiet > ../initrd && cd .. && truncate -s 2G disk swap"
-    subprocess.run(f"{prepare} && mkfs.ext4 -q disk", shell=True, cwd=f"{folder}/root", check=True)
+    subprocess.run(f"{prepare} && mkfs.ext4 -q disk", shell=True, cwd=f"{folder}/initramfs", check=True)
     command = [
         "qemu-system-x86_64", "-accel", "tcg", "-cpu", "Westmere", "-smp", "2", "-m", "1024", "-nodefaults",
         "-nic", "none", "-display", "none", "-serial", "stdio", "-no-reboot", "-initrd", f"{folder}/initrd",
