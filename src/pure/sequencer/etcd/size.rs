@@ -1,17 +1,17 @@
 //! Estimates the memory that the data of an etcd takes in etchd, without converting it.
 
-use std::collections::BTreeMap;
+use std::collections::btree_map::{BTreeMap, Entry};
 
 use super::schema::{Change, Record};
 use super::source::Source;
 use crate::node::{MemoryUse, START_BYTES_PER_KEY};
 use etchd_stdx::crc;
-use etchd_store::mvcc::{bytes_of_key, bytes_of_versions};
+use etchd_store::mvcc::{ChunkCount, bytes_of_key};
 
 /// Bytes of the header of a record.
 const OF_RECORD: u64 = 20;
 
-/// Bytes that a further version takes in the list of its key.
+/// About the bytes that a further version takes in the list of its key.
 const OF_VERSION: u64 = 40;
 
 /// For each so many bytes of a database, one key fewer is among those whose versions are counted.
@@ -38,31 +38,35 @@ impl Source<'_> {
 
     /// The bytes of memory that the keys take, and their records unless those `stay_in_files`. The size of the database says little
     /// about that, because most of its pages may be free. This reads all records up to the first that is damaged, which an import then
-    /// reports. The unused slots in the lists of versions are estimated from one key in `rarity`.
+    /// reports. The lists of versions are counted exactly for one key in `rarity`, which corrects the guess for all.
     fn memory_bytes(&self, stay_in_files: bool, rarity: u64) -> u64 {
         let compacted = self.tables.scheduled_compaction.max(self.tables.finished_compaction).unwrap_or(-1);
         let mut bytes: u64 = self.entries.iter().map(|entry| entry.payload.len() as u64).sum();
-        let (mut records, mut versions) = (self.records.clone(), BTreeMap::<u32, u64>::new());
+        let (mut records, mut sample) = (self.records.clone(), BTreeMap::<u32, ChunkCount>::new());
+        let (mut guessed, mut counted) = (0, 0);
         while let Ok(Some((key, message))) = records.next()
             && let Ok(record) = Record::decode(key, message)
         {
-            bytes += if stay_in_files { 0 } else { OF_RECORD + message.len() as u64 };
+            let of_key = bytes_of_key(record.key.len()) + if stay_in_files { START_BYTES_PER_KEY } else { 0 };
             // A compaction leaves at most one version of each key.
-            if record.main <= compacted || matches!(record.change, Change::Put { version: 1, .. }) {
-                bytes += bytes_of_key(record.key.len()) + if stay_in_files { START_BYTES_PER_KEY } else { 0 };
-                continue;
-            }
-            bytes += OF_VERSION;
+            let is_first =
+                record.main <= compacted || matches!(record.change, Change::Put { version: 1, .. });
+            let guess = if is_first { of_key } else { OF_VERSION };
+            bytes += guess + if stay_in_files { 0 } else { OF_RECORD + message.len() as u64 };
             let hash = crc::append(0, &[record.key]);
-            if !matches!(record.change, Change::Put { .. }) {
-                // A tombstone often has a chunk of its own.
-                bytes += OF_VERSION / 2;
-            } else if u64::from(hash).is_multiple_of(rarity) {
-                *versions.entry(hash).or_default() += 1;
+            if u64::from(hash).is_multiple_of(rarity) {
+                guessed += guess;
+                counted += match sample.entry(hash) {
+                    Entry::Occupied(chunks) => {
+                        chunks.into_mut().append(matches!(record.change, Change::Put { .. }))
+                    }
+                    Entry::Vacant(place) => {
+                        place.insert(ChunkCount::default());
+                        of_key
+                    }
+                };
             }
         }
-        bytes
-            + rarity
-                * versions.values().map(|count| bytes_of_versions(*count) - count * OF_VERSION).sum::<u64>()
+        (bytes + rarity * counted).saturating_sub(rarity * guessed)
     }
 }

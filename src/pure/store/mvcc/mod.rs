@@ -45,7 +45,7 @@ pub use records::{RecordRef, require_some};
 pub use segments::SealedSegment;
 pub use snapshot::SnapshotWalk;
 pub use store::{LOOK_AHEAD, Retired, Store};
-pub use versions::{bytes_of_key, bytes_of_versions};
+pub use versions::{ChunkCount, bytes_of_key};
 pub use view::{KvView, OutOfReach};
 
 /// Where a record lies: the number of its segment, its byte offset there, and nearly always its length.

@@ -920,13 +920,31 @@ fn readers_on_threads_see_what_was_written() {
 }
 
 #[test]
+fn chunks_are_counted_as_the_store_makes_them() {
+    for life in 1..12 {
+        let (mut store, mut chunks, mut bytes) = (Store::new(1), ChunkCount::default(), bytes_of_key(3));
+        put(&mut store, "key", "v");
+        for number in 1..500 {
+            let is_live = number % (life + 1) != life;
+            if is_live {
+                put(&mut store, "key", "v");
+            } else {
+                store.delete(b"key");
+                store.end_txn();
+            }
+            bytes += chunks.append(is_live);
+            assert_eq!(store.key_bytes(), bytes, "version {number} of a key that lives for {life} versions");
+        }
+    }
+}
+
+#[test]
 fn the_memory_of_versions_is_foreseen_counted_and_given_back() {
     let mut store = Store::new(1);
     for versions in 0..5_000 {
         let (before, foreseen) = (store.grown_bytes(), store.put_bytes(b"key", 1, 0));
         put(&mut store, "key", "v");
         assert_eq!(store.grown_bytes() - before, foreseen);
-        assert_eq!(store.key_bytes(), bytes_of_key(3) + bytes_of_versions(versions));
         assert!(versions < 500 || store.key_bytes() < 50 * versions, "{} for {versions}", store.key_bytes());
     }
     store.delete(b"key");

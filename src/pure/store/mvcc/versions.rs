@@ -235,14 +235,26 @@ fn capacity_after(last: u16) -> u16 {
     (last + last / GROWTH_PART + 1).next_multiple_of(CAPACITY_STEP).min(CAPACITY_MAX)
 }
 
-/// The bytes of the chunks of a key that has got so many versions after its first one.
-pub fn bytes_of_versions(mut versions: u64) -> u64 {
-    let (mut capacity, mut bytes) = (0, 0);
-    while versions > 0 {
-        capacity = capacity_after(capacity);
-        (versions, bytes) = (versions.saturating_sub(capacity.into()), bytes + Chunk::bytes(capacity));
+/// Counts the bytes of the chunks that a key would get, without making them.
+#[derive(Clone, Copy, Default)]
+pub struct ChunkCount {
+    free_slots: u16,
+    /// The capacities of the last two chunks.
+    capacities: [u16; 2],
+}
+
+impl ChunkCount {
+    /// Returns the bytes that another version would allocate. `is_live` is false for a tombstone.
+    pub fn append(&mut self, is_live: bool) -> u64 {
+        if self.free_slots > 0 {
+            self.free_slots -= 1;
+            return 0;
+        }
+        let [older, last] = self.capacities;
+        let capacity = if is_live { capacity_after(older.max(last)) } else { 1 };
+        *self = ChunkCount { free_slots: capacity - 1, capacities: [last, capacity] };
+        Chunk::bytes(capacity)
     }
-    bytes
 }
 
 /// The front of an entry's memory. The bytes of the key follow in the same allocation.
