@@ -59,9 +59,9 @@ impl Cores {
     }
 
     /// Lets the node measure its memory, if that is due.
-    pub(super) fn watch_memory(&mut self, memory: MemoryUse) {
+    pub(super) fn watch_memory(&mut self, measure: impl FnOnce() -> MemoryUse) {
         let now = self.first().io().now();
-        self.node().watch_memory(now, |_| memory);
+        self.node().watch_memory(now, |_| measure());
     }
 
     /// True if a core has more work at once.

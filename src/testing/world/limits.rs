@@ -139,14 +139,22 @@ impl World {
         Some(MemoryUse::within(limit, used, Some(limit)))
     }
 
-    /// Changes the limit of a member that runs. It stays above what the member holds by a margin.
+    /// Draws another limit for a member that runs.
     pub(super) fn change_limit(&mut self) {
         let Some(limits) = self.plan.limits.filter(|_| self.phase == Phase::Faults) else { return };
         self.after(SECOND, Event::LimitChanges);
         let member = self.later.below(self.machines.len() as u64) as usize;
         let wanted = limits.bytes / 2 + self.later.below(limits.bytes);
+        if self.machines[member].running && limits.small_member != Some(member) {
+            self.machines[member].next_memory_limit = Some(wanted);
+        }
+    }
+
+    /// Gives a member that limit just before it measures, because no member can heed a limit that it has not seen. The limit stays
+    /// above what the member holds by a margin.
+    pub(super) fn set_next_limit(&mut self, member: usize) {
         let machine = &mut self.machines[member];
-        if machine.running && limits.small_member != Some(member) {
+        if let Some(wanted) = machine.next_memory_limit.take().filter(|_| self.phase == Phase::Faults) {
             machine.memory_limit = wanted.max((machine.memory_needed * 4 / 3).min(machine.memory_limit));
             self.counts.limits_changed += 1;
             self.disturb(self.truth.calm);

@@ -76,6 +76,8 @@ pub(super) struct Machine {
     /// The limit of memory in a run with limits, and what the member has needed of it after its last turn, in bytes.
     pub(super) memory_limit: u64,
     pub(super) memory_needed: u64,
+    /// The limit that the member gets at its next measurement.
+    pub(super) next_memory_limit: Option<u64>,
     /// The pages of mapped files.
     pub(super) page_cache: Arc<Cache>,
     /// The number of fetches from them that are under way, including those of earlier lives.
@@ -141,6 +143,7 @@ impl Machine {
             file_jobs: 0,
             memory_limit: u64::MAX,
             memory_needed: 0,
+            next_memory_limit: None,
             page_cache: Arc::default(),
             fetches: 0,
             is_reading: false,

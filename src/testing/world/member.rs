@@ -117,8 +117,11 @@ impl Member {
         }
         let has_limit = core == FIRST && world.borrow().plan.limits.is_some();
         let held = has_limit.then(|| cores.node().testing().held());
-        if let Some(memory) = world.borrow().memory_use(self.number, held).filter(|_| core == FIRST) {
-            cores.watch_memory(memory);
+        if core == FIRST && world.borrow().memory_use(self.number, held).is_some() {
+            cores.watch_memory(|| {
+                world.borrow_mut().set_next_limit(self.number);
+                world.borrow().memory_use(self.number, held).expect("the plan has not changed")
+            });
             if !has_limit {
                 cores.node().testing().keep_log_bytes(world.borrow().plan.log_bytes_kept);
             }
