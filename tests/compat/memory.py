@@ -30,8 +30,8 @@ STEPS = 14
 ETCD_SECONDS = 20
 # About the bytes that a short key takes with its tombstone, and those of a further version.
 KEY, VERSION = 240, 60
-# The error with which a member of a cluster sends its clients to another one, and how often they follow it.
-ELSEWHERE, RETRIES = "there is no connection available", 4
+# The error with which a member of a cluster sends its clients to another one, and the seconds before each further try.
+ELSEWHERE, PAUSES = "there is no connection available", (0, 0, 0, 0.2, 0.2, 0.2, 0.2)
 CHANNEL = [
     ("grpc.use_local_subchannel_pool", 1), ("grpc.enable_http_proxy", 0),
     ("grpc.max_receive_message_length", -1), ("grpc.max_reconnect_backoff_ms", 200),
@@ -77,9 +77,9 @@ class Run:
             if waiting and (len(waiting) >= at_once or message is None or errors):
                 sent, answer = waiting.popleft()
                 # etcd's client sends such a request again, too.
-                for _ in range(RETRIES):
+                for pause in PAUSES:
                     if not errors and answer.exception() and answer.exception().details() == ELSEWHERE:
-                        time.sleep(0.2)
+                        time.sleep(pause)
                         answer = begin(sent)
                 errors |= {answer.exception().details()[:90]} if answer.exception() else set()
             elif errors:
