@@ -204,6 +204,7 @@ impl Stream {
     }
 
     /// Takes the first message, which must not be unread.
+    #[inline]
     pub fn pop(&mut self) -> Option<Queued> {
         let message = self.queue.pop_front()?;
         self.read_pieces -= message.unread_pieces().len();

@@ -113,6 +113,7 @@ impl Requests {
         self.waiters.get(&id).map(|(waiter, _)| waiter)
     }
 
+    #[inline]
     pub(super) fn take_waiter(&mut self, id: u64) -> Option<Waiter> {
         let (waiter, reserved_bytes) = self.waiters.remove(&id)?;
         self.reserved_bytes -= reserved_bytes;
