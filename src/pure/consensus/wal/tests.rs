@@ -862,6 +862,26 @@ fn segments_that_a_checkpoint_covers_need_not_be_read() {
     assert!(skipped > 8, "only {skipped} segments were covered");
 }
 
+#[test]
+fn a_checkpoint_never_lets_the_log_begin_in_a_segment_that_has_only_its_header() {
+    let mut headers_alone = 0;
+    for seed in 0..8 {
+        let mut world = World::new(seed, small(), false);
+        world.start().unwrap();
+        for _ in 0..40 {
+            world.append();
+            while world.write().unwrap().is_some() {}
+            let before = world.writer().segment_number();
+            world.idle().unwrap();
+            headers_alone += world.writer().segment_number() - before;
+            let start = world.writer().start_after(LogIndex(u64::MAX));
+            let found = recover_from(small(), start, &images(&world.disk), false);
+            assert!(matches!(found, Ok((Outcome::Log(_), _))), "seed {seed}: {found:?}");
+        }
+    }
+    assert!(headers_alone > 0, "no segment was full when the log became idle");
+}
+
 fn new_writer(config: Config) -> Writer {
     let Outcome::NoLog(none) = recover(config, &Images::new(), false).unwrap().0 else { panic!("no files") };
     Writer::resume(config, none.create(&config, SALT, IDENTITY).1)

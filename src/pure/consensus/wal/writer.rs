@@ -366,7 +366,8 @@ impl Writer {
     /// Returns where recovery has to begin if a checkpoint made now covers everything up to `applied`.
     pub fn start_after(&self, applied: LogIndex) -> RecoveryStart {
         let former = self.former.iter().map(|span| span.start);
-        let starts = former.chain([self.segment.start]);
+        // The identity and the hard state are in a segment's first batch. An idle log may end with a segment's header.
+        let starts = former.chain([self.segment.start]).filter(|start| start.first_lsn < self.durable_to);
         let start = starts.take_while(|start| start.before.1 <= applied).last();
         let start = start.expect("the log goes back to the last checkpoint at least");
         RecoveryStart { durable_to: self.durable_to, ..start }
