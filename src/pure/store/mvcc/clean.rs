@@ -120,6 +120,11 @@ impl Store {
         self.cleaner.copy_bytes_max = Some(bytes);
     }
 
+    /// The bytes that the copy which is under way will have.
+    pub fn copy_bytes(&self) -> u64 {
+        self.cleaner.rewrite.as_ref().map_or(0, |rewrite| rewrite.output.buffer().capacity() as u64)
+    }
+
     /// Does a slice of cleaning: reclaims what compactions up to `floor` have made unnecessary, and joins
     /// sparse segments. Reads at or above `floor` lose nothing. If `forced` is set, every segment with a dead
     /// byte is rewritten.

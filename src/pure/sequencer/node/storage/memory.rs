@@ -152,8 +152,8 @@ impl Room {
         let others = memory.used.saturating_sub(passing + data).min(others_max);
         let at_start = data + others + store.known_keys() * START_BYTES_PER_KEY;
         let lasting = MemoryUse { used: at_start + leases.reserved_bytes(), ..memory };
-        let (left, free) =
-            (memory.limit.saturating_sub(lasting.used), memory.hard_limit.saturating_sub(memory.used));
+        let left = memory.limit.saturating_sub(lasting.used);
+        let free = memory.hard_limit.saturating_sub(memory.used + store.copy_bytes());
         // The entries of a member that is alone have all been admitted here. Until a member serves, only the kernel may stop it.
         let start_limit = if core.is_ready() { memory.limit } else { memory.hard_limit };
         let before_start_fails =
