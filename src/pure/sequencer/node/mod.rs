@@ -56,7 +56,7 @@ mod tokens;
 mod versions;
 mod view;
 
-use std::collections::VecDeque;
+use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
 
 pub use apply_times::Applies;
@@ -273,7 +273,8 @@ impl Node {
             Ask::ChangeMembers(change) => self.membership.change(core, change, Waiter::Client(ticket)),
             Ask::GiveUp(tickets) => {
                 tickets.iter().for_each(|of| self.membership.give_up(core, *of));
-                for withdrawn in core.requests.withdraw(&tickets.into_iter().collect()) {
+                let tickets = BTreeSet::from_iter(tickets);
+                for (withdrawn, _) in core.requests.withdraw(|of| tickets.contains(&of)) {
                     core.refuse(withdrawn, Refusal::NotProposed);
                 }
                 core.reply(ticket, Reply::Done);

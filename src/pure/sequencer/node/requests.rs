@@ -1,17 +1,18 @@
 //! Requests on their way into the log, and the waiter of each.
 
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::VecDeque;
 use std::hash::{BuildHasherDefault, Hasher};
 use std::time::Duration;
 
 use bytes::Bytes;
 use hashbrown::HashMap;
 
-use super::messages::{Recipient, Ticket};
+use super::messages::{Proposal, Recipient, Ticket};
 use super::request_timeouts::RequestTimeouts;
 use etchd_consensus::peers::PeerRequest;
 use etchd_consensus::raft::Raft;
 use etchd_state::api::log_payload::RequestIds;
+use etchd_state::api::rpcs::Priority;
 use etchd_stdx::time::Monotonic;
 use etchd_stdx::types::{LeaseId, Revision};
 
@@ -148,14 +149,26 @@ impl Requests {
         None
     }
 
-    /// Removes the requests with these tickets that Raft has not taken yet, and returns their tickets.
-    pub(super) fn withdraw(&mut self, tickets: &BTreeSet<Ticket>) -> Vec<Ticket> {
+    /// Removes the chosen requests of clients that Raft has not taken yet, and returns them in order.
+    pub(super) fn withdraw(&mut self, is_chosen: impl Fn(Ticket) -> bool) -> Vec<(Ticket, Proposal)> {
         let mut withdrawn = Vec::new();
-        self.queue.retain(|(id, _)| match self.waiters.get(id) {
-            Some((Waiter::Client(ticket) | Waiter::ClientAfterCleaning(ticket), reserved_bytes))
-                if tickets.contains(ticket) =>
-            {
-                withdrawn.push(*ticket);
+        self.queue.retain(|(id, payload)| match self.waiters.get(id) {
+            Some((
+                waiter @ (Waiter::Client(ticket) | Waiter::ClientAfterCleaning(ticket)),
+                reserved_bytes,
+            )) if is_chosen(*ticket) => {
+                let (payload, until_clean) =
+                    (payload.clone(), matches!(waiter, Waiter::ClientAfterCleaning(_)));
+                // The quota has counted its cost.
+                let proposal = Proposal {
+                    id: *id,
+                    payload,
+                    priority: Priority::Normal,
+                    cost: 0,
+                    is_plain: false,
+                    until_clean,
+                };
+                withdrawn.push((*ticket, proposal));
                 self.reserved_bytes -= reserved_bytes;
                 self.waiters.remove(id);
                 false

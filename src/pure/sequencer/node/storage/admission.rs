@@ -42,6 +42,11 @@ pub(super) fn bytes_of(message: &Message) -> u64 {
     message.entries.iter().map(|entry| entry.payload.len() as u64).sum()
 }
 
+/// True while a new leader can't judge requests, because nothing is reserved for the entries of former leaders.
+fn awaits_former_entries(core: &Core, room: &Room) -> bool {
+    room.unchecked == 0 && core.leads() && core.applied_term != core.raft.term()
+}
+
 /// The decision about a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Verdict {
@@ -88,11 +93,12 @@ impl Admission {
         let Some(room) = memory.room() else { return Verdict::Fits(0) };
         match self.guess(core, room, proposal.payload.len() as u64).filter(|_| proposal.is_plain) {
             Some(bytes) => Verdict::Fits(bytes),
-            None => self.judge(core, memory, &[&proposal.payload], true, prospects),
+            None => self.judge(core, memory, &proposal.payload, true, prospects),
         }
     }
 
-    /// Judges the proposals of another member, and reserves their bytes if they fit.
+    /// Judges the proposals of another member, and reserves their bytes if they fit. Those that need a closer look are judged one by
+    /// one after they have waited, because each can change what the next one needs.
     pub(super) fn judge_forwarded(
         &mut self,
         core: &Core,
@@ -101,10 +107,11 @@ impl Admission {
         prospects: Prospects,
     ) -> Verdict {
         let Some(room) = memory.room() else { return Verdict::Fits(0) };
-        let payloads = || message.entries.iter().map(|entry| &entry.payload).collect::<Vec<_>>();
-        let guess = self.guess(core, room, bytes_of(message));
-        let verdict =
-            guess.map_or_else(|| self.judge(core, memory, &payloads(), false, prospects), Verdict::Fits);
+        let verdict = match (self.guess(core, room, bytes_of(message)), &message.entries[..]) {
+            (Some(bytes), _) => Verdict::Fits(bytes),
+            (None, [entry]) => self.judge(core, memory, &entry.payload, false, prospects),
+            (None, _) => Verdict::Waits,
+        };
         if let Verdict::Fits(bytes) = verdict {
             self.forwarded
                 .push_back((LogIndex(core.raft.last_index().0 + message.entries.len() as u64), bytes));
@@ -133,17 +140,16 @@ impl Admission {
         &self,
         core: &Core,
         memory: &Memory,
-        payloads: &[&Bytes],
+        payload: &Bytes,
         is_own: bool,
         prospects: Prospects,
     ) -> Verdict {
         let (room, reserved) = (memory.room().expect("the caller has looked"), self.reserved(core));
-        let requests: Vec<_> =
-            payloads.iter().filter_map(|payload| log_payload::decode(payload).ok()).collect();
+        let request = log_payload::decode(payload).ok();
         let need_after = |ahead| {
             let outlook = Outlook { ahead, room: room.for_writes(core, true, is_own) };
-            let need: Need =
-                requests.iter().map(|request| core.applier.need(&request.operation, outlook)).sum();
+            let need =
+                request.as_ref().map_or_else(Need::default, |of| core.applier.need(&of.operation, outlook));
             Need { answer: if is_own { need.answer } else { 0 }, ..need }
         };
         let now = need_after(0);
@@ -162,8 +168,7 @@ impl Admission {
         if now.answer > room.for_answer {
             return Verdict::TooLarge { needed: now.answer, left: room.for_answer };
         }
-        // Nothing is reserved for the entries of former leaders.
-        if core.leads() && core.applied_term != core.raft.term() && room.unchecked == 0 {
+        if awaits_former_entries(core, room) {
             return Verdict::Waits;
         }
         let unapplied = core.raft.last_index().0.saturating_sub(core.applied.0) as usize;
@@ -173,9 +178,8 @@ impl Admission {
         let fits_beside_others = reserved < room.for_requests()
             && fits(data, room.for_writes(core, adds, is_own))
             && fits(answer, room.for_answer);
-        let bytes: usize = payloads.iter().map(|payload| payload.len()).sum();
         if reserved == 0 || fits_beside_others {
-            Verdict::Fits(bytes as u64 + data + answer)
+            Verdict::Fits(payload.len() as u64 + data + answer)
         } else {
             Verdict::Waits
         }
@@ -187,10 +191,24 @@ impl Admission {
         !self.waiting.is_empty()
     }
 
-    /// Lets a request wait behind all others.
+    /// Lets a request wait behind all others. Each proposal of another member waits by itself.
     pub(super) fn hold(&mut self, request: Request, now: Monotonic) {
         self.waiting_bytes += request.bytes();
-        self.waiting.push_back((now, request));
+        let Request::Forwarded(mut message) = request else { return self.waiting.push_back((now, request)) };
+        for entry in std::mem::take(&mut message.entries) {
+            self.waiting
+                .push_back((now, Request::Forwarded(Message { entries: vec![entry], ..message.clone() })));
+        }
+    }
+
+    /// Lets a new leader judge those of its own requests again that it has admitted as a follower and could not forward.
+    #[inline]
+    pub(super) fn recall_unproposed(&mut self, core: &mut Core, memory: &Memory) {
+        if memory.room().is_some_and(|room| awaits_former_entries(core, room)) {
+            for (ticket, proposal) in core.requests.withdraw(|_| true).into_iter().rev() {
+                self.put_back(core.now, Request::Own(ticket, proposal));
+            }
+        }
     }
 
     /// Takes the first request that waits, with the time since which it does.
@@ -202,7 +220,7 @@ impl Admission {
         Some(first)
     }
 
-    /// Lets that request wait on.
+    /// Lets a request wait before all others.
     pub(super) fn put_back(&mut self, since: Monotonic, request: Request) {
         self.waiting_bytes += request.bytes();
         self.waiting.push_front((since, request));

@@ -343,6 +343,7 @@ impl Storage {
     #[inline]
     pub(super) fn release_held(&mut self, core: &mut Core, hand_over: &mut HandOver) {
         self.admission.release_applied(core);
+        self.admission.recall_unproposed(core, &self.memory);
         while let Some((since, request)) = self.admission.take_first(core) {
             let is_late = core.now.since(since) >= core.request_timeout();
             match request {

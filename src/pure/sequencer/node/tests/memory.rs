@@ -86,8 +86,9 @@ impl Desk {
         self.refused(request)
     }
 
-    fn gets_proposal(&mut self, operation: Operation) {
-        let entries = vec![Entry { payload: self.proposal(operation).payload, ..Entry::default() }];
+    fn gets_proposals<const N: usize>(&mut self, operations: [Operation; N]) {
+        let entries =
+            operations.map(|of| Entry { payload: self.proposal(of).payload, ..Entry::default() }).into();
         let (from, to) = (MemberId(8), MemberId(MEMBER));
         let forwarded = Message { kind: MessageKind::Propose, from, to, entries, ..Message::default() };
         self.node.handle_message(forwarded).expect("it is a member");
@@ -260,7 +261,7 @@ fn a_leader_without_memory_hands_over_to_a_member_with_room() {
     desk.is_elected();
     desk.has_memory(SHORT);
     let last = desk.node.core.raft.last_index();
-    desk.gets_proposal(large_put());
+    desk.gets_proposals([large_put()]);
     assert!(desk.sent.contains(&MessageKind::TimeoutNow), "{:?}", desk.sent);
     assert_eq!(desk.node.core.raft.last_index(), last);
 }
@@ -271,8 +272,31 @@ fn a_leader_reserves_memory_for_the_requests_of_other_members() {
     desk.is_elected();
     desk.has_memory(290_000);
     let last = desk.node.core.raft.last_index();
-    (0..2).for_each(|nth| desk.gets_proposal(Operation::DeleteRange(delete(nth * 400, nth * 400 + 400))));
+    (0..2).for_each(|nth| desk.gets_proposals([Operation::DeleteRange(delete(nth * 400, nth * 400 + 400))]));
     assert_eq!(desk.node.core.raft.last_index(), last.next());
+}
+
+#[test]
+fn a_leader_judges_the_proposals_of_one_message_one_by_one() {
+    let mut desk = follower_with_keys();
+    desk.is_elected();
+    desk.has_memory(290_000);
+    let last = desk.node.core.raft.last_index();
+    desk.gets_proposals([0, 400].map(|from| Operation::DeleteRange(delete(from, from + 400))));
+    assert_eq!(desk.node.core.raft.last_index(), last.next());
+}
+
+#[test]
+fn a_new_leader_judges_again_what_it_could_not_forward() {
+    let mut desk = desk_among(&[MEMBER, 8, 9], wal::Config::standard(), |_| ());
+    desk.settle();
+    desk.asks(1, put_of(100_000));
+    desk.turn();
+    assert_eq!(desk.node.core.requests.queued(), 1);
+    desk.has_memory(SHORT);
+    desk.is_elected();
+    desk.settle();
+    assert_eq!(desk.refused(1), Some(Refusal::NoMemory));
 }
 
 #[test]
