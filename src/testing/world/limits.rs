@@ -222,7 +222,7 @@ impl World {
     pub(super) fn fill(&mut self, id: usize, limits: Limits) {
         if self.phase != Phase::Faults {
             if id == 0 {
-                self.seek_way_out(id);
+                self.seek_way_out(id, limits);
             }
         } else if self.calls_waiting(id) < self.plan.calls_at_once {
             let request = self.filling_request(id, limits);
@@ -262,7 +262,7 @@ impl World {
     }
 
     /// Takes the next step of the operator, who deletes a part of the keys and compacts, again and again.
-    fn seek_way_out(&mut self, id: usize) {
+    fn seek_way_out(&mut self, id: usize, limits: Limits) {
         let (keys, way) = (self.filling.keys, &mut self.filling.way_out);
         let end = |way: &WayOut| way.from + 1 + (keys >> way.refusals.min(20));
         if let Some(call) = way.call.map(|call| &self.history.calls[call]) {
@@ -270,12 +270,15 @@ impl World {
                 return;
             }
             way.call = None;
+            let is_small = limits.small_member.is_some_and(|member| self.machines[member].life == call.life);
+            // Another member may have more memory.
+            if matches!(call.outcome, Outcome::Unknown)
+                || is_small && matches!(call.outcome, Outcome::Refused(Refusal::NoSpace))
+            {
+                let link = self.clients[id].link.expect("the client is connected");
+                return self.hang_up(link, false);
+            }
             way.step = match (way.step, &call.outcome) {
-                (_, Outcome::Unknown) => {
-                    // Another member may have more memory.
-                    let link = self.clients[id].link.expect("the client is connected");
-                    return self.hang_up(link, false);
-                }
                 (Step::Read, Outcome::Answered { .. }) => Step::Compact,
                 (Step::Compact, _) if way.from >= keys => Step::Put,
                 (Step::Compact, _) => Step::Delete,
