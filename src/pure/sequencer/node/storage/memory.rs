@@ -122,7 +122,7 @@ pub(super) struct Room {
     pub unchecked: u64,
     /// What the store had grown by at that time.
     grown: u64,
-    /// The entries that other members have sent since.
+    /// The entries and requests that have come since.
     received: u64,
 }
 
@@ -176,7 +176,7 @@ impl Room {
         }
     }
 
-    /// What the store and the entries of other members have taken since the measurement.
+    /// What the store, entries and requests have taken since the measurement.
     fn spent(&self, core: &Core) -> u64 {
         core.applier.store().grown_bytes() - self.grown + self.received
     }
@@ -391,7 +391,8 @@ impl Memory {
             was_short != self.shortage().is_some() || self.is_exhausted() != (before == State::Exhausted);
     }
 
-    /// Decides about a message with entries of so many bytes. They may take half of what is kept free while entries are applied.
+    /// Decides about entries or a request of so many bytes. They may take half of what is kept free while entries are applied.
+    #[inline]
     pub(super) fn may_receive(&mut self, core: &Core, bytes: u64) -> bool {
         let Some(room) = &mut self.room else { return true };
         let fits = bytes == 0 || room.spent(core) + bytes + room.margin / 16 <= room.free;

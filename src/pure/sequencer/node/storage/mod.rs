@@ -305,7 +305,15 @@ impl Storage {
     /// Proposes a client's request if it may be written.
     #[inline]
     pub(super) fn propose(&mut self, core: &mut Core, ticket: Ticket, proposal: Proposal) {
-        let decision = self.may_write(core, &proposal, self.admission.has_waiting());
+        // A request takes memory while it waits, too. Deletes and compactions are short, and they are the way out.
+        let decision = match self.may_write(core, &proposal, self.admission.has_waiting()) {
+            MayWrite::Yes(_) | MayWrite::AfterOthers
+                if proposal.cost > 0 && !self.memory.may_receive(core, proposal.payload.len() as u64) =>
+            {
+                MayWrite::Failed(Refusal::TooManyRequests)
+            }
+            decision => decision,
+        };
         self.carry_out(core, ticket, proposal, decision);
     }
 

@@ -207,6 +207,14 @@ fn requests_that_each_fit_alone_are_not_all_admitted() {
 }
 
 #[test]
+fn a_request_that_would_take_the_last_memory_is_not_kept() {
+    let mut desk = desk();
+    desk.has_memory(LIMIT - 15_000);
+    assert_eq!(desk.refusal_of(1, put_of(10_000)), Some(Refusal::TooManyRequests));
+    assert_eq!(desk.refusal_of(2, put_of(1)), None);
+}
+
+#[test]
 fn permissions_count_as_data() {
     let mut desk = desk();
     desk.propose(0, Operation::Auth(AuthOperation::RoleAdd(AuthRoleAddRequest { name: "r".into() })));
