@@ -58,7 +58,7 @@
 //! | 2 | The node gives up the reserve, a file of 24 MiB that it has kept for this, and tries again at once. | `node/storage/reserve.rs` |
 //! | 3 | It refuses requests that add data. A member that is alone answers `mvcc: database space exceeded`. A member of a cluster answers `Unavailable`, so that its clients go to another one. Reads, deletes and compactions still work. | `node/storage/mod.rs`, `may_write` |
 //! | 4 | It tells the operator in the log and as a metric. Its status, its list of alarms and `/health` show an alarm `NOSPACE` of this member alone, which is not replicated. | `Report::DiskFull`, `View::shown_alarms` |
-//! | 5 | A follower whose log has no room at all cannot follow the leader. It ends its watches after a while, and refuses new ones and linearizable reads. | `is_left_behind` in `node/storage/mod.rs`, `pure/clients/front/leaderless.rs` |
+//! | 5 | A follower that has no room for the next entry or for a snapshot cannot follow the leader. It ends its watches after a while, and refuses new ones and linearizable reads. | `is_left_behind` in `node/storage/mod.rs`, `pure/clients/front/leaderless.rs` |
 //! | 6 | When deletes and a compaction have left files without use, a checkpoint is made, which removes them. Rewritten segments are written in steps that fit. | `node/storage/checkpoints.rs`, `pure/state/checkpoint/writer.rs`, `pure/store/mvcc/origin.rs` |
 //! | 7 | When nothing waits for room and the reserve is there again, it takes all writes. | `node/storage/reserve.rs` |
 //!

@@ -132,7 +132,12 @@ impl Snapshots {
                 let taken = node.handle_message(message);
                 (connection, taken.map_err(|refused| format!("{refused:?}")))
             }
-            (Err(error), Some((connection, _))) => (connection, Err(io::Error::from(error).to_string())),
+            (Err(error), Some((connection, message))) => {
+                if let Some(snapshot) = message.snapshot {
+                    node.handle_event(Event::SnapshotRefused(snapshot.index), now);
+                }
+                (connection, Err(io::Error::from(error).to_string()))
+            }
             (marked, None) => {
                 match marked {
                     Ok(_) => node.handle_event(Event::RestoreSaved, now),

@@ -12,6 +12,7 @@ use etchd_consensus::raft::{HardState, MemberId, Message};
 use etchd_state::lease::Lease;
 use etchd_stdx::fetch::Fetch;
 use etchd_stdx::time::Monotonic;
+use etchd_stdx::types::LogIndex;
 use etchd_store::files::{FileJob, FileName, JobToken};
 use etchd_store::mvcc::Retired;
 
@@ -45,6 +46,8 @@ pub enum Event {
         /// True if the member has received it.
         has_arrived: bool,
     },
+    /// The leader's snapshot, which ends with this entry, could not be stored. The disk or the memory may have no room for it.
+    SnapshotRefused(LogIndex),
     /// [`Effect::Restore`] was carried out, so that the next start knows the term and the vote in any case.
     RestoreSaved,
     /// The server is about to restart from the leader's snapshot.

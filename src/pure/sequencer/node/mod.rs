@@ -414,6 +414,7 @@ impl Node {
             Event::SnapshotSent { member, has_arrived } => {
                 core.raft.handle_snapshot_sent(member, has_arrived)
             }
+            Event::SnapshotRefused(index) => self.storage.refused_snapshot = index,
             Event::RestoreSaved => self.install.iter_mut().for_each(|install| install.is_saved = true),
             Event::Restarting => self.install.get_or_insert_default().restart(core),
             Event::FileDamaged(name, damage) => self.storage.file_damaged(core, name, damage),
@@ -797,7 +798,7 @@ impl Node {
         }
         let late = self.read_index.turn(core, self.storage.log.writing_since());
         self.give_up_reads(late, Core::refuse);
-        if self.storage.memory.is_exhausted() {
+        if self.storage.has_stopped_applying(&self.core) {
             let readers = self.read_index.take_all();
             self.give_up_reads(readers, |core, ticket, _| core.refuse(ticket, Refusal::NotHere));
         }

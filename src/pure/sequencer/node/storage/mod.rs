@@ -68,6 +68,8 @@ pub(super) struct Storage {
     pub(super) memory: Memory,
     pub(super) admission: Admission,
     eviction: Eviction,
+    /// The last entry in the last snapshot that could not be stored, or 0.
+    pub(super) refused_snapshot: LogIndex,
     /// The full disk of which the operator was last told. The next field is what the last view showed.
     reported_full: Option<Disk>,
     shown_left_behind: bool,
@@ -117,6 +119,7 @@ impl Storage {
             memory: Memory::default(),
             admission: Admission::default(),
             eviction: Eviction::default(),
+            refused_snapshot: LogIndex(0),
             reported_full: None,
             shown_left_behind: false,
         }
@@ -177,7 +180,12 @@ impl Storage {
     /// True if the disk or the memory has no room for the entries of the leader. The other members continue without this
     /// one, and should serve its clients.
     pub(super) fn is_left_behind(&self, core: &Core) -> bool {
-        !core.is_alone && !core.leads() && (self.log.writer.room() == 0 || self.memory.is_exhausted())
+        !core.is_alone && !core.leads() && (self.log.writer.room() == 0 || self.has_stopped_applying(core))
+    }
+
+    /// True if there is no room for the next entry, or for the snapshot that replaces it.
+    pub(super) fn has_stopped_applying(&self, core: &Core) -> bool {
+        self.memory.is_exhausted() || core.applied < self.refused_snapshot && !core.leads()
     }
 
     /// Returns a message of another member if Raft may get it now. Entries are dropped while the member stops or has no room for
@@ -414,6 +422,7 @@ impl Storage {
             memory,
             admission,
             eviction: _,
+            refused_snapshot: _,
             reported_full: _,
             shown_left_behind: _,
         } = self;

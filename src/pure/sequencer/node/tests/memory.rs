@@ -264,6 +264,17 @@ fn a_follower_that_can_not_apply_an_entry_waits_for_more_memory() {
 }
 
 #[test]
+fn a_follower_that_can_not_store_a_snapshot_sends_its_readers_away_until_it_has_caught_up() {
+    let mut desk = follower_with_keys();
+    desk.ask(1, Ask::ReadIndex);
+    desk.node.handle_event(Event::SnapshotRefused(desk.node.core.applied.next()), desk.now);
+    desk.settle();
+    assert_eq!((desk.refused(1), desk.view().is_left_behind), (Some(Refusal::NotHere), true));
+    assert!(desk.follows(put_of(1)));
+    assert!(!desk.view().is_left_behind);
+}
+
+#[test]
 fn a_leader_without_memory_hands_over_to_a_member_with_room() {
     let mut desk = follower_with_keys();
     desk.is_elected();
