@@ -48,18 +48,21 @@ impl Source<'_> {
             && let Ok(record) = Record::decode(key, message)
         {
             let of_key = bytes_of_key(record.key.len()) + if stay_in_files { START_BYTES_PER_KEY } else { 0 };
-            // A compaction leaves at most one version of each key.
+            let is_put = matches!(record.change, Change::Put { .. });
+            bytes += if stay_in_files { 0 } else { OF_RECORD + message.len() as u64 };
+            // A compaction leaves at most one version of each key, and a start makes no key of a tombstone.
+            if record.main <= compacted && !is_put {
+                continue;
+            }
             let is_first =
                 record.main <= compacted || matches!(record.change, Change::Put { version: 1, .. });
             let guess = if is_first { of_key } else { OF_VERSION };
-            bytes += guess + if stay_in_files { 0 } else { OF_RECORD + message.len() as u64 };
+            bytes += guess;
             let hash = crc::append(0, &[record.key]);
             if u64::from(hash).is_multiple_of(rarity) {
                 guessed += guess;
                 counted += match sample.entry(hash) {
-                    Entry::Occupied(chunks) => {
-                        chunks.into_mut().append(matches!(record.change, Change::Put { .. }))
-                    }
+                    Entry::Occupied(chunks) => chunks.into_mut().append(is_put),
                     Entry::Vacant(place) => {
                         place.insert(ChunkCount::default());
                         of_key

@@ -71,6 +71,8 @@ fn add(table: &mut KeyTable<'_>, note: Note, images: &[&[u8]], batch: &Batch<'_>
             let fields = Fields::of_record(&bytes[..length]);
             let version = fields.version(position.main, addr);
             match table.find(hash, |other| other == fields.key) {
+                // Cleaning has removed this key, and has left its tombstone for watchers. The key took no memory any more.
+                None if !version.is_live() => {}
                 None => table.insert(hash, EntryRef::alloc(fields.key, version, batch)),
                 Some(older) => append(older, version),
             }

@@ -127,7 +127,7 @@ impl Noter<'_> {
         let hash = self.keys.hash(key);
         let (table, hash) = (hash.table() as u8, hash.kept());
         // Cleaning leaves one version of a key. A wrong guess only costs time.
-        let is_oldest = version.version == 1 || version.main <= self.cleaned_revision;
+        let is_oldest = version.version == 1 || version.is_live() && version.main <= self.cleaned_revision;
         self.notes.0.push(match is_oldest {
             true => Note::Made { table, hash, entry: EntryRef::alloc(key, version, &self.batch) },
             false => Note::Later { table, hash, addr },
