@@ -1,12 +1,18 @@
 //! A measurement of the memory, and what follows from it before a member runs. `storage/memory.rs` has the rules for one that runs.
 
 use etchd_stdx::limits::memory::{MARGIN_BYTES_MAX, MARGIN_BYTES_MIN, MARGIN_PART};
+use etchd_store::mvcc::Store;
 
 /// About the bytes of memory that a short key takes beside its records.
 const KEY_BYTES: u64 = 130;
 
 /// Bytes that a start needs for each key beyond those, to sort the keys.
 pub const START_BYTES_PER_KEY: u64 = 32;
+
+/// The bytes that a start with this store needs beyond what its keys take now.
+pub(super) fn start_bytes(store: &Store) -> u64 {
+    store.known_keys() * START_BYTES_PER_KEY + store.bytes_freed_in_pass()
+}
 
 /// About the bytes of memory in which so many bytes of records with so many keys stay, instead of moving to their files.
 pub fn memory_to_hold(records: u64, keys: u64) -> u64 {

@@ -2,7 +2,7 @@
 
 use super::core::Core;
 use super::injected_bugs::InjectedBugs;
-use super::memory_use::START_BYTES_PER_KEY;
+use super::memory_use::start_bytes;
 use super::startup::Startup;
 use etchd_consensus::raft::{Entry, EntryKind, Message, Raft};
 use etchd_state::api::log_payload;
@@ -56,7 +56,7 @@ impl<'a> Testing<'a> {
         let applier = &self.core.applier;
         Held {
             keys: applier.store().key_bytes(),
-            start: applier.store().known_keys() * START_BYTES_PER_KEY,
+            start: start_bytes(applier.store()),
             records: applier.store().record_bytes_in_memory(),
             log: self.core.log_bytes() + self.waiting_bytes,
             answer: applier.answer_bytes() as u64,

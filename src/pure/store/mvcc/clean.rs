@@ -61,6 +61,8 @@ struct Pass {
     /// Keys whose lists were cut in this pass and have so many newer versions that looking through them again
     /// would cost too much.
     long: HashSet<EntryRef, FixedState>,
+    /// The bytes of keys and versions that it has freed.
+    freed_bytes: u64,
 }
 
 /// A list is long if a cut has to look through at least this many chunks.
@@ -120,6 +122,17 @@ impl Store {
         self.cleaner.copy_bytes_max = Some(bytes);
     }
 
+    /// The bytes of keys and versions that an unfinished pass has freed. Their records may not be marked as dead yet, so that a start
+    /// from a checkpoint of this moment needs them again.
+    pub fn bytes_freed_in_pass(&self) -> u64 {
+        self.cleaner.pass.as_ref().map_or(0, |pass| pass.freed_bytes)
+    }
+
+    pub(super) fn free_key_bytes(&mut self, bytes: u64) {
+        self.footprint.key_bytes -= bytes;
+        self.cleaner.pass.iter_mut().for_each(|pass| pass.freed_bytes += bytes);
+    }
+
     /// The bytes that the copy which is under way will have.
     pub fn copy_bytes(&self) -> u64 {
         self.cleaner.rewrite.as_ref().map_or(0, |rewrite| rewrite.output.buffer().capacity() as u64)
@@ -138,7 +151,7 @@ impl Store {
                 work.charge(16);
                 match chain.peel() {
                     Some(piece) => {
-                        self.footprint.key_bytes -= piece.bytes();
+                        self.free_key_bytes(piece.bytes());
                         self.holds.discard(Garbage::Chunks { _chain: piece });
                     }
                     None => drop(self.cleaner.detached.pop()),
@@ -151,7 +164,8 @@ impl Store {
                 self.scan_one(scan, work);
             } else if target > self.cleaner.cleaned {
                 let cursor = LogCursor::at(self.cleaner.cleaned);
-                self.cleaner.pass = Some(Pass { floor: target, cursor, ahead: 0, long: HashSet::default() });
+                self.cleaner.pass =
+                    Some(Pass { floor: target, cursor, ahead: 0, long: HashSet::default(), freed_bytes: 0 });
             } else if !std::mem::take(&mut self.cleaner.has_skipped)
                 && forced
                 && self.log.bytes().retained < self.log.bytes().total

@@ -375,7 +375,7 @@ impl Store {
     /// Removes an entry from the index and the hash map.
     pub(super) fn remove_entry(&mut self, entry: EntryRef) {
         assert!(!entry.entry().newest().is_live(), "only dead entries are removed");
-        self.footprint.key_bytes -= entry.entry().bytes();
+        self.free_key_bytes(entry.entry().bytes());
         self.index.remove(entry, |entry| self.holds.discard(Garbage::Entry { entry }));
         self.keys.remove(entry.entry().key());
     }

@@ -18,7 +18,7 @@ use std::time::Duration;
 use super::checkpoints::Checkpoints;
 use super::log::Log;
 use crate::node::core::Core;
-use crate::node::memory_use::{MemoryUse, START_BYTES_PER_KEY};
+use crate::node::memory_use::{MemoryUse, start_bytes};
 use crate::node::reports::Report;
 use etchd_consensus::raft::Entry;
 use etchd_state::api::requests::{Operation, PutView};
@@ -150,7 +150,7 @@ impl Room {
         });
         let others_max = others_max.min(memory.limit - margin - memory.room_for_data_min());
         let others = memory.used.saturating_sub(passing + data).min(others_max);
-        let at_start = data + others + store.known_keys() * START_BYTES_PER_KEY;
+        let at_start = data + others + start_bytes(store);
         let lasting = MemoryUse { used: at_start + leases.reserved_bytes(), ..memory };
         let left = memory.limit.saturating_sub(lasting.used);
         let free = memory.hard_limit.saturating_sub(memory.used + store.copy_bytes());

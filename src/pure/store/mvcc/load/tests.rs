@@ -10,7 +10,7 @@ use crate::mvcc::{Addr, Version};
 use etchd_stdx::append::Appender;
 use etchd_stdx::pool::counted;
 use etchd_stdx::prng::Prng;
-use etchd_stdx::work::Work;
+use etchd_stdx::work::{Step, Work};
 
 /// Keys with long and short parts in common, with zeros and the highest byte, and of which many begin with others.
 fn key(prng: &mut Prng) -> Vec<u8> {
@@ -133,6 +133,26 @@ fn a_store_is_loaded_as_it_was() {
             let expected: BTreeSet<_> = live.filter(|(lease, _)| *lease != 0).collect();
             assert!(leased.iter().eq(&expected), "by lease, and the keys of each in order");
         }
+    }
+}
+
+#[test]
+fn a_start_needs_no_more_than_was_counted_however_far_cleaning_had_come() {
+    let mut store = Store::new(1);
+    let keys: Vec<[u8; 1]> = (0..100).map(|nth| [nth]).collect();
+    for _ in 0..20 {
+        keys.iter().for_each(|key| _ = store.put(key, b"v", 0));
+        store.end_txn();
+    }
+    keys[10..].iter().for_each(|key| _ = store.delete(key));
+    let floor = store.end_txn();
+    store.compact(floor);
+    let mut is_done = false;
+    while !is_done {
+        is_done = store.clean(floor, false, &mut Work::new(200)) == Step::Done(());
+        let (loaded, _) = load(&store.cut(), PageSource::HEAP, Workers::ALONE, &mut Prng::new(1));
+        assert!(loaded.key_bytes() <= store.key_bytes() + store.bytes_freed_in_pass());
+        assert!(!is_done || loaded.known_keys() == 10);
     }
 }
 
