@@ -111,8 +111,10 @@ fn follower_with_keys() -> Desk {
 #[test]
 fn short_memory_refuses_puts_until_deletes_have_made_room() {
     let mut desk = desk();
-    desk.has_memory(SHORT);
-    assert_eq!(desk.refusal_of(1, large_put()), None, "the data is not what fills the memory");
+    for request in 0..2 {
+        desk.has_memory(SHORT);
+        assert_eq!(desk.refusal_of(request, put_of(30_000)), None, "the data is not what fills the memory");
+    }
     desk.has_memory(LIMIT * 3 / 4);
     assert_eq!(desk.refusal_of(2, put_of(0)), None, "the margin is left");
     desk.has_memory(SHORT);
@@ -127,7 +129,7 @@ fn short_memory_refuses_puts_until_deletes_have_made_room() {
         4,
         Operation::DeleteRange(DeleteRangeRequest { key: "a".into(), ..DeleteRangeRequest::default() }),
     );
-    desk.propose(5, Operation::Compaction(CompactionRequest { revision: 4, physical: false }));
+    desk.propose(5, Operation::Compaction(CompactionRequest { revision: 5, physical: false }));
     desk.settle();
     while desk.node.wants_cleaning(None) {
         desk.node.clean(None);
@@ -307,12 +309,12 @@ fn a_leader_judges_the_proposals_of_one_message_one_by_one() {
 
 #[test]
 fn a_new_leader_judges_again_what_it_could_not_forward() {
-    let mut desk = desk_among(&[MEMBER, 8, 9], wal::Config::standard(), |_| ());
-    desk.settle();
-    desk.asks(1, put_of(100_000));
+    let mut desk = follower_with_keys();
+    desk.node.handle_event(Event::ForwardingRoom(0), desk.now);
+    desk.asks(1, Operation::DeleteRange(delete(0, 1_000)));
     desk.turn();
     assert_eq!(desk.node.core.requests.queued(), 1);
-    desk.has_memory(SHORT);
+    desk.has_memory(290_000);
     desk.is_elected();
     desk.settle();
     assert_eq!(desk.refused(1), Some(Refusal::NoMemory));
