@@ -1,6 +1,5 @@
 //! The files of checkpoints.
 
-use std::cell::Cell;
 use std::collections::BTreeSet;
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Read, Write};
@@ -85,15 +84,19 @@ impl DataFiles {
         on_read: &mut (dyn FnMut(u64) + Send),
     ) -> Result<Vec<Result<ScannedSegment, DamageKind>>, DiskError> {
         let (progress, first_failed) = (Mutex::new((0_u64, on_read)), AtomicUsize::new(usize::MAX));
+        // Each thread uses a buffer again. None outlives this call, because the running member would lack its memory.
+        let buffers = Mutex::new(Vec::<Vec<u8>>::new());
+        let buffers = || buffers.lock().unwrap_or_else(PoisonError::into_inner);
         let files = restore.next_segments().into_iter();
         let read = load_workers(restore.bytes()).map(files, |(nth, name, bytes)| {
             if nth > first_failed.load(Ordering::Relaxed) {
                 return None;
             }
-            let mut scan = restore.scan(nth);
+            let (mut scan, mut buffer) = (restore.scan(nth), buffers().pop().unwrap_or_default());
             let segment = self
-                .read_image(name, bytes, restore.leaves_in_files(), &mut scan)
+                .read_image(name, bytes, restore.leaves_in_files().then_some(&mut buffer), &mut scan)
                 .map(|image| scan.finish(image));
+            buffers().push(buffer);
             if !matches!(segment, Ok(Ok(_))) {
                 first_failed.fetch_min(nth, Ordering::Relaxed);
             }
@@ -112,23 +115,24 @@ impl DataFiles {
         Ok(segments)
     }
 
-    /// Reads a segment of records into the kind of memory from which it was written, or maps it. Reads `bytes` bytes, or
-    /// one more if the file is longer. `scan` gets each part while it is in the processor's cache.
+    /// Reads a segment of records into the kind of memory from which it was written, or maps it if there is a buffer for its scan.
+    /// Reads `bytes` bytes, or one more if the file is longer. `scan` gets each part while it is in the processor's cache.
     fn read_image(
         &self,
         name: FileName,
         bytes: u64,
-        maps: bool,
+        maps_with: Option<&mut Vec<u8>>,
         scan: &mut Scan<'_>,
     ) -> Result<Arc<AppendBuf>, DiskError> {
         let path = self.path_of(name);
-        let mut read = || {
+        let read = || {
             let file = File::open(&path)?;
             let bytes = usize::try_from(file.metadata()?.len().min(bytes.saturating_add(1)));
             let bytes = bytes.map_err(|_| io::ErrorKind::FileTooLarge)?;
-            let may_map = maps && bytes > 0 && mapped::is_possible();
-            if let Some(image) = may_map.then(|| mapped::open(&file, name, bytes)).flatten() {
-                return scan_file(&file, bytes, scan).map(|()| image);
+            if let Some(buffer) = maps_with.filter(|_| bytes > 0 && mapped::is_possible())
+                && let Some(image) = mapped::open(&file, name, bytes)
+            {
+                return scan_file(&file, bytes, buffer, scan).map(|()| image);
             }
             let mut appender = Appender::new(bytes, STORE_PAGES);
             while appender.room() > 0 {
@@ -316,18 +320,13 @@ impl DataFiles {
 }
 
 /// Passes a file to its scan through a buffer. That is cheaper than its mapping, and an error of the disk is no signal.
-fn scan_file(mut file: &File, bytes: usize, scan: &mut Scan<'_>) -> io::Result<()> {
-    thread_local! {
-        static BUFFER: Cell<Vec<u8>> = const { Cell::new(Vec::new()) };
-    }
-    let mut buffer = BUFFER.take();
+fn scan_file(mut file: &File, bytes: usize, buffer: &mut Vec<u8>, scan: &mut Scan<'_>) -> io::Result<()> {
     buffer.resize(buffer.len().max(bytes), 0);
     for at in (0..bytes).step_by(READ_BYTES) {
         let end = bytes.min(at + READ_BYTES);
         file.read_exact(&mut buffer[at..end])?;
         scan.advance(&buffer[..end]);
     }
-    BUFFER.set(buffer);
     Ok(())
 }
 
