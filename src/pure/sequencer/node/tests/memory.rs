@@ -310,7 +310,11 @@ fn a_leader_judges_the_proposals_of_one_message_one_by_one() {
 #[test]
 fn a_new_leader_judges_again_what_it_could_not_forward() {
     let mut desk = follower_with_keys();
-    desk.node.handle_event(Event::ForwardingRoom(0), desk.now);
+    desk.sent.clear();
+    while !desk.sent.contains(&MessageKind::PreVote) {
+        desk.now = desk.now + Duration::from_millis(100);
+        desk.settle();
+    }
     desk.asks(1, Operation::DeleteRange(delete(0, 1_000)));
     desk.turn();
     assert_eq!(desk.node.core.requests.queued(), 1);
