@@ -112,8 +112,9 @@ impl Plan {
         (self.fault_time, self.calm_time) = ((4 + prng.below(4)) * SECOND, 30 * SECOND);
         (self.rest_time, self.rot) = (10 * SECOND, false);
         if bug == Some(InjectedBug::M54) {
-            // Only reservations protect a member that is alone, and many deletes of long keys at once need them most.
-            let growth = Growth::LongKeys;
+            // Only reservations protect a member that is alone. Under this limit, one transaction takes the last free slot of each
+            // key, and the chunks for the next one do not fit.
+            let (bytes, growth) = (280 << 10, Growth::History);
             self.limits = Some(Limits { bytes, growth, are_changing: false, small_member: None });
             (self.members, self.clients, self.calls_at_once, self.call_every) = (1, 4, 8, 2 * MILLI);
         }
