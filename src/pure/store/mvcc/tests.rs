@@ -940,11 +940,13 @@ fn chunks_are_counted_as_the_store_makes_them() {
 
 #[test]
 fn the_memory_of_versions_is_foreseen_counted_and_given_back() {
-    let mut store = Store::new(1);
+    let (mut store, mut chunks, mut counted) = (Store::new(1), ChunkCount::default(), bytes_of_key(3));
     for versions in 0..5_000 {
         let (before, foreseen) = (store.grown_bytes(), store.put_bytes(b"key", 1, 0));
         put(&mut store, "key", "v");
         assert_eq!(store.grown_bytes() - before, foreseen);
+        assert_eq!(store.key_bytes(), counted);
+        counted += chunks.append(true);
         assert!(versions < 500 || store.key_bytes() < 50 * versions, "{} for {versions}", store.key_bytes());
     }
     store.delete(b"key");
