@@ -2,7 +2,7 @@
 //!
 //! What a request needs is reserved until it is applied. One that does not fit beside the reservations waits until they are over.
 //! It is refused only if it does not fit alone, by what it needs at that moment. A leader judges the requests of other members in the
-//! same way, because each of them knows only its own.
+//! same way, because each of them knows only its own. `Storage::propose` also refuses a put that the memory can't hold while it waits.
 //!
 //! Always true: requests that wait keep their order, and no later one overtakes them. The clean-up of a lock relies on that.
 

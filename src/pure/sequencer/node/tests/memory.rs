@@ -2,6 +2,7 @@
 
 use super::room::{follower, large_put};
 use super::*;
+use crate::node::memory_use::start_bytes;
 use etchd_state::api::cost;
 use etchd_state::api::requests::{
     AuthOperation, AuthRoleAddRequest, AuthRoleGrantPermissionRequest, Compare, CompareOperand, Permission,
@@ -49,7 +50,7 @@ impl Desk {
     fn uses(&mut self, used: u64, after: Duration) {
         self.now = self.now + after;
         let core = &self.node.core;
-        let used = used + core.log_bytes() - core.applier.store().known_keys() * START_BYTES_PER_KEY;
+        let used = used + core.log_bytes() - start_bytes(core.applier.store());
         self.node.core.now = self.now;
         self.node.storage.memory.forget_measurement();
         self.node.storage.memory_measured(&mut self.node.core, MemoryUse::within(LIMIT, used, None));
