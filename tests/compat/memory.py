@@ -3,13 +3,16 @@
 
 It fails if a member is killed or does not start again, if writes are refused while the keys leave room, or if deletes
 and compactions do not lead back to an empty store. It runs each schedule on etcd, too, and lists the steps with errors
-and whether etcd has served them. It needs root; without it the program says so.
+and whether etcd has served them. Before that, a member has to start with a log that is longer than its new limit.
+It needs root; without it the program says so.
 """
 
 import argparse
 import collections
 import contextlib
+import functools
 import itertools
+import pathlib
 import random
 import signal
 import sys
@@ -279,6 +282,28 @@ def try_seed(options, seed):
         print(f"  step {number}, {name}{', which etcd has served' if number in served else ''}: {sorted(errors)}")
 
 
+def try_lower_limit(options):
+    """A member is killed while its writes are far ahead of its checkpoints, and starts with little memory."""
+    with limited(options.server, 1, 4096 * MIB) as cluster, Group() as small:
+        run, (member,) = Run(cluster, 0, 4096 * MIB), cluster.members
+        log_bytes = lambda: sum(file.stat().st_size for file in pathlib.Path(member.data).glob("member/etchd/log/*.log"))
+        while run.keys < 200_000 and (run.keys == 1 or log_bytes() < 128 * MIB):
+            if errors := run.new_keys(40_000, 100, more=field(2, b"v" * 5000)):
+                raise Broken(f"values were refused: {errors}")
+        member.kill()
+        print(f"a start under 96 MiB with a log of {log_bytes() // MIB} MiB")
+        small.limit(96 * MIB)
+        member.host = types.SimpleNamespace(within=small.within)
+        member.again()
+        try:
+            run.await_service()
+            count = call(member, "kv/range", 20, key=text(b"/"), range_end=text(b"0"), count_only=True)["count"]
+        finally:
+            member.kill()
+        if int(count) != run.keys - 1:
+            raise Broken(f"it has {count} of {run.keys - 1} keys")
+
+
 def main():
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--server", required=True)
@@ -291,14 +316,16 @@ def main():
             group.limit(64 * MIB)
     except OSError as error:
         return servers.skip(f"no control group can be made here: {error}")
+    seeds = range(options.seed, options.seed + options.runs)
+    trials = {"a lower limit": try_lower_limit} | {f"seed {n}": functools.partial(try_seed, seed=n) for n in seeds}
     failures = 0
-    for seed in range(options.seed, options.seed + options.runs):
+    for name, trial in trials.items():
         try:
-            try_seed(options, seed)
+            trial(options)
         except (Broken, RuntimeError) as error:
-            print(f"seed {seed}: FAILED: {error}")
+            print(f"{name}: FAILED: {error}")
             failures += 1
-    print(f"{options.runs - failures} passed, {failures} failed")
+    print(f"{len(trials) - failures} passed, {failures} failed")
     return 1 if failures else 0
 
 

@@ -7,6 +7,7 @@ use std::thread;
 use super::{DataStore, Found, Loaded, Log, RecoverError, create};
 use crate::config::Config;
 use crate::start::{DAMAGED_ADVICE, StartError, WRONG_LIST_ADVICE};
+use bytes::Bytes;
 use etchd_consensus::cluster::change::apply_change;
 use etchd_consensus::raft::{self, ConfChange, EntryKind, StartRefused};
 use etchd_consensus::wal::{self, Identity, Refused};
@@ -14,7 +15,7 @@ use etchd_platform::disk::{DataDirectory, DiskError, LogFiles, load_workers};
 use etchd_platform::log::progress::{Progress, Unit};
 use etchd_platform::os::clock::Clock;
 use etchd_platform::os::huge_pages::STORE_PAGES;
-use etchd_platform::os::memory;
+use etchd_platform::os::{mapped, memory};
 use etchd_sequencer::node::MemoryUse;
 use etchd_state::checkpoint::{DamageKind, Manifest, Restore, Restored};
 use etchd_stdx::append::PageSource;
@@ -109,6 +110,13 @@ impl DataStore for DataDirectory {
 
     fn memory(&self) -> Option<MemoryUse> {
         Some(memory::measure())
+    }
+
+    fn copy_to_file(&self, bytes: &[u8]) -> Option<Bytes> {
+        let copy = mapped::temporary_copy(self.files().path(), bytes);
+        let warn =
+            |error: &_| tracing::warn!(%error, "no temporary file can be made: a long log stays in memory");
+        copy.inspect_err(warn).ok()
     }
 
     fn workers(bytes: u64) -> Workers {

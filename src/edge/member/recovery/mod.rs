@@ -7,13 +7,16 @@
 
 mod append;
 mod directory;
+mod payloads;
 
 pub use self::append::append_committed;
 pub use self::directory::{
     check_learners, check_memory, check_own_membership, data_error, log_is_gone, missing_log_advice, open,
     raft_error, recover_error,
 };
+use self::payloads::Payloads;
 use crate::start::StartError;
+use bytes::Bytes;
 use etchd_consensus::cluster::{Member, context};
 use etchd_consensus::raft::{self, ConfState, Entry, EntryKind, MemberId, Raft, StartRefused};
 use etchd_consensus::wal::{
@@ -73,6 +76,11 @@ pub trait DataStore {
 
     /// The memory of the process, or `None` if it is endless.
     fn memory(&self) -> Option<MemoryUse>;
+
+    /// Returns a copy of the bytes that lies in a temporary file and takes no memory, if that is possible.
+    fn copy_to_file(&self, _bytes: &[u8]) -> Option<Bytes> {
+        None
+    }
 
     /// The threads that make a store of so many bytes of records.
     fn workers(_bytes: u64) -> Workers {
@@ -193,7 +201,9 @@ fn read_with<S: DataStore>(
     let names = store.names().map_err(RecoverError::Store)?;
     let loaded = loaded.map(|loaded| loaded.of(store, &names)).transpose().map_err(RecoverError::Store)?;
     let with_log = |restored: Restored, on_progress| {
-        let log = read_log(config, store, restored.log, None, on_progress);
+        let room = memory.map(|memory| memory.room_for_replay(0));
+        let payloads = room.map(|room| Payloads::after(LogIndex(0), room));
+        let log = read_log(config, store, restored.log, payloads, on_progress);
         (restored, log)
     };
     let (restored, log) = match (loaded.flatten(), Restore::newest(&names)) {
@@ -207,9 +217,10 @@ fn read_with<S: DataStore>(
             let log_bytes =
                 store.segments().map_err(RecoverError::Store)?.iter().map(|(_, bytes)| bytes).sum();
             let bytes = restore.bytes().saturating_add(log_bytes);
-            if memory.is_some_and(|memory| memory.is_tight_for_start(bytes, restore.keys())) {
+            if let Some(memory) = memory.filter(|memory| memory.is_tight_for_start(bytes, restore.keys())) {
                 // Reading the log takes two of its segments for a moment, for which there is room only before the keys are there.
-                let log = read_log(config, store, start, Some(restore.applied()), &mut |_, _, _| ());
+                let payloads = Payloads::after(restore.applied(), memory.room_for_replay(restore.keys()));
+                let log = read_log(config, store, start, Some(payloads), &mut |_, _, _| ());
                 (load(store, restore, &names, on_progress)?, log)
             } else {
                 // The log was written without the page cache, so reading it waits for the disk. It is short, and only
@@ -231,12 +242,12 @@ fn read_with<S: DataStore>(
     }
 }
 
-/// Reads the log from `start` on. The entries up to `unwanted` are checked, and not kept.
+/// Reads the log from `start` on. Without `payloads`, all entries are kept in memory.
 fn read_log<S: DataStore>(
     config: wal::Config,
     store: &S,
     start: RecoveryStart,
-    unwanted: Option<LogIndex>,
+    mut payloads: Option<Payloads>,
     on_progress: OnProgress<'_>,
 ) -> Result<Outcome, RecoverError<S::Error>> {
     let segments = store.segments().map_err(RecoverError::Store)?;
@@ -258,11 +269,13 @@ fn read_log<S: DataStore>(
         let image = store.read_segment(number).map_err(RecoverError::Store)?;
         read += image.len() as u64;
         recovery.handle_segment(number, image.into()).map_err(RecoverError::Refused)?;
-        unwanted.into_iter().for_each(|index| recovery.drop_payloads(index));
+        if let Some(payloads) = &mut payloads {
+            payloads.place(recovery.payloads_mut(), |bytes| store.copy_to_file(bytes));
+        }
     }
     let mut outcome = recovery.finish().map_err(RecoverError::Refused)?;
-    if let (Outcome::Log(log), Some(index)) = (&mut outcome, unwanted) {
-        log.entries.retain(|entry| entry.index > index);
+    if let (Outcome::Log(log), Some(payloads)) = (&mut outcome, payloads) {
+        log.entries.retain(|entry| payloads.is_wanted(entry.index));
         log.entries.shrink_to_fit();
     }
     Ok(outcome)
@@ -357,10 +370,10 @@ fn resume_in_place<S: DataStore>(
     on_progress: OnProgress<'_>,
 ) -> Result<(Box<Recovered>, Writer), RecoverError<S::Error>> {
     store.settle_segments().map_err(RecoverError::Store)?;
-    let outcome = fits_checkpoint(
-        read_log(config, store, restored.log, Some(restored.applied.1), on_progress)?,
-        restored,
-    )?;
+    // The disk has no room for a temporary file, either.
+    let payloads = Payloads::after(restored.applied.1, u64::MAX);
+    let outcome =
+        fits_checkpoint(read_log(config, store, restored.log, Some(payloads), on_progress)?, restored)?;
     let Outcome::Log(recovered) = outcome else {
         return Err(RecoverError::LogMissing);
     };

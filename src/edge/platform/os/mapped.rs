@@ -1,4 +1,4 @@
-//! Files of segments that are mapped in the place of their memory.
+//! Files that are mapped in the place of memory: segments, and temporary copies of a long log.
 //!
 //! Owns: the number of such mappings, and what happens when one of them can't be read.
 //! Always true: a mapping that replaces memory has the same bytes at the same addresses, so readers notice nothing. The kernel reads
@@ -6,8 +6,10 @@
 //! Not here: which segments are mapped (`sequencer::node`), and the threads that fetch their pages (`reactor::fetches`).
 
 use std::fs::File;
-use std::io;
+use std::io::{self, Write};
 use std::os::fd::AsRawFd;
+use std::os::unix::fs::OpenOptionsExt;
+use std::path::Path;
 use std::ptr::{self, NonNull};
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, LazyLock, Once};
@@ -15,6 +17,7 @@ use std::sync::{Arc, LazyLock, Once};
 use crate::log;
 use crate::os::huge_pages::{self, STORE_PAGES};
 use crate::os::system::{self, HUGE_PAGE_BYTES};
+use bytes::Bytes;
 use etchd_stdx::append::{AppendBuf, Backing};
 use etchd_store::files::FileName;
 
@@ -64,8 +67,6 @@ struct Mapped(FileName);
 
 impl Mapped {
     fn new(name: FileName) -> Box<Mapped> {
-        static HANDLER: Once = Once::new();
-        HANDLER.call_once(catch_unreadable_pages);
         if COUNT.fetch_add(1, Ordering::Relaxed) + 1 == *COUNT_MAX {
             tracing::warn!(
                 what_to_do = "raise the sysctl vm.max_map_count",
@@ -165,20 +166,58 @@ fn catch_unreadable_pages() {
     unsafe { libc::sigaction(libc::SIGBUS, &raw const action, ptr::null_mut()) };
 }
 
-/// Maps the first bytes of a file at a new address. If that fails, nothing is mapped from now on.
-fn map(file: &File, bytes: usize) -> Option<NonNull<u8>> {
+/// Maps the first bytes of a file at a new address.
+fn map_anywhere(file: &File, bytes: usize) -> io::Result<NonNull<u8>> {
+    static HANDLER: Once = Once::new();
+    HANDLER.call_once(catch_unreadable_pages);
     // SAFETY: the call asks for new memory at an address that the kernel chooses.
     let start =
         unsafe { libc::mmap(ptr::null_mut(), bytes, libc::PROT_READ, libc::MAP_SHARED, file.as_raw_fd(), 0) };
-    if start == libc::MAP_FAILED {
-        let error = io::Error::last_os_error();
+    NonNull::new(start.cast()).filter(|_| start != libc::MAP_FAILED).ok_or_else(io::Error::last_os_error)
+}
+
+/// Maps the file of a segment. If that fails, no segment is mapped from now on.
+fn map(file: &File, bytes: usize) -> Option<NonNull<u8>> {
+    let give_up = |error: &io::Error| {
         tracing::warn!(%error, "a file of the checkpoint can't be mapped: newer values stay in memory");
         turn_off();
-        return None;
-    }
+    };
+    let start = map_anywhere(file, bytes).inspect_err(give_up).ok()?;
     // SAFETY: the call changes no content.
-    unsafe { libc::madvise(start, bytes, libc::MADV_RANDOM) };
-    NonNull::new(start.cast())
+    unsafe { libc::madvise(start.as_ptr().cast(), bytes, libc::MADV_RANDOM) };
+    Some(start)
+}
+
+/// The address and the length of a mapped file that nobody can open.
+struct Temporary(NonNull<u8>, usize);
+
+// SAFETY: the pages never change, and are the same for all threads.
+unsafe impl Send for Temporary {}
+
+impl AsRef<[u8]> for Temporary {
+    fn as_ref(&self) -> &[u8] {
+        // SAFETY: the pages stay mapped until the drop, and nobody can write to their file.
+        unsafe { std::slice::from_raw_parts(self.0.as_ptr(), self.1) }
+    }
+}
+
+impl Drop for Temporary {
+    fn drop(&mut self) {
+        system::unmap_pages(self.0, self.1);
+    }
+}
+
+/// Returns a copy of the bytes that lies in a file without a name in this folder. The file ends with the last part of the copy.
+///
+/// # Errors
+/// The file system has no room or no such files, or `bytes` is empty.
+pub fn temporary_copy(folder: &Path, bytes: &[u8]) -> io::Result<Bytes> {
+    let mut file =
+        File::options().read(true).write(true).custom_flags(libc::O_TMPFILE).mode(0o600).open(folder)?;
+    file.write_all(bytes)?;
+    // The kernel can take back only pages that are on the disk.
+    file.sync_data()?;
+    Ok(Bytes::from_owner(Temporary(map_anywhere(&file, bytes.len())?, bytes.len())))
 }
 
 /// Makes a segment of a file with so many bytes, unless it can't be mapped.

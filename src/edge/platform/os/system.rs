@@ -87,9 +87,9 @@ impl Mapping {
     }
 }
 
-/// Unmaps memory that [`map_pages`] returned for the same size.
+/// Unmaps memory that [`map_pages`] returned for the same size, or a mapped file.
 pub(crate) fn unmap_pages(start: NonNull<u8>, bytes: usize) {
-    // SAFETY: the memory came from `map_pages`, and nobody uses it any more.
+    // SAFETY: the memory is a mapping of the caller, and nobody uses it any more.
     let result = unsafe { libc::munmap(start.as_ptr().cast(), bytes.max(1)) };
     assert_eq!(result, 0, "memory that was mapped can be unmapped: {}", io::Error::last_os_error());
 }

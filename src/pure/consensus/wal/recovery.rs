@@ -465,10 +465,10 @@ impl Recovery {
         Ok(())
     }
 
-    /// Gives up the payloads of the entries up to `index`. The caller must not use these entries.
-    pub fn drop_payloads(&mut self, index: LogIndex) {
-        let entries = self.state.entries.iter_mut().take_while(|entry| entry.index <= index);
-        entries.for_each(|entry| entry.payload = Bytes::new());
+    /// The payloads of the entries that have been read, in their order. The caller may put them elsewhere, or give up those that it
+    /// will not use.
+    pub fn payloads_mut(&mut self) -> impl Iterator<Item = (LogIndex, &mut Bytes)> {
+        self.state.entries.iter_mut().map(|entry| (entry.index, &mut entry.payload))
     }
 
     /// Hands out the entries that no later record can override, in order and each once.

@@ -1,5 +1,6 @@
 //! A measurement of the memory, and what follows from it before a member runs. `storage/memory.rs` has the rules for one that runs.
 
+use etchd_stdx::limits::log::SEGMENT_BYTES;
 use etchd_stdx::limits::memory::{MARGIN_BYTES_MAX, MARGIN_BYTES_MIN, MARGIN_PART};
 use etchd_store::mvcc::Store;
 
@@ -69,6 +70,15 @@ impl MemoryUse {
     /// If a start has to leave a checkpoint of so many bytes and keys in its files, returns the bytes to read at a time.
     pub fn start_step(self, records: u64, keys: u64) -> Option<u64> {
         (self.budget.is_some() && self.is_tight_for_start(records, keys)).then(|| self.margin() / 4)
+    }
+
+    /// The bytes of the log that a start may hold in memory beside so many keys, and beside the two copies of a segment that it is
+    /// reading. A member hardly writes more between two checkpoints, unless it had a higher limit then.
+    pub fn room_for_replay(self, keys: u64) -> u64 {
+        let keys = keys.saturating_mul(KEY_BYTES + START_BYTES_PER_KEY);
+        let left =
+            self.limit.saturating_sub(self.used).saturating_sub(keys).saturating_sub(2 * SEGMENT_BYTES);
+        if self.budget.is_some() { left.max(self.margin()) / 2 } else { u64::MAX }
     }
 
     /// True if less than the margin is left.

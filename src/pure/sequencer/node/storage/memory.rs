@@ -323,6 +323,11 @@ impl Memory {
         let wanted = self.blocked.map_or(0, |blocked| blocked.bytes);
         let last = self.room.as_ref().map(|room| (room, core.now.since(self.marks.at)));
         let mut room = Room::new(core, memory, waiting_bytes, wanted, last);
+        // Nobody has admitted under this limit what a start replays, so its entries wait for the checkpoints as new writes would.
+        let may_wait = !core.is_ready() && memory.budget.is_some() && !checkpoints.lacks_room();
+        if may_wait && checkpoints.undurable_bytes(core) > room.ahead_max() {
+            room.before_start_fails = 0;
+        }
         self.blocked.take_if(|blocked| blocked.bytes <= room.for_entry(blocked.is_lasting));
         let store = core.applier.store();
         let (records, in_memory) = (store.bytes().total, store.record_bytes_in_memory());

@@ -1,0 +1,102 @@
+//! Keeps the payloads of the entries that a start reads within its memory.
+//!
+//! A member that had a higher limit, or none, can leave a log that is longer than its present memory. The payloads then wait for their
+//! turn in temporary files. The log's own segments are not mapped, because they are written again while Raft still has their entries.
+
+use std::collections::VecDeque;
+
+use bytes::Bytes;
+use etchd_stdx::limits::log::REPLAY_BLOCK_BYTES;
+use etchd_stdx::types::LogIndex;
+
+/// Which payloads a start keeps, and where.
+pub(super) struct Payloads {
+    /// The entries up to this one are checked, and not kept.
+    unwanted: LogIndex,
+    /// The last entry that has its place.
+    placed: LogIndex,
+    /// The bytes that may still stay in memory.
+    room: u64,
+}
+
+impl Payloads {
+    /// Keeps the payloads after `unwanted`, and the first `room` bytes of them in memory.
+    pub(super) fn after(unwanted: LogIndex, room: u64) -> Payloads {
+        Payloads { unwanted, placed: unwanted, room }
+    }
+
+    pub(super) fn is_wanted(&self, index: LogIndex) -> bool {
+        index > self.unwanted
+    }
+
+    /// Gives up the unwanted payloads, and moves the new ones that have no room to files. If no file can be made, they stay in memory.
+    pub(super) fn place<'a>(
+        &mut self,
+        payloads: impl Iterator<Item = (LogIndex, &'a mut Bytes)>,
+        copy_to_file: impl Fn(&[u8]) -> Option<Bytes>,
+    ) {
+        let mut surplus = VecDeque::new();
+        for (index, payload) in payloads {
+            if !self.is_wanted(index) {
+                *payload = Bytes::new();
+            } else if index > self.placed {
+                (self.placed, self.room) = (index, self.room.saturating_sub(payload.len() as u64));
+                surplus.extend((self.room == 0 && !payload.is_empty()).then_some(payload));
+            }
+        }
+        while !surplus.is_empty() {
+            // Small files give their room on the disk back while the entries are applied.
+            let (mut block, mut count) = (Vec::new(), 0);
+            while count < surplus.len() && block.len() < REPLAY_BLOCK_BYTES {
+                block.extend_from_slice(surplus[count]);
+                count += 1;
+            }
+            let Some(mut copy) = copy_to_file(&block) else {
+                self.room = u64::MAX;
+                return;
+            };
+            surplus.drain(..count).for_each(|payload| *payload = copy.split_to(payload.len()));
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::cell::RefCell;
+
+    use super::*;
+
+    const HALF: usize = REPLAY_BLOCK_BYTES / 2;
+
+    fn numbered(payloads: &mut [Bytes]) -> impl Iterator<Item = (LogIndex, &mut Bytes)> {
+        (1..).map(LogIndex).zip(payloads)
+    }
+
+    #[test]
+    fn payloads_beyond_the_room_move_to_files_once() {
+        let written: Vec<Bytes> = (0..8).map(|byte| vec![byte; HALF].into()).collect();
+        let (mut read, files) = (written.clone(), RefCell::new(Vec::new()));
+        let copy = |bytes: &[u8]| {
+            files.borrow_mut().push(Bytes::copy_from_slice(bytes));
+            files.borrow().last().cloned()
+        };
+        let mut payloads = Payloads::after(LogIndex(1), 3 * HALF as u64 + 1);
+        payloads.place(numbered(&mut read[..4]), copy);
+        assert!(files.borrow().is_empty());
+        payloads.place(numbered(&mut read[..6]), copy);
+        payloads.place(numbered(&mut read), copy);
+        assert!(read[0].is_empty() && read[1..] == written[1..]);
+        let is_in_file = |payload: &Bytes| {
+            files.borrow().iter().any(|file| file.as_ptr_range().contains(&payload.as_ptr()))
+        };
+        let places: Vec<bool> = read[1..].iter().map(is_in_file).collect();
+        assert_eq!((files.borrow().len(), places), (2, vec![false, false, false, true, true, true, true]));
+    }
+
+    #[test]
+    fn payloads_stay_if_no_file_can_be_made() {
+        let mut read = vec![Bytes::from_static(b"one"), Bytes::from_static(b"two")];
+        Payloads::after(LogIndex(0), 1).place(numbered(&mut read), |_| None);
+        assert_eq!(read, ["one", "two"]);
+    }
+}
