@@ -1,4 +1,4 @@
-//! Withdraws the writes that wait for a leader when their clients have gone.
+//! Withdraws the writes and keepalives that wait for a leader when their clients have gone.
 //!
 //! A client whose write has passed its deadline repeats it at another member, and goes on. If this member proposed the first
 //! attempt when it finds a leader again, an old value would replace a newer one, and an old Unlock would free a lock that is held
@@ -26,6 +26,17 @@ pub(super) fn give_up_proposals(
             }),
         };
         if is_abandoned && call.waits_for_sequencer() {
+            sequencer.give_up(key);
+        }
+    }
+}
+
+/// Tells the sequencer of all keepalives whose stream has ended. If it repeated them, the lock of a dead client would last longer.
+#[cold]
+pub(super) fn give_up_renewals(Context { calls, sequencer, has_abandoned_renewals, .. }: &mut Context) {
+    *has_abandoned_renewals = false;
+    for (key, call) in calls.iter() {
+        if matches!(call.state, State::Renewal { of, .. } if calls.get(of).is_none()) {
             sequencer.give_up(key);
         }
     }

@@ -78,6 +78,8 @@ pub(super) struct Context {
     pub(super) wants_leader: bool,
     /// True if a client has cancelled a call or has gone since `abandoned` has last looked for its proposals.
     pub(super) has_abandoned: bool,
+    /// The same for a stream with keepalives that have no answer yet.
+    pub(super) has_abandoned_renewals: bool,
     /// The time that the loop has passed last.
     pub(super) now: Monotonic,
     /// True while the server is stopping, so that no new stream begins.
@@ -135,6 +137,7 @@ impl Context {
             leaderless: Leaderless::No,
             wants_leader: false,
             has_abandoned: false,
+            has_abandoned_renewals: false,
             now: Monotonic(0),
             is_draining: false,
             #[cfg(any(test, feature = "testing"))]
@@ -264,6 +267,7 @@ impl Context {
         if matches!(call.state, State::Members { .. }) {
             self.sequencer.give_up(key);
         }
+        self.has_abandoned_renewals |= matches!(call.state, State::KeepAlive { unanswered: 1.., .. });
         if call.waits_for_sequencer() {
             if let State::Contender(contender) = &mut call.state {
                 contender.is_abandoned = true;

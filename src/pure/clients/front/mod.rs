@@ -249,6 +249,9 @@ impl Front {
         if view.leader == 0 && std::mem::take(&mut self.context.has_abandoned) {
             abandoned::give_up_proposals(&mut self.context, &mut self.connections);
         }
+        if self.context.has_abandoned_renewals {
+            abandoned::give_up_renewals(&mut self.context);
+        }
         self.context.watches.hub.has_work(&view.kv) || self.context.watches.permitted.is_checking()
     }
 

@@ -100,7 +100,7 @@ impl SequencerLink {
         self.read_indexes.pop_front()
     }
 
-    /// Notes that the client of this call's proposal or change of members has gone.
+    /// Notes that the client of this call's proposal, keepalive or change of members has gone.
     pub(super) fn give_up(&mut self, call: Key) {
         self.given_up.push(self.ticket(call));
     }

@@ -337,6 +337,18 @@ fn a_change_of_the_members_is_given_up_with_its_client() {
     assert!(matches!(next.ask, Ask::GiveUp(of) if of == [change.ticket]));
 }
 
+#[test]
+fn a_keepalive_is_given_up_with_its_stream() {
+    let mut world = World::new(usize::MAX);
+    let client = world.connect();
+    let renewal = |stream| shares::open_stream(stream, "/etcdserverpb.Lease/LeaseKeepAlive", &[b"\x08\x07"]);
+    world.send(client, &[renewal(1), renewal(3)].concat());
+    let tickets: Vec<_> = world.asked().iter().map(|request| request.ticket).collect();
+    world.send(client, &raw(kind::RST_STREAM, 0, 3, &8_u32.to_be_bytes()));
+    let asked = world.asked();
+    assert!(matches!(&asked[..], [ToSequencer { ask: Ask::GiveUp(of), .. }] if of[..] == tickets[1..]));
+}
+
 /// etcd's alert on failed proposals reads this counter.
 #[test]
 fn a_proposal_has_failed_if_it_is_lost_or_its_client_has_left() {

@@ -12,7 +12,7 @@ use super::core::Core;
 use super::effects::Effect;
 use super::leases::Leases;
 use super::membership::Membership;
-use super::messages::{Asker, Recipient, Refusal, Reply};
+use super::messages::{Asker, Recipient, Refusal, Reply, Ticket};
 use super::pending_revokes::PendingRevokes;
 use super::read_index::{ReadIndex, Reader};
 use super::requests::Waiter;
@@ -53,6 +53,8 @@ struct Waiting {
     until: Monotonic,
     /// The time at which the leader is asked, for the first time or again.
     ask_at: Monotonic,
+    /// True if the client has gone. The leader is then asked at most once more.
+    is_abandoned: bool,
 }
 
 /// The parts of a leader that have the answers.
@@ -84,6 +86,13 @@ impl LeaderQueries {
         self.waiting.drain(..).chain(asked).for_each(|waiting| give_up(core, &waiting));
     }
 
+    /// Notes that the clients of some questions have gone.
+    pub(super) fn abandon(&mut self, is_gone: impl Fn(Ticket) -> bool) {
+        for waiting in self.waiting.iter_mut().chain(self.asked.values_mut()) {
+            waiting.is_abandoned |= matches!(waiting.recipient, Recipient::Client(ticket) if is_gone(ticket));
+        }
+    }
+
     /// Answers the question if this member can. Otherwise keeps it until the leader has answered.
     pub(super) fn ask(
         &mut self,
@@ -99,8 +108,9 @@ impl LeaderQueries {
             Leader { leases, reads, membership, revokes: &mut self.revokes, listing: Work::new(0) };
         let (came, committed, until) = (core.now, core.raft.committed(), core.now + core.request_timeout());
         self.count += 1;
+        let (number, ask_at) = (self.count, came);
         let waiting =
-            Waiting { number: self.count, recipient, question, came, committed, until, ask_at: came };
+            Waiting { number, recipient, question, came, committed, until, ask_at, is_abandoned: false };
         if !leader.answer(core, &waiting) {
             self.waiting.push_back(waiting);
         }
@@ -163,6 +173,9 @@ impl LeaderQueries {
         let Some(asked) = self.asked.remove(&number) else { return };
         let Recipient::Client(ticket) = asked.recipient else { unreachable!("other members are sent away") };
         let Some(reply) = answer.ok().and_then(|answer| reply_of(&asked.question, &answer)) else {
+            if asked.is_abandoned {
+                return give_up(core, &asked);
+            }
             return self.waiting.push_back(Waiting { ask_at: core.now + ASK_AGAIN, ..asked });
         };
         match reply {

@@ -78,7 +78,7 @@ pub enum Ask {
     /// Change the members. The change's id is that of the request.
     ChangeMembers(ConfChange),
     /// Refuse the proposals and changes of members with these tickets unless a leader may have them, because their clients
-    /// have gone.
+    /// have gone. Keepalives with these tickets are not repeated.
     GiveUp(Vec<Ticket>),
     /// Give a learner its vote. Only the leader can decide whether it may have one.
     Promote {

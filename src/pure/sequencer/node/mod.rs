@@ -274,6 +274,7 @@ impl Node {
             Ask::GiveUp(tickets) => {
                 tickets.iter().for_each(|of| self.membership.give_up(core, *of));
                 let tickets = BTreeSet::from_iter(tickets);
+                self.leader_queries.abandon(|of| tickets.contains(&of));
                 for (withdrawn, _) in core.requests.withdraw(|of| tickets.contains(&of)) {
                     core.refuse(withdrawn, Refusal::NotProposed);
                 }

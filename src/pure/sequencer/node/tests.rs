@@ -664,6 +664,12 @@ fn questions_to_a_former_leader_are_withdrawn_and_put_to_the_next_one() {
     desk.node.handle_event(Event::Answered { asker, member, answer: Err(peers::CallFailed::Lost) }, desk.now);
     desk.now = desk.now + Duration::from_millis(50);
     assert_eq!(asked(turn(&mut desk)), Some((MemberId(9), asker)));
+
+    desk.ask(2, Ask::GiveUp(vec![Ticket { shard: 0, request: 1 }]));
+    let answer = Err(peers::CallFailed::Lost);
+    desk.node.handle_event(Event::Answered { asker, member: MemberId(9), answer }, desk.now);
+    desk.now = desk.now + Duration::from_millis(50);
+    assert_eq!(asked(turn(&mut desk)), None, "the client has gone");
 }
 
 /// A client that waits for the full timeout of a request learns nothing more.
