@@ -1,6 +1,6 @@
 //! C7: a lease never expires early, expires soon after it is due, and can't be renewed after its end.
 
-use crate::history::{GroundTruth, History, LeaseLife, Outcome, Request, Time, Violation};
+use crate::history::{GroundTruth, History, LeaseLife, Outcome, Renewal, Request, Time, Violation};
 use crate::model::Model;
 use etchd_stdx::types::LeaseId;
 
@@ -10,6 +10,9 @@ const SECOND: Time = 1_000_000_000;
 const SLACK: Time = 500_000_000;
 /// The time that a restart adds to the TTL of a lease.
 const ELECTION: Time = SECOND;
+/// A keepalive can wait this long in the socket of a member behind writes that time out. The member takes it before it sees that its
+/// client has gone.
+const REQUEST_TIMEOUT: Time = 7 * SECOND;
 
 /// Judges all leases of a run.
 pub fn check(history: &History, truth: &GroundTruth, model: &Model) -> Vec<Violation> {
@@ -86,7 +89,11 @@ fn late(history: &History, truth: &GroundTruth, life: &LeaseLife) -> Option<Viol
     let ttl = allowed(life.ttl, truth);
     let renewals =
         history.renewals.iter().filter(|r| r.lease == life.id && r.ttl != Some(0) && r.sent <= end);
-    let renewed = renewals.map(|renewal| renewal.returned.min(truth.ended)).max().unwrap_or(0);
+    let latest_effect = |renewal: &Renewal| match renewal.ttl {
+        None if renewal.sent < truth.disturbed_until => renewal.returned.max(renewal.sent + REQUEST_TIMEOUT),
+        _ => renewal.returned,
+    };
+    let renewed = renewals.map(latest_effect).max().unwrap_or(0).min(truth.ended);
     let lives = truth.lives.iter().filter(|l| l.ready >= life.from && l.ready <= end);
     let restarted = lives.map(|l| l.ready + left(life, l.ready, ttl, truth) + ELECTION).max().unwrap_or(0);
     let due = (renewed.max(life.from) + ttl).max(restarted).max(truth.disturbed_until);
