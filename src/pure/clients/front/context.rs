@@ -78,7 +78,7 @@ pub(super) struct Context {
     pub(super) wants_leader: bool,
     /// True if a client has cancelled a call or has gone since `abandoned` has last looked for its proposals.
     pub(super) has_abandoned: bool,
-    /// The same for a stream with keepalives that have no answer yet.
+    /// True if a stream with unanswered keepalives has ended since `abandoned` has last looked for those.
     pub(super) has_abandoned_renewals: bool,
     /// The time that the loop has passed last.
     pub(super) now: Monotonic,
