@@ -12,6 +12,7 @@ use etchd_consensus::cluster::change::apply_change;
 use etchd_consensus::raft::{self, ConfChange, EntryKind, StartRefused};
 use etchd_consensus::wal::{self, Identity, Refused};
 use etchd_platform::disk::{DataDirectory, DiskError, LogFiles, load_workers};
+use etchd_platform::log;
 use etchd_platform::log::progress::{Progress, Unit};
 use etchd_platform::os::clock::Clock;
 use etchd_platform::os::huge_pages::STORE_PAGES;
@@ -113,10 +114,13 @@ impl DataStore for DataDirectory {
     }
 
     fn copy_to_file(&self, bytes: &[u8]) -> Option<Bytes> {
-        let copy = mapped::temporary_copy(self.files().path(), bytes);
-        let warn =
-            |error: &_| tracing::warn!(%error, "no temporary file can be made: a long log stays in memory");
-        copy.inspect_err(warn).ok()
+        let warn = |error: &_| {
+            let what_to_do = "if this start is killed, make room on the disk or raise the limit of memory";
+            tracing::warn!(%error, what_to_do, "no temporary file can be made: a long log stays in memory");
+            // The kernel may kill the process before the log's thread gets a turn.
+            log::flush();
+        };
+        mapped::temporary_copy(self.files().path(), bytes).inspect_err(warn).ok()
     }
 
     fn workers(bytes: u64) -> Workers {

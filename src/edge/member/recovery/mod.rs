@@ -201,9 +201,8 @@ fn read_with<S: DataStore>(
     let names = store.names().map_err(RecoverError::Store)?;
     let loaded = loaded.map(|loaded| loaded.of(store, &names)).transpose().map_err(RecoverError::Store)?;
     let with_log = |restored: Restored, on_progress| {
-        let room = memory.map(|memory| memory.room_for_replay(0));
-        let payloads = room.map(|room| Payloads::after(LogIndex(0), room));
-        let log = read_log(config, store, restored.log, payloads, on_progress);
+        let payloads = Payloads::after(LogIndex(0), room_for_replay(memory));
+        let log = read_log(config, store, restored.log, Some(payloads), on_progress);
         (restored, log)
     };
     let (restored, log) = match (loaded.flatten(), Restore::newest(&names)) {
@@ -240,6 +239,11 @@ fn read_with<S: DataStore>(
         }
         outcome => Ok((restored, outcome?)),
     }
+}
+
+/// The bytes of the log that may stay in memory, by a measurement that includes the keys.
+fn room_for_replay(memory: Option<MemoryUse>) -> u64 {
+    memory.map_or(u64::MAX, |memory| memory.room_for_replay(0))
 }
 
 /// Reads the log from `start` on. Without `payloads`, all entries are kept in memory.
@@ -312,7 +316,11 @@ pub fn recover<S: DataStore>(
         tracing::warn!("{warning}");
     }
     let (mut recovered, writer) = match make_fresh(store, &recovered.fresh) {
-        Err(error) if S::is_full(&error) => resume_in_place(config, store, &restored, on_progress)?,
+        Err(error) if S::is_full(&error) => {
+            // The log is read again, and there may be no room for it twice.
+            drop(recovered);
+            resume_in_place(config, store, &restored, on_progress)?
+        }
         made => {
             let written = made.and_then(|()| fill_fresh(store, &recovered.fresh));
             written.map_err(RecoverError::Store)?;
@@ -370,8 +378,7 @@ fn resume_in_place<S: DataStore>(
     on_progress: OnProgress<'_>,
 ) -> Result<(Box<Recovered>, Writer), RecoverError<S::Error>> {
     store.settle_segments().map_err(RecoverError::Store)?;
-    // The disk has no room for a temporary file, either.
-    let payloads = Payloads::after(restored.applied.1, u64::MAX);
+    let payloads = Payloads::after(restored.applied.1, room_for_replay(store.memory()));
     let outcome =
         fits_checkpoint(read_log(config, store, restored.log, Some(payloads), on_progress)?, restored)?;
     let Outcome::Log(recovered) = outcome else {
