@@ -204,7 +204,7 @@ impl Leader<'_> {
             Question::RenewLease(id) => match (deadlines.renew(*id, core.lease_time()), recipient) {
                 (Renewal::Renewed(ttl), _) => {
                     core.counters.leases_renewed += 1;
-                    if core.applier.leases().get(*id).is_some_and(|lease| lease.remaining_ttl > 0) {
+                    if self.leases.is_time_noted(core, *id) {
                         // The next leader must not use the remaining time that was written to the log before.
                         // The answer therefore waits until that entry is void.
                         let cleared = LeaseCheckpoint { id: *id, remaining_ttl: 0 };

@@ -1,6 +1,6 @@
 //! The expiry of leases. Only the leader keeps their deadlines.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeSet, VecDeque};
 use std::time::Duration;
 
 use super::core::Core;
@@ -11,7 +11,7 @@ use etchd_stdx::limits::leases::{BACKLOG_BYTES_MIN, BACKLOG_ENTRIES_MIN};
 use etchd_stdx::limits::shares::DEAF_MILLISECONDS_MIN;
 use etchd_stdx::limits::slice::LEASE_LIST_UNITS;
 use etchd_stdx::time::Monotonic;
-use etchd_stdx::types::LeaseId;
+use etchd_stdx::types::{LeaseId, LogIndex};
 use etchd_stdx::work::Work;
 
 /// The deadlines of leases, and the requests that wait for their expiry.
@@ -21,6 +21,8 @@ pub(super) struct Leases {
     pub(super) deadlines: Option<Deadlines>,
     /// Leases that have expired, but whose revocation is not in the log yet.
     expired: Vec<LeaseId>,
+    /// The entries with remaining times that are not applied yet, each with its leases.
+    noting: Vec<(LogIndex, BTreeSet<LeaseId>)>,
     /// Keepalives that came too late. They wait until the lease is revoked, so that no client is told that
     /// its lease lives.
     keepalives: Vec<(Ticket, LeaseId)>,
@@ -45,9 +47,21 @@ impl Leases {
         let keys_of = |id| core.applier.leases().get(id).map_or(0, |lease| lease.keys.len());
         self.expired.extend(deadlines.poll_due(now, keys_of));
         let noted = deadlines.poll_checkpoints(now);
-        if !noted.is_empty() {
-            core.propose(Operation::LeaseCheckpoint(noted), None);
+        self.noting.retain(|(index, _)| *index > core.applied);
+        // As with revokes, the times must not be forwarded, because the next leader may have renewed the leases.
+        if !noted.is_empty() && core.leads() {
+            let ids = noted.iter().map(|lease| lease.id).collect();
+            let (_, payload) = core.encode(Operation::LeaseCheckpoint(noted));
+            if core.raft.propose([payload]).is_ok() {
+                self.noting.push((core.raft.last_index(), ids));
+            }
         }
+    }
+
+    /// True if the next leader could give this lease less than its TTL, because its remaining time is in the log.
+    pub(super) fn is_time_noted(&self, core: &Core, id: LeaseId) -> bool {
+        core.applier.leases().get(id).is_some_and(|lease| lease.remaining_ttl > 0)
+            || self.noting.iter().any(|(_, ids)| ids.contains(&id))
     }
 
     /// Proposes to revoke the leases that have expired. Only the leader does this, and only in its own log.
@@ -77,6 +91,7 @@ impl Leases {
     /// Returns the keepalives that have waited for a revoke. The next leader may keep their leases, and has to be asked.
     pub(super) fn leader_changed(&mut self, core: &Core) -> Vec<(Ticket, LeaseId)> {
         self.expired.clear();
+        self.noting.clear();
         if !core.bugs().forwards_revokes {
             self.deadlines = None;
         }

@@ -592,6 +592,13 @@ fn a_keepalive_waits_until_the_noted_time_is_void() {
     desk.settle();
     assert!(matches!(desk.reply(2), Reply::Renewed(9)));
     assert_eq!(left(&desk), 0);
+
+    desk.now = desk.now + Duration::from_secs(4);
+    desk.turn();
+    desk.ask(3, Ask::KeepAlive(5));
+    desk.settle();
+    assert!(matches!(desk.reply(3), Reply::Renewed(9)));
+    assert_eq!(left(&desk), 0, "a time that was on its way into the log is void, too");
 }
 
 /// The simulator has found this case: Raft already knew the next leader, but the leases did not.
