@@ -525,6 +525,10 @@ impl Plan {
         self.memory_budget = Some([0, 0, 16 << 10, 128 << 10][prng.below(4) as usize]);
         self.fetch_delay = [MILLI, 10 * MILLI, 50 * MILLI][prng.below(3) as usize];
         self.checkpoint_log_bytes = self.checkpoint_log_bytes.min(32 << 10);
+        // A watcher whose queue holds a single event can wait for a fetch for each one that it has missed.
+        if self.fetch_delay == 50 * MILLI && self.queue_bytes_max < 1 << 10 {
+            self.rest_time = self.rest_time.max(240 * SECOND);
+        }
         match injected_bug {
             // C12 gives single calls a time limit only beside a faulty minority.
             Some(M36) => {
