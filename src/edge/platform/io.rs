@@ -265,7 +265,7 @@ pub trait SocketIo {
     /// is ignored if the connection is closed.
     fn send(&mut self, conn: ConnId, pieces: &mut SendPieces);
 
-    /// Stops receiving. Data that was already in progress may still arrive, but not more than a few buffers.
+    /// Stops receiving. Data that was already in progress may still arrive, at most as much as the receive buffers hold.
     fn pause_receive(&mut self, conn: ConnId);
 
     /// Starts to receive again.

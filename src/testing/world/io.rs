@@ -96,6 +96,8 @@ impl Io for SimIo {
         self.now = machine.clock(now);
         if !machine.is_dead() {
             out.append(&mut machine.completions[self.core]);
+            let buffers = out.iter().filter(|it| matches!(it, Completion::Received { .. })).count();
+            machine.buffers_of_turn_max = machine.buffers_of_turn_max.max(buffers);
         }
     }
 

@@ -59,6 +59,8 @@ pub(super) struct Machine {
     pub(super) stop_asked: Arc<AtomicBool>,
     /// The completions that wait for each core.
     pub(super) completions: Vec<Vec<Completion<SimSocket>>>,
+    /// The most receive buffers that one turn of a core has got.
+    pub(super) buffers_of_turn_max: usize,
     /// For each core, whether another core has woken it.
     pub(super) wakes: Vec<Arc<AtomicBool>>,
     /// The link of each connection, and which end of it belongs to this machine.
@@ -132,6 +134,7 @@ impl Machine {
             down_until: Time::MAX,
             paused_until: 0,
             stop_asked: Arc::default(),
+            buffers_of_turn_max: 0,
             completions: (0..cores).map(|_| Vec::new()).collect(),
             wakes: (0..cores).map(|_| Arc::default()).collect(),
             connections: Slab::default(),

@@ -427,10 +427,11 @@ fn look_at_queues(world: &Rc<RefCell<World>>, member: usize, cores: &mut Cores, 
         truth.dropped_messages = truth.dropped_messages.max(links.dropped);
     }
     let file_jobs = world.borrow().machines[member].file_jobs as usize;
+    let buffers = world.borrow().machines[member].buffers_of_turn_max;
     let node = cores.node();
     let raft = node.testing().raft();
     let raft = (raft.reads_waiting(), raft.stranded_bytes());
-    let shared = Shared { node: node.testing().queues(), raft, links, file_jobs };
+    let shared = Shared { node: node.testing().queues(), raft, links, file_jobs, buffers };
     for front in cores.fronts() {
         look_at_shard(&mut world.borrow_mut(), front.queues(), &shared);
     }
@@ -444,10 +445,12 @@ struct Shared {
     raft: ((usize, usize), usize),
     links: peers::Queues,
     file_jobs: usize,
+    /// The most receive buffers that one turn has got.
+    buffers: usize,
 }
 
 fn look_at_shard(world: &mut World, front: front::Queues, shared: &Shared) {
-    let Shared { node, raft: ((own_reads, reads), stranded_bytes), links, file_jobs } = *shared;
+    let Shared { node, raft: ((own_reads, reads), stranded_bytes), links, file_jobs, buffers } = *shared;
     let plan = &world.plan;
     let answer = plan.answer_bytes_max();
     let watch_bytes = plan.queue_bytes_max as u64 + answer;
@@ -468,8 +471,8 @@ fn look_at_shard(world: &mut World, front: front::Queues, shared: &Shared) {
     let output = limits::peers::STREAM_BYTES_MAX
         + limits::raft::MESSAGE_BYTES_MAX
         + limits::request::REQUEST_BYTES_MAX_DEFAULT;
-    // The data that reached the bound, and the data that was received before reading paused.
-    let snapshot = limits::peers::SNAPSHOT_BYTES_AHEAD + 2 * limits::shard::RECEIVE_BUFFER_BYTES;
+    // Reading pauses only after the turn that has reached the bound, so the input of one turn may come on top.
+    let snapshot = links.snapshot_bytes.saturating_sub(buffers * limits::shard::RECEIVE_BUFFER_BYTES);
     let proposals = limits::raft::UNCOMMITTED_BYTES_MAX;
     // Two streams, the posts, a probe, a snapshot, and one for each of six kinds of
     // questions.
@@ -500,7 +503,7 @@ fn look_at_shard(world: &mut World, front: front::Queues, shared: &Shared) {
         ("bytes to another member", links.output_bytes, output as u64),
         ("attempts to connect to another member", links.attempts, attempts as u64),
         ("posts to another member", links.posts, limits::peers::POSTS_WAITING_MAX as u64),
-        ("bytes of another member's snapshot", links.snapshot_bytes, snapshot as u64),
+        ("bytes of another member's snapshot", snapshot, limits::peers::SNAPSHOT_BYTES_AHEAD as u64),
     ];
     world.truth.note_queues(&marks);
 }

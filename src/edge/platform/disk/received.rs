@@ -22,9 +22,10 @@ use etchd_stdx::limits::peers::SNAPSHOT_BYTES_AHEAD;
 use etchd_stdx::limits::shard::{RECEIVE_BUFFER_BYTES, RECEIVE_BUFFERS};
 use etchd_store::files::ReceiveJob;
 
-/// Bytes of memory that the buffers of a transfer can take.
+/// Bytes of memory that a transfer can take. Reading pauses only after the turn that has reached [`SNAPSHOT_BYTES_AHEAD`], and that
+/// turn may fill all receive buffers and copy them.
 const TRANSFER_BYTES: u64 =
-    (RECEIVE_BUFFERS as usize * RECEIVE_BUFFER_BYTES + 3 * SNAPSHOT_BYTES_AHEAD) as u64;
+    (2 * RECEIVE_BUFFERS as usize * RECEIVE_BUFFER_BYTES + SNAPSHOT_BYTES_AHEAD) as u64;
 
 /// Name of the database in the folder.
 const DATABASE: &str = "db";
