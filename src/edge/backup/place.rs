@@ -99,6 +99,31 @@ impl Place {
         self.wait(objects.try_collect()).map(Catalogue::new)
     }
 
+    /// Gives each object of all clusters, or of one, with its bytes, in no order. After an error some may be missing.
+    pub fn each(&self, cluster: Option<u64>, mut take: impl FnMut(Object, u64)) -> Result<(), String> {
+        let prefix = cluster.map(|cluster| Path::from(format!("{cluster:016x}")));
+        self.wait(async {
+            let mut files = self.store.list(prefix.as_ref());
+            while let Some(file) = files.try_next().await? {
+                Object::parse(file.location.as_ref()).into_iter().for_each(|object| take(object, file.size));
+            }
+            Ok(())
+        })
+    }
+
+    /// The stored bytes of each object, or `None` if the place says that it is gone.
+    pub fn sizes(&self, objects: &[Object]) -> Result<Vec<Option<u64>>, String> {
+        if let Some(folder) = &self.folder {
+            folder.metadata().map_err(|error| format!("{folder:?}: {}", explain(&error)))?;
+        }
+        let size = |object: &Object| match self.runtime.block_on(self.store.head(&path(object))) {
+            Ok(found) => Ok(Some(found.size)),
+            Err(object_store::Error::NotFound { .. }) => Ok(None),
+            Err(error) => Err(explain(&error)),
+        };
+        objects.iter().map(size).collect()
+    }
+
     /// Stores a short object, as a whole or not at all.
     pub fn put(&self, object: &Object, contents: Vec<u8>) -> Result<(), String> {
         self.prepare(object)?;
@@ -182,6 +207,15 @@ impl Place {
 
     fn wait<T>(&self, work: impl Future<Output = object_store::Result<T>>) -> Result<T, String> {
         self.runtime.block_on(work).map_err(|error| explain(&error))
+    }
+}
+
+impl std::fmt::Display for Place {
+    fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        match &self.folder {
+            Some(folder) => write!(formatter, "the folder {folder:?}"),
+            None => write!(formatter, "{}", self.store),
+        }
     }
 }
 
