@@ -6,10 +6,13 @@
 
 use std::fmt;
 use std::io::{self, Read, Write};
-use std::net::TcpStream;
+use std::net::{SocketAddr, TcpStream};
+use std::os::fd::OwnedFd;
 use std::time::Duration;
 
-use crate::net::{Deadline, DeadlineStream, NO_ANSWER, dial, finish_call, is_over, reason};
+use crate::net::{
+    Deadline, DeadlineStream, NO_ANSWER, addresses, dial, dial_address, finish_call, is_over, reason,
+};
 use crate::tls::{self, Mismatch};
 use etchd_consensus::cluster::urls;
 use etchd_consensus::peers::DialFailed;
@@ -100,6 +103,13 @@ impl Stream {
     }
 }
 
+fn not_dialled(reason: DialFailed) -> OpenError {
+    OpenError::Failed(match reason {
+        DialFailed::Refused => "connection refused".to_owned(),
+        DialFailed::Other => "no connection".to_owned(),
+    })
+}
+
 fn pairs(metadata: &[(String, String)]) -> Vec<(&str, &str)> {
     metadata.iter().map(|(name, value)| (&name[..], &value[..])).collect()
 }
@@ -108,6 +118,8 @@ fn pairs(metadata: &[(String, String)]) -> Vec<(&str, &str)> {
 pub struct Connection {
     client: Client,
     stream: Stream,
+    /// `None` for a unix socket.
+    address: Option<SocketAddr>,
     /// The names and values that each call sends, such as the user's token.
     metadata: Vec<(String, String)>,
     timeout: Duration,
@@ -115,7 +127,7 @@ pub struct Connection {
 
 impl Connection {
     /// Connects to an endpoint, such as `127.0.0.1:2379` or `https://example.com:2379`, and logs in. `tls` was made from the
-    /// settings of `access`.
+    /// settings of `access`. Each address of a name gets the whole time limits.
     ///
     /// # Errors
     /// Returns the reason why there is no connection.
@@ -125,27 +137,54 @@ impl Connection {
         let url = if has_scheme { endpoint.to_owned() } else { format!("http://{endpoint}") };
         let url = urls::parse(url.trim_end_matches('/')).map_err(|error| failed(&error))?;
         let is_secure = url.scheme.is_secure() || access.is_secure && !has_scheme;
-        let dialled = dial(url.as_str(), access.dial_timeout).map_err(|reason| match reason {
-            DialFailed::Refused => failed(&"connection refused"),
-            DialFailed::Other => failed(&"no connection"),
-        })?;
-        let stream =
-            DeadlineStream { stream: TcpStream::from(dialled), end: Deadline::after(access.dial_timeout) };
         let host = url.host_port().map_or("localhost", |(host, _)| host);
-        let stream = if is_secure {
-            Stream::Tls(Box::new(tls.open(host, stream).map_err(|why| failed(&why))?))
-        } else {
-            Stream::Plain(stream)
-        };
         let authority = if url.scheme.is_unix() && url.authority.is_empty() { host } else { &url.authority };
-        let client = Client::new(authority.to_owned(), is_secure);
-        let mut connection =
-            Connection { client, stream, metadata: Vec::new(), timeout: access.request_timeout };
-        connection.greet()?;
+        let greet = |socket: OwnedFd| {
+            let stream =
+                DeadlineStream { stream: TcpStream::from(socket), end: Deadline::after(access.dial_timeout) };
+            let stream = if is_secure {
+                Stream::Tls(Box::new(tls.open(host, stream).map_err(|why| failed(&why))?))
+            } else {
+                Stream::Plain(stream)
+            };
+            let client = Client::new(authority.to_owned(), is_secure);
+            let mut connection = Connection {
+                client,
+                stream,
+                address: None,
+                metadata: Vec::new(),
+                timeout: access.request_timeout,
+            };
+            connection.greet().map(|()| connection)
+        };
+        let mut connection = if url.scheme.is_unix() {
+            greet(dial(url.as_str(), access.dial_timeout).map_err(not_dialled)?)?
+        } else {
+            Connection::first_to_answer(authority, access.dial_timeout, greet)?
+        };
         if let Some(login) = &access.login {
             connection.log_in(login)?;
         }
         Ok(connection)
+    }
+
+    /// Tries the addresses of a name in turn. The kernel accepts connections for a process that hangs, so only a greeting counts.
+    fn first_to_answer(
+        authority: &str,
+        dial_timeout: Duration,
+        greet: impl Fn(OwnedFd) -> Result<Connection, OpenError>,
+    ) -> Result<Connection, OpenError> {
+        let (mut of_dial, mut of_greeting) = (DialFailed::Other, None);
+        for address in addresses::of(authority) {
+            match dial_address(address, dial_timeout).map(&greet) {
+                Ok(Ok(connection)) => return Ok(Connection { address: Some(address), ..connection }),
+                Ok(Err(error)) => of_greeting = of_greeting.or(Some(error)),
+                Err(reason) => of_dial = reason,
+            }
+            addresses::note_failure(address);
+        }
+        // An address at which somebody listens says more about what is wrong.
+        Err(of_greeting.unwrap_or_else(|| not_dialled(of_dial)))
     }
 
     /// Sends these names and values with each further call.
@@ -219,7 +258,7 @@ impl Connection {
     /// Returns the reason why the connection can't be used any more.
     pub fn call(&mut self, path: &str, request: &[u8]) -> Result<Answer, String> {
         self.client.call(path, &pairs(&self.metadata), request)?;
-        self.wait(self.timeout)
+        self.wait(self.timeout).inspect_err(|_| self.note_failure())
     }
 
     /// Changes the bound on the bytes of an answer, which is 1 MiB at first.
@@ -236,7 +275,7 @@ impl Connection {
         let mut metadata = pairs(&self.metadata);
         metadata.push(("hasleader", "true"));
         self.client.open_stream(path, &metadata, request, false)?;
-        self.wait(self.timeout)
+        self.wait(self.timeout).inspect_err(|_| self.note_failure())
     }
 
     /// Makes a call without arguments that has a stream of answers, and waits for the first one as [`Connection::next_message`] does.
@@ -277,10 +316,18 @@ impl Connection {
             }
             match self.wait(self.timeout) {
                 Err(why) if why == NO_ANSWER && !self.client.is_silent() => {}
-                Err(why) if why == NO_ANSWER => return Err("the server has fallen silent".to_owned()),
+                Err(why) if why == NO_ANSWER => {
+                    self.note_failure();
+                    return Err("the server has fallen silent".to_owned());
+                }
                 other => return other,
             }
         }
+    }
+
+    /// A member that is cut off from the others still greets, so the next connection prefers another address.
+    fn note_failure(&self) {
+        self.address.into_iter().for_each(addresses::note_failure);
     }
 
     fn wait(&mut self, time: Duration) -> Result<Answer, String> {

@@ -264,15 +264,19 @@ pub fn dial(url: &str, timeout: Duration) -> Result<OwnedFd, DialFailed> {
     }
     let mut failed = DialFailed::Other;
     for address in url.authority.to_socket_addrs().map_err(|_| DialFailed::Other)? {
-        match TcpStream::connect_timeout(&address, timeout) {
-            Ok(stream) => {
-                stream.set_nodelay(true).map_err(|_| DialFailed::Other)?;
-                return Ok(stream.into());
-            }
-            Err(error) => failed = reason(&error),
+        match dial_address(address, timeout) {
+            Ok(socket) => return Ok(socket),
+            Err(why) => failed = why,
         }
     }
     Err(failed)
+}
+
+/// Does what [`dial`] does, for one address.
+pub(crate) fn dial_address(address: SocketAddr, timeout: Duration) -> Result<OwnedFd, DialFailed> {
+    let stream = TcpStream::connect_timeout(&address, timeout).map_err(|error| reason(&error))?;
+    stream.set_nodelay(true).map_err(|_| DialFailed::Other)?;
+    Ok(stream.into())
 }
 
 fn reason(error: &io::Error) -> DialFailed {

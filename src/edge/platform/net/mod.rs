@@ -9,6 +9,7 @@
 //! (`member::config`).
 
 mod accept;
+pub(crate) mod addresses;
 mod deadline;
 mod dial;
 mod progress;
@@ -32,8 +33,8 @@ use etchd_stdx::limits::shard::{
 
 pub(crate) use accept::Acceptors;
 pub use deadline::{Deadline, DeadlineStream, NO_ANSWER, finish_call, is_over};
-pub(crate) use dial::Dialler;
 pub use dial::dial;
+pub(crate) use dial::{Dialler, dial_address};
 pub(crate) use progress::SendProgress;
 
 /// An address to listen on.
