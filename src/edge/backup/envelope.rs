@@ -5,7 +5,7 @@ use std::io::{self, BufRead, BufReader, Read, Write};
 use std::path::PathBuf;
 
 use age::stream::StreamWriter;
-use age::{DecryptError, Decryptor, Encryptor, IdentityFile};
+use age::{DecryptError, Decryptor, EncryptError, Encryptor, IdentityFile};
 use aws_lc_rs::digest::{Context, SHA256, SHA256_OUTPUT_LEN as SUM_BYTES};
 use flate2::Compression;
 use flate2::read::MultiGzDecoder;
@@ -58,8 +58,20 @@ impl Recipients {
     pub fn of(line: &CommandLine) -> Result<Recipients, String> {
         let values = line.0.iter().filter(|(flag, _)| *flag == Some("recipient"));
         let keys = values.map(|(_, key)| recipient(key.to_str()?.trim())).collect::<Option<_>>();
-        keys.map(Recipients)
-            .ok_or_else(|| "--recipient takes a public key of age-keygen, which begins with age1".to_owned())
+        let recipients = keys
+            .map(Recipients)
+            .ok_or("--recipient takes a public key of age-keygen, which begins with age1")?;
+        match recipients.encryptor() {
+            Ok(_) | Err(EncryptError::MissingRecipients) => Ok(recipients),
+            Err(EncryptError::IncompatibleRecipients { .. }) => {
+                Err("--recipient: post-quantum keys (age1pq1...) can't be mixed with classic ones; give keys of one kind".to_owned())
+            }
+            Err(error) => Err(format!("--recipient: {error}")),
+        }
+    }
+
+    fn encryptor(&self) -> Result<Encryptor, EncryptError> {
+        Encryptor::with_recipients(self.0.iter().map(|key| &**key as _))
     }
 
     pub fn encrypt(&self) -> bool {
@@ -69,9 +81,7 @@ impl Recipients {
     /// Begins to write an object.
     pub fn seal<W: Write>(&self, object: &Object, output: W) -> io::Result<Sealer<W>> {
         let output = if self.encrypt() {
-            let encryptor =
-                Encryptor::with_recipients(self.0.iter().map(|key| &**key as _)).map_err(io::Error::other)?;
-            Output::Encrypted(encryptor.wrap_output(output)?)
+            Output::Encrypted(self.encryptor().map_err(io::Error::other)?.wrap_output(output)?)
         } else {
             Output::Plain(output)
         };
@@ -137,8 +147,14 @@ pub(crate) struct Identities(Vec<Box<dyn age::Identity + Send + Sync>>);
 impl Identities {
     pub fn of(line: &CommandLine) -> Result<Identities, String> {
         let Some(path) = line.value("identity") else { return Ok(Identities(Vec::new())) };
-        let file =
-            File::open(path).map_err(|error| format!("--identity: {path:?} can't be read: {error}"))?;
+        let file = File::open(path).map_err(|error| {
+            let text = path.to_string_lossy().to_uppercase();
+            if ["AGE-SECRET-KEY-", "AGE-PLUGIN-", "PRIVATE KEY-"].iter().any(|mark| text.contains(mark)) {
+                "--identity takes the name of a file, not the secret key itself".to_owned()
+            } else {
+                format!("--identity: {path:?} can't be read: {error}")
+            }
+        })?;
         let keys =
             IdentityFile::from_buffer(BufReader::new(file)).ok().and_then(|file| file.into_identities().ok());
         let keys = keys.filter(|keys| !keys.is_empty());

@@ -1,0 +1,76 @@
+//! Changes the answers of a storage before the library reads them.
+//!
+//! XML escapes each `<` of a text, so elements are found without a parser. What is not recognized stays, and the library judges it.
+
+use http::StatusCode;
+use object_store::client::{HttpError, HttpErrorKind, HttpResponse};
+use object_store::path::Path;
+
+/// Takes foreign keys out of a listing, and secrets out of a refusal. Other answers pass unread.
+///
+/// # Errors
+/// The bucket is in another region, a listing can't be continued, or the body does not arrive.
+pub(super) async fn clean(answer: HttpResponse, is_listing: bool) -> Result<HttpResponse, HttpError> {
+    let refuse = |why: &str| HttpError::new_boxed(HttpErrorKind::Decode, why.into());
+    let (status, region) = (answer.status(), answer.headers().get("x-amz-bucket-region"));
+    if let (StatusCode::MOVED_PERMANENTLY, Some(Ok(region))) = (status, region.map(|region| region.to_str()))
+    {
+        return Err(refuse(&format!("the bucket is in another region; set AWS_REGION={region}")));
+    }
+    if status.is_success() && !is_listing {
+        return Ok(answer);
+    }
+    let (head, body) = answer.into_parts();
+    let bytes = body.bytes().await?;
+    let text = String::from_utf8_lossy(&bytes);
+    let cleaned = if status.is_success() { listing(&text).map_err(refuse)? } else { refusal(&text) };
+    Ok(HttpResponse::from_parts(head, cleaned.into()))
+}
+
+/// The library gives up a whole page at a key such as `logs//x`, and takes `x/` for `x`. No object of a backup has such a key.
+fn listing(page: &str) -> Result<String, &'static str> {
+    if element(page, "IsTruncated") == Some("true")
+        && element(page, "NextContinuationToken").is_none_or(str::is_empty)
+    {
+        return Err(
+            "the storage has cut a listing short, and does not say how to go on; it has to know ListObjectsV2",
+        );
+    }
+    let is_path = |key| {
+        quick_xml::escape::unescape(key)
+            .is_ok_and(|key| Path::parse(&key).is_ok_and(|path| path.as_ref() == key))
+    };
+    let kept = page.split_inclusive("</Contents>").map(|piece| match piece.rsplit_once("<Contents>") {
+        Some((before, entry)) if !element(entry, "Key").is_none_or(is_path) => before,
+        _ => piece,
+    });
+    Ok(kept.collect())
+}
+
+/// Keeps the code and the message. Other elements repeat the request, with its session token.
+fn refusal(text: &str) -> String {
+    let Some(code) = element(text, "Code") else { return text.to_owned() };
+    let advice = if code == "AuthorizationHeaderMalformed" { " (AWS_REGION names the region)" } else { "" };
+    format!("{code}: {}{advice}", element(text, "Message").unwrap_or_default())
+}
+
+fn element<'a>(text: &'a str, name: &str) -> Option<&'a str> {
+    Some(text.split_once(&format!("<{name}>"))?.1.split_once("</")?.0)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_listing_loses_only_foreign_keys() {
+        let page = |keys: &[&str]| {
+            let entries: Vec<_> =
+                keys.iter().map(|key| format!("<Contents><Key>{key}</Key></Contents>")).collect();
+            format!("<List><Name>b</Name>{}</List>", entries.concat())
+        };
+        let all = page(&["a//b", "a&amp;b/c", "/a", "a/", "a/../b", "a&#x1;", "a&#0;", "ä &#x2F;b", "a\n"]);
+        assert_eq!(listing(&all), Ok(page(&["a&amp;b/c", "ä &#x2F;b"])));
+        listing("<List><IsTruncated>true</IsTruncated><NextMarker>a</NextMarker></List>").unwrap_err();
+    }
+}

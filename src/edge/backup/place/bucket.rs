@@ -1,0 +1,176 @@
+//! A path in a bucket as a place.
+
+use std::collections::BTreeMap;
+use std::fs::File;
+use std::os::unix::fs::FileExt;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::time::Duration;
+
+use futures_util::stream::{self, StreamExt, TryStreamExt};
+use object_store::aws::Checksum;
+use object_store::path::Path;
+use object_store::prefix::PrefixStore;
+use object_store::{Error, ObjectStore, ObjectStoreExt, PutPayload, Result, RetryConfig};
+
+use super::settings::Settings;
+use super::transport::Connector;
+use super::{path, store_error};
+use etchd_backup_core::names::Object;
+
+/// Bytes of a part of a long upload, unless S3's bound on the number of parts asks for more.
+const PART_BYTES: u64 = 8 << 20;
+const PARTS_MAX: u64 = 10_000;
+/// S3's bound on the objects that one request removes.
+const REMOVALS_MAX: usize = 1_000;
+
+pub(super) struct Bucket {
+    pub description: String,
+    pub store: Box<dyn ObjectStore>,
+    /// Sends checksums, and removes each object with a request of its own. It is asked for what `store` was refused: Object Lock
+    /// demands checksums, which other storage does not know, and some storage can't remove several objects at once.
+    fallback: Box<dyn ObjectStore>,
+    needs_checksums: AtomicBool,
+}
+
+impl Bucket {
+    /// Makes no request yet.
+    pub fn open(settings: Settings) -> Result<Bucket> {
+        let Settings { builder, prefix, description, timeout } = settings;
+        let retry =
+            RetryConfig { max_retries: 3, retry_timeout: Duration::from_secs(300), ..RetryConfig::default() };
+        // Whoever has named an endpoint without TLS has meant it.
+        let builder =
+            builder.with_allow_http(true).with_retry(retry).with_http_connector(Connector::new(timeout));
+        let store = builder.clone().build()?;
+        let fallback = builder
+            .with_credentials(Arc::clone(store.credentials()))
+            .with_checksum_algorithm(Checksum::SHA256)
+            .with_disable_bulk_delete(true)
+            .build()?;
+        let [store, fallback] = [store, fallback].map(|it| Box::new(PrefixStore::new(it, prefix.clone())));
+        Ok(Bucket { description, store, fallback, needs_checksums: AtomicBool::new(false) })
+    }
+
+    pub async fn each(&self, cluster: Option<u64>, mut take: impl FnMut(Object, u64)) -> Result<()> {
+        let prefix = cluster.map(|cluster| Path::from(format!("{cluster:016x}")));
+        let mut listing = self.store.list(prefix.as_ref());
+        while let Some(found) = listing.try_next().await? {
+            if let Some(object) = Object::parse(found.location.as_ref()) {
+                take(object, found.size);
+            }
+        }
+        Ok(())
+    }
+
+    pub async fn sizes(&self, objects: &[Object]) -> Result<Vec<Option<u64>>> {
+        // A HEAD costs less than a listing.
+        if let [object] = objects {
+            return match self.size(object).await {
+                Err(Error::PermissionDenied { .. } | Error::Unauthenticated { .. }) => {
+                    self.listed_sizes(objects).await
+                }
+                size => Ok(vec![size?]),
+            };
+        }
+        let mut sizes = self.listed_sizes(objects).await?;
+        // A listing can lag behind the writes.
+        for (object, size) in objects.iter().zip(&mut sizes).filter(|(_, size)| size.is_none()) {
+            match self.size(object).await {
+                Ok(None) | Err(Error::PermissionDenied { .. } | Error::Unauthenticated { .. }) => break,
+                found => *size = found?,
+            }
+        }
+        Ok(sizes)
+    }
+
+    async fn size(&self, object: &Object) -> Result<Option<u64>> {
+        match self.store.head(&path(object)).await {
+            Err(Error::NotFound { .. }) => Ok(None),
+            found => Ok(Some(found?.size)),
+        }
+    }
+
+    async fn listed_sizes(&self, objects: &[Object]) -> Result<Vec<Option<u64>>> {
+        let mut sizes: BTreeMap<_, _> = objects.iter().map(|object| (path(object), None)).collect();
+        let (Some(first), Some(last)) = (sizes.keys().next(), sizes.keys().next_back().cloned()) else {
+            return Ok(Vec::new());
+        };
+        // A listing begins after its offset, and a shortened name is just before the whole one.
+        let offset = Path::from(&first.as_ref()[..first.as_ref().len() - 1]);
+        let mut listing = self.store.list_with_offset(Some(&objects[0].chain.to_string().into()), &offset);
+        while let Some(found) = listing.try_next().await? {
+            if let Some(size) = sizes.get_mut(&found.location) {
+                *size = Some(found.size);
+            }
+            if found.location >= last {
+                break;
+            }
+        }
+        Ok(objects.iter().map(|object| sizes[&path(object)]).collect())
+    }
+
+    pub async fn put(&self, object: &Object, contents: PutPayload) -> Result<()> {
+        self.upload(async |store| store.put(&path(object), contents.clone()).await.map(drop)).await
+    }
+
+    pub async fn put_file(&self, object: &Object, file: &File) -> Result<()> {
+        let length = file.metadata().map_err(store_error)?.len();
+        let part_bytes = PART_BYTES.max(length.div_ceil(PARTS_MAX));
+        let read = |at: u64| {
+            let mut part = vec![0; part_bytes.min(length - at) as usize];
+            file.read_exact_at(&mut part, at).map(|()| PutPayload::from(part)).map_err(store_error)
+        };
+        if length <= part_bytes {
+            return self.put(object, read(0)?).await;
+        }
+        self.upload(async |store| {
+            let mut upload = store.put_multipart(&path(object)).await?;
+            let send = async {
+                for at in (0..length).step_by(part_bytes as usize) {
+                    upload.put_part(read(at)?).await?;
+                }
+                upload.complete().await
+            };
+            let sent = send.await;
+            if sent.is_err() {
+                // The parts would be paid for. If this fails, too, the first error says more.
+                drop(upload.abort().await);
+            }
+            sent.map(drop)
+        })
+        .await
+    }
+
+    /// Sends without checksums until the storage asks for them.
+    async fn upload(&self, send: impl AsyncFn(&dyn ObjectStore) -> Result<()>) -> Result<()> {
+        let asks = |text: String| text.contains("content-md5") || text.contains("x-amz-checksum");
+        if !self.needs_checksums.load(Relaxed) {
+            match send(&self.store).await {
+                Err(error) if asks(error.to_string().to_lowercase()) => {}
+                sent => return sent,
+            }
+        }
+        send(&self.fallback).await.inspect(|()| self.needs_checksums.store(true, Relaxed))
+    }
+
+    pub async fn remove(&self, objects: &[Object]) -> Result<()> {
+        for batch in objects.chunks(REMOVALS_MAX) {
+            if remove_with(&self.store, batch).await.is_err() {
+                remove_with(&self.fallback, batch).await?;
+            }
+        }
+        Ok(())
+    }
+}
+
+async fn remove_with(store: &dyn ObjectStore, objects: &[Object]) -> Result<()> {
+    let paths: Vec<_> = objects.iter().map(|object| Ok(path(object))).collect();
+    let mut results = store.delete_stream(stream::iter(paths).boxed());
+    while let Some(result) = results.next().await {
+        if !matches!(result, Err(Error::NotFound { .. })) {
+            result?;
+        }
+    }
+    Ok(())
+}

@@ -1,0 +1,219 @@
+//! A folder as a place. The library only reads it: its listing enters foreign folders, and its unfinished files can't be told from
+//! those of a run that was killed.
+
+use std::fs::{self, DirBuilder, File, Permissions};
+use std::io::{self, ErrorKind, Read};
+use std::os::unix::fs::{DirBuilderExt, PermissionsExt};
+use std::path::{Path, PathBuf};
+
+use object_store::local::LocalFileSystem;
+
+use super::explain;
+use etchd_backup_core::names::Object;
+use etchd_platform::disk::sync_parent;
+
+/// Follows the name of an object in that of its unfinished file.
+const UNFINISHED: char = '#';
+
+pub(super) struct Folder {
+    /// The absolute path.
+    pub root: PathBuf,
+    pub store: LocalFileSystem,
+}
+
+/// The folder that an argument means. One that exists is always taken, because it may have a backup.
+///
+/// # Errors
+/// The argument looks like a slip of the pen.
+pub(super) fn meant(given: &Path) -> Result<&Path, &'static str> {
+    if given.is_dir() {
+        return Ok(given);
+    }
+    let text = given.to_string_lossy().trim().to_lowercase();
+    if ["s3:", "s3;", "s3//"].iter().any(|start| text.starts_with(start)) {
+        Err("write s3://BUCKET/PATH, or begin with ./ for a folder of this name")
+    } else if text.starts_with('~') {
+        Err("no shell has replaced the ~; write the whole path, or begin with ./ for a folder of this name")
+    } else {
+        Ok(given.to_str().map_or(given, |text| Path::new(text.trim())))
+    }
+}
+
+impl Folder {
+    pub fn open(path: &Path) -> io::Result<Folder> {
+        path.read_dir()?;
+        let root = path.canonicalize()?;
+        Ok(Folder { store: LocalFileSystem::new_with_prefix(&root)?, root })
+    }
+
+    /// Makes the folder if it is missing, and removes the unfinished files that nobody writes. Each can be as long as a base.
+    pub fn open_for_run(path: &Path) -> io::Result<Folder> {
+        make(path, DirBuilder::new().recursive(true).mode(0o700))?;
+        let folder = Folder::open(path)?;
+        // A run needs no right to read or to remove, so failures are passed over.
+        for cluster in folder.clusters().unwrap_or_default() {
+            drop(folder.files(&cluster, |name| {
+                if name.split_once(UNFINISHED).is_some_and(|(name, _)| Object::parse(name).is_some()) {
+                    let path = folder.root.join(name);
+                    if File::open(&path).is_ok_and(|file| file.try_lock_shared().is_ok()) {
+                        drop(fs::remove_file(path));
+                    }
+                }
+                Ok(())
+            }));
+        }
+        Ok(folder)
+    }
+
+    pub fn each(&self, cluster: Option<u64>, mut take: impl FnMut(Object, u64)) -> Result<(), String> {
+        self.check_presence()?;
+        for cluster in cluster.map_or_else(|| self.clusters(), |id| Ok(vec![format!("{id:016x}")]))? {
+            self.files(&cluster, |name| {
+                if let Some(object) = Object::parse(name)
+                    && let Some(bytes) = self.size(name)?
+                {
+                    take(object, bytes);
+                }
+                Ok(())
+            })?;
+        }
+        self.check_presence()
+    }
+
+    pub fn sizes(&self, objects: &[Object]) -> Result<Vec<Option<u64>>, String> {
+        self.check_presence()?;
+        let sizes = objects.iter().map(|object| self.size(&object.to_string())).collect();
+        self.check_presence().and(sizes)
+    }
+
+    /// A missing place is not made again, because its disk may have been unmounted.
+    pub fn put(&self, object: &Object, contents: impl Read) -> Result<(), String> {
+        self.check_presence()?;
+        let chain = self.root.join(object.chain.to_string());
+        // A backup has all secrets of its cluster, so nobody else may enter its folder.
+        make(&self.root.join(format!("{:016x}", object.chain.cluster)), DirBuilder::new().mode(0o700))
+            .and_then(|()| make(&chain, &DirBuilder::new()))
+            .and_then(|()| write(&self.root.join(object.to_string()), contents))
+            .map_err(at(&chain))
+    }
+
+    pub fn remove(&self, objects: &[Object]) -> Result<(), String> {
+        for object in objects {
+            let path = self.root.join(object.to_string());
+            unless_gone(fs::remove_file(&path).and_then(|()| sync_parent(&path))).map_err(at(&path))?;
+            // The folders of the chain and of the cluster go once they are empty.
+            drop(path.ancestors().skip(1).take(2).try_for_each(fs::remove_dir));
+        }
+        self.check_presence()
+    }
+
+    /// While the whole place is away, a missing file says nothing about its object.
+    fn check_presence(&self) -> Result<(), String> {
+        self.root.metadata().map(drop).map_err(at(&self.root))
+    }
+
+    fn size(&self, name: &str) -> Result<Option<u64>, String> {
+        let path = self.root.join(name);
+        let found = unless_gone(path.metadata()).map_err(at(&path))?;
+        Ok(found.filter(fs::Metadata::is_file).map(|file| file.len()))
+    }
+
+    /// The names in the place that can be those of clusters.
+    fn clusters(&self) -> Result<Vec<String>, String> {
+        let mut clusters = Vec::new();
+        self.names("", |name| {
+            clusters.extend(is_number(name, 16).then(|| name.to_owned()));
+            Ok(())
+        })?;
+        Ok(clusters)
+    }
+
+    /// Gives the path from the root of all that is in the chains of a cluster.
+    fn files(&self, cluster: &str, mut take: impl FnMut(&str) -> Result<(), String>) -> Result<(), String> {
+        self.names(cluster, |chain| match chain.split_once('-') {
+            Some((began, random))
+                if began.len() >= 13 && began.parse::<u64>().is_ok() && is_number(random, 8) =>
+            {
+                self.names(&format!("{cluster}/{chain}"), |file| take(&format!("{cluster}/{chain}/{file}")))
+            }
+            _ => Ok(()),
+        })
+    }
+
+    /// Gives the names in a folder. One that a run has just removed has none, but a link to nothing may hide a part of the backup.
+    fn names(&self, folder: &str, mut take: impl FnMut(&str) -> Result<(), String>) -> Result<(), String> {
+        let path = self.root.join(folder);
+        let entries =
+            if path.is_symlink() { path.read_dir().map(Some) } else { unless_gone(path.read_dir()) };
+        for entry in entries.map_err(at(&path))?.into_iter().flatten() {
+            take(&entry.map_err(at(&path))?.file_name().to_string_lossy())?;
+        }
+        Ok(())
+    }
+}
+
+/// Writes a file durably, and as a whole or not at all.
+fn write(path: &Path, mut contents: impl Read) -> io::Result<()> {
+    let (folder, name) = path.parent().zip(path.file_name()).expect("it is in the folder of a chain");
+    let (mut file, unfinished) = tempfile::Builder::new()
+        .prefix(&format!("{}{UNFINISHED}", name.display()))
+        .permissions(Permissions::from_mode(0o666))
+        .tempfile_in(folder)?
+        .into_parts();
+    // This keeps another run from removing it. Where there are no locks, nothing is removed.
+    drop(file.try_lock());
+    io::copy(&mut contents, &mut file)?;
+    file.sync_all()?;
+    // Some file systems of networks send a file only when it is closed.
+    drop(file);
+    unfinished.persist(path)?;
+    sync_parent(path)
+}
+
+fn make(folder: &Path, builder: &DirBuilder) -> io::Result<()> {
+    if folder.is_dir() {
+        return Ok(());
+    }
+    match builder.create(folder) {
+        // Another thread may have been quicker.
+        Err(error) if !folder.is_dir() => Err(error),
+        _ => sync_parent(folder),
+    }
+}
+
+fn is_number(name: &str, digits: usize) -> bool {
+    name.len() == digits && name.bytes().all(|digit| matches!(digit, b'0'..=b'9' | b'a'..=b'f'))
+}
+
+fn unless_gone<T>(done: io::Result<T>) -> io::Result<Option<T>> {
+    match done {
+        Err(error) if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory) => Ok(None),
+        done => done.map(Some),
+    }
+}
+
+fn at(path: &Path) -> impl Fn(io::Error) -> String {
+    move |error| format!("{path:?}: {}", explain(&error))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const NAME: &str = "00000000000000ab/1798500000000-0000cdef/changes-0000000000000000007-0000000000000000009-1798500000123.gz";
+
+    #[test]
+    fn a_failed_write_leaves_nothing_and_a_missing_place_is_no_loss() {
+        let (root, object) = (tempfile::tempdir().unwrap(), Object::parse(NAME).unwrap());
+        let (folder, other) = (Folder::open(root.path()).unwrap(), Object { time: 1, ..object });
+        folder.put(&object, &b"whole"[..]).unwrap();
+        // A folder can't be read like a file.
+        folder.put(&other, b"part".chain(File::open(&root).unwrap())).unwrap_err();
+        assert_eq!(folder.sizes(&[object, other]), Ok(vec![Some(5), None]));
+        folder.remove(&[other, object]).unwrap();
+        fs::remove_dir(&root).expect("it is empty");
+        folder.sizes(&[object]).unwrap_err();
+        folder.each(Some(0xab), |_, _| ()).unwrap_err();
+        folder.put(&object, io::empty()).unwrap_err();
+    }
+}
