@@ -10,7 +10,7 @@ use object_store::path::Path;
 ///
 /// # Errors
 /// The bucket is in another region, a listing can't be continued, or the body does not arrive.
-pub(super) async fn clean(answer: HttpResponse, is_listing: bool) -> Result<HttpResponse, HttpError> {
+pub(super) async fn clean(mut answer: HttpResponse, is_listing: bool) -> Result<HttpResponse, HttpError> {
     let refuse = |why: &str| HttpError::new_boxed(HttpErrorKind::Decode, why.into());
     let (status, region) = (answer.status(), answer.headers().get("x-amz-bucket-region"));
     if let (StatusCode::MOVED_PERMANENTLY, Some(Ok(region))) = (status, region.map(|region| region.to_str()))
@@ -18,6 +18,10 @@ pub(super) async fn clean(answer: HttpResponse, is_listing: bool) -> Result<Http
         return Err(refuse(&format!("the bucket is in another region; set AWS_REGION={region}")));
     }
     if status.is_success() && !is_listing {
+        // rclone sends a range with the status of a whole object, and the library would not resume a download with that.
+        if answer.headers().contains_key(http::header::CONTENT_RANGE) {
+            *answer.status_mut() = StatusCode::PARTIAL_CONTENT;
+        }
         return Ok(answer);
     }
     let (head, body) = answer.into_parts();

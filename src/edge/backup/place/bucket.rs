@@ -1,6 +1,6 @@
 //! A path in a bucket as a place.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
 use std::os::unix::fs::FileExt;
 use std::sync::Arc;
@@ -64,50 +64,44 @@ impl Bucket {
     }
 
     pub async fn sizes(&self, objects: &[Object]) -> Result<Vec<Option<u64>>> {
-        // A HEAD costs less than a listing.
-        if let [object] = objects {
-            return match self.size(object).await {
-                Err(Error::PermissionDenied { .. } | Error::Unauthenticated { .. }) => {
-                    self.listed_sizes(objects).await
-                }
-                size => Ok(vec![size?]),
-            };
-        }
-        let mut sizes = self.listed_sizes(objects).await?;
-        // A listing can lag behind the writes.
-        for (object, size) in objects.iter().zip(&mut sizes).filter(|(_, size)| size.is_none()) {
-            match self.size(object).await {
-                Ok(None) | Err(Error::PermissionDenied { .. } | Error::Unauthenticated { .. }) => break,
-                found => *size = found?,
+        let mut unknown: BTreeSet<_> = objects.iter().map(path).collect();
+        let Some(first) = unknown.first().cloned() else { return Ok(Vec::new()) };
+        let (mut sizes, mut offset) = (BTreeMap::new(), first.to_string());
+        // A listing begins after its offset, and rclone heeds only one that is a key. So a HEAD asks for the first object.
+        match self.size(&first).await {
+            // A shortened name is just before the whole one.
+            Err(error) if is_denied(&error) => offset.truncate(offset.len() - 1),
+            size => {
+                unknown.remove(&first);
+                sizes.insert(first, size?);
             }
         }
-        Ok(sizes)
+        let mut listing =
+            self.store.list_with_offset(Some(&objects[0].chain.to_string().into()), &offset.into());
+        // Not every storage lists in the order of names, so a later name does not show that an object is missing.
+        while !unknown.is_empty()
+            && let Some(found) = listing.try_next().await?
+        {
+            if unknown.remove(&found.location) {
+                sizes.insert(found.location, Some(found.size));
+            }
+        }
+        // A listing can lag behind the writes.
+        for path in unknown {
+            match self.size(&path).await {
+                Ok(None) => break,
+                Err(error) if is_denied(&error) => break,
+                size => sizes.insert(path, size?),
+            };
+        }
+        Ok(objects.iter().map(|object| sizes.get(&path(object)).copied().flatten()).collect())
     }
 
-    async fn size(&self, object: &Object) -> Result<Option<u64>> {
-        match self.store.head(&path(object)).await {
+    async fn size(&self, path: &Path) -> Result<Option<u64>> {
+        match self.store.head(path).await {
             Err(Error::NotFound { .. }) => Ok(None),
             found => Ok(Some(found?.size)),
         }
-    }
-
-    async fn listed_sizes(&self, objects: &[Object]) -> Result<Vec<Option<u64>>> {
-        let mut sizes: BTreeMap<_, _> = objects.iter().map(|object| (path(object), None)).collect();
-        let (Some(first), Some(last)) = (sizes.keys().next(), sizes.keys().next_back().cloned()) else {
-            return Ok(Vec::new());
-        };
-        // A listing begins after its offset, and a shortened name is just before the whole one.
-        let offset = Path::from(&first.as_ref()[..first.as_ref().len() - 1]);
-        let mut listing = self.store.list_with_offset(Some(&objects[0].chain.to_string().into()), &offset);
-        while let Some(found) = listing.try_next().await? {
-            if let Some(size) = sizes.get_mut(&found.location) {
-                *size = Some(found.size);
-            }
-            if found.location >= last {
-                break;
-            }
-        }
-        Ok(objects.iter().map(|object| sizes[&path(object)]).collect())
     }
 
     pub async fn put(&self, object: &Object, contents: PutPayload) -> Result<()> {
@@ -162,6 +156,10 @@ impl Bucket {
         }
         Ok(())
     }
+}
+
+fn is_denied(error: &Error) -> bool {
+    matches!(error, Error::PermissionDenied { .. } | Error::Unauthenticated { .. })
 }
 
 async fn remove_with(store: &dyn ObjectStore, objects: &[Object]) -> Result<()> {

@@ -115,7 +115,8 @@ impl Place {
     }
 
     /// The stored bytes of each of some objects of one chain, or `None` if the place says that it is gone. Up to 1,000 neighbours
-    /// in the order of names cost about one request. Only the first `None` is confirmed; later ones may be due to a listing that lags.
+    /// in the order of names cost a HEAD and a page of a listing, and a single one only the HEAD. Only the first `None` is
+    /// confirmed; later ones may be due to a listing that lags.
     ///
     /// # Errors
     /// The place is away, or gives no right to list. For a single object the right to read is enough.

@@ -21,7 +21,7 @@ use reqwest::dns::{Name, Resolve, Resolving};
 use reqwest::{Body, Client, ClientBuilder, NoProxy, Proxy};
 use rustls::ClientConfig;
 use tokio::sync::Notify;
-use tokio::time::{Instant, timeout};
+use tokio::time::timeout;
 
 use super::patience::{Patience, Sort};
 use super::{answers, store_error, trust};
@@ -118,9 +118,9 @@ impl Exchange {
 
     /// Waits for a sign of life.
     async fn wait<T>(&mut self, sign: impl Future<Output = T>) -> Result<T, HttpError> {
-        let began = Instant::now();
+        let began = Clock.now();
         let arrived = timeout(self.patience, sign).await;
-        self.silence = self.silence.max(began.elapsed());
+        self.silence = self.silence.max(Clock.now().since(began));
         arrived.map_err(|_| {
             self.leave_address();
             let why =
