@@ -124,8 +124,8 @@ def variables(client, peer):
     }
 
 
-def check_backup(name, root, prefix, unit):
-    """Starts etchd-backup as its unit says, with flags like those of the manual, until its backup can be restored."""
+def check_backup(name, root, prefix, unit, verifier):
+    """Runs etchd-backup and verifies its backup as the two units say, with flags like those of the manual."""
     settings = dict(re.findall(r"^(\w+)=(.*)$", unit, re.MULTILINE))
     state = f"/var/lib/{settings['StateDirectory']}"
     program = f"{root}{prefix}/bin/etchd-backup"
@@ -143,7 +143,9 @@ def check_backup(name, root, prefix, unit):
             if backup.wait(60):
                 log.seek(0)
                 raise RuntimeError(f"{name}: {shlex.join(command)} ended with {backup.returncode}:\n{log.read()}")
-    run(program, "verify", "--from", root + state)
+    (verify,) = re.findall(r"^ExecStart=(.*)$", verifier, re.MULTILINE)
+    launcher, *words = in_root(root, shlex.split(verify.replace("$VERIFY_ARGS", f"--from {state}")))
+    run(shutil.which(launcher), *words, env=environment)
     if readable := [path for path in glob.glob(f"{root}{state}/**", recursive=True) if os.stat(path).st_mode & 0o077]:
         raise RuntimeError(f"{name}: others can read {readable}")
     print(f"{name}: backs up", flush=True)
@@ -166,8 +168,9 @@ def check_unit(name, root, prefix):
     check_serves(name, [shutil.which(command[0]), *command[1:]], client, env=environment)
     if not os.path.isdir(root + given["ETCD_DATA_DIR"]):
         raise RuntimeError(f"{name}: the server has made no {given['ETCD_DATA_DIR']}")
-    paths = [path, path.replace("etchd.service", "etchd-backup.service")]
-    check_backup(name, root, prefix, read(root + paths[1]))
+    others = ("etchd-backup.service", "etchd-backup-verify.service", "etchd-backup-verify.timer")
+    paths = [path, *(path.replace("etchd.service", other) for other in others)]
+    check_backup(name, root, prefix, read(root + paths[1]), read(root + paths[2]))
     if shutil.which("systemd-analyze"):
         complaints = run("systemd-analyze", "verify", f"--root={root}", "--man=no", "--recursive-errors=no", *paths)
         if complaints:
@@ -242,12 +245,15 @@ def dpkg(root, *words):
 
 def check_removal(root):
     """Removes and purges the Debian package after its services were enabled and have made data."""
-    wanted = os.path.join(root, "etc/systemd/system/multi-user.target.wants")
-    os.makedirs(wanted)
-    for unit in ("etchd.service", "etchd-backup.service"):
+    links = f"{root}/etc/systemd/system/*.wants/*"
+    if enabled := glob.glob(links):
+        raise RuntimeError(f"the installation has enabled {enabled}")
+    for unit in ("etchd.service", "etchd-backup.service", "etchd-backup-verify.timer"):
+        wanted = f"{root}/etc/systemd/system/{'timers' if unit.endswith('.timer') else 'multi-user'}.target.wants"
+        os.makedirs(wanted, exist_ok=True)
         os.symlink(f"/usr/lib/systemd/system/{unit}", os.path.join(wanted, unit))
     dpkg(root, "--remove", "etchd")
-    if enabled := glob.glob(f"{wanted}/*"):
+    if enabled := glob.glob(links):
         raise RuntimeError(f"{enabled} is still enabled after the removal of the Debian package")
     said = dpkg(root, "--purge", "etchd")
     for state, data in (("etchd", "data/member"), ("etchd-backup", "*/*/base-*")):
