@@ -42,6 +42,18 @@ const TIME: Row = Word(
     "TIME",
     "The state at this time, such as 14:03, \"2026-05-04 14:03:20 UTC\" or \"10m ago\". Without a zone it is local.",
 );
+const NAMESPACE: Row = Word(
+    "--namespace",
+    "NAME...",
+    "Instead of a prefix: this namespace of Kubernetes and the objects in it. It may be given several times.",
+);
+const ETCD_PREFIX: Row = Word(
+    "--etcd-prefix",
+    "PREFIX",
+    "That flag of kube-apiserver, for --namespace. The default is /registry.",
+);
+const EXCLUDE: Row =
+    Word("--exclude", "PREFIX...", "Leave out the keys that begin with this. It may be given several times.");
 const ENDPOINTS: Row =
     Word("--endpoints", "HOST:PORT,...", "Members of the cluster. The default is 127.0.0.1:2379.");
 
@@ -100,13 +112,25 @@ pub(crate) const COMMANDS: &[Command] = &[
             INSTANCE_ROLE,
             IDENTITY,
             CHAIN,
-            Word("--prefix", "PREFIX", "Show only the keys that begin with this."),
+            Word(
+                "--prefix",
+                "PREFIX...",
+                "Show only the keys that begin with this. It may be given several times.",
+            ),
+            NAMESPACE,
+            ETCD_PREFIX,
+            EXCLUDE,
             Word(
                 "--since",
                 "TIME",
                 "Begin at this time, such as 14:00 or \"1h ago\". Without a zone it is local.",
             ),
             Word("--until", "TIME", "End at this time."),
+            Word(
+                "--write-out",
+                "table|json",
+                "The form of the output, also as -w. JSON has one object a line.",
+            ),
         ],
     },
     Command {

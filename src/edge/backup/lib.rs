@@ -8,6 +8,7 @@
 //! | room | what it does | what is elsewhere |
 //! |---|---|---|
 //! | `commands.rs`, `times.rs` | the arguments, and times as people write them | |
+//! | `selection.rs`, `kubernetes.rs` | which keys are asked for, and which object of Kubernetes a key holds | |
 //! | `place.rs` | folders and S3 | what is stored |
 //! | `envelope.rs` | the checksum, the compression and the encryption around each object | its contents |
 //! | `run/` | `etchd-backup run`: its threads, its calls of the cluster, its log and its metrics | when something is done |
@@ -18,11 +19,13 @@
 mod commands;
 mod envelope;
 mod history;
+mod kubernetes;
 mod list;
 mod place;
 mod reading;
 mod restore;
 mod run;
+mod selection;
 mod times;
 mod undo;
 mod verify;

@@ -14,6 +14,25 @@ pub(crate) fn exact(time: Time) -> String {
     time.format("%Y-%m-%d %H:%M:%S%.3f").to_string()
 }
 
+/// A span in the largest unit that gives a whole number, such as `7 days` or `90 minutes`.
+pub(crate) fn in_words(span: Duration) -> String {
+    let (mut number, mut unit) = (span.as_nanos(), "nanosecond");
+    for (factor, larger) in [
+        (1_000, "microsecond"),
+        (1_000, "millisecond"),
+        (1_000, "second"),
+        (60, "minute"),
+        (60, "hour"),
+        (24, "day"),
+    ] {
+        if !number.is_multiple_of(factor) {
+            break;
+        }
+        (number, unit) = (number / factor, larger);
+    }
+    format!("{number} {unit}{}", if number == 1 { "" } else { "s" })
+}
+
 /// The span that a flag names, which is above zero.
 ///
 /// # Errors

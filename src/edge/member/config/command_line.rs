@@ -71,6 +71,11 @@ impl CommandLine {
         self.words().into_iter().map(text).collect()
     }
 
+    /// All values of a flag that may be given several times.
+    pub fn values(&self, flag: &str) -> impl Iterator<Item = &OsStr> {
+        self.0.iter().filter(move |(name, _)| *name == Some(flag)).map(|(_, value)| &**value)
+    }
+
     /// The last value of a flag.
     pub fn value(&self, flag: &str) -> Option<&OsStr> {
         self.0.iter().rfind(|(name, _)| *name == Some(flag)).map(|(_, value)| &**value)

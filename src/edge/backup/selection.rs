@@ -1,0 +1,62 @@
+//! The keys that `log` and `undo` are asked for.
+
+use std::os::unix::ffi::OsStrExt;
+
+use crate::kubernetes::{Resource, is_of_name};
+use etchd_member::config::command_line::CommandLine;
+
+/// Prefixes or namespaces, less some prefixes.
+pub(crate) struct Selection {
+    pub prefixes: Vec<Vec<u8>>,
+    /// Valid names. There are none if there are prefixes.
+    pub namespaces: Vec<String>,
+    pub excluded: Vec<Vec<u8>>,
+    /// What the keys of Kubernetes begin with. It has a slash at each end.
+    pub root: String,
+}
+
+impl Selection {
+    /// Reads `--prefix`, `--namespace`, `--etcd-prefix` and `--exclude`. Without them all keys are selected.
+    ///
+    /// # Errors
+    /// A namespace can't have that name, or the flags do not go together.
+    pub fn of(line: &CommandLine) -> Result<Selection, String> {
+        let all = |flag| line.values(flag).map(|value| value.as_bytes().to_vec()).collect::<Vec<_>>();
+        let namespaces = line.values("namespace").map(|name| {
+            let valid = name.to_str().filter(|name| !name.is_empty() && name.bytes().all(is_of_name));
+            valid.map(str::to_owned).ok_or_else(|| format!("--namespace: {name:?} is no name of a namespace"))
+        });
+        let root = line.text("etcd-prefix")?;
+        // kube-apiserver, too, adds the slashes that are missing and drops double ones.
+        let folders = root.unwrap_or("registry").split('/').filter(|folder| !folder.is_empty());
+        let selection = Selection {
+            prefixes: all("prefix"),
+            namespaces: namespaces.collect::<Result<_, _>>()?,
+            excluded: all("exclude"),
+            root: folders.fold("/".to_owned(), |path, folder| path + folder + "/"),
+        };
+        match (selection.namespaces.is_empty(), selection.prefixes.is_empty()) {
+            // Some would expect the prefix to narrow the namespace, and others to add to it.
+            (false, false) => {
+                Err("give --namespace or --prefix, and not both; --exclude leaves out a part".to_owned())
+            }
+            (true, _) if root.is_some() => Err("--etcd-prefix needs --namespace".to_owned()),
+            _ => Ok(selection),
+        }
+    }
+
+    /// True if the key is selected.
+    pub fn has(&self, key: &[u8]) -> bool {
+        let begins = |prefixes: &[Vec<u8>]| prefixes.iter().any(|prefix| key.starts_with(prefix));
+        let is_named = match &self.namespaces[..] {
+            [] => self.prefixes.is_empty() || begins(&self.prefixes),
+            names => self.resource(key).is_some_and(|it| names.iter().any(|name| it.is_of(name))),
+        };
+        is_named && !begins(&self.excluded)
+    }
+
+    /// The object of Kubernetes that any key holds, if namespaces are asked for.
+    pub fn resource<'a>(&self, key: &'a [u8]) -> Option<Resource<'a>> {
+        key.strip_prefix(self.root.as_bytes()).filter(|_| !self.namespaces.is_empty()).and_then(Resource::of)
+    }
+}
