@@ -6,6 +6,7 @@ use chrono::{DateTime, Days, FixedOffset, Local, NaiveDate, NaiveTime, TimeZone,
 
 use etchd_backup_core::names::Time;
 use etchd_member::config::command_line::CommandLine;
+use etchd_member::config::spans;
 use etchd_platform::os::clock::Clock;
 
 /// A time with its milliseconds, such as `2026-05-04 14:03:20.417`.
@@ -38,12 +39,7 @@ pub(crate) fn in_words(span: Duration) -> String {
 /// # Errors
 /// It is no such span.
 pub(crate) fn span_of(line: &CommandLine, flag: &str) -> Result<Option<Duration>, String> {
-    let parse = |text| humantime::parse_duration(text).ok().filter(|span| !span.is_zero());
-    line.text(flag)?
-        .map(|text| {
-            parse(text).ok_or_else(|| format!("--{flag}: {text:?} is no span such as 500ms, 90m or 7d"))
-        })
-        .transpose()
+    line.text(flag)?.map(|text| spans::above_zero(flag, text)).transpose()
 }
 
 /// The time that a flag names.
@@ -60,12 +56,14 @@ const NO_TIME: &str = "is no time such as 14:03, \"2026-05-04 14:03:20 UTC\", \"
      a zone is UTC or an offset such as +02:00";
 
 fn parse(text: &str, local: &impl TimeZone, now: Time) -> Result<Time, &'static str> {
-    let text = text.trim().to_lowercase();
+    // A time that is pasted may have been broken over two lines.
+    let written = text.split_whitespace().collect::<Vec<_>>().join(" ");
+    let text = written.to_ascii_lowercase();
     if text == "now" {
         return Ok(now);
     }
     if let Some(span) = text.strip_suffix("ago") {
-        let span = humantime::parse_duration(span.trim()).map_err(|_| NO_TIME)?;
+        let span = spans::parse(&written[..span.len()])?;
         return u64::try_from(span.as_millis()).ok().and_then(|span| now.checked_sub(span)).ok_or(NO_TIME);
     }
     // The sign of an offset follows the time of day, and those of the date come before it.
@@ -112,6 +110,34 @@ fn in_zone(text: &str, zone: &impl TimeZone, now: Time) -> Result<Time, &'static
 #[cfg(test)]
 mod tests {
     use super::*;
+    use etchd_stdx::prng::Prng;
+
+    #[test]
+    fn what_is_printed_can_be_pasted_back() {
+        let (mut prng, west) = (Prng::new(1), FixedOffset::west_opt(5 * 3_600).unwrap());
+        for _ in 0..2_000 {
+            let time = prng.below(1 << 42);
+            for (middle, end) in
+                [(" ", " UTC"), (" ", "Z"), ("T", "Z"), ("T", "000+00:00"), ("\r\n  ", "\n  UTC\r")]
+            {
+                let text = exact(time).replace(' ', middle) + end;
+                assert_eq!(parse(&text, &west, 0), Ok(time), "{text}");
+            }
+            let span =
+                Duration::from_nanos(time >> 26) * [1, 1_000, 1_000_000, 3_600_000_000][time as usize % 4];
+            assert_eq!(spans::parse(&in_words(span)), Ok(span));
+        }
+        assert_eq!(
+            [1, 5_400, 604_800].map(Duration::from_secs).map(in_words),
+            ["1 second", "90 minutes", "7 days"]
+        );
+    }
+
+    #[test]
+    fn a_span_before_now_is_read_like_any_other() {
+        assert_eq!(parse("1D AGO", &Utc, 86_400_001), Ok(1));
+        assert!(parse("1M ago", &Utc, 1 << 40).unwrap_err().contains("minutes or months"));
+    }
 
     #[test]
     fn times_are_read_as_people_write_them() {

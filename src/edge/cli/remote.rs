@@ -11,7 +11,7 @@ use prost::Message;
 use termion::input::TermRead;
 
 use etchd_member::config::command_line::{CommandLine, is_true};
-use etchd_member::config::values::parse_duration;
+use etchd_member::config::spans;
 use etchd_platform::grpc_client::{Access, Connection, Login, OpenError, TOKEN};
 use etchd_platform::tls::{self, Mismatch};
 use etchd_protocol::wire::client::{Answer, Refusal};
@@ -32,7 +32,9 @@ fn read(
         let of_etcdctl = || variable(&format!("ETCDCTL_{}", name.to_uppercase().replace('-', "_")));
         line.text(name).map(|value| value.map(str::to_owned).or_else(of_etcdctl).unwrap_or_default())
     };
+    let given = line.endpoints()?;
     let endpoints = match flag("endpoints")? {
+        _ if !given.is_empty() => given.into_iter().map(str::to_owned).collect(),
         none if none.is_empty() => vec!["127.0.0.1:2379".to_owned()],
         list => list.split(',').map(|endpoint| endpoint.trim().to_owned()).collect(),
     };
@@ -54,12 +56,7 @@ fn read(
     };
     let timeout = match flag("command-timeout")?.as_str() {
         "" => usual_timeout,
-        text => parse_duration(text)
-            .ok()
-            .and_then(|nanoseconds| u64::try_from(nanoseconds).ok())
-            .filter(|nanoseconds| *nanoseconds > 0)
-            .map(Duration::from_nanos)
-            .ok_or_else(|| format!("--command-timeout: {text:?} is no time such as 5s"))?,
+        text => spans::above_zero("command-timeout", text)?,
     };
     let access = Access {
         dial_timeout: timeout.min(Duration::from_secs(5)),
@@ -271,7 +268,7 @@ mod tests {
         assert_eq!(parse("top --endpoints c:3").unwrap().0, ["c:3"]);
         assert_eq!(
             parse("top --command-timeout 5").unwrap_err(),
-            "--command-timeout: \"5\" is no time such as 5s"
+            "--command-timeout: \"5\" is no span such as 500ms, 90m or 7d"
         );
     }
 

@@ -10,7 +10,7 @@ use crate::print;
 use crate::remote::Servers;
 use etchd_member::config::arguments::from_arguments;
 use etchd_member::config::changeable::{SETTINGS, words};
-use etchd_member::config::command_line::CommandLine;
+use etchd_member::config::command_line::{CommandLine, warn_of_repetition};
 use etchd_state::api::codec::{decode, encode};
 use etchd_state::api::requests::SettingsMessage;
 use etchd_stdx::text::visible;
@@ -48,6 +48,9 @@ fn change(settings: &[&str]) -> Result<SettingsMessage, String> {
         }
         if name == *setting {
             return Err(format!("{name} needs a value: {name}=..."));
+        }
+        if names.contains(&name) {
+            warn_of_repetition(name);
         }
         names.push(name);
     }

@@ -22,11 +22,11 @@ mod tests;
 use std::time::Duration;
 
 use self::advice::{Advice, Wishes};
-pub use self::steps::quoted;
+pub use self::steps::{quoted, quoted_bytes};
 use crate::remote::Servers;
 use crate::{complain, print};
 use etchd_member::config::command_line::CommandLine;
-use etchd_member::config::values::parse_duration;
+use etchd_member::config::spans;
 
 /// The default of `--after`.
 const TRIAL: Duration = Duration::from_secs(24 * 3_600);
@@ -60,12 +60,7 @@ fn wishes(line: &CommandLine) -> Result<Wishes, String> {
     if let Some(word) = line.words().first() {
         return Err(format!("unexpected argument {word:?}"));
     }
-    let time = |text: &str| {
-        let nanoseconds = parse_duration(text).ok().and_then(|nanoseconds| u64::try_from(nanoseconds).ok());
-        nanoseconds
-            .map(Duration::from_nanos)
-            .ok_or_else(|| format!("--after: {text:?} is no time such as 72h"))
-    };
+    let time = |text: &str| spans::parse(text).map_err(|why| format!("--after: {text:?} {why}"));
     let count = |text: &str| {
         text.parse()
             .ok()

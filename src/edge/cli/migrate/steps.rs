@@ -260,14 +260,20 @@ fn named<'a>(name: &'a str, urls: &'a [String]) -> impl Iterator<Item = String> 
 
 /// A text as one word that a shell only passes on, and that a terminal only shows.
 pub fn quoted(text: &str) -> String {
+    quoted_bytes(text.as_bytes())
+}
+
+/// Works like [`quoted`] for bytes that need not be UTF-8.
+pub fn quoted_bytes(bytes: &[u8]) -> String {
+    let text = String::from_utf8_lossy(bytes);
     let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || b"_-.,:/@%+".contains(&byte);
-    if !text.is_empty() && text.bytes().all(is_plain) {
-        text.to_owned()
-    } else if text.bytes().all(|byte| (b' '..=b'~').contains(&byte) && byte != b'\'') {
+    if !text.is_empty() && bytes.iter().copied().all(is_plain) {
+        text.into_owned()
+    } else if bytes.iter().copied().all(|byte| (b' '..=b'~').contains(&byte) && byte != b'\'') {
         format!("'{text}'")
     } else {
         let escaped =
             |byte: u8| if is_plain(byte) { char::from(byte).to_string() } else { format!("\\{byte:03o}") };
-        format!("$'{}'", text.bytes().map(escaped).collect::<String>())
+        format!("$'{}'", bytes.iter().copied().map(escaped).collect::<String>())
     }
 }

@@ -2,8 +2,11 @@
 //!
 //! As with etcd's own flags, one dash is as good as two, and a value follows `=` or is the next argument. Flags and other words
 //! may come in any order, and `--` ends the flags.
+//!
+//! No value of a repeated flag is dropped in silence: all of them count, or the last one does and there is a warning.
 
 use std::ffi::{OsStr, OsString};
+use std::io::Write as _;
 use std::os::unix::ffi::OsStrExt;
 
 use super::commands::{Command, Row};
@@ -17,7 +20,8 @@ const SHORT: [(&str, &str); 3] = [("h", "help"), ("w", "write-out"), ("y", "yes"
 pub struct CommandLine(pub Vec<(Option<&'static str>, OsString)>);
 
 impl CommandLine {
-    /// Reads the arguments that follow the program's word. Returns `None` if only help is wanted.
+    /// Reads the arguments that follow the program's word. Returns `None` if only help is wanted. Warnings go to the
+    /// standard error.
     ///
     /// # Errors
     /// A text that names the wrong argument.
@@ -55,7 +59,37 @@ impl CommandLine {
             given.push((Some(name), value.to_owned()));
         }
         given.extend(rest.map(|word| (None, word.clone())));
-        Ok(Some(CommandLine(given)))
+        let line = CommandLine(given);
+        line.overridden(command).for_each(warn_of_repetition);
+        Ok(Some(line))
+    }
+
+    /// The flags that take one value, and were given different ones.
+    fn overridden(&self, command: &Command) -> impl Iterator<Item = &'static str> {
+        command.rows.iter().filter_map(|row| {
+            let Row::Word(word, _, meaning) = row else { return None };
+            let flag = word.strip_prefix("--")?;
+            let adds_up = flag == "endpoints" || meaning.ends_with("It may be given several times.");
+            (!adds_up && self.values(flag).any(|value| Some(value) != self.value(flag))).then_some(*word)
+        })
+    }
+
+    /// The addresses of all `--endpoints`, which add up as with etcdctl. Those of a later flag come first, because a script
+    /// that appends one means its servers to be asked.
+    ///
+    /// # Errors
+    /// One of them is not UTF-8.
+    pub fn endpoints(&self) -> Result<Vec<&str>, String> {
+        let lists = self.values("endpoints").map(text).collect::<Result<Vec<_>, _>>()?;
+        let mut all = Vec::new();
+        for endpoint in
+            lists.iter().rev().filter(|list| !list.is_empty()).flat_map(|list| list.split(',')).map(str::trim)
+        {
+            if !all.contains(&endpoint) {
+                all.push(endpoint);
+            }
+        }
+        Ok(all)
     }
 
     /// The arguments that are no flags.
@@ -122,6 +156,11 @@ impl CommandLine {
     }
 }
 
+/// Says on the standard error that only the last value of a flag or a setting counts. It shows none, as they may be passwords.
+pub fn warn_of_repetition(name: &str) {
+    drop(writeln!(std::io::stderr(), "warning: {name} is given more than once; only the last one counts"));
+}
+
 /// The error for a flag that the program does not have. It leaves out the value, which may be a password.
 fn unknown(command: &Command, argument: &OsStr, name: &str) -> String {
     let argument = argument.to_string_lossy();
@@ -160,7 +199,7 @@ pub fn is_true(flag: &str, value: &str) -> Result<bool, String> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::config::commands::COMMANDS;
+    use crate::config::commands::{COMMANDS, find};
     use etchd_stdx::prng::Prng;
     use std::os::unix::ffi::OsStringExt;
 
@@ -174,6 +213,22 @@ mod tests {
         assert_eq!(line.choice("write-out", &[(1, "table"), (2, "json")]), Ok(2));
         assert_eq!(line.choice("window", &[(1, "now"), (2, "hour")]), Ok(1));
         assert!(line.choice("write-out", &[(1, "table")]).is_err());
+    }
+
+    #[test]
+    fn a_repeated_flag_counts_or_is_named() {
+        for (name, flags, expected) in [
+            ("top", "--user a --user b --user c -w json --write-out table", &["--write-out", "--user"][..]),
+            ("top", "--once --once --endpoints a --endpoints b", &[]),
+            ("import", "--initial-cluster a --initial-cluster b", &["--initial-cluster"]),
+            ("inspect", "a --wal-dir b --wal-dir c", &["--wal-dir"]),
+            ("recover", "a --wal-dir b c --wal-dir d", &[]),
+        ] {
+            let line = CommandLine::of(&format!("{name} {flags}")).unwrap();
+            assert_eq!(line.overridden(find(name).unwrap()).collect::<Vec<_>>(), expected, "{flags}");
+        }
+        let line = CommandLine::of("top --endpoints a,b --endpoints= --endpoints c,a").unwrap();
+        assert_eq!(line.endpoints(), Ok(vec!["c", "a", "b"]));
     }
 
     #[test]

@@ -26,7 +26,7 @@ pub enum Row {
     Text(&'static str),
     /// A word that the program takes, what stands for its value, and its meaning. A flag begins with two dashes. `DIR` and
     /// `FILE` stand for paths, words with `|` between them for themselves, and an empty text for no value. An empty meaning
-    /// is that of the server's flag.
+    /// is that of the server's flag. Each value of a flag counts if its meaning ends with "It may be given several times."
     Word(&'static str, &'static str, &'static str),
 }
 
@@ -277,7 +277,7 @@ pub const COMMANDS: &[Command] = &[
             Word(
                 "--wal-dir",
                 "DIR",
-                "Where the directory before it has its log, if its server was started with --wal-dir.",
+                "Where the directory before it has its log, if its server was started with --wal-dir. It may be given several times.",
             ),
             Word("--yes", "", "Do not ask. Without it, and without a terminal, nothing is changed."),
         ],

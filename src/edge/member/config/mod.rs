@@ -27,6 +27,7 @@ pub mod requests;
 pub mod security;
 pub mod sequencer;
 pub mod settings;
+pub mod spans;
 pub mod storage;
 pub mod threads;
 pub mod traces;

@@ -181,7 +181,7 @@ fn piece(number: &str, unit: &str) -> Option<i128> {
 }
 
 /// The product of a decimal number, which may have a fraction, and a unit. It is rounded down.
-fn scaled(number: &str, scale: i128) -> Option<i128> {
+pub(super) fn scaled(number: &str, scale: i128) -> Option<i128> {
     let (whole, fraction) = number.split_once('.').unwrap_or((number, ""));
     if (whole.is_empty() && fraction.is_empty()) || fraction.contains('.') {
         return None;

@@ -1,0 +1,109 @@
+//! Reads the spans of time of all programs beside the server, whose own flags follow Go as etcd's do.
+//!
+//! It takes all of Go's notation, and also words, blanks, capitals and units above an hour.
+
+use std::time::Duration;
+
+use super::values::scaled;
+
+const SECOND: i128 = 1_000_000_000;
+const DAY: i128 = 86_400 * SECOND;
+/// A longer span means "for ever" as well, and this one fits 63 bits of nanoseconds.
+const LONGEST: i128 = 100_000 * DAY;
+
+/// The nanoseconds of each unit, and its names. A month has 30.44 days, and a year 365.25.
+const UNITS: [(i128, &[&str]); 10] = [
+    (1, &["ns", "nsec", "nanos", "nanosecond", "nanoseconds"]),
+    (1_000, &["us", "µs", "μs", "usec", "microsecond", "microseconds"]),
+    (1_000_000, &["ms", "msec", "millis", "millisecond", "milliseconds"]),
+    (SECOND, &["s", "sec", "secs", "second", "seconds"]),
+    (60 * SECOND, &["m", "min", "mins", "minute", "minutes"]),
+    (3_600 * SECOND, &["h", "hr", "hrs", "hour", "hours"]),
+    (DAY, &["d", "day", "days"]),
+    (7 * DAY, &["w", "wk", "wks", "week", "weeks"]),
+    (2_630_016 * SECOND, &["month", "months"]),
+    (31_557_600 * SECOND, &["y", "yr", "yrs", "year", "years"]),
+];
+
+const NO_SPAN: &str = "is no span such as 500ms, 90m or 7d";
+const AMBIGUOUS: &str = "has an M, which may mean minutes or months; write min or months";
+
+/// Reads a span such as `1h30m`, `7D` or `1.5 days`. It may be zero, and is cut to 100,000 days.
+///
+/// # Errors
+/// What is wrong, in words that follow the text.
+pub fn parse(text: &str) -> Result<Duration, &'static str> {
+    let text = text.trim();
+    let (mut rest, mut total) = (text.strip_prefix('+').unwrap_or(text), 0);
+    if rest == "0" {
+        return Ok(Duration::ZERO);
+    }
+    loop {
+        let number = take(&mut rest, |letter| letter.is_ascii_digit() || letter == '.');
+        let unit = match take(&mut rest, char::is_alphabetic) {
+            "M" => return Err(AMBIGUOUS),
+            unit => unit.to_ascii_lowercase(),
+        };
+        let (scale, _) = UNITS.iter().find(|(_, names)| names.contains(&unit.as_str())).ok_or(NO_SPAN)?;
+        total = LONGEST.min(total + scaled(number, *scale).ok_or(NO_SPAN)?);
+        if rest.is_empty() {
+            return Ok(Duration::from_nanos(total.try_into().expect("the longest span fits")));
+        }
+    }
+}
+
+/// Reads the value of a flag that has to be above zero.
+///
+/// # Errors
+/// A text that names the flag, and is safe in a terminal.
+pub fn above_zero(flag: &str, text: &str) -> Result<Duration, String> {
+    parse(text)
+        .and_then(|span| if span.is_zero() { Err("has to be above zero") } else { Ok(span) })
+        .map_err(|why| format!("--{flag}: {text:?} {why}"))
+}
+
+/// Removes the letters of one kind from the beginning, with the blanks after them.
+fn take<'a>(rest: &mut &'a str, is_wanted: impl Fn(char) -> bool) -> &'a str {
+    let (taken, tail) = rest.split_at(rest.find(|letter| !is_wanted(letter)).unwrap_or(rest.len()));
+    *rest = tail.trim_start();
+    taken
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::config::values::parse_duration;
+    use etchd_stdx::prng::Prng;
+
+    #[test]
+    fn spans_are_read_as_people_write_them() {
+        for text in ["7d", "7D", " 7 Days\r\n", "1w", "168h", "+6d 23H60m", "6.5d .5d", "10080 MIN"] {
+            assert_eq!(parse(text), Ok(Duration::from_secs(604_800)), "{text}");
+        }
+        for text in ["5M", "5 M", "1h30M", "1M2d"] {
+            assert_eq!(parse(text), Err(AMBIGUOUS), "{text}");
+        }
+        for text in ["", "+", "5", "1h30", "1 5m", "1,5h", "-1s", "d", "1.2.3s", "1 m s"] {
+            assert_eq!(parse(text), Err(NO_SPAN), "{text}");
+        }
+        assert_eq!(parse("18446744073709551615y"), parse("100000d"));
+        assert_eq!(above_zero("keep", "0s"), Err("--keep: \"0s\" has to be above zero".to_owned()));
+    }
+
+    #[test]
+    fn any_text_is_read_or_refused_and_means_what_it_does_in_go() {
+        let pieces: Vec<&str> = "0|1|59|.|18446744073709551615|s|m|h|ns|µs|y|M| |\r|+|é".split('|').collect();
+        let (mut prng, mut compared) = (Prng::new(1), 0);
+        for round in 0..100_000 {
+            let text: String = (0..round % 7).map(|_| pieces[prng.below(16) as usize]).collect();
+            let read = parse(&text);
+            assert!(read.is_err() || !text.contains('M') || text.contains("Ms"), "{text:?}");
+            assert_eq!(parse(&format!(" {text}\r")), read, "{text:?}");
+            if let Ok(nanoseconds) = parse_duration(&text) {
+                assert_eq!(read, Ok(Duration::from_nanos(nanoseconds.cast_unsigned())), "{text:?}");
+                compared += 1;
+            }
+        }
+        assert!(compared > 1_000, "{compared}");
+    }
+}
