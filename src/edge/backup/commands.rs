@@ -44,7 +44,7 @@ const TIME: Row = Word(
 );
 const NAMESPACE: Row = Word(
     "--namespace",
-    "NAME...",
+    "NAME",
     "Instead of a prefix: this namespace of Kubernetes and the objects in it. It may be given several times.",
 );
 const ETCD_PREFIX: Row = Word(
@@ -53,7 +53,7 @@ const ETCD_PREFIX: Row = Word(
     "That flag of kube-apiserver, for --namespace. The default is /registry.",
 );
 const EXCLUDE: Row =
-    Word("--exclude", "PREFIX...", "Leave out the keys that begin with this. It may be given several times.");
+    Word("--exclude", "PREFIX", "Leave out the keys that begin with this. It may be given several times.");
 const ENDPOINTS: Row =
     Word("--endpoints", "HOST:PORT,...", "Members of the cluster. The default is 127.0.0.1:2379.");
 
@@ -114,7 +114,7 @@ pub(crate) const COMMANDS: &[Command] = &[
             CHAIN,
             Word(
                 "--prefix",
-                "PREFIX...",
+                "PREFIX",
                 "Show only the keys that begin with this. It may be given several times.",
             ),
             NAMESPACE,
@@ -164,12 +164,35 @@ pub(crate) const COMMANDS: &[Command] = &[
             CHAIN,
             REVISION,
             TIME,
-            Word("--prefix", "PREFIX", "The keys that begin with this. With \"\" these are all keys."),
+            Word(
+                "--until",
+                "TIME",
+                "Undo only what has happened up to this time. A key that has changed later is left alone.",
+            ),
+            Word("--until-revision", "NUMBER", "The same, up to and including this revision."),
+            Word(
+                "--prefix",
+                "PREFIX",
+                "The keys that begin with this. With \"\" these are all keys. It may be given several times.",
+            ),
+            NAMESPACE,
+            ETCD_PREFIX,
+            EXCLUDE,
             Word("--overwrite", "", "Also give changed keys their former values."),
             Word(
                 "--yes",
                 "",
                 "Do not ask, also as -y. Without a terminal and without this, only the plan is shown.",
+            ),
+            Word(
+                "--previewed-at",
+                "NUMBER",
+                "Leave alone what has changed since this revision of the cluster. A preview prints a command with it.",
+            ),
+            Word(
+                "--other-cluster",
+                "",
+                "Let --yes write into a cluster that has another id or another history than the backup.",
             ),
             REMOTE,
             ENDPOINTS,

@@ -13,7 +13,7 @@
 //! | `envelope.rs` | the checksum, the compression and the encryption around each object | its contents |
 //! | `run/` | `etchd-backup run`: its threads, its calls of the cluster, its log and its metrics | when something is done |
 //! | `reading.rs` | finds the state at a revision or time, or says why there is none | which objects that needs |
-//! | `list.rs`, `history.rs`, `restore.rs`, `undo.rs`, `verify.rs` | the other commands; `history.rs` is `etchd-backup log` | |
+//! | `list.rs`, `history.rs`, `restore.rs`, `undo/`, `verify.rs` | the other commands; `history.rs` is `etchd-backup log` | |
 #![deny(unsafe_code)]
 
 mod commands;

@@ -4,6 +4,7 @@ use std::os::unix::ffi::OsStrExt;
 
 use crate::kubernetes::{Resource, is_of_name};
 use etchd_member::config::command_line::CommandLine;
+use etchd_stdx::text::visible;
 
 /// Prefixes or namespaces, less some prefixes.
 pub(crate) struct Selection {
@@ -53,6 +54,17 @@ impl Selection {
             names => self.resource(key).is_some_and(|it| names.iter().any(|name| it.is_of(name))),
         };
         is_named && !begins(&self.excluded)
+    }
+
+    /// A key as text that is safe in a terminal. If namespaces are asked for, that is the kind and the name of its object.
+    pub fn shown(&self, key: &[u8]) -> String {
+        match self.resource(key) {
+            Some(Resource { kind, namespace: Some(namespace), name }) => {
+                visible(format!("{kind} {namespace}/{name}"))
+            }
+            Some(Resource { kind, name, .. }) => visible(format!("{kind} {name}")),
+            None => visible(key),
+        }
     }
 
     /// The object of Kubernetes that any key holds, if namespaces are asked for.

@@ -1,0 +1,80 @@
+//! Names the objects of the whole cluster that may belong to a namespace. That is a guess, so it never decides what is written.
+
+use std::collections::BTreeSet;
+
+use super::live::{Fate, Live, NOW, unreadable};
+use super::note;
+use super::past::Past;
+use crate::commands::Failure;
+use crate::kubernetes::{Resource, is_of_name};
+use crate::selection::Selection;
+use etchd_backup_core::changes::KeyValue;
+
+const ENCRYPTED: &str = "it is encrypted, and may refer to the namespace";
+
+/// The lines of a plan about what lies beside the selected namespaces. Fails if the cluster can't be read.
+pub(super) fn lines(live: &mut Live<'_>, past: &Past, selection: &Selection) -> Result<String, Failure> {
+    if selection.namespaces.is_empty() {
+        return Ok(String::new());
+    }
+    let objects = || past.start.pairs.iter().filter_map(|pair| Some((pair, selection.resource(&pair.key)?)));
+    let selected = || objects().filter(|(pair, _)| selection.has(&pair.key));
+    let kinds: BTreeSet<String> = selected().map(|(_, object)| object.kind).collect();
+    // The keys with a lease are notes of kube-apiserver about itself.
+    let (pairs, ties): (Vec<&KeyValue>, Vec<&str>) = objects()
+        .filter(|(pair, object)| object.namespace.is_none() && !object.is_namespace() && pair.lease == 0)
+        .filter_map(|(pair, object)| Some((pair, tie(&object, &pair.value, &selection.namespaces, &kinds)?)))
+        .unzip();
+    let mut text = String::new();
+    for ((pair, tie), fate) in pairs.iter().zip(ties).zip(live.fates(&pairs, NOW).map_err(unreadable)?) {
+        let fate = match fate {
+            // All objects of a cluster may be encrypted.
+            Fate::Same if tie == ENCRYPTED => continue,
+            Fate::Same => "unchanged",
+            Fate::Missing => "deleted",
+            Fate::Changed(_) => "changed",
+        };
+        text += &format!("outside    {} ({fate}; {tie})\n", selection.shown(&pair.key));
+    }
+    text += &note(
+        "all that is outside of the namespace is left alone, such as persistent volumes, cluster role bindings, \
+         webhooks and the definitions of custom resources",
+    );
+    for (_, object) in
+        selected().filter(|(pair, it)| it.is_namespace() && mentions(&pair.value, "Terminating"))
+    {
+        text += &note(&format!(
+            "the deletion of {} had already begun at this revision, and Kubernetes would finish it. Go further back",
+            object.name
+        ));
+    }
+    Ok(text)
+}
+
+/// Why an object may belong to one of the namespaces, which have objects of these kinds.
+fn tie(
+    object: &Resource<'_>,
+    value: &[u8],
+    namespaces: &[String],
+    kinds: &BTreeSet<String>,
+) -> Option<&'static str> {
+    let words = format!("-{}-", object.name.replace([':', '.'], "-"));
+    if object.kind == "customresourcedefinitions.apiextensions.k8s.io" {
+        // Their schemas have prose, in which many a name of a namespace occurs.
+        kinds.contains(object.name).then_some("it defines a kind that the namespace has")
+    } else if namespaces.iter().any(|name| words.contains(&format!("-{name}-"))) {
+        Some("it is named like the namespace")
+    } else if value.starts_with(b"k8s:enc:") {
+        Some(ENCRYPTED)
+    } else {
+        namespaces.iter().any(|name| mentions(value, name)).then_some("it mentions the namespace")
+    }
+}
+
+/// True if a value has a text as a whole word, or after its length as protobuf writes it.
+fn mentions(value: &[u8], word: &str) -> bool {
+    value.windows(word.len() + 2).any(|window| {
+        matches!(window, [before, middle @ .., after] if middle == word.as_bytes()
+            && (usize::from(*before) == word.len() || !is_of_name(*before) && !is_of_name(*after)))
+    })
+}

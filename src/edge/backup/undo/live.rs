@@ -1,0 +1,184 @@
+//! Compares keys of the backup with those of the running cluster.
+//!
+//! Clusters that were started with the same flags have the same id. So each key that is read is also checked against the history
+//! of the backup.
+
+use prost::Message;
+
+use super::past::Past;
+use crate::commands::Failure;
+use crate::run::cluster::granted_ttl;
+use crate::selection::Selection;
+use etchd_backup_core::changes::KeyValue;
+use etchd_cli::keys::range_of_prefix;
+use etchd_cli::remote::{CallError, call};
+use etchd_platform::grpc_client::Connection;
+use etchd_state::api::codec::encode;
+use etchd_state::api::requests::RangeRequest;
+use etchd_state::api::rpcs::Rpc;
+use etchd_state::api::status::Code;
+use etchd_stdx::limits::keys::ANSWER_BYTES_MAX;
+use etchd_stdx::text::visible;
+use etchd_stdx::types::{LeaseId, Revision};
+
+/// The most keys of an answer.
+const PAGE_KEYS: u16 = 500;
+/// The revision that stands for the present in a request.
+pub(super) const NOW: Revision = 0;
+
+#[derive(Message)]
+struct Header {
+    #[prost(uint64, tag = "1")]
+    cluster_id: u64,
+    #[prost(int64, tag = "3")]
+    revision: Revision,
+}
+
+#[derive(Message)]
+struct RangeResponse {
+    #[prost(message, required, tag = "1")]
+    header: Header,
+    #[prost(message, repeated, tag = "2")]
+    kvs: Vec<KeyValue>,
+    #[prost(bool, tag = "3")]
+    more: bool,
+}
+
+/// What has become of a key of the backup.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Fate {
+    Same,
+    Missing,
+    /// It has another value or lease, and was last written in this revision.
+    Changed(Revision),
+}
+
+impl Fate {
+    pub fn of(former: &KeyValue, later: Option<&KeyValue>) -> Fate {
+        match later {
+            None => Fate::Missing,
+            Some(later) if (&later.value, later.lease) == (&former.value, former.lease) => Fate::Same,
+            Some(later) => Fate::Changed(later.mod_revision),
+        }
+    }
+}
+
+/// The running cluster.
+pub(super) struct Live<'a> {
+    pub cluster: u64,
+    /// Its revision before any key was compared.
+    pub revision: Revision,
+    connection: Connection,
+    past: &'a Past,
+    /// They cover all keys that are compared. They are sorted, so a prefix comes before those that it includes.
+    prefixes: Vec<&'a [u8]>,
+    /// The first sign of another history.
+    contradiction: Option<String>,
+}
+
+impl<'a> Live<'a> {
+    /// Learns which cluster this is, or fails if that can't be read.
+    pub fn open(
+        mut connection: Connection,
+        past: &'a Past,
+        selection: &'a Selection,
+    ) -> Result<Live<'a>, Failure> {
+        let mut prefixes: Vec<&[u8]> = selection.prefixes.iter().map(Vec::as_slice).collect();
+        prefixes.extend(selection.prefixes.is_empty().then_some(selection.root.as_bytes()));
+        prefixes.sort_unstable();
+        connection.accept_answers_of(ANSWER_BYTES_MAX);
+        let mut live = Live { cluster: 0, revision: 0, connection, past, prefixes, contradiction: None };
+        // The selected keys may all be gone or new. Other keys and the cluster's own history tell more, if they may be read.
+        for prefix in live.prefixes.clone().into_iter().chain([&b""[..]]) {
+            for revision in [past.start.revision, NOW] {
+                match live.page(range_of_prefix(prefix.to_vec()), revision) {
+                    Ok(RangeResponse { header, .. }) => {
+                        (live.cluster, live.revision) = (header.cluster_id, header.revision)
+                    }
+                    Err(error) if has_code(&error, Code::OutOfRange) => {}
+                    Err(error)
+                        if has_code(&error, Code::PermissionDenied) && !live.prefixes.contains(&prefix) => {}
+                    Err(error) => return Err(unreadable(error)),
+                }
+            }
+        }
+        if past.states().any(|state| state.revision > live.revision) {
+            live.contradiction = Some(format!("it has only reached revision {}", live.revision));
+        }
+        Ok(live)
+    }
+
+    /// Why the backup is not of this cluster, as far as the keys show that were read by now.
+    pub fn why_foreign(&self) -> Option<String> {
+        match self.past.states().map(|state| state.chain.cluster).find(|id| *id != self.cluster) {
+            Some(id) => Some(format!("the backup is of the cluster {id:x}, and this is {:x}", self.cluster)),
+            None => self
+                .contradiction
+                .as_ref()
+                .map(|why| format!("this cluster has the id of the backup, but another history: {why}")),
+        }
+    }
+
+    /// The fate of each of these sorted keys at a revision. With [`NOW`] they need not all be read at the same one.
+    pub fn fates(&mut self, former: &[&KeyValue], revision: Revision) -> Result<Vec<Fate>, CallError> {
+        let mut fates = Vec::with_capacity(former.len());
+        while let rest @ [first, ..] = &former[fates.len()..] {
+            // A request stays within a prefix, because the user may have no right to what lies between two. It also ends with
+            // the last key of its page, because etcd counts all keys of a range, whatever the limit.
+            let prefix = self
+                .prefixes
+                .iter()
+                .find(|it| first.key.starts_with(it))
+                .expect("the prefixes cover all keys");
+            let asked =
+                &rest[..rest.partition_point(|pair| pair.key.starts_with(prefix)).min(PAGE_KEYS.into())];
+            let end = [&asked[asked.len() - 1].key[..], &[0]].concat();
+            let page = self.page((first.key.to_vec(), end), revision)?;
+            let cut = page.kvs.last().filter(|_| page.more);
+            fates.extend(asked.iter().take_while(|pair| cut.is_none_or(|cut| pair.key <= cut.key)).map(
+                |pair| {
+                    let found = page.kvs.binary_search_by(|it| it.key.cmp(&pair.key));
+                    Fate::of(pair, found.ok().map(|at| &page.kvs[at]))
+                },
+            ));
+        }
+        Ok(fates)
+    }
+
+    /// True if a key can be written with this lease, which is 0 for none.
+    pub fn takes_lease(&mut self, lease: LeaseId) -> Result<bool, Failure> {
+        Ok(lease == 0 || granted_ttl(&mut self.connection, lease).map_err(unreadable)?.is_some())
+    }
+
+    fn page(
+        &mut self,
+        (key, end): (Vec<u8>, Vec<u8>),
+        revision: Revision,
+    ) -> Result<RangeResponse, CallError> {
+        let request = RangeRequest {
+            key: key.into(),
+            range_end: end.into(),
+            limit: PAGE_KEYS.into(),
+            revision,
+            ..RangeRequest::default()
+        };
+        let page: RangeResponse = call(&mut self.connection, Rpc::Range, &encode(&request))?;
+        for state in self.past.states().filter(|state| revision == NOW || state.revision <= revision) {
+            if let Some(pair) = page.kvs.iter().find(|pair| state.contradicts(pair)) {
+                self.contradiction.get_or_insert_with(|| {
+                    format!("{} was not the same at revision {}", visible(&pair.key), state.revision)
+                });
+            }
+        }
+        Ok(page)
+    }
+}
+
+/// True for a refusal with this code. [`Code::OutOfRange`] means a revision that is compacted, or in the future.
+pub(super) fn has_code(error: &CallError, code: Code) -> bool {
+    matches!(error, CallError::Refused(refusal) if refusal.code == code as u32)
+}
+
+pub(super) fn unreadable(error: impl std::fmt::Display) -> Failure {
+    Failure::Work(format!("the cluster can't be read: {error}"))
+}

@@ -1,0 +1,140 @@
+//! `etchd-backup undo` puts keys back into a running cluster.
+//!
+//! Always true: nothing is written before the whole plan is shown, and each put is guarded by the revision that the plan has seen.
+//!
+//! | room | what it does |
+//! |---|---|
+//! | `wishes.rs` | reads the arguments |
+//! | `past.rs` | the keys that the backup has for them |
+//! | `live.rs` | compares those with the cluster, and notices another history |
+//! | `plan.rs` | decides on each key |
+//! | `beside.rs` | names what may belong to a namespace, and is not in it |
+//! | `preview.rs` | binds a later command to the plan that was shown |
+//! | `write.rs` | carries a plan out |
+
+mod beside;
+mod live;
+mod past;
+mod plan;
+mod preview;
+mod wishes;
+mod write;
+
+use std::io::{IsTerminal, Write, stderr, stdin};
+use std::time::Duration;
+
+use self::live::Live;
+use self::past::Past;
+use self::plan::Plan;
+use self::preview::Memory;
+use self::wishes::Wishes;
+use crate::commands::Failure;
+use etchd_cli::remote::Servers;
+use etchd_cli::{complain, print};
+use etchd_member::config::command_line::CommandLine;
+use etchd_platform::grpc_client::Connection;
+use etchd_stdx::text::{visible, wrapped};
+
+/// Runs the command. The exit code is 1 if the user has agreed to the plan, and a key of it was not written.
+pub(crate) fn run(line: &CommandLine) -> Result<i32, Failure> {
+    let wishes = Wishes::of(line)?;
+    let servers = Servers::of(line, Duration::from_secs(30))?;
+    let past = Past::read(line, &wishes)?;
+    let mut live = Live::open(connect(&servers)?, &past, &wishes.selection)?;
+    let memory = Memory::of(line, &servers, live.cluster);
+    let remembered = match wishes.previewed_at {
+        None if wishes.is_agreed && wishes.overwrites => memory.recall(&past)?,
+        _ => None,
+    };
+    let plan = Plan::make(&mut live, &past, &wishes, wishes.previewed_at.or(remembered))?;
+    let beside = beside::lines(&mut live, &past, &wishes.selection)?;
+    let foreign = live.why_foreign();
+    let notes = foreign.as_deref().map(note).unwrap_or_default();
+    let code = print(&format!("{}{}{beside}{notes}{}", past.description, plan.lines, plan.summary()));
+    if code != 0 {
+        return Ok(code);
+    }
+
+    if !wishes.is_agreed {
+        if let Err(error) = memory.keep(&past, live.revision)
+            && wishes.overwrites
+        {
+            complain(&format!(
+                "warning: this preview can't be remembered ({error}), so the same command with --yes may overwrite more"
+            ));
+        }
+        if plan.steps.is_empty() {
+            return Ok(0);
+        }
+        if !ask() {
+            let command = preview::command(line, &servers, &past, &live);
+            // A command that is broken into lines could not be pasted.
+            drop(writeln!(
+                stderr(),
+                "Nothing was written. --yes carries the plan out. For exactly this plan:\n  {command}"
+            ));
+            return Ok(0);
+        }
+    } else if foreign.is_some()
+        && !wishes.allows_other_cluster
+        && !(wishes.has_chosen_chain && live.cluster == past.start.chain.cluster)
+    {
+        return Err(Failure::Work(
+            "nothing was written, because the backup is not of this cluster. Check --endpoints and --from; \
+             --other-cluster writes all the same"
+                .to_owned(),
+        ));
+    }
+    let code = carry_out(&servers, &plan)?;
+    if code == 0 {
+        memory.forget();
+    }
+    Ok(code)
+}
+
+fn carry_out(servers: &Servers, plan: &Plan<'_>) -> Result<i32, Failure> {
+    let mut code = 0;
+    if !plan.steps.is_empty() {
+        // The user may have taken longer than a token lasts.
+        let written = write::write(&mut connect(servers)?, &plan.steps);
+        code = print(&format!("done       keys written: {} of {}\n", written.count, plan.steps.len()))
+            .max((written.count < plan.steps.len()).into());
+        if let Some(why) = written.failure {
+            return Err(Failure::Work(format!(
+                "{why}; more keys may have been written. The same command plans the rest"
+            )));
+        }
+    }
+    match plan.unseen {
+        0 => Ok(code),
+        count => Err(preview::outdated(&format!(
+            "keys that were left, as they have changed since the preview: {count}"
+        ))),
+    }
+}
+
+/// A remark in a plan.
+fn note(text: &str) -> String {
+    wrapped(&format!("note       {text}\n"), 11)
+}
+
+fn connect(servers: &Servers) -> Result<Connection, Failure> {
+    let mut failures = String::new();
+    let mut connect = |endpoint: &String| {
+        servers.connect(endpoint).map_err(|why| failures += &format!("\n  {}: {why}", visible(endpoint))).ok()
+    };
+    servers
+        .endpoints
+        .iter()
+        .find_map(&mut connect)
+        .ok_or_else(|| Failure::Work(format!("no server of --endpoints answers:{failures}")))
+}
+
+fn ask() -> bool {
+    if !stdin().is_terminal() {
+        return false;
+    }
+    eprint!("Carry this plan out? [y/N] ");
+    let mut answer = String::new();
+    stdin().read_line(&mut answer).is_ok() && ["y", "yes"].contains(&answer.trim().to_lowercase().as_str())
+}

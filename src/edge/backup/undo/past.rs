@@ -1,0 +1,113 @@
+//! The keys that the backup has at both ends of the span to undo.
+
+use super::note;
+use super::wishes::Wishes;
+use crate::commands::Failure;
+use crate::reading::{Backup, State};
+use crate::selection::Selection;
+use crate::times::exact;
+use etchd_backup_core::changes::KeyValue;
+use etchd_backup_core::names::ChainId;
+use etchd_cli::migrate::quoted_bytes;
+use etchd_member::config::command_line::CommandLine;
+use etchd_stdx::text::wrapped;
+use etchd_stdx::types::Revision;
+
+pub(super) struct Past {
+    pub start: Keys,
+    pub end: Option<Keys>,
+    /// The first lines of a plan.
+    pub description: String,
+}
+
+/// All keys of a revision. Those that are not selected help to recognize the cluster.
+pub(super) struct Keys {
+    pub chain: ChainId,
+    pub revision: Revision,
+    /// In the order of their keys.
+    pub pairs: Vec<KeyValue>,
+}
+
+impl Past {
+    /// Reads the backup.
+    ///
+    /// # Errors
+    /// It lacks one of the states, their order is wrong, or the first has no key of a prefix or a namespace.
+    pub fn read(line: &CommandLine, wishes: &Wishes) -> Result<Past, Failure> {
+        let mut backup = Backup::of(line)?;
+        let state = backup.state_at(wishes.start).map_err(Failure::Work)?;
+        let mut description = wrapped(&state.describe(wishes.start), 11);
+        let start = Keys::of(state);
+        start.check(&wishes.selection).map_err(Failure::Work)?;
+        let end = wishes.end.map(|point| backup.state_at(point)).transpose().map_err(Failure::Work)?;
+        if let Some((revision, time)) = end.as_ref().map(|end| end.table.reached()) {
+            if revision < start.revision {
+                return Err(Failure::Usage(format!(
+                    "the span to undo ends with revision {revision}, before it begins with {}",
+                    start.revision
+                )));
+            }
+            description += &format!("until      revision {revision}, made by {} UTC\n", exact(time));
+        }
+        for prefix in wishes.selection.excluded.iter().filter(|prefix| !start.has_prefix(prefix)) {
+            description += &note(&format!("--exclude {} matches no key", quoted_bytes(prefix)));
+        }
+        Ok(Past { start, end: end.map(Keys::of), description })
+    }
+
+    /// The start, and the end if there is one.
+    pub fn states(&self) -> impl Iterator<Item = &Keys> {
+        std::iter::once(&self.start).chain(&self.end)
+    }
+}
+
+impl Keys {
+    fn of(State { chain, table, .. }: State) -> Keys {
+        Keys { chain, revision: table.reached().0, pairs: table.with_prefix(b"") }
+    }
+
+    pub fn get(&self, key: &[u8]) -> Option<&KeyValue> {
+        self.first_from(key).filter(|pair| pair.key == key)
+    }
+
+    fn has_prefix(&self, prefix: &[u8]) -> bool {
+        self.first_from(prefix).is_some_and(|pair| pair.key.starts_with(prefix))
+    }
+
+    fn first_from(&self, key: &[u8]) -> Option<&KeyValue> {
+        self.pairs.get(self.pairs.partition_point(|pair| pair.key < key))
+    }
+
+    /// True if no history that has passed through this state can have that version of a key, then or later.
+    pub fn contradicts(&self, later: &KeyValue) -> bool {
+        let version = |pair: &KeyValue| (pair.mod_revision, pair.version, pair.value.clone());
+        later.create_revision <= self.revision
+            && self.get(&later.key).is_none_or(|own| {
+                own.create_revision != later.create_revision
+                    || later.mod_revision <= self.revision && version(own) != version(later)
+            })
+    }
+
+    /// Refuses a prefix or a namespace without keys, which would look like one that needs no help.
+    fn check(&self, selection: &Selection) -> Result<(), String> {
+        const ADVICE: &str =
+            "check the spelling, and go back before the delete, which etchd-backup log finds";
+        let lacks = |what: String| Err(format!("at revision {} the backup has no {what}", self.revision));
+        if let Some(prefix) = selection.prefixes.iter().find(|prefix| !self.has_prefix(prefix)) {
+            return lacks(format!("key that begins with {}; {ADVICE}", quoted_bytes(prefix)));
+        }
+        for name in &selection.namespaces {
+            if !self.pairs.iter().filter_map(|pair| selection.resource(&pair.key)).any(|it| it.is_of(name)) {
+                let end = format!("/namespaces/{name}");
+                let root = self.pairs.iter().find_map(|pair| pair.key.strip_suffix(end.as_bytes()));
+                let advice = root
+                    .map_or(ADVICE.to_owned(), |root| format!("try --etcd-prefix {}", quoted_bytes(root)));
+                return lacks(format!(
+                    "namespace {name} below {}; {advice}",
+                    quoted_bytes(selection.root.as_bytes())
+                ));
+            }
+        }
+        Ok(())
+    }
+}

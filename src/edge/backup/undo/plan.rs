@@ -1,0 +1,91 @@
+//! Decides for each selected key whether it is written, and says why not.
+
+use std::collections::btree_map::{BTreeMap, Entry};
+
+use super::live::{Fate, Live, NOW, has_code, unreadable};
+use super::past::Past;
+use super::preview::outdated;
+use super::wishes::Wishes;
+use crate::commands::Failure;
+use etchd_backup_core::changes::KeyValue;
+use etchd_state::api::status::Code;
+use etchd_stdx::text::wrapped;
+use etchd_stdx::types::Revision;
+
+/// A key as it was, and the revision of its present version, which is 0 if there is none.
+pub(super) type Step<'a> = (&'a KeyValue, Revision);
+
+#[derive(Default)]
+pub(super) struct Plan<'a> {
+    pub steps: Vec<Step<'a>>,
+    /// One line for each key that differs.
+    pub lines: String,
+    /// The number of keys that are left only because the preview has not shown them as they are now.
+    pub unseen: usize,
+}
+
+impl<'a> Plan<'a> {
+    /// Plans to write what differs now. After a preview, that is only what differed in the same way at its revision.
+    ///
+    /// # Errors
+    /// The cluster can't be read, or does not have the revision of the preview.
+    pub fn make(
+        live: &mut Live<'_>,
+        past: &'a Past,
+        wishes: &Wishes,
+        previewed_at: Option<Revision>,
+    ) -> Result<Plan<'a>, Failure> {
+        let former: Vec<&KeyValue> =
+            past.start.pairs.iter().filter(|pair| wishes.selection.has(&pair.key)).collect();
+        let fates = live.fates(&former, NOW).map_err(unreadable)?;
+        let previewed = match previewed_at.map(|revision| live.fates(&former, revision)).transpose() {
+            Err(error) if has_code(&error, Code::OutOfRange) => {
+                return Err(outdated(
+                    "nothing was written, because the cluster no longer has the revision of the preview",
+                ));
+            }
+            read => read.map_err(unreadable)?,
+        };
+        let (mut plan, mut leases) = (Plan::default(), BTreeMap::new());
+        for ((pair, &fate), &shown) in
+            former.into_iter().zip(&fates).zip(previewed.as_ref().unwrap_or(&fates))
+        {
+            let (action, seen) = match fate {
+                Fate::Same => continue,
+                Fate::Missing => ("put back", 0),
+                Fate::Changed(revision) => ("overwrite", revision),
+            };
+            if let Entry::Vacant(unknown) = leases.entry(pair.lease) {
+                unknown.insert(live.takes_lease(pair.lease)?);
+            }
+            let name = wishes.selection.shown(&pair.key);
+            let why = if past.end.as_ref().is_some_and(|end| Fate::of(pair, end.get(&pair.key)) != fate) {
+                "it was changed or deleted after the span"
+            } else if !leases[&pair.lease] {
+                "its lease has ended"
+            } else if fate != shown && (wishes.overwrites || [fate, shown].contains(&Fate::Missing)) {
+                plan.unseen += 1;
+                "it was changed or deleted since the preview"
+            } else if fate != Fate::Missing && !wishes.overwrites {
+                "it has changed; --overwrite resets it"
+            } else {
+                plan.lines += &format!("{action:<11}{name}\n");
+                plan.steps.push((pair, seen));
+                continue;
+            };
+            plan.lines += &format!("leave      {name} ({why})\n");
+        }
+        Ok(plan)
+    }
+
+    /// The last lines before the question.
+    pub fn summary(&self) -> String {
+        let text = match self.steps.len() {
+            0 => "there is nothing to write".to_owned(),
+            count => format!(
+                "keys to write: {count}. They get new revisions, and not all at once. Nothing is deleted."
+            ),
+        };
+        wrapped(&format!("plan       {text}\n"), 11)
+    }
+}

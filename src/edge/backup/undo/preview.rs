@@ -1,0 +1,108 @@
+//! Binds a later command to the plan that a preview has shown.
+//!
+//! The command that a preview prints has its revisions as flags. Somebody who only adds `--yes` has the same command line as a
+//! script that has never asked for a preview, so a file has to tell them apart.
+
+use std::fs::{self, DirBuilder};
+use std::os::unix::ffi::OsStrExt;
+use std::os::unix::fs::DirBuilderExt;
+use std::path::PathBuf;
+use std::{env, io};
+
+use aws_lc_rs::digest::{SHA256, digest};
+
+use super::live::Live;
+use super::past::Past;
+use crate::commands::{Failure, PROGRAM};
+use crate::reading::name;
+use etchd_cli::migrate::{quoted, quoted_bytes};
+use etchd_cli::remote::Servers;
+use etchd_member::config::command_line::CommandLine;
+use etchd_stdx::types::Revision;
+
+/// The flags for both ends of the span to undo.
+const SPAN: [&str; 4] = ["revision", "time", "until-revision", "until"];
+
+/// The line for a shell that carries out this plan and no more. It has no password, and asks for it.
+pub(super) fn command(line: &CommandLine, servers: &Servers, past: &Past, live: &Live<'_>) -> String {
+    let program = env::args_os().next().unwrap_or_else(|| PROGRAM.into());
+    let mut text = format!("{} undo", quoted_bytes(program.as_bytes()));
+    for (flag, value) in line.0.iter().filter_map(|(flag, value)| Some(((*flag)?, value.as_bytes()))) {
+        let value = match flag {
+            "endpoints" | "other-cluster" | "password" | "previewed-at" | "yes" => continue,
+            _ if SPAN.contains(&flag) => continue,
+            "user" if line.value("password").unwrap_or_default().is_empty() => {
+                value.split(|byte| *byte == b':').next().unwrap_or_default()
+            }
+            _ => value,
+        };
+        text += &format!(" --{flag}={}", quoted_bytes(value));
+    }
+    // Several histories may have the revision that a time has led to.
+    let has_one_chain = past.states().all(|state| state.chain == past.start.chain);
+    if line.value("time").or(line.value("until")).is_some() && line.value("chain").is_none() && has_one_chain
+    {
+        text += &format!(" --chain={}", name(past.start.chain));
+    }
+    text.extend(live.why_foreign().map(|_| " --other-cluster"));
+    format!(
+        "{text} --endpoints={} {}{} --yes",
+        quoted(&servers.endpoints.join(",")),
+        revisions(past),
+        live.revision
+    )
+}
+
+/// The flags with the revisions of a plan, up to that of the cluster, which has to follow.
+fn revisions(past: &Past) -> String {
+    let end = past.end.as_ref().map(|end| format!(" --until-revision={}", end.revision));
+    format!("--revision={}{} --previewed-at=", past.start.revision, end.unwrap_or_default())
+}
+
+/// The failure for a preview that is no longer true.
+pub(super) fn outdated(why: &str) -> Failure {
+    Failure::Work(format!("{why}. For a new preview, leave out --yes and --previewed-at"))
+}
+
+/// The file with the revisions of the last preview of one request. A user without a home has none.
+pub(super) struct Memory(Option<PathBuf>);
+
+impl Memory {
+    /// Names the file by the cluster, and by the flags that choose the keys and the span as they were typed.
+    pub fn of(line: &CommandLine, servers: &Servers, cluster: u64) -> Memory {
+        let flags = ["from", "prefix", "namespace", "etcd-prefix"].iter().chain(&SPAN);
+        let values: Vec<Vec<&[u8]>> =
+            flags.map(|flag| line.values(flag).map(OsStrExt::as_bytes).collect()).collect();
+        let hash = digest(&SHA256, format!("{cluster} {:?} {values:?}", servers.endpoints).as_bytes());
+        let hash = u128::from_be_bytes(*hash.as_ref().first_chunk().expect("it has 32 bytes"));
+        let folder = env::var_os("XDG_STATE_HOME").map(PathBuf::from).filter(|path| path.is_absolute());
+        let folder = folder.or_else(|| Some(env::home_dir()?.join(".local/state")));
+        Memory(folder.map(|folder| folder.join(format!("{PROGRAM}/preview-{hash:032x}"))))
+    }
+
+    /// Notes that a plan was shown while the cluster had this revision.
+    pub fn keep(&self, past: &Past, revision: Revision) -> io::Result<()> {
+        let path = self.0.as_ref().ok_or_else(|| io::Error::other("HOME is not set"))?;
+        DirBuilder::new().recursive(true).mode(0o700).create(path.parent().expect("it is in a folder"))?;
+        fs::write(path, format!("{}{revision}\n", revisions(past)))
+    }
+
+    /// The revision of the cluster at the last preview, if there was one.
+    ///
+    /// # Errors
+    /// That preview was of another state of the backup, as happens with `--time "10m ago"`, or its file is damaged.
+    pub fn recall(&self, past: &Past) -> Result<Option<Revision>, Failure> {
+        let Some(kept) = self.0.as_ref().and_then(|path| fs::read(path).ok()) else { return Ok(None) };
+        let kept = String::from_utf8_lossy(&kept);
+        let revision =
+            kept.strip_prefix(&revisions(past)).and_then(|rest| rest.strip_suffix('\n')?.parse().ok());
+        revision.map(Some).ok_or_else(|| {
+            outdated("nothing was written, because the preview was of another revision; use the command that it has printed")
+        })
+    }
+
+    /// Ends the preview, whose plan is done. A file that stays only makes a later command more careful.
+    pub fn forget(&self) {
+        drop(self.0.as_ref().map(fs::remove_file));
+    }
+}

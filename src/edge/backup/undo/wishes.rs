@@ -1,0 +1,65 @@
+//! What the arguments of `undo` ask for.
+
+use crate::reading::point;
+use crate::selection::Selection;
+use crate::times::time_of;
+use etchd_backup_core::catalogue::Point;
+use etchd_member::config::command_line::CommandLine;
+use etchd_stdx::types::Revision;
+
+pub(super) struct Wishes {
+    /// It has a prefix or a namespace.
+    pub selection: Selection,
+    /// When the keys were still right.
+    pub start: Point,
+    /// The last change that is to be undone.
+    pub end: Option<Point>,
+    pub previewed_at: Option<Revision>,
+    pub overwrites: bool,
+    pub is_agreed: bool,
+    pub allows_other_cluster: bool,
+    /// True if the user has said which history is meant.
+    pub has_chosen_chain: bool,
+}
+
+impl Wishes {
+    /// Reads the arguments, or says what is wrong with them.
+    pub fn of(line: &CommandLine) -> Result<Wishes, String> {
+        let (selection, start) = (Selection::of(line)?, point(line)?);
+        if selection.prefixes.is_empty() && selection.namespaces.is_empty() {
+            return Err("--prefix is missing, or --namespace; --prefix \"\" stands for all keys".to_owned());
+        }
+        if start == Point::Newest {
+            return Err(
+                "--revision or --time has to say when the keys were still right; etchd-backup log finds that"
+                    .to_owned(),
+            );
+        }
+        let end = match (revision_of(line, "until-revision")?, time_of(line, "until")?) {
+            (Some(_), Some(_)) => return Err("give --until-revision or --until, and not both".to_owned()),
+            (revision, time) => revision.map(Point::Revision).or(time.map(Point::Time)),
+        };
+        let previewed_at = revision_of(line, "previewed-at")?;
+        Ok(Wishes {
+            selection,
+            start,
+            end,
+            previewed_at,
+            overwrites: line.is_set("overwrite")?,
+            is_agreed: line.is_set("yes")?,
+            allows_other_cluster: line.is_set("other-cluster")?,
+            // The command that a preview prints may name a chain that nobody has chosen.
+            has_chosen_chain: line.value("chain").is_some() && previewed_at.is_none(),
+        })
+    }
+}
+
+fn revision_of(line: &CommandLine, flag: &str) -> Result<Option<Revision>, String> {
+    let number = |text: &str| {
+        text.parse()
+            .ok()
+            .filter(|revision| *revision > 0)
+            .ok_or_else(|| format!("--{flag}: {text:?} is no revision"))
+    };
+    line.text(flag)?.map(number).transpose()
+}

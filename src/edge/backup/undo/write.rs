@@ -1,0 +1,97 @@
+//! Writes the keys of a plan, each of them only if it still has the revision that the plan has seen.
+
+use prost::Message;
+
+use super::plan::Step;
+use etchd_cli::print;
+use etchd_cli::remote::{CallError, call};
+use etchd_platform::grpc_client::Connection;
+use etchd_platform::log::progress::{Progress, Unit};
+use etchd_protocol::wire::client::Refusal;
+use etchd_state::api::codec::encode;
+use etchd_state::api::requests::{Compare, CompareOperand, PutRequest, RequestOp, TxnRequest};
+use etchd_state::api::rpcs::Rpc;
+use etchd_state::api::status::Code;
+use etchd_stdx::text::visible;
+
+/// The keys and the bytes of a transaction, which a server with its default settings takes.
+const BATCH_MAX: (usize, usize) = (128, 1 << 20);
+
+#[derive(Message)]
+struct TxnResponse {
+    #[prost(bool, tag = "2")]
+    succeeded: bool,
+}
+
+#[derive(Default)]
+pub(super) struct Written {
+    pub count: usize,
+    /// Why the rest was not tried.
+    pub failure: Option<String>,
+}
+
+/// Writes the keys, and prints those that it has to leave.
+pub(super) fn write(connection: &mut Connection, steps: &[Step<'_>]) -> Written {
+    let (mut written, mut rest, mut progress) =
+        (Written::default(), steps, Progress::on_terminal(Unit::Keys));
+    while !rest.is_empty() && written.failure.is_none() {
+        progress.note("writing keys", (steps.len() - rest.len()) as u64, steps.len() as u64);
+        let sizes = rest.iter().take(BATCH_MAX.0).scan(0, |bytes, (pair, _)| {
+            *bytes += 2 * pair.key.len() + pair.value.len();
+            Some(*bytes)
+        });
+        let batch;
+        (batch, rest) = rest.split_at(sizes.take_while(|bytes| *bytes <= BATCH_MAX.1).count().max(1));
+        write_batch(connection, batch, &mut written);
+    }
+    progress.end();
+    written
+}
+
+/// Writes keys in one transaction. If that is refused or a key has changed, each half is tried by itself.
+fn write_batch(connection: &mut Connection, steps: &[Step<'_>], written: &mut Written) {
+    /// The target of a comparison that is the revision of the last change.
+    const MOD: i32 = 2;
+    let compare = |(pair, seen): &Step<'_>| Compare {
+        target: MOD,
+        key: pair.key.clone(),
+        operand: CompareOperand::ModRevision(*seen),
+        ..Compare::default()
+    };
+    let put = |(pair, _): &Step<'_>| {
+        RequestOp::Put(PutRequest {
+            key: pair.key.clone(),
+            value: pair.value.clone(),
+            lease: pair.lease,
+            ..PutRequest::default()
+        })
+    };
+    let request = TxnRequest {
+        compare: steps.iter().map(compare).collect(),
+        success: steps.iter().map(put).collect(),
+        failure: Vec::new(),
+    };
+    let why = match call(connection, Rpc::Txn, &encode(&request)) {
+        Ok(TxnResponse { succeeded: true }) => return written.count += steps.len(),
+        Ok(_) => "it has changed since the plan".to_owned(),
+        Err(CallError::Refused(refusal)) if is_about_keys(&refusal) => visible(refusal.text),
+        Err(error) => return written.failure = Some(error.to_string()),
+    };
+    if let [(pair, _)] = steps {
+        print(&format!("left       {} ({why})\n", visible(&pair.key)));
+        return;
+    }
+    for half in steps.chunks(steps.len().div_ceil(2)) {
+        if written.failure.is_none() {
+            write_batch(connection, half, written);
+        }
+    }
+}
+
+/// True if a transaction with only some of the keys may be taken.
+fn is_about_keys(refusal: &Refusal) -> bool {
+    let is = |code: Code| code as u32 == refusal.code;
+    // gRPC has the same code for a long message as etcd has for a full database, where smaller ones do not help.
+    [Code::InvalidArgument, Code::NotFound, Code::PermissionDenied].into_iter().any(is)
+        || is(Code::ResourceExhausted) && refusal.text.contains("larger than max")
+}
