@@ -42,6 +42,18 @@ const TIME: Row = Word(
     "TIME",
     "The state at this time, such as 14:03, \"2026-05-04 14:03:20 UTC\" or \"10m ago\". Without a zone it is local.",
 );
+const NAMESPACE: Row = Word(
+    "--namespace",
+    "NAME",
+    "Instead of a prefix: this namespace of Kubernetes and the objects in it. It may be given several times.",
+);
+const ETCD_PREFIX: Row = Word(
+    "--etcd-prefix",
+    "PREFIX",
+    "That flag of kube-apiserver, for --namespace. The default is /registry.",
+);
+const EXCLUDE: Row =
+    Word("--exclude", "PREFIX", "Leave out the keys that begin with this. It may be given several times.");
 const ENDPOINTS: Row =
     Word("--endpoints", "HOST:PORT,...", "Members of the cluster. The default is 127.0.0.1:2379.");
 
@@ -100,13 +112,25 @@ pub(crate) const COMMANDS: &[Command] = &[
             INSTANCE_ROLE,
             IDENTITY,
             CHAIN,
-            Word("--prefix", "PREFIX", "Show only the keys that begin with this."),
+            Word(
+                "--prefix",
+                "PREFIX",
+                "Show only the keys that begin with this. It may be given several times.",
+            ),
+            NAMESPACE,
+            ETCD_PREFIX,
+            EXCLUDE,
             Word(
                 "--since",
                 "TIME",
                 "Begin at this time, such as 14:00 or \"1h ago\". Without a zone it is local.",
             ),
             Word("--until", "TIME", "End at this time."),
+            Word(
+                "--write-out",
+                "table|json",
+                "The form of the output, also as -w. JSON has one object a line.",
+            ),
         ],
     },
     Command {
@@ -140,12 +164,35 @@ pub(crate) const COMMANDS: &[Command] = &[
             CHAIN,
             REVISION,
             TIME,
-            Word("--prefix", "PREFIX", "The keys that begin with this. With \"\" these are all keys."),
+            Word(
+                "--until",
+                "TIME",
+                "Undo only what has happened up to this time. A key that has changed later is left alone.",
+            ),
+            Word("--until-revision", "NUMBER", "The same, up to and including this revision."),
+            Word(
+                "--prefix",
+                "PREFIX",
+                "The keys that begin with this. With \"\" these are all keys. It may be given several times.",
+            ),
+            NAMESPACE,
+            ETCD_PREFIX,
+            EXCLUDE,
             Word("--overwrite", "", "Also give changed keys their former values."),
             Word(
                 "--yes",
                 "",
                 "Do not ask, also as -y. Without a terminal and without this, only the plan is shown.",
+            ),
+            Word(
+                "--previewed-at",
+                "NUMBER",
+                "Leave alone what has changed since this revision of the cluster. A preview prints a command with it.",
+            ),
+            Word(
+                "--other-cluster",
+                "",
+                "Let --yes write into a cluster that has another id or another history than the backup.",
             ),
             REMOTE,
             ENDPOINTS,

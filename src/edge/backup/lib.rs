@@ -8,21 +8,24 @@
 //! | room | what it does | what is elsewhere |
 //! |---|---|---|
 //! | `commands.rs`, `times.rs` | the arguments, and times as people write them | |
+//! | `selection.rs`, `kubernetes.rs` | which keys are asked for, and which object of Kubernetes a key holds | |
 //! | `place.rs` | folders and S3 | what is stored |
 //! | `envelope.rs` | the checksum, the compression and the encryption around each object | its contents |
 //! | `run/` | `etchd-backup run`: its threads, its calls of the cluster, its log and its metrics | when something is done |
 //! | `reading.rs` | finds the state at a revision or time, or says why there is none | which objects that needs |
-//! | `list.rs`, `history.rs`, `restore.rs`, `undo.rs`, `verify.rs` | the other commands; `history.rs` is `etchd-backup log` | |
+//! | `list.rs`, `history.rs`, `restore.rs`, `undo/`, `verify.rs` | the other commands; `history.rs` is `etchd-backup log` | |
 #![deny(unsafe_code)]
 
 mod commands;
 mod envelope;
 mod history;
+mod kubernetes;
 mod list;
 mod place;
 mod reading;
 mod restore;
 mod run;
+mod selection;
 mod times;
 mod undo;
 mod verify;
