@@ -59,11 +59,14 @@ pub enum InjectedBug {
     M53,
     M54,
     M55,
+    M56,
+    M57,
+    M58,
 }
 
 impl InjectedBug {
     /// All injected bugs, in the order of their numbers.
-    pub const ALL: [InjectedBug; 55] = [
+    pub const ALL: [InjectedBug; 58] = [
         InjectedBug::M1,
         InjectedBug::M2,
         InjectedBug::M3,
@@ -119,6 +122,9 @@ impl InjectedBug {
         InjectedBug::M53,
         InjectedBug::M54,
         InjectedBug::M55,
+        InjectedBug::M56,
+        InjectedBug::M57,
+        InjectedBug::M58,
     ];
 
     /// The name by which a run selects this bug, such as `M1`.
@@ -223,6 +229,9 @@ impl InjectedBug {
             InjectedBug::M55 => {
                 ("M55", "C28", "the log for other members is kept whatever the limit of memory")
             }
+            InjectedBug::M56 => ("M56", "C19", "a backup takes all chains with one id for one history"),
+            InjectedBug::M57 => ("M57", "C19", "a backup follows each step of the clock"),
+            InjectedBug::M58 => ("M58", "C19", "a backup goes on although the place has lost an object"),
             InjectedBug::M33 => {
                 ("M33", "C9", "a checkpoint is written although the log lacks its last entries")
             }

@@ -12,7 +12,7 @@
 //! | `model.rs`, `history.rs` | the model that answers are compared with, and the record of what a run has seen | |
 //! | `injected_bug.rs` | the bugs that are injected, each with the checker that has to find it | |
 //! | `world/` | one run of the simulator: its time, network, machines and clients | who is right |
-//! | `backups.rs` | runs of `etchd-backup` beside a model of a cluster, with their checker | |
+//! | `backups/` | runs of `etchd-backup` beside models of clusters and of a place, with their checker | |
 //! | `checkers/` | the promises that each run is judged by; `histories` shows that each checker can pass and fail | how a run came about |
 //!
 //! # Where is it?

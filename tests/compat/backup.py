@@ -11,7 +11,6 @@ import contextlib
 import datetime
 import gzip
 import os
-import pty
 import random
 import re
 import select
@@ -233,7 +232,7 @@ def check_encrypted(place, key, writer):
     for folder, _, files in os.walk(place.folder):
         for path in (os.path.join(folder, name) for name in files):
             name, contents = os.path.relpath(path, place.folder), read(path)
-            assert re.fullmatch(r"[0-9a-f]{16}/\d{13}-[0-9a-f]{8}/(base|changes)(-\d+){3}\.gz\.age", name), name
+            assert re.fullmatch(r"[0-9a-f]{16}/\d{13}-[0-9a-f]{8}/(base|changes|history)(-\d+){3}\.gz\.age", name), name
             assert contents.startswith(b"age-encryption.org/v1\n") and SECRET not in contents, f"{name} is readable"
     page = read(os.path.join(servers.ROOT, "schema", "backup.md")).decode()
     (pipeline,) = re.findall(r"^    (age --decrypt .*)$", page, re.MULTILINE)
@@ -264,7 +263,8 @@ def survive(options, cluster, place, flags=(), login=()):
     listed = place.list()
     offered = sorted({revision for span in listed["spans"] for revision in revisions(span)})
     assert {*troubles.promised, last} <= set(offered), f"{troubles.promised} were called safe, and list has {listed}"
-    assert len(listed["holes"]) == len(listed["spans"]) - 1 >= 3, listed
+    # The restarts begin chains, too, but only the compaction leaves a hole.
+    assert len(listed["holes"]) == 1 and len(listed["spans"]) >= 4, listed
     leases = check_revisions(place, writer, offered, options.seed)
     check_says(place.ask("verify"), "all that list shows can be restored")
     # Each kind of server gets a snapshot that stems from the other kind.
@@ -395,18 +395,19 @@ def check_needs_keys(options):
 
 def errors(options, folder):
     """Spoils a backup in each way. It has a plain chain, a hole and an encrypted chain."""
-    key, other = f"{folder}/key.txt", f"{folder}/other.txt"
+    key, other, truth = f"{folder}/key.txt", f"{folder}/other.txt", {}
     backups.make_key(other)
     with single(options, folder) as (_, client, urls, whole):
         for flags in ((), ("--recipient", backups.make_key(key))):
             client.put(b"unseen")
-            client.put(b"unseen")
+            first = client.put(b"unseen")
+            client.call("KV/Compact", rpc.CompactionRequest(revision=first))
             with Run(whole, urls, *flags) as running:
                 running.await_safe()
                 for number in range(3):
                     last = client.put(b"key%d" % number, os.urandom(100))
                     running.await_safe()
-        truth = {revision: client.state(revision) for revision in range(1, last + 1)}
+            truth |= {revision: client.state(revision) for revision in range(first, last + 1)}
     listed = whole.list()
     plain, encrypted = map(revisions, listed["spans"])
     assert (plain, encrypted) == (range(3, 7), range(8, 12)), listed
@@ -449,85 +450,6 @@ def errors(options, folder):
     os.remove(base)
     check_refusal(whole, truth, ("--revision", last), os.path.dirname(name(base)), plain[-1])
     return f"{len(cases) + 5} restores are refused with their causes, and so is S3 without keys"
-
-
-def answer_prompt(place, words, answer, meanwhile=lambda: None):
-    """Runs undo in a terminal, and answers its question. Returns the exit code and all that it says."""
-    ours, theirs = pty.openpty()
-    said = bytearray()
-
-    def hears(text):
-        # Reading fails when the program has ended.
-        try:
-            said.extend(os.read(ours, 65536) if select.select([ours], [], [], 0)[0] else b"")
-        except OSError:
-            return True
-        return text and text in said
-
-    with servers.popen(place.command("undo", *words), stdin=theirs, stdout=theirs, stderr=theirs, env=place.environment) as process:
-        try:
-            os.close(theirs)
-            until("the question", lambda: hears(b"[y/N]"))
-            assert process.poll() is None, said.decode()
-            meanwhile()
-            os.write(ours, answer + b"\n")
-            until("the end of undo", lambda: hears(None))
-            return process.wait(clusters.PATIENCE), said.decode()
-        finally:
-            process.kill()
-            os.close(ours)
-
-
-def undo(options, folder):
-    """Deletes a prefix, finds that in the log, and puts it back."""
-    odd, shown = b"/app/\x1b[2J\nput back\r\x07\xff\xc2\x9b", r"/app/\x1b[2J\nput back\r\x07\xff\u{9b}"
-    many = [b"/app/many/%03d" % number for number in range(300)]
-    values = lambda state: {key: (value, lease) for key, (value, *_, lease) in state.items()}
-    is_text = lambda said: all(line.isprintable() for line in said.split("\n"))
-    with single(options, folder) as (_, client, urls, place):
-        with Run(place, urls) as running:
-            running.await_safe()
-            for first in range(0, len(many), 100):
-                puts = [rpc.RequestOp(request_put=rpc.PutRequest(key=key, value=key)) for key in many[first:first + 100]]
-                client.call("KV/Txn", rpc.TxnRequest(success=puts))
-            for lease, key in ((1, b"/app/leased"), (2, b"/app/ended")):
-                client.call("Lease/LeaseGrant", rpc.LeaseGrantRequest(ID=lease, TTL=1000))
-                client.put(key, lease=lease)
-            good = [client.put(key, b"former") for key in (odd, b"/app/changed", b"/app/same", b"/outside")][-1]
-            former = values(client.state())
-            client.call("KV/DeleteRange", rpc.DeleteRangeRequest(key=b"/app/", range_end=b"/z"))
-            client.call("Lease/LeaseRevoke", rpc.LeaseRevokeRequest(ID=2))
-            for key, value in ((b"/app/changed", b"newer"), (b"/app/same", b"former"), (b"/app/new", b"newer")):
-                last = client.put(key, value)
-            running.await_safe()
-
-        said = place.ask("log", "--prefix", "/app/")
-        events = re.findall(r"^[-\d]+ [:.\d]+ +(\d+) (PUT|DELETE) +(.*)$", said, re.MULTILINE)
-        deleted = [key for revision, kind, key in events if (int(revision), kind) == (good + 1, "DELETE")]
-        assert deleted == [shown if key == odd else key.decode() for key in sorted(former) if key != b"/outside"], said
-        assert len(events) == 2 * len(deleted) + 3 and is_text(said) and "former" not in said, said
-
-        words = ("--prefix", "/app/", "--revision", str(good), "--endpoints", urls[0])
-        said = place.ask("undo", *words)
-        check_says(said, f"put back {shown}", "leave /app/ended (its lease has ended)", "leave /app/changed (it has changed")
-        check_says(said, "keys to write: 302.", "Nothing was written")
-        assert is_text(said) and "/app/same" not in said, said
-        assert answer_prompt(place, words, b"")[0] == 0
-        assert client.header().revision == last, "a plan that nobody has agreed to was carried out"
-
-        # This key is in the middle of a transaction, whose other keys have to be written.
-        raced = many[150]
-        code, said = answer_prompt(place, words, b"y", lambda: client.put(raced, b"newer"))
-        assert code == 1 and "\x1b[2J" not in said, said
-        check_says(said, f"left {raced.decode()} (it has changed since the plan)", "keys written: 301 of 302")
-        expected = {key: value for key, value in former.items() if key not in (b"/app/ended", b"/outside")}
-        expected[b"/app/new"] = newer = (b"newer", 0)
-        check_same("after undo", values(client.state()), {**expected, raced: newer, b"/app/changed": newer})
-
-        check_says(place.ask("undo", *words, "--yes"), "there is nothing to write")
-        check_says(place.ask("undo", *words, "--overwrite", "--yes"), "overwrite /app/changed", "keys written: 2 of 2")
-        check_same("after --overwrite", values(client.state()), expected)
-    return "303 keys are back, and no change was overwritten unseen"
 
 
 def keep(options, folder):
@@ -579,13 +501,14 @@ def fixture(options, _folder):
     return f"{len(expected)} revisions of format 1 are as they were"
 
 
-def main():
-    scenes = {scene.__name__: scene for scene in (faults, faults_etcd, rewind, errors, undo, keep, fixture)}
-    parser = argparse.ArgumentParser(description=__doc__.split("\n")[0])
+def run_scenes(description, usual, long=()):
+    """The main function of a script about backups. The long scenes run only if they are named."""
+    scenes = {scene.__name__: scene for scene in (*usual, *long)}
+    parser = argparse.ArgumentParser(description=description.split("\n")[0])
     parser.add_argument("--server", required=True, type=os.path.abspath, help="etchd")
     parser.add_argument("--backup", required=True, type=os.path.abspath, help="etchd-backup")
     parser.add_argument("--seed", type=int, default=1, help="chooses the writes, the faults and the revisions")
-    parser.add_argument("--only", default=",".join(scenes), help="some of " + ", ".join(scenes))
+    parser.add_argument("--only", default=",".join(it.__name__ for it in usual), help="some of " + ", ".join(scenes))
     options = parser.parse_args()
     names = options.only.split(",")
     if unknown := [name for name in names if name not in scenes]:
@@ -598,4 +521,4 @@ def main():
 
 
 if __name__ == "__main__":
-    main()
+    run_scenes(__doc__, (faults, faults_etcd, rewind, errors, keep, fixture))

@@ -6,7 +6,6 @@ Usage: backup_undo.py --server PATH --backup PATH [--seed N] [--only SCENE[,SCEN
 The scenes `kubernetes` and `large` run only if they are named. The first needs `scripts/fetch-oracles control_plane`.
 """
 
-import argparse
 import contextlib
 import datetime
 import json
@@ -15,10 +14,8 @@ import pty
 import re
 import select
 import subprocess
-import tempfile
-import time
 
-from backup import QUICK, check_same, check_says
+from backup import QUICK, check_same, check_says, run_scenes
 from harness import clusters, servers
 from harness.backups import Client, Folder, Run, rpc, until
 from harness.control_plane import ControlPlane
@@ -384,24 +381,5 @@ def large(options, folder):
     return "200,000 keys are back at each of three servers"
 
 
-def main():
-    quick = (undo, selection, previews, strangers, rights, arguments, namespace)
-    scenes = {scene.__name__: scene for scene in (*quick, kubernetes, large)}
-    parser = argparse.ArgumentParser(description=__doc__.split("\n")[0])
-    parser.add_argument("--server", required=True, type=os.path.abspath, help="etchd")
-    parser.add_argument("--backup", required=True, type=os.path.abspath, help="etchd-backup")
-    parser.add_argument("--seed", type=int, default=1, help="as for backup.py; no scene draws from it")
-    parser.add_argument("--only", default=",".join(it.__name__ for it in quick), help="some of " + ", ".join(scenes))
-    options = parser.parse_args()
-    names = options.only.split(",")
-    if unknown := [name for name in names if name not in scenes]:
-        parser.error(f"no scene is called {', '.join(unknown)}")
-    for name in names:
-        start = time.monotonic()
-        with tempfile.TemporaryDirectory(prefix="etchd-backup-") as folder:
-            summary = scenes[name](options, folder)
-        print(f"{name} ({time.monotonic() - start:.1f} s): {summary}", flush=True)
-
-
 if __name__ == "__main__":
-    main()
+    run_scenes(__doc__, (undo, selection, previews, strangers, rights, arguments, namespace), (kubernetes, large))

@@ -6,7 +6,10 @@ use std::time::Duration;
 use bytes::Bytes;
 use etchd_backup_core::catalogue::{Catalogue, Point};
 use etchd_backup_core::changes::Changes;
+use etchd_backup_core::choice::Choice;
 use etchd_backup_core::names::Object;
+use etchd_backup_core::replay::{self, Problem};
+use etchd_backup_core::retention::Retention;
 use etchd_clients::front::resolve;
 use etchd_clients::gateway;
 use etchd_clients::gateway::socket::SocketText;
@@ -590,12 +593,34 @@ pub fn backups(input: &[u8]) {
     }
     let catalogue = Catalogue::new(objects);
     for span in catalogue.spans() {
-        let ends =
-            [span.first, span.last].map(|(revision, time)| [Point::Revision(revision), Point::Time(time)]);
-        for point in ends.into_iter().flatten().chain([Point::Newest]) {
-            assert_eq!(catalogue.plan(&span, point).base.chain, span.chain);
+        let chain = catalogue.chain(span.chain);
+        for point in [Point::Revision(span.oldest), Point::Revision(span.last.0), Point::Newest] {
+            assert!(chain.plan(point).is_some(), "{point:?} of {span:?}");
         }
-        drop((catalogue.expired(span.chain, span.last.1), catalogue.missing()));
+        for point in [Point::Revision(span.oldest), Point::Time(span.last.1), Point::Newest] {
+            let catalogue = &mut catalogue.clone();
+            assert!(
+                Choice { catalogue, source: &Unreadable, now: 0, warnings: Vec::new() }
+                    .state_at(point)
+                    .is_err()
+            );
+        }
+        let mut retention = Retention::new(Duration::from_secs(1));
+        let expired = retention.expired((&catalogue, &[]), &Unreadable, span.chain, Monotonic(0)).objects;
+        assert!(chain.bases.iter().any(|base| !expired.contains(base)), "the own chain keeps a base");
+    }
+}
+
+/// A place of a backup of which only the names are known.
+struct Unreadable;
+
+impl replay::Source for Unreadable {
+    fn load(&self, base: &Object, _: &[Object]) -> Result<(Bytes, Vec<Bytes>), Problem> {
+        Err(Problem::damaged(base)(String::new()))
+    }
+
+    fn changes(&self, objects: &[Object]) -> impl Iterator<Item = Result<Changes, Problem>> {
+        objects.iter().map(|object| Err(Problem::damaged(object)(String::new())))
     }
 }
 

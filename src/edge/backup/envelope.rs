@@ -142,6 +142,7 @@ pub(crate) enum Unreadable {
 }
 
 /// The secret keys of `--identity`.
+#[derive(Default)]
 pub(crate) struct Identities(Vec<Box<dyn age::Identity + Send + Sync>>);
 
 impl Identities {

@@ -1,88 +1,229 @@
 //! `etchd-backup log` shows which keys have changed, and when. It shows no values.
+//!
+//! Always true: where the changes of some time are not known, a line says so, because silence would say that there were none.
 
-use std::io::{BufWriter, ErrorKind, IsTerminal, Write, stdout};
-use std::os::unix::ffi::OsStrExt;
+use std::io::{ErrorKind, IsTerminal, Write, stdout};
+
+use base64::prelude::{BASE64_STANDARD, Engine};
+use serde_json::{Value, json};
 
 use crate::commands::Failure;
-use crate::reading::{Backup, Problem, name};
-use crate::times::{exact, time_of};
+use crate::list::end;
+use crate::reading::{Backup, name};
+use crate::selection::Selection;
+use crate::times::{exact, rfc_3339, time_of};
+use etchd_backup_core::catalogue::{Chain, Span};
 use etchd_backup_core::changes::Changes;
 use etchd_backup_core::names::{Object, Time};
+use etchd_backup_core::replay::{Problem, Source};
 use etchd_cli::complain;
 use etchd_member::config::command_line::CommandLine;
 use etchd_platform::log::progress::{Progress, Unit};
 use etchd_stdx::text::visible;
+use etchd_stdx::types::Revision;
 
-/// Runs the command. The exit code is 1 if an object could not be read.
+struct Log<'a> {
+    backup: &'a Backup,
+    selection: Selection,
+    since: Time,
+    until: Time,
+    is_json: bool,
+    progress: Progress,
+    /// True if an object was missing or could not be read.
+    has_failed: bool,
+}
+
+/// Runs the command. The exit code is 1 if an object is missing or could not be read. A hole between two chains is no failure.
 pub(crate) fn run(line: &CommandLine) -> Result<i32, Failure> {
-    let prefix = line.value("prefix").unwrap_or_default().as_bytes();
-    let (since, until) = (time_of(line, "since")?, time_of(line, "until")?);
-    let backup = Backup::of(line)?;
-    let bounds = [("since", since), ("until", until)]
-        .map(|(word, time)| time.map(|time| format!("# {word} {} UTC\n", exact(time))));
-    let (since, until) = (since.unwrap_or(0), until.unwrap_or(Time::MAX));
-    let (mut output, mut code) = (BufWriter::new(stdout().lock()), 0);
-    let mut show = |text: String| match output.write_all(text.as_bytes()).and_then(|()| output.flush()) {
-        Err(error) if error.kind() == ErrorKind::BrokenPipe => std::process::exit(0),
-        done => done.map_err(|error| Failure::Work(format!("failed to write the output: {error}"))),
-    };
-    show(bounds.into_iter().flatten().collect())?;
-    let mut progress = Progress::on_terminal(Unit::Objects);
-    for (chain, _, objects) in backup.catalogue.chains().filter(|(chain, ..)| chain.began <= until) {
-        let end = objects.len().min(objects.partition_point(|object| object.time <= until) + 1);
-        let objects: Vec<Object> =
-            objects[..end].iter().copied().filter(|it| it.time >= since && it.last > it.after).collect();
-        let Some(first) = objects.first() else { continue };
-        show(format!("# chain {}, from revision {} on\n", name(chain), first.after + 1))?;
-        let mut last = first.after;
-        for ((object, changes), done) in backup.changes(&objects).zip(0..) {
-            progress.note("reading changes", done, objects.len() as u64);
-            if std::mem::replace(&mut last, object.last) < object.after {
-                show(format!("# HOLE: the changes before revision {} are missing\n", object.after + 1))?;
-                code = 1;
-            }
-            match changes
-                .and_then(|changes| lines(&changes, prefix, since..=until).map_err(Problem::damaged(object)))
-            {
-                Ok(lines) if lines.is_empty() => {}
-                Ok(lines) => {
-                    progress.end();
-                    show(lines)?;
-                }
-                Err(problem @ Problem::Other(_)) => return Err(Failure::Work(problem.text())),
-                Err(problem) => {
-                    complain(&format!("etchd-backup log: {}", problem.text()));
-                    code = 1;
-                    if matches!(problem, Problem::Object(_, _, true)) {
-                        break;
-                    }
-                }
-            }
-        }
+    let (selection, is_json) =
+        (Selection::of(line)?, line.choice("write-out", &[(false, "table"), (true, "json")])?);
+    let bounds = [time_of(line, "since")?, time_of(line, "until")?];
+    let (backup, since, until) = (&Backup::of(line)?, bounds[0].unwrap_or(0), bounds[1].unwrap_or(Time::MAX));
+    let progress = Progress::on_terminal(Unit::Objects);
+    let mut log = Log { backup, selection, since, until, is_json, progress, has_failed: false };
+    for (word, time) in ["since", "until"].into_iter().zip(bounds) {
+        time.map_or(Ok(()), |time| log.remark(&format!("{word} {} UTC", exact(time)), None))?;
     }
-    progress.end();
+    let mut extents: Vec<Span> = backup.catalogue.chains().filter_map(|chain| chain.extent()).collect();
+    extents.sort_by_key(|extent| extent.first.1);
+    for (at, extent) in extents.iter().enumerate() {
+        let earlier = extents[..at].iter().filter(|it| it.chain.cluster == extent.chain.cluster);
+        let chain = backup.catalogue.chain(extent.chain);
+        // Retention may have removed the beginning of the chain.
+        let stored = [chain.bases, chain.changes].map(|it| it.first().map_or(Time::MAX, |it| it.time));
+        let first = (extent.first.0, chain.steps().shown(stored[0].min(stored[1])));
+        // A chain that goes on beside this one has the changes that its run has missed, unless it is of a twin.
+        let ended = earlier.clone().filter(|it| it.last.1 < first.1).max_by_key(|it| it.last.1);
+        match ended.filter(|_| !earlier.clone().any(|it| it.last.1 >= first.1 && it.last.0 >= first.0)) {
+            Some(before) => log.gap(chain, before.last, first)?,
+            None if earlier.count() == 0 && (1..first.1).contains(&since) => {
+                log.limit("BEGIN", "before", first)?
+            }
+            None => {}
+        }
+        log.chain(chain, extent)?;
+    }
+    if let Some(last) = extents.iter().map(|it| it.last).max_by_key(|it| it.1).filter(|it| it.1 < until) {
+        log.limit("END", "after", last)?;
+    }
+    log.progress.end();
     if stdout().is_terminal() {
         complain(
             "Times are in UTC. To go back before a change, give undo or restore the revision below it: --revision 56 for 57.",
         );
     }
-    Ok(code)
+    Ok(log.has_failed.into())
 }
 
-fn lines(changes: &Changes, prefix: &[u8], times: std::ops::RangeInclusive<Time>) -> Result<String, String> {
-    let mut text = String::new();
-    for commit in changes.commits.iter().filter(|commit| times.contains(&commit.latest)) {
-        for event in &commit.events {
-            let (pair, kind) = (event.key_value()?, if event.is_delete { "DELETE" } else { "PUT" });
-            if pair.key.starts_with(prefix) {
-                text += &format!(
-                    "{} {:>10} {kind:<6} {}\n",
-                    exact(commit.latest),
-                    commit.revision,
-                    visible(&pair.key)
-                );
+impl Log<'_> {
+    fn is_asked(&self, from: Time, to: Time) -> bool {
+        from <= self.until && self.since <= to
+    }
+
+    /// Shows the changes between two chains from the history in the first base of the later one, and the hole that is left.
+    fn gap(
+        &mut self,
+        chain: Chain<'_>,
+        last: (Revision, Time),
+        first: (Revision, Time),
+    ) -> Result<(), Failure> {
+        if !self.is_asked(last.1, first.1) || last.0 == first.0 {
+            return Ok(());
+        }
+        // A compaction may have removed the deletes of its own revision.
+        let known_after =
+            chain.bases.first().map_or(first.0, |base| chain.oldest(base)).max(last.0).min(first.0);
+        if known_after != last.0 {
+            self.hole(last, (known_after, first.1))?;
+        }
+        let Some(base) = chain.bases.first().filter(|_| known_after < first.0) else { return Ok(()) };
+        let times = (chain.steps().steady(last.1), chain.steps().steady(first.1));
+        let text = format!(
+            "unsure: no run saw the revisions {} to {}, which were made between {} UTC and the time that they show",
+            known_after + 1,
+            first.0,
+            exact(last.1)
+        );
+        self.remark(&text, None)?;
+        let changes = self.backup.reader.load(base, &[]).and_then(|(database, _)| {
+            Changes::in_base(&database, known_after + 1..=first.0, times).map_err(Problem::damaged(base))
+        });
+        self.events(chain, base, changes).map(drop)
+    }
+
+    fn chain(&mut self, chain: Chain<'_>, extent: &Span) -> Result<(), Failure> {
+        let (backup, steps, mut reached, mut is_named) = (self.backup, chain.steps(), extent.first, false);
+        for unbroken in chain.changes.chunk_by(|one, next| one.last == next.after) {
+            let first = (unbroken[0].after, steps.shown(unbroken[0].time));
+            self.loss(reached, first)?;
+            let is_asked = |object: &&Object| {
+                let (_, from) = std::mem::replace(&mut reached, (object.last, steps.shown(object.time)));
+                object.after < object.last && self.is_asked(from, reached.1)
+            };
+            let objects: Vec<Object> = unbroken.iter().filter(is_asked).copied().collect();
+            for ((object, changes), done) in objects.iter().zip(backup.reader.changes(&objects)).zip(0..) {
+                if !std::mem::replace(&mut is_named, true) {
+                    self.remark(
+                        &format!("chain {}, from revision {} on", name(chain.id), object.after + 1),
+                        None,
+                    )?;
+                }
+                self.progress.note("reading changes", done, objects.len() as u64);
+                if !self.events(chain, object, changes)? {
+                    return Ok(());
+                }
+            }
+        }
+        // A base can reach the place before the changes that lead to it.
+        match reached.0 < extent.last.0 && self.is_asked(reached.1, extent.last.1) {
+            true => self.hole(reached, extent.last),
+            false => Ok(()),
+        }
+    }
+
+    /// Shows the events of an object. Returns false if no object of its chain can be read.
+    fn events(
+        &mut self,
+        chain: Chain<'_>,
+        object: &Object,
+        changes: Result<Changes, Problem>,
+    ) -> Result<bool, Failure> {
+        let is_unsure = chain.bases.first() == Some(object);
+        match changes.and_then(|it| self.lines(chain, &it, is_unsure).map_err(Problem::damaged(object))) {
+            Ok(lines) => self.show(&lines).map(|()| true),
+            Err(Problem::Other(why)) => Err(Failure::Work(why)),
+            Err(problem @ Problem::Object(_, _, is_of_chain)) => {
+                complain(&format!("etchd-backup log: {}", problem.text()));
+                self.has_failed = true;
+                Ok(!is_of_chain)
             }
         }
     }
-    Ok(text)
+
+    fn lines(&self, chain: Chain<'_>, changes: &Changes, is_unsure: bool) -> Result<String, String> {
+        let (mut text, steps) = (String::new(), chain.steps());
+        for commit in &changes.commits {
+            let (revision, time) = (commit.revision, steps.shown(commit.latest));
+            for event in commit.events.iter().filter(|_| is_unsure || self.is_asked(time, time)) {
+                let (key, kind) = (event.key_value()?.key, if event.is_delete { "DELETE" } else { "PUT" });
+                if !self.selection.has(&key) {
+                    continue;
+                }
+                text += &if self.is_json {
+                    let event = json!({
+                        "type": kind, "chain": name(chain.id), "revision": revision, "time": rfc_3339(time),
+                        "unsure": is_unsure, "key": visible(&key), "key_base64": BASE64_STANDARD.encode(&key),
+                    });
+                    format!("{event}\n")
+                } else {
+                    format!("{}Z {revision:>10} {kind:<6} {}\n", exact(time), visible(&key))
+                };
+            }
+        }
+        Ok(text)
+    }
+
+    /// Shows the hole between two objects of a chain, if there is one.
+    fn loss(&mut self, last: (Revision, Time), next: (Revision, Time)) -> Result<(), Failure> {
+        if last.0 >= next.0 || !self.is_asked(last.1, next.1) {
+            return Ok(());
+        }
+        self.has_failed = true;
+        self.hole(last, next)
+    }
+
+    /// Says that the changes after one revision are missing, up to another one.
+    fn hole(&mut self, last: (Revision, Time), (revision, time): (Revision, Time)) -> Result<(), Failure> {
+        let what = match revision < last.0 {
+            true => format!("the cluster went back from revision {} to {revision}", last.0),
+            false => format!("the revisions {} to {revision} are missing", last.0 + 1),
+        };
+        let text = format!("HOLE: {what}, between {} UTC and {} UTC", exact(last.1), exact(time));
+        self.remark(
+            &text,
+            Some(json!({"type": "HOLE", "after": end(last), "before": end((revision + 1, time))})),
+        )
+    }
+
+    /// Says where the backup begins or ends.
+    fn limit(&mut self, kind: &str, side: &str, (revision, time): (Revision, Time)) -> Result<(), Failure> {
+        let text = format!("the backup has no changes {side} {} UTC", exact(time));
+        self.remark(&text, Some(json!({"type": kind, "revision": revision, "time": rfc_3339(time)})))
+    }
+
+    /// Shows a line that is no event, or what stands for it in JSON.
+    fn remark(&mut self, text: &str, value: Option<Value>) -> Result<(), Failure> {
+        let line = if self.is_json { value.map(|it| format!("{it}\n")) } else { Some(format!("# {text}\n")) };
+        self.show(&line.unwrap_or_default())
+    }
+
+    fn show(&mut self, lines: &str) -> Result<(), Failure> {
+        if !lines.is_empty() {
+            self.progress.end();
+        }
+        match stdout().write_all(lines.as_bytes()) {
+            Err(error) if error.kind() == ErrorKind::BrokenPipe => std::process::exit(0),
+            done => done.map_err(|error| Failure::Work(format!("failed to write the output: {error}"))),
+        }
+    }
 }

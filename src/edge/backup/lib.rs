@@ -9,10 +9,11 @@
 //! |---|---|---|
 //! | `commands.rs`, `times.rs` | the arguments, and times as people write them | |
 //! | `selection.rs`, `kubernetes.rs` | which keys are asked for, and which object of Kubernetes a key holds | |
-//! | `place.rs` | folders and S3 | what is stored |
+//! | `place/` | folders and S3 | what is stored |
 //! | `envelope.rs` | the checksum, the compression and the encryption around each object | its contents |
 //! | `run/` | `etchd-backup run`: its threads, its calls of the cluster, its log and its metrics | when something is done |
-//! | `reading.rs` | finds the state at a revision or time, or says why there is none | which objects that needs |
+//! | `reading.rs` | says which state a revision or time has, or why there is none | how it is chosen |
+//! | `source.rs` | the contents of objects | |
 //! | `list.rs`, `history.rs`, `restore.rs`, `undo/`, `verify.rs` | the other commands; `history.rs` is `etchd-backup log` | |
 #![deny(unsafe_code)]
 
@@ -26,6 +27,7 @@ mod reading;
 mod restore;
 mod run;
 mod selection;
+mod source;
 mod times;
 mod undo;
 mod verify;

@@ -4,46 +4,59 @@ use serde_json::{Value, json};
 
 use crate::commands::Failure;
 use crate::reading::{Backup, defects, name};
-use crate::times::exact;
-use etchd_backup_core::catalogue::{Catalogue, Span};
+use crate::times::{exact, rfc_3339};
+use etchd_backup_core::catalogue::{Catalogue, Gap, Span};
 use etchd_backup_core::names::Time;
 use etchd_cli::print;
 use etchd_member::config::command_line::CommandLine;
 use etchd_stdx::types::Revision;
 
-/// A time that no span of its cluster has, between the end of one and the beginning of the next.
-type Hole = [(Revision, Time); 2];
-
 /// Runs the command. The exit code is 1 if nothing can be restored.
 pub(crate) fn run(line: &CommandLine) -> Result<i32, Failure> {
     let is_json = line.choice("write-out", &[(false, "table"), (true, "json")])?;
     let catalogue = Backup::of(line)?.catalogue;
-    let spans = with_holes(&catalogue);
+    let spans = with_gaps(&catalogue);
     let text = if is_json { format!("{}\n", json(&catalogue, &spans)) } else { table(&catalogue, &spans) };
     Ok(print(&text).max(spans.is_empty().into()))
 }
 
-/// The spans cluster by cluster, each with the hole before it.
-fn with_holes(catalogue: &Catalogue) -> Vec<(Option<Hole>, Span)> {
-    let mut spans = catalogue.spans();
-    spans.sort_by_key(|span| span.chain.cluster);
-    let mut reached: Option<Span> = None;
-    let with_hole = |span: Span| {
-        let before = reached.filter(|before| before.chain.cluster == span.chain.cluster);
-        reached = before.filter(|before| before.last.1 > span.last.1).or(Some(span));
-        (before.filter(|before| before.last.1 < span.first.1).map(|before| [before.last, span.first]), span)
+/// The spans cluster by cluster, each with the gap before it. A span begins with the revisions of that gap that it has.
+fn with_gaps(catalogue: &Catalogue) -> Vec<(Option<Gap>, Span)> {
+    let mut gaps = catalogue.gaps().into_iter().peekable();
+    let with_gap = |span: Span| {
+        let gap = gaps.next_if(|gap| gap.after == span);
+        (gap, Span { first: (gap.map_or(span.first.0, |gap| gap.resumes_at()), span.first.1), ..span })
     };
-    spans.into_iter().map(with_hole).collect()
+    catalogue.spans().into_iter().map(with_gap).collect()
 }
 
-fn table(catalogue: &Catalogue, spans: &[(Option<Hole>, Span)]) -> String {
+fn warnings(catalogue: &Catalogue) -> Vec<String> {
+    let mut warnings = Vec::new();
+    for chain in catalogue.chains() {
+        warnings.extend(defects(chain));
+        if chain.is_kept() {
+            warnings.push(format!(
+                "{} may be the end of another history, so --keep leaves its last state",
+                chain.id
+            ));
+        }
+        if chain.steps().count() > 0 {
+            warnings.push(format!("the clock of {} was set; its times follow the last setting", chain.id));
+        }
+    }
+    warnings
+}
+
+fn table(catalogue: &Catalogue, spans: &[(Option<Gap>, Span)]) -> String {
     let row = |first: &str, revisions: &str, from: &str, until: &str| {
         format!("{first:<9} {revisions:<24} {from:<20} {until}\n")
     };
-    // Both ends are rounded inwards, so that each time that is shown can be restored.
-    let seconds = |time: Time| exact(time).split('.').next().unwrap_or_default().to_owned();
-    let ends =
-        |span: &Span| [seconds(span.first.1.next_multiple_of(1_000).min(span.last.1)), seconds(span.last.1)];
+    let shown = |time: Time| format!("{}Z", exact(time).trim_end_matches(".000"));
+    // Both ends are rounded inwards if there is room, so that each time that is shown is inside.
+    let ends = |from: Time, until: Time| {
+        let rounded = [from.next_multiple_of(1_000), until - until % 1_000];
+        (if rounded[0] <= rounded[1] { rounded } else { [from, until] }).map(shown)
+    };
     let mut text = String::new();
     for spans in spans.chunk_by(|one, next| one.1.chain.cluster == next.1.chain.cluster) {
         text += &format!(
@@ -51,29 +64,40 @@ fn table(catalogue: &Catalogue, spans: &[(Option<Hole>, Span)]) -> String {
             spans[0].1.chain.cluster,
             row("CHAIN", "REVISIONS", "FROM (UTC)", "UNTIL (UTC)")
         );
-        for (hole, span) in spans {
-            if let Some([(last, from), (first, until)]) = hole {
-                let revisions = match first - last {
+        for (gap, span) in spans {
+            if let Some((last, from)) = gap.filter(|gap| !gap.is_filled()).map(|gap| gap.before.last) {
+                let revisions = match span.first.0 - last {
                     ..0 => "the cluster went back".to_owned(),
                     0 | 1 => "none".to_owned(),
-                    _ => format!("{} to {}", last + 1, first - 1),
+                    _ => format!("{} to {}", last + 1, span.first.0 - 1),
                 };
-                text += &row("HOLE", &revisions, &seconds(*from), &seconds(*until));
+                let [from, until] = ends(from, span.first.1);
+                text += &row("HOLE", &revisions, &from, &until);
             }
-            let [from, until] = ends(span);
+            let [from, until] = ends(span.first.1, span.last.1);
             text += &row(&name(span.chain), &format!("{} to {}", span.first.0, span.last.0), &from, &until);
         }
     }
-    text.extend(defects(catalogue).into_iter().map(|(_, defect)| format!("warning: {defect}\n")));
+    text.extend(warnings(catalogue).into_iter().map(|warning| format!("warning: {warning}\n")));
     text
 }
 
-fn json(catalogue: &Catalogue, spans: &[(Option<Hole>, Span)]) -> Value {
-    let end = |(revision, time): (Revision, Time)| json!({"revision": revision, "time": format!("{}Z", exact(time).replace(' ', "T"))});
-    let span = |(_, span): &(_, Span)| json!({"cluster": format!("{:x}", span.chain.cluster), "chain": name(span.chain), "first": end(span.first), "last": end(span.last)});
-    let holes = spans
-        .iter()
-        .filter_map(|(hole, _)| *hole)
-        .map(|[after, before]| json!({"after": end(after), "before": end(before)}));
-    json!({"spans": spans.iter().map(span).collect::<Value>(), "holes": holes.collect::<Value>(), "warnings": defects(catalogue).into_iter().map(|(_, text)| text).collect::<Value>()})
+/// A revision with its time, as all output in JSON has it.
+pub(crate) fn end((revision, time): (Revision, Time)) -> Value {
+    json!({"revision": revision, "time": rfc_3339(time)})
+}
+
+fn json(catalogue: &Catalogue, spans: &[(Option<Gap>, Span)]) -> Value {
+    let span = |(_, Span { chain, first, last, .. }): &(_, Span)| {
+        let cluster = format!("{:x}", chain.cluster);
+        json!({"cluster": cluster, "chain": name(*chain), "first": end(*first), "last": end(*last)})
+    };
+    let hole = |(gap, span): &(Option<Gap>, Span)| {
+        Some(
+            json!({"after": end(gap.filter(|gap| !gap.is_filled())?.before.last), "before": end(span.first)}),
+        )
+    };
+    let (holes, spans): (Value, Value) =
+        (spans.iter().filter_map(hole).collect(), spans.iter().map(span).collect());
+    json!({"spans": spans, "holes": holes, "warnings": warnings(catalogue)})
 }

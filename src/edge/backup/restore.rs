@@ -13,7 +13,13 @@ use etchd_cli::{print, units};
 use etchd_member::config::command_line::CommandLine;
 use etchd_platform::disk::sync_parent;
 use etchd_platform::log::progress::{Progress, Unit};
+use etchd_platform::os::clock::Clock;
 use etchd_stdx::text::wrapped;
+
+/// Clients may have seen so many revisions beyond the highest one of the backup, and so many more for each millisecond since. The
+/// second part puts a later restore above an earlier one that was never backed up.
+const UNSEEN_MIN: u64 = 1_000_000_000;
+const UNSEEN_PER_MILLISECOND: u64 = 1_000;
 
 /// Runs the command.
 pub(crate) fn run(line: &CommandLine) -> Result<i32, Failure> {
@@ -25,11 +31,13 @@ pub(crate) fn run(line: &CommandLine) -> Result<i32, Failure> {
     if path.symlink_metadata().is_ok() {
         return Err(Failure::Work(format!("{path:?} exists already; nothing is overwritten")));
     }
-    let state = Backup::of(line)?.state_at(point).map_err(Failure::Work)?;
+    let mut backup = Backup::of(line)?;
+    let mut state = backup.state_at(point).map_err(Failure::Work)?;
+    state.find_ttls(&backup.reader, &backup.catalogue);
     let bytes = write(&state.table, path).map_err(failed)?;
 
     let leases = state.table.leases();
-    let mut text = state.describe(point);
+    let mut text = backup.describe(&state, point);
     let file = quoted(&path.to_string_lossy());
     text += &format!(
         "saved      {file}: keys {}, leases {}, {}\n",
@@ -42,12 +50,23 @@ pub(crate) fn run(line: &CommandLine) -> Result<i32, Failure> {
             "note       the TTL of {unknown} of these leases is not known, and counts as {UNKNOWN_TTL} seconds\n"
         );
     }
+    text += &format!(
+        "users      as of {}, with authentication {}\n",
+        backup.shown(state.chain, state.base.time),
+        if state.table.has_authentication() { "on" } else { "off" }
+    );
     text += "next       Stop all members, and move their data away. Then run this on each. In a cluster, add its --name, \
              --initial-cluster and --initial-advertise-peer-urls. etcdutl snapshot restore takes the same arguments.\n";
-    let command = format!(
-        "\n  etchd import {file} --data-dir DIR \\\n    --bump-revision 1000000000 --mark-compacted\n"
-    );
-    Ok(print(&(wrapped(&text, 11) + &command)))
+    let ((highest, at), now) = (backup.highest, Clock.unix_millis());
+    let unseen = now.saturating_sub(at).saturating_mul(UNSEEN_PER_MILLISECOND).saturating_add(UNSEEN_MIN);
+    let bump = highest.abs_diff(state.table.reached().0).saturating_add(unseen);
+    // With its old id, the cluster would seem to have gone back to an earlier term, which Patroni refuses.
+    let token = format!("restored-{:08x}", Clock.entropy_u64() as u32);
+    Ok(print(&format!(
+        "{}\n  etchd import {file} --data-dir DIR \\\n    --bump-revision {bump} --mark-compacted \\\n    --initial-cluster-token {token}\n\n\
+         last       Start the members. All have to show the same hash:\n\n  etcdctl endpoint hashkv --cluster\n",
+        wrapped(&text, 11)
+    )))
 }
 
 /// Writes the snapshot, and returns its length. The file gets its name only when it is whole.

@@ -5,6 +5,7 @@ use std::time::Duration;
 use chrono::{DateTime, Days, FixedOffset, Local, NaiveDate, NaiveTime, TimeZone, Utc};
 
 use etchd_backup_core::names::Time;
+use etchd_cli::complain;
 use etchd_member::config::command_line::CommandLine;
 use etchd_member::config::spans;
 use etchd_platform::os::clock::Clock;
@@ -13,6 +14,11 @@ use etchd_platform::os::clock::Clock;
 pub(crate) fn exact(time: Time) -> String {
     let time = DateTime::from_timestamp_millis(time.cast_signed()).unwrap_or(DateTime::<Utc>::MAX_UTC);
     time.format("%Y-%m-%d %H:%M:%S%.3f").to_string()
+}
+
+/// The same as `2026-05-04T14:03:20.417Z`.
+pub(crate) fn rfc_3339(time: Time) -> String {
+    format!("{}Z", exact(time).replace(' ', "T"))
 }
 
 /// A span in the largest unit that gives a whole number, such as `7 days` or `90 minutes`.
@@ -39,7 +45,15 @@ pub(crate) fn in_words(span: Duration) -> String {
 /// # Errors
 /// It is no such span.
 pub(crate) fn span_of(line: &CommandLine, flag: &str) -> Result<Option<Duration>, String> {
-    line.text(flag)?.map(|text| spans::above_zero(flag, text)).transpose()
+    let read = |text: &str| {
+        spans::above_zero(flag, text).or_else(|refusal| {
+            // A backup with `--keep 6M` has to start after an upgrade, and the longer meaning loses nothing.
+            let months =
+                spans::above_zero(flag, &text.replace('M', "months")).ok().filter(|_| flag == "keep");
+            months.inspect(|_| complain(&format!("warning: {refusal}. It counts as months"))).ok_or(refusal)
+        })
+    };
+    line.text(flag)?.map(read).transpose()
 }
 
 /// The time that a flag names.

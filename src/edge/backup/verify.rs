@@ -3,11 +3,11 @@
 use std::io::sink;
 
 use crate::commands::Failure;
-use crate::reading::{Backup, Problem, defects, name, nearest_text};
+use crate::reading::{Backup, defects, name, nearest_text};
 use crate::times::exact;
-use etchd_backup_core::catalogue::{Catalogue, Point, Span};
+use etchd_backup_core::catalogue::{Chain, Point, Span};
 use etchd_backup_core::changes::Changes;
-use etchd_backup_core::names::{Kind, Object};
+use etchd_backup_core::replay::{Problem, Source, replay};
 use etchd_cli::print;
 use etchd_member::config::command_line::CommandLine;
 use etchd_platform::log::progress::{Progress, Unit};
@@ -41,16 +41,19 @@ pub(crate) fn run(line: &CommandLine) -> Result<i32, Failure> {
 
 fn verify(backup: &mut Backup) -> Result<i32, Failure> {
     let (mut is_good, catalogue) = (true, &backup.catalogue);
-    for (chain, defect) in defects(catalogue) {
+    let start = |chain: Chain<'_>| chain.extent().map(|it| it.first.1);
+    let began = catalogue.chains().filter(|it| !it.spans().is_empty()).filter_map(start).max();
+    for chain in catalogue.chains() {
         // A run that was stopped before its first base has left nothing that matters, if a later one has gone on.
-        let has_base = catalogue.chains().any(|(of, bases, _)| of == chain && !bases.is_empty());
-        let is_harmless = !has_base && catalogue.spans().iter().any(|span| span.chain > chain);
-        say(if is_harmless { "note" } else { "BAD" }, &defect);
-        is_good &= is_harmless;
+        let is_harmless = chain.bases.is_empty() && start(chain) < began;
+        for defect in defects(chain) {
+            say(if is_harmless { "note" } else { "BAD" }, &defect);
+            is_good &= is_harmless;
+        }
     }
     for problem in read_all(backup).map_err(Failure::Work)? {
         say("BAD", &problem.text());
-        backup.forget(&problem);
+        problem.remove_from(&mut backup.catalogue);
         is_good = false;
     }
     let spans = backup.catalogue.spans();
@@ -71,7 +74,7 @@ fn verify(backup: &mut Backup) -> Result<i32, Failure> {
             Err(Problem::Other(why)) => return Err(Failure::Work(why)),
             Err(problem) => {
                 say("BAD", &format!("{what}: {}", problem.text()));
-                backup.forget(&problem);
+                problem.remove_from(&mut backup.catalogue);
                 is_good = false;
             }
         }
@@ -99,11 +102,10 @@ fn read_all(backup: &Backup) -> Result<Vec<Problem>, String> {
             .flat_map(|commit| &commit.events)
             .try_for_each(|event| event.key_value().map(drop))
     };
-    for (_, bases, changes) in backup.catalogue.chains() {
-        let bases = bases.iter().map(|base| backup.read_base(base, &mut sink()).map(drop));
-        let changes = backup
-            .changes(changes)
-            .map(|(object, changes)| check(changes?).map_err(Problem::damaged(object)));
+    for Chain { bases, changes, .. } in backup.catalogue.chains() {
+        let bases = bases.iter().map(|base| backup.reader.read_base(base, &mut sink()).map(drop));
+        let read = changes.iter().zip(backup.reader.changes(changes));
+        let changes = read.map(|(object, changes)| check(changes?).map_err(Problem::damaged(object)));
         for result in bases.chain(changes) {
             done += 1;
             progress.note("checking objects", done, backup.catalogue.objects().len() as u64);
@@ -126,16 +128,12 @@ fn read_all(backup: &Backup) -> Result<Vec<Problem>, String> {
 /// proves that the watch has missed nothing in between. The inner error names a difference.
 fn restore(backup: &Backup, span: &Span) -> Result<Result<String, String>, Problem> {
     let point = Point::Revision(span.last.0);
-    let plan = backup.catalogue.plan(span, point);
-    let table = backup.replay(plan, point)?.table;
-    let is_earlier = |object: &&Object| {
-        object.chain == span.chain && (object.kind == Kind::Changes || **object < plan.base)
-    };
-    let earlier = Catalogue::new(backup.catalogue.objects().iter().filter(is_earlier).copied().collect());
-    let Some(span) = earlier.having(point).pop() else {
-        return Ok(Ok(format!("{} keys", table.key_count())));
-    };
-    let other = backup.replay(earlier.plan(&span, point), point)?.table;
+    let chain = backup.catalogue.chain(span.chain);
+    let Some(plan) = chain.plan(point) else { return Ok(Err("it needs a bad object".to_owned())) };
+    let table = replay(&backup.reader, plan, point)?.table;
+    let earlier = Chain { bases: &chain.bases[..chain.bases.partition_point(|it| *it < plan.base)], ..chain };
+    let Some(earlier) = earlier.plan(point) else { return Ok(Ok(format!("{} keys", table.key_count()))) };
+    let other = replay(&backup.reader, earlier, point)?.table;
     Ok(match table.difference(&other) {
         None => Ok(format!("{} keys, the same from two bases", table.key_count())),
         Some(key) => Err(format!(

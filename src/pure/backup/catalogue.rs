@@ -1,5 +1,6 @@
-//! What the names in a place say: what can be restored, from which objects, and what has expired.
+//! What the names in a place say: what can be restored, and from which objects.
 
+use crate::clock::Steps;
 use crate::names::{ChainId, Kind, Object, Time};
 use etchd_stdx::types::Revision;
 
@@ -7,15 +8,36 @@ use etchd_stdx::types::Revision;
 #[derive(Clone, Debug, Default)]
 pub struct Catalogue(Vec<Object>);
 
-/// Revisions of one chain, each of which can be restored.
+/// The objects of one chain, each kind in its order.
+#[derive(Clone, Copy, Debug)]
+#[allow(missing_docs, reason = "`Kind` describes them")]
+pub struct Chain<'a> {
+    pub id: ChainId,
+    pub bases: &'a [Object],
+    pub changes: &'a [Object],
+    pub notes: &'a [Object],
+}
+
+/// Revisions of one chain, each of which can be restored. Its times are those of the machine's clock as it was last set.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Span {
     /// The chain that has them.
     pub chain: ChainId,
-    /// The oldest revision, and the earliest time.
+    /// The revision and the time of its first base.
     pub first: (Revision, Time),
     /// The newest revision, and the latest time.
     pub last: (Revision, Time),
+    /// The oldest revision that the history in that base gives. The times before the base are not known.
+    pub oldest: Revision,
+}
+
+/// A time that no span of a cluster has.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Gap {
+    /// The span at whose end it begins.
+    pub before: Span,
+    /// The span at whose beginning it ends.
+    pub after: Span,
 }
 
 /// What a user wants to go back to.
@@ -36,13 +58,28 @@ pub struct Plan<'a> {
     pub base: Object,
     /// The changes from the base on, without a gap. The last one may go beyond the point.
     pub changes: &'a [Object],
-    /// The objects that follow, which may have the TTLs of the newest leases.
-    pub later: &'a [Object],
+}
+
+impl Gap {
+    /// True if the later span has all revisions that were made meanwhile. Otherwise the gap is a hole.
+    pub fn is_filled(&self) -> bool {
+        (self.after.oldest..=self.after.first.0).contains(&self.before.last.0)
+    }
+
+    /// The first revision after the gap's beginning that can be restored.
+    pub fn resumes_at(&self) -> Revision {
+        (self.before.last.0 + 1).max(self.after.oldest).min(self.after.first.0)
+    }
 }
 
 impl Span {
+    /// True if both have some time in common.
+    pub fn overlaps(&self, other: &Span) -> bool {
+        self.first.1 <= other.last.1 && other.first.1 <= self.last.1
+    }
+
     /// How far a point is outside of the span, in revisions or milliseconds.
-    fn distance(&self, point: Point) -> u64 {
+    pub(crate) fn distance(&self, point: Point) -> u64 {
         match point {
             Point::Newest => 0,
             Point::Revision(revision) => revision.abs_diff(revision.clamp(self.first.0, self.last.0)),
@@ -68,44 +105,49 @@ impl Catalogue {
         self.0.retain(is_kept);
     }
 
-    /// The bases and the changes of each chain, the oldest chain first.
-    pub fn chains(&self) -> impl Iterator<Item = (ChainId, &[Object], &[Object])> {
-        self.0.chunk_by(|one, next| one.chain == next.chain).map(|objects| {
-            let (bases, changes) =
-                objects.split_at(objects.partition_point(|object| object.kind == Kind::Base));
-            (objects[0].chain, bases, changes)
-        })
+    /// The chains that have more than notes, in the order of their names.
+    pub fn chains(&self) -> impl Iterator<Item = Chain<'_>> {
+        let all = self.0.chunk_by(|one, next| one.chain == next.chain);
+        all.filter(|objects| objects[0].kind <= Kind::Changes).map(|objects| self.chain(objects[0].chain))
     }
 
-    /// All that can be restored, in the order of the first times.
-    pub fn spans(&self) -> Vec<Span> {
-        let mut spans: Vec<Span> = Vec::new();
-        for (_, bases, changes) in self.chains() {
-            for span in bases.iter().filter_map(|base| Some(reach(base, changes)?.0)) {
-                match spans.last_mut().filter(|open| open.chain == span.chain && open.last.0 >= span.first.0)
-                {
-                    Some(open) => open.last = (open.last.0.max(span.last.0), open.last.1.max(span.last.1)),
-                    None => spans.push(span),
-                }
-            }
+    /// The objects of a chain, which may be none.
+    pub fn chain(&self, id: ChainId) -> Chain<'_> {
+        let at = |kind| self.0.partition_point(|object| (object.chain, object.kind) < (id, kind));
+        let end = self.0.partition_point(|object| object.chain <= id);
+        Chain {
+            id,
+            bases: &self.0[at(Kind::Base)..at(Kind::Changes)],
+            changes: &self.0[at(Kind::Changes)..at(Kind::History)],
+            notes: &self.0[at(Kind::History)..end],
         }
-        spans.sort_by_key(|span| span.first.1);
+    }
+
+    /// All that can be restored, cluster by cluster, in the order of the first times.
+    pub fn spans(&self) -> Vec<Span> {
+        let mut spans: Vec<Span> = self.chains().flat_map(|chain| chain.spans()).collect();
+        spans.sort_by_key(|span| (span.chain.cluster, span.first.1));
         spans
     }
 
-    /// The spans that have a point, the one that reaches the latest time first. For the newest state these are all that overlap with
-    /// that one.
-    pub fn having(&self, point: Point) -> Vec<Span> {
-        let mut spans = self.spans();
-        spans.sort_by_key(|span| std::cmp::Reverse((span.last.1, span.chain)));
-        let began = spans.first().filter(|_| point == Point::Newest).map_or(0, |newest| newest.first.1);
-        spans.retain(|span| span.distance(point) == 0 && span.last.1 >= began);
-        spans
+    /// The gaps between those spans.
+    pub fn gaps(&self) -> Vec<Gap> {
+        let mut reached: Option<Span> = None;
+        let gap_before = |after: Span| {
+            let before = reached.filter(|before| before.chain.cluster == after.chain.cluster);
+            reached = before.filter(|before| before.last.1 > after.last.1).or(Some(after));
+            before.filter(|before| before.last.1 < after.first.1).map(|before| Gap { before, after })
+        };
+        self.spans().into_iter().filter_map(gap_before).collect()
     }
 
     /// The end of a span that is closest to a point which no span has.
     pub fn nearest(&self, point: Point) -> Option<(ChainId, (Revision, Time))> {
-        let span = self.spans().into_iter().rev().min_by_key(|span| span.distance(point))?;
+        let spans = self.spans().into_iter().map(|span| match point {
+            Point::Revision(_) => Span { first: (span.oldest, span.first.1), ..span },
+            _ => span,
+        });
+        let span = spans.min_by_key(|span| (span.distance(point), Time::MAX - span.last.1))?;
         let is_before = match point {
             Point::Newest => false,
             Point::Revision(revision) => revision < span.first.0,
@@ -113,105 +155,118 @@ impl Catalogue {
         };
         Some((span.chain, if is_before { span.first } else { span.last }))
     }
+}
 
-    /// The changes that a chain must once have had, each as the chain and the revision before them.
-    pub fn missing(&self) -> Vec<(ChainId, Revision)> {
-        let mut missing = Vec::new();
-        for (chain, bases, changes) in self.chains() {
-            let mut last = bases.first().map(|base| base.after);
-            for object in changes {
-                missing.extend(last.filter(|last| *last < object.after).map(|last| (chain, last)));
-                last = last.max(Some(object.last));
+impl<'a> Chain<'a> {
+    /// The steps that the clock of its machine has made.
+    pub fn steps(&self) -> Steps {
+        Steps::of(self.id, self.notes)
+    }
+
+    /// True if a run has noted that its last state stays.
+    pub fn is_kept(&self) -> bool {
+        self.notes.last().is_some_and(|note| note.kind == Kind::Kept)
+    }
+
+    /// Its first and last revisions and times, whether or not they can be restored. `None` if it has only notes.
+    pub fn extent(&self) -> Option<Span> {
+        let ends = [self.bases, self.changes].map(|objects| [objects.first(), objects.last()]);
+        let (ends, steps) = (|| ends.into_iter().flatten().flatten(), self.steps());
+        let oldest = ends().map(|object| object.after).min()?;
+        let last = (ends().map(|it| it.last).max()?, steps.shown(ends().map(|it| it.time).max()?));
+        Some(Span { chain: self.id, first: (oldest, steps.shown(self.id.began).min(last.1)), last, oldest })
+    }
+
+    /// What it can restore, in the order of the revisions.
+    pub fn spans(&self) -> Vec<Span> {
+        let (mut spans, steps) = (Vec::<Span>::new(), self.steps());
+        for base in self.bases {
+            let Some(((revision, time), _)) = self.reach(base) else { continue };
+            let (first, last) = ((base.last, steps.shown(base.time)), (revision, steps.shown(time)));
+            match spans.last_mut().filter(|open| open.last.0 >= first.0) {
+                Some(open) => open.last = (open.last.0.max(last.0), open.last.1.max(last.1)),
+                None => spans.push(Span { chain: self.id, first, last, oldest: self.oldest(base) }),
             }
+        }
+        spans
+    }
+
+    /// The oldest revision that a base gives.
+    pub fn oldest(&self, base: &Object) -> Revision {
+        let is_its = |it: &&Object| (it.kind, it.last, it.time) == (Kind::History, base.last, base.time);
+        self.notes.iter().find(is_its).map_or(base.last, |note| note.after)
+    }
+
+    /// The changes that it must once have had, each as the objects before and after them.
+    pub fn missing(&self) -> Vec<[Object; 2]> {
+        let mut missing = Vec::new();
+        let mut before = self.bases.first().map(|base| Object { last: base.after, ..*base });
+        for object in self.changes {
+            missing.extend(before.filter(|it| it.last < object.after).map(|it| [it, *object]));
+            before = before.filter(|it| it.last > object.last).or(Some(*object));
         }
         missing
     }
 
-    /// The objects that give a point of a span, beginning with the newest base that fits.
-    ///
-    /// # Panics
-    /// When the span is not of this catalogue, or does not have the point.
-    pub fn plan(&self, span: &Span, point: Point) -> Plan<'_> {
-        let (_, bases, changes) =
-            self.chains().find(|(chain, ..)| *chain == span.chain).expect("it has the span");
-        let point = if point == Point::Newest { Point::Revision(span.last.0) } else { point };
-        let is_reached = |object: &Object| match point {
-            Point::Time(time) => object.time <= time,
-            Point::Revision(revision) => object.last <= revision,
-            Point::Newest => unreachable!("it was replaced"),
+    /// The objects that give a point, beginning with the newest base that fits. A time is one of the chain's steady clock.
+    pub fn plan(&self, point: Point) -> Option<Plan<'a>> {
+        let fits = |base: &Object, (revision, time): (Revision, Time)| match point {
+            Point::Newest => true,
+            Point::Revision(wanted) => (self.oldest(base)..=revision).contains(&wanted),
+            Point::Time(wanted) => (base.time..=time).contains(&wanted),
         };
-        let mut fitting = bases
+        let (base, (_, following)) = self
+            .bases
             .iter()
             .rev()
-            .filter(|base| is_reached(base))
-            .filter_map(|base| Some((*base, reach(base, changes)?)));
-        let (base, (_, following)) = fitting.next().expect("the span has the point");
+            .find_map(|base| Some((*base, self.reach(base).filter(|(last, _)| fits(base, *last))?)))?;
         // The base needs all changes up to its upper bound, whatever their times are.
         let needs = |object: &Object| match point {
             Point::Revision(revision) => object.after < revision,
-            _ => object.after < base.last || is_reached(object),
+            Point::Time(time) => object.after < base.last || object.time <= time,
+            Point::Newest => true,
         };
         let count = following.partition_point(needs) + usize::from(matches!(point, Point::Time(_)));
-        let (changes, later) = following.split_at(count.min(following.len()));
-        Plan { base, changes, later }
+        Some(Plan { base, changes: &following[..count.min(following.len())] })
     }
 
-    /// The objects that a run can remove from the folder of its cluster, while it keeps all times from `limit` on. Another chain goes
-    /// as a whole, because its run may keep it for longer. It goes only when a later one is older than the limit, too: after a long
-    /// pause, it may be the last backup of a cluster that has lost its data.
-    pub fn expired(&self, own: ChainId, limit: Time) -> Vec<Object> {
-        let mut expired = Vec::new();
-        let firsts = self
-            .spans()
-            .into_iter()
-            .filter(|span| span.chain.cluster == own.cluster)
-            .map(|span| span.first.1);
-        let replaced_at = firsts.filter(|first| *first <= limit).max().unwrap_or(0);
-        for (chain, bases, changes) in self.chains().filter(|(chain, ..)| chain.cluster == own.cluster) {
-            let all = bases.iter().chain(changes);
-            if chain != own {
-                expired.extend(
-                    all.clone().all(|object| object.time < replaced_at).then_some(all).into_iter().flatten(),
-                );
-            } else if let Some(kept) = bases.iter().rfind(|base| {
-                base.time <= limit && reach(base, changes).is_some_and(|(span, _)| span.last.1 >= limit)
-            }) {
-                expired.extend(all.filter(|object| {
-                    if object.kind == Kind::Base { *object < kept } else { object.last < kept.after }
-                }));
+    /// The last revision and time that a base can restore, and the changes that follow it without a gap. `None` if it lacks changes
+    /// up to its upper bound.
+    pub(crate) fn reach(&self, base: &Object) -> Option<((Revision, Time), &'a [Object])> {
+        let is_before = |object: &Object| object.last <= base.after && object.after < base.after;
+        let following = &self.changes[self.changes.partition_point(is_before)..];
+        let (mut last, mut count) = ((base.after, base.time), 0);
+        for object in following {
+            if object.after > last.0 {
+                break;
             }
+            (last, count) = ((last.0.max(object.last), last.1.max(object.time)), count + 1);
         }
-        expired
+        // A later base can show that nothing has changed after the last changes.
+        let later = self.bases[..self.bases.partition_point(|it| it.after <= last.0)].iter();
+        last.1 = later.rev().find(|it| it.last <= last.0).map_or(last.1, |it| it.time.max(last.1));
+        (last.0 >= base.last).then(|| (last, &following[..count]))
     }
-}
-
-/// What a base can restore, and the changes that follow it without a gap. `None` if it lacks changes up to its upper bound.
-pub fn reach<'a>(base: &Object, changes: &'a [Object]) -> Option<(Span, &'a [Object])> {
-    let is_before = |object: &Object| object.last <= base.after && object.after < base.after;
-    let following = &changes[changes.partition_point(is_before)..];
-    let (mut last, mut count) = ((base.after, base.time), 0);
-    for object in following.iter() {
-        if object.after > last.0 {
-            break;
-        }
-        (last, count) = ((last.0.max(object.last), last.1.max(object.time)), count + 1);
-    }
-    (last.0 >= base.last)
-        .then(|| (Span { chain: base.chain, first: (base.last, base.time), last }, &following[..count]))
 }
 
 #[cfg(test)]
-mod tests {
+pub(crate) mod tests {
     use super::*;
 
-    /// Reads objects such as `b1:2-3@40`, which is a base of the chain 1 with the bounds 2 and 3 and the time 40.
-    fn catalogue(text: &str) -> Catalogue {
+    /// Reads objects such as `b1:2-3@40`, which is a base of the chain that began at 1, with the bounds 2 and 3 and the time 40.
+    pub fn catalogue(text: &str) -> Catalogue {
         let object = |word: &str| {
             let numbers: Vec<u64> =
                 word[1..].split([':', '-', '@']).map(|digits| digits.parse().unwrap()).collect();
             Object {
-                chain: ChainId { began: numbers[0], cluster: numbers[0] / 9, random: 0 },
-                kind: if word.starts_with('b') { Kind::Base } else { Kind::Changes },
+                chain: ChainId { began: numbers[0], cluster: 0, random: 0 },
+                kind: match &word[..1] {
+                    "b" => Kind::Base,
+                    "c" => Kind::Changes,
+                    "h" => Kind::History,
+                    "t" => Kind::Clock,
+                    _ => Kind::Kept,
+                },
                 after: numbers[1].cast_signed(),
                 last: numbers[2].cast_signed(),
                 time: numbers[3],
@@ -233,8 +288,10 @@ mod tests {
         assert_eq!(spans(&catalogue(&CHAIN.replace("c1:1-4@11", ""))), [[(8, 31), (9, 50)]]);
         let cut = catalogue(&CHAIN.replace("c1:4-7@30", "c1:5-7@30"));
         assert_eq!(spans(&cut), [[(3, 10), (4, 20)], [(8, 31), (9, 50)]]);
-        assert_eq!((cut.having(Point::Revision(5)), cut.having(Point::Time(21))), (vec![], vec![]));
-        assert_eq!((cut.missing().len(), cut.missing()[0].1, catalogue(CHAIN).missing().len()), (1, 4, 0));
+        let chain = cut.chains().next().unwrap();
+        assert!(chain.plan(Point::Revision(5)).is_none() && chain.plan(Point::Time(21)).is_none());
+        let [[before, after]] = chain.missing()[..] else { panic!("one is missing") };
+        assert_eq!((before.last, after.after), (4, 5));
         let nearest = [Point::Revision(5), Point::Revision(7), Point::Time(99)]
             .map(|point| cut.nearest(point).unwrap().1.0);
         assert_eq!(nearest, [4, 8, 9]);
@@ -246,27 +303,27 @@ mod tests {
         for (point, base, times) in [
             (Point::Revision(3), 10, &[11][..]),
             (Point::Revision(7), 10, &[11, 20, 30]),
-            (Point::Newest, 31, &[30, 40]),
+            (Point::Revision(9), 31, &[30, 40]),
             (Point::Time(25), 10, &[11, 20, 30]),
             (Point::Time(31), 31, &[30, 40, 50]),
         ] {
-            let plan = catalogue.plan(&catalogue.having(point)[0], point);
+            let plan = catalogue.chains().next().unwrap().plan(point).unwrap();
             let found: Vec<Time> = plan.changes.iter().map(|object| object.time).collect();
             assert_eq!((plan.base.time, &found[..]), (base, times), "{point:?}");
         }
     }
 
     #[test]
-    fn all_times_from_the_limit_on_are_kept() {
-        let all = catalogue(&format!("{CHAIN} b0:1-1@1 c0:1-2@5 b2:2-2@2 c2:2-3@45 b9:1-1@1"));
-        let own = all.chains().nth(1).unwrap().0;
-        let expired = |all: &Catalogue, limit| {
-            all.expired(own, limit).iter().map(|object| object.time).collect::<Vec<_>>()
-        };
-        assert!(expired(&all, 5).is_empty());
-        assert!(expired(&all, 9).is_empty(), "no later chain is that old");
-        assert_eq!(expired(&all, 30), [1, 5]);
-        assert_eq!(expired(&all, 31), [1, 5, 10, 11, 20]);
-        assert!(expired(&catalogue("b0:1-1@1 c1:1-2@9"), 99).is_empty(), "the own chain has no base");
+    fn the_history_in_a_base_fills_a_gap() {
+        for (later, expected) in [
+            ("b60:20-20@61 h60:9-20@61", (true, 10)),
+            ("b60:20-20@61 h60:15-20@61", (false, 15)),
+            ("b60:20-20@61 h60:1-20@62", (false, 20)),
+            ("b60:9-9@61", (true, 9)),
+            ("b60:5-5@61 h60:1-5@61", (false, 5)),
+        ] {
+            let [gap] = catalogue(&format!("{CHAIN} {later}")).gaps()[..] else { panic!("{later}") };
+            assert_eq!((gap.is_filled(), gap.resumes_at()), expected, "{later}");
+        }
     }
 }

@@ -1,9 +1,14 @@
 //! The contents of an object of changes, as a protobuf message.
 
+use std::ops::RangeInclusive;
+
 use bytes::Bytes;
 use prost::Message;
 
 use crate::names::{Object, Time};
+use etchd_sequencer::etcd::schema::{Change, Record};
+use etchd_sequencer::etcd::source::Source;
+use etchd_stdx::crc;
 use etchd_stdx::types::{LeaseId, Revision};
 
 /// Whole revisions in their order. Two encoded messages, one after the other, are the message with the contents of both.
@@ -15,6 +20,12 @@ pub struct Changes {
     /// Leases that these or earlier revisions have used.
     #[prost(message, repeated, tag = "2")]
     pub leases: Vec<Lease>,
+    /// The chain has every revision that was made before this time. Earlier releases do not say it.
+    #[prost(uint64, optional, tag = "3")]
+    pub complete_until: Option<Time>,
+    /// How often the clock was set since the chain began. It shows that a note of the clock is missing.
+    #[prost(uint32, tag = "4")]
+    pub clock_steps: u32,
 }
 
 /// All events of one revision. etcd has no clock in its data, so only bounds of its time are known.
@@ -74,6 +85,26 @@ pub struct Lease {
     pub ttl: i64,
 }
 
+/// What is compared of one revision.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) struct Digest {
+    sum: u32,
+    pub bytes: usize,
+    pub has_put: bool,
+}
+
+impl Digest {
+    pub fn of(events: &[Event]) -> Digest {
+        Digest {
+            sum: events
+                .iter()
+                .fold(0, |sum, event| crc::append(sum, &[&[u8::from(event.is_delete)], &event.kv])),
+            bytes: events.iter().map(|event| event.kv.len()).sum(),
+            has_put: events.iter().any(|event| !event.is_delete),
+        }
+    }
+}
+
 impl Event {
     /// The key and its value, which share the memory of the event.
     ///
@@ -95,5 +126,31 @@ impl Changes {
         let is_whole =
             changes.commits.iter().map(|commit| commit.revision).eq(object.after + 1..=object.last);
         if is_whole { Ok(changes) } else { Err("it has other revisions than its name says".to_owned()) }
+    }
+
+    /// Takes revisions from the history in the database of a base. All get the same bounds of their time.
+    ///
+    /// # Errors
+    /// The database is damaged.
+    pub fn in_base(
+        database: &Bytes,
+        revisions: RangeInclusive<Revision>,
+        (earliest, latest): (Time, Time),
+    ) -> Result<Changes, String> {
+        let mut records = Source::of_database(database).map_err(|error| error.to_string())?.records;
+        let mut commits: Vec<Commit> = Vec::new();
+        while let Some((place, record)) = records.next().map_err(|error| error.to_string())? {
+            let Record { main, change, .. } =
+                Record::decode(place, record).map_err(|error| error.to_string())?;
+            if !revisions.contains(&main) {
+                continue;
+            }
+            let event = Event { is_delete: change == Change::Delete, kv: database.slice_ref(record) };
+            match commits.last_mut().filter(|commit| commit.revision == main) {
+                Some(commit) => commit.events.push(event),
+                None => commits.push(Commit { revision: main, earliest, latest, events: vec![event] }),
+            }
+        }
+        Ok(Changes { commits, ..Changes::default() })
     }
 }

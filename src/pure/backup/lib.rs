@@ -9,8 +9,12 @@
 //! | `names.rs` | the names of chains and objects | |
 //! | `changes.rs` | the contents of an object of changes | |
 //! | `run/` | the state machine of `etchd-backup run` | its threads |
-//! | `catalogue.rs` | what the names in a place say: spans, holes, the objects that a restore needs, and those that have expired | whether an object can be read |
+//! | `clock.rs` | the steady clock of a run, and what a time means after the clock of the machine was set | |
+//! | `catalogue.rs` | what the names in a place say: spans, gaps, and the objects that a restore needs | whether an object can be read |
 //! | `table.rs` | the keys at one revision, and a snapshot of them | |
+//! | `replay.rs` | the state that the objects of one chain give, and whether two chains have the same events | how objects are fetched |
+//! | `choice.rs` | which chain gives the state at a point, or why none may be chosen | the texts for the user |
+//! | `retention.rs` | what has expired, and which last states stay | |
 //!
 //! # Where is it?
 //!
@@ -19,10 +23,16 @@
 //! | When does a new chain begin? | `run/chain.rs`, `run/recent.rs` |
 //! | When is a base taken, and why is it not stored at once? | `run/bases.rs` |
 //! | Which time does a revision get? | `run/chain.rs` |
+//! | How does a run notice that the place has lost an object? | `run/inventory.rs` |
+//! | When does a watch ask for fragments? | `run/watching.rs` |
 #![deny(unsafe_code)]
 
 pub mod catalogue;
 pub mod changes;
+pub mod choice;
+pub mod clock;
 pub mod names;
+pub mod replay;
+pub mod retention;
 pub mod run;
 pub mod table;

@@ -4,13 +4,13 @@ use std::fmt;
 
 use etchd_stdx::types::Revision;
 
-/// Milliseconds of Unix time, by the clock of the machine on which the backup runs.
+/// Milliseconds of Unix time. In objects and their names they are counted by the [steady clock](crate::clock) of the run.
 pub type Time = u64;
 
 /// Revisions and times in names are below this, so that each has a next one.
 const NUMBER_END: u64 = i64::MAX as u64;
 
-/// One unbroken history of one cluster. Only the run that has begun it adds to it.
+/// One unbroken history of one cluster. Only the run that has begun it adds bases and changes to it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct ChainId {
     /// When it began.
@@ -27,13 +27,27 @@ impl fmt::Display for ChainId {
     }
 }
 
-/// What an object holds.
+/// What an object holds. A note has no contents, because its name says everything.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Kind {
     /// A snapshot, which does not tell its revision. With the changes between the two bounds it gives the state at the second.
     Base,
     /// All events after the first bound, up to the second. With equal bounds it says that nothing has changed up to its time.
     Changes,
+    /// A note that the base with the same upper bound and time also has every state from the lower bound on.
+    History,
+    /// A note that the clock of the machine was set. Both bounds are what it showed at the time of the note.
+    Clock,
+    /// A note that no other chain is known to continue this one, so that its last state stays. Any run may write it.
+    Kept,
+}
+
+impl Kind {
+    const ALL: [Kind; 5] = [Kind::Base, Kind::Changes, Kind::History, Kind::Clock, Kind::Kept];
+
+    fn word(self) -> &'static str {
+        ["base", "changes", "history", "clock", "kept"][self as usize]
+    }
 }
 
 /// A file of a backup. Objects sort by their chains, then by their kinds, and then by their revisions.
@@ -57,7 +71,7 @@ impl fmt::Display for Object {
     /// Writes its path in the place.
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Object { chain, kind, after, last, time, is_encrypted } = self;
-        let kind = if *kind == Kind::Base { "base" } else { "changes" };
+        let kind = kind.word();
         let age = if *is_encrypted { ".age" } else { "" };
         write!(formatter, "{chain}/{kind}-{after:019}-{last:019}-{time:013}.gz{age}")
     }
@@ -74,7 +88,7 @@ impl Object {
             (u64::from_str_radix(cluster, 16).ok()?, u32::from_str_radix(random, 16).ok()?);
         let object = Object {
             chain: ChainId { began: number(began)?, cluster, random },
-            kind: if kind == "base" { Kind::Base } else { Kind::Changes },
+            kind: Kind::ALL.into_iter().find(|it| it.word() == kind)?,
             after: number(after)?.cast_signed(),
             last: number(last)?.cast_signed(),
             time: number(time)?,

@@ -28,6 +28,8 @@ pub struct Table {
     reached: (Revision, Time),
     /// The upper bound of the base.
     base_last: Revision,
+    /// The revision and the key of the last delete that was read.
+    tombstone: (Revision, Bytes),
 }
 
 struct Version {
@@ -41,33 +43,45 @@ struct Version {
 impl Table {
     /// Reads the database of a base. The table is right once the changes up to the upper bound of the base are applied: a change
     /// that the base has already does no harm, because the last one of each key counts.
+    /// For a revision below that bound, the later records are left out.
     ///
     /// # Errors
-    /// The database is damaged.
-    pub fn new(base: &Object, database: &Bytes) -> Result<Table, String> {
+    /// The database is damaged, or is compacted beyond that revision.
+    pub fn new(base: &Object, database: &Bytes, point: Point) -> Result<Table, String> {
         let Source { mut tables, mut records, .. } =
             Source::of_database(database).map_err(|error| error.to_string())?;
+        let until = match point {
+            Point::Revision(revision) if revision < base.last => revision,
+            _ => Revision::MAX,
+        };
+        if tables.scheduled_compaction.max(tables.finished_compaction) > Some(until) {
+            return Err(format!("it is compacted beyond revision {until}"));
+        }
         let ttls = tables.leases.drain(..).map(|lease| (lease.id, lease.ttl)).collect();
         let mut table = Table {
             tables,
             keys: HashMap::default(),
             ttls,
-            reached: (base.after, base.time),
+            reached: (base.after.min(until), base.time),
             base_last: base.last,
+            tombstone: (0, Bytes::new()),
         };
         while let Some((place, record)) = records.next().map_err(|error| error.to_string())? {
-            table.insert(place, &database.slice_ref(record))?;
+            table.insert(place, &database.slice_ref(record), until)?;
         }
         Ok(table)
     }
 
-    fn insert(&mut self, place: &[u8], record: &Bytes) -> Result<(), String> {
+    fn insert(&mut self, place: &[u8], record: &Bytes, until: Revision) -> Result<(), String> {
         let Record { main, sub, key, change } =
             Record::decode(place, record).map_err(|error| error.to_string())?;
         match change {
             // etcdutl raises the revision with a record that has no key.
-            _ if key.is_empty() => {}
-            Change::Delete => drop(self.keys.remove(key)),
+            _ if key.is_empty() || main > until => {}
+            Change::Delete => {
+                self.keys.remove(key);
+                self.tombstone = (main, record.slice_ref(key));
+            }
             Change::Put { lease, .. } => {
                 self.keys.insert(
                     record.slice_ref(key),
@@ -97,17 +111,21 @@ impl Table {
             }
             self.reached = (commit.revision, commit.latest);
             for (event, sub) in commit.events.iter().zip(0..) {
-                self.insert(RevisionKey::new(commit.revision, sub, event.is_delete).as_bytes(), &event.kv)?;
+                let place = RevisionKey::new(commit.revision, sub, event.is_delete);
+                self.insert(place.as_bytes(), &event.kv, commit.revision)?;
             }
         }
         Ok(None)
     }
 
-    /// Takes the TTLs that are still unknown from changes that come after the table.
-    pub fn add_leases(&mut self, later: &Changes) {
-        for lease in &later.leases {
-            self.ttls.entry(lease.id).or_insert(lease.ttl);
-        }
+    /// Takes a TTL in seconds from an object that comes after the table.
+    pub fn add_lease(&mut self, id: LeaseId, ttl: i64) {
+        self.ttls.insert(id, ttl);
+    }
+
+    /// True if clients had to log in when the base was taken.
+    pub fn has_authentication(&self) -> bool {
+        self.tables.auth.is_enabled
     }
 
     /// The revision of the table, and a time by which it was made.
@@ -167,6 +185,14 @@ impl Table {
         let mut records: Vec<((Revision, i64), &[u8])> =
             self.keys.values().map(|version| (version.place, &version.record[..])).collect();
         records.sort_unstable_by_key(|(place, _)| *place);
+        // etcdutl takes the revision of a snapshot from its last record. Without a put or a delete at that revision, the file gets a
+        // record without a key, as etcdutl itself makes one.
+        let revision = self.reached.0;
+        let lacks_last = revision > records.last().map_or(1, |((main, _), _)| *main);
+        let deleted = (lacks_last && self.tombstone.0 == revision).then(|| self.tombstone.1.clone());
+        let last =
+            KeyValue { key: deleted.clone().unwrap_or_default(), ..KeyValue::default() }.encode_to_vec();
+        records.extend(lacks_last.then_some(((revision, 0), &last[..])));
         let lease = |(id, ttl): (LeaseId, Option<i64>)| {
             Lease { id, ttl: ttl.unwrap_or(UNKNOWN_TTL), remaining_ttl: 0 }.encode()
         };
@@ -176,7 +202,7 @@ impl Table {
             name => tables.pairs(name),
         });
         let records_of = |name| if name == "key" { &records[..] } else { &[] };
-        let key = |(main, sub)| RevisionKey::new(main, sub, false);
+        let key = |(main, sub)| RevisionKey::new(main, sub, main == revision && deleted.is_some());
 
         let mut plan = Plan::default();
         for (name, pairs) in BUCKETS.into_iter().zip(&small) {

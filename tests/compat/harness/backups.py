@@ -47,12 +47,12 @@ def write(path, contents):
         file.write(contents)
 
 
-def until(what, condition):
+def until(what, condition, seconds=clusters.PATIENCE):
     """Waits until a condition gives something true, and returns that."""
-    end = time.monotonic() + clusters.PATIENCE
+    end = time.monotonic() + seconds
     while not (found := condition()):
         if time.monotonic() > end:
-            raise RuntimeError(f"waited {clusters.PATIENCE} s for {what}")
+            raise RuntimeError(f"waited {seconds} s for {what}")
         time.sleep(0.03)
     return found
 

@@ -35,7 +35,6 @@ use self::bucket::Bucket;
 use self::folder::Folder;
 use self::settings::Settings;
 use crate::commands::Failure;
-use etchd_backup_core::catalogue::Catalogue;
 use etchd_backup_core::names::Object;
 use etchd_member::config::command_line::CommandLine;
 use etchd_stdx::text::visible;
@@ -92,17 +91,6 @@ impl Place {
         Ok(Place { storage, runtime })
     }
 
-    /// The objects of all clusters, or of one. Other files are left out.
-    pub fn list(&self, cluster: Option<u64>) -> Result<Catalogue, String> {
-        let mut objects = Vec::new();
-        self.each(cluster, |object, _| objects.push(object)).map(|()| Catalogue::new(objects))
-    }
-
-    /// True if the place says that it lacks an object. One that gives no right to read says something else.
-    pub fn lacks(&self, object: &Object) -> bool {
-        self.sizes(&[*object]).is_ok_and(|sizes| sizes == [None])
-    }
-
     /// Gives each object of all clusters, or of one, with its bytes, in no order. Other files are left out.
     ///
     /// # Errors
@@ -128,7 +116,7 @@ impl Place {
     }
 
     /// Stores a short object, as a whole or not at all. After an error it may be either.
-    pub fn put(&self, object: &Object, contents: Vec<u8>) -> Result<(), String> {
+    pub fn put(&self, object: &Object, contents: Bytes) -> Result<(), String> {
         match &self.storage {
             Storage::Folder(folder) => folder.put(object, &contents[..]),
             Storage::Bucket(bucket) => self.wait(bucket.put(object, contents.into())),
@@ -156,7 +144,7 @@ impl Place {
 
     /// The contents of short objects in their order. Some are fetched ahead.
     pub fn get_all<'a>(
-        &'a self,
+        &self,
         objects: &'a [Object],
     ) -> impl Iterator<Item = (&'a Object, Result<Bytes, String>)> {
         let fetch = move |object| async move { self.store().get(&path(object)).await?.bytes().await };

@@ -14,6 +14,7 @@ use reqwest::Url;
 
 use super::explain;
 use etchd_member::config::command_line::CommandLine;
+use etchd_member::config::spans;
 
 const KEYS: &str = "the variables AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY";
 
@@ -63,7 +64,7 @@ impl Settings {
             "" => format!("the bucket {name} at {storage}"),
             path => format!("the path {path:?} of the bucket {name} at {storage}"),
         };
-        let timeout = variable("AWS_TIMEOUT").map(|text| humantime::parse_duration(&text)).transpose();
+        let timeout = variable("AWS_TIMEOUT").map(|text| spans::parse(&text)).transpose();
         let timeout = timeout.map_err(|_| "AWS_TIMEOUT is no duration such as 30s")?;
         Ok(Settings { builder, prefix, description, timeout })
     }

@@ -25,6 +25,7 @@ use tokio::time::timeout;
 
 use super::patience::{Patience, Sort};
 use super::{answers, store_error, trust};
+use etchd_member::config::spans;
 use etchd_platform::os::clock::Clock;
 
 /// Bytes of a body that are handed to the connection at once. Each piece that it takes is a sign of life.
@@ -190,7 +191,7 @@ impl Resolve for Resolver {
 fn client(options: &ClientOptions, tls: &ClientConfig, turn: usize) -> object_store::Result<Client> {
     let text = |key| options.get_config_value(&key);
     let wrong = |key: Key| store_error(format!("AWS_{} has a wrong value", key.as_ref().to_uppercase()));
-    let span = |key| text(key).map(|it| humantime::parse_duration(&it).map_err(|_| wrong(key))).transpose();
+    let span = |key| text(key).map(|it| spans::parse(&it).map_err(|_| wrong(key))).transpose();
     let mut builder = Client::builder()
         .user_agent(text(Key::UserAgent).unwrap_or_else(|| "etchd-backup".to_owned()))
         .https_only(!is_on(options, Key::AllowHttp))

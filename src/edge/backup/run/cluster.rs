@@ -10,18 +10,23 @@ use prost::Message;
 
 use crate::envelope::{Recipients, scratch_failed, scratch_file};
 use etchd_backup_core::changes::Lease;
+use etchd_backup_core::clock::Now;
 use etchd_backup_core::names::{ChainId, Kind, Object};
-use etchd_backup_core::run::{Base, Probe, WatchResponse};
+use etchd_backup_core::run::{Base, Probe, Users, Watch, WatchResponse};
 use etchd_cli::remote::{CallError, Servers, call, decode};
 use etchd_platform::grpc_client::Connection;
 use etchd_platform::os::clock::Clock;
 use etchd_state::api::codec::encode;
 use etchd_state::api::requests::{LeaseTimeToLiveRequest, RangeRequest, WatchCreateRequest, WatchRequest};
 use etchd_state::api::rpcs::Rpc;
+use etchd_state::api::status::COMPACTED;
 use etchd_stdx::limits::keys::{ANSWER_BYTES_MAX, QUIET_SECONDS_MAX};
+use etchd_stdx::text::visible;
 use etchd_stdx::types::{LeaseId, Revision};
 
 const QUIET: Duration = Duration::from_secs(QUIET_SECONDS_MAX);
+/// Bytes of the longest message of a watch without fragments. It holds the deletes of 200,000 keys of 140 bytes.
+pub(super) const MESSAGE_BYTES_MAX: usize = 32 << 20;
 
 /// The fields of etcd's `ResponseHeader` that are needed.
 #[derive(Message)]
@@ -36,12 +41,6 @@ pub(crate) struct Header {
 struct RangeResponse {
     #[prost(message, required, tag = "1")]
     header: Header,
-}
-
-#[derive(Message)]
-struct AuthStatusResponse {
-    #[prost(uint64, tag = "3")]
-    auth_revision: u64,
 }
 
 #[derive(Message)]
@@ -90,14 +89,33 @@ impl<'a> Caller<'a> {
 
 /// Makes a linearizable read.
 pub(super) fn probe(connection: &mut Connection, with_users: bool) -> Result<Probe, CallError> {
-    let users = match with_users.then(|| call::<AuthStatusResponse>(connection, Rpc::AuthStatus, &[])) {
+    let users = match with_users.then(|| call::<Users>(connection, Rpc::AuthStatus, &[])) {
         // etcd before 3.5 does not tell it.
         None | Some(Err(CallError::Unimplemented)) => None,
-        Some(status) => Some(status?.auth_revision),
+        Some(status) => Some(status?),
     };
-    let request = RangeRequest { key: Bytes::from_static(&[0]), count_only: true, ..RangeRequest::default() };
-    let RangeResponse { header } = call(connection, Rpc::Range, &encode(&request))?;
+    let header = read_at(connection, 0)?;
     Ok(Probe { cluster: header.cluster_id, revision: header.revision, users })
+}
+
+fn read_at(connection: &mut Connection, revision: Revision) -> Result<Header, CallError> {
+    let request =
+        RangeRequest { key: Bytes::from_static(&[0]), revision, count_only: true, ..RangeRequest::default() };
+    call(connection, Rpc::Range, &encode(&request)).map(|RangeResponse { header }| header)
+}
+
+/// The oldest revision up to `last` that is not compacted. No call tells it, short of a watch or a hash of the whole history.
+fn oldest(connection: &mut Connection, last: Revision) -> Result<Revision, CallError> {
+    let (mut compacted, mut oldest) = (0, last);
+    while compacted + 1 < oldest {
+        let middle = oldest.midpoint(compacted);
+        match read_at(connection, middle) {
+            Ok(_) => oldest = middle,
+            Err(CallError::Refused(refusal)) if refusal.text == COMPACTED.message => compacted = middle,
+            Err(error) => return Err(error),
+        }
+    }
+    Ok(oldest)
 }
 
 /// The TTL in seconds with which a lease was granted; `None` if it has ended.
@@ -117,7 +135,7 @@ pub(super) fn leases(connection: &mut Connection, ids: &[LeaseId]) -> Result<Vec
 /// Watches all keys, and gives each message to `take` until that returns false or the watch fails.
 pub(super) fn watch(
     connection: &mut Connection,
-    from: Revision,
+    Watch { from, is_fragmented, .. }: Watch,
     mut take: impl FnMut(WatchResponse) -> bool,
 ) -> Result<(), String> {
     let all = Bytes::from_static(&[0]);
@@ -125,15 +143,20 @@ pub(super) fn watch(
         key: all.clone(),
         range_end: all,
         start_revision: from,
-        fragment: true,
+        fragment: is_fragmented,
         ..WatchCreateRequest::default()
     };
-    connection.accept_answers_of(ANSWER_BYTES_MAX);
+    connection.accept_answers_of(if is_fragmented { ANSWER_BYTES_MAX } else { MESSAGE_BYTES_MAX });
     let mut message = connection.open_stream(Rpc::Watch.row().path, &encode(&WatchRequest::Create(request)));
-    while take(decode(message).map_err(|error| error.to_string())?) {
+    loop {
+        // The events share the memory of the message, which may be long.
+        let answer = Bytes::from(message?.map_err(|refusal| visible(refusal.text))?);
+        if !take(WatchResponse::decode(answer).map_err(|error| format!("the answer can't be read: {error}"))?)
+        {
+            return Ok(());
+        }
         message = connection.next_message(QUIET);
     }
-    Ok(())
 }
 
 /// Takes a snapshot into a temporary file. etcd can't grow its database while it sends one, so it must never wait for the place.
@@ -141,6 +164,7 @@ pub(super) fn take_base(
     servers: &Servers,
     endpoint: usize,
     chain: ChainId,
+    asked: Now,
     recipients: &Recipients,
 ) -> Result<(Base, File), String> {
     let (file, failed) = (BufWriter::new(scratch_file()?), |error: CallError| error.to_string());
@@ -159,7 +183,7 @@ pub(super) fn take_base(
         kind: Kind::Base,
         after: before.revision,
         last,
-        time: Clock.unix_millis(),
+        time: asked.at(Clock.now()),
         is_encrypted: recipients.encrypt(),
     };
     let (mut sealer, mut sum, mut bytes) =
@@ -180,5 +204,7 @@ pub(super) fn take_base(
         .and_then(|()| sealer.finish())
         .and_then(|file| Ok(file.into_inner()?))
         .map_err(scratch_failed)?;
-    Ok((Base { object, bytes, users: before.users.unwrap_or(0) }, file))
+    // The base is worth having even if its history stays unknown.
+    let oldest = second.with(endpoint, |connection| oldest(connection, last)).unwrap_or(last);
+    Ok((Base { object, bytes, users: before.users, oldest }, file))
 }

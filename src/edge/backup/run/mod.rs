@@ -15,14 +15,20 @@ use std::sync::{Mutex, PoisonError};
 use std::thread::{self, Scope};
 use std::time::Duration;
 
+use bytes::Bytes;
+
 use self::cluster::Caller;
 use crate::commands::Failure;
-use crate::envelope::{Recipients, scratch_file};
+use crate::envelope::{Identities, Recipients, scratch_failed, scratch_file};
 use crate::place::Place;
 use crate::reading::name;
-use crate::times::span_of;
-use etchd_backup_core::names::{ChainId, Object, Time};
-use etchd_backup_core::run::{Break, Config, Effect, Now, Outcome, Report, Run, Status, TICK};
+use crate::source::Reader;
+use crate::times::{in_words, span_of};
+use etchd_backup_core::catalogue::Catalogue;
+use etchd_backup_core::clock::Now;
+use etchd_backup_core::names::{ChainId, Object};
+use etchd_backup_core::retention::Retention;
+use etchd_backup_core::run::{Break, Config, Effect, Outcome, Report, Run, Status, TICK, Watch};
 use etchd_cli::remote::Servers;
 use etchd_member::config::command_line::CommandLine;
 use etchd_platform::log::repeats::Repeats;
@@ -30,27 +36,27 @@ use etchd_platform::log::{self, LogConfig, SUMMARY};
 use etchd_platform::os::clock::Clock;
 use etchd_platform::os::signals::{self, Signals};
 use etchd_platform::os::system;
+use etchd_protocol::wire::client::TOO_LONG;
 use etchd_stdx::limits::shard::MAPPED_BLOCK_BYTES_MIN;
-use etchd_stdx::types::Revision;
 
 /// Bytes of changes that wait for the place, which leaves room for all else in 100 MiB.
 const WAITING_BYTES_MAX: usize = 48 << 20;
-/// Outcomes that wait for the loop. A message of a watch has up to 2 MiB.
-const OUTCOMES_MAX: usize = 2;
 /// How long the last changes have to reach the place when the run is stopped.
 const STOP_TIME: Duration = Duration::from_secs(10);
 
 /// What all threads share.
 struct Shared {
     servers: Servers,
-    place: Place,
+    /// It has no secret key, so it reads only what is not encrypted.
+    reader: Reader,
+    keep: Option<Duration>,
     recipients: Recipients,
     status: Mutex<Status>,
     /// The number of the watch that is wanted, and its socket once it has one.
     watch: Mutex<(u64, Option<TcpStream>)>,
 }
 
-/// Runs the command until a signal ends it. The exit code is 1 if changes were left that the place has not taken.
+/// Runs the command until a signal ends it. The exit code is 1 if what has arrived can't be restored by then.
 pub(crate) fn run(line: &CommandLine) -> Result<i32, Failure> {
     let (keep, recipients) = (span_of(line, "keep")?, Recipients::of(line)?);
     let (interval, day) =
@@ -67,19 +73,34 @@ pub(crate) fn run(line: &CommandLine) -> Result<i32, Failure> {
         base_interval,
         keep,
         waiting_bytes_max: WAITING_BYTES_MAX,
+        message_bytes_max: cluster::MESSAGE_BYTES_MAX,
         is_encrypted,
         seed,
     };
 
     log::set_up(&LogConfig::EARLY).map_err(Failure::Work)?;
+    let understood = format!(
+        "Backing up to {place}, {}. Changes are stored every {}, and a base at least every {}. {}.",
+        if is_encrypted { "encrypted" } else { "not encrypted" },
+        in_words(interval),
+        in_words(base_interval),
+        keep.map_or("Nothing is removed".to_owned(), |keep| format!(
+            "Every state is kept for {}",
+            in_words(keep)
+        ))
+    );
     if std::io::stderr().is_terminal() {
         log::write_for_people();
-        tracing::info!(target: SUMMARY, "Keeping the backup current. Ctrl-C ends this.");
+        tracing::info!(target: SUMMARY, "{understood} Ctrl-C ends this.");
+    } else {
+        tracing::info!("{understood}");
     }
     system::map_blocks_from(MAPPED_BLOCK_BYTES_MIN);
     let _signals =
         Signals::install().map_err(|error| Failure::Work(format!("signals can't be received: {error}")))?;
-    let shared = Shared { servers, place, recipients, status: Mutex::default(), watch: Mutex::default() };
+    let reader = Reader { place, identities: Identities::default() };
+    let shared =
+        Shared { servers, reader, keep, recipients, status: Mutex::default(), watch: Mutex::default() };
     thread::scope(|scope| {
         for listener in listeners.iter().flat_map(|listener| [listener; metrics::THREADS]) {
             scope.spawn(|| metrics::serve(listener, &shared.status));
@@ -92,42 +113,52 @@ pub(crate) fn run(line: &CommandLine) -> Result<i32, Failure> {
 }
 
 fn drive<'a>(mut run: Run, shared: &'a Shared, scope: &'a Scope<'a, '_>) -> i32 {
-    let (outcomes, received) = sync_channel(OUTCOMES_MAX);
-    let [probes, leases, bases, changes, pruning] = [(); 5].map(|()| worker(shared, outcomes.clone(), scope));
+    // Nothing waits in the channel, because a message of a watch can be long.
+    let (outcomes, received) = sync_channel(0);
+    let [probes, leases, bases, changes, checks, pruning] =
+        [(); 6].map(|()| worker(shared, outcomes.clone(), scope));
     let (repeats, mut stopped_at) = (Repeats::new(), None);
     loop {
         let outcome = received.recv_timeout(TICK);
-        let now = Now { monotonic: Clock.now(), unix: Clock.unix_millis() };
+        let now = read_clocks();
         outcome.into_iter().for_each(|outcome| run.handle(outcome, now));
-        if signals::received().is_some() && run.stop(now) {
-            tracing::info!(
-                revision = run.status().revision,
-                "stopped; all changes that have arrived are stored"
-            );
-            return 0;
-        }
-        if signals::received().is_some()
-            && now.monotonic.since(*stopped_at.get_or_insert(now.monotonic)) > STOP_TIME
-        {
-            tracing::error!(
-                revision = run.status().revision,
-                "stopped; the place has not taken the changes after this revision"
-            );
-            return 1;
-        }
+        let stopped = signals::received().map(|_| run.stop(now.monotonic));
         run.turn(now);
-        *shared.status.lock().unwrap_or_else(PoisonError::into_inner) = run.status();
+        let status = run.status();
+        *shared.status.lock().unwrap_or_else(PoisonError::into_inner) = status;
+        match stopped {
+            Some(Some(true)) => {
+                tracing::info!(
+                    revision = status.revision,
+                    "stopped; all changes that have arrived are stored"
+                );
+                return 0;
+            }
+            Some(Some(false)) => {
+                tracing::error!("stopped before a base was stored, so the present state can't be restored");
+                return 1;
+            }
+            Some(None) if now.monotonic.since(*stopped_at.get_or_insert(now.monotonic)) > STOP_TIME => {
+                tracing::error!(
+                    revision = status.revision,
+                    "stopped; the place has not taken the changes after this revision"
+                );
+                return 1;
+            }
+            _ => {}
+        }
         while let Some(effect) = run.poll_effect() {
             let worker = match effect {
                 Effect::Probe(..) => &probes,
                 Effect::AskTtls(..) => &leases,
                 Effect::TakeBase(..) | Effect::StoreBase(_) => &bases,
                 Effect::Store(..) => &changes,
+                Effect::Check(..) => &checks,
                 Effect::Prune(..) => &pruning,
-                Effect::Watch(endpoint, from, number) => {
-                    shared.want_watch(number);
+                Effect::Watch(endpoint, watch) => {
+                    shared.want_watch(watch.number);
                     let outcomes = outcomes.clone();
-                    scope.spawn(move || shared.watch(endpoint, from, number, &outcomes));
+                    scope.spawn(move || shared.watch(endpoint, watch, &outcomes));
                     continue;
                 }
                 Effect::Unwatch => {
@@ -144,10 +175,21 @@ fn drive<'a>(mut run: Run, shared: &'a Shared, scope: &'a Scope<'a, '_>) -> i32 
     }
 }
 
+/// Reads both clocks at one moment. A pause between the two would look like a step of the time of day.
+fn read_clocks() -> Now {
+    loop {
+        let now = Now { monotonic: Clock.now(), unix: Clock.unix_millis() };
+        if Clock.now().since(now.monotonic) < Duration::from_millis(5) {
+            return now;
+        }
+    }
+}
+
 /// Starts a thread that does one piece of work after the other.
 fn worker<'a>(shared: &'a Shared, outcomes: SyncSender<Outcome>, scope: &'a Scope<'a, '_>) -> Sender<Effect> {
     let (effects, received) = channel();
     let (mut caller, mut snapshot) = (Caller::new(&shared.servers), None::<File>);
+    let (place, mut sealed, mut retention) = (&shared.reader.place, None, shared.keep.map(Retention::new));
     let work = move |effect| match effect {
         Effect::Probe(endpoint, with_users) => {
             Outcome::Probed(caller.with(endpoint, |connection| cluster::probe(connection, with_users)))
@@ -155,22 +197,28 @@ fn worker<'a>(shared: &'a Shared, outcomes: SyncSender<Outcome>, scope: &'a Scop
         Effect::AskTtls(endpoint, ids) => {
             Outcome::Ttls(caller.with(endpoint, |connection| cluster::leases(connection, &ids)))
         }
-        Effect::TakeBase(endpoint, chain) => {
+        Effect::TakeBase(endpoint, chain, asked) => {
             snapshot = None;
-            let taken = cluster::take_base(&shared.servers, endpoint, chain, &shared.recipients);
+            let taken = cluster::take_base(&shared.servers, endpoint, chain, asked, &shared.recipients);
             Outcome::BaseTaken(taken.map(|(base, file)| {
                 snapshot = Some(file);
                 base
             }))
         }
         Effect::StoreBase(object) => {
-            let stored = shared.place.put_file(&object, snapshot.as_ref().expect("it was taken"));
-            Outcome::BaseStored(stored.inspect(|()| snapshot = None))
+            let file = snapshot.as_ref().expect("it was taken");
+            let stored = place
+                .put_file(&object, file)
+                .and_then(|()| Ok(file.metadata().map_err(scratch_failed)?.len()));
+            Outcome::BaseStored(stored.inspect(|_| snapshot = None))
         }
-        Effect::Store(object, contents, earlier) => Outcome::Stored(
-            shared.store(&object, &contents).map(|()| !earlier.iter().any(|it| shared.place.lacks(it))),
+        Effect::Store(object, contents) => Outcome::Stored(shared.store(&object, &contents, &mut sealed)),
+        Effect::Check(base, changes) => Outcome::Checked(
+            place.sizes(&[base]).and_then(|of_base| Ok([of_base, place.sizes(&changes)?].concat())),
         ),
-        Effect::Prune(chain, limit) => Outcome::Pruned(shared.prune(chain, limit)),
+        Effect::Prune(chain) => {
+            Outcome::Pruned(shared.prune(retention.as_mut().expect("it has a time to keep"), chain))
+        }
         Effect::Watch(..) | Effect::Unwatch | Effect::Report(_) => unreachable!("the loop does that"),
     };
     scope.spawn(move || received.into_iter().map(work).all(|outcome| outcomes.send(outcome).is_ok()));
@@ -178,19 +226,33 @@ fn worker<'a>(shared: &'a Shared, outcomes: SyncSender<Outcome>, scope: &'a Scop
 }
 
 impl Shared {
-    fn store(&self, object: &Object, contents: &[u8]) -> Result<(), String> {
-        let sealer = self.recipients.seal(object, Vec::with_capacity(contents.len() + 4_096));
-        let sealed = sealer.and_then(|mut sealer| sealer.write(contents).and_then(|()| sealer.finish()));
-        self.place.put(object, sealed.map_err(|error| error.to_string())?)
+    /// Stores an object, and returns its length. After a failure `sealed` has it for the next attempt: encryption would give another
+    /// length, and the first attempt may still arrive.
+    fn store(&self, object: &Object, contents: &[u8], sealed: &mut Option<Bytes>) -> Result<u64, String> {
+        let bytes = sealed.take().map_or_else(|| seal(&self.recipients, object, contents), Ok)?;
+        let stored = self.reader.place.put(object, bytes.clone()).map(|()| bytes.len() as u64);
+        stored.inspect_err(|_| *sealed = Some(bytes))
     }
 
-    fn prune(&self, chain: ChainId, limit: Time) -> Result<(), String> {
-        let expired = self.place.list(Some(chain.cluster))?.expired(chain, limit);
-        self.place.remove(&expired)?;
-        if !expired.is_empty() {
-            tracing::info!(objects = expired.len(), "removed what --keep does not need any more");
+    fn prune(&self, retention: &mut Retention, own: ChainId) -> Result<(), String> {
+        let (place, mut whole, mut empty) = (&self.reader.place, Vec::new(), Vec::new());
+        place.each(Some(own.cluster), |object, bytes| {
+            if bytes > 0 { &mut whole } else { &mut empty }.push(object)
+        })?;
+        let expired = retention.expired((&Catalogue::new(whole), &empty), &self.reader, own, Clock.now());
+        let removed = place.remove(&expired.objects);
+        if removed.is_ok() && !expired.objects.is_empty() {
+            tracing::info!(objects = expired.objects.len(), "removed what --keep does not need any more");
         }
-        Ok(())
+        for note in expired.notes {
+            self.store(&Object { is_encrypted: self.recipients.encrypt(), ..note }, &[], &mut None)?;
+            tracing::warn!(
+                folder = %note.chain,
+                what_to_do = "delete this folder of the place when nobody needs it any more",
+                "a chain may be the end of another history, so --keep leaves its last state"
+            );
+        }
+        removed
     }
 
     /// Ends the watch that runs, whose thread may wait for its socket.
@@ -203,7 +265,8 @@ impl Shared {
         drop(socket.map(|socket| socket.shutdown(Shutdown::Both)));
     }
 
-    fn watch(&self, endpoint: usize, from: Revision, number: u64, outcomes: &SyncSender<Outcome>) {
+    fn watch(&self, endpoint: usize, watch: Watch, outcomes: &SyncSender<Outcome>) {
+        let number = watch.number;
         let watched = self.servers.connect(&self.servers.endpoints[endpoint]).and_then(|mut connection| {
             match &mut *self.watch.lock().unwrap_or_else(PoisonError::into_inner) {
                 (wanted, socket) if *wanted == number => {
@@ -211,12 +274,22 @@ impl Shared {
                 }
                 _ => return Ok(()),
             }
-            cluster::watch(&mut connection, from, |response| {
+            cluster::watch(&mut connection, watch, |response| {
                 outcomes.send(Outcome::Watched(number, Ok(response))).is_ok()
             })
         });
-        drop(watched.map_err(|why| outcomes.send(Outcome::Watched(number, Err(why)))));
+        let ended = |why: String| match why == TOO_LONG && !watch.is_fragmented {
+            true => Outcome::TooLong(number),
+            false => Outcome::Watched(number, Err(why)),
+        };
+        drop(watched.map_err(|why| outcomes.send(ended(why))));
     }
+}
+
+fn seal(recipients: &Recipients, object: &Object, contents: &[u8]) -> Result<Bytes, String> {
+    let sealer = recipients.seal(object, Vec::with_capacity(contents.len() + 4_096));
+    let sealed = sealer.and_then(|mut sealer| sealer.write(contents).and_then(|()| sealer.finish()));
+    sealed.map(Bytes::from).map_err(|error| error.to_string())
 }
 
 fn tell(report: &Report, servers: &Servers, repeats: &Repeats) {
@@ -232,14 +305,24 @@ fn tell(report: &Report, servers: &Servers, repeats: &Repeats) {
             reason = match why {
                 Break::Compacted => "the cluster has compacted revisions that the backup needs",
                 Break::Restored => "the cluster has another history now, as after a restore",
-                Break::Lost => "the place has lost an object of this chain",
+                Break::Lost(_) => "the place has lost an object of this chain, or a part of it",
                 Break::Unproven => "nothing proves that the cluster still has the same history",
             },
+            object = if let Break::Lost(object) = why { Some(object.to_string()) } else { None },
             "the chain ends here, and a new one begins"
         ),
         Report::Paused => tracing::warn!(
             "the place is far behind, so the watch pauses; a compaction meanwhile leaves a hole"
         ),
+        Report::ClockSet(step) => tracing::warn!(
+            seconds = *step as f64 / 1e3,
+            "the clock of this machine was set; a restore may refuse the times that this makes ambiguous"
+        ),
+        Report::Unchecked(error) => {
+            if repeats.count("check".to_owned(), Clock.now()).is_some() {
+                tracing::warn!(error, "the place can't be listed, so only verify would notice a lost object");
+            }
+        }
         Report::Failed(work, endpoint, error) => {
             let endpoint = endpoint.map(|number| &servers.endpoints[number]);
             // The errors of a place differ in the name of the object and in durations.

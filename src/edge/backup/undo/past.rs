@@ -3,11 +3,11 @@
 use super::note;
 use super::wishes::Wishes;
 use crate::commands::Failure;
-use crate::reading::{Backup, State};
+use crate::reading::Backup;
 use crate::selection::Selection;
-use crate::times::exact;
 use etchd_backup_core::changes::KeyValue;
 use etchd_backup_core::names::ChainId;
+use etchd_backup_core::replay::State;
 use etchd_cli::migrate::quoted_bytes;
 use etchd_member::config::command_line::CommandLine;
 use etchd_stdx::text::wrapped;
@@ -36,18 +36,20 @@ impl Past {
     pub fn read(line: &CommandLine, wishes: &Wishes) -> Result<Past, Failure> {
         let mut backup = Backup::of(line)?;
         let state = backup.state_at(wishes.start).map_err(Failure::Work)?;
-        let mut description = wrapped(&state.describe(wishes.start), 11);
+        let mut description = wrapped(&backup.describe(&state, wishes.start), 11);
         let start = Keys::of(state);
         start.check(&wishes.selection).map_err(Failure::Work)?;
         let end = wishes.end.map(|point| backup.state_at(point)).transpose().map_err(Failure::Work)?;
-        if let Some((revision, time)) = end.as_ref().map(|end| end.table.reached()) {
+        if let Some(end) = &end {
+            let (revision, time) = end.table.reached();
             if revision < start.revision {
                 return Err(Failure::Usage(format!(
                     "the span to undo ends with revision {revision}, before it begins with {}",
                     start.revision
                 )));
             }
-            description += &format!("until      revision {revision}, made by {} UTC\n", exact(time));
+            description +=
+                &format!("until      revision {revision}, made by {}\n", backup.shown(end.chain, time));
         }
         for prefix in wishes.selection.excluded.iter().filter(|prefix| !start.has_prefix(prefix)) {
             description += &note(&format!("--exclude {} matches no key", quoted_bytes(prefix)));

@@ -5,7 +5,7 @@
 
 use std::time::Duration;
 
-use super::messages::{Base, Config};
+use super::messages::{Base, Config, Users};
 use super::retry::Retry;
 use crate::names::ChainId;
 use etchd_stdx::time::Monotonic;
@@ -36,8 +36,10 @@ pub(super) struct Bases {
     pub last: Option<(Base, Monotonic)>,
     /// Bytes of changes since the last one was taken.
     pub changed_bytes: u64,
-    /// The last revision of the users that a probe has shown.
-    pub users: Option<u64>,
+    /// The state of the users that a probe has shown since the last one was begun.
+    pub users: Option<Users>,
+    /// When the first attempt failed after the last base was stored.
+    pub failing_since: Option<Monotonic>,
     pub storing: Retry,
     /// Every snapshot costs the cluster something, so each one delays the next, until all has been calm for a while.
     taking: Retry,
@@ -52,6 +54,7 @@ impl Bases {
             last: None,
             changed_bytes: 0,
             users: None,
+            failing_since: None,
             storing,
             taking,
             taken_at: Monotonic(0),
@@ -68,16 +71,30 @@ impl Bases {
         self.last.filter(|(base, _)| base.object.chain == chain)
     }
 
+    /// Goes back to a step after an attempt has failed.
+    pub fn fail(&mut self, step: Step, now: Monotonic) {
+        self.step = step;
+        self.failing_since.get_or_insert(now);
+    }
+
+    /// True if bases have failed for so long that the alert has to fire. The users get old meanwhile, and nothing expires.
+    pub fn is_overdue(&self, config: &Config, now: Monotonic) -> bool {
+        self.failing_since.is_some_and(|since| now.since(since) > Bases::gap(config))
+    }
+
     /// Begins a base if one is due, and returns whether it has.
     pub fn begin(&mut self, config: &Config, chain: ChainId, watch: u64, now: Monotonic) -> bool {
         let gap = Bases::gap(config);
         let is_due = self.of(chain).is_none_or(|(base, at)| {
             let has_grown = self.changed_bytes >= base.bytes.saturating_mul(GROWTH.0).max(GROWTH.1);
             // Only a snapshot has the hashes of passwords.
-            let has_other_users = self.users.is_some_and(|users| users > base.users);
+            let has_other_users = self.users.is_some_and(|users| Some(users) != base.users);
             now.since(at) >= if has_grown || has_other_users { gap } else { config.base_interval }
         });
-        if !is_due || !matches!(self.step, Step::None) || !self.taking.is_due(now) {
+        if !(is_due || self.failing_since.is_some())
+            || !matches!(self.step, Step::None)
+            || !self.taking.is_due(now)
+        {
             return false;
         }
         if now.since(self.taken_at) > 2 * gap {
@@ -85,6 +102,7 @@ impl Bases {
         }
         self.taking.delay(now, gap);
         (self.step, self.taken_at, self.changed_bytes) = (Step::Taking(watch), now, 0);
+        self.users = None;
         true
     }
 }

@@ -9,8 +9,8 @@ use bytes::Bytes;
 use prost::Message;
 
 use super::messages::{Break, WatchResponse};
-use super::recent::{Digest, Recent};
-use crate::changes::{Changes, Commit, Lease};
+use super::recent::Recent;
+use crate::changes::{Changes, Commit, Digest, Lease};
 use crate::names::{ChainId, Kind, Object, Time};
 use etchd_stdx::types::{LeaseId, Revision};
 
@@ -25,6 +25,8 @@ pub(super) struct Chain {
     /// The revisions up to that one. There is none before the first event.
     recent: Recent,
     check: Check,
+    /// True if the cluster has failed to answer since the last watch began.
+    was_away: bool,
     /// The events of a revision of which more may come.
     open: Commit,
     /// The last revision in an earlier object, and the contents of the next one.
@@ -34,8 +36,10 @@ pub(super) struct Chain {
     probes: VecDeque<(Revision, Time, Time)>,
     /// Every revision that was made before this time has come.
     pub complete_until: Time,
-    /// No later revision or object gets an earlier time than this, even if the clock is set back.
+    /// No later revision or object gets an earlier time than this.
     time: Time,
+    /// The notes of the clock that it has got.
+    pub clock_steps: u32,
 }
 
 /// What the present watch has proven.
@@ -56,12 +60,14 @@ impl Chain {
             received: revision,
             recent: Recent::default(),
             check: Check::Learning,
+            was_away: false,
             open: Commit::default(),
             sealed: revision,
             contents: Vec::new(),
             probes: VecDeque::new(),
             complete_until: 0,
             time: 0,
+            clock_steps: 0,
         }
     }
 
@@ -70,14 +76,22 @@ impl Chain {
         (self.check, self.open) = (Check::Comparing(self.oldest()), Commit::default());
     }
 
+    /// Notes that the cluster has failed to answer, as it does while it is restored.
+    pub fn note_absence(&mut self) {
+        self.was_away = true;
+    }
+
     /// The revision at which a new watch begins, in a cluster that is at the revision `present`.
     pub fn watch_from(&mut self, present: Revision) -> Result<Revision, Break> {
+        let was_away = std::mem::take(&mut self.was_away);
         if self.recent.digests.is_empty() {
             // Every history begins with the empty revision 1.
             if self.received != present && self.received != 1 {
                 return Err(Break::Unproven);
             }
             self.check = Check::Learning;
+        } else if was_away && !self.recent.is_enough() {
+            return Err(Break::Unproven);
         }
         Ok(self.oldest())
     }
@@ -108,6 +122,16 @@ impl Chain {
     /// True if the cluster is known to have revisions that have not come.
     pub fn is_behind(&self) -> bool {
         !self.probes.is_empty()
+    }
+
+    /// True if those include revisions that the chain does not have.
+    pub fn lacks_revisions(&self) -> bool {
+        self.probes.back().is_some_and(|(revision, ..)| *revision > self.received)
+    }
+
+    /// Bytes of the events that a new watch has to deliver again.
+    pub fn repeated_bytes(&self) -> usize {
+        self.recent.bytes
     }
 
     /// Notes that the cluster was at a revision between two times.
@@ -180,7 +204,7 @@ impl Chain {
                 self.time = self.time.max(self.probes.front().map_or(now, |(.., answered)| *answered));
                 (self.received, commit.earliest, commit.latest) =
                     (commit.revision, self.complete_until, self.time);
-                self.append(&Changes { commits: vec![commit], leases: Vec::new() });
+                self.append(&Changes { commits: vec![commit], ..Changes::default() });
                 Check::Passed
             }
         };
@@ -190,7 +214,7 @@ impl Chain {
 
     /// Adds TTLs to the next object.
     pub fn add_leases(&mut self, leases: Vec<Lease>) {
-        self.append(&Changes { commits: Vec::new(), leases });
+        self.append(&Changes { leases, ..Changes::default() });
     }
 
     fn append(&mut self, changes: &Changes) {
@@ -220,6 +244,8 @@ impl Chain {
             time: self.time,
             is_encrypted,
         };
+        let (complete_until, clock_steps) = (Some(self.complete_until), self.clock_steps);
+        self.append(&Changes { complete_until, clock_steps, ..Changes::default() });
         let mut contents = std::mem::take(&mut self.contents);
         contents.shrink_to_fit();
         (object, contents.into())

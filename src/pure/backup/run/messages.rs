@@ -6,12 +6,13 @@ use bytes::Bytes;
 use prost::Message;
 
 use crate::changes::{Event, Lease};
+use crate::clock::Now;
 use crate::names::{ChainId, Object, Time};
-use etchd_stdx::time::Monotonic;
 use etchd_stdx::types::{LeaseId, Revision};
 
 /// The settings of a run.
 #[derive(Clone, Copy, Debug)]
+#[cfg_attr(test, derive(Default))]
 pub struct Config {
     /// The number of servers, which are tried in turn. It is above zero.
     pub endpoints: usize,
@@ -23,19 +24,12 @@ pub struct Config {
     pub keep: Option<Duration>,
     /// Bytes of changes that wait for the place. Beyond that the watch ends, and the history of the cluster is the buffer.
     pub waiting_bytes_max: usize,
+    /// Bytes of the longest message of a watch that is taken in one piece.
+    pub message_bytes_max: usize,
     /// True if the objects are encrypted.
     pub is_encrypted: bool,
     /// The source of the random parts of names.
     pub seed: u64,
-}
-
-/// A moment by both clocks.
-#[derive(Clone, Copy, Debug)]
-pub struct Now {
-    /// The clock for all waiting.
-    pub monotonic: Monotonic,
-    /// The clock for names and revisions.
-    pub unix: Time,
 }
 
 /// The fields of etcd's `WatchResponse` that a run needs.
@@ -61,8 +55,29 @@ pub struct Probe {
     pub cluster: u64,
     /// Its revision.
     pub revision: Revision,
-    /// The revision of its users, if that was asked for.
-    pub users: Option<u64>,
+    /// The state of its users, if that was asked for.
+    pub users: Option<Users>,
+}
+
+/// The fields of etcd's `AuthStatusResponse`. Turning authentication on does not raise the revision.
+#[derive(Clone, Copy, PartialEq, Eq, Message)]
+#[allow(missing_docs, reason = "schema/etcd describes the fields")]
+pub struct Users {
+    #[prost(bool, tag = "2")]
+    pub enabled: bool,
+    #[prost(uint64, tag = "3")]
+    pub revision: u64,
+}
+
+/// A watch of all keys.
+#[derive(Clone, Copy, Debug)]
+pub struct Watch {
+    /// Tells the messages of this watch from those of earlier ones.
+    pub number: u64,
+    /// Its first revision.
+    pub from: Revision,
+    /// True if it asks for fragments. Otherwise a message above [`Config::message_bytes_max`] ends it.
+    pub is_fragmented: bool,
 }
 
 /// A snapshot that waits on the machine of the run.
@@ -72,8 +87,10 @@ pub struct Base {
     pub object: Object,
     /// Its length before compression.
     pub bytes: u64,
-    /// The revision of the users before it was taken.
-    pub users: u64,
+    /// The state of the users before it was taken.
+    pub users: Option<Users>,
+    /// The oldest revision that the cluster had not compacted afterwards.
+    pub oldest: Revision,
 }
 
 /// Work for the threads of a run. Each kind is asked for again only after its [`Outcome`].
@@ -83,18 +100,20 @@ pub enum Effect {
     Probe(usize, bool),
     /// Asks that server for the TTLs of these leases.
     AskTtls(usize, Vec<LeaseId>),
-    /// Watches all keys from a revision on. The number tells the messages of this watch from those of earlier ones.
-    Watch(usize, Revision, u64),
+    /// Begins a watch at that server.
+    Watch(usize, Watch),
     /// Ends the watch. It has no outcome.
     Unwatch,
-    /// Takes a snapshot for this chain, and keeps it in the place of an earlier one.
-    TakeBase(usize, ChainId),
+    /// Takes a snapshot for this chain, and keeps it in the place of an earlier one. Its time is counted from this moment.
+    TakeBase(usize, ChainId, Now),
     /// Stores that snapshot.
     StoreBase(Object),
-    /// Stores an object of changes, and then looks whether the place still has these earlier objects. A disk may have been swapped.
-    Store(Object, Bytes, Vec<Object>),
-    /// Removes what has [expired](crate::catalogue::Catalogue::expired) for this chain and limit.
-    Prune(ChainId, Time),
+    /// Stores an object of changes, or a note.
+    Store(Object, Bytes),
+    /// Asks the place for the lengths of a base, and of neighbouring objects of changes.
+    Check(Object, Vec<Object>),
+    /// Removes what has [expired](crate::retention) for the run of this chain.
+    Prune(ChainId),
     /// Tells the operator something. It has no outcome.
     Report(Report),
 }
@@ -106,10 +125,14 @@ pub enum Outcome {
     Probed(Result<Probe, String>),
     Ttls(Result<Vec<Lease>, String>),
     Watched(u64, Result<WatchResponse, String>),
+    /// The watch with this number has ended at a message that is too long.
+    TooLong(u64),
     BaseTaken(Result<Base, String>),
-    BaseStored(Result<(), String>),
-    /// With `false`, an earlier object is gone.
-    Stored(Result<bool, String>),
+    /// The number is the length of the object in the place, as for `Stored`.
+    BaseStored(Result<u64, String>),
+    Stored(Result<u64, String>),
+    /// The base comes first. An object that is gone has no length.
+    Checked(Result<Vec<Option<u64>>, String>),
     Pruned(Result<(), String>),
 }
 
@@ -126,6 +149,10 @@ pub enum Report {
     Failed(&'static str, Option<usize>, String),
     /// The place is so far behind that the watch pauses.
     Paused,
+    /// The clock of the machine was set, by so many milliseconds.
+    ClockSet(i64),
+    /// The place does not say which objects it has, for this reason. A run may have only the right to write.
+    Unchecked(String),
 }
 
 /// Why a chain can't be continued.
@@ -137,14 +164,14 @@ pub enum Break {
     Restored,
     /// Nothing proves that the cluster still has the same history.
     Unproven,
-    /// The place has lost an object of the chain.
-    Lost,
+    /// The place has lost this object of the chain, or has it with another length.
+    Lost(Object),
 }
 
 /// The figures of a run.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Status {
-    /// All that the cluster had acknowledged by this time can be restored; 0 before the first base.
+    /// All that the cluster had acknowledged by this time of the machine's clock can be restored; 0 while there is no base.
     pub safe_until: Time,
     /// The newest revision that can be restored.
     pub revision: Revision,

@@ -7,22 +7,30 @@
 
 mod bases;
 mod chain;
+mod inventory;
 mod leases;
 mod messages;
+mod outbox;
 mod recent;
 mod retry;
+mod watching;
 
 use std::collections::VecDeque;
 use std::time::Duration;
 
-use bytes::Bytes;
-
 use self::bases::{Bases, Step};
 use self::chain::Chain;
+use self::inventory::Inventory;
 use self::leases::Leases;
-pub use self::messages::{Base, Break, Config, Effect, Now, Outcome, Probe, Report, Status, WatchResponse};
+pub use self::messages::{
+    Base, Break, Config, Effect, Outcome, Probe, Report, Status, Users, Watch, WatchResponse,
+};
+use self::outbox::Outbox;
 use self::retry::{PAUSE_MAX, Retry};
-use crate::names::{ChainId, Object, Time};
+use self::watching::{Verdict, Watching};
+use crate::clock::{Now, SteadyClock};
+use crate::names::{ChainId, Kind, Object, Time};
+use crate::retention::SILENCE_OF_ENDED;
 use etchd_stdx::prng::Prng;
 use etchd_stdx::time::Monotonic;
 use etchd_stdx::types::Revision;
@@ -33,11 +41,9 @@ pub const TICK: Duration = Duration::from_millis(50);
 const OBJECTS_WAITING: usize = 8;
 /// How often a quiet cluster gets an object that says so. The users are looked at as often, which is a write for etcd's log.
 const QUIET_INTERVAL: Duration = Duration::from_secs(60);
-/// How long a watch may be silent although it has something to deliver.
-const SILENCE_MAX: Duration = Duration::from_secs(30);
 /// How long a base waits for the events of the first revision of a chain.
 const LEARNING_MAX: Duration = Duration::from_secs(2);
-/// How often expired objects are removed, unless a tenth of the time to keep is shorter.
+/// How often expired objects are removed.
 const PRUNE_INTERVAL: Duration = Duration::from_secs(3_600);
 
 /// The bugs that the simulator injects.
@@ -48,6 +54,10 @@ pub struct InjectedBugs {
     pub trusts_watches: bool,
     /// A fragment counts as the end of its revision.
     pub ends_at_fragments: bool,
+    /// The clock of the machine is used as it is.
+    pub trusts_clock: bool,
+    /// An object that the place has lost ends no chain.
+    pub ignores_losses: bool,
 }
 
 /// A run.
@@ -55,18 +65,22 @@ pub struct Run {
     config: Config,
     prng: Prng,
     effects: VecDeque<Effect>,
+    clock: SteadyClock,
+    /// Its time is one of the steady clock.
     status: Status,
     /// The number of the server that is asked.
     endpoint: usize,
     chain: Option<Chain>,
-    /// The number of the last watch, and while it runs, when it began and when it last had nothing to deliver or delivered something.
-    watch: (u64, Option<(Monotonic, Monotonic)>),
+    watching: Watching,
     probing: Probing,
     outbox: Outbox,
+    inventory: Inventory,
     bases: Bases,
     leases: Leases,
     /// When expired objects are removed next; `None` while that is under way.
     prune_at: Option<Monotonic>,
+    /// The pause after that, unless a tenth of the time to keep is shorter.
+    prune_pause: Duration,
     is_stopping: bool,
     /// The bugs that are on.
     #[cfg(feature = "testing")]
@@ -82,23 +96,6 @@ struct Probing {
     retry: Retry,
 }
 
-/// The objects of changes on their way to the place.
-#[derive(Default)]
-struct Outbox {
-    /// Each has the time until which the chain is complete with it.
-    objects: VecDeque<(Object, Bytes, Time)>,
-    bytes: usize,
-    is_storing: bool,
-    /// True from the moment at which too much waits, until half of it is stored.
-    is_full: bool,
-    retry: Retry,
-    /// The last moment at which the next object had no contents, and the end of the last one.
-    empty_at: Monotonic,
-    sealed_at: Monotonic,
-    /// The last object that was stored, and that time of it.
-    stored: Option<(Object, Time)>,
-}
-
 impl Run {
     /// A run that has asked nobody yet.
     pub fn new(config: Config) -> Run {
@@ -106,15 +103,19 @@ impl Run {
             config,
             prng: Prng::new(config.seed),
             effects: VecDeque::new(),
+            clock: SteadyClock::default(),
             status: Status::default(),
             endpoint: 0,
             chain: None,
-            watch: (0, None),
+            watching: Watching::default(),
             probing: Probing::default(),
             outbox: Outbox::default(),
+            inventory: Inventory::default(),
             bases: Bases::new(),
             leases: Leases::default(),
             prune_at: Some(Monotonic(0)),
+            // The second pass is the first one that can tell that the chain of an earlier run has ended.
+            prune_pause: SILENCE_OF_ENDED,
             is_stopping: false,
             #[cfg(feature = "testing")]
             bugs: InjectedBugs::default(),
@@ -128,20 +129,25 @@ impl Run {
 
     /// The figures for monitoring.
     pub fn status(&self) -> Status {
-        self.status
+        let safe_until = Some(self.status.safe_until).filter(|time| *time > 0);
+        Status { safe_until: safe_until.map_or(0, |time| self.clock.shown(time)), ..self.status }
     }
 
-    /// Stores what has come without waiting for more. Returns true when nothing is left.
-    pub fn stop(&mut self, now: Now) -> bool {
+    /// Stores what has come without waiting for more. Once nothing is left, it returns whether there is a base for that.
+    pub fn stop(&mut self, now: Monotonic) -> Option<bool> {
         if !std::mem::replace(&mut self.is_stopping, true) {
             self.unwatch();
-            self.seal(now.monotonic);
+            self.seal(now);
         }
-        self.outbox.objects.is_empty()
+        let has_base =
+            self.chain.as_ref().map_or(self.status.revision > 0, |chain| self.bases.of(chain.id).is_some());
+        let awaits_base = !has_base && matches!(self.bases.step, Step::Ready(_) | Step::Storing(_));
+        (self.outbox.is_empty() && !awaits_base).then_some(has_base)
     }
 
     /// Handles the result of a piece of work. A turn has to follow.
     pub fn handle(&mut self, outcome: Outcome, now: Now) {
+        let now = self.steady(now);
         match outcome {
             Outcome::Probed(result) => {
                 let asked = self.probing.asked.take().expect("it was asked for");
@@ -150,7 +156,12 @@ impl Run {
                     Err(why) => self.leave_server("read the revision", why, now.monotonic),
                 }
             }
-            Outcome::Watched(number, _) if number != self.watch.0 || self.watch.1.is_none() => {}
+            Outcome::Watched(number, _) | Outcome::TooLong(number)
+                if self.watching.number() != Some(number) => {}
+            Outcome::TooLong(_) => {
+                self.watching.wants_fragments = true;
+                self.unwatch();
+            }
             Outcome::Watched(_, Ok(response)) if response.compact_revision > 0 => {
                 let chain = self.chain.as_mut().expect("a watch has a chain");
                 match chain.compacted(response.compact_revision) {
@@ -170,16 +181,24 @@ impl Run {
                     (Err(why), _) => self.fail("ask for a lease", Some(self.endpoint), why),
                 }
             }
-            Outcome::BaseTaken(result) => match (std::mem::replace(&mut self.bases.step, Step::None), result)
-            {
+            Outcome::BaseTaken(result) => match (self.bases.step, result) {
                 (Step::Taking(watch), Ok(base)) => self.bases.step = Step::Taken(watch, base),
-                (_, Err(why)) => self.fail("take a base", Some(self.endpoint), why),
+                (_, Err(why)) => {
+                    self.bases.fail(Step::None, now.monotonic);
+                    self.fail("take a base", Some(self.endpoint), why);
+                }
                 (_, Ok(_)) => unreachable!("it was asked for"),
             },
             Outcome::BaseStored(result) => self.base_stored(result, now.monotonic),
-            Outcome::Stored(result) => self.stored(result, now.monotonic),
+            Outcome::Stored(Ok(bytes)) => self.inventory.add(self.outbox.stored(&self.config), bytes),
+            Outcome::Stored(Err(why)) => {
+                self.outbox.failed(now.monotonic);
+                self.fail("store changes", None, why);
+            }
+            Outcome::Checked(result) => self.checked(result, now.monotonic),
             Outcome::Pruned(result) => {
-                self.prune_at = self.config.keep.map(|keep| now.monotonic + PRUNE_INTERVAL.min(keep / 10));
+                let pause = std::mem::replace(&mut self.prune_pause, PRUNE_INTERVAL);
+                self.prune_at = self.config.keep.map(|keep| now.monotonic + pause.min(keep / 10));
                 result.unwrap_or_else(|why| self.fail("remove expired objects", None, why));
             }
         }
@@ -187,35 +206,52 @@ impl Run {
 
     /// Begins what is due.
     pub fn turn(&mut self, now: Now) {
+        let now = self.steady(now);
         self.turn_outbox(now.monotonic);
         if !self.is_stopping {
             self.turn_watch(now);
-            self.turn_bases(now.monotonic);
             if let Some(leases) = self.leases.ask(now.monotonic) {
                 self.effects.push_back(Effect::AskTtls(self.endpoint, leases));
             }
         }
-        let Some((chain, (base, _))) =
-            self.chain.as_ref().and_then(|chain| Some((chain, self.bases.of(chain.id)?)))
-        else {
-            return;
-        };
-        let safe = match self.outbox.stored {
-            _ if self.outbox.objects.is_empty() && chain.bytes() == 0 => {
-                Some((chain.received, chain.complete_until))
-            }
-            stored => stored
-                .filter(|(object, _)| object.chain == chain.id)
-                .map(|(object, time)| (object.last, time)),
+        self.turn_bases(now);
+        let (Some(chain), now) = (&self.chain, now.monotonic) else { return };
+        // This does not wait for a base, for which a full place may have no room.
+        if self.config.keep.is_some() && self.prune_at.take_if(|at| *at <= now).is_some() {
+            self.effects.push_back(Effect::Prune(chain.id));
+        }
+        let Some((base, _)) = self.bases.of(chain.id) else { return };
+        self.effects.extend(self.inventory.check(&self.config, now));
+        let safe = match self.outbox.is_empty() && chain.bytes() == 0 {
+            true => Some((chain.received, chain.complete_until)),
+            false => self.outbox.reached(chain.id),
         };
         if let Some((revision, time)) = safe.filter(|(revision, _)| *revision >= base.object.last) {
-            (self.status.revision, self.status.safe_until) = (revision, time.max(self.status.safe_until));
-            if let Some(keep) = self.config.keep
-                && self.prune_at.take_if(|at| *at <= now.monotonic).is_some()
-            {
-                let limit = now.unix.saturating_sub(u64::try_from(keep.as_millis()).unwrap_or(u64::MAX));
-                self.effects.push_back(Effect::Prune(chain.id, limit));
+            self.status.revision = revision;
+            if !self.bases.is_overdue(&self.config, now) {
+                self.status.safe_until = time.max(self.status.safe_until);
             }
+        }
+    }
+
+    /// The same moment by the steady clock. If the clock of the machine was set, the chain gets a note.
+    fn steady(&mut self, now: Now) -> Now {
+        #[cfg(feature = "testing")]
+        if self.bugs.trusts_clock {
+            return now;
+        }
+        let (unix, step) = self.clock.read(now);
+        if let Some(step) = step {
+            self.effects.push_back(Effect::Report(Report::ClockSet(step)));
+            self.note_clock(unix);
+        }
+        Now { unix, ..now }
+    }
+
+    fn note_clock(&mut self, time: Time) {
+        if let Some(chain) = &mut self.chain {
+            chain.clock_steps += 1;
+            self.outbox.push_note(self.clock.note(chain.id, time, self.config.is_encrypted));
         }
     }
 
@@ -227,6 +263,7 @@ impl Run {
     fn leave_server(&mut self, work: &'static str, why: String, now: Monotonic) {
         self.fail(work, Some(self.endpoint), why);
         self.unwatch();
+        self.chain.iter_mut().for_each(Chain::note_absence);
         // A probe that is under way will fail at the same server, and must not make the run skip the next one.
         if self.probing.asked.is_none() {
             self.endpoint = (self.endpoint + 1) % self.config.endpoints;
@@ -237,7 +274,7 @@ impl Run {
     /// Ends the watch. The next probe begins a new one.
     fn unwatch(&mut self) {
         self.probing.next_at = Monotonic(0);
-        if let Some(chain) = self.chain.as_mut().filter(|_| self.watch.1.take().is_some()) {
+        if let Some(chain) = self.chain.as_mut().filter(|_| self.watching.end()) {
             chain.watch_ended();
             self.effects.push_back(Effect::Unwatch);
         }
@@ -263,22 +300,24 @@ impl Run {
         {
             return self.end_chain(Break::Restored, now.monotonic);
         }
-        let chain = self.chain.get_or_insert_with(|| {
+        if self.chain.is_none() {
             let id = ChainId { began: now.unix, cluster: probe.cluster, random: self.prng.next_u64() as u32 };
             self.effects.push_back(Effect::Report(Report::Began(id, probe.revision)));
-            self.bases.users = None;
-            Chain::new(id, probe.revision)
-        });
+            self.chain = Some(Chain::new(id, probe.revision));
+            if self.clock.shown(now.unix) != now.unix {
+                self.note_clock(now.unix);
+            }
+        }
+        let chain = self.chain.as_mut().expect("it has begun");
         self.bases.users = probe.users.or(self.bases.users);
-        if self.watch.1.is_none() && !self.outbox.is_full {
+        if self.watching.number().is_none() && !self.outbox.is_full {
             let from = match chain.watch_from(probe.revision) {
                 #[cfg(feature = "testing")]
                 Ok(_) if self.bugs.trusts_watches => chain.trust_by_bug(),
                 Ok(from) => from,
                 Err(why) => return self.end_chain(why, now.monotonic),
             };
-            self.watch = (self.watch.0 + 1, Some((now.monotonic, now.monotonic)));
-            self.effects.push_back(Effect::Watch(self.endpoint, from, self.watch.0));
+            self.effects.push_back(Effect::Watch(self.endpoint, self.watching.begin(from, now.monotonic)));
         }
         chain.probed(probe.revision, asked, now.unix);
     }
@@ -287,9 +326,7 @@ impl Run {
         #[cfg(feature = "testing")]
         let response =
             WatchResponse { fragment: response.fragment && !self.bugs.ends_at_fragments, ..response };
-        if let Some((_, heard)) = &mut self.watch.1 {
-            *heard = now.monotonic;
-        }
+        self.watching.hear(now.monotonic);
         let chain = self.chain.as_mut().expect("a watch has a chain");
         if let Err(why) = chain.watched(response, now.unix, |lease| self.leases.see(lease)) {
             self.end_chain(why, now.monotonic);
@@ -298,17 +335,18 @@ impl Run {
 
     fn turn_watch(&mut self, now: Now) {
         let at = now.monotonic;
-        if let Some((chain, (began, heard))) = self.chain.as_ref().zip(self.watch.1.as_mut()) {
-            if at.since(*began) > PAUSE_MAX {
-                self.probing.retry = Retry::default();
+        if self.watching.age(at) > Some(PAUSE_MAX) {
+            self.probing.retry = Retry::default();
+        }
+        match self.chain.as_ref().and_then(|chain| self.watching.judge(chain, &self.config, at)) {
+            Some(Verdict::Unproven) => self.end_chain(Break::Unproven, at),
+            Some(Verdict::Silent) => self.leave_server("watch", "the watch has fallen silent".to_owned(), at),
+            // A base that is under way depends on this watch.
+            Some(Verdict::CaughtUp) if matches!(self.bases.step, Step::None) => {
+                self.watching.wants_fragments = false;
+                self.unwatch();
             }
-            if !chain.is_behind() {
-                *heard = at;
-            } else if at.since(*heard) > SILENCE_MAX && chain.is_comparing() {
-                self.end_chain(Break::Unproven, at);
-            } else if at.since(*heard) > SILENCE_MAX {
-                self.leave_server("watch", "the watch has fallen silent".to_owned(), at);
-            }
+            Some(Verdict::CaughtUp) | None => {}
         }
         let probing = &mut self.probing;
         if probing.asked.is_none() && probing.next_at <= at && probing.retry.is_due(at) {
@@ -323,9 +361,11 @@ impl Run {
     }
 
     fn turn_outbox(&mut self, now: Monotonic) {
-        let (bytes, is_idle) = (self.chain.as_ref().map_or(0, Chain::bytes), self.outbox.objects.is_empty());
+        let (bytes, is_idle) = (self.chain.as_ref().map_or(0, Chain::bytes), self.outbox.is_empty());
+        // Another run must not take a quiet chain for one that has expired.
+        let quiet = self.config.keep.map_or(QUIET_INTERVAL, |keep| QUIET_INTERVAL.min(keep / 4));
         let is_due = match bytes {
-            0 => now.since(self.outbox.sealed_at) >= QUIET_INTERVAL,
+            0 => now.since(self.outbox.sealed_at) >= quiet,
             _ => now.since(self.outbox.empty_at) >= self.config.interval,
         };
         if bytes == 0 {
@@ -335,20 +375,8 @@ impl Run {
         if is_due && is_idle || bytes >= self.config.waiting_bytes_max / OBJECTS_WAITING {
             self.seal(now);
         }
-        let outbox = &mut self.outbox;
-        if let Some((object, contents, _)) =
-            outbox.objects.front().filter(|_| !outbox.is_storing && outbox.retry.is_due(now))
-        {
-            outbox.is_storing = true;
-            let earlier = [
-                self.bases.of(object.chain).map(|(base, _)| base.object),
-                outbox.stored.map(|(stored, _)| stored),
-            ];
-            let earlier =
-                earlier.into_iter().flatten().filter(|earlier| earlier.chain == object.chain).collect();
-            self.effects.push_back(Effect::Store(*object, contents.clone(), earlier));
-        }
-        if outbox.bytes >= self.config.waiting_bytes_max && !std::mem::replace(&mut outbox.is_full, true) {
+        self.effects.extend(self.outbox.store(now));
+        if self.outbox.has_filled(&self.config) {
             self.effects.push_back(Effect::Report(Report::Paused));
             self.unwatch();
         }
@@ -362,50 +390,46 @@ impl Run {
         };
         let (object, contents) = chain.seal(self.config.is_encrypted);
         self.bases.changed_bytes += contents.len() as u64;
-        self.outbox.bytes += contents.len();
-        self.outbox.objects.push_back((object, contents, chain.complete_until));
-        (self.outbox.empty_at, self.outbox.sealed_at) = (now, now);
+        self.outbox.push(object, contents, chain.complete_until, now);
     }
 
-    fn stored(&mut self, result: Result<bool, String>, now: Monotonic) {
-        let outbox = &mut self.outbox;
-        outbox.is_storing = false;
-        if let Err(why) = result.clone() {
-            outbox.retry.delay(now, PAUSE_MAX);
-            return self.fail("store changes", None, why);
-        }
-        let (object, contents, complete_until) = outbox.objects.pop_front().expect("it was being stored");
-        (outbox.stored, outbox.retry) = (Some((object, complete_until)), Retry::default());
-        outbox.bytes -= contents.len();
-        outbox.is_full &= outbox.bytes > self.config.waiting_bytes_max / 2;
-        if result == Ok(false) && self.chain.as_ref().is_some_and(|chain| chain.id == object.chain) {
-            (self.status.safe_until, self.status.revision) = (0, 0);
-            self.end_chain(Break::Lost, now);
+    fn checked(&mut self, result: Result<Vec<Option<u64>>, String>, now: Monotonic) {
+        let lost = self.inventory.checked(result.as_deref().ok(), now);
+        self.effects.extend(result.err().map(|why| Effect::Report(Report::Unchecked(why))));
+        #[cfg(feature = "testing")]
+        let lost = lost.filter(|_| !self.bugs.ignores_losses);
+        let Some(lost) = lost else { return };
+        (self.status.safe_until, self.status.revision) = (0, 0);
+        if self.chain.as_ref().is_some_and(|chain| chain.id == lost.chain) {
+            self.end_chain(Break::Lost(lost), now);
         }
     }
 
-    fn turn_bases(&mut self, now: Monotonic) {
-        let (number, watch) = self.watch;
+    fn turn_bases(&mut self, moment: Now) {
+        let (now, watch) = (moment.monotonic, self.watching.number());
         let is_trusted = |chain: &&Chain| {
-            watch.is_some_and(|(began, _)| {
-                !chain.is_comparing() && (!chain.is_learning() || now.since(began) >= LEARNING_MAX)
-            })
+            !chain.is_comparing() && (!chain.is_learning() || self.watching.age(now) >= Some(LEARNING_MAX))
         };
-        let (id, trusted) =
-            (self.chain.as_ref().map(|chain| chain.id), self.chain.as_ref().filter(is_trusted));
-        match (self.bases.step, trusted) {
-            (Step::None, Some(chain)) if self.bases.begin(&self.config, chain.id, number, now) => {
+        let id = self.chain.as_ref().map(|chain| chain.id);
+        match (self.bases.step, self.chain.as_ref().filter(is_trusted).zip(watch)) {
+            (Step::None, Some((chain, watch))) if self.bases.begin(&self.config, chain.id, watch, now) => {
                 self.leases.forget();
-                self.effects.push_back(Effect::TakeBase(self.endpoint, chain.id));
+                self.effects.push_back(Effect::TakeBase(self.endpoint, chain.id, moment));
             }
-            (Step::Taken(of, _), _) if of != number || watch.is_none() => self.bases.step = Step::None,
-            (Step::Taken(_, base), Some(chain)) if chain.received >= base.object.last => {
+            (Step::Taken(of, _), _) if Some(of) != watch => self.bases.fail(Step::None, now),
+            (Step::Taken(_, base), Some((chain, _))) if chain.received >= base.object.last => {
                 self.bases.step = Step::Checking(base);
                 self.unwatch();
             }
             (Step::Checking(base), _) if id != Some(base.object.chain) => self.bases.step = Step::None,
-            (Step::Checking(base), Some(_)) => self.bases.step = Step::Ready(base),
-            (Step::Ready(base), _) if self.bases.storing.is_due(now) => {
+            (Step::Checking(base), Some((chain, _))) => {
+                self.bases.step = Step::Ready(base);
+                if self.bases.of(chain.id).is_none() && base.oldest < base.object.last {
+                    self.outbox.push_note(Object { kind: Kind::History, after: base.oldest, ..base.object });
+                }
+            }
+            // The notes say what the base means, so they have to be there first.
+            (Step::Ready(base), _) if self.bases.storing.is_due(now) && !self.outbox.has_notes() => {
                 self.bases.step = Step::Storing(base);
                 self.effects.push_back(Effect::StoreBase(base.object));
             }
@@ -413,15 +437,20 @@ impl Run {
         }
     }
 
-    fn base_stored(&mut self, result: Result<(), String>, now: Monotonic) {
+    fn base_stored(&mut self, result: Result<u64, String>, now: Monotonic) {
         let Step::Storing(base) = self.bases.step else { unreachable!("it was asked for") };
-        if let Err(why) = result {
-            self.bases.step = Step::Ready(base);
-            self.bases.storing.delay(now, PAUSE_MAX);
-            return self.fail("store a base", None, why);
+        match result {
+            Ok(bytes) => {
+                (self.bases.step, self.bases.last) = (Step::None, Some((base, now)));
+                (self.bases.storing, self.bases.failing_since) = (Retry::default(), None);
+                self.inventory.add(base.object, bytes);
+                self.effects.push_back(Effect::Report(Report::BaseStored(base.object)));
+            }
+            Err(why) => {
+                self.bases.fail(Step::Ready(base), now);
+                self.bases.storing.delay(now, PAUSE_MAX);
+                self.fail("store a base", None, why);
+            }
         }
-        (self.bases.step, self.bases.last, self.bases.storing) =
-            (Step::None, Some((base, now)), Retry::default());
-        self.effects.push_back(Effect::Report(Report::BaseStored(base.object)));
     }
 }

@@ -4,39 +4,18 @@
 
 use std::collections::VecDeque;
 
-use crate::changes::Event;
-use etchd_stdx::crc;
+use crate::changes::Digest;
 
 /// The revisions and their bytes that are compared, unless more are needed to reach a put.
 const ENOUGH: (usize, usize) = (1_000, 1 << 20);
 /// So many revisions are enough even without a put.
 const REVISIONS_MAX: usize = 100_000;
 
-/// What is known of one revision.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) struct Digest {
-    sum: u32,
-    bytes: usize,
-    has_put: bool,
-}
-
-impl Digest {
-    pub fn of(events: &[Event]) -> Digest {
-        Digest {
-            sum: events
-                .iter()
-                .fold(0, |sum, event| crc::append(sum, &[&[u8::from(event.is_delete)], &event.kv])),
-            bytes: events.iter().map(|event| event.kv.len()).sum(),
-            has_put: events.iter().any(|event| !event.is_delete),
-        }
-    }
-}
-
 /// The last revisions, the oldest first.
 #[derive(Default)]
 pub(super) struct Recent {
     pub digests: VecDeque<Digest>,
-    bytes: usize,
+    pub bytes: usize,
     puts: usize,
 }
 
@@ -45,6 +24,11 @@ impl Recent {
         (self.bytes, self.puts) = (self.bytes + digest.bytes, self.puts + usize::from(digest.has_put));
         self.digests.push_back(digest);
         while (self.digests.len() > ENOUGH.0 || self.bytes > ENOUGH.1) && self.forget_oldest() {}
+    }
+
+    /// True if a cluster with these revisions is taken to have the same history.
+    pub fn is_enough(&self) -> bool {
+        self.puts > 0 || self.digests.len() >= ENOUGH.0
     }
 
     /// Forgets the oldest revision, unless the rest would prove too little. Returns whether it has.

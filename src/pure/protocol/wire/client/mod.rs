@@ -36,6 +36,9 @@ pub struct Refusal {
 /// The reason why the connection cannot be used any more.
 pub type ConnectionError = &'static str;
 
+/// The error for an answer that is longer than the client accepts.
+pub const TOO_LONG: ConnectionError = "the server's answer is too long";
+
 /// One connection to a server.
 pub struct Client {
     authority: String,
@@ -321,7 +324,7 @@ impl Client {
                     self.make_room(head.stream, head.length);
                     while !body.is_empty() {
                         let whole = self.reading.body.feed(&mut body, self.answer_bytes_max);
-                        match whole.map_err(|_| "the server's answer is too long")? {
+                        match whole.map_err(|_| TOO_LONG)? {
                             None => break,
                             Some(message) if message.flag != 0 => {
                                 return Err("the server's answer is compressed");

@@ -1,0 +1,118 @@
+//! Fetches objects from a place, and takes their contents out of the envelopes.
+
+use std::io::{BufWriter, Write};
+use std::os::fd::AsFd;
+
+use bytes::Bytes;
+
+use crate::envelope::{Identities, Unreadable, scratch_failed, scratch_file};
+use crate::place::Place;
+use etchd_backup_core::changes::Changes;
+use etchd_backup_core::names::Object;
+use etchd_backup_core::replay::{Problem, Source};
+use etchd_platform::log::progress::{Progress, Unit};
+use etchd_platform::os::system::MappedFile;
+use etchd_sequencer::etcd::source::check_snapshot;
+
+/// A place with the keys for its objects.
+pub(crate) struct Reader {
+    pub place: Place,
+    pub identities: Identities,
+}
+
+fn problem(object: &Object, unreadable: Unreadable) -> Problem {
+    match unreadable {
+        Unreadable::Damaged(why) => Problem::Object(*object, why, false),
+        Unreadable::Locked(why) => Problem::Object(*object, why, true),
+        Unreadable::Output(error) => Problem::Other(scratch_failed(error)),
+    }
+}
+
+fn unfetched(object: &Object) -> impl Fn(String) -> Problem {
+    move |why| Problem::Other(format!("{object} can't be fetched: {why}"))
+}
+
+impl Reader {
+    /// Writes the snapshot of a base to `output`, and returns its length.
+    pub fn read_base(&self, object: &Object, output: &mut impl Write) -> Result<u64, Problem> {
+        let (mut download, total) = self.place.open(object).map_err(unfetched(object))?;
+        let mut progress = Progress::on_terminal(Unit::Bytes);
+        let counted = Counted {
+            input: &mut download,
+            done: 0,
+            note: |done| progress.note("reading a base", done, total),
+        };
+        let read = self.identities.open(object, counted, output);
+        progress.end();
+        read.map_err(|unreadable| {
+            download.failure.map_or_else(|| problem(object, unreadable), unfetched(object))
+        })
+    }
+
+    /// The encoded contents of objects of changes, in their order.
+    fn contents<'a>(
+        &self,
+        objects: &'a [Object],
+    ) -> impl Iterator<Item = (&'a Object, Result<Bytes, Problem>)> {
+        self.place.get_all(objects).map(|(object, sealed)| {
+            let open = |sealed: Bytes| {
+                let mut contents = Vec::new();
+                let opened = self.identities.open(object, &sealed[..], &mut contents);
+                opened.map(|_| contents.into()).map_err(|unreadable| problem(object, unreadable))
+            };
+            (object, sealed.map_err(unfetched(object)).and_then(open))
+        })
+    }
+}
+
+impl Source for Reader {
+    /// Reads the objects into a temporary file, and maps that.
+    fn load(&self, base: &Object, changes: &[Object]) -> Result<(Bytes, Vec<Bytes>), Problem> {
+        let no_room = |error| Problem::Other(scratch_failed(error));
+        let mut file = BufWriter::new(scratch_file().map_err(Problem::Other)?);
+        let (base_bytes, mut lengths) = (self.read_base(base, &mut file)? as usize, Vec::new());
+        let mut progress = Progress::on_terminal(Unit::Objects);
+        for ((_, contents), done) in self.contents(changes).zip(0..) {
+            progress.note("reading changes", done, changes.len() as u64);
+            let contents = contents?;
+            file.write_all(&contents).map_err(no_room)?;
+            lengths.push(contents.len());
+        }
+        progress.end();
+        let file = file.into_inner().map_err(|error| no_room(error.into_error()))?;
+        let mut rest = Bytes::from_owner(Mapped(MappedFile::new(file.as_fd()).map_err(no_room)?));
+        let snapshot = rest.split_to(base_bytes);
+        let database =
+            check_snapshot(&snapshot).map_err(|error| Problem::damaged(base)(error.to_string()))?;
+        Ok((snapshot.slice_ref(database), lengths.into_iter().map(|bytes| rest.split_to(bytes)).collect()))
+    }
+
+    fn changes(&self, objects: &[Object]) -> impl Iterator<Item = Result<Changes, Problem>> {
+        self.contents(objects)
+            .map(|(object, contents)| Changes::of(object, contents?).map_err(Problem::damaged(object)))
+    }
+}
+
+struct Mapped(MappedFile);
+
+impl AsRef<[u8]> for Mapped {
+    fn as_ref(&self) -> &[u8] {
+        &self.0
+    }
+}
+
+/// Tells `note` how many bytes were read.
+struct Counted<R, F> {
+    input: R,
+    done: u64,
+    note: F,
+}
+
+impl<R: std::io::Read, F: FnMut(u64)> std::io::Read for Counted<R, F> {
+    fn read(&mut self, buffer: &mut [u8]) -> std::io::Result<usize> {
+        let length = self.input.read(buffer)?;
+        self.done += length as u64;
+        (self.note)(self.done);
+        Ok(length)
+    }
+}

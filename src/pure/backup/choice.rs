@@ -1,0 +1,331 @@
+//! Decides which chain gives the state at a point, or why none may be chosen.
+//!
+//! Clusters that were started with the same flags have the same id, and a restored cluster passes its revisions again. So chains
+//! count as one history only if nothing speaks against it: where several could be meant, their contents are compared.
+
+use std::cmp::Reverse;
+
+use crate::catalogue::{Catalogue, Point, Span};
+use crate::names::{ChainId, Object, Time};
+use crate::replay::{Problem, Source, State, have_same_events, replay};
+use etchd_stdx::types::Revision;
+
+/// Milliseconds by which two clocks, or two settings of one, may differ about a state. The earlier state is then given as unsure.
+const SKEW_MAX: Time = 2_000;
+/// Milliseconds by which a chain may end in the future before its clock counts as wrong.
+const AHEAD_MAX: Time = 60_000;
+/// So many of the last objects of a chain are tried, to find one that can be read.
+const LAST_OBJECTS: usize = 4;
+
+/// Why there is no state.
+#[derive(Debug)]
+pub enum Refusal {
+    /// No chain has this point, perhaps because of this object.
+    Absent(Point, Option<Problem>),
+    /// The user has to choose among these.
+    Ambiguous(Doubt, Vec<Span>),
+    /// The clock of this chain was set, so that the time may mean about any of these revisions.
+    ClockSet(ChainId, Vec<Revision>),
+    /// The place or this machine has failed.
+    Failed(String),
+}
+
+/// Why chains do not count as one history.
+#[derive(Debug)]
+pub enum Doubt {
+    /// They have different ids.
+    Clusters,
+    /// They have different keys at the same revision.
+    Keys,
+    /// Their revisions do not fit their times.
+    Times,
+    /// One of them can't be compared.
+    Unreadable(Problem),
+}
+
+/// What the user should know about a state.
+#[derive(Debug)]
+pub enum Warning {
+    /// Other objects have given the same state.
+    Bypassed(Problem),
+    /// This chain might have had the point, but lacks its base or some changes.
+    Broken(Span),
+    /// This chain may be of another history.
+    Other(Span),
+    /// This chain has later times, but the chosen one continues it.
+    Overtaken(Span),
+}
+
+/// The search for one state.
+pub struct Choice<'a, S> {
+    /// The objects. Those that prove to be damaged are taken out.
+    pub catalogue: &'a mut Catalogue,
+    /// Their contents.
+    pub source: &'a S,
+    /// The time of day of whoever asks.
+    pub now: Time,
+    /// What was noticed on the way.
+    pub warnings: Vec<Warning>,
+}
+
+impl<S: Source> Choice<'_, S> {
+    /// The state at a point. It has [`State::next`] only if that revision may have been made before the point.
+    ///
+    /// # Errors
+    /// There is no such state, or more than one.
+    pub fn state_at(&mut self, point: Point) -> Result<State, Refusal> {
+        let mut spans = self.catalogue.spans();
+        spans.sort_by_key(|span| Reverse((span.last.1, span.chain)));
+        let (span, state) = match point {
+            Point::Newest => self.newest(&spans)?,
+            Point::Revision(revision) => self.at_revision(&spans, revision)?,
+            Point::Time(time) => self.at_time(&spans, time)?,
+        };
+        self.check_twins(&spans, &span, &state)?;
+        self.warn_of_broken(&span, point);
+        Ok(state)
+    }
+
+    fn newest(&mut self, spans: &[Span]) -> Result<(Span, State), Refusal> {
+        let latest = *spans.first().ok_or(Refusal::Absent(Point::Newest, None))?;
+        require_one_id(spans.iter().filter(|it| it.overlaps(&latest)))?;
+        let of_cluster = spans.iter().rev().filter(|it| it.chain.cluster == latest.chain.cluster);
+        let highest = *of_cluster.max_by_key(|it| it.last.0).expect("the latest is one");
+        let mut span = latest;
+        if highest.overlaps(&latest) {
+            span = highest;
+        } else if highest.first.0 >= latest.last.0
+            && latest.last.0 > latest.first.0
+            && self.compare(&latest, None, &highest).is_ok()
+        {
+            // Only a wrong clock explains this. A restored cluster would have made other changes than the first time.
+            self.warnings.push(Warning::Overtaken(latest));
+            span = highest;
+        } else if latest.last.1 > self.now.saturating_add(AHEAD_MAX) {
+            return Err(Refusal::Ambiguous(Doubt::Times, vec![latest, highest]));
+        }
+        let chain = self.catalogue.chain(span.chain);
+        if let Some([_, later]) = chain.missing().last().filter(|[_, later]| later.last > span.last.0) {
+            let last = chain.changes.last().unwrap_or(later).last;
+            return Err(Refusal::Absent(Point::Revision(last), None));
+        }
+        let is_other = |it: &&Span| it.chain.cluster != span.chain.cluster || it.last.0 > span.last.0;
+        self.warnings.extend(spans.iter().find(is_other).copied().map(Warning::Other));
+        Ok((span, self.read(span.chain, Point::Revision(span.last.0))?))
+    }
+
+    fn at_revision(&mut self, spans: &[Span], revision: Revision) -> Result<(Span, State), Refusal> {
+        let point = Point::Revision(revision);
+        let having = require_one_id(spans.iter().filter(|span| span.distance(point) == 0))?;
+        let Some((span, others)) = having.split_first() else { return self.in_history(spans, revision) };
+        let state = self.read(span.chain, point)?;
+        for other in others {
+            self.compare_at(revision, span, Some(&state), other)?;
+        }
+        Ok((*span, state))
+    }
+
+    /// Finds a revision that no run has watched in the history of a later base.
+    fn in_history(&mut self, spans: &[Span], revision: Revision) -> Result<(Span, State), Refusal> {
+        let having = require_one_id(spans.iter().filter(|it| (it.oldest..it.first.0).contains(&revision)))?;
+        let point = Point::Revision(revision);
+        let span = *having.iter().min_by_key(|it| it.first).ok_or(Refusal::Absent(point, None))?;
+        let state = self.read(span.chain, point)?;
+        let earlier = spans.iter().filter(|it| {
+            it.chain.cluster == span.chain.cluster && (span.oldest..revision).contains(&it.last.0)
+        });
+        if let Some(before) = earlier.max_by_key(|it| it.last) {
+            self.compare(&span, None, before)?;
+        }
+        // If the cluster was restored since, the newest base has another history.
+        if having[0] != span {
+            self.compare_at(revision, &span, Some(&state), &having[0])?;
+        }
+        Ok((span, state))
+    }
+
+    fn at_time(&mut self, spans: &[Span], time: Time) -> Result<(Span, State), Refusal> {
+        let having = require_one_id(spans.iter().filter(|span| {
+            let steps = self.catalogue.chain(span.chain).steps();
+            steps.moments(time).into_iter().any(|at| span.distance(Point::Time(steps.shown(at))) == 0)
+        }))?;
+        let mut found = Vec::new();
+        for span in &having {
+            found.push((*span, self.read_time(span, time).map_err(|why| among(why, &having))?));
+        }
+        found.sort_by_key(|(_, (state, _))| Reverse(state.table.reached().0));
+        let Some((span, (mut state, mut latest))) = found.pop() else { return self.in_gap(time) };
+        if found.first().is_some_and(|(_, (other, _))| other.table.reached().0 > state.table.reached().0) {
+            // Another run has seen the next revision by then.
+            if state.next.is_some_and(|(earliest, _)| earliest > latest.saturating_add(SKEW_MAX)) {
+                return Err(Refusal::Ambiguous(Doubt::Times, having));
+            }
+            (state.next, latest) = (state.next.or(Some((latest, latest))), Time::MAX);
+        }
+        for (other, _) in found {
+            self.compare_at(state.table.reached().0.max(other.oldest), &span, Some(&state), &other)?;
+        }
+        state.next.take_if(|(earliest, _)| *earliest > latest);
+        Ok((span, state))
+    }
+
+    /// The state of a span at the earliest moment that a time may mean, and the latest such moment.
+    fn read_time(&mut self, span: &Span, time: Time) -> Result<(State, Time), Refusal> {
+        let chain = self.catalogue.chain(span.chain);
+        let moments = chain.steps().moments(time);
+        let (earliest, latest) = (moments[0], moments[moments.len() - 1]);
+        let revision_at = |at: &Time| {
+            let before = chain.changes.iter().take_while(|object| object.time <= *at).last();
+            chain.plan(Point::Time(*at)).map(|plan| before.map_or(0, |it| it.last).max(plan.base.last))
+        };
+        let mut revisions: Vec<Revision> = moments.iter().filter_map(revision_at).collect();
+        let is_unknown = self.lacks_notes(span.chain) || revisions.len() < moments.len();
+        revisions.dedup();
+        let is_far = latest - earliest > SKEW_MAX;
+        if is_unknown || is_far && revisions.len() > 1 {
+            return Err(Refusal::ClockSet(span.chain, revisions));
+        }
+        let mut state = self.read(span.chain, Point::Time(earliest))?;
+        let shows_no_change = |base: &Object| base.time >= latest && base.last == state.table.reached().0;
+        state.next.take_if(|_| self.catalogue.chain(span.chain).bases.iter().any(shows_no_change));
+        Ok((state, latest))
+    }
+
+    /// True if the place has lost a note of the clock, so that no time of the chain is known.
+    fn lacks_notes(&self, chain: ChainId) -> bool {
+        let chain = self.catalogue.chain(chain);
+        let mut all =
+            chain.changes.rchunks(1).take(LAST_OBJECTS).flat_map(|it| self.source.changes(it).flatten());
+        all.next().is_some_and(|last| last.clock_steps as usize > chain.steps().count())
+    }
+
+    /// Nobody knows when the revisions of a gap were made, so each of its times gives the state before them, as unsure.
+    fn in_gap(&mut self, time: Time) -> Result<(Span, State), Refusal> {
+        let mut gaps = self.catalogue.gaps();
+        gaps.retain(|gap| (gap.before.last.1..gap.after.first.1).contains(&time));
+        require_one_id(gaps.iter().map(|gap| &gap.before))?;
+        let gap = gaps.pop().filter(|gap| gap.is_filled()).ok_or(Refusal::Absent(Point::Time(time), None))?;
+        if self.lacks_notes(gap.before.chain) {
+            return Err(Refusal::ClockSet(gap.before.chain, vec![gap.before.last.0]));
+        }
+        let mut state = self.read(gap.before.chain, Point::Revision(gap.before.last.0))?;
+        self.compare(&gap.before, Some(&state), &gap.after)?;
+        let steps = self.catalogue.chain(gap.before.chain).steps();
+        state.next = Some((steps.steady(gap.before.last.1), steps.steady(gap.after.first.1)));
+        Ok((gap.before, state))
+    }
+
+    /// Chains that ran at the same time are of one history only if they have the same contents. Those beside the chosen one
+    /// have to, and of any others that do not, the user is warned.
+    fn check_twins(&mut self, spans: &[Span], span: &Span, state: &State) -> Result<(), Refusal> {
+        let spans: Vec<&Span> = spans.iter().filter(|it| it.chain.cluster == span.chain.cluster).collect();
+        let extents: Vec<_> = spans.iter().map(|it| self.catalogue.chain(it.chain).extent()).collect();
+        let mut is_compared = false;
+        for (one, other) in (0..spans.len()).flat_map(|one| (0..one).map(move |other| (other, one))) {
+            let overlap = extents[one].zip(extents[other]).is_some_and(|(one, other)| one.overlaps(&other));
+            let (one, other) =
+                if spans[other] == span { (span, spans[one]) } else { (spans[one], spans[other]) };
+            if !overlap || one.chain == other.chain {
+                continue;
+            }
+            let is_same =
+                have_same_events(self.source, [one, other].map(|it| self.catalogue.chain(it.chain)));
+            let is_beside = one == span && one.overlaps(other);
+            match is_same {
+                Some(false) if one == span => {
+                    return Err(Refusal::Ambiguous(Doubt::Keys, vec![*one, *other]));
+                }
+                // Twins may get the same writes for a while. All keys cost a restore, so they are compared only once without need.
+                Some(true) if !is_beside || is_compared => {}
+                _ if is_beside => is_compared = self.compare(span, Some(state), other).map(|()| true)?,
+                _ => self.warn_of_other(other),
+            }
+        }
+        for other in spans.into_iter().filter(|it| it.chain != span.chain) {
+            if self.catalogue.chain(other.chain).is_kept() {
+                self.warn_of_other(other);
+            }
+        }
+        Ok(())
+    }
+
+    fn warn_of_other(&mut self, other: &Span) {
+        if !self.warnings.iter().any(|it| matches!(it, Warning::Other(_))) {
+            self.warnings.push(Warning::Other(*other));
+        }
+    }
+
+    /// Warns of a chain whose objects go beyond what it can restore, and cover the point.
+    fn warn_of_broken(&mut self, span: &Span, point: Point) {
+        let broken = self.catalogue.chains().filter(|it| it.id != span.chain).find_map(|chain| {
+            let covers = |it: &Span| match point {
+                Point::Newest => it.last.1 > span.last.1 && it.last.0 != span.last.0,
+                _ => it.distance(point) == 0,
+            };
+            let is_broken =
+                || chain.bases.is_empty() || !chain.missing().is_empty() || point == Point::Newest;
+            chain.extent().filter(|it| covers(it) && is_broken() && !chain.spans().iter().any(covers))
+        });
+        self.warnings.extend(broken.map(Warning::Broken));
+    }
+
+    /// Requires the same keys at the last revision that two spans have in common.
+    fn compare(&mut self, span: &Span, known: Option<&State>, other: &Span) -> Result<(), Refusal> {
+        self.compare_at(span.last.0.min(other.last.0), span, known, other)
+    }
+
+    /// Requires the same keys at a revision. `known` is a state of the first span, which may spare reading it.
+    fn compare_at(
+        &mut self,
+        revision: Revision,
+        span: &Span,
+        known: Option<&State>,
+        other: &Span,
+    ) -> Result<(), Refusal> {
+        let both = [*span, *other];
+        if both.iter().any(|it| !(it.oldest..=it.last.0).contains(&revision)) {
+            return Err(Refusal::Ambiguous(Doubt::Times, both.to_vec()));
+        }
+        let mut read =
+            |it: &Span| self.read(it.chain, Point::Revision(revision)).map_err(|why| among(why, &both));
+        let own = match known.filter(|known| known.table.reached().0 == revision) {
+            Some(known) => known,
+            None => &read(span)?,
+        };
+        match read(other)?.table.difference(&own.table) {
+            None => Ok(()),
+            Some(_) => Err(Refusal::Ambiguous(Doubt::Keys, both.to_vec())),
+        }
+    }
+
+    /// Replays a chain up to a revision or a steady time. If a base is damaged, an earlier one is used.
+    fn read(&mut self, chain: ChainId, point: Point) -> Result<State, Refusal> {
+        let (steps, mut cause) = (self.catalogue.chain(chain).steps(), None);
+        while let Some(plan) = self.catalogue.chain(chain).plan(point) {
+            self.warnings.extend(cause.take().map(Warning::Bypassed));
+            match replay(self.source, plan, point) {
+                Ok(state) => return Ok(state),
+                Err(Problem::Other(why)) => return Err(Refusal::Failed(why)),
+                Err(problem) => cause.insert(problem).remove_from(self.catalogue),
+            }
+        }
+        let point = if let Point::Time(time) = point { Point::Time(steps.shown(time)) } else { point };
+        Err(Refusal::Absent(point, cause))
+    }
+}
+
+fn require_one_id<'a>(spans: impl Iterator<Item = &'a Span>) -> Result<Vec<Span>, Refusal> {
+    let spans: Vec<Span> = spans.copied().collect();
+    let is_one = spans.iter().all(|span| span.chain.cluster == spans[0].chain.cluster);
+    if is_one { Ok(spans) } else { Err(Refusal::Ambiguous(Doubt::Clusters, spans)) }
+}
+
+/// If one of several spans can't be read, the user may still choose another one.
+fn among(refusal: Refusal, spans: &[Span]) -> Refusal {
+    match refusal {
+        Refusal::Absent(_, Some(problem)) if spans.len() > 1 => {
+            Refusal::Ambiguous(Doubt::Unreadable(problem), spans.to_vec())
+        }
+        other => other,
+    }
+}

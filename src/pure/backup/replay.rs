@@ -1,0 +1,153 @@
+//! The state that the objects of one chain give, and whether two chains have the same events.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use bytes::Bytes;
+
+use crate::catalogue::{Catalogue, Chain, Plan, Point};
+use crate::changes::{Changes, Digest};
+use crate::names::{ChainId, Object, Time};
+use crate::table::Table;
+use etchd_sequencer::etcd::source;
+use etchd_stdx::types::{LeaseId, Revision};
+
+/// The search for TTLs ends after so many objects in a row that have none of them. A lease that ended at once is in no object.
+const FRUITLESS_OBJECTS: usize = 300;
+/// The most revisions by which two chains are compared, and the most objects of one of them that are read for it.
+const COMPARED: (Revision, usize) = (1_000, 64);
+
+/// Why something could not be read.
+#[derive(Clone, Debug)]
+pub enum Problem {
+    /// The text follows the name of the object. With `true`, its whole chain is concerned.
+    Object(Object, String, bool),
+    /// The place or this machine has failed.
+    Other(String),
+}
+
+impl Problem {
+    /// Makes the problem of an object whose contents are wrong.
+    pub fn damaged(object: &Object) -> impl Fn(String) -> Problem {
+        move |why| Problem::Object(*object, format!("is damaged: {why}"), false)
+    }
+
+    /// Says what is wrong.
+    pub fn text(&self) -> String {
+        match self {
+            Problem::Object(object, why, _) => format!("{object} {why}"),
+            Problem::Other(why) => why.clone(),
+        }
+    }
+
+    /// Leaves out of a catalogue what the problem concerns.
+    pub fn remove_from(&self, catalogue: &mut Catalogue) {
+        if let Problem::Object(bad, _, is_of_chain) = self {
+            catalogue.retain(|object| object != bad && !(*is_of_chain && object.chain == bad.chain));
+        }
+    }
+}
+
+/// Gives the contents of objects.
+pub trait Source {
+    /// The database of a base, and the contents of objects of changes. Together they may be larger than the memory.
+    ///
+    /// # Errors
+    /// The first object that can't be read.
+    fn load(&self, base: &Object, changes: &[Object]) -> Result<(Bytes, Vec<Bytes>), Problem>;
+
+    /// Objects of changes, one after the other.
+    fn changes(&self, objects: &[Object]) -> impl Iterator<Item = Result<Changes, Problem>>;
+}
+
+/// The keys at a point.
+pub struct State {
+    /// The chain that has given them.
+    pub chain: ChainId,
+    /// The base, whose users it has.
+    pub base: Object,
+    /// The keys.
+    pub table: Table,
+    /// For a time: the bounds of the steady time of the next revision. At the end of the objects, the upper one is that time itself.
+    pub next: Option<(Time, Time)>,
+}
+
+/// Applies the objects of a plan up to a point.
+///
+/// # Errors
+/// One of them can't be read.
+pub fn replay(source: &impl Source, plan: Plan<'_>, point: Point) -> Result<State, Problem> {
+    let (database, contents) = source.load(&plan.base, plan.changes)?;
+    let mut table = Table::new(&plan.base, &database, point).map_err(Problem::damaged(&plan.base))?;
+    let (mut next, mut complete_until) = (None, None);
+    for (object, contents) in plan.changes.iter().zip(contents) {
+        let changes = Changes::of(object, contents).map_err(Problem::damaged(object))?;
+        next = next.or(table.apply_until(&changes, point).map_err(Problem::damaged(object))?);
+        complete_until = changes.complete_until;
+    }
+    let next = match point {
+        Point::Time(time) => next.or(complete_until.map(|until| (until, until.max(time)))),
+        _ => None,
+    };
+    Ok(State { chain: plan.base.chain, base: plan.base, table, next })
+}
+
+impl State {
+    /// Looks for the TTLs that the run has learnt only later, and in the next base for those that it had no time to ask for. What
+    /// can't be read stays unknown.
+    pub fn find_ttls(&mut self, source: &impl Source, catalogue: &Catalogue) {
+        let leases = self.table.leases().into_iter();
+        let mut unknown: BTreeSet<LeaseId> =
+            leases.filter(|(_, ttl)| ttl.is_none()).map(|(id, _)| id).collect();
+        let (revision, changes) = (self.table.reached().0, catalogue.chain(self.chain).changes);
+        let mut later = source.changes(&changes[changes.partition_point(|object| object.after < revision)..]);
+        let mut fruitless = 0;
+        while !unknown.is_empty() && fruitless < FRUITLESS_OBJECTS {
+            let (found, is_end) = match later.next() {
+                Some(changes) => {
+                    (changes.iter().flat_map(|it| &it.leases).map(|it| (it.id, it.ttl)).collect(), false)
+                }
+                None => (self.ttls_of_next_base(source, catalogue).unwrap_or_default(), true),
+            };
+            fruitless += 1;
+            for (id, ttl) in found.into_iter().filter(|(id, _)| unknown.remove(id)) {
+                self.table.add_lease(id, ttl);
+                fruitless = 0;
+            }
+            if is_end {
+                break;
+            }
+        }
+    }
+
+    fn ttls_of_next_base(&self, source: &impl Source, catalogue: &Catalogue) -> Option<Vec<(LeaseId, i64)>> {
+        let gap =
+            catalogue.gaps().into_iter().find(|gap| gap.before.chain == self.chain && gap.is_filled())?;
+        let (database, _) = source.load(catalogue.chain(gap.after.chain).bases.first()?, &[]).ok()?;
+        let leases = source::Source::of_database(&database).ok()?.tables.leases;
+        Some(leases.into_iter().map(|lease| (lease.id, lease.ttl)).collect())
+    }
+}
+
+/// Whether the last revisions that two chains have in common have the same events. `None` if they can't be read, or prove too
+/// little, because none of them is a put.
+pub(crate) fn have_same_events(source: &impl Source, chains: [Chain<'_>; 2]) -> Option<bool> {
+    let last = chains[0].changes.last()?.last.min(chains[1].changes.last()?.last);
+    let first = chains[0].changes[0].after.max(chains[1].changes[0].after).max(last - COMPARED.0);
+    let digests = |chain: Chain<'_>| {
+        let mut digests = BTreeMap::new();
+        let objects = chain.changes.iter().rev().filter(|it| it.after.max(first) < it.last.min(last));
+        // One object at a time keeps the memory of a run small.
+        for object in objects.take(COMPARED.1) {
+            let changes = source.changes(std::slice::from_ref(object)).next()?.ok()?;
+            let commits = changes.commits.iter().filter(|it| first < it.revision && it.revision <= last);
+            digests.extend(commits.map(|commit| (commit.revision, Digest::of(&commit.events))));
+        }
+        Some(digests)
+    };
+    let (one, other) = (digests(chains[0])?, digests(chains[1])?);
+    let mut pairs = one.iter().filter_map(|(revision, digest)| Some((digest, other.get(revision)?)));
+    if pairs.clone().any(|(one, other)| one != other) {
+        return Some(false);
+    }
+    pairs.any(|(digest, _)| digest.has_put).then_some(true)
+}

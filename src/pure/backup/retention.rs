@@ -1,0 +1,256 @@
+//! Decides what has expired in the folder of a cluster, and which last states stay.
+//!
+//! The time of day is never asked, because it may be wrong. The age of an object is the steady time for which runs have gone on
+//! since it was made. A chain goes as a whole only if another one continues its history. Otherwise its last state stays, and it gets
+//! a note that says so, because the chains that show the difference expire, too.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use crate::catalogue::{Catalogue, Chain, Span};
+use crate::names::{ChainId, Kind, Object, Time};
+use crate::replay::{Source, have_same_events};
+use etchd_stdx::time::Monotonic;
+
+/// A chain that has got no object for so long has ended. A run stores one each minute.
+pub(crate) const SILENCE_OF_ENDED: Duration = Duration::from_secs(180);
+/// So many of the longest pauses between runs add nothing to an age, because a wrong clock looks like a pause. The others count, for
+/// a backup that runs only now and then.
+const DOUBTED_PAUSES: usize = 3;
+
+/// What a run remembers from one pass to the next.
+pub struct Retention {
+    /// Milliseconds for which every state is kept.
+    keep: Time,
+    ends: BTreeMap<ChainId, End>,
+    /// When the last pass was made.
+    passed_at: Option<Monotonic>,
+    /// The injected bug that takes all chains with one id for one history.
+    #[cfg(feature = "testing")]
+    pub trusts_ids: bool,
+}
+
+/// The last base and the last changes of a chain.
+#[derive(Clone, Copy)]
+struct End {
+    objects: [Option<Object>; 2],
+    /// The last pass that did not see them, and the first one that did.
+    unseen_at: Option<Monotonic>,
+    seen_at: Monotonic,
+}
+
+/// The work of one pass.
+#[derive(Debug, Default)]
+pub struct Expired {
+    /// The objects to remove, in this order.
+    pub objects: Vec<Object>,
+    /// The notes to store afterwards, when there is room for them.
+    pub notes: Vec<Object>,
+}
+
+/// A chain with what its names say.
+struct Entry<'a> {
+    chain: Chain<'a>,
+    extent: Span,
+    /// Its last span, if it has any.
+    span: Option<Span>,
+    /// The least age of its end in milliseconds, and the pauses that were left out of it.
+    age: (Time, [Time; DOUBTED_PAUSES]),
+}
+
+/// What becomes of a chain.
+#[derive(Clone, Copy, PartialEq)]
+enum Fate {
+    Stays,
+    /// It loses the states that are too old, but not its last one.
+    Trimmed,
+    /// It gets its note.
+    Noted,
+    Goes,
+}
+
+impl Retention {
+    /// The retention of a run that has listed nothing yet.
+    pub fn new(keep: Duration) -> Retention {
+        Retention {
+            keep: keep.as_millis().try_into().unwrap_or(Time::MAX),
+            ends: BTreeMap::new(),
+            passed_at: None,
+            #[cfg(feature = "testing")]
+            trusts_ids: false,
+        }
+    }
+
+    /// Judges a whole listing of the folder in which `own` is. `empty` has the objects without a byte, and `catalogue` the others.
+    pub fn expired(
+        &mut self,
+        (catalogue, empty): (&Catalogue, &[Object]),
+        source: &impl Source,
+        own: ChainId,
+        now: Monotonic,
+    ) -> Expired {
+        let (entries, mut expired, mut cuts) =
+            (self.entries(catalogue, own, now), Expired::default(), BTreeMap::new());
+        for entry in &entries {
+            let Entry { chain, .. } = entry;
+            match if chain.id == own { Fate::Trimmed } else { self.fate(entry, &entries, source) } {
+                Fate::Stays => {}
+                Fate::Goes => drop(cuts.insert(chain.id, None)),
+                fate => {
+                    cuts.extend(self.first_needed(entry).map(|base| (chain.id, Some(base))));
+                    let last = chain.bases.last().filter(|_| fate == Fate::Noted);
+                    expired.notes.extend(last.map(|it| Object { kind: Kind::Kept, ..*it }));
+                }
+            }
+        }
+        // Until the notes are stored, their reasons have to stay visible. Old bases make room meanwhile.
+        let is_free = expired.notes.is_empty();
+        let is_expired = |object: &&Object| match (cuts.get(&object.chain), object.kind) {
+            (None, _) | (Some(Some(_)), Kind::Clock | Kind::Kept) => false,
+            (Some(None), _) => is_free,
+            (Some(Some(first)), Kind::Base | Kind::History) => object.time < first.time,
+            (Some(Some(first)), Kind::Changes) => is_free && object.last < first.after,
+        };
+        expired.objects = empty.iter().chain(catalogue.objects()).filter(is_expired).copied().collect();
+        expired
+    }
+
+    /// The chains with their ages, the one that ends last first.
+    fn entries<'a>(&mut self, catalogue: &'a Catalogue, own: ChainId, now: Monotonic) -> Vec<Entry<'a>> {
+        let (before, unseen_at) = (std::mem::take(&mut self.ends), self.passed_at.replace(now));
+        let since = |at: Monotonic| now.since(at).as_millis() as Time;
+        let mut entries = Vec::new();
+        for (chain, extent) in catalogue.chains().filter_map(|chain| Some((chain, chain.extent()?))) {
+            let objects = [chain.bases, chain.changes].map(|objects| objects.last().copied());
+            let known = before.get(&chain.id).copied().filter(|end| end.objects == objects);
+            let end = known.unwrap_or(End { objects, unseen_at, seen_at: now });
+            self.ends.insert(chain.id, end);
+            let age = (since(end.seen_at), [0; DOUBTED_PAUSES]);
+            entries.push(Entry { chain, extent, span: chain.spans().pop(), age });
+        }
+        entries.sort_by_key(|entry| std::cmp::Reverse((entry.extent.last.1, entry.chain.id)));
+        for at in 0..entries.len() {
+            let ages = entries[..at].iter().filter_map(|later| later.age_of(&entries[at].extent));
+            let (id, (age, doubted)) = (entries[at].chain.id, ages.fold(entries[at].age, Ord::max));
+            // Whatever the clock of a chain says, what this run has seen arrive is no older than that.
+            let arrival = if id == own { Some(self.ends[&id].seen_at) } else { self.ends[&id].unseen_at };
+            entries[at].age = (age.min(arrival.map_or(Time::MAX, since)), doubted);
+        }
+        entries
+    }
+
+    /// The fate of another chain than the run's own.
+    fn fate(&self, entry: &Entry<'_>, all: &[Entry<'_>], source: &impl Source) -> Fate {
+        let (extent, age) = (entry.extent, entry.age.0);
+        let others = || all.iter().filter(|it| it.chain.id != entry.chain.id);
+        let later = || others().filter(|it| it.extent.first.1 > extent.last.1);
+        let next = later().filter(|it| it.span.is_some()).min_by_key(|it| it.extent.first.1);
+        let is_replaced = age >= self.keep && next.is_some_and(|next| next.age_of_start() >= self.keep);
+        let Some(span) = entry.span else { return if is_replaced { Fate::Goes } else { Fate::Stays } };
+        #[cfg(feature = "testing")]
+        if self.trusts_ids && age >= self.keep {
+            return Fate::Goes;
+        }
+        let mut following =
+            later().filter(|it| next.is_none_or(|next| it.extent.first.1 <= next.extent.first.1));
+        if !entry.chain.is_kept() && following.any(|it| it.extent.first.0 < span.last.0) {
+            return Fate::Noted;
+        }
+        let mut beside = others().filter(|it| it.extent.overlaps(&extent)).peekable();
+        if age < self.keep {
+            // A run that goes on may keep its chain for longer.
+            let has_ended = beside.peek().is_none() && Duration::from_millis(age) >= SILENCE_OF_ENDED;
+            return if has_ended { Fate::Trimmed } else { Fate::Stays };
+        }
+        if entry.chain.is_kept() {
+            return Fate::Trimmed;
+        }
+        let mut fate = if is_replaced { Fate::Goes } else { Fate::Trimmed };
+        for other in beside {
+            if have_same_events(source, [entry.chain, other.chain]) != Some(true) {
+                fate = Fate::Noted;
+            } else if other.span.is_some_and(|it| (it.last, it.chain) > (span.last, span.chain)) {
+                return Fate::Goes;
+            }
+        }
+        fate
+    }
+
+    /// The newest base from which a chain gives all states that are not too old, and its last state.
+    fn first_needed(&self, Entry { chain, extent, span, age }: &Entry<'_>) -> Option<Object> {
+        let (steps, last) = (chain.steps(), span.as_ref()?.last.1);
+        let limit = steps.steady(extent.last.1).saturating_add(age.0).checked_sub(self.keep)?;
+        let reaches = |base: &&Object| {
+            chain.reach(base).is_some_and(|((_, time), _)| time >= limit.min(steps.steady(last)))
+        };
+        chain.bases.iter().rev().filter(|base| base.time <= limit).find(reaches).copied()
+    }
+}
+
+impl Entry<'_> {
+    /// The least age of its first base.
+    fn age_of_start(&self) -> Time {
+        let began = self.chain.bases.first().map_or(Time::MAX, |base| self.chain.steps().shown(base.time));
+        self.age.0.saturating_add(self.extent.last.1.saturating_sub(began))
+    }
+
+    /// The least age of the end of an earlier chain, counted from where both the revisions and the times of this one have passed it.
+    fn age_of(&self, earlier: &Span) -> Option<(Time, [Time; DOUBTED_PAUSES])> {
+        let (revision, time) = earlier.last;
+        let first_beyond = |objects: &[Object]| {
+            let is_before = |it: &Object| self.extent.first.0 < revision && it.last <= revision;
+            objects.get(objects.partition_point(is_before)).map(|object| object.time)
+        };
+        let passed = [self.chain.bases, self.chain.changes].into_iter().filter_map(first_beyond).min()?;
+        let run = self.extent.last.1.saturating_sub(self.chain.steps().shown(passed).max(time));
+        let ((age, mut doubted), mut pause) = (self.age, self.extent.first.1.saturating_sub(time));
+        for longer in &mut doubted {
+            (*longer, pause) = (pause.max(*longer), pause.min(*longer));
+        }
+        Some((age.saturating_add(run).saturating_add(pause), doubted))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::catalogue::tests::catalogue;
+    use crate::changes::Changes;
+    use crate::replay::Problem;
+    use bytes::Bytes;
+
+    struct Encrypted;
+
+    impl Source for Encrypted {
+        fn load(&self, _: &Object, _: &[Object]) -> Result<(Bytes, Vec<Bytes>), Problem> {
+            unreachable!("a run reads no base")
+        }
+
+        fn changes(&self, objects: &[Object]) -> impl Iterator<Item = Result<Changes, Problem>> {
+            objects.iter().map(|_| Err(Problem::Other(String::new())))
+        }
+    }
+
+    #[test]
+    fn only_what_is_surely_old_and_continued_goes() {
+        const OLD: &str = "b1:2-2@10 c1:2-5@20 b1:6-6@31 c1:5-9@40";
+        // The last chain is the run's own. Each row has the times of the objects that go, and the number of notes.
+        for (what, later, gone, notes) in [
+            ("young", "b50:9-9@51 c50:9-12@150", &[][..], 0),
+            ("continued", "b50:9-9@51 c50:9-12@151", &[10, 31, 20, 40], 0),
+            ("a clock that is ahead", "b9000:9-9@9001 c9000:9-12@9010", &[], 0),
+            ("no later base", "c50:9-10@51 c50:10-12@900", &[10, 20], 0),
+            ("gone back", "b50:3-3@51 c50:3-12@60 c50:12-13@900", &[10], 1),
+            ("noted", "k1:6-6@31 b50:12-12@70 c50:12-13@900", &[10, 20], 0),
+            ("a twin", "b5:9-9@6 c5:9-12@900", &[10], 1),
+            ("short runs", "b200:9-9@200 b400:9-9@400 b600:9-9@600 b800:9-9@800", &[10, 20], 0),
+        ] {
+            let all = catalogue(&format!("{OLD} {later}"));
+            let (own, mut retention) =
+                (all.chains().last().unwrap().id, Retention::new(Duration::from_millis(100)));
+            let expired = retention.expired((&all, &[]), &Encrypted, own, Monotonic(0));
+            let times: Vec<Time> = expired.objects.iter().map(|object| object.time).collect();
+            assert_eq!((&times[..], expired.notes.len()), (gone, notes), "{what}");
+        }
+    }
+}

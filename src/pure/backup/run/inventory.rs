@@ -1,0 +1,109 @@
+//! The objects that a restore of the newest state needs, and the checks that the place still has them.
+//!
+//! Each check asks for the base and for one page of changes, so its cost does not grow with the chain. Every second check takes the
+//! newest changes, which a disk loses most often, and the others go round through all of them.
+
+use std::collections::VecDeque;
+use std::time::Duration;
+
+use super::messages::{Config, Effect};
+use super::retry::Retry;
+use crate::names::{Kind, Object};
+use etchd_stdx::time::Monotonic;
+
+/// The objects that one page of a listing of S3 has.
+const PAGE: usize = 1_000;
+/// While changes are stored, checks are so many intervals apart, within the bounds. Otherwise the upper bound holds.
+const INTERVALS: u32 = 10;
+const PAUSE: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(60));
+/// The longest pause after checks that have failed. The run may have only the right to write.
+const FAILED_PAUSE_MAX: Duration = Duration::from_secs(3_600);
+
+/// An object with the bytes that it has in the place.
+type Stored = (Object, u64);
+
+/// The last base of a run, and the changes that follow it.
+#[derive(Default)]
+pub(super) struct Inventory {
+    base: Option<Stored>,
+    changes: VecDeque<Stored>,
+    /// The objects of the check that is under way.
+    asked: Vec<Stored>,
+    checks: usize,
+    checked_at: Monotonic,
+    has_news: bool,
+    retry: Retry,
+}
+
+impl Inventory {
+    /// Notes an object that was stored.
+    pub fn add(&mut self, object: Object, bytes: u64) {
+        match object.kind {
+            Kind::Base => self.base = Some((object, bytes)),
+            Kind::Changes => self.changes.push_back((object, bytes)),
+            _ => return,
+        }
+        self.has_news |= object.kind == Kind::Base || object.after < object.last;
+        let Some((base, _)) = self.base else { return };
+        while self.changes.front().is_some_and(|(it, _)| (it.chain, it.last) <= (base.chain, base.after)) {
+            self.changes.pop_front();
+        }
+    }
+
+    /// Begins a check if one is due. The last base has to be one of the present chain.
+    pub fn check(&mut self, config: &Config, now: Monotonic) -> Option<Effect> {
+        let busy_pause = config.interval.saturating_mul(INTERVALS).clamp(PAUSE.0, PAUSE.1);
+        let is_due = now.since(self.checked_at) >= if self.has_news { busy_pause } else { PAUSE.1 };
+        let base = self.base.filter(|_| is_due && self.asked.is_empty() && self.retry.is_due(now))?;
+        let first = match self.checks % 2 {
+            0 => self.changes.len().saturating_sub(PAGE),
+            _ => self.checks / 2 * PAGE,
+        };
+        let ends_round = self.checks % 2 == 1 && first + PAGE >= self.changes.len();
+        (self.checks, self.has_news) = (if ends_round { 0 } else { self.checks + 1 }, false);
+        let page = self.changes.iter().skip(first.min(self.changes.len().saturating_sub(PAGE))).take(PAGE);
+        self.asked = std::iter::once(base).chain(page.copied()).collect();
+        Some(Effect::Check(base.0, self.asked[1..].iter().map(|(object, _)| *object).collect()))
+    }
+
+    /// Takes the answer of the place if there is one, and returns an object that is lost.
+    pub fn checked(&mut self, lengths: Option<&[Option<u64>]>, now: Monotonic) -> Option<Object> {
+        let asked = std::mem::take(&mut self.asked);
+        self.checked_at = now;
+        match lengths {
+            Some(_) => self.retry = Retry::default(),
+            None => self.retry.delay(now, FAILED_PAUSE_MAX),
+        }
+        // After a later base, these objects may have expired.
+        let lengths = lengths.filter(|_| asked.first() == self.base.as_ref())?;
+        let mut pairs = asked.into_iter().zip(lengths);
+        pairs.find(|((_, bytes), found)| Some(*bytes) != **found).map(|((object, _), _)| object)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::catalogue::tests::catalogue;
+
+    #[test]
+    fn a_round_of_checks_finds_any_object_of_a_long_chain() {
+        let names: String = (1..3_500).map(|at| format!(" c1:{at}-{}@{at}", at + 1)).collect();
+        let all = catalogue(&format!("b1:1-1@1{names}"));
+        for (lost, checks) in [(0, 1), (3_499, 1), (1, 2), (1_001, 4), (2_400, 6)] {
+            let (mut inventory, lost) = (Inventory::default(), all.objects()[lost]);
+            all.objects().iter().for_each(|object| inventory.add(*object, 9));
+            let found = (1..9).find(|nth| {
+                let now = Monotonic(0) + PAUSE.1 * *nth;
+                let Some(Effect::Check(base, page)) = inventory.check(&Config::default(), now) else {
+                    panic!()
+                };
+                assert_eq!(page.len(), PAGE);
+                let lengths: Vec<_> =
+                    [base].iter().chain(&page).map(|it| (*it != lost).then_some(9)).collect();
+                inventory.checked(Some(&lengths), now) == Some(lost)
+            });
+            assert_eq!(found, Some(checks), "{lost}");
+        }
+    }
+}

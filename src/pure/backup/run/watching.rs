@@ -1,0 +1,83 @@
+//! The watch of a run: whether it asks for fragments, and for how long it may be silent.
+//!
+//! etcd needs quadratic time to cut many small events into fragments. Without them it sends a watcher that is behind 1,000 revisions
+//! in one message, however large they are. So a watch asks for fragments only after a message was too long, until it has caught up.
+
+use std::time::Duration;
+
+use super::chain::Chain;
+use super::messages::{Config, Watch};
+use etchd_stdx::time::Monotonic;
+use etchd_stdx::types::Revision;
+
+/// How long a watch may be silent although it has something to deliver.
+const SILENCE_MAX: Duration = Duration::from_secs(30);
+/// How often that time is doubled for the next watch. A long message takes its time in etcd, and on a narrow link.
+const DOUBLINGS_MAX: u32 = 4;
+/// Events that take this part of the longest message are delivered quickly.
+const SHORT_PART: usize = 8;
+
+/// Why a watch has to end.
+pub(super) enum Verdict {
+    /// It does not deliver what the cluster has.
+    Silent,
+    /// It does not deliver the last revisions of the chain again, so the cluster seems to lack their events.
+    Unproven,
+    /// It needs no fragments any more.
+    CaughtUp,
+}
+
+/// The watches of a run, of which one runs at most.
+#[derive(Default)]
+pub(super) struct Watching {
+    count: u64,
+    /// When the one that runs began.
+    began: Option<Monotonic>,
+    /// When it last delivered something, or had nothing to deliver.
+    heard: Monotonic,
+    doublings: u32,
+    pub wants_fragments: bool,
+}
+
+impl Watching {
+    /// The number of the watch that runs.
+    pub fn number(&self) -> Option<u64> {
+        self.began.map(|_| self.count)
+    }
+
+    /// For how long it has run.
+    pub fn age(&self, now: Monotonic) -> Option<Duration> {
+        self.began.map(|began| now.since(began))
+    }
+
+    pub fn begin(&mut self, from: Revision, now: Monotonic) -> Watch {
+        (self.count, self.began, self.heard) = (self.count + 1, Some(now), now);
+        Watch { number: self.count, from, is_fragmented: self.wants_fragments }
+    }
+
+    /// Returns whether one was running.
+    pub fn end(&mut self) -> bool {
+        self.began.take().is_some()
+    }
+
+    pub fn hear(&mut self, now: Monotonic) {
+        self.heard = now;
+    }
+
+    /// Says why the watch has to end now, if it has to.
+    pub fn judge(&mut self, chain: &Chain, config: &Config, now: Monotonic) -> Option<Verdict> {
+        self.began?;
+        let repeats_little = chain.repeated_bytes() <= config.message_bytes_max / SHORT_PART;
+        if !chain.is_behind() {
+            (self.heard, self.doublings) = (now, 0);
+            let is_done = self.wants_fragments && repeats_little && !chain.is_learning();
+            return is_done.then_some(Verdict::CaughtUp);
+        }
+        if now.since(self.heard) <= SILENCE_MAX * (1 << self.doublings) {
+            return None;
+        }
+        let may_be_slow = (chain.lacks_revisions() || !repeats_little) && self.doublings < DOUBLINGS_MAX;
+        self.doublings += u32::from(may_be_slow);
+        Some(if chain.is_comparing() && !may_be_slow { Verdict::Unproven } else { Verdict::Silent })
+    }
+}

@@ -1,0 +1,133 @@
+//! A model of a cluster. It can be restored, which the members of `world` never are.
+
+use std::collections::BTreeMap;
+use std::rc::Rc;
+
+use bytes::Bytes;
+use prost::Message;
+
+use etchd_backup_core::changes::{Event, KeyValue};
+use etchd_backup_core::names::Time;
+use etchd_sequencer::etcd::bolt::{Plan, Writer};
+use etchd_sequencer::etcd::schema::{BUCKETS, RevisionKey};
+use etchd_stdx::prng::Prng;
+use etchd_stdx::types::Revision;
+
+/// A revision with its true time, its events, and the keys after it.
+#[derive(Default)]
+pub(super) struct Made {
+    pub at: Time,
+    pub events: Vec<Event>,
+    pub keys: BTreeMap<Bytes, KeyValue>,
+}
+
+/// The revisions from 1 on, and the time from which the cluster had them.
+pub(super) struct History {
+    pub since: Time,
+    pub revisions: Vec<Rc<Made>>,
+}
+
+pub(super) struct Cluster {
+    pub id: u64,
+    /// Each restore begins a new one. The cluster keeps its id.
+    pub histories: Vec<History>,
+    pub compacted: Revision,
+    /// It does not answer before this time.
+    pub away_until: Time,
+}
+
+impl History {
+    /// When it made a revision with these keys, if it has.
+    pub fn made(&self, revision: Revision, keys: &[KeyValue]) -> Option<Time> {
+        self.revisions.get(revision as usize - 1).filter(|it| it.keys.values().eq(keys)).map(|it| it.at)
+    }
+}
+
+impl Cluster {
+    /// A cluster with one write, so that no other one has its keys.
+    pub fn new(id: u64, prng: &mut Prng) -> Cluster {
+        let histories = vec![History { since: 0, revisions: vec![Rc::default()] }];
+        let mut cluster = Cluster { id, histories, compacted: 1, away_until: 0 };
+        cluster.change(prng, b'z'..=b'z', 0);
+        cluster
+    }
+
+    pub fn revisions(&self) -> &[Rc<Made>] {
+        &self.histories.last().expect("there is one").revisions
+    }
+
+    pub fn revision(&self) -> Revision {
+        self.revisions().len() as Revision
+    }
+
+    /// Its history and its revision at a time.
+    pub fn at(&self, time: Time) -> (&History, Revision) {
+        let history = self.histories.iter().rfind(|it| it.since <= time).expect("the first one is");
+        (history, history.revisions.partition_point(|it| it.at <= time) as Revision)
+    }
+
+    /// Makes a revision with one or more puts and deletes. Values are unique, and deletes are not.
+    pub fn write(&mut self, prng: &mut Prng, now: Time) {
+        let first = b'a' + prng.below(6) as u8;
+        let last = first + prng.below(3) as u8;
+        self.change(prng, first..=last, now);
+    }
+
+    fn change(&mut self, prng: &mut Prng, letters: impl Iterator<Item = u8>, at: Time) {
+        let (revision, mut events) = (self.revision() + 1, Vec::new());
+        let mut keys = self.revisions().last().expect("it has revision 1").keys.clone();
+        for key in letters.map(|letter| Bytes::from(vec![letter])) {
+            let old = keys.remove(&key);
+            let mut pair = KeyValue { key: key.clone(), mod_revision: revision, ..KeyValue::default() };
+            let is_delete = old.is_some() && prng.chance(1, 2);
+            if !is_delete {
+                (pair.create_revision, pair.version) =
+                    old.map_or((revision, 1), |old| (old.create_revision, old.version + 1));
+                (pair.value, pair.lease) = (prng.next_u64().to_string().into(), prng.below(3).cast_signed());
+                keys.insert(key, pair.clone());
+            }
+            events.push(Event { is_delete, kv: pair.encode_to_vec().into() });
+        }
+        self.histories.last_mut().expect("there is one").revisions.push(Rc::new(Made { at, events, keys }));
+    }
+
+    /// Goes back to an earlier revision. It may pass its old one before anybody looks.
+    pub fn restore(&mut self, prng: &mut Prng, now: Time) {
+        let most = if prng.chance(1, 3) { 60 } else { 5 };
+        let kept = (self.revision() - prng.below(most).cast_signed()).max(2);
+        self.histories.push(History { since: now, revisions: self.revisions()[..kept as usize].to_vec() });
+        self.compacted = self.compacted.min(kept);
+        (0..prng.below(8)).for_each(|_| self.write(prng, now));
+    }
+
+    /// The database of a snapshot, with the history since the last compaction.
+    pub fn snapshot(&self) -> Bytes {
+        let place = |main, sub, is_delete| RevisionKey::new(main, sub, is_delete).as_bytes().to_vec();
+        let (compacted, later) = self.revisions().split_at(self.compacted as usize);
+        let keys = compacted.last().expect("it has revision 1").keys.values().zip(0..);
+        let mut records: BTreeMap<Vec<u8>, Vec<u8>> =
+            keys.map(|(pair, sub)| (place(pair.mod_revision, sub, false), pair.encode_to_vec())).collect();
+        for (made, main) in later.iter().zip(self.compacted + 1..) {
+            let events = made.events.iter().zip(0..);
+            records.extend(events.map(|(it, sub)| (place(main, sub, it.is_delete), it.kv.to_vec())));
+        }
+        database(&records)
+    }
+}
+
+fn database(records: &BTreeMap<Vec<u8>, Vec<u8>>) -> Bytes {
+    let pairs = |name| records.iter().filter(move |_| name == "key");
+    let mut plan = Plan::default();
+    for name in BUCKETS {
+        pairs(name).for_each(|(key, value)| plan.pair(key.len(), value.len()));
+        plan.end_bucket(name.as_bytes());
+    }
+    let (mut writer, mut file) = (Writer::new(plan.finish()), Vec::new());
+    for name in BUCKETS {
+        pairs(name).for_each(|(key, value)| writer.pair(key, value));
+        writer.end_bucket(name.as_bytes());
+    }
+    writer.finish();
+    writer.take(&mut file, usize::MAX);
+    file.into()
+}

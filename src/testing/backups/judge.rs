@@ -1,0 +1,273 @@
+//! Checker C19, which holds these promises of a backup:
+//!
+//! - A restore gives the keys that one cluster had at the revision or time, or it is refused, or it says that it is unsure.
+//! - While the metric is current, a current state can be restored, unless the damage is newer than the last checks of the run.
+//! - Nothing removes a state that is not old enough, or the last state of a history.
+//!
+//! Nothing can show that a clock is wrong before it is put right. Nor can anything tell two histories apart if one follows the other
+//! both in time and in its revisions.
+
+use super::{BEGIN, KEEP, SLOW, STEP, World};
+use crate::history::Violation;
+use etchd_backup_core::catalogue::{Catalogue, Chain, Point};
+use etchd_backup_core::changes::KeyValue;
+use etchd_backup_core::choice::{Choice, Warning};
+use etchd_backup_core::names::{ChainId, Kind, Object, Time};
+use etchd_backup_core::replay::{Source, State, replay};
+use etchd_stdx::types::Revision;
+
+/// The random revisions, and the random times, that are asked for at once.
+const QUESTIONS: usize = 6;
+
+/// A revision with its keys.
+type Keys = (Revision, Vec<KeyValue>);
+
+fn keys(state: &State) -> Keys {
+    (state.table.reached().0, state.table.with_prefix(b""))
+}
+
+impl World {
+    pub(super) fn violation(&mut self, text: String) {
+        self.violations.push(Violation::new("C19", format!("at {}: {text}", self.now)));
+    }
+
+    /// The true time of a base, or of the last revision in an object of changes. It is 0 for other objects.
+    pub(super) fn time_of(&self, object: &Object) -> Time {
+        let of_changes = || {
+            let commit = self.place.changes(&[*object]).next()?.ok()?.commits.pop()?;
+            let histories = &self.clusters[self.chains[&object.chain].cluster].histories;
+            let mut all = histories.iter().filter_map(|it| it.revisions.get(commit.revision as usize - 1));
+            all.find(|made| made.events[0].kv == commit.events[0].kv).map(|made| made.at)
+        };
+        self.taken.get(object).copied().or_else(of_changes).unwrap_or(0)
+    }
+
+    /// True if the place has something of a chain that was made after its clock was last wrong.
+    fn knows_clock(&self, chain: Chain<'_>) -> bool {
+        let wrong_at = self.chains[&chain.id].wrong_at;
+        wrong_at == 0 || chain.changes.iter().rev().any(|object| self.time_of(object) > wrong_at)
+    }
+
+    /// True if all is so plain that nothing may be refused or kept.
+    fn is_plain(&self) -> bool {
+        self.clusters.len() == 1 && !(self.plan.sets_clocks || self.plan.restores || self.plan.loses_objects)
+    }
+
+    /// When the cluster of a chain first had a state.
+    fn made(&self, chain: ChainId, (revision, keys): &Keys) -> Option<Time> {
+        self.clusters[self.chains[&chain].cluster].histories.iter().find_map(|it| it.made(*revision, keys))
+    }
+
+    fn restore(&self, chain: Chain<'_>, point: Point) -> Option<Keys> {
+        replay(&self.place, chain.plan(point)?, point).ok().as_ref().map(keys)
+    }
+
+    /// Restores every revision of every chain.
+    pub(super) fn judge_revisions(&mut self) {
+        let catalogue = self.place.catalogue();
+        for span in catalogue.spans() {
+            for revision in span.oldest..=span.last.0 {
+                let found = self.restore(catalogue.chain(span.chain), Point::Revision(revision));
+                if found.as_ref().is_none_or(|it| it.0 != revision || self.made(span.chain, it).is_none()) {
+                    return self.violation(format!("revision {revision} of {span:?} gives {found:?}"));
+                }
+            }
+        }
+    }
+
+    /// Asks for random points as a user does.
+    pub(super) fn judge_choices(&mut self) {
+        let mut points = vec![Point::Newest];
+        for _ in 0..QUESTIONS {
+            points
+                .push(Point::Revision(1 + self.prng.below(self.clusters[0].revision() as u64).cast_signed()));
+            points.push(Point::Time(BEGIN + self.prng.below(self.now - BEGIN)));
+        }
+        let whole = self.place.catalogue();
+        for point in points {
+            let mut catalogue = Catalogue::new(self.place.objects.keys().copied().collect());
+            let mut choice = Choice {
+                catalogue: &mut catalogue,
+                source: &self.place,
+                now: self.now,
+                warnings: Vec::new(),
+            };
+            let found = choice.state_at(point);
+            let is_warned = choice.warnings.iter().any(|it| !matches!(it, Warning::Bypassed(_)));
+            let is_offered = whole.spans().iter().any(|span| match point {
+                Point::Newest => true,
+                Point::Revision(revision) => (span.oldest..=span.last.0).contains(&revision),
+                Point::Time(time) => (span.first.1..=span.last.1).contains(&time),
+            });
+            let (what, verdict) = match found {
+                Ok(state) if state.next.is_some() => {
+                    ("unsure restores", self.judge_state(&whole, &state, point, is_warned))
+                }
+                Ok(state) => ("sure restores", self.judge_state(&whole, &state, point, is_warned)),
+                Err(why) => ("refused restores", (is_offered && self.is_plain()).then(|| format!("{why:?}"))),
+            };
+            self.count(what);
+            if let Some(why) = verdict {
+                self.violation(format!("{point:?}: {why}"));
+            }
+        }
+    }
+
+    /// Says what is wrong with the state that was chosen.
+    fn judge_state(
+        &self,
+        catalogue: &Catalogue,
+        state: &State,
+        point: Point,
+        is_warned: bool,
+    ) -> Option<String> {
+        let (found, truth, chain) = (keys(state), &self.chains[&state.chain], catalogue.chain(state.chain));
+        let wrong = |why: &str| Some(format!("revision {} of {} {why}", found.0, state.chain));
+        let Some(made) = self.made(state.chain, &found) else { return wrong("never had these keys") };
+        let cluster = &self.clusters[truth.cluster];
+        let has_rival = catalogue.spans().iter().any(|other| {
+            let has_it = matches!(point, Point::Revision(it) if (other.first.0..=other.last.0).contains(&it));
+            self.are_twins(state.chain, other.chain)
+                || has_it && self.restore(catalogue.chain(other.chain), point).as_ref() != Some(&found)
+        });
+        match point {
+            _ if has_rival && !is_warned => wrong("is chosen among several histories without a word"),
+            Point::Revision(wanted) if wanted != found.0 => wrong("is another one"),
+            Point::Newest if self.clusters.len() == 1 && !self.plan.restores && !is_warned => {
+                wrong("is not the newest").filter(|_| catalogue.spans().iter().any(|it| it.last.0 > found.0))
+            }
+            Point::Time(time) if self.knows_clock(chain) => {
+                let mut restores =
+                    cluster.histories.iter().map(|it| it.since).filter(|at| time <= at + 2 * SLOW);
+                if made > time {
+                    // A run that is behind may give a revision the time that its number had in the old history.
+                    let is_unseen = restores.any(|at| at <= made && !truth.seen_restores.contains(&at));
+                    return wrong(&format!("was made at {made}")).filter(|_| !is_unseen);
+                }
+                // Nobody knows of revisions that a restore has taken back before a watch delivered them.
+                let (history, revision) = cluster.at(time - STEP);
+                let is_outdated = history.made(found.0, &found.1).is_some() && revision > found.0;
+                let is_taken_back = || {
+                    let next = |it: &[_]| it.get(found.0 as usize).map(std::rc::Rc::as_ptr);
+                    next(&history.revisions) != next(cluster.revisions())
+                };
+                let is_gone =
+                    restores.next().is_none() && cluster.at(time).0.made(found.0, &found.1).is_none();
+                wrong("was outdated")
+                    .filter(|_| state.next.is_none() && (is_gone || is_outdated && !is_taken_back()))
+            }
+            _ => None,
+        }
+    }
+
+    /// True for chains of two clusters with one id, if their names show that they ran at the same time.
+    fn are_twins(&self, one: ChainId, other: ChainId) -> bool {
+        let [first, second] = [one, other].map(|chain| &self.chains[&chain]);
+        let overlap = first.began.1 < second.reached && second.began.1 < first.reached;
+        let is_visible = first.wrong_at + second.wrong_at + self.damaged_at == 0 && second.had_span;
+        one.cluster == other.cluster && first.cluster != second.cluster && overlap && is_visible
+    }
+
+    /// Judges the metric of a run.
+    pub(super) fn judge_alert(&mut self, nth: usize) {
+        let machine = &mut self.machines[nth];
+        let status = machine.process.run.status();
+        let age = machine.clocks(self.now).unix.cast_signed() - status.safe_until.cast_signed();
+        if age > 2_000 {
+            return;
+        }
+        machine.process.current_at = self.now;
+        let (nth, is_checked) = (machine.cluster, machine.process.checked_at[2] > self.damaged_at);
+        if age < -1 {
+            return self.violation(format!("{status:?} is in the future"));
+        }
+        if !self.now.is_multiple_of(2_000) || self.damaged_at > 0 && !is_checked {
+            return;
+        }
+        let (_, acknowledged) = self.clusters[nth].at(self.now - STEP - age.unsigned_abs());
+        let spans = self.place.catalogue().spans();
+        let is_there =
+            spans.iter().any(|it| self.chains[&it.chain].cluster == nth && it.last.0 >= status.revision);
+        if !is_there || status.revision < acknowledged && !self.plan.restores {
+            self.violation(format!(
+                "{status:?} is current at revision {acknowledged}, and the place has {spans:?}"
+            ));
+        }
+    }
+
+    /// Judges what a pass of retention is going to remove.
+    pub(super) fn judge_removal(&mut self, expired: &[Object]) {
+        let before = self.place.catalogue();
+        let mut after = before.clone();
+        after.retain(|object| !expired.contains(object));
+        for chain in before.chains().filter(|chain| expired.iter().any(|it| it.chain == chain.id)) {
+            let (Some(last), left) = (self.restore(chain, Point::Newest), after.chain(chain.id)) else {
+                continue;
+            };
+            let oldest = match left.bases.first() {
+                Some(base) => self.taken[base],
+                None => self.made(chain.id, &last).unwrap_or(0),
+            };
+            // Only within one history do the revisions show that a clock was wrong.
+            let may_err = self.plan.sets_clocks && (self.plan.restores || self.clusters.len() > 1);
+            if oldest + KEEP > self.now + STEP && !may_err {
+                self.violation(format!("{} loses the states before {oldest}", chain.id));
+            }
+            if left.bases.is_empty() {
+                self.count("chains removed");
+            }
+            let is_lost = self.restore(left, Point::Newest).as_ref() != Some(&last);
+            if is_lost && (!left.bases.is_empty() || self.is_last_of_history(chain.id, &last, &after)) {
+                self.violation(format!("the last state of {} is removed", chain.id));
+            }
+        }
+    }
+
+    /// True if nothing that is left continues the last state of a chain, and the names have shown that.
+    fn is_last_of_history(&self, chain: ChainId, last: &Keys, left: &Catalogue) -> bool {
+        let truth = &self.chains[&chain];
+        let histories = &self.clusters[truth.cluster].histories;
+        let is_continued = left.chains().filter_map(|it| self.restore(it, Point::Newest)).any(|later| {
+            later.0 >= last.0
+                && histories
+                    .iter()
+                    .any(|it| it.made(last.0, &last.1).and(it.made(later.0, &later.1)).is_some())
+        });
+        let stored = || self.chains.iter().filter(|(id, it)| id.cluster == chain.cluster && it.reached > 0);
+        let next = stored().map(|(_, it)| it.began).filter(|it| it.1 > truth.reached).min_by_key(|it| it.1);
+        let goes_back =
+            next.is_some_and(|it| it.0 < last.0) && !self.plan.sets_clocks && self.damaged_at == 0;
+        let is_only_history = self.clusters.len() == 1 && histories.len() == 1;
+        !is_continued && (is_only_history || goes_back || stored().any(|(id, _)| self.are_twins(chain, *id)))
+    }
+
+    /// After the calm time, each run is current, and what has expired is gone.
+    pub(super) fn judge_end(&mut self) {
+        let (catalogue, mut wrong) = (self.place.catalogue(), Vec::new());
+        for machine in self.machines.iter().filter(|it| self.clusters[it.cluster].away_until < self.now) {
+            let (process, cluster) = (&machine.process, &self.clusters[machine.cluster]);
+            let newest = process.chain.and_then(|chain| self.restore(catalogue.chain(chain), Point::Newest));
+            let is_there = newest
+                .is_some_and(|(_, keys)| cluster.at(self.now).0.made(cluster.revision(), &keys).is_some());
+            let status = process.run.status();
+            if !is_there || status.revision != cluster.revision() || process.current_at + 10_000 < self.now {
+                wrong.push(format!(
+                    "the cluster is at revision {}, and the run says {status:?}",
+                    cluster.revision()
+                ));
+            }
+        }
+        for gap in catalogue.gaps().iter().filter(|gap| gap.is_filled()) {
+            *self.counts.entry("revisions of gaps").or_default() +=
+                gap.after.first.0.abs_diff(gap.before.last.0);
+        }
+        let is_left =
+            |it: &&Object| it.kind == Kind::Base && Some(it.chain) != self.machines[0].process.chain;
+        if self.is_plain() && self.machines.len() == 1 && self.config.keep.is_some() {
+            wrong.extend(
+                catalogue.objects().iter().find(is_left).map(|base| format!("{base} has not expired")),
+            );
+        }
+        wrong.into_iter().for_each(|text| self.violation(text));
+    }
+}

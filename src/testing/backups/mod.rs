@@ -1,0 +1,495 @@
+//! Runs of a backup beside models of clusters and of a place. `judge.rs` is their checker.
+//!
+//! A seed has one run or two. The second one backs up the same cluster, a twin with the same id, or a foreign cluster. Runs are
+//! killed, clocks step in both directions, and clusters are compacted, restored and lost. The place loses objects and answers, fills
+//! up, and fails in the middle of a pass of retention.
+
+mod cluster;
+mod judge;
+mod place;
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use bytes::Bytes;
+
+use self::cluster::Cluster;
+use self::place::Place;
+use crate::history::{Trace, Violation};
+use crate::injected_bug::InjectedBug;
+use crate::world;
+use etchd_backup_core::changes::Lease;
+use etchd_backup_core::clock::Now;
+use etchd_backup_core::names::{ChainId, Kind, Object, Time};
+use etchd_backup_core::retention::{Expired, Retention};
+use etchd_backup_core::run::{
+    Base, Config, Effect, InjectedBugs, Outcome, Probe, Report, Run, Watch, WatchResponse,
+};
+use etchd_stdx::prng::Prng;
+use etchd_stdx::time::Monotonic;
+use etchd_stdx::types::Revision;
+
+/// Milliseconds of a step, and the true times at which a seed begins, becomes calm, and ends.
+const STEP: Time = 50;
+const BEGIN: Time = 6_000_000;
+const CALM: Time = BEGIN + 150_000;
+const END: Time = CALM + 120_000;
+/// Milliseconds for which a question or an answer is under way at most, and after which a silent place is given up.
+const SLOW: Time = 3_000;
+const SILENCE: Time = 10_000;
+/// Milliseconds for which states are kept, in the seeds that remove any.
+const KEEP: Time = 40_000;
+
+/// The faults that only some seeds have. Without them, nothing may be refused.
+struct Plan {
+    sets_clocks: bool,
+    restores: bool,
+    loses_objects: bool,
+    fills_up: bool,
+}
+
+/// Work that is under way.
+enum Work {
+    Asked(Effect),
+    /// A snapshot of this history, with the revision that was read before it. With `true` its contents are fixed.
+    Snapshot(ChainId, Now, usize, Revision, bool),
+    Removal(Expired),
+    Done(Outcome),
+}
+
+/// A machine on which a backup runs.
+struct Machine {
+    cluster: usize,
+    /// Milliseconds by which its clock is ahead, and until when.
+    error: (i64, Time),
+    process: Process,
+}
+
+/// One life of a run.
+struct Process {
+    starts_at: Time,
+    run: Run,
+    retention: Retention,
+    chain: Option<ChainId>,
+    /// A watch, its history, and the revision and the event that it delivers next.
+    watch: Option<(Watch, usize, (Revision, usize))>,
+    work: Vec<(Time, Work)>,
+    snapshot: Bytes,
+    /// The time and the revision of the last probe.
+    probed: (Time, Revision),
+    /// When the place answered the last three checks, the latest one first.
+    checked_at: [Time; 3],
+    /// When it last said that less than two seconds were at risk. It says less while a new watch is compared.
+    current_at: Time,
+}
+
+/// What is true of a chain.
+struct Truth {
+    cluster: usize,
+    /// The revision and the time of its beginning.
+    began: (Revision, Time),
+    /// The last time at which its clock was wrong, or 0.
+    wrong_at: Time,
+    /// The time of its last revision or base that has reached the place.
+    reached: Time,
+    /// True once it could restore something.
+    had_span: bool,
+    /// The times of the restores of which one of its probes has shown a lower revision.
+    seen_restores: Vec<Time>,
+}
+
+struct World {
+    prng: Prng,
+    now: Time,
+    plan: Plan,
+    config: Config,
+    bug: Option<InjectedBug>,
+    clusters: Vec<Cluster>,
+    machines: Vec<Machine>,
+    place: Place,
+    chains: BTreeMap<ChainId, Truth>,
+    /// When each base was taken.
+    taken: BTreeMap<Object, Time>,
+    /// When the place last lost an object.
+    damaged_at: Time,
+    counts: BTreeMap<&'static str, u64>,
+    violations: Vec<Violation>,
+}
+
+/// Runs a seed.
+pub fn run(seed: u64, bug: Option<InjectedBug>) -> world::Report {
+    let mut prng = Prng::new(seed);
+    let config = Config {
+        endpoints: 3,
+        interval: Duration::from_secs(1),
+        base_interval: Duration::from_secs(5 << prng.below(7)),
+        keep: prng.chance(1, 2).then_some(Duration::from_millis(KEEP)),
+        waiting_bytes_max: 500 << prng.below(6),
+        message_bytes_max: 1 << 20,
+        is_encrypted: false,
+        seed,
+    };
+    let [sets_clocks, restores, loses_objects, fills_up] = [2, 2, 3, 4].map(|one_in| prng.chance(1, one_in));
+    let (ids, runs): (&[u64], usize) = match prng.below(8) {
+        0 | 1 => (&[7, 7], 2),
+        2 => (&[7, 8], 2),
+        3 | 4 => (&[7], 2),
+        _ => (&[7], 1),
+    };
+    let clusters = ids.iter().map(|id| Cluster::new(*id, &mut prng)).collect();
+    let machine = |nth: usize| {
+        let process = Process::new(Config { seed: prng.next_u64(), ..config }, bug, BEGIN);
+        Machine { cluster: nth % ids.len(), error: (0, 0), process }
+    };
+    let mut world = World {
+        machines: (0..runs).map(machine).collect(),
+        prng,
+        now: BEGIN,
+        plan: Plan { sets_clocks, restores, loses_objects, fills_up },
+        config,
+        bug,
+        clusters,
+        place: Place::default(),
+        chains: BTreeMap::new(),
+        taken: BTreeMap::new(),
+        damaged_at: 0,
+        counts: BTreeMap::new(),
+        violations: Vec::new(),
+    };
+    while world.now < END && world.violations.is_empty() {
+        world.step();
+    }
+    world.violations.truncate(1);
+    world::Report {
+        violations: world.violations,
+        trace: Trace::new(false),
+        summary: format!("backup of seed {seed}"),
+        counts: world.counts.into_iter().collect(),
+    }
+}
+
+impl Process {
+    fn new(config: Config, bug: Option<InjectedBug>, starts_at: Time) -> Process {
+        let (mut run, mut retention) = (Run::new(config), Retention::new(Duration::from_millis(KEEP)));
+        run.bugs = InjectedBugs {
+            trusts_watches: bug == Some(InjectedBug::M39),
+            ends_at_fragments: bug == Some(InjectedBug::M40),
+            trusts_clock: bug == Some(InjectedBug::M57),
+            ignores_losses: bug == Some(InjectedBug::M58),
+        };
+        retention.trusts_ids = bug == Some(InjectedBug::M56);
+        Process {
+            starts_at,
+            run,
+            retention,
+            chain: None,
+            watch: None,
+            work: Vec::new(),
+            snapshot: Bytes::new(),
+            probed: (0, 0),
+            checked_at: [0; 3],
+            current_at: 0,
+        }
+    }
+}
+
+impl Machine {
+    fn clocks(&self, now: Time) -> Now {
+        let monotonic = Monotonic((now - self.process.starts_at) * 1_000_000);
+        Now { monotonic, unix: now.saturating_add_signed(self.error.0) }
+    }
+
+    fn handle(&mut self, outcome: Outcome, now: Time) {
+        self.process.run.handle(outcome, self.clocks(now));
+    }
+}
+
+impl World {
+    fn has_fault(&mut self, one_in: u64) -> bool {
+        self.now < CALM && self.prng.chance(1, one_in)
+    }
+
+    /// The end of a fault that lasts for a quarter of a second up to 16 seconds.
+    fn soon(&mut self) -> Time {
+        self.now + (250 << self.prng.below(7))
+    }
+
+    fn count(&mut self, what: &'static str) {
+        *self.counts.entry(what).or_default() += 1;
+    }
+
+    fn step(&mut self) {
+        self.now += STEP;
+        (0..self.clusters.len()).for_each(|nth| self.step_cluster(nth));
+        self.step_place();
+        for nth in 0..self.machines.len() {
+            self.trouble_machine(nth);
+            if self.machines[nth].process.starts_at <= self.now {
+                self.step_process(nth);
+                self.judge_alert(nth);
+            }
+        }
+        if self.now.is_multiple_of(30_000) {
+            self.judge_choices();
+        }
+        if self.now == if self.config.keep.is_some() { CALM } else { END } {
+            self.judge_revisions();
+        }
+        if self.now == END {
+            self.judge_end();
+        }
+    }
+
+    fn step_cluster(&mut self, nth: usize) {
+        // Quiet times matter, too.
+        if (self.now / 20_000) % 3 != 2 && self.has_fault(6) {
+            self.clusters[nth].write(&mut self.prng, self.now);
+        }
+        if self.has_fault(300) {
+            let cluster = &mut self.clusters[nth];
+            cluster.compacted = cluster.compacted.max(cluster.revision() - self.prng.below(20).cast_signed());
+        }
+        if self.has_fault(500) {
+            let until = if nth > 0 && self.prng.chance(1, 4) { Time::MAX } else { self.soon() };
+            self.clusters[nth].away_until = until.max(self.clusters[nth].away_until);
+        }
+        if self.plan.restores && self.has_fault(700) {
+            self.clusters[nth].restore(&mut self.prng, self.now);
+            self.count("restores under a backup");
+        }
+    }
+
+    fn step_place(&mut self) {
+        if self.has_fault(500) {
+            self.place.away_until = self.soon();
+        }
+        if self.plan.fills_up && self.has_fault(1_000) {
+            self.place.room = Some(self.place.objects.len());
+        }
+        // What retention can't remove, an operator makes room for.
+        self.place.room.take_if(|_| self.now >= CALM);
+        if self.plan.loses_objects && self.has_fault(700) {
+            let among = if self.prng.chance(1, 2) { 5 } else { self.place.objects.len() as u64 + 1 };
+            let Some(&lost) = self.place.objects.keys().nth_back(self.prng.below(among) as usize) else {
+                return;
+            };
+            match lost.kind <= Kind::Changes && self.prng.chance(1, 3) {
+                true => self.place.objects.insert(lost, None),
+                false => self.place.objects.remove(&lost),
+            };
+            self.damaged_at = self.now;
+        }
+    }
+
+    fn trouble_machine(&mut self, nth: usize) {
+        if self.has_fault(1_200) {
+            let config = Config { seed: self.prng.next_u64(), ..self.config };
+            self.machines[nth].process = Process::new(config, self.bug, self.soon());
+        }
+        let is_booting = self.machines[nth].process.starts_at == self.now;
+        if self.plan.sets_clocks && self.has_fault(if is_booting { 2 } else { 1_500 }) {
+            let error = (500 << self.prng.below(12)) * if self.prng.chance(1, 2) { 1 } else { -1 };
+            self.machines[nth].error = (error, self.soon());
+            self.count("wrong clocks");
+        } else if self.machines[nth].error.1 <= self.now {
+            self.machines[nth].error.0 = 0;
+        }
+    }
+
+    fn step_process(&mut self, nth: usize) {
+        self.deliver(nth);
+        let (now, work) = (self.now, &mut self.machines[nth].process.work);
+        let due: Vec<_> = work.extract_if(.., |(at, _)| *at <= now).collect();
+        due.into_iter().for_each(|(_, work)| self.carry_out(nth, work));
+        let clocks = self.machines[nth].clocks(now);
+        self.machines[nth].process.run.turn(clocks);
+        while let Some(effect) = self.machines[nth].process.run.poll_effect() {
+            let Machine { cluster, process, .. } = &mut self.machines[nth];
+            match effect {
+                Effect::Report(Report::Began(chain, revision)) => {
+                    let (cluster, began) = (*cluster, (revision, now));
+                    self.chains.insert(
+                        chain,
+                        Truth {
+                            cluster,
+                            began,
+                            wrong_at: 0,
+                            reached: 0,
+                            had_span: false,
+                            seen_restores: Vec::new(),
+                        },
+                    );
+                    process.chain = Some(chain);
+                }
+                Effect::Report(_) => {}
+                Effect::Unwatch => process.watch = None,
+                Effect::Watch(_, watch) => {
+                    process.watch =
+                        Some((watch, self.clusters[*cluster].histories.len() - 1, (watch.from, 0)));
+                }
+                effect => self.later(nth, Work::Asked(effect)),
+            }
+        }
+        if let Some(chain) = self.machines[nth].process.chain.filter(|_| clocks.unix != now) {
+            self.chains.get_mut(&chain).expect("it has begun").wrong_at = now;
+        }
+    }
+
+    fn later(&mut self, nth: usize, work: Work) {
+        let most = if self.has_fault(20) { SLOW } else { 3 * STEP };
+        self.machines[nth].process.work.push((self.now + self.prng.below(most), work));
+    }
+
+    /// Lets the watch deliver one message, or fail. One of a cluster that was restored may hang for a while.
+    fn deliver(&mut self, nth: usize) {
+        let (is_cut, is_long) = (self.has_fault(200), self.has_fault(40));
+        let (machine, events_max) = (&mut self.machines[nth], 1 + self.prng.below(9) as usize);
+        let Some((Watch { number, is_fragmented, .. }, history, next)) = &mut machine.process.watch else {
+            return;
+        };
+        let (cluster, number) = (&self.clusters[machine.cluster], *number);
+        let is_old = *history + 1 < cluster.histories.len();
+        if is_cut || self.now < cluster.away_until || is_old && self.prng.chance(1, 30) {
+            return machine.handle(Outcome::Watched(number, Err("cut".to_owned())), self.now);
+        }
+        let mut response = WatchResponse::default();
+        if next.0 < cluster.compacted && !is_old {
+            response.compact_revision = cluster.compacted;
+        }
+        while let Some(made) = cluster.histories[*history].revisions.get(next.0 as usize - 1)
+            && (response.events.len() < events_max || response.fragment && !*is_fragmented)
+        {
+            response.events.extend(made.events.get(next.1).cloned());
+            response.fragment = next.1 + 1 < made.events.len();
+            *next = if response.fragment { (next.0, next.1 + 1) } else { (next.0 + 1, 0) };
+        }
+        if is_long && !*is_fragmented && response.events.len() > 2 {
+            machine.handle(Outcome::TooLong(number), self.now);
+        } else if !response.events.is_empty() || response.compact_revision > 0 {
+            machine.handle(Outcome::Watched(number, Ok(response)), self.now);
+        }
+    }
+
+    fn carry_out(&mut self, nth: usize, work: Work) {
+        let (now, machine) = (self.now, &mut self.machines[nth]);
+        let (cluster, monotonic) = (&self.clusters[machine.cluster], machine.clocks(now).monotonic);
+        let (revision, history, process) =
+            (cluster.revision(), cluster.histories.len() - 1, &mut machine.process);
+        let [server, place] = [cluster.away_until, self.place.away_until]
+            .map(|until| if now < until { Err("away".to_owned()) } else { Ok(()) });
+        let outcome = match work {
+            Work::Done(outcome) => return machine.handle(outcome, now),
+            Work::Asked(Effect::Probe(..)) => Outcome::Probed(server.map(|()| {
+                let (at, shown) = std::mem::replace(&mut process.probed, (now, revision));
+                if let Some(truth) =
+                    process.chain.filter(|_| revision < shown).and_then(|it| self.chains.get_mut(&it))
+                {
+                    truth
+                        .seen_restores
+                        .extend(cluster.histories.iter().map(|it| it.since).filter(|it| *it > at));
+                }
+                Probe { cluster: cluster.id, revision, users: None }
+            })),
+            Work::Asked(Effect::AskTtls(_, ids)) => Outcome::Ttls(
+                server.map(|()| ids.into_iter().map(|id| Lease { id, ttl: 100 + id }).collect()),
+            ),
+            Work::Asked(Effect::TakeBase(_, chain, asked)) => {
+                return self.later(nth, Work::Snapshot(chain, asked, history, revision, false));
+            }
+            Work::Snapshot(_, _, of, ..) if of != history || server.is_err() => {
+                Outcome::BaseTaken(Err("cut".to_owned()))
+            }
+            Work::Snapshot(chain, asked, _, after, false) => {
+                process.snapshot = cluster.snapshot();
+                return self.later(nth, Work::Snapshot(chain, asked, history, after, true));
+            }
+            Work::Snapshot(chain, asked, _, after, true) => {
+                let time = asked.at(monotonic);
+                let object =
+                    Object { chain, kind: Kind::Base, after, last: revision, time, is_encrypted: false };
+                self.taken.insert(object, now);
+                Outcome::BaseTaken(Ok(Base { object, bytes: 1, users: None, oldest: cluster.compacted }))
+            }
+            Work::Asked(Effect::StoreBase(object)) => {
+                let snapshot = process.snapshot.clone();
+                let stored = place.and_then(|()| self.store(object, snapshot));
+                return self.answer(nth, stored, Outcome::BaseStored);
+            }
+            Work::Asked(Effect::Store(object, contents)) => {
+                let stored = place.and_then(|()| self.store(object, contents));
+                return self.answer(nth, stored, Outcome::Stored);
+            }
+            Work::Asked(Effect::Check(base, changes)) => Outcome::Checked(place.map(|()| {
+                process.checked_at = [now, process.checked_at[0], process.checked_at[1]];
+                [base].iter().chain(&changes).map(|object| self.place.length(object)).collect()
+            })),
+            Work::Asked(Effect::Prune(_)) | Work::Removal(_) if place.is_err() => Outcome::Pruned(place),
+            Work::Asked(Effect::Prune(own)) => {
+                let mut folder = self.place.clone();
+                folder.objects.retain(|object, _| object.chain.cluster == own.cluster);
+                let empty: Vec<Object> =
+                    folder.objects.keys().copied().filter(|it| folder.length(it) == Some(0)).collect();
+                let expired =
+                    process.retention.expired((&folder.catalogue(), &empty), &folder, own, monotonic);
+                self.judge_removal(&expired.objects);
+                return self.later(nth, Work::Removal(expired));
+            }
+            Work::Removal(expired) => {
+                let removed = self.remove(expired);
+                return self.answer(nth, removed, Outcome::Pruned);
+            }
+            Work::Asked(other) => unreachable!("{other:?} takes no time"),
+        };
+        self.later(nth, Work::Done(outcome));
+    }
+
+    /// Sends an answer of the place. Some are cut off, and some never come.
+    fn answer<T>(
+        &mut self,
+        nth: usize,
+        result: Result<T, String>,
+        outcome: fn(Result<T, String>) -> Outcome,
+    ) {
+        let lost = Work::Done(outcome(Err("lost".to_owned())));
+        if self.has_fault(100) {
+            self.machines[nth].process.work.push((self.now + SILENCE, lost));
+        } else if self.has_fault(10) {
+            self.later(nth, lost);
+        } else {
+            self.later(nth, Work::Done(outcome(result)));
+        }
+    }
+
+    fn store(&mut self, object: Object, contents: Bytes) -> Result<u64, String> {
+        if self.place.room.is_some_and(|room| self.place.objects.len() >= room) {
+            return Err("full".to_owned());
+        }
+        if self
+            .place
+            .objects
+            .insert(object, Some(contents.clone()))
+            .flatten()
+            .is_some_and(|it| it != contents)
+        {
+            self.violation(format!("{object} was changed"));
+        }
+        let reached = self.time_of(&object);
+        let truth = self.chains.get_mut(&object.chain).expect("it has begun");
+        truth.reached = truth.reached.max(reached);
+        truth.had_span = truth.had_span || !self.place.catalogue().chain(object.chain).spans().is_empty();
+        Ok(self.place.length(&object).expect("it was stored"))
+    }
+
+    fn remove(&mut self, Expired { objects, notes }: Expired) -> Result<(), String> {
+        for object in objects {
+            if self.has_fault(50) {
+                return Err("halfway".to_owned());
+            }
+            self.place.objects.remove(&object);
+        }
+        notes.into_iter().try_for_each(|note| {
+            self.count("last states kept");
+            self.store(note, Bytes::new()).map(drop)
+        })
+    }
+}
