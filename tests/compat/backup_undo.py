@@ -261,7 +261,10 @@ def arguments(options, folder):
             running.await_safe()
             words = ("undo", "--prefix=", "--revision", client.put(b"key"), "--endpoints", urls[0])
             running.await_safe()
-        assert "warning" not in place.ask(*words, nobody)
+        with Run(place, urls, "--keep=6M") as running:
+            running.await_safe()
+        # The servers of the first flag may be another cluster, which a script does not mean.
+        check_says(place.ask(*words, nobody, code=1), "--endpoints is given more than once")
         for wrong in (("log", "--since=1M ago"), (*words, "--command-timeout=5M")):
             check_says(place.ask(*wrong, code=2), "minutes or months")
     return "no flag was dropped or guessed"

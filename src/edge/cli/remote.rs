@@ -32,9 +32,7 @@ fn read(
         let of_etcdctl = || variable(&format!("ETCDCTL_{}", name.to_uppercase().replace('-', "_")));
         line.text(name).map(|value| value.map(str::to_owned).or_else(of_etcdctl).unwrap_or_default())
     };
-    let given = line.endpoints()?;
     let endpoints = match flag("endpoints")? {
-        _ if !given.is_empty() => given.into_iter().map(str::to_owned).collect(),
         none if none.is_empty() => vec!["127.0.0.1:2379".to_owned()],
         list => list.split(',').map(|endpoint| endpoint.trim().to_owned()).collect(),
     };

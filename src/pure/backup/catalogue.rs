@@ -92,6 +92,7 @@ impl Catalogue {
     /// The catalogue of these objects.
     pub fn new(mut objects: Vec<Object>) -> Catalogue {
         objects.sort_unstable();
+        objects.dedup();
         Catalogue(objects)
     }
 

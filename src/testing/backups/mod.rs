@@ -119,7 +119,7 @@ struct World {
 /// Runs a seed.
 pub fn run(seed: u64, bug: Option<InjectedBug>) -> world::Report {
     let mut prng = Prng::new(seed);
-    let config = Config {
+    let mut config = Config {
         endpoints: 3,
         interval: Duration::from_secs(1),
         base_interval: Duration::from_secs(5 << prng.below(7)),
@@ -130,7 +130,14 @@ pub fn run(seed: u64, bug: Option<InjectedBug>) -> world::Report {
         seed,
     };
     let [sets_clocks, restores, loses_objects, fills_up] = [2, 2, 3, 4].map(|one_in| prng.chance(1, one_in));
-    let (ids, runs): (&[u64], usize) = match prng.below(8) {
+    let (mut plan, mut kind) = (Plan { sets_clocks, restores, loses_objects, fills_up }, prng.below(8));
+    match bug {
+        Some(InjectedBug::M56) => (kind, config.keep) = (0, Some(Duration::from_millis(KEEP))),
+        // The next base would hide the loss.
+        Some(InjectedBug::M58) => (plan.loses_objects, config.base_interval) = (true, Duration::MAX),
+        _ => {}
+    }
+    let (ids, runs): (&[u64], usize) = match kind {
         0 | 1 => (&[7, 7], 2),
         2 => (&[7, 8], 2),
         3 | 4 => (&[7], 2),
@@ -145,7 +152,7 @@ pub fn run(seed: u64, bug: Option<InjectedBug>) -> world::Report {
         machines: (0..runs).map(machine).collect(),
         prng,
         now: BEGIN,
-        plan: Plan { sets_clocks, restores, loses_objects, fills_up },
+        plan,
         config,
         bug,
         clusters,

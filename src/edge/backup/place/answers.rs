@@ -77,4 +77,18 @@ mod tests {
         assert_eq!(listing(&all), Ok(page(&["a&amp;b/c", "ä &#x2F;b"])));
         listing("<List><IsTruncated>true</IsTruncated><NextMarker>a</NextMarker></List>").unwrap_err();
     }
+
+    #[test]
+    fn any_text_around_an_entry_leaves_it_in_the_listing() {
+        const OWN: &str = "<Contents><Key>own</Key></Contents>";
+        let pieces =
+            ["<Contents>", "</Contents>", "<Key>", "</Key>", "<Code>", "</", "&", "&#", ";", "/", "é"];
+        let mut prng = etchd_stdx::prng::Prng::new(1);
+        for round in 0..10_000 {
+            let [before, after]: [String; 2] =
+                [(); 2].map(|()| (0..round % 9).map(|_| pieces[prng.below(11) as usize]).collect());
+            assert!(listing(&format!("{before}{OWN}{after}")).unwrap().contains(OWN), "{before} {after}");
+            assert!(refusal(&before).len() <= before.len(), "{before}");
+        }
+    }
 }

@@ -3,6 +3,7 @@
 
 use std::fs::{self, DirBuilder, File, Permissions};
 use std::io::{self, ErrorKind, Read};
+use std::os::fd::AsFd;
 use std::os::unix::fs::{DirBuilderExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 
@@ -11,6 +12,7 @@ use object_store::local::LocalFileSystem;
 use super::explain;
 use etchd_backup_core::names::Object;
 use etchd_platform::disk::sync_parent;
+use etchd_platform::os::system::{try_lock, try_lock_shared};
 
 /// Follows the name of an object in that of its unfinished file.
 const UNFINISHED: char = '#';
@@ -55,7 +57,7 @@ impl Folder {
             drop(folder.files(&cluster, |name| {
                 if name.split_once(UNFINISHED).is_some_and(|(name, _)| Object::parse(name).is_some()) {
                     let path = folder.root.join(name);
-                    if File::open(&path).is_ok_and(|file| file.try_lock_shared().is_ok()) {
+                    if File::open(&path).and_then(|file| try_lock_shared(file.as_fd())).unwrap_or(false) {
                         drop(fs::remove_file(path));
                     }
                 }
@@ -161,7 +163,7 @@ fn write(path: &Path, mut contents: impl Read) -> io::Result<()> {
         .tempfile_in(folder)?
         .into_parts();
     // This keeps another run from removing it. Where there are no locks, nothing is removed.
-    drop(file.try_lock());
+    drop(try_lock(file.as_fd()));
     io::copy(&mut contents, &mut file)?;
     file.sync_all()?;
     // Some file systems of networks send a file only when it is closed.

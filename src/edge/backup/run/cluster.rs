@@ -34,7 +34,7 @@ pub(crate) struct Header {
     #[prost(uint64, tag = "1")]
     pub cluster_id: u64,
     #[prost(int64, tag = "3")]
-    revision: Revision,
+    pub revision: Revision,
 }
 
 #[derive(Message)]

@@ -7,7 +7,7 @@ use prost::Message;
 
 use super::past::Past;
 use crate::commands::Failure;
-use crate::run::cluster::granted_ttl;
+use crate::run::cluster::{Header, granted_ttl};
 use crate::selection::Selection;
 use etchd_backup_core::changes::KeyValue;
 use etchd_cli::keys::range_of_prefix;
@@ -25,14 +25,6 @@ use etchd_stdx::types::{LeaseId, Revision};
 const PAGE_KEYS: u16 = 500;
 /// The revision that stands for the present in a request.
 pub(super) const NOW: Revision = 0;
-
-#[derive(Message)]
-struct Header {
-    #[prost(uint64, tag = "1")]
-    cluster_id: u64,
-    #[prost(int64, tag = "3")]
-    revision: Revision,
-}
 
 #[derive(Message)]
 struct RangeResponse {

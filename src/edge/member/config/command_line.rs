@@ -69,27 +69,9 @@ impl CommandLine {
         command.rows.iter().filter_map(|row| {
             let Row::Word(word, _, meaning) = row else { return None };
             let flag = word.strip_prefix("--")?;
-            let adds_up = flag == "endpoints" || meaning.ends_with("It may be given several times.");
+            let adds_up = meaning.ends_with("It may be given several times.");
             (!adds_up && self.values(flag).any(|value| Some(value) != self.value(flag))).then_some(*word)
         })
-    }
-
-    /// The addresses of all `--endpoints`, which add up as with etcdctl. Those of a later flag come first, because a script
-    /// that appends one means its servers to be asked.
-    ///
-    /// # Errors
-    /// One of them is not UTF-8.
-    pub fn endpoints(&self) -> Result<Vec<&str>, String> {
-        let lists = self.values("endpoints").map(text).collect::<Result<Vec<_>, _>>()?;
-        let mut all = Vec::new();
-        for endpoint in
-            lists.iter().rev().filter(|list| !list.is_empty()).flat_map(|list| list.split(',')).map(str::trim)
-        {
-            if !all.contains(&endpoint) {
-                all.push(endpoint);
-            }
-        }
-        Ok(all)
     }
 
     /// The arguments that are no flags.
@@ -219,7 +201,7 @@ mod tests {
     fn a_repeated_flag_counts_or_is_named() {
         for (name, flags, expected) in [
             ("top", "--user a --user b --user c -w json --write-out table", &["--write-out", "--user"][..]),
-            ("top", "--once --once --endpoints a --endpoints b", &[]),
+            ("top", "--once --once --endpoints a --endpoints b", &["--endpoints"]),
             ("import", "--initial-cluster a --initial-cluster b", &["--initial-cluster"]),
             ("inspect", "a --wal-dir b --wal-dir c", &["--wal-dir"]),
             ("recover", "a --wal-dir b c --wal-dir d", &[]),
@@ -227,8 +209,6 @@ mod tests {
             let line = CommandLine::of(&format!("{name} {flags}")).unwrap();
             assert_eq!(line.overridden(find(name).unwrap()).collect::<Vec<_>>(), expected, "{flags}");
         }
-        let line = CommandLine::of("top --endpoints a,b --endpoints= --endpoints c,a").unwrap();
-        assert_eq!(line.endpoints(), Ok(vec!["c", "a", "b"]));
     }
 
     #[test]
