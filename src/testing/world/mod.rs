@@ -426,6 +426,14 @@ fn begin(seed: u64, options: Options) -> (Prng, Plan) {
     plan.draw_operation(&mut Prng::new(seed ^ 0x0000_09E8_A700), options.injected_bug);
     plan.draw_flags(&mut Prng::new(seed ^ 0x0000_F1A6_5000), options.injected_bug);
     plan.draw_errands(&mut Prng::new(seed ^ 0x0000_E22A_D500), options.injected_bug);
+    // Beside a faulty member, C12 gives each call a time limit. A few defragmentations, each of which waits for a checkpoint, would
+    // take all of a small number of credits for longer than that.
+    if plan.defragments
+        && (plan.leader_sticks || !plan.lasting_faults.is_empty())
+        && options.injected_bug.is_none()
+    {
+        plan.credits = 4_096;
+    }
     plan.leave_out(options.without);
     (prng, plan)
 }
