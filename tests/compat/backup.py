@@ -354,6 +354,7 @@ def rewind(options, folder):
         newest = client.state()
     chains = [span["chain"] for span in place.list()["spans"]]
     assert len(chains) == 2, chains
+    check_says(place.ask("list"), "HOLE", f"{chains[0]} may be the end of another history")
     said = place.ask("restore", "--revision", revision, f"{folder}/unsure.db", code=1)
     check_says(said, "with different keys", *(f"--chain {chain}" for chain in chains))
     assert not os.path.exists(f"{folder}/unsure.db")

@@ -14,8 +14,9 @@ use crate::selection::Selection;
 use crate::times::{exact, rfc_3339, time_of};
 use etchd_backup_core::catalogue::{Chain, Span};
 use etchd_backup_core::changes::Changes;
+use etchd_backup_core::clock::Steps;
 use etchd_backup_core::names::{Object, Time};
-use etchd_backup_core::replay::{Problem, Source};
+use etchd_backup_core::replay::{Problem, Source, have_same_keys};
 use etchd_cli::complain;
 use etchd_member::config::command_line::CommandLine;
 use etchd_platform::log::progress::{Progress, Unit};
@@ -27,20 +28,22 @@ struct Log<'a> {
     selection: Selection,
     since: Time,
     until: Time,
+    /// The steps of the clock in the chain that is being shown.
+    steps: Option<Steps>,
     is_json: bool,
     progress: Progress,
     /// True if an object was missing or could not be read.
     has_failed: bool,
 }
 
-/// Runs the command. The exit code is 1 if an object is missing or could not be read. A hole between two chains is no failure.
+/// Runs the command. The exit code is 1 if changes are missing or could not be read. A hole between two chains is no failure.
 pub(crate) fn run(line: &CommandLine) -> Result<i32, Failure> {
     let (selection, is_json) =
         (Selection::of(line)?, line.choice("write-out", &[(false, "table"), (true, "json")])?);
     let bounds = [time_of(line, "since")?, time_of(line, "until")?];
     let (backup, since, until) = (&Backup::of(line)?, bounds[0].unwrap_or(0), bounds[1].unwrap_or(Time::MAX));
     let progress = Progress::on_terminal(Unit::Objects);
-    let mut log = Log { backup, selection, since, until, is_json, progress, has_failed: false };
+    let mut log = Log { backup, selection, since, until, steps: None, is_json, progress, has_failed: false };
     for (word, time) in ["since", "until"].into_iter().zip(bounds) {
         time.map_or(Ok(()), |time| log.remark(&format!("{word} {} UTC", exact(time)), None))?;
     }
@@ -49,13 +52,21 @@ pub(crate) fn run(line: &CommandLine) -> Result<i32, Failure> {
     for (at, extent) in extents.iter().enumerate() {
         let earlier = extents[..at].iter().filter(|it| it.chain.cluster == extent.chain.cluster);
         let chain = backup.catalogue.chain(extent.chain);
+        log.steps = Some(chain.steps()).filter(|steps| steps.count() > 0);
+        if log.steps.is_some() {
+            let text = format!(
+                "the clock of the chain {} was set; its times follow the last setting",
+                name(chain.id)
+            );
+            log.remark(&text, Some(json!({"type": "CLOCK", "chain": name(chain.id)})))?;
+        }
         // Retention may have removed the beginning of the chain.
         let stored = [chain.bases, chain.changes].map(|it| it.first().map_or(Time::MAX, |it| it.time));
         let first = (extent.first.0, chain.steps().shown(stored[0].min(stored[1])));
         // A chain that goes on beside this one has the changes that its run has missed, unless it is of a twin.
         let ended = earlier.clone().filter(|it| it.last.1 < first.1).max_by_key(|it| it.last.1);
         match ended.filter(|_| !earlier.clone().any(|it| it.last.1 >= first.1 && it.last.0 >= first.0)) {
-            Some(before) => log.gap(chain, before.last, first)?,
+            Some(before) => log.gap(chain, before, first)?,
             None if earlier.count() == 0 && (1..first.1).contains(&since) => {
                 log.limit("BEGIN", "before", first)?
             }
@@ -76,19 +87,23 @@ pub(crate) fn run(line: &CommandLine) -> Result<i32, Failure> {
 }
 
 impl Log<'_> {
+    /// True if a time between these two is wanted, by the last setting of the clock or by that of their own moment.
     fn is_asked(&self, from: Time, to: Time) -> bool {
-        from <= self.until && self.since <= to
+        let overlaps = |[one, other]: [Time; 2]| one.min(other) <= self.until && self.since <= one.max(other);
+        let then = |steps: &Steps| [from, to].map(|time| steps.shown_then(steps.steady(time)));
+        overlaps([from, to]) || self.steps.as_ref().map(then).is_some_and(overlaps)
     }
 
     /// Shows the changes between two chains from the history in the first base of the later one, and the hole that is left.
-    fn gap(
-        &mut self,
-        chain: Chain<'_>,
-        last: (Revision, Time),
-        first: (Revision, Time),
-    ) -> Result<(), Failure> {
-        if !self.is_asked(last.1, first.1) || last.0 == first.0 {
+    fn gap(&mut self, chain: Chain<'_>, before: &Span, first: (Revision, Time)) -> Result<(), Failure> {
+        let (last, both) = (before.last, [self.backup.catalogue.chain(before.chain), chain]);
+        if !self.is_asked(last.1, first.1) {
             return Ok(());
+        }
+        if first.0 < last.0 || !have_same_keys(&self.backup.reader, both).unwrap_or(!both[0].is_kept()) {
+            let what =
+                format!("the chain {} goes on from revision {} of another history", name(chain.id), first.0);
+            return self.hole_of(&what, last, first);
         }
         // A compaction may have removed the deletes of its own revision.
         let known_after =
@@ -193,11 +208,16 @@ impl Log<'_> {
     }
 
     /// Says that the changes after one revision are missing, up to another one.
-    fn hole(&mut self, last: (Revision, Time), (revision, time): (Revision, Time)) -> Result<(), Failure> {
-        let what = match revision < last.0 {
-            true => format!("the cluster went back from revision {} to {revision}", last.0),
-            false => format!("the revisions {} to {revision} are missing", last.0 + 1),
-        };
+    fn hole(&mut self, last: (Revision, Time), next: (Revision, Time)) -> Result<(), Failure> {
+        self.hole_of(&format!("the revisions {} to {} are missing", last.0 + 1, next.0), last, next)
+    }
+
+    fn hole_of(
+        &mut self,
+        what: &str,
+        last: (Revision, Time),
+        (revision, time): (Revision, Time),
+    ) -> Result<(), Failure> {
         let text = format!("HOLE: {what}, between {} UTC and {} UTC", exact(last.1), exact(time));
         self.remark(
             &text,

@@ -74,7 +74,7 @@ impl Backup {
                 )));
             }
         }
-        Ok(Backup { reader: Reader { place, identities }, catalogue, highest })
+        Ok(Backup { reader: Reader { place, identities, bytes_max: usize::MAX }, catalogue, highest })
     }
 
     /// The state at a point. It prints the warnings about it.
@@ -108,24 +108,28 @@ impl Backup {
 
     /// Lines that say which state this is.
     pub fn describe(&self, state: &State, point: Point) -> String {
-        let ((revision, time), shown) = (state.table.reached(), |time| self.shown(state.chain, time));
+        let (revision, time) = state.table.reached();
         let mut text = match point {
             Point::Time(asked) => format!("time       {} UTC\n", exact(asked)),
             _ => String::new(),
         };
         text += &format!(
             "revision   {revision}, made by {}, from the chain {}\n",
-            shown(time),
+            self.shown(state.chain, time),
             name(state.chain)
         );
-        text.extend(state.next.map(|(earliest, latest)| {
-            let [earliest, latest] = [earliest.max(state.chain.began), latest].map(shown);
-            format!(
-                "unsure     revision {} is left out; it may have been made between {earliest} and {latest}\n",
-                revision + 1
-            )
-        }));
-        text
+        text + &self.unsure(state)
+    }
+
+    /// The line about the next revision, if that may have been made before the time that was asked for.
+    pub fn unsure(&self, state: &State) -> String {
+        let Some((earliest, latest)) = state.next else { return String::new() };
+        let [earliest, latest] =
+            [earliest.max(state.chain.began), latest].map(|it| self.shown(state.chain, it));
+        let next = state.table.reached().0 + 1;
+        format!(
+            "unsure     revision {next} is left out; it may have been made between {earliest} and {latest}\n"
+        )
     }
 
     /// The defects of the chains that should have a point.

@@ -1,6 +1,6 @@
 //! Fetches objects from a place, and takes their contents out of the envelopes.
 
-use std::io::{BufWriter, Write};
+use std::io::{self, BufWriter, Write};
 use std::os::fd::AsFd;
 
 use bytes::Bytes;
@@ -18,6 +18,8 @@ use etchd_sequencer::etcd::source::check_snapshot;
 pub(crate) struct Reader {
     pub place: Place,
     pub identities: Identities,
+    /// The most bytes of a base and its changes that are loaded, after decompression.
+    pub bytes_max: usize,
 }
 
 fn problem(object: &Object, unreadable: Unreadable) -> Problem {
@@ -69,7 +71,7 @@ impl Source for Reader {
     /// Reads the objects into a temporary file, and maps that.
     fn load(&self, base: &Object, changes: &[Object]) -> Result<(Bytes, Vec<Bytes>), Problem> {
         let no_room = |error| Problem::Other(scratch_failed(error));
-        let mut file = BufWriter::new(scratch_file().map_err(Problem::Other)?);
+        let mut file = Bounded(BufWriter::new(scratch_file().map_err(Problem::Other)?), self.bytes_max);
         let (base_bytes, mut lengths) = (self.read_base(base, &mut file)? as usize, Vec::new());
         let mut progress = Progress::on_terminal(Unit::Objects);
         for ((_, contents), done) in self.contents(changes).zip(0..) {
@@ -79,7 +81,7 @@ impl Source for Reader {
             lengths.push(contents.len());
         }
         progress.end();
-        let file = file.into_inner().map_err(|error| no_room(error.into_error()))?;
+        let file = file.0.into_inner().map_err(|error| no_room(error.into_error()))?;
         let mut rest = Bytes::from_owner(Mapped(MappedFile::new(file.as_fd()).map_err(no_room)?));
         let snapshot = rest.split_to(base_bytes);
         let database =
@@ -90,6 +92,20 @@ impl Source for Reader {
     fn changes(&self, objects: &[Object]) -> impl Iterator<Item = Result<Changes, Problem>> {
         self.contents(objects)
             .map(|(object, contents)| Changes::of(object, contents?).map_err(Problem::damaged(object)))
+    }
+}
+
+/// An output that takes only so many more bytes.
+struct Bounded<W>(W, usize);
+
+impl<W: Write> Write for Bounded<W> {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        self.1 = self.1.checked_sub(bytes.len()).ok_or(io::ErrorKind::FileTooLarge)?;
+        self.0.write_all(bytes).map(|()| bytes.len())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        self.0.flush()
     }
 }
 
@@ -108,8 +124,8 @@ struct Counted<R, F> {
     note: F,
 }
 
-impl<R: std::io::Read, F: FnMut(u64)> std::io::Read for Counted<R, F> {
-    fn read(&mut self, buffer: &mut [u8]) -> std::io::Result<usize> {
+impl<R: io::Read, F: FnMut(u64)> io::Read for Counted<R, F> {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         let length = self.input.read(buffer)?;
         self.done += length as u64;
         (self.note)(self.done);

@@ -7,7 +7,7 @@ use crate::reading::{Backup, defects, name, nearest_text};
 use crate::times::exact;
 use etchd_backup_core::catalogue::{Chain, Point, Span};
 use etchd_backup_core::changes::Changes;
-use etchd_backup_core::replay::{Problem, Source, replay};
+use etchd_backup_core::replay::{Problem, Source, have_same_keys, replay};
 use etchd_cli::print;
 use etchd_member::config::command_line::CommandLine;
 use etchd_platform::log::progress::{Progress, Unit};
@@ -77,6 +77,18 @@ fn verify(backup: &mut Backup) -> Result<i32, Failure> {
                 problem.remove_from(&mut backup.catalogue);
                 is_good = false;
             }
+        }
+    }
+    for gap in
+        backup.catalogue.gaps().iter().filter(|gap| gap.is_filled() && gap.before.chain != gap.after.chain)
+    {
+        let both = [gap.before, gap.after].map(|it| backup.catalogue.chain(it.chain));
+        if have_same_keys(&backup.reader, both) == Some(false) {
+            let [before, after] = both.map(|it| name(it.id));
+            say(
+                "note",
+                &format!("the chain {after} has another history than {before}, and does not continue it"),
+            );
         }
     }
     if is_good && !spans.is_empty() {

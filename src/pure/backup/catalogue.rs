@@ -38,6 +38,8 @@ pub struct Gap {
     pub before: Span,
     /// The span at whose beginning it ends.
     pub after: Span,
+    /// True if a run has noted that the earlier span may be the end of its history.
+    is_noted: bool,
 }
 
 /// What a user wants to go back to.
@@ -61,9 +63,14 @@ pub struct Plan<'a> {
 }
 
 impl Gap {
+    /// True if a time of day lies in it.
+    pub fn has(&self, time: Time) -> bool {
+        self.before.last.1 < time && time < self.after.first.1
+    }
+
     /// True if the later span has all revisions that were made meanwhile. Otherwise the gap is a hole.
     pub fn is_filled(&self) -> bool {
-        (self.after.oldest..=self.after.first.0).contains(&self.before.last.0)
+        !self.is_noted && (self.after.oldest..=self.after.first.0).contains(&self.before.last.0)
     }
 
     /// The first revision after the gap's beginning that can be restored.
@@ -137,7 +144,8 @@ impl Catalogue {
         let gap_before = |after: Span| {
             let before = reached.filter(|before| before.chain.cluster == after.chain.cluster);
             reached = before.filter(|before| before.last.1 > after.last.1).or(Some(after));
-            before.filter(|before| before.last.1 < after.first.1).map(|before| Gap { before, after })
+            let before = before.filter(|before| before.last.1 < after.first.1)?;
+            Some(Gap { before, after, is_noted: self.chain(before.chain).is_kept() })
         };
         self.spans().into_iter().filter_map(gap_before).collect()
     }

@@ -7,7 +7,7 @@ use std::cmp::Reverse;
 
 use crate::catalogue::{Catalogue, Point, Span};
 use crate::names::{ChainId, Object, Time};
-use crate::replay::{Problem, Source, State, have_same_events, replay};
+use crate::replay::{Problem, Source, State, have_same_events, have_same_keys, replay};
 use etchd_stdx::types::Revision;
 
 /// Milliseconds by which two clocks, or two settings of one, may differ about a state. The earlier state is then given as unsure.
@@ -202,7 +202,7 @@ impl<S: Source> Choice<'_, S> {
     /// Nobody knows when the revisions of a gap were made, so each of its times gives the state before them, as unsure.
     fn in_gap(&mut self, time: Time) -> Result<(Span, State), Refusal> {
         let mut gaps = self.catalogue.gaps();
-        gaps.retain(|gap| (gap.before.last.1..gap.after.first.1).contains(&time));
+        gaps.retain(|gap| gap.has(time));
         require_one_id(gaps.iter().map(|gap| &gap.before))?;
         let gap = gaps.pop().filter(|gap| gap.is_filled()).ok_or(Refusal::Absent(Point::Time(time), None))?;
         if self.lacks_notes(gap.before.chain) {
@@ -228,16 +228,16 @@ impl<S: Source> Choice<'_, S> {
             if !overlap || one.chain == other.chain {
                 continue;
             }
-            let is_same =
-                have_same_events(self.source, [one, other].map(|it| self.catalogue.chain(it.chain)));
+            let both = [one, other].map(|it| self.catalogue.chain(it.chain));
             let is_beside = one == span && one.overlaps(other);
-            match is_same {
+            match have_same_events(self.source, both) {
                 Some(false) if one == span => {
                     return Err(Refusal::Ambiguous(Doubt::Keys, vec![*one, *other]));
                 }
                 // Twins may get the same writes for a while. All keys cost a restore, so they are compared only once without need.
                 Some(true) if !is_beside || is_compared => {}
                 _ if is_beside => is_compared = self.compare(span, Some(state), other).map(|()| true)?,
+                None if have_same_keys(self.source, both) == Some(true) => {}
                 _ => self.warn_of_other(other),
             }
         }

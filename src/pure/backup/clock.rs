@@ -79,6 +79,13 @@ impl Steps {
         time.saturating_add_signed(self.0[self.count()].1)
     }
 
+    /// A steady time as the clock showed it at that moment.
+    pub fn shown_then(&self, time: Time) -> Time {
+        time.saturating_add_signed(
+            self.0.iter().rfind(|(from, _)| *from <= time).map_or(0, |(_, shift)| *shift),
+        )
+    }
+
     /// The reverse of [`Steps::shown`].
     pub fn steady(&self, time: Time) -> Time {
         time.saturating_add_signed(-self.0[self.count()].1)

@@ -1,4 +1,4 @@
-//! The state that the objects of one chain give, and whether two chains have the same events.
+//! The state that the objects of one chain give, and whether two chains have the same history.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -126,6 +126,14 @@ impl State {
         let leases = source::Source::of_database(&database).ok()?.tables.leases;
         Some(leases.into_iter().map(|lease| (lease.id, lease.ttl)).collect())
     }
+}
+
+/// Whether two chains have the same keys at the last revision of the one that ends lower. `None` if one can't give that state.
+pub fn have_same_keys(source: &impl Source, chains: [Chain<'_>; 2]) -> Option<bool> {
+    let point = Point::Revision(chains[0].spans().pop()?.last.0.min(chains[1].spans().pop()?.last.0));
+    let plans = [chains[0].plan(point)?, chains[1].plan(point)?];
+    let table = |plan| replay(source, plan, point).ok().map(|state| state.table);
+    Some(table(plans[0])?.difference(&table(plans[1])?).is_none())
 }
 
 /// Whether the last revisions that two chains have in common have the same events. `None` if they can't be read, or prove too

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use crate::catalogue::{Catalogue, Chain, Span};
 use crate::names::{ChainId, Kind, Object, Time};
-use crate::replay::{Source, have_same_events};
+use crate::replay::{Source, have_same_events, have_same_keys};
 use etchd_stdx::time::Monotonic;
 
 /// A chain that has got no object for so long has ended. A run stores one each minute.
@@ -165,9 +165,15 @@ impl Retention {
         if entry.chain.is_kept() {
             return Fate::Trimmed;
         }
-        let mut fate = if is_replaced { Fate::Goes } else { Fate::Trimmed };
+        let mut fate = match next.filter(|_| is_replaced) {
+            Some(next) if have_same_keys(source, [entry.chain, next.chain]) == Some(false) => Fate::Noted,
+            Some(_) => Fate::Goes,
+            None => Fate::Trimmed,
+        };
         for other in beside {
-            if have_same_events(source, [entry.chain, other.chain]) != Some(true) {
+            // A run can't afford the keys of a large cluster.
+            let both = [entry.chain, other.chain];
+            if have_same_keys(source, both).or_else(|| have_same_events(source, both)) != Some(true) {
                 fate = Fate::Noted;
             } else if other.span.is_some_and(|it| (it.last, it.chain) > (span.last, span.chain)) {
                 return Fate::Goes;
@@ -223,7 +229,7 @@ mod tests {
 
     impl Source for Encrypted {
         fn load(&self, _: &Object, _: &[Object]) -> Result<(Bytes, Vec<Bytes>), Problem> {
-            unreachable!("a run reads no base")
+            Err(Problem::Other(String::new()))
         }
 
         fn changes(&self, objects: &[Object]) -> impl Iterator<Item = Result<Changes, Problem>> {

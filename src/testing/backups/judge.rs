@@ -4,7 +4,7 @@
 //! - While the metric is current, a current state can be restored, unless the damage is newer than the last checks of the run.
 //! - Nothing removes a state that is not old enough, or the last state of a history.
 //!
-//! Nothing can show that a clock is wrong before it is put right. Nor can anything tell two histories apart if one follows the other
+//! Nothing can show that a clock is wrong before it is put right. Nor can names tell two histories apart if one follows the other
 //! both in time and in its revisions.
 
 use super::{BEGIN, KEEP, SLOW, STEP, World};

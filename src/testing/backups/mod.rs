@@ -432,7 +432,7 @@ impl World {
             })),
             Work::Asked(Effect::Prune(_)) | Work::Removal(_) if place.is_err() => Outcome::Pruned(place),
             Work::Asked(Effect::Prune(own)) => {
-                let mut folder = self.place.clone();
+                let mut folder = Place { is_large: self.config.seed.is_multiple_of(2), ..self.place.clone() };
                 folder.objects.retain(|object, _| object.chain.cluster == own.cluster);
                 let empty: Vec<Object> =
                     folder.objects.keys().copied().filter(|it| folder.length(it) == Some(0)).collect();

@@ -17,6 +17,8 @@ pub(super) struct Place {
     pub room: Option<usize>,
     /// It does not answer before this time.
     pub away_until: Time,
+    /// True if no state can be loaded, as for the run of a large cluster.
+    pub is_large: bool,
 }
 
 impl Place {
@@ -40,6 +42,9 @@ impl Place {
 
 impl Source for Place {
     fn load(&self, base: &Object, changes: &[Object]) -> Result<(Bytes, Vec<Bytes>), Problem> {
+        if self.is_large {
+            return Err(Problem::Other("it is too large".to_owned()));
+        }
         Ok((self.get(base)?, changes.iter().map(|object| self.get(object)).collect::<Result<_, _>>()?))
     }
 

@@ -27,6 +27,8 @@ use etchd_stdx::types::{LeaseId, Revision};
 const QUIET: Duration = Duration::from_secs(QUIET_SECONDS_MAX);
 /// Bytes of the longest message of a watch without fragments. It holds the deletes of 200,000 keys of 140 bytes.
 pub(super) const MESSAGE_BYTES_MAX: usize = 32 << 20;
+/// A longer message is passed on in fragments of so many bytes, so that the run can end objects and pause within it.
+const FRAGMENT_BYTES: usize = 1 << 20;
 
 /// The fields of etcd's `ResponseHeader` that are needed.
 #[derive(Message)]
@@ -151,8 +153,21 @@ pub(super) fn watch(
     loop {
         // The events share the memory of the message, which may be long.
         let answer = Bytes::from(message?.map_err(|refusal| visible(refusal.text))?);
-        if !take(WatchResponse::decode(answer).map_err(|error| format!("the answer can't be read: {error}"))?)
-        {
+        let mut response =
+            WatchResponse::decode(answer).map_err(|error| format!("the answer can't be read: {error}"))?;
+        let mut bytes = 0;
+        for event in std::mem::take(&mut response.events) {
+            if bytes >= FRAGMENT_BYTES {
+                let events = std::mem::take(&mut response.events);
+                if !take(WatchResponse { events, fragment: true, ..WatchResponse::default() }) {
+                    return Ok(());
+                }
+                bytes = 0;
+            }
+            bytes += event.kv.len();
+            response.events.push(event);
+        }
+        if !take(response) {
             return Ok(());
         }
         message = connection.next_message(QUIET);

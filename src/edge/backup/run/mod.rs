@@ -39,8 +39,10 @@ use etchd_platform::os::system;
 use etchd_protocol::wire::client::TOO_LONG;
 use etchd_stdx::limits::shard::MAPPED_BLOCK_BYTES_MIN;
 
-/// Bytes of changes that wait for the place, which leaves room for all else in 100 MiB.
+/// Bytes of changes that wait for the place, which leaves room for a message of the watch and all else in 128 MiB.
 const WAITING_BYTES_MAX: usize = 48 << 20;
+/// Bytes of the largest state whose keys a run compares before it removes a chain. Their tables take about three times as many.
+const COMPARED_BYTES_MAX: usize = 16 << 20;
 /// How long the last changes have to reach the place when the run is stopped.
 const STOP_TIME: Duration = Duration::from_secs(10);
 
@@ -98,7 +100,7 @@ pub(crate) fn run(line: &CommandLine) -> Result<i32, Failure> {
     system::map_blocks_from(MAPPED_BLOCK_BYTES_MIN);
     let _signals =
         Signals::install().map_err(|error| Failure::Work(format!("signals can't be received: {error}")))?;
-    let reader = Reader { place, identities: Identities::default() };
+    let reader = Reader { place, identities: Identities::default(), bytes_max: COMPARED_BYTES_MAX };
     let shared =
         Shared { servers, reader, keep, recipients, status: Mutex::default(), watch: Mutex::default() };
     thread::scope(|scope| {

@@ -5,6 +5,7 @@ use super::wishes::Wishes;
 use crate::commands::Failure;
 use crate::reading::Backup;
 use crate::selection::Selection;
+use etchd_backup_core::catalogue::{Gap, Point};
 use etchd_backup_core::changes::KeyValue;
 use etchd_backup_core::names::ChainId;
 use etchd_backup_core::replay::State;
@@ -42,6 +43,13 @@ impl Past {
         let end = wishes.end.map(|point| backup.state_at(point)).transpose().map_err(Failure::Work)?;
         if let Some(end) = &end {
             let (revision, time) = end.table.reached();
+            // The plan would leave out changes of the span, and call them later ones.
+            let is_in_gap = |gap: &Gap| matches!(wishes.end, Some(Point::Time(it)) if gap.has(it));
+            if end.next.is_some() && backup.catalogue.gaps().iter().any(is_in_gap) {
+                return Err(Failure::Work(
+                    "no run was there at the time of --until; find its revision with etchd-backup log, and give --until-revision".to_owned(),
+                ));
+            }
             if revision < start.revision {
                 return Err(Failure::Usage(format!(
                     "the span to undo ends with revision {revision}, before it begins with {}",
@@ -50,6 +58,7 @@ impl Past {
             }
             description +=
                 &format!("until      revision {revision}, made by {}\n", backup.shown(end.chain, time));
+            description += &wrapped(&backup.unsure(end), 11);
         }
         for prefix in wishes.selection.excluded.iter().filter(|prefix| !start.has_prefix(prefix)) {
             description += &note(&format!("--exclude {} matches no key", quoted_bytes(prefix)));

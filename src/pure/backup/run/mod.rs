@@ -284,6 +284,10 @@ impl Run {
         self.unwatch();
         self.seal(now);
         let chain = self.chain.take().expect("it has not ended before");
+        // The new history may have passed this revision already, and would then look like a continuation.
+        if let Some((base, _)) = self.bases.of(chain.id).filter(|_| why == Break::Restored) {
+            self.outbox.push_note(Object { kind: Kind::Kept, ..base.object });
+        }
         self.probing.retry.delay(now, PAUSE_MAX);
         self.status.holes += 1;
         self.effects.push_back(Effect::Report(Report::Broke(chain.received, why)));
@@ -395,7 +399,11 @@ impl Run {
 
     fn checked(&mut self, result: Result<Vec<Option<u64>>, String>, now: Monotonic) {
         let lost = self.inventory.checked(result.as_deref().ok(), now);
-        self.effects.extend(result.err().map(|why| Effect::Report(Report::Unchecked(why))));
+        if let Err(why) = result {
+            self.effects.push_back(Effect::Report(Report::Unchecked(why)));
+            // Only an object shows whether the place is away, or just gives no right to list.
+            self.seal(now);
+        }
         #[cfg(feature = "testing")]
         let lost = lost.filter(|_| !self.bugs.ignores_losses);
         let Some(lost) = lost else { return };
