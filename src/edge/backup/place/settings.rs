@@ -173,3 +173,20 @@ fn section<'a>(text: &'a str, name: &str) -> HashMap<String, &'a str> {
     }
     values
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn no_text_of_other_profiles_changes_the_keys() {
+        let pieces = ["[", "]", "=", "key", "other", "\n", "\r\n", " ", "#", "\u{feff}"];
+        let mut prng = etchd_stdx::prng::Prng::new(1);
+        for round in 0..10_000 {
+            let [before, after]: [String; 2] =
+                [(); 2].map(|()| (0..round % 9).map(|_| pieces[prng.below(10) as usize]).collect());
+            let text = format!("{before}\n[ own ]\r\nKey = a=b \r\n[{after}");
+            assert_eq!(section(&text, "own"), HashMap::from([("key".to_owned(), "a=b")]), "{text:?}");
+        }
+    }
+}

@@ -106,3 +106,24 @@ impl Bases {
         true
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::catalogue::tests::catalogue;
+
+    #[test]
+    fn a_base_follows_each_change_of_the_users() {
+        let (object, before) = (catalogue("b1:1-1@1").objects()[0], Users { enabled: false, revision: 4 });
+        let config = Config { base_interval: 2 * GAP, ..Config::default() };
+        for (enabled, revision, is_due) in [(false, 4, false), (true, 4, true), (false, 5, true)] {
+            let last = Some((Base { object, bytes: 1, users: Some(before), oldest: 1 }, Monotonic(0)));
+            let mut bases = Bases { last, users: Some(Users { enabled, revision }), ..Bases::new() };
+            assert_eq!(
+                bases.begin(&config, object.chain, 1, Monotonic(0) + GAP),
+                is_due,
+                "{enabled} {revision}"
+            );
+        }
+    }
+}
