@@ -131,7 +131,9 @@ impl Retention {
         entries.sort_by_key(|entry| std::cmp::Reverse((entry.extent.last.1, entry.chain.id)));
         for at in 0..entries.len() {
             let ages = entries[..at].iter().filter_map(|later| later.age_of(&entries[at].extent));
-            let (id, (age, doubted)) = (entries[at].chain.id, ages.fold(entries[at].age, Ord::max));
+            // Of equal ages, that by way of the nearest chain has left out the least.
+            let older = |one: (Time, _), next: (Time, _)| if next.0 >= one.0 { next } else { one };
+            let (id, (age, doubted)) = (entries[at].chain.id, ages.fold(entries[at].age, older));
             // Whatever the clock of a chain says, what this run has seen arrive is no older than that.
             let arrival = if id == own { Some(self.ends[&id].seen_at) } else { self.ends[&id].unseen_at };
             entries[at].age = (age.min(arrival.map_or(Time::MAX, since)), doubted);
