@@ -16,7 +16,7 @@ pub(crate) fn exact(time: Time) -> String {
     time.format("%Y-%m-%d %H:%M:%S%.3f").to_string()
 }
 
-/// The same as `2026-05-04T14:03:20.417Z`.
+/// A time in the form `2026-05-04T14:03:20.417Z`.
 pub(crate) fn rfc_3339(time: Time) -> String {
     format!("{}Z", exact(time).replace(' ', "T"))
 }

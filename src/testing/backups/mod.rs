@@ -1,5 +1,9 @@
 //! Runs of a backup beside models of clusters and of a place. `judge.rs` is their checker.
 //!
+//! Owns: the true time, the clusters, the place, and the machines of the runs.
+//! Always true: runs, retention and restores decide with the code of the product.
+//! Not here: envelopes, foreign keys, and the pages of a listing, which `tests/compat/backup_storage.py` tries.
+//!
 //! A seed has one run or two. The second one backs up the same cluster, a twin with the same id, or a foreign cluster. Runs are
 //! killed, clocks step in both directions, and clusters are compacted, restored and lost. The place loses objects and answers, fills
 //! up, and fails in the middle of a pass of retention.

@@ -1,6 +1,8 @@
 //! The place of a backup: a folder, or a path in S3-compatible storage. All calls wait for their results.
 //!
+//! Owns: the connections to the storage, and their timeouts.
 //! Always true: an object is stored as a whole or not at all, a listing is whole or it fails, and no error repeats a secret.
+//! Not here: what is stored or removed, and when a failed write is repeated (`etchd_backup_core`).
 //!
 //! | file | job |
 //! |---|---|

@@ -234,7 +234,7 @@ impl Run {
         }
     }
 
-    /// The same moment by the steady clock. If the clock of the machine was set, the chain gets a note.
+    /// Gives a moment the time of the steady clock. If the clock of the machine was set, the chain gets a note.
     fn steady(&mut self, now: Now) -> Now {
         #[cfg(feature = "testing")]
         if self.bugs.trusts_clock {
