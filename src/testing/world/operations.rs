@@ -136,9 +136,7 @@ impl World {
         let is_willing = |(other, machine): (usize, &Machine)| {
             let id = machine.member_config.as_ref().map(|config| config.id);
             let votes = self.members.iter().any(|member| Some(member.id) == id && !member.is_learner);
-            // A leader hands over only to a voter that keeps up, and the answers of this one wait in the queue of its uplink.
-            let lags = self.plan.conditions.is_narrow(other);
-            votes && !lags && !machine.is_faulty && !self.plan.flags_of(other).avoids_leading
+            votes && !machine.is_faulty && !self.plan.flags_of(other).avoids_leading
         };
         if !self.machines.iter().enumerate().any(is_willing) || self.machines[number].is_faulty {
             self.observations.reluctant = None;
