@@ -6,6 +6,7 @@
 use std::cmp::Reverse;
 
 use crate::catalogue::{Catalogue, Point, Span};
+use crate::changes::Changes;
 use crate::names::{ChainId, Object, Time};
 use crate::replay::{Problem, Source, State, have_same_events, have_same_keys, replay};
 use etchd_stdx::types::Revision;
@@ -193,10 +194,21 @@ impl<S: Source> Choice<'_, S> {
 
     /// True if the place has lost a note of the clock, so that no time of the chain is known.
     fn lacks_notes(&self, chain: ChainId) -> bool {
-        let chain = self.catalogue.chain(chain);
-        let mut all =
-            chain.changes.rchunks(1).take(LAST_OBJECTS).flat_map(|it| self.source.changes(it).flatten());
-        all.next().is_some_and(|last| last.clock_steps as usize > chain.steps().count())
+        let noted = self.catalogue.chain(chain).steps().count();
+        self.last_changes(chain).is_some_and(|last| last.clock_steps as usize > noted)
+    }
+
+    /// True if the run of a span was so far behind at its end that a later one may continue it, although their times overlap.
+    fn lags_behind(&self, span: &Span, later: &Span) -> bool {
+        let complete_until = self.last_changes(span.chain).and_then(|last| last.complete_until);
+        let steps = self.catalogue.chain(span.chain).steps();
+        let is_before = complete_until.is_some_and(|time| steps.shown(time) < later.first.1);
+        is_before && span.last.0 < later.oldest && span.overlaps(later)
+    }
+
+    fn last_changes(&self, chain: ChainId) -> Option<Changes> {
+        let mut last = self.catalogue.chain(chain).changes.rchunks(1).take(LAST_OBJECTS);
+        last.find_map(|object| self.source.changes(object).next()?.ok())
     }
 
     /// Nobody knows when the revisions of a gap were made, so each of its times gives the state before them, as unsure.
@@ -284,7 +296,11 @@ impl<S: Source> Choice<'_, S> {
     ) -> Result<(), Refusal> {
         let both = [*span, *other];
         if both.iter().any(|it| !(it.oldest..=it.last.0).contains(&revision)) {
-            return Err(Refusal::Ambiguous(Doubt::Times, both.to_vec()));
+            if !self.lags_behind(span, other) && !self.lags_behind(other, span) {
+                return Err(Refusal::Ambiguous(Doubt::Times, both.to_vec()));
+            }
+            self.warn_of_other(other);
+            return Ok(());
         }
         let mut read =
             |it: &Span| self.read(it.chain, Point::Revision(revision)).map_err(|why| among(why, &both));

@@ -40,6 +40,8 @@ pub(super) struct Bases {
     pub users: Option<Users>,
     /// When the first attempt failed after the last base was stored.
     pub failing_since: Option<Monotonic>,
+    /// True from a pause of the watch until it has caught up. The next pause would waste a base, and so delay the one after it.
+    pub awaits_watch: bool,
     pub storing: Retry,
     /// Every snapshot costs the cluster something, so each one delays the next, until all has been calm for a while.
     taking: Retry,
@@ -55,6 +57,7 @@ impl Bases {
             changed_bytes: 0,
             users: None,
             failing_since: None,
+            awaits_watch: false,
             storing,
             taking,
             taken_at: Monotonic(0),
@@ -93,6 +96,7 @@ impl Bases {
         });
         if !(is_due || self.failing_since.is_some())
             || !matches!(self.step, Step::None)
+            || self.awaits_watch
             || !self.taking.is_due(now)
         {
             return false;

@@ -382,6 +382,7 @@ impl Run {
         self.effects.extend(self.outbox.store(now));
         if self.outbox.has_filled(&self.config) {
             self.effects.push_back(Effect::Report(Report::Paused));
+            self.bases.awaits_watch = true;
             self.unwatch();
         }
     }
@@ -418,6 +419,7 @@ impl Run {
         let is_trusted = |chain: &&Chain| {
             !chain.is_comparing() && (!chain.is_learning() || self.watching.age(now) >= Some(LEARNING_MAX))
         };
+        self.bases.awaits_watch &= watch.is_none() || self.chain.as_ref().is_some_and(Chain::is_behind);
         let id = self.chain.as_ref().map(|chain| chain.id);
         match (self.bases.step, self.chain.as_ref().filter(is_trusted).zip(watch)) {
             (Step::None, Some((chain, watch))) if self.bases.begin(&self.config, chain.id, watch, now) => {
