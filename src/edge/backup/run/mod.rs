@@ -43,6 +43,8 @@ use etchd_stdx::limits::shard::MAPPED_BLOCK_BYTES_MIN;
 const WAITING_BYTES_MAX: usize = 48 << 20;
 /// Bytes of the largest state whose keys a run compares before it removes a chain. Their tables take about three times as many.
 const COMPARED_BYTES_MAX: usize = 16 << 20;
+/// Outcomes that wait for the loop. With none, the threads would switch for each message of the watch.
+const OUTCOMES_MAX: usize = 2;
 /// How long the last changes have to reach the place when the run is stopped.
 const STOP_TIME: Duration = Duration::from_secs(10);
 
@@ -115,8 +117,7 @@ pub(crate) fn run(line: &CommandLine) -> Result<i32, Failure> {
 }
 
 fn drive<'a>(mut run: Run, shared: &'a Shared, scope: &'a Scope<'a, '_>) -> i32 {
-    // Nothing waits in the channel, because a message of a watch can be long.
-    let (outcomes, received) = sync_channel(0);
+    let (outcomes, received) = sync_channel(OUTCOMES_MAX);
     let [probes, leases, bases, changes, checks, pruning] =
         [(); 6].map(|()| worker(shared, outcomes.clone(), scope));
     let (repeats, mut stopped_at) = (Repeats::new(), None);
