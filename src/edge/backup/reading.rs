@@ -39,18 +39,26 @@ pub(crate) fn defects(chain: Chain<'_>) -> Vec<String> {
 
 /// The point that `--revision` or `--time` names.
 pub(crate) fn point(line: &CommandLine) -> Result<Point, String> {
+    Ok(point_of(line, "revision", "time")?.unwrap_or(Point::Newest))
+}
+
+/// The point that one of two flags names, if one is given. Giving both is an error.
+pub(crate) fn point_of(line: &CommandLine, revision: &str, time: &str) -> Result<Option<Point>, String> {
+    match (revision_of(line, revision)?, time_of(line, time)?) {
+        (Some(_), Some(_)) => Err(format!("give --{revision} or --{time}, and not both")),
+        (revision, time) => Ok(revision.map(Point::Revision).or(time.map(Point::Time))),
+    }
+}
+
+/// The revision that a flag names, which has to be above zero.
+pub(crate) fn revision_of(line: &CommandLine, flag: &str) -> Result<Option<Revision>, String> {
     let number = |text: &str| {
         text.parse()
             .ok()
             .filter(|revision| *revision > 0)
-            .ok_or_else(|| format!("--revision: {text:?} is no revision"))
+            .ok_or_else(|| format!("--{flag}: {text:?} is no revision"))
     };
-    match (line.text("revision")?.map(number).transpose()?, time_of(line, "time")?) {
-        (None, None) => Ok(Point::Newest),
-        (Some(revision), None) => Ok(Point::Revision(revision)),
-        (None, Some(time)) => Ok(Point::Time(time)),
-        (Some(_), Some(_)) => Err("give --revision or --time, and not both".to_owned()),
-    }
+    line.text(flag)?.map(number).transpose()
 }
 
 impl Backup {

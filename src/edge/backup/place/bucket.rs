@@ -39,7 +39,7 @@ impl Bucket {
         let Settings { builder, prefix, description, timeout } = settings;
         let retry =
             RetryConfig { max_retries: 3, retry_timeout: Duration::from_secs(300), ..RetryConfig::default() };
-        // Whoever has named an endpoint without TLS has meant it.
+        // Plain HTTP is allowed, because it is used only for an endpoint that the user has written with http://.
         let builder =
             builder.with_allow_http(true).with_retry(retry).with_http_connector(Connector::new(timeout));
         let store = builder.clone().build()?;

@@ -1,8 +1,7 @@
 //! What the arguments of `undo` ask for.
 
-use crate::reading::point;
+use crate::reading::{point, point_of, revision_of};
 use crate::selection::Selection;
-use crate::times::time_of;
 use etchd_backup_core::catalogue::Point;
 use etchd_member::config::command_line::CommandLine;
 use etchd_stdx::types::Revision;
@@ -35,10 +34,7 @@ impl Wishes {
                     .to_owned(),
             );
         }
-        let end = match (revision_of(line, "until-revision")?, time_of(line, "until")?) {
-            (Some(_), Some(_)) => return Err("give --until-revision or --until, and not both".to_owned()),
-            (revision, time) => revision.map(Point::Revision).or(time.map(Point::Time)),
-        };
+        let end = point_of(line, "until-revision", "until")?;
         let previewed_at = revision_of(line, "previewed-at")?;
         Ok(Wishes {
             selection,
@@ -52,14 +48,4 @@ impl Wishes {
             has_chosen_chain: line.value("chain").is_some() && previewed_at.is_none(),
         })
     }
-}
-
-fn revision_of(line: &CommandLine, flag: &str) -> Result<Option<Revision>, String> {
-    let number = |text: &str| {
-        text.parse()
-            .ok()
-            .filter(|revision| *revision > 0)
-            .ok_or_else(|| format!("--{flag}: {text:?} is no revision"))
-    };
-    line.text(flag)?.map(number).transpose()
 }
