@@ -528,6 +528,7 @@ impl Node {
         self.may_apply()
             || self.storage.has_news_for_held(&self.core)
             || self.core.raft.is_busy()
+            || self.read_index.is_round_due(&self.core)
             || self.core.requests.may_propose()
                 && group_commit::waits_until(&self.core, self.storage.log.writing_since()).is_none()
             || self.reported_alarms.is_measuring()

@@ -86,6 +86,12 @@ impl ReadIndex {
         self.rounds.iter().any(|round| !round.readers.is_empty()).then(|| newest + ROUND_RETRY)
     }
 
+    /// True if [`ReadIndex::turn`] would begin a round. No timeout reports that when the last open round has
+    /// just ended. Without a leader, the readers wait for one.
+    pub(super) fn is_round_due(&self, core: &Core) -> bool {
+        self.next_round_at().map_or(self.is_needed(), |at| at <= core.now) && core.has_leader()
+    }
+
     pub(super) fn add(&mut self, core: &Core, reader: Reader) {
         self.waiting.push_back((core.now + core.request_timeout(), reader));
     }
@@ -121,8 +127,7 @@ impl ReadIndex {
             self.counted_until = core.now + core.request_timeout();
             core.counters.slow_read_indexes += 1;
         }
-        // Without a leader, the readers wait for one.
-        if self.next_round_at().map_or(self.is_needed(), |at| at <= core.now) && core.has_leader() {
+        if self.is_round_due(core) {
             self.begin_round(core);
         }
         given_up

@@ -13,11 +13,15 @@ pub(super) fn leader() -> Desk {
 impl Desk {
     /// Delivers the answer of a member that has the whole log, and runs turns without completing the current write.
     pub(super) fn is_answered_by(&mut self, member: u64, kind: MessageKind, context: Bytes) {
+        self.receive_answer(member, kind, context);
+        (0..5).for_each(|_| self.turn());
+    }
+
+    fn receive_answer(&mut self, member: u64, kind: MessageKind, context: Bytes) {
         let (term, index) = (self.node.core.raft.term(), self.node.core.raft.last_index());
         let (from, to) = (MemberId(member), MemberId(MEMBER));
         let message = Message { kind, from, to, term, index, context, ..Message::default() };
         self.node.handle_message(message).expect("it is a member");
-        (0..5).for_each(|_| self.turn());
     }
 
     /// Asks for a linearizable read a millisecond from now, and returns the context of the newest heartbeat.
@@ -39,6 +43,18 @@ fn rounds_of_reads_overlap_and_none_serves_a_later_read() {
     // The answer to the second round is lost.
     desk.is_answered_by(8, MessageKind::HeartbeatResponse, third);
     assert_eq!(desk.replies(), [1, 2, 3]);
+}
+
+#[test]
+fn a_read_that_has_just_missed_a_round_waits_only_for_its_end() {
+    let mut desk = leader();
+    let first = desk.read(1);
+    desk.ask(2, Ask::ReadIndex);
+    desk.settle();
+    assert_eq!(desk.heartbeat_context, first, "it is too early for a second round");
+    desk.receive_answer(8, MessageKind::HeartbeatResponse, first.clone());
+    desk.settle();
+    assert_ne!(desk.heartbeat_context, first, "the next round needs no further event");
 }
 
 /// When the proxies of all members restart, each one looks dead to the others.
