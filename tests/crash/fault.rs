@@ -16,7 +16,7 @@ use etchd_platform::disk::{DataDirectory, DiskOptions, Syncs};
 use etchd_platform::net::{ListenAddress, Listener};
 use etchd_platform::os::clock::Clock;
 use etchd_platform::reactor::epoll::Epoll;
-use etchd_platform::reactor::host::HostIo;
+use etchd_platform::reactor::host::{HostIo, HostOptions};
 use etchd_platform::reactor::host::{Faults, Operation};
 use etchd_platform::reactor::ring::Ring;
 use etchd_sequencer::node;
@@ -40,7 +40,7 @@ fn core<I: HostIo>(data: PathBuf, stop: Arc<AtomicBool>) -> Loop<I> {
     };
     let identity = Identity { cluster_id: MEMBER, member_id: MEMBER };
     let log = recovery::create(config, &data, &none, *restored, 1, identity).expect("makes a log");
-    let io = I::set_up(Some(data)).expect("can be used here");
+    let io = I::set_up(HostOptions::new(Vec::new(), Some(data))).expect("can be used here");
 
     let raft_config = raft::Config::standard(MemberId(MEMBER), 1);
     let member = Member {

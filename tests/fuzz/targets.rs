@@ -252,7 +252,7 @@ pub fn configuration(input: &[u8]) {
     let files = options::Files { read: &|_| Ok(input.to_vec()), exists: &|_| false };
     let arguments = ["--config-file=etcd.yml".to_owned()];
     if let Ok(Command::Serve(options, _)) = options::parse(&arguments, &[], &files) {
-        let host = Host { default_address: None, cores: 1, resolve: &|_| None };
+        let host = Host { default_address: None, cores: 1, memory_bytes: u64::MAX, resolve: &|_| None };
         drop(etchd_member::config::Config::new(&options, &host));
     }
 }

@@ -83,6 +83,8 @@ pub enum StartError {
     FewDescriptors {
         /// The limit, after it was raised as far as allowed.
         limit: u64,
+        /// The descriptors that the server keeps for itself.
+        reserved: u64,
     },
     /// A reactor of this kind can't be set up.
     SetUp(Kind, SetupError),
@@ -117,9 +119,10 @@ impl StartError {
             StartError::Data { .. } => {
                 "check the disk, or choose another directory with --data-dir".to_owned()
             }
-            StartError::FewDescriptors { .. } => format!(
+            StartError::FewDescriptors { reserved, .. } => format!(
                 "raise the limit of open files, the hard one too (ulimit -n, systemd: LimitNOFILE, Docker: --ulimit \
-                 nofile): {RESERVED_DESCRIPTORS} are kept for the server itself, each client needs one more"
+                 nofile){}: {reserved} are kept for the server itself, each client needs one more",
+                if *reserved > RESERVED_DESCRIPTORS { ", or lower --shards" } else { "" }
             ),
             StartError::SetUp(Kind::Uring, _) => {
                 "do what the reason says; without --io=uring, or with --io=epoll, etchd serves by epoll"
@@ -135,11 +138,11 @@ impl StartError {
     /// Writes the error to the log, with etcd's message for this error if it has one, and otherwise with its
     /// message for any failed start.
     pub fn log(&self) {
-        if let StartError::FewDescriptors { limit } = self {
+        if let StartError::FewDescriptors { limit, reserved } = self {
             return tracing::error!(
                 target: FATAL,
                 limit,
-                recommended_limit = RESERVED_DESCRIPTORS,
+                recommended_limit = reserved,
                 what_to_do = %self.advice(),
                 "{FEW_DESCRIPTORS}"
             );
@@ -166,10 +169,9 @@ impl fmt::Display for StartError {
             StartError::Data { doing, path, error } => {
                 write!(formatter, "cannot {doing} {}: {}", path.display(), reason(error))
             }
-            StartError::FewDescriptors { limit } => write!(
-                formatter,
-                "{FEW_DESCRIPTORS}: it is {limit}, recommended is more than {RESERVED_DESCRIPTORS}"
-            ),
+            StartError::FewDescriptors { limit, reserved } => {
+                write!(formatter, "{FEW_DESCRIPTORS}: it is {limit}, recommended is more than {reserved}")
+            }
             StartError::SetUp(_, error) => error.fmt(formatter),
             StartError::Other { what, .. } => formatter.write_str(what),
         }
@@ -205,7 +207,7 @@ mod tests {
         };
         assert_eq!(denied.to_string(), "cannot create /data: permission denied");
         assert!(denied.advice().starts_with("give this user the right"));
-        let few = StartError::FewDescriptors { limit: 64 };
+        let few = StartError::FewDescriptors { limit: 64, reserved: RESERVED_DESCRIPTORS };
         assert!(few.to_string().starts_with(FEW_DESCRIPTORS) && few.advice().contains("ulimit -n"), "{few}");
         let full = |kind| {
             let error = io::Error::from_raw_os_error(libc::EMFILE);

@@ -354,6 +354,10 @@ impl Plan {
             calm_time: (4 + prng.below(2)) * SECOND,
             rest_time: 60 * SECOND,
         };
+        if plan.cores == 5 && plan.keys.is_multiple_of(2) {
+            // This is the default on a large host.
+            plan.cores = 8;
+        }
         for weight in &mut plan.faults {
             *weight = if prng.chance(1, 2) { 1 + prng.below(4) } else { 0 };
         }

@@ -15,7 +15,8 @@ pub fn from_arguments(arguments: &[String]) -> Result<Config, String> {
         Err(OptionsError::Refused(texts, _)) => return Err(texts.join("; ")),
         Err(OptionsError::Conflict { variable, .. }) => unreachable!("{variable}: there are no variables"),
     };
-    let host = Host { default_address: None, cores: 1, resolve: &super::first_address };
+    let host =
+        Host { default_address: None, cores: 1, memory_bytes: u64::MAX, resolve: &super::first_address };
     let config = Config::new(&options, &host);
     config
         .map(|(config, _)| config)

@@ -2,12 +2,16 @@
 
 use std::net::{IpAddr, ToSocketAddrs, UdpSocket};
 
+use etchd_platform::os::memory;
+
 /// The facts about the machine that the configuration depends on.
 pub struct Host<'a> {
     /// The machine's address on the default route, if there is one.
     pub default_address: Option<IpAddr>,
     /// The number of cores that the cgroup and the CPU affinity of the process allow.
     pub cores: usize,
+    /// The bytes of memory that the machine and the cgroup allow.
+    pub memory_bytes: u64,
     /// Finds the first address of a host name.
     pub resolve: Resolve<'a>,
 }
@@ -19,7 +23,12 @@ impl Host<'static> {
     /// The facts about this machine.
     pub fn of_this_machine() -> Host<'static> {
         let cores = std::thread::available_parallelism().map_or(1, usize::from);
-        Host { default_address: default_address(), cores, resolve: &first_address }
+        Host {
+            default_address: default_address(),
+            cores,
+            memory_bytes: memory::system_limit(),
+            resolve: &first_address,
+        }
     }
 }
 

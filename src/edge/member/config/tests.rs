@@ -14,6 +14,7 @@ use etchd_sequencer::node::{AutoCompaction, CorruptionChecks};
 const HOST: Host<'static> = Host {
     default_address: Some(IpAddr::V4(Ipv4Addr::new(192, 0, 2, 2))),
     cores: 3,
+    memory_bytes: u64::MAX,
     resolve: &|name| ["localhost", "m.example"].contains(&name).then_some(IpAddr::V4(Ipv4Addr::LOCALHOST)),
 };
 

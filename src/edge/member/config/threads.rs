@@ -5,13 +5,28 @@ use super::error::Findings;
 use super::options::Options;
 use super::requests::saturate;
 use etchd_platform::reactor::pick::Preference;
-use etchd_stdx::limits::shard::SHARDS_MAX;
+use etchd_stdx::limits::memory::LIMIT_BYTES_MIN;
+use etchd_stdx::limits::shard::{RECEIVE_BUFFERS, SHARDS_MAX};
+
+/// The most shards that a member has without `--shards`. Each revision wakes every shard with a watcher, and
+/// seven shards already have more CPU than a saturated sequencer asks of them.
+const DEFAULT_SHARDS_MAX: usize = 8;
+/// The bytes of the memory limit for which a member has one shard without `--shards`.
+const MEMORY_BYTES_PER_SHARD: u64 = 32 << 20;
+/// The fewest receive buffers of a shard, however many shards there are.
+const RECEIVE_BUFFERS_MIN: usize = 16;
+/// A shard has a ring or an epoll, and an eventfd.
+const DESCRIPTORS_PER_SHARD: u64 = 2;
 
 /// The settings of the threads that serve.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Threads {
-    /// The number of threads (`--shards`), by default the number of cores that the cgroup allows.
+    /// The number of threads (`--shards`).
     pub shards: usize,
+    /// Why there are so many, for the log.
+    pub shards_reason: &'static str,
+    /// The number of cores that the process may use.
+    pub cores: usize,
     /// Whether each thread is bound to a core (`--pin`).
     pub pin: bool,
     /// Whether the threads poll instead of sleeping (`--busy-poll`).
@@ -25,9 +40,9 @@ pub struct Threads {
 impl Threads {
     /// Reads the flags.
     pub(super) fn new(options: &Options, host: &Host<'_>, found: &mut Findings) -> Threads {
-        let shards = match saturate(options.uint("shards")) {
-            0 => host.cores.clamp(1, SHARDS_MAX),
-            some => some,
+        let (shards, shards_reason) = match saturate(options.uint("shards")) {
+            0 => default_shards(host, options.uint("memory-bytes")),
+            some => (some, "set by --shards"),
         };
         if shards > SHARDS_MAX {
             found.refuse(format!("--shards must be <={SHARDS_MAX} (set to {shards})"));
@@ -39,10 +54,72 @@ impl Threads {
         };
         Threads {
             shards,
+            shards_reason,
+            cores: host.cores,
             pin: options.bool("pin"),
             polls: options.bool("busy-poll"),
             io,
             has_profiles: options.bool("enable-pprof"),
+        }
+    }
+
+    /// The number of receive buffers for each shard but the first, which also receives from other members.
+    /// Sooner or later a shard touches all its buffers, so many shards divide those of the default number.
+    pub fn receive_buffers(&self) -> u16 {
+        let all = DEFAULT_SHARDS_MAX * usize::from(RECEIVE_BUFFERS);
+        let part = all / (self.shards - 1).max(DEFAULT_SHARDS_MAX);
+        1 << part.max(RECEIVE_BUFFERS_MIN).ilog2()
+    }
+
+    /// The descriptors of the shards beyond the default number, for which etcd's reserve has no room.
+    pub fn extra_descriptors(&self) -> u64 {
+        self.shards.saturating_sub(DEFAULT_SHARDS_MAX) as u64 * DESCRIPTORS_PER_SHARD
+    }
+}
+
+/// The number of shards without `--shards`, and the reason. `chosen_bytes` is the value of `--memory-bytes`.
+fn default_shards(host: &Host<'_>, chosen_bytes: u64) -> (usize, &'static str) {
+    let limit = match chosen_bytes {
+        ..LIMIT_BYTES_MIN => host.memory_bytes,
+        _ => host.memory_bytes.min(chosen_bytes),
+    };
+    let bounds = [
+        (host.cores, "one for each core"),
+        (DEFAULT_SHARDS_MAX, "the most without --shards"),
+        (saturate(limit / MEMORY_BYTES_PER_SHARD).max(1), "one for each 32 MiB of the memory limit"),
+    ];
+    bounds.into_iter().min_by_key(|(shards, _)| *shards).expect("there are three")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::config::arguments::from_arguments;
+
+    #[test]
+    fn the_default_follows_the_cores_and_the_memory() {
+        for (cores, limit_mib, chosen_mib, shards) in [
+            (2, 1_024, 0, 2),
+            (8, 256, 0, 8),
+            (64, 1_024, 0, 8),
+            (64, 192, 0, 6),
+            (64, 16, 0, 1),
+            (64, 1_024, 64, 2),
+            (64, 1_024, 1, 8),
+        ] {
+            let host =
+                Host { default_address: None, cores, memory_bytes: limit_mib << 20, resolve: &|_| None };
+            assert_eq!(default_shards(&host, chosen_mib << 20).0, shards, "{cores} cores, {limit_mib} MiB");
+        }
+    }
+
+    #[test]
+    fn many_shards_divide_their_buffers_and_count_their_descriptors() {
+        for (shards, buffers, descriptors) in
+            [(1, 256, 0), (8, 256, 0), (10, 128, 4), (64, 32, 112), (1_024, 16, 2_032)]
+        {
+            let threads = from_arguments(&[format!("--shards={shards}")]).expect("it is allowed").threads;
+            assert_eq!((threads.receive_buffers(), threads.extra_descriptors()), (buffers, descriptors));
         }
     }
 }

@@ -99,7 +99,7 @@ impl Entrance {
     /// Starts the threads for handshakes, if there are to be any.
     pub(crate) fn handshakes(&self, config: &Config) -> Result<Option<tls::Secure>, StartError> {
         let Some(server) = &self.server else { return Ok(None) };
-        let threads = config.threads.shards.min(limits::tls::THREADS_MAX);
+        let threads = config.threads.cores.min(limits::tls::THREADS_MAX);
         let listeners = config.addresses.listen_client.iter().map(|listen| listen.spoken).collect();
         handshakes("client", server, threads, config.threads.shards, listeners).map(Some)
     }
@@ -107,12 +107,13 @@ impl Entrance {
 
 /// The number of connections that the limit of open files allows. As Go's runtime does, this first raises the
 /// soft limit to the hard one.
-pub fn connections_max() -> Result<u64, StartError> {
+pub fn connections_max(config: &Config) -> Result<u64, StartError> {
     let limit = system::raised_descriptor_limit().map_err(|error| StartError::Other {
         what: format!("the limit of open files can't be read: {error}"),
         advice: "allow the system call prlimit64".to_owned(),
     })?;
-    net::connections_max(limit).ok_or(StartError::FewDescriptors { limit })
+    let reserved = limits::shard::RESERVED_DESCRIPTORS + config.threads.extra_descriptors();
+    net::connections_max(limit, reserved).ok_or(StartError::FewDescriptors { limit, reserved })
 }
 
 /// Binds addresses, unless their listeners were kept open. Waits for a while if an address is in use. With

@@ -21,6 +21,8 @@ pub fn start(config: &Config) {
         etchd_version = env!("CARGO_PKG_VERSION"),
         name = %config.cluster.name,
         data_dir = %config.storage.data_dir.display(),
+        shards = config.threads.shards,
+        shards_reason = config.threads.shards_reason,
         snapshot_count = config.sequencer.snapshot_count,
         snapshot_catchup_entries = config.sequencer.snapshot_catchup_entries,
         listen_client_urls = ?urls(config, &[Serves::Clients, Serves::Grpc]),

@@ -47,7 +47,7 @@ use etchd_platform::os::signals::{self, Signals};
 use etchd_platform::os::system;
 use etchd_platform::profile;
 use etchd_platform::reactor::epoll::Epoll;
-use etchd_platform::reactor::host::HostIo;
+use etchd_platform::reactor::host::{HostIo, HostOptions};
 use etchd_platform::reactor::pick::{self, Kind, Preference};
 use etchd_platform::reactor::ring::{Features, Ring};
 use etchd_platform::tls;
@@ -98,7 +98,7 @@ struct Kept {
 /// Why it did not start.
 pub fn serve(config: Config) -> Result<Stop, StartError> {
     // This raises the limit of open files, so it has to come before anything that opens some.
-    let connections_max = connections_max()?;
+    let connections_max = connections_max(&config)?;
     set_up_memory(&config);
     // This has to come before the thread is pinned to a processor.
     let cpus = cpus(&config);
@@ -248,8 +248,9 @@ fn serve_by<I: HostIo>(
     }
     // The rings of the other cores come first, because they are necessary. What the first core registers in
     // addition to its ring is optional.
-    let threads = CoreThreads::start::<I>(kind, config.threads.shards, cpus)?;
-    let io = I::set_up(Some(data)).map_err(|error| StartError::SetUp(kind, error))?;
+    let threads = CoreThreads::start::<I>(kind, &config.threads, cpus)?;
+    let io = I::set_up(HostOptions::new(Vec::new(), Some(data)))
+        .map_err(|error| StartError::SetUp(kind, error))?;
     announce::io(kind, &io.fast_paths());
     let opened = entrance.take().expect("it was opened above");
     run_member(config, log, io, threads, opened, cpus.first().copied(), process.unsaved.take())

@@ -7,11 +7,12 @@ use std::os::fd::OwnedFd;
 use std::sync::mpsc;
 use std::thread::{self, JoinHandle};
 
+use crate::config::threads::Threads;
 use crate::shard::{CoreParts, Loop};
 use crate::start::StartError;
 use etchd_platform::io::{SetupError, Waker};
 use etchd_platform::os::system;
-use etchd_platform::reactor::host::HostIo;
+use etchd_platform::reactor::host::{HostIo, HostOptions};
 use etchd_platform::reactor::pick::Kind;
 
 /// The threads of the other cores, waiting for their parts.
@@ -52,13 +53,19 @@ impl CoreThreads {
     ///
     /// # Errors
     /// Why a thread could not be set up.
-    pub fn start<I: HostIo>(kind: Kind, cores: usize, cpus: &[usize]) -> Result<CoreThreads, StartError> {
+    pub fn start<I: HostIo>(
+        kind: Kind,
+        threads: &Threads,
+        cpus: &[usize],
+    ) -> Result<CoreThreads, StartError> {
+        let cores = threads.shards;
+        let receive_buffers = threads.receive_buffers();
         let mut others = Vec::new();
         for core in 1..cores {
             let cpu = cpus.get(core).copied();
             let (say, ready) = mpsc::channel();
             let (parts, received) = mpsc::channel();
-            let body = move || run_core::<I>(cpu, &say, &received);
+            let body = move || run_core::<I>(cpu, receive_buffers, &say, &received);
             let spawned = thread::Builder::new().name(format!("shard-{core}")).spawn(body);
             let thread = spawned.map_err(|error| StartError::Other {
                 what: format!("thread {core} of {cores} can't be started: {error}"),
@@ -87,8 +94,9 @@ impl CoreThreads {
     }
 }
 
-fn set_up<I: HostIo>(cpu: Option<usize>) -> Result<I, Failed> {
-    let io = I::set_up(None).map_err(Failed::SetUp)?;
+fn set_up<I: HostIo>(cpu: Option<usize>, receive_buffers: u16) -> Result<I, Failed> {
+    let options = HostOptions { receive_buffers, ..HostOptions::new(Vec::new(), None) };
+    let io = I::set_up(options).map_err(Failed::SetUp)?;
     // The thread is pinned after this, so that threads which it starts are not pinned, too.
     cpu.map_or(Ok(()), |cpu| system::run_thread_on(&[cpu])).map_err(Failed::Pin)?;
     Ok(io)
@@ -97,11 +105,12 @@ fn set_up<I: HostIo>(cpu: Option<usize>) -> Result<I, Failed> {
 /// The life of another core's thread.
 fn run_core<I: HostIo>(
     cpu: Option<usize>,
+    receive_buffers: u16,
     say: &mpsc::Sender<Ready>,
     received: &mpsc::Receiver<(CoreParts<OwnedFd>, Vec<Waker>)>,
 ) {
     let _ends = EndsWithItsThread;
-    let io = match set_up::<I>(cpu) {
+    let io = match set_up::<I>(cpu, receive_buffers) {
         Ok(io) => io,
         Err(failed) => return say.send(Ready::No(failed)).expect("the first core waits"),
     };

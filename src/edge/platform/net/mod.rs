@@ -27,8 +27,7 @@ use std::time::Duration;
 
 use crate::os::system;
 use etchd_stdx::limits::shard::{
-    CONNECTIONS_MAX, LISTEN_BACKLOG, RESERVED_DESCRIPTORS, TCP_KEEPALIVE_SECONDS, TCP_PROBE_SECONDS,
-    TCP_PROBES_MAX,
+    CONNECTIONS_MAX, LISTEN_BACKLOG, TCP_KEEPALIVE_SECONDS, TCP_PROBE_SECONDS, TCP_PROBES_MAX,
 };
 
 pub(crate) use accept::Acceptors;
@@ -194,10 +193,10 @@ impl Drop for Listener {
     }
 }
 
-/// Returns how many clients may be connected with this limit of open files, after our own files are
-/// subtracted. Returns `None` if nothing is left.
-pub fn connections_max(limit: u64) -> Option<u64> {
-    let left = limit.saturating_sub(RESERVED_DESCRIPTORS).min(CONNECTIONS_MAX);
+/// Returns how many clients may be connected with this limit of open files, of which the server needs
+/// `reserved` itself. Returns `None` if nothing is left.
+pub fn connections_max(limit: u64, reserved: u64) -> Option<u64> {
+    let left = limit.saturating_sub(reserved).min(CONNECTIONS_MAX);
     (left > 0).then_some(left)
 }
 
@@ -399,9 +398,9 @@ mod tests {
 
     #[test]
     fn descriptors_are_kept_back() {
-        assert_eq!(connections_max(0), None);
-        assert_eq!(connections_max(RESERVED_DESCRIPTORS), None);
-        assert_eq!(connections_max(RESERVED_DESCRIPTORS + 1), Some(1));
-        assert_eq!(connections_max(u64::MAX), Some(CONNECTIONS_MAX));
+        assert_eq!(connections_max(0, 150), None);
+        assert_eq!(connections_max(150, 150), None);
+        assert_eq!(connections_max(151, 150), Some(1));
+        assert_eq!(connections_max(u64::MAX, 150), Some(CONNECTIONS_MAX));
     }
 }

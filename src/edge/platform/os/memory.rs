@@ -96,6 +96,11 @@ impl Gauge {
     }
 }
 
+/// The bytes that the machine and the control groups allow, whatever `--memory-bytes` says.
+pub fn system_limit() -> u64 {
+    limits_in(Path::new("/")).soft
+}
+
 /// Measures the memory once.
 pub fn measure() -> MemoryUse {
     Limits::read().with(used_in(Path::new("/")))

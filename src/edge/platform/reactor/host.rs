@@ -109,12 +109,11 @@ pub trait Faults {
 
 /// The [`Io`] of a real machine, as the server's threads use it.
 pub trait HostIo: Io<Socket = OwnedFd> + Sized {
-    /// Sets up the reactor for the calling thread, which is the only one that may use it. `data` is for the
-    /// core that owns the log.
+    /// Sets up the reactor for the calling thread, which is the only one that may use it.
     ///
     /// # Errors
     /// The reason why this reactor can't be used here, and what to do about it.
-    fn set_up(data: Option<DataDirectory>) -> Result<Self, SetupError>;
+    fn set_up(options: HostOptions) -> Result<Self, SetupError>;
 
     /// Also accepts from these listeners from here on. They get the next positions in the table of listeners.
     fn listen(&mut self, listeners: Vec<Listener>);

@@ -21,7 +21,6 @@ use std::time::Duration;
 
 use self::log::LogThread;
 use self::sockets::{Sockets, Source};
-use crate::disk::DataDirectory;
 use crate::io::{
     Completion, ConnId, CredentialIo, FileIo, Io, LogIo, SendPieces, SetupError, SocketIo, Waker,
 };
@@ -102,8 +101,8 @@ impl Epoll {
 }
 
 impl HostIo for Epoll {
-    fn set_up(data: Option<DataDirectory>) -> Result<Epoll, SetupError> {
-        Epoll::new(HostOptions::new(Vec::new(), data))
+    fn set_up(options: HostOptions) -> Result<Epoll, SetupError> {
+        Epoll::new(options)
     }
 
     fn listen(&mut self, listeners: Vec<Listener>) {

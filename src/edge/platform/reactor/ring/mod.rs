@@ -37,7 +37,6 @@ use self::queue::{Plain, Queue, Reaped, Wait};
 use self::receive::ReceivePool;
 use self::sockets::Sockets;
 use self::token::Token;
-use crate::disk::DataDirectory;
 use crate::io::{
     Completion, ConnId, CredentialIo, FileIo, Io, LogIo, SendPieces, SetupError, SocketIo, Waker,
 };
@@ -166,8 +165,8 @@ impl Ring {
 }
 
 impl HostIo for Ring {
-    fn set_up(data: Option<DataDirectory>) -> Result<Ring, SetupError> {
-        Ring::new(HostOptions::new(Vec::new(), data))
+    fn set_up(options: HostOptions) -> Result<Ring, SetupError> {
+        Ring::new(options)
     }
 
     fn listen(&mut self, listeners: Vec<Listener>) {
