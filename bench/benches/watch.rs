@@ -36,7 +36,7 @@ impl Scene {
     /// Takes and encodes all messages.
     fn take(&mut self) -> u64 {
         let (mut encoder, mut taken) = (Encoder::new(HeaderIds::default()), 0);
-        while let Some(key) = self.hub.poll_ready() {
+        while let Some(key) = self.hub.poll_ready().map(|ready| ready.stream) {
             while let Some(message) = self.hub.poll_message(key, 1) {
                 taken += u64::from(message.event_count());
                 black_box(encoder.whole(&message));

@@ -62,11 +62,12 @@ pub enum InjectedBug {
     M56,
     M57,
     M58,
+    M59,
 }
 
 impl InjectedBug {
     /// All injected bugs, in the order of their numbers.
-    pub const ALL: [InjectedBug; 58] = [
+    pub const ALL: [InjectedBug; 59] = [
         InjectedBug::M1,
         InjectedBug::M2,
         InjectedBug::M3,
@@ -125,6 +126,7 @@ impl InjectedBug {
         InjectedBug::M56,
         InjectedBug::M57,
         InjectedBug::M58,
+        InjectedBug::M59,
     ];
 
     /// The name by which a run selects this bug, such as `M1`.
@@ -232,6 +234,7 @@ impl InjectedBug {
             InjectedBug::M56 => ("M56", "C19", "a backup takes all chains with one id for one history"),
             InjectedBug::M57 => ("M57", "C19", "a backup follows each step of the clock"),
             InjectedBug::M58 => ("M58", "C19", "a backup goes on although the place has lost an object"),
+            InjectedBug::M59 => ("M59", "C5", "an eager progress notification is one revision ahead"),
             InjectedBug::M33 => {
                 ("M33", "C9", "a checkpoint is written although the log lacks its last entries")
             }

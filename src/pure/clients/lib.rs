@@ -54,6 +54,8 @@
 //! | When does a compaction end a watch? | `watch/flow.rs`; `watch/hub.rs` refuses new ones |
 //! | How are events encoded, and when are they cut into fragments? | `watch/event.rs`; `watch/flow.rs`, `queue`, decides on fragments |
 //! | When does a watcher get its periodic progress notification? | `watch/hub.rs` |
+//! | Which notifications follow a request for progress, for the consistent reads of Kubernetes? | `watch/eager.rs` |
+//! | In which order do thousands of connections get an event? | `front/fan_out.rs` |
 //! | When is a request for progress answered, so that the answer overtakes no event? | `watch/registry.rs`, `try_progress` |
 //! | Which id does a lease get if the client names none? | `front/services/lease.rs` |
 //! | How does a stream of keepalives keep its order, and slow a client down that does not read? | `front/services/lease.rs` |

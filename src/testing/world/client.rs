@@ -586,6 +586,9 @@ impl World {
             watch.responses.push(at(answer.revision, ResponseKind::Canceled { compact_revision }));
         } else if answer.events.is_empty() {
             watch.responses.push(at(answer.revision, ResponseKind::Progress));
+            if !watch.request.progress_notify {
+                self.violation("C5", format!("watch {} wants no progress notification", answer.watch_id));
+            }
         } else {
             let (events, fragment) = (answer.events, answer.fragment);
             watch.responses.push(at(answer.revision, ResponseKind::Events { events, fragment }));

@@ -464,6 +464,8 @@ fn front_config(world: &World, identity: Identity, ids: RequestIds, seeds: &mut 
     let mut hub = HubConfig::new(standard.hub.seed, limits::request::REQUEST_BYTES_MAX_DEFAULT, interval);
     hub.queue_bytes_max = world.plan.queue_bytes_max;
     hub.stalled_messages = world.plan.queue_bytes_max / 2 / world.plan.answer_bytes_max() as usize;
+    // The few clients of a run have to wait for their turns, as thousands do in a real server.
+    hub.sends_per_turn = 1;
     hub.fragment_bytes = 4 << 10;
     hub.injected_bug = match world.injected_bug {
         Some(InjectedBug::M8) => Some(WatchBug::Overtake),
@@ -471,6 +473,7 @@ fn front_config(world: &World, identity: Identity, ids: RequestIds, seeds: &mut 
         Some(InjectedBug::M23) => Some(WatchBug::Swallow),
         Some(InjectedBug::M10) => Some(WatchBug::Twice),
         Some(InjectedBug::M11) => Some(WatchBug::Split),
+        Some(InjectedBug::M59) => Some(WatchBug::Hasty),
         _ => None,
     };
     front::Config {

@@ -636,7 +636,7 @@ pub const FLAGS: &[Flag] = &[
         "shards",
         Uint,
         "0",
-        "Threads, each serving clients; as many as there are cores by default.",
+        "Threads, each serving clients; by default one for each core, at most 8, and fewer with little memory.",
     ),
     works(
         Etchd,
@@ -746,6 +746,13 @@ pub const FLAGS: &[Flag] = &[
         Bool,
         "true",
         "Cancel a watch when its user may no longer read its keys. With false it goes on, as in etcd.",
+    ),
+    works(
+        Etchd,
+        "watch-progress-eager",
+        Bool,
+        "true",
+        "Report new revisions for 100 ms after a progress request, which speeds up consistent reads of Kubernetes.",
     ),
     works(
         Etchd,

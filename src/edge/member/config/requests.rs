@@ -45,6 +45,8 @@ pub struct Requests {
     pub has_priorities: bool,
     /// Whether a watch ends with the permission of its user (`--cancel-denied-watches`).
     pub cancels_denied_watches: bool,
+    /// Whether further notifications follow a progress request (`--watch-progress-eager`).
+    pub has_eager_progress: bool,
     /// The limits for each client (`--client-max-requests-per-second` and the like).
     pub client_limits: ClientLimits,
     /// The part of each core that a greedy client gets while it is paced (`--greedy-client-percent`).
@@ -105,6 +107,7 @@ impl Requests {
             progress_notify_interval: progress_interval(options, &mut found.notices),
             has_priorities: options.gate("PriorityRequest"),
             cancels_denied_watches: options.bool("cancel-denied-watches"),
+            has_eager_progress: options.bool("watch-progress-eager"),
             client_limits: ClientLimits {
                 requests_per_second: limit("client-max-requests-per-second"),
                 watches: limit("client-max-watches"),
@@ -129,6 +132,7 @@ impl Requests {
             progress_notify_interval,
             has_priorities,
             cancels_denied_watches,
+            has_eager_progress,
             // These are in `Config::settings`.
             slow_request: _,
             client_limits: _,
@@ -152,7 +156,10 @@ impl Requests {
             is_timed: extensive_metrics,
             has_priorities,
             cancels_denied_watches,
-            hub: HubConfig::new(standard.hub.seed, limits.request_bytes_max, progress_notify_interval),
+            hub: HubConfig {
+                has_eager_progress,
+                ..HubConfig::new(standard.hub.seed, limits.request_bytes_max, progress_notify_interval)
+            },
             ..standard
         }
     }

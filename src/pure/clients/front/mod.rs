@@ -23,6 +23,7 @@ mod config;
 mod connections;
 mod context;
 mod events;
+mod fan_out;
 mod gateway;
 mod headroom;
 mod http_policy;
@@ -51,6 +52,7 @@ use connections::connection::Connection;
 use connections::output::Output;
 use connections::registry::Connections;
 use context::Context;
+use fan_out::Lane;
 use headroom::Headroom;
 use parting::Parting;
 use record::Recorder;
@@ -180,6 +182,7 @@ impl Front {
         self.context.recorder.counters.slow_after = view.settings.slow_request;
         self.context.sequencer.set_room(view.room_for_requests / self.context.config.shards);
         self.context.limits_memory = view.settings.client_limits.bytes.is_some();
+        let request_units = self.context.scheduler.units_of_turn();
         self.context.scheduler.begin_turn(view, &self.context.config.board, now);
         for key in self.connections.take_due(now) {
             let connection = self.connections.get_mut(key);
@@ -228,15 +231,7 @@ impl Front {
                 reads::resume(&mut ConnectionScope { context, connection, view }, call, work);
             });
         }
-        self.context.watches.turn(view, now);
-        while let Some(call) = self.context.watches.poll_ready() {
-            let Some(connection) = self.context.calls.get(call).map(|call| call.origin.connection) else {
-                continue;
-            };
-            self.visit(connection, |context, connection| {
-                services::deliver(&mut ConnectionScope { context, connection, view }, call);
-            });
-        }
+        self.serve_watches(view, request_units);
         for _ in 0..self.context.scheduler.waiting() {
             let Some(key) = self.context.scheduler.poll(&self.context.sequencer) else { break };
             let shared = self.connections.shared_bytes();
@@ -252,7 +247,30 @@ impl Front {
         if self.context.has_abandoned_renewals {
             abandoned::give_up_renewals(&mut self.context);
         }
-        self.context.watches.hub.has_work(&view.kv) || self.context.watches.permitted.is_checking()
+        self.context.watches.has_work(view)
+    }
+
+    /// Finds new events, and gives some connections their messages. `request_units` is the work for requests
+    /// since the last call.
+    fn serve_watches(&mut self, view: &View, request_units: u32) {
+        let Context { watches, calls, config, now, .. } = &mut self.context;
+        watches.turn(view, *now);
+        watches.queue_ready(calls, &mut self.connections);
+        if watches.fan_out.is_empty() {
+            return;
+        }
+        let sends = config.hub.sends_per_turn
+            + fan_out::extra_sends(request_units, watches.hub.revisions_behind(&view.kv));
+        for lane in [Lane::Urgent, Lane::Patient] {
+            for _ in 0..sends {
+                let Some(key) = self.context.watches.fan_out.poll(lane, &mut self.connections) else { break };
+                self.visit(key, |context, connection| {
+                    while let Some(call) = connection.ready.pop() {
+                        services::deliver(&mut ConnectionScope { context, connection, view }, call);
+                    }
+                });
+            }
+        }
     }
 
     /// True if [`Front::read`] has something to do.

@@ -31,6 +31,7 @@ mod blocking;
 mod contests;
 mod early_reads;
 mod entrances;
+mod fan_out;
 mod gateway;
 mod headroom;
 mod pace;
@@ -239,6 +240,11 @@ impl World {
     /// Runs turns and carries out their results until nothing is left to do.
     fn settle(&mut self) {
         while turn(&mut self.front, &self.view, self.now) {}
+        self.carry_out();
+    }
+
+    /// Sends everything that the connections have to send.
+    fn carry_out(&mut self) {
         let mut transmit = Transmit::new(limits::shard::SEND_BYTES_MAX, limits::shard::SEND_PIECES_MAX);
         loop {
             transmit.clear();

@@ -5,8 +5,11 @@
 
 use hashbrown::HashMap;
 
+use super::calls::Calls;
+use super::connections::registry::Connections;
+use super::fan_out::{FanOut, Lane};
 use super::permitted::Permitted;
-use crate::watch::{Hub, HubConfig, StreamKey};
+use crate::watch::{Hub, HubConfig, Ready, StreamKey};
 use etchd_sequencer::node::View;
 use etchd_stdx::limits;
 use etchd_stdx::prng::Prng;
@@ -18,6 +21,7 @@ use etchd_stdx::work::Work;
 pub(super) struct Watches {
     pub(super) hub: Hub,
     pub(super) permitted: Permitted,
+    pub(super) fan_out: FanOut,
     /// Calls by the hub's names of their streams.
     calls: HashMap<u64, Key, foldhash::fast::FixedState>,
     /// Random numbers for the jitter of periodic progress notifications.
@@ -29,6 +33,7 @@ impl Watches {
         Watches {
             hub: Hub::new(hub),
             permitted: Permitted::default(),
+            fan_out: FanOut::default(),
             calls: HashMap::with_hasher(foldhash::fast::FixedState::with_seed(seed)),
             prng: Prng::new(seed),
         }
@@ -55,7 +60,7 @@ impl Watches {
     pub(super) fn turn(&mut self, view: &View, now: Monotonic) {
         let mut work = Work::new(limits::slice::WATCH_UNITS);
         self.permitted.check(&mut self.hub, view, &mut work);
-        if self.permitted.is_checking() {
+        if self.permitted.is_checking() || self.fan_out.has_urgent() {
             return;
         }
         // The hub itself reports whether more is left.
@@ -65,13 +70,20 @@ impl Watches {
         }
     }
 
-    /// The next call whose stream has messages.
-    pub(super) fn poll_ready(&mut self) -> Option<Key> {
-        while let Some(stream) = self.hub.poll_ready() {
-            if let Some(call) = self.calls.get(&stream.to_u64()) {
-                return Some(*call);
+    /// Puts the connections whose streams have new messages into the queues of the fan-out.
+    pub(super) fn queue_ready(&mut self, calls: &Calls, connections: &mut Connections) {
+        while let Some(Ready { stream, may_wait }) = self.hub.poll_ready() {
+            if let Some(&key) = self.calls.get(&stream.to_u64())
+                && let Some(call) = calls.get(key)
+                && let Some(connection) = connections.get_mut(call.origin.connection)
+            {
+                self.fan_out.add(connection, key, if may_wait { Lane::Patient } else { Lane::Urgent });
             }
         }
-        None
+    }
+
+    /// True if the next turn has something to do for watchers.
+    pub(super) fn has_work(&self, view: &View) -> bool {
+        self.hub.has_work(&view.kv) || self.permitted.is_checking() || !self.fan_out.is_empty()
     }
 }

@@ -443,6 +443,7 @@ impl Flow {
             + if committed == EMPTY { MESSAGE_OVERHEAD_BYTES } else { 0 };
         if stream.admits(more, bytes_max) {
             watcher.flags.set(Flags::SENT, true);
+            watcher.last_event = self.next;
             if self.place == Place::Synced {
                 self.queue(registry, number, list, self.next);
                 return;
@@ -496,7 +497,7 @@ impl Flow {
         let is_split = registry.has_bug(WatchBug::Split) && self.events.count(list) >= 2;
         if !is_cut && !is_split {
             let batch = self.events.batch(list, header_revision);
-            registry.push(key, Queued::Events { watch_id, batch, fragment: false });
+            registry.push_among(key, Queued::Events { watch_id, batch, fragment: false }, self.entries.len());
             return;
         }
         let bytes_max = if is_split { 0 } else { bytes_max };

@@ -1,7 +1,7 @@
 //! The hub, which is the interface of this module for a shard.
 //!
 //! Owns: the registry, the flow at the newest revision (the head), two sweeps, the streams that are being
-//! closed, and the ticks.
+//! closed, and the timers of progress notifications.
 //! Takes: requests, views, work units and the time. Gives: messages, and the revisions that have to be kept.
 //! Always true: both sweeps are at or below the head. Everything runs on the one thread of the shard.
 //! Not here: how an event finds its watchers (`flow`, `index`).
@@ -11,6 +11,7 @@ use std::time::Duration;
 
 use hashbrown::hash_table;
 
+use super::eager::EagerProgress;
 use super::flow::Flow;
 use super::index::Interval;
 use super::message::WatchMessage;
@@ -20,7 +21,7 @@ use super::unread::Unread;
 use super::{HubConfig, StreamKey, WatchCreate};
 use etchd_state::api::status::watch_reason;
 use etchd_stdx::fetch::{Fetch, Wait};
-use etchd_stdx::limits::watch::{MESSAGE_OVERHEAD_BYTES, NEAR_REVISIONS, QUANTUM_UNITS};
+use etchd_stdx::limits::watch::{NEAR_REVISIONS, QUANTUM_UNITS};
 use etchd_stdx::prng::Prng;
 use etchd_stdx::time::Monotonic;
 use etchd_stdx::types::Revision;
@@ -40,6 +41,16 @@ pub struct Hub {
     closing: VecDeque<hash_table::IntoIter<u32>>,
     /// The time of each stream's next tick.
     ticks: BTreeSet<(Monotonic, StreamKey)>,
+    eager: EagerProgress,
+}
+
+/// A stream that has messages.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Ready {
+    /// The stream.
+    pub stream: StreamKey,
+    /// True if it has only a few events that many others have, too. It is reported again when that changes.
+    pub may_wait: bool,
 }
 
 /// The number of watchers of closed streams that each create request removes.
@@ -89,6 +100,7 @@ impl Hub {
             fetches: Vec::new(),
             closing: VecDeque::new(),
             ticks: BTreeSet::new(),
+            eager: EagerProgress::default(),
         }
     }
 
@@ -190,8 +202,17 @@ impl Hub {
         let is_behind = next_revision < self.head.next_for_joiners();
         flags.set(Flags::FUTURE, start != 0 && !is_behind);
         let place = if is_behind { Place::Waiting } else { Place::Synced };
-        let watcher =
-            Watcher { stream: key, id, next_revision, entry: NONE, member: NONE, serial: 0, flags, place };
+        let watcher = Watcher {
+            stream: key,
+            id,
+            next_revision,
+            last_event: 0,
+            entry: NONE,
+            member: NONE,
+            serial: 0,
+            flags,
+            place,
+        };
         self.registry.add(watcher, interval);
         Some(id)
     }
@@ -247,7 +268,7 @@ impl Hub {
     /// all watches of the stream. It gets no answer if the stream has no watch, if one starts in the future,
     /// or if a compaction has cancelled one that the client has not cancelled since. Requests that wait share
     /// one answer.
-    pub fn request_progress(&mut self, key: StreamKey, view: &KvView) {
+    pub fn request_progress(&mut self, key: StreamKey, view: &KvView, now: Monotonic) {
         #[cfg(any(test, feature = "testing"))]
         if self.registry.has_bug(super::WatchBug::Overtake)
             && let Some(stream) = self.registry.streams.get_mut(key.0)
@@ -267,11 +288,25 @@ impl Hub {
             return;
         }
         stream.progress = Some(view.revision());
+        if self.registry.config.has_eager_progress && stream.notified_count > 0 {
+            self.eager.asked(key, view.revision(), now);
+        }
         if self.head.is_inside() {
             self.registry.mark_answerable(key);
         } else {
             self.registry.try_progress(key, self.head.delivered());
         }
+    }
+
+    /// Notes that the connection of a stream has learnt the view's revision from a read, so that its client may
+    /// wait for that progress. False if reads do not matter until its next progress request.
+    pub fn note_read(&mut self, key: StreamKey, view: &KvView) -> bool {
+        self.eager.has_read(key, view.revision())
+    }
+
+    /// The number of revisions of the view that synced watchers do not have yet.
+    pub fn revisions_behind(&self, view: &KvView) -> usize {
+        usize::try_from(view.revision() - self.head.delivered()).unwrap_or(0)
     }
 
     /// Delivers events for one slice of work: removes watchers of closed streams, moves the head towards the
@@ -346,12 +381,12 @@ impl Hub {
 
     /// The next stream whose queue was empty and has messages now. The caller takes its messages until there
     /// are none left. If it has no room for all of them, it has to come back by itself.
-    pub fn poll_ready(&mut self) -> Option<StreamKey> {
+    pub fn poll_ready(&mut self) -> Option<Ready> {
         while let Some(key) = self.registry.ready.pop_front() {
             let Some(stream) = self.registry.streams.get_mut(key.0) else { continue };
             stream.is_ready = false;
             if !stream.is_drained() {
-                return Some(key);
+                return Some(Ready { stream: key, may_wait: stream.may_wait });
             }
         }
         None
@@ -409,15 +444,19 @@ impl Hub {
 
     /// When `handle_timeout` has to be called next.
     pub fn next_timeout(&self) -> Option<Monotonic> {
-        self.ticks.first().map(|&(time, _)| time)
+        self.ticks.first().map(|&(time, _)| time).into_iter().chain(self.eager.next_timeout()).min()
     }
 
-    /// Queues the periodic progress notifications that are due. A watch gets one if it wants them, is synced,
+    /// Queues the progress notifications that are due. A watch gets a periodic one if it wants them, is synced,
     /// does not start in the future, and got no event since the last tick. Call this after `pump`.
     /// Notifications that the slice does not reach stay due.
     pub fn handle_timeout(&mut self, now: Monotonic, work: &mut Work) {
+        if self.head.is_inside() {
+            return;
+        }
+        self.eager.handle_timeout(&mut self.registry, self.head.delivered(), now, work);
         while let Some(&(time, key)) = self.ticks.first() {
-            if time > now || work.is_spent() || self.head.is_inside() {
+            if time > now || work.is_spent() {
                 return;
             }
             if !self.tick(key, work) {
@@ -601,7 +640,6 @@ impl Hub {
     /// Handles one tick of a stream. False if the slice did not reach all of its watches.
     fn tick(&mut self, key: StreamKey, work: &mut Work) -> bool {
         let delivered = self.head.delivered();
-        let room = self.registry.room();
         let mut stream = self.registry.streams.get_mut(key.0).expect("a closed stream has no tick");
         while let Some(&(number, serial)) = stream.notified.get(stream.tick_at) {
             if work.is_spent() {
@@ -617,15 +655,8 @@ impl Hub {
             stream.tick_at += 1;
             let was_sent = watcher.flags.has(Flags::SENT);
             watcher.flags.set(Flags::SENT, false);
-            let first_told = if watcher.flags.has(Flags::FUTURE) {
-                watcher.next_revision
-            } else {
-                watcher.next_revision - 1
-            };
-            let is_told = watcher.place == Place::Synced && delivered >= first_told && !was_sent;
-            if is_told && stream.admits(MESSAGE_OVERHEAD_BYTES, room.of(stream)) {
-                let message = Queued::Progress { watch_id: watcher.id, revision: delivered };
-                self.registry.push(key, message);
+            if !was_sent {
+                self.registry.notify(number, delivered);
                 stream = self.registry.streams.get_mut(key.0).expect("it was just there");
             }
         }

@@ -14,6 +14,7 @@
 //! as in etcd. A watcher whose stream has no room, or that starts in the past, is *behind* (etcd:
 //! unsynced). Sweeps over older revisions serve it until it is synced again.
 
+mod eager;
 mod event;
 mod flow;
 mod hub;
@@ -30,12 +31,15 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-pub use hub::{Counts, Hub};
+pub use hub::{Counts, Hub, Ready};
 pub use message::{Batch, Encoder, HeaderIds, Piece, WatchMessage};
 
 use etchd_stdx::limits;
 use etchd_stdx::slab::Key;
 use etchd_stdx::types::Revision;
+
+/// A send takes 10 to 30 µs in the kernel, so this many keep a turn below a millisecond.
+const SENDS_PER_TURN: usize = 32;
 
 /// A watch stream of a hub. The key of a closed stream finds nothing.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -80,6 +84,12 @@ pub struct HubConfig {
     pub seed: u64,
     /// The time between two periodic progress notifications, without the random part.
     pub progress_interval: Duration,
+    /// True if a stream gets further notifications for a moment after a progress request
+    /// (`--watch-progress-eager`).
+    pub has_eager_progress: bool,
+    /// The number of connections that get events in one turn of a shard that has little else to do. The events
+    /// of a revision with more watchers than this give way to others.
+    pub sends_per_turn: usize,
     /// The size in bytes from which a response is cut, if the client allows it.
     pub fragment_bytes: usize,
     /// The bytes of events that one turn may queue on a stream whose client has taken everything before.
@@ -109,6 +119,8 @@ impl HubConfig {
         HubConfig {
             seed,
             progress_interval: progress_interval.max(interval_min),
+            has_eager_progress: true,
+            sends_per_turn: SENDS_PER_TURN,
             fragment_bytes: max_request_bytes + limits::request::ENVELOPE_BYTES,
             queue_bytes_max: limits::watch::STREAM_QUEUE_BYTES_MAX,
             stalled_queue_bytes: limits::watch::STALLED_QUEUE_BYTES,
@@ -136,4 +148,6 @@ pub enum WatchBug {
     Drop,
     /// M23: a watcher whose stream is full loses the event.
     Swallow,
+    /// M59: an eager progress notification names a revision that was not delivered yet.
+    Hasty,
 }

@@ -67,6 +67,8 @@ pub(super) struct Watcher {
     /// Events below this revision are not delivered. While the watcher is synced, this keeps the value from
     /// the moment when it was synced.
     pub next_revision: Revision,
+    /// The revision of the last event that it got, or 0.
+    pub last_event: Revision,
     /// The index of its entry in the present slice of its flow, or [`NONE`].
     pub entry: u32,
     /// Its position in the list of its sweep, or among the blocked watchers of its stream.
@@ -104,6 +106,10 @@ impl Flags {
 
 /// Means that a watcher has no entry, or no position in a list.
 pub(super) const NONE: u32 = u32::MAX;
+
+/// Messages that may wait take at most one part in this many of a bound for queues. A stream's session then
+/// has room for all of them at once, and they are a small send.
+const WAITING_PARTS: usize = 4;
 
 /// The state that all flows share.
 pub(super) struct Registry {
@@ -359,11 +365,36 @@ impl Registry {
 
     /// Queues a message on a stream, unless the stream is closed.
     pub fn push(&mut self, key: StreamKey, message: Queued) {
+        self.push_among(key, message, 1);
+    }
+
+    /// Queues a message that is one of `count` for the same events. One of many may wait for later ones, but
+    /// only while the queues are so short that no watcher falls behind because of that.
+    #[inline]
+    pub fn push_among(&mut self, key: StreamKey, message: Queued, count: usize) {
         let Some(stream) = self.streams.get_mut(key.0) else { return };
         self.events_pending += message.events();
         self.queued_bytes += message.cost();
-        if stream.push(message) {
+        let config = &self.config;
+        let may_wait = count > config.sends_per_turn
+            && (stream.queued_bytes() + message.cost()) * WAITING_PARTS
+                <= config.stalled_queue_bytes.min(config.queue_bytes_max)
+            && self.queued_bytes * WAITING_PARTS <= config.queues_bytes_max;
+        if stream.push(message, may_wait) {
             self.ready.push_back(key);
+        }
+    }
+
+    /// Queues a progress notification for a watcher, if it is synced, has begun, and its stream has room.
+    pub fn notify(&mut self, number: u32, delivered: Revision) {
+        let Watcher { stream: key, id, next_revision, flags, place, .. } = self.watchers[number];
+        let first_told = if flags.has(Flags::FUTURE) { next_revision } else { next_revision - 1 };
+        if place == Place::Synced
+            && delivered >= first_told
+            && let Some(stream) = self.streams.get(key.0)
+            && stream.admits(MESSAGE_OVERHEAD_BYTES, self.room().of(stream))
+        {
+            self.push(key, Queued::Progress { watch_id: id, revision: delivered });
         }
     }
 

@@ -33,6 +33,8 @@ pub(super) struct Stream {
     queue: VecDeque<Queued>,
     /// True if the stream is in the hub's list of ready streams.
     pub is_ready: bool,
+    /// True if all queued messages may wait while other streams are served.
+    pub may_wait: bool,
     /// The number of pieces that were read, of the queued batches that had unread ones.
     pub read_pieces: usize,
     /// True if the stream is in the hub's list of streams whose first message has unread pieces.
@@ -130,6 +132,7 @@ impl Stream {
             next_id: 0,
             queue: VecDeque::new(),
             is_ready: false,
+            may_wait: false,
             read_pieces: 0,
             is_being_read: false,
             is_stalled: false,
@@ -177,11 +180,17 @@ impl Stream {
         self.queued_bytes -= bytes;
     }
 
-    /// Appends a message. True if this makes the stream ready, because the queue was empty before.
-    pub fn push(&mut self, message: Queued) -> bool {
+    /// Appends a message. True if this makes the stream ready, because the queue was empty before, or because
+    /// its messages may wait no longer.
+    #[inline]
+    pub fn push(&mut self, message: Queued, may_wait: bool) -> bool {
         self.queued_bytes += message.cost();
         self.queue.push_back(message);
-        self.queue.len() == 1 && !std::mem::replace(&mut self.is_ready, true)
+        if self.queue.len() > 1 && (may_wait || !self.may_wait) {
+            return false;
+        }
+        self.may_wait = may_wait;
+        !std::mem::replace(&mut self.is_ready, true)
     }
 
     /// Puts a message before all others, which only an injected bug does.

@@ -595,7 +595,7 @@ impl World {
             10 => {
                 let at = self.prng.below(self.clients.len() as u64) as usize;
                 let client = &mut self.clients[at];
-                self.hub.request_progress(client.key, &self.view);
+                self.hub.request_progress(client.key, &self.view, self.now);
                 client.progress.push_back(self.view.revision());
             }
             11 => {
@@ -620,7 +620,7 @@ impl World {
                 let units = 1 + self.prng.below(150) as u32;
                 self.pump(units)?;
                 if self.prng.chance(1, 2) {
-                    while let Some(key) = self.hub.poll_ready() {
+                    while let Some(Ready { stream: key, .. }) = self.hub.poll_ready() {
                         let at = self.clients.iter().position(|client| client.key == key).ok_or("key")?;
                         let messages = if self.clients[at].reads { u64::MAX } else { 0 };
                         self.poll(at, messages)?;
@@ -869,14 +869,14 @@ fn a_watch_in_flow_survives_every_compaction() {
 fn progress_is_late_rather_than_early() {
     let mut scene = Scene::new(|_| {});
     let view = scene.log.store.view();
-    scene.hub.request_progress(scene.stream, &view);
+    scene.hub.request_progress(scene.stream, &view, Monotonic(0));
     assert!(scene.all().is_empty());
     for _ in 0..3_000 {
         scene.log.put("a", b"v");
     }
     scene.create(WatchCreate { start_revision: 1, ..everything() });
     let view = scene.log.store.view();
-    scene.hub.request_progress(scene.stream, &view);
+    scene.hub.request_progress(scene.stream, &view, Monotonic(0));
     assert!(!scene.hub.has_work(&view) || scene.taken().len() == 1, "no answer yet");
     let mut answers = Vec::new();
     while scene.hub.has_work(&view) {
@@ -888,11 +888,11 @@ fn progress_is_late_rather_than_early() {
     assert!(events.iter().all(|answer| answer.events.len() <= 1_000));
     scene.create(WatchCreate { start_revision: 3_002, ..on("a") });
     let view = scene.log.store.view();
-    scene.hub.request_progress(scene.stream, &view);
+    scene.hub.request_progress(scene.stream, &view, Monotonic(0));
     assert_eq!(scene.all().len(), 1, "created only");
     scene.log.put("b", b"v");
     let view = scene.log.store.view();
-    scene.hub.request_progress(scene.stream, &view);
+    scene.hub.request_progress(scene.stream, &view, Monotonic(0));
     let answers = scene.all();
     assert_eq!(answers.iter().map(revision_of).collect::<Vec<_>>(), [3_002, 3_002]);
     assert_eq!(answers[1].watch_id, -1);
@@ -1346,8 +1346,63 @@ fn only_the_stream_that_gets_a_previous_version_waits_for_the_disk() {
     fetch.carry_out();
     while scene.hub.poll_ready().is_some() {}
     _ = scene.hub.pump(&view, &mut Work::fetching(1_000));
-    assert_eq!(scene.hub.poll_ready(), Some(cold));
+    assert_eq!(scene.hub.poll_ready().map(|ready| ready.stream), Some(cold));
     scene.stream = cold;
     assert!(scene.taken()[0].events == scene.log.history[revision as usize]);
     assert_eq!(cache.take_faults(), 0);
+}
+
+impl Scene {
+    /// Requests progress at the time 0, and takes the answer.
+    fn ask_progress(&mut self) {
+        self.hub.request_progress(self.stream, &self.log.store.view(), Monotonic(0));
+        assert_eq!(self.all().last().map(|answer| answer.watch_id), Some(-1));
+    }
+
+    /// The watch ids and revisions of the notifications that are due at this time.
+    fn notified_at(&mut self, millis: u64) -> Vec<(i64, i64)> {
+        self.all();
+        self.hub.handle_timeout(Monotonic(millis * 1_000_000), &mut Work::new(1_000));
+        self.taken().iter().map(|answer| (answer.watch_id, revision_of(answer))).collect()
+    }
+}
+
+#[test]
+fn eager_progress_follows_reads_and_ends_after_its_period() {
+    let mut scene = Scene::new(|_| {});
+    scene.create(WatchCreate { progress_notify: true, ..on("quiet") });
+    scene.create(WatchCreate { progress_notify: true, ..on("busy") });
+    scene.create(on("plain"));
+    scene.ask_progress();
+    scene.log.put("busy", b"v");
+    assert_eq!(scene.notified_at(10), [], "nobody has read that revision here");
+    assert!(scene.hub.note_read(scene.stream, &scene.log.store.view()));
+    assert_eq!(scene.notified_at(10), [(0, 2)]);
+    scene.log.put("busy", b"v");
+    scene.hub.note_read(scene.stream, &scene.log.store.view());
+    assert_eq!(scene.notified_at(11), []);
+    assert_eq!(scene.notified_at(12), [(0, 3)]);
+    scene.log.put("other", b"v");
+    assert_eq!(scene.notified_at(37), [(0, 4), (1, 4)], "it may have been read from another member");
+    assert_eq!(scene.notified_at(70), [], "nothing was written");
+    scene.log.put("other", b"v");
+    assert_eq!(scene.notified_at(100), []);
+    assert!(!scene.hub.note_read(scene.stream, &scene.log.store.view()));
+}
+
+#[test]
+fn eager_progress_is_only_for_small_streams_that_have_asked() {
+    for (is_on, asks, watchers, told) in
+        [(true, true, 4, 4), (false, true, 4, 0), (true, false, 4, 0), (true, true, 5, 0)]
+    {
+        let mut scene = Scene::new(|config| config.has_eager_progress = is_on);
+        for _ in 0..watchers {
+            scene.create(WatchCreate { progress_notify: true, ..on("quiet") });
+        }
+        if asks {
+            scene.ask_progress();
+        }
+        scene.log.put("other", b"v");
+        assert_eq!(scene.notified_at(50).len(), told);
+    }
 }

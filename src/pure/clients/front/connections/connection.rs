@@ -9,8 +9,10 @@ use hashbrown::HashMap;
 use super::long_answers::LongAnswers;
 use crate::front::calls::Call;
 use crate::front::config::{Peer, Serves};
+use crate::front::fan_out::ReadyCalls;
 use crate::front::identity::KnownToken;
 use crate::front::schedule::shares::ClientKey;
+use crate::watch::StreamKey;
 use etchd_protocol::session::{self, Account, MemoryPurpose, Session, StreamId};
 use etchd_state::usage::{ClientTotals, Held, Holding, Usage};
 use etchd_stdx::limits::http2::{DRAIN_SECONDS, FROZEN_SECONDS, LINGER_SECONDS};
@@ -44,6 +46,9 @@ pub struct Connection {
     pub long_answers: LongAnswers,
     /// Calls that wait for a leader, in the order in which their requests came. Some may have ended.
     pub waiting_for_leader: VecDeque<Key>,
+    pub ready: ReadyCalls,
+    /// The watch stream that has requested progress last, while the hub wants to hear of reads for it.
+    pub progress_asker: Option<StreamKey>,
     /// True while a send has not ended.
     pub is_sending: bool,
     /// True if the connection is in the queue of those that may have something to send.
@@ -112,6 +117,8 @@ impl Connection {
             given_up: Vec::new(),
             long_answers: LongAnswers::default(),
             waiting_for_leader: VecDeque::new(),
+            ready: ReadyCalls::default(),
+            progress_asker: None,
             is_sending: false,
             is_in_output: false,
             is_in_input: false,

@@ -179,6 +179,11 @@ impl Scheduler {
         is_urgent && self.shares.has_room_for_urgent(connection.client, link)
     }
 
+    /// The units of work that requests have used since [`Scheduler::begin_turn`].
+    pub fn units_of_turn(&self) -> u32 {
+        self.units_of_turn
+    }
+
     /// The number of connections in the queue.
     pub fn waiting(&self) -> usize {
         self.waiting_count

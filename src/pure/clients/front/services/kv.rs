@@ -34,6 +34,7 @@ use etchd_stdx::work::{Step, Work};
 use etchd_store::mvcc::{KvView, OutOfReach, RangeWalk, RecordRef, Version};
 
 pub fn range(request: &mut Request<'_>) -> HandlerResult {
+    super::watch::note_read(&mut request.scope());
     if let Some(get) = GetView::decode(request.message) {
         return get_key(request, get.key);
     }

@@ -36,7 +36,7 @@ pub fn handle_message(request: &mut Request<'_>, call: Key) -> Result<(), Status
     let message: WatchRequest = decode(request.message).map_err(Status::undecodable_message)?;
     let Some(hub_stream) = stream_of(&request.scope(), call) else { return Ok(()) };
     // Clients may always cancel their own watches, and request their progress.
-    let Responder { context, view, .. } = request.without_admission();
+    let Responder { context, connection, view, .. } = request.without_admission();
     let mut changed = None;
     match message {
         WatchRequest::None => {}
@@ -48,7 +48,10 @@ pub fn handle_message(request: &mut Request<'_>, call: Key) -> Result<(), Status
             context.watches.hub.cancel(hub_stream, watch.watch_id, &view.kv);
             changed = Some((watch.watch_id, 0));
         }
-        WatchRequest::Progress => context.watches.hub.request_progress(hub_stream, &view.kv),
+        WatchRequest::Progress => {
+            context.watches.hub.request_progress(hub_stream, &view.kv, context.now);
+            connection.progress_asker = Some(hub_stream);
+        }
     }
     let mut scope = request.scope();
     if let Some(Call { state: State::Watch { watches, .. }, .. }) = scope.context.calls.get_mut(call) {
@@ -59,6 +62,16 @@ pub fn handle_message(request: &mut Request<'_>, call: Key) -> Result<(), Status
     }
     deliver_and_pace(&mut scope, call);
     Ok(())
+}
+
+/// Tells the hub of a read, if the connection has lately requested progress.
+#[inline]
+pub fn note_read(scope: &mut ConnectionScope<'_>) {
+    if let Some(stream) = scope.connection.progress_asker
+        && !scope.context.watches.hub.note_read(stream, &scope.view.kv)
+    {
+        scope.connection.progress_asker = None;
+    }
 }
 
 fn stream_of(scope: &ConnectionScope<'_>, call: Key) -> Option<StreamKey> {

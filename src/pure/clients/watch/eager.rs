@@ -1,0 +1,123 @@
+//! Progress notifications for a client that has just requested progress, and probably waits for more of it.
+//!
+//! Kubernetes' API server answers a consistent read from its cache: it reads the store's revision, and waits
+//! until its watch has reached that. For a quiet kind of object only a progress notification ends the wait,
+//! and the API server requests one at most every 100 ms. So for that long after a request, its stream is told
+//! of new revisions without asking.
+//!
+//! Each notification costs the client CPU time. One therefore leaves at once only when the stream's connection
+//! has read a newer revision. A client with several endpoints may have read it from another member, and a
+//! slow timer serves that case.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use super::StreamKey;
+use super::registry::Registry;
+use etchd_stdx::time::Monotonic;
+use etchd_stdx::types::Revision;
+use etchd_stdx::work::Work;
+
+/// The time after a progress request for which its stream gets further notifications.
+const PERIOD: Duration = Duration::from_millis(100);
+/// The time between two of them, and the least time if the connection has read a newer revision.
+const SPACING: Duration = Duration::from_millis(25);
+const SPACING_AFTER_READ: Duration = Duration::from_millis(2);
+/// The most watchers with `progress_notify` on a stream that gets them. Each needs a message of its own.
+const WATCHERS_MAX: usize = 4;
+/// The bound for a stream's list of such watchers, which also has those that were cancelled lately.
+const LISTED_MAX: usize = 32;
+
+/// The streams that have requested progress within the last [`PERIOD`]. Some may be closed.
+#[derive(Default)]
+pub(super) struct EagerProgress {
+    streams: BTreeMap<StreamKey, Asker>,
+    /// Each of them once, by [`Asker::due`].
+    timers: BTreeSet<(Monotonic, StreamKey)>,
+}
+
+#[derive(Clone, Copy)]
+struct Asker {
+    until: Monotonic,
+    /// The last revision that the stream was considered for, and the time of that.
+    told: Revision,
+    told_at: Monotonic,
+    /// The newest revision that its connection has read.
+    read: Revision,
+}
+
+impl Asker {
+    fn due(&self) -> Monotonic {
+        let spacing = if self.read > self.told { SPACING_AFTER_READ } else { SPACING };
+        (self.told_at + spacing).min(self.until)
+    }
+}
+
+impl EagerProgress {
+    /// Notes a progress request, whose answer will have at least this revision.
+    pub fn asked(&mut self, key: StreamKey, revision: Revision, now: Monotonic) {
+        self.set(key, Asker { until: now + PERIOD, told: revision, told_at: now, read: revision });
+    }
+
+    /// Notes that the stream's connection has read this revision. False if its period is over.
+    pub fn has_read(&mut self, key: StreamKey, read: Revision) -> bool {
+        let Some(&asker) = self.streams.get(&key) else { return false };
+        if read > asker.read {
+            self.set(key, Asker { read, ..asker });
+        }
+        true
+    }
+
+    pub fn next_timeout(&self) -> Option<Monotonic> {
+        self.timers.first().map(|&(due, _)| due)
+    }
+
+    /// Queues the notifications that are due. Synced watchers have all events up to `delivered`.
+    pub fn handle_timeout(
+        &mut self,
+        registry: &mut Registry,
+        delivered: Revision,
+        now: Monotonic,
+        work: &mut Work,
+    ) {
+        while let Some(&(due, key)) = self.timers.first()
+            && due <= now
+            && !work.is_spent()
+        {
+            work.charge(1);
+            let asker = self.streams[&key];
+            if asker.until <= now {
+                self.timers.pop_first();
+                self.streams.remove(&key);
+                continue;
+            }
+            if delivered > asker.told {
+                notify(registry, key, delivered);
+            }
+            self.set(key, Asker { told: delivered.max(asker.told), told_at: now, ..asker });
+        }
+    }
+
+    fn set(&mut self, key: StreamKey, asker: Asker) {
+        if let Some(before) = self.streams.insert(key, asker) {
+            self.timers.remove(&(before.due(), key));
+        }
+        self.timers.insert((asker.due(), key));
+    }
+}
+
+/// Tells those watchers of a stream that want notifications, and have no event of the revision `delivered`.
+fn notify(registry: &mut Registry, key: StreamKey, delivered: Revision) {
+    let Some(stream) = registry.streams.get(key.0) else { return };
+    let has_few = stream.notified_count <= WATCHERS_MAX && stream.notified.len() <= LISTED_MAX;
+    if !has_few || stream.is_stalled || stream.progress.is_some() {
+        return;
+    }
+    let revision = delivered + i64::from(registry.has_bug(super::WatchBug::Hasty));
+    for (number, serial) in stream.notified.clone() {
+        let watcher = &registry.watchers[number];
+        if watcher.serial == serial && watcher.last_event < delivered {
+            registry.notify(number, revision);
+        }
+    }
+}
