@@ -8,6 +8,7 @@ mod hints;
 
 use std::io::{ErrorKind, Read, Write};
 use std::net::{IpAddr, SocketAddr, TcpStream, ToSocketAddrs};
+use std::os::fd::{AsRawFd, RawFd};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -195,6 +196,12 @@ pub struct Control {
     has_answered: bool,
     token: Option<String>,
     buffer: Vec<u8>,
+}
+
+impl AsRawFd for Control {
+    fn as_raw_fd(&self) -> RawFd {
+        self.socket.as_raw_fd()
+    }
 }
 
 /// Collects the answer of one call.
@@ -396,6 +403,14 @@ impl Control {
             None => Ok(()),
             Some(_) => Err(format!("{}: the server has ended a watch", self.authority)),
         }
+    }
+
+    /// Waits for a message of a watch, and gives the newest. It is empty if the watch has ended.
+    ///
+    /// # Errors
+    /// The server sends none.
+    pub fn watched(&mut self) -> Result<Vec<u8>, String> {
+        Ok(self.receive(1)?.message)
     }
 
     /// Makes a call and gives its answer.

@@ -4,7 +4,7 @@ use serde_derive::Serialize;
 
 use super::Settings;
 use super::certificates::Keys;
-use super::measure::{Subject, Values, beside, clients, cold, greedy, loads, rates, store};
+use super::measure::{Subject, Values, beside, clients, cold, fan_out, greedy, loads, rates, store};
 use super::servers::{Layout, Security};
 use crate::report::escape::printable;
 use crate::run::Target;
@@ -308,6 +308,17 @@ pub const GROUPS: &[Group] = &[
             }
             beside::other_watchers, Asked {
                 "beside-other-watchers", Multiple, "CPU of a put beside watchers of other keys, twice as many as --keys";
+            }
+        },
+        ..ONE_KEY
+    },
+    Group {
+        title: "Watchers",
+        measurements: measurements! {
+            fan_out::event, Asked {
+                "fan-out-get", Microseconds, "the slowest get beside an event for 5,000 connections";
+                "fan-out-last", Microseconds, "time from the put until the last of them has its event";
+                "fan-out-cpu", Microseconds, "CPU of that event for each connection";
             }
         },
         ..ONE_KEY

@@ -3,6 +3,7 @@
 pub mod beside;
 pub mod clients;
 pub mod cold;
+pub mod fan_out;
 pub mod greedy;
 pub mod loads;
 pub mod rates;
