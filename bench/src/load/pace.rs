@@ -2,6 +2,8 @@
 
 use std::collections::VecDeque;
 
+use etchd_stdx::prng::Prng;
+
 /// Nanoseconds since the beginning of the run's clock.
 pub type Nanos = u64;
 
@@ -34,6 +36,8 @@ impl Limit {
 enum How {
     /// Request `number` is due at `begin + offset + number * interval`, all in nanoseconds.
     Open { begin: Nanos, offset: f64, interval: f64, number: u64 },
+    /// The next request is due at `due`. The gaps are exponential, with a mean of `interval` nanoseconds.
+    Random { due: Nanos, interval: f64, prng: Prng },
     /// The times since which a request could be under way.
     Closed { free: VecDeque<Nanos>, concurrency: usize },
 }
@@ -42,6 +46,16 @@ impl Pace {
     /// An open loop. The first request is due `offset` nanoseconds after the beginning, and another one every `interval`.
     pub fn open(offset: f64, interval: f64) -> Pace {
         Pace { how: How::Open { begin: 0, offset, interval, number: 0 }, end: 0, left: u64::MAX, limit: None }
+    }
+
+    /// An open loop whose requests are due at random moments, `interval` nanoseconds apart on average.
+    pub fn random(interval: f64, seed: u64) -> Pace {
+        Pace {
+            how: How::Random { due: 0, interval, prng: Prng::new(seed) },
+            end: 0,
+            left: u64::MAX,
+            limit: None,
+        }
     }
 
     /// A closed loop with so many requests under way at once.
@@ -76,7 +90,7 @@ impl Pace {
     pub fn start(&mut self, begin: Nanos, end: Nanos) {
         self.end = end;
         match &mut self.how {
-            How::Open { begin: at, .. } => *at = begin,
+            How::Open { begin: at, .. } | How::Random { due: at, .. } => *at = begin,
             How::Closed { free, .. } => free.iter_mut().for_each(|at| *at = begin),
         }
     }
@@ -92,6 +106,7 @@ impl Pace {
             How::Open { begin, offset, interval, number } => {
                 begin.saturating_add((offset + *number as f64 * interval) as u64)
             }
+            How::Random { due, .. } => *due,
             How::Closed { free, .. } => (*free.front()?).max(self.limit.as_ref().map_or(0, Limit::allowed)),
         };
         (due < self.end && self.left > 0).then_some(due)
@@ -106,6 +121,10 @@ impl Pace {
         self.left -= 1;
         match &mut self.how {
             How::Open { number, .. } => *number += 1,
+            How::Random { due, interval, prng } => {
+                let uniform = (prng.next_u64() as f64 + 1.0) / u64::MAX as f64;
+                *due += (-uniform.ln() * *interval) as Nanos;
+            }
             How::Closed { free, .. } => {
                 free.pop_front();
             }
@@ -133,6 +152,19 @@ impl Pace {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn random_moments_keep_the_rate_and_have_exponential_gaps() {
+        let (mut pace, mut begun) = (Pace::random(1e3, 1), Vec::new());
+        pace.start(10_000_000, 20_000_000);
+        while let Some(due) = pace.due() {
+            begun.push(due);
+            pace.begin();
+        }
+        assert!((9_700..10_300).contains(&begun.len()), "{}", begun.len());
+        let long = begun.windows(2).filter(|pair| pair[1] - pair[0] > 2_000).count();
+        assert!((1_200..1_500).contains(&long), "{long} gaps exceed twice the mean");
+    }
 
     /// Two requests may begin at once, and then one every 10 ns, unless both places are taken.
     #[test]

@@ -19,7 +19,7 @@ pub enum Unit {
     Bytes,
     /// A rate, which is the only unit of which more is better.
     PerSecond,
-    /// A multiple of the same figure without the other work.
+    /// A multiple of the same figure without the other work, or of the one that the row names.
     Multiple,
     /// A time as a multiple of a round trip between members.
     RoundTrips,
@@ -153,6 +153,11 @@ pub const GROUPS: &[Group] = &[
                 "cluster-open-get-p50", Microseconds, "get at 1,000 a second, three members, p50";
                 "cluster-open-get-p99", Microseconds, "get at 1,000 a second, three members, p99";
             } => rates::get;
+            rates::follower_get, Asked {
+                "follower-get-p50", Microseconds, "get at a follower, 1,000 a second at random moments, p50";
+                "follower-get-p99", Microseconds, "get at a follower, 1,000 a second at random moments, p99";
+                "follower-get-tail", Multiple, "that p99 over that p50";
+            }
             at_leader!(rates::put), EachRound {
                 "cluster-open-put-p50", Microseconds, "put at 1,000 a second, three members, p50";
                 "cluster-open-put-p99", Microseconds, "put at 1,000 a second, three members, p99";

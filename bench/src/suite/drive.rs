@@ -179,6 +179,21 @@ pub fn at_rate(target: &Target, requests: &Requests, rate: f64, count: u64) -> R
     Ok(Distribution::from(&sent.record.latency))
 }
 
+/// Sends requests at random moments for a time, `rate` of them in a second on average, and gives their latencies.
+///
+/// # Errors
+/// As [`send`].
+pub fn at_random(
+    target: &Target,
+    requests: &Requests,
+    rate: f64,
+    time: Duration,
+) -> Result<Distribution, String> {
+    let pace = |share: Share| Pace::random(f64::from(share.threads) * 1e9 / rate, share.thread.into());
+    let sent = run(target, &[], requests, OPEN_CONNECTIONS, (u64::MAX, time), pace)?;
+    Ok(Distribution::from(&sent.record.latency))
+}
+
 /// What a load has left.
 struct Sent {
     answered: u64,

@@ -1,4 +1,4 @@
-//! How long clients wait at the rates of real clusters. Requests are due at even intervals, whatever the server does.
+//! How long clients wait at the rates of real clusters. Requests are due at set moments, whatever the server does.
 
 use std::sync::mpsc::{RecvTimeoutError, channel};
 use std::time::Duration;
@@ -49,6 +49,16 @@ pub fn large_put(target: &Target, settings: &Settings) -> Values {
 /// p50 and p99 of gets at an ordinary rate. The floor has no value to return, so no value is checked.
 pub fn get(target: &Target, settings: &Settings) -> Values {
     p50_and_p99(target, settings, &gets(Which::Hot).of_any_value(), ORDINARY)
+}
+
+/// p50 and p99 of linearizable gets at a follower, and their quotient. At even intervals no get would meet the one before it.
+pub fn follower_get(subject: &mut Subject<'_>) -> Values {
+    let (cluster, settings) = (&mut subject.cluster, subject.settings);
+    let follower = (cluster.leader()? + 1) % cluster.pids().len();
+    let target = cluster.target(follower, settings.threads)?;
+    let times = drive::at_random(&target, &gets(Which::Hot), ORDINARY, 5 * settings.time)?;
+    let (p50, p99) = (times.at(0.5), times.at(0.99));
+    Ok(vec![p50, p99, p99 / p50])
 }
 
 /// The CPU of a put at an ordinary rate, where each put has a write and a wake-up of its own.
