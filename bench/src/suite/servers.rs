@@ -368,15 +368,16 @@ impl Cluster {
         }
     }
 
-    /// Adds a learner to a single member without TLS, with the same flags and limit. Gives the time until `serves` succeeds with it,
-    /// and removes it again.
+    /// Adds a learner to a single member without TLS, with the same flags and limit. Waits until `serves` succeeds with it, shows
+    /// the time so far and the ids of both processes to `look`, and removes it again.
     ///
     /// # Errors
     /// Says why it does not serve.
-    pub fn try_learner(
+    pub fn try_learner<T>(
         &mut self,
         serves: impl Fn(&mut Control) -> Result<(), String>,
-    ) -> Result<Duration, String> {
+        look: impl FnOnce(Duration, &[u32]) -> T,
+    ) -> Result<T, String> {
         let reserve = || reserve_port().map_err(|error| format!("no free port: {error}"));
         let ([(_client, client), (_peer, peer)], folder) =
             ([reserve()?, reserve()?], Folder::new(self.folder.path())?);
@@ -401,14 +402,15 @@ impl Cluster {
         let output = folder.path().join("output");
         self.members.push(Member { flags, endpoint: client.parse()?, output, child: None, group });
         self.spawn(1)?;
-        let took = self.retry(|cluster| serves(&mut cluster.control(1)?)).map(|()| began.elapsed());
-        if took.is_ok() {
+        let served = self.retry(|cluster| serves(&mut cluster.control(1)?));
+        let seen = served.map(|()| look(began.elapsed(), &self.pids()));
+        if seen.is_ok() {
             self.members.truncate(1);
         }
         let removed = self
             .control(0)
             .and_then(|mut control| control.call("/etcdserverpb.Cluster/MemberRemove", &remove));
-        took.and_then(|took| removed.map(|_| took))
+        seen.and_then(|seen| removed.map(|_| seen))
     }
 
     /// The number of the member that leads.

@@ -161,7 +161,9 @@ pub fn start(subject: &mut Subject<'_>) -> Values {
 pub fn join(subject: &mut Subject<'_>) -> Values {
     let count = lists(List::SerializableCount, subject.keys, 0);
     surviving(subject, |subject| {
-        let took = subject.cluster.try_learner(|control| drive::call(control, &count, 0).map(drop))?;
+        let took = subject
+            .cluster
+            .try_learner(|control| drive::call(control, &count, 0).map(drop), |took, _| took)?;
         Ok(vec![took.as_secs_f64() * 1e6])
     })
 }

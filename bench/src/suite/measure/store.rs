@@ -1,10 +1,11 @@
-//! What keys take, and how long a server is away after a kill.
+//! What keys take, what a new member costs, and how long a server is away after a kill.
 
 use std::os::unix::fs::MetadataExt;
 use std::time::{Duration, Instant};
 
-use super::{Subject, Values};
-use crate::suite::drive;
+use super::{MANY, Subject, Values};
+use crate::cost::Sample;
+use crate::suite::drive::{self, Until};
 use crate::suite::requests::{List, VALUE_BYTES, Which, lists, puts};
 use crate::suite::servers::Cluster;
 
@@ -12,6 +13,12 @@ use crate::suite::servers::Cluster;
 const BLOCK_BYTES: u64 = 512;
 /// The time between two puts while a cluster has no leader.
 const PUT_EVERY: Duration = Duration::from_millis(2);
+/// The keys that a new member gets, and the bytes of their values. Each has a put of its own, and they are so many that the log
+/// no longer has the first ones. So they don't follow `--keys`.
+const JOIN_KEYS: u64 = 50_000;
+const JOIN_VALUE_BYTES: usize = 4_000;
+/// The pause after a new member has failed to serve. More attempts would add to its CPU time.
+const JOIN_PAUSE: Duration = Duration::from_millis(20);
 
 fn memory_per_key(subject: &Subject<'_>) -> f64 {
     let bytes = drive::at_rest(&subject.cluster.pids()).memory_bytes();
@@ -42,6 +49,21 @@ pub fn start(subject: &mut Subject<'_>) -> Values {
     drive::call(&mut subject.cluster.control(0)?, &lists(List::Count, subject.keys, 0), 0)
         .map_err(|why| format!("counting the keys after the start: {why}"))?;
     Ok(vec![took.as_secs_f64() * 1e6, memory])
+}
+
+/// The CPU of a lone member and a new one until the latter serves, the same until both are at rest, and the time until it serves.
+pub fn join(subject: &mut Subject<'_>) -> Values {
+    if subject.keys < JOIN_KEYS {
+        subject.send(&puts(Which::From(0), JOIN_VALUE_BYTES), MANY, Until::Count(JOIN_KEYS))?;
+        subject.keys = JOIN_KEYS;
+    }
+    let count = lists(List::SerializableCount, subject.keys, 0);
+    let before = drive::at_rest(&subject.cluster.pids());
+    let cpu_us = |now: Sample| now.since(&before).map_or(f64::NAN, |used| used.cpu_seconds * 1e6);
+    subject.cluster.try_learner(
+        |control| drive::call(control, &count, 0).map(drop).inspect_err(|_| std::thread::sleep(JOIN_PAUSE)),
+        |took, pids| vec![cpu_us(Sample::of(pids)), cpu_us(drive::at_rest(pids)), took.as_secs_f64() * 1e6],
+    )
 }
 
 /// The time from the kill of the leader until another member has taken a put.
