@@ -421,6 +421,17 @@ pub const GROUPS: &[Group] = &[
         ..ONE_KEY
     },
     Group {
+        title: "TLS",
+        layout: Layout { security: Security::Mutual(Keys::P256), ..THREE },
+        measurements: measurements! {
+            rates::huge_put, Asked {
+                "huge-put-cpu", Microseconds, "CPU of a put of 30 KB, over three members with TLS for clients and members";
+                "huge-put-rate", PerSecond, "such puts, 64 under way";
+            }
+        },
+        ..ONE_KEY
+    },
+    Group {
         title: "Data larger than memory",
         keys: cold::keys,
         memory_bytes: Some(cold::memory_bytes),

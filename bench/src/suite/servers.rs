@@ -84,7 +84,7 @@ pub enum Security {
     Tls,
     /// With TLS, and with the token of a user.
     Token,
-    /// With TLS, and with a certificate of their own.
+    /// With TLS, and with a certificate of their own. Several members reach each other in this way, too.
     Mutual(Keys),
 }
 
@@ -176,6 +176,8 @@ impl Cluster {
             Security::Mutual(keys) => Some(Certificates::new(parent, keys)?),
         };
         let (mut settings, mut files) = (ClientSettings::default(), Vec::new());
+        let has_peer_tls = count > 1 && matches!(security, Security::Mutual(_));
+        let peer_scheme = if has_peer_tls { "https" } else { "http" };
         if let Some(certificates) = &certificates {
             let file = |name| certificates.file(name);
             settings.authorities = Some(file("ca.pem"));
@@ -183,6 +185,13 @@ impl Cluster {
             if matches!(security, Security::Mutual(_)) {
                 settings.identity = [file("root.pem"), file("root.key")];
                 files.push(("--trusted-ca-file", file("ca.pem")));
+            }
+            if has_peer_tls {
+                files.extend([
+                    ("--peer-cert-file", file("server.pem")),
+                    ("--peer-key-file", file("server.key")),
+                    ("--peer-trusted-ca-file", file("ca.pem")),
+                ]);
             }
         }
         let reserved: Result<(Vec<_>, Vec<_>), _> = (0..2 * count).map(|_| reserve_port()).collect();
@@ -192,7 +201,7 @@ impl Cluster {
         let relays = relays.map_err(|error| format!("no free port: {error}"))?;
         let peer = |number: usize| {
             format!(
-                "http://127.0.0.1:{}",
+                "{peer_scheme}://127.0.0.1:{}",
                 relays.get(number).map_or(ports[count + number], |relay| relay.port)
             )
         };
@@ -204,7 +213,7 @@ impl Cluster {
                 format!("--name=m{number}"),
                 format!("--listen-client-urls={url}"),
                 format!("--advertise-client-urls={url}"),
-                format!("--listen-peer-urls=http://127.0.0.1:{}", ports[count + number]),
+                format!("--listen-peer-urls={peer_scheme}://127.0.0.1:{}", ports[count + number]),
                 format!("--initial-advertise-peer-urls={}", peer(number)),
                 format!("--initial-cluster={}", peers.join(",")),
                 format!(
@@ -216,6 +225,7 @@ impl Cluster {
             .map(OsString::from)
             .to_vec();
             flags.extend(matches!(security, Security::Mutual(_)).then(|| "--client-cert-auth".into()));
+            flags.extend(has_peer_tls.then(|| "--peer-client-cert-auth".into()));
             let data = ("--data-dir", folder.path().join(format!("m{number}")));
             for (flag, file) in files.iter().chain([&data]) {
                 flags.extend([flag.into(), file.into()]);

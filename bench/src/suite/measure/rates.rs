@@ -7,7 +7,7 @@ use super::{FILLING, MANY, Subject, Values};
 use crate::report::Distribution;
 use crate::run::Target;
 use crate::suite::Settings;
-use crate::suite::drive::{self, Until};
+use crate::suite::drive::{self, Shape, Until};
 use crate::suite::relay::ROUND_TRIP;
 use crate::suite::requests::{self, Requests, VALUE_BYTES, Which, gets, puts};
 
@@ -16,6 +16,9 @@ const ORDINARY: f64 = 1_000.0;
 const BUSY: f64 = 10_000.0;
 /// Bytes of a large value, which is about a pod of Kubernetes.
 const LARGE_BYTES: usize = 5_000;
+/// Bytes of a value in the scale tests of Kubernetes, and the clients that put such values.
+const HUGE_BYTES: usize = 30_000;
+const HUGE_WRITERS: Shape = Shape { connections: 4, streams: 16 };
 /// The load beside compactions lasts for so many times `--time`, and there are so many compactions meanwhile.
 pub const LONG_TIMES: u32 = 120;
 const COMPACTIONS: u32 = 3;
@@ -74,6 +77,13 @@ pub fn put_cpu(subject: &mut Subject<'_>) -> Values {
 pub fn large_put_cpu(subject: &mut Subject<'_>) -> Values {
     let count = Until::Count(subject.settings.keys / 25);
     Ok(vec![subject.send(&puts(Which::Hot, LARGE_BYTES), MANY, count)?.cpu_us()])
+}
+
+/// The CPU and the rate of huge puts in a closed loop.
+pub fn huge_put(subject: &mut Subject<'_>) -> Values {
+    let count = Until::Count(subject.settings.keys / 100);
+    let spent = subject.send(&puts(Which::Hot, HUGE_BYTES), HUGE_WRITERS, count)?;
+    Ok(vec![spent.cpu_us(), spent.rate()])
 }
 
 /// The large keys that the long load puts, for so many `--keys`.
