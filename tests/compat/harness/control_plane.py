@@ -29,7 +29,7 @@ class ControlPlane(contextlib.ExitStack):
             "EncryptionConfiguration", apiVersion="apiserver.config.k8s.io/v1",
             resources=[{"resources": ["secrets", "persistentvolumes"], "providers": [provider]}],
         )
-        self.enter_context(self.running(
+        self.process = self.enter_context(self.running(
             "kube-apiserver", f"--etcd-servers={url}", f"--etcd-prefix={prefix}", f"--cert-dir={folder}",
             "--bind-address=127.0.0.1", "--advertise-address=127.0.0.1", "--endpoint-reconciler-type=none",
             f"--secure-port={self.port}", "--permit-address-sharing", "--service-cluster-ip-range=10.0.0.0/24",
@@ -47,7 +47,7 @@ class ControlPlane(contextlib.ExitStack):
         with open(f"{self.folder}/{program}.log", "wb") as log:
             process = servers.popen([f"{PROGRAMS}/{program}", *flags], stdout=log, stderr=log, env=own_environment())
         try:
-            yield
+            yield process
         except Exception:
             print(f"== {program}\n{read(log.name)[-3000:].decode(errors='replace')}")
             raise
@@ -66,13 +66,15 @@ class ControlPlane(contextlib.ExitStack):
         flags = ("--controllers=namespace", "--leader-elect=false", "--secure-port=0")
         return self.running("kube-controller-manager", f"--kubeconfig={config}", *flags)
 
+    def connect(self):
+        context = ssl.create_default_context(cafile=self.authority)
+        return http.client.HTTPSConnection("127.0.0.1", self.port, context=context, timeout=30)
+
     def ask(self, method, path, body=None, user="admin"):
         """Returns the status and the body of an answer. The status is 0 if there is none."""
         headers = {"Authorization": f"Bearer {self.tokens[user]}", "Content-Type": "application/json"}
         try:
-            context = ssl.create_default_context(cafile=self.authority)
-            connection = http.client.HTTPSConnection("127.0.0.1", self.port, context=context, timeout=30)
-            with contextlib.closing(connection):
+            with contextlib.closing(self.connect()) as connection:
                 connection.request(method, path, body and json.dumps(body), headers)
                 answer = connection.getresponse()
                 return answer.status, answer.read()
