@@ -10,6 +10,7 @@ use std::net::{Ipv4Addr, SocketAddr};
 use std::os::unix::process::ExitStatusExt;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
+use std::sync::mpsc::{RecvTimeoutError, channel};
 use std::time::{Duration, Instant};
 
 use etchd_protocol::wire::protobuf::{put_bytes_field, put_int_field, put_uint_field};
@@ -20,7 +21,7 @@ use super::control_group::ControlGroup;
 use super::folder::Folder;
 use super::relay::Relay;
 use crate::control::{Access, ClientSettings, Control, Endpoint, Login};
-use crate::load::kinds::{bytes_field, int_field};
+use crate::load::kinds::{bytes_field, int_field, path};
 use crate::report::escape::printable;
 use crate::run::Target;
 use crate::system;
@@ -29,6 +30,8 @@ use crate::system;
 const START_TIME: Duration = Duration::from_secs(600);
 /// The time between two attempts to reach a server that starts. A start is measured no more exactly.
 const RETRY: Duration = Duration::from_millis(2);
+/// The time between two puts while a member joins.
+const JOIN_PUT_EVERY: Duration = Duration::from_millis(250);
 /// etcd's default of 2 GiB is too little for millions of keys.
 const QUOTA_BYTES: u64 = 8 << 30;
 
@@ -412,7 +415,7 @@ impl Cluster {
         let output = folder.path().join("output");
         self.members.push(Member { flags, endpoint: client.parse()?, output, child: None, group });
         self.spawn(1)?;
-        let served = self.retry(|cluster| serves(&mut cluster.control(1)?));
+        let served = beside_puts(self.control(0)?, || self.retry(|cluster| serves(&mut cluster.control(1)?)));
         let seen = served.map(|()| look(began.elapsed(), &self.pids()));
         if seen.is_ok() {
             self.members.truncate(1);
@@ -461,6 +464,23 @@ impl Cluster {
         let Target { endpoints, access, .. } = self.target(member, 1)?;
         Control::open(&endpoints[0], &access)?.with_patience()
     }
+}
+
+/// Puts a key now and then while a member joins. After a snapshot etcd takes itself to be far behind until it has applied
+/// another entry. It then refuses to publish its own name, and so would never serve in a cluster without writes.
+fn beside_puts(mut control: Control, join: impl FnOnce() -> Result<(), String>) -> Result<(), String> {
+    let ((running, ended), mut put) = (channel::<()>(), Vec::new());
+    put_bytes_field(&mut put, 1, b"/joining");
+    std::thread::scope(|scope| {
+        scope.spawn(move || {
+            while ended.recv_timeout(JOIN_PUT_EVERY) == Err(RecvTimeoutError::Timeout) {
+                // A put may time out beside a large snapshot, which does no harm as long as a later one succeeds.
+                drop(control.call(path::PUT, &put));
+            }
+        });
+        let _running = running;
+        join()
+    })
 }
 
 /// Binds a free port, which the kernel then gives to no connection and to nobody who asks for any port. A server can still
