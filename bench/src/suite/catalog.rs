@@ -369,7 +369,6 @@ pub const GROUPS: &[Group] = &[
             store::join, Asked {
                 "join-cpu", Microseconds, "CPU of a lone member and a new one that gets 200 MB, until it serves";
                 "join-whole-cpu", Microseconds, "the same until both are at rest";
-                "join-time", Microseconds, "time until it serves";
             }
         },
         ..ONE_KEY

@@ -51,7 +51,7 @@ pub fn start(subject: &mut Subject<'_>) -> Values {
     Ok(vec![took.as_secs_f64() * 1e6, memory])
 }
 
-/// The CPU of a lone member and a new one until the latter serves, the same until both are at rest, and the time until it serves.
+/// The CPU of a lone member and a new one until the latter serves, and the same until both are at rest.
 pub fn join(subject: &mut Subject<'_>) -> Values {
     if subject.keys < JOIN_KEYS {
         subject.send(&puts(Which::From(0), JOIN_VALUE_BYTES), MANY, Until::Count(JOIN_KEYS))?;
@@ -62,7 +62,7 @@ pub fn join(subject: &mut Subject<'_>) -> Values {
     let cpu_us = |now: Sample| now.since(&before).map_or(f64::NAN, |used| used.cpu_seconds * 1e6);
     subject.cluster.try_learner(
         |control| drive::call(control, &count, 0).map(drop).inspect_err(|_| std::thread::sleep(JOIN_PAUSE)),
-        |took, pids| vec![cpu_us(Sample::of(pids)), cpu_us(drive::at_rest(pids)), took.as_secs_f64() * 1e6],
+        |_, pids| vec![cpu_us(Sample::of(pids)), cpu_us(drive::at_rest(pids))],
     )
 }
 
