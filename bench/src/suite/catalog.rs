@@ -4,7 +4,7 @@ use serde_derive::Serialize;
 
 use super::Settings;
 use super::certificates::Keys;
-use super::measure::{Subject, Values, beside, clients, cold, greedy, loads, rates, store};
+use super::measure::{Subject, Values, beside, clients, cold, fan_out, greedy, loads, rates, store};
 use super::servers::{Layout, Security};
 use crate::report::escape::printable;
 use crate::run::Target;
@@ -19,7 +19,7 @@ pub enum Unit {
     Bytes,
     /// A rate, which is the only unit of which more is better.
     PerSecond,
-    /// A multiple of the same figure without the other work.
+    /// A multiple of the same figure without the other work, or of the one that the row names.
     Multiple,
     /// A time as a multiple of a round trip between members.
     RoundTrips,
@@ -153,6 +153,11 @@ pub const GROUPS: &[Group] = &[
                 "cluster-open-get-p50", Microseconds, "get at 1,000 a second, three members, p50";
                 "cluster-open-get-p99", Microseconds, "get at 1,000 a second, three members, p99";
             } => rates::get;
+            rates::follower_get, Asked {
+                "follower-get-p50", Microseconds, "get at a follower, 1,000 a second at random moments, p50";
+                "follower-get-p99", Microseconds, "get at a follower, 1,000 a second at random moments, p99";
+                "follower-get-tail", Multiple, "that p99 over that p50";
+            }
             at_leader!(rates::put), EachRound {
                 "cluster-open-put-p50", Microseconds, "put at 1,000 a second, three members, p50";
                 "cluster-open-put-p99", Microseconds, "put at 1,000 a second, three members, p99";
@@ -313,6 +318,17 @@ pub const GROUPS: &[Group] = &[
         ..ONE_KEY
     },
     Group {
+        title: "Watchers",
+        measurements: measurements! {
+            fan_out::event, Asked {
+                "fan-out-get", Microseconds, "the slowest get beside an event for 5,000 connections";
+                "fan-out-last", Microseconds, "time from the put until the last of them has its event";
+                "fan-out-cpu", Microseconds, "CPU of that event for each connection";
+            }
+        },
+        ..ONE_KEY
+    },
+    Group {
         title: "Greedy clients",
         measurements: measurements! {
             greedy::writers, Asked {
@@ -343,6 +359,16 @@ pub const GROUPS: &[Group] = &[
             store::failover, EachRound { "failover", Microseconds, "time without writes after kill -9 of the leader"; }
             store::silent_failover, EachRound {
                 "silent-failover", Microseconds, "time without writes after the leader falls silent";
+            }
+        },
+        ..ONE_KEY
+    },
+    Group {
+        title: "A new member",
+        measurements: measurements! {
+            store::join, Asked {
+                "join-cpu", Microseconds, "CPU of a lone member and a new one that gets 200 MB, until it serves";
+                "join-whole-cpu", Microseconds, "the same until both are at rest";
             }
         },
         ..ONE_KEY
@@ -389,6 +415,17 @@ pub const GROUPS: &[Group] = &[
                 "crowd-rsa-cpu", Microseconds, "CPU for 1,000 clients that connect at once with RSA 2048 certificates";
                 "crowd-rsa-time", Microseconds, "time until all of them are served";
                 "crowd-rsa-p99", Microseconds, "p99 of 200 puts a second beside them";
+            }
+        },
+        ..ONE_KEY
+    },
+    Group {
+        title: "TLS",
+        layout: Layout { security: Security::Mutual(Keys::P256), ..THREE },
+        measurements: measurements! {
+            rates::huge_put, Asked {
+                "huge-put-cpu", Microseconds, "CPU of a put of 30 KB, over three members with TLS for clients and members";
+                "huge-put-rate", PerSecond, "such puts, 64 under way";
             }
         },
         ..ONE_KEY

@@ -10,6 +10,7 @@ use std::net::{Ipv4Addr, SocketAddr};
 use std::os::unix::process::ExitStatusExt;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
+use std::sync::mpsc::{RecvTimeoutError, channel};
 use std::time::{Duration, Instant};
 
 use etchd_protocol::wire::protobuf::{put_bytes_field, put_int_field, put_uint_field};
@@ -20,7 +21,7 @@ use super::control_group::ControlGroup;
 use super::folder::Folder;
 use super::relay::Relay;
 use crate::control::{Access, ClientSettings, Control, Endpoint, Login};
-use crate::load::kinds::{bytes_field, int_field};
+use crate::load::kinds::{bytes_field, int_field, path};
 use crate::report::escape::printable;
 use crate::run::Target;
 use crate::system;
@@ -29,6 +30,8 @@ use crate::system;
 const START_TIME: Duration = Duration::from_secs(600);
 /// The time between two attempts to reach a server that starts. A start is measured no more exactly.
 const RETRY: Duration = Duration::from_millis(2);
+/// The time between two puts while a member joins.
+const JOIN_PUT_EVERY: Duration = Duration::from_millis(250);
 /// etcd's default of 2 GiB is too little for millions of keys.
 const QUOTA_BYTES: u64 = 8 << 30;
 
@@ -84,7 +87,7 @@ pub enum Security {
     Tls,
     /// With TLS, and with the token of a user.
     Token,
-    /// With TLS, and with a certificate of their own.
+    /// With TLS, and with a certificate of their own. Several members reach each other in this way, too.
     Mutual(Keys),
 }
 
@@ -176,6 +179,8 @@ impl Cluster {
             Security::Mutual(keys) => Some(Certificates::new(parent, keys)?),
         };
         let (mut settings, mut files) = (ClientSettings::default(), Vec::new());
+        let has_peer_tls = count > 1 && matches!(security, Security::Mutual(_));
+        let peer_scheme = if has_peer_tls { "https" } else { "http" };
         if let Some(certificates) = &certificates {
             let file = |name| certificates.file(name);
             settings.authorities = Some(file("ca.pem"));
@@ -183,6 +188,13 @@ impl Cluster {
             if matches!(security, Security::Mutual(_)) {
                 settings.identity = [file("root.pem"), file("root.key")];
                 files.push(("--trusted-ca-file", file("ca.pem")));
+            }
+            if has_peer_tls {
+                files.extend([
+                    ("--peer-cert-file", file("server.pem")),
+                    ("--peer-key-file", file("server.key")),
+                    ("--peer-trusted-ca-file", file("ca.pem")),
+                ]);
             }
         }
         let reserved: Result<(Vec<_>, Vec<_>), _> = (0..2 * count).map(|_| reserve_port()).collect();
@@ -192,7 +204,7 @@ impl Cluster {
         let relays = relays.map_err(|error| format!("no free port: {error}"))?;
         let peer = |number: usize| {
             format!(
-                "http://127.0.0.1:{}",
+                "{peer_scheme}://127.0.0.1:{}",
                 relays.get(number).map_or(ports[count + number], |relay| relay.port)
             )
         };
@@ -204,7 +216,7 @@ impl Cluster {
                 format!("--name=m{number}"),
                 format!("--listen-client-urls={url}"),
                 format!("--advertise-client-urls={url}"),
-                format!("--listen-peer-urls=http://127.0.0.1:{}", ports[count + number]),
+                format!("--listen-peer-urls={peer_scheme}://127.0.0.1:{}", ports[count + number]),
                 format!("--initial-advertise-peer-urls={}", peer(number)),
                 format!("--initial-cluster={}", peers.join(",")),
                 format!(
@@ -216,6 +228,7 @@ impl Cluster {
             .map(OsString::from)
             .to_vec();
             flags.extend(matches!(security, Security::Mutual(_)).then(|| "--client-cert-auth".into()));
+            flags.extend(has_peer_tls.then(|| "--peer-client-cert-auth".into()));
             let data = ("--data-dir", folder.path().join(format!("m{number}")));
             for (flag, file) in files.iter().chain([&data]) {
                 flags.extend([flag.into(), file.into()]);
@@ -368,15 +381,16 @@ impl Cluster {
         }
     }
 
-    /// Adds a learner to a single member without TLS, with the same flags and limit. Gives the time until `serves` succeeds with it,
-    /// and removes it again.
+    /// Adds a learner to a single member without TLS, with the same flags and limit. Waits until `serves` succeeds with it, shows
+    /// the time so far and the ids of both processes to `look`, and removes it again.
     ///
     /// # Errors
     /// Says why it does not serve.
-    pub fn try_learner(
+    pub fn try_learner<T>(
         &mut self,
         serves: impl Fn(&mut Control) -> Result<(), String>,
-    ) -> Result<Duration, String> {
+        look: impl FnOnce(Duration, &[u32]) -> T,
+    ) -> Result<T, String> {
         let reserve = || reserve_port().map_err(|error| format!("no free port: {error}"));
         let ([(_client, client), (_peer, peer)], folder) =
             ([reserve()?, reserve()?], Folder::new(self.folder.path())?);
@@ -401,14 +415,15 @@ impl Cluster {
         let output = folder.path().join("output");
         self.members.push(Member { flags, endpoint: client.parse()?, output, child: None, group });
         self.spawn(1)?;
-        let took = self.retry(|cluster| serves(&mut cluster.control(1)?)).map(|()| began.elapsed());
-        if took.is_ok() {
+        let served = beside_puts(self.control(0)?, || self.retry(|cluster| serves(&mut cluster.control(1)?)));
+        let seen = served.map(|()| look(began.elapsed(), &self.pids()));
+        if seen.is_ok() {
             self.members.truncate(1);
         }
         let removed = self
             .control(0)
             .and_then(|mut control| control.call("/etcdserverpb.Cluster/MemberRemove", &remove));
-        took.and_then(|took| removed.map(|_| took))
+        seen.and_then(|seen| removed.map(|_| seen))
     }
 
     /// The number of the member that leads.
@@ -449,6 +464,23 @@ impl Cluster {
         let Target { endpoints, access, .. } = self.target(member, 1)?;
         Control::open(&endpoints[0], &access)?.with_patience()
     }
+}
+
+/// Puts a key now and then while a member joins. After a snapshot etcd takes itself to be far behind until it has applied
+/// another entry. It then refuses to publish its own name, and so would never serve in a cluster without writes.
+fn beside_puts(mut control: Control, join: impl FnOnce() -> Result<(), String>) -> Result<(), String> {
+    let ((running, ended), mut put) = (channel::<()>(), Vec::new());
+    put_bytes_field(&mut put, 1, b"/joining");
+    std::thread::scope(|scope| {
+        scope.spawn(move || {
+            while ended.recv_timeout(JOIN_PUT_EVERY) == Err(RecvTimeoutError::Timeout) {
+                // A put may time out beside a large snapshot, which does no harm as long as a later one succeeds.
+                drop(control.call(path::PUT, &put));
+            }
+        });
+        let _running = running;
+        join()
+    })
 }
 
 /// Binds a free port, which the kernel then gives to no connection and to nobody who asks for any port. A server can still
