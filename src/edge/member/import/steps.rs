@@ -183,7 +183,7 @@ pub fn finish<S: ImportStore>(
 }
 
 /// Replaces the former manifest. Everything that the new one names is durable.
-fn write_manifest<S: ImportStore>(store: &S, manifest: &Manifest) -> Result<(), S::Error> {
+pub(super) fn write_manifest<S: ImportStore>(store: &S, manifest: &Manifest) -> Result<(), S::Error> {
     let unfinished = FileName::Unfinished(MANIFEST.number());
     store.write(unfinished, &manifest.encode())?;
     store.sync_names()?;

@@ -131,6 +131,8 @@ impl Target {
         let data = DataDirectory::open_unfinished(&options).map_err(disk_failed)?;
         self.copy(&mut import, origin, &data)?;
         let imported = import.finish();
+        // Otherwise the start would convert the records since the last step again, while nobody is served.
+        steps::write_manifest(&data, &imported.manifest).map_err(disk_failed)?;
         let records = imported.manifest.segments.iter().map(|segment| segment.bytes).sum();
         if memory::available() < memory_to_hold(records, imported.manifest.marks.keys) {
             return Ok(None);

@@ -319,9 +319,10 @@ fn a_start_that_was_killed_takes_the_received_state_once() {
     let (data, before) = (open(&data_dir).expect("opens"), records(&data_dir));
     files.prepare().unwrap_or_else(|failure| panic!("{}", failure.what));
     assert_eq!(records(&data_dir), before, "it still serves that");
-    assert!(home.join(UNFINISHED_IMPORT).join("etchd/data").exists(), "most of it is done");
+    let prepared = records(&home.join(UNFINISHED_IMPORT));
     drop(data);
     assert!(is_taken(), "it was prepared");
+    assert_eq!(records(&data_dir), prepared, "no segment is written twice");
 
     // The best proof that data was read earlier is that it can't be read any more.
     for (has_changed, is_read) in [(false, false), (true, true)] {
