@@ -20,10 +20,13 @@ use std::time::Duration;
 use etchd_state::usage::ProcessorWaits;
 use etchd_stdx::append::PageSource;
 
-/// The source of memory for segments of records. Each segment has a mapping of its own, so freed memory
-/// returns to the system at once, and memory that was never written to takes no space.
-// SAFETY: `map_pages` gives new private memory of zeros, which is unmapped by `unmap_pages` alone.
-pub const PAGES: PageSource = unsafe { PageSource::new(map_pages, unmap_pages) };
+/// The source of memory for segments of records that are made outside of a loop. Each segment has a mapping
+/// of its own, so freed memory returns to the system at once. The writer itself gets the pages a little
+/// ahead of their use, and the others take no space.
+// SAFETY: `map_pages` gives new private memory of zeros, which is unmapped by `unmap_pages` alone. `populate`
+// changes no byte.
+pub const PAGES: PageSource =
+    unsafe { PageSource::new(map_pages, unmap_pages).with_prepare(populate, populate) };
 
 /// Bytes of a huge page on the processors that we know.
 pub(crate) const HUGE_PAGE_BYTES: usize = 2 << 20;
