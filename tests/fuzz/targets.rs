@@ -546,7 +546,7 @@ pub fn carry_out(peers: &mut Peers) -> (Vec<ConnectionId>, Vec<u8>) {
             Effect::Snapshot(SnapshotEvent::Ends(connection)) => {
                 peers.answer_snapshot(NOW, connection, Ok(()))
             }
-            Effect::Snapshot(SnapshotEvent::Wanted(to)) => peers.send_snapshot_part(to, &[]),
+            Effect::Snapshot(SnapshotEvent::Wanted(to)) => peers.send_snapshot_part(to, &Bytes::new()),
             Effect::Snapshot(SnapshotEvent::Part { connection, bytes }) => {
                 peers.handle_snapshot_kept(NOW, connection, bytes.len());
             }

@@ -231,7 +231,7 @@ impl Outgoing {
         if self.head.is_none() {
             if let Some((part, _)) = self.parts.step(&view, &mut work, |_, _| {}) {
                 self.is_wanted = false;
-                peers.send_snapshot_part(to, &part);
+                peers.send_snapshot_part(to, &part.into());
             }
         } else if self.parts.measure(&view, &mut work).is_some()
             && let Some((message, store)) = self.head.take()

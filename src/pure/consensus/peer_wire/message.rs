@@ -26,7 +26,7 @@ pub trait Sink {
     /// The buffer to which the next bytes are appended.
     fn buffer(&mut self) -> &mut Vec<u8>;
 
-    /// Appends the payload of an entry, which need not be copied.
+    /// Appends the payload of an entry or a part of a snapshot, which need not be copied.
     fn payload(&mut self, payload: &Bytes) {
         self.buffer().extend_from_slice(payload);
     }

@@ -140,7 +140,7 @@ impl Peers {
 
     /// Sends the next part of the database, for which [`SnapshotEvent::Wanted`] has asked. An empty part
     /// ends the snapshot.
-    pub fn send_snapshot_part(&mut self, to: MemberId, part: &[u8]) {
+    pub fn send_snapshot_part(&mut self, to: MemberId, part: &Bytes) {
         let Some(connection) = self.members.get(&to).and_then(|peer| peer.snapshot) else { return };
         let Connection { output, role: Role::Calling(call), .. } = self.touch(connection) else {
             unreachable!("it was dialled for that")
@@ -149,7 +149,7 @@ impl Peers {
         call.purpose = Purpose::Snapshot { to, source };
         match source {
             Source::Over => output.buffer().extend_from_slice(b"0\r\n\r\n"),
-            Source::Ready | Source::Asked => output.put_chunk(|out| out.buffer().extend_from_slice(part)),
+            Source::Ready | Source::Asked => output.put_chunk(|out| out.payload(part)),
         }
     }
 

@@ -198,7 +198,7 @@ impl Network {
                 }
                 Effect::Snapshot(SnapshotEvent::Wanted(to)) => {
                     let part = self.database.split_off(self.database.len().saturating_sub(50_000));
-                    self.members[member].send_snapshot_part(to, &part);
+                    self.members[member].send_snapshot_part(to, &part.into());
                 }
                 Effect::Snapshot(SnapshotEvent::Part { connection, bytes }) => {
                     self.snapshots.extend_from_slice(&bytes);
