@@ -9,7 +9,7 @@ use super::message::{
     message_len,
 };
 use crate::raft::{MemberId, Message, MessageKind};
-use etchd_stdx::limits::peers::{ENTRIES_MAX, FRAME_BYTES_MAX};
+use etchd_stdx::limits::peers::{ENTRIES_MAX, FRAME_BYTES_MAX, WRITE_BYTES_MAX};
 use etchd_stdx::types::{LogIndex, Term};
 
 /// The two streams from one member to another.
@@ -100,7 +100,7 @@ pub struct Decoder {
     from: MemberId,
     to: MemberId,
     position: Position,
-    input: BytesMut,
+    input: Input,
     /// A frame of entries that is incomplete.
     entries: Option<Entries>,
 }
@@ -115,13 +115,13 @@ struct Entries {
 impl Decoder {
     /// A decoder for a new stream that comes from `from`.
     pub fn new(channel: Channel, from: MemberId, to: MemberId) -> Decoder {
-        Decoder { channel, from, to, position: Position::default(), input: BytesMut::new(), entries: None }
+        Decoder { channel, from, to, position: Position::default(), input: Input::default(), entries: None }
     }
 
     /// Adds received bytes. [`Decoder::decode`] has to be called until it returns `None` before more bytes
     /// are added.
     pub fn push(&mut self, bytes: &[u8]) {
-        self.input.extend_from_slice(bytes);
+        self.input.push(bytes);
     }
 
     /// Decodes the next message; `None` if more bytes are needed. Heartbeats of the link are skipped, and so
@@ -136,15 +136,15 @@ impl Decoder {
             }
             let Some(kind) = self.frame_kind()? else { return Ok(None) };
             match kind {
-                HEARTBEAT => self.input.advance(1),
+                HEARTBEAT => self.input.bytes.advance(1),
                 ENTRIES => {
-                    let Some(count) = u64_at(&self.input, 1) else { return Ok(None) };
-                    self.input.advance(1 + size_of::<u64>());
+                    let Some(count) = u64_at(&self.input.bytes, 1) else { return Ok(None) };
+                    self.input.bytes.advance(1 + size_of::<u64>());
                     self.entries = Some(self.begin_entries(count)?);
                 }
                 _ => {
                     let tag_bytes = usize::from(self.channel == Channel::Append);
-                    let Some(frame) = take_framed(&mut self.input, tag_bytes)? else { return Ok(None) };
+                    let Some(frame) = self.input.take_framed(tag_bytes)? else { return Ok(None) };
                     if let Some(message) = self.whole_message(&frame)? {
                         return Ok(Some(message));
                     }
@@ -155,7 +155,7 @@ impl Decoder {
 
     /// The type of the next frame. [`Channel::Message`] has only one type of frames, and does not name it.
     fn frame_kind(&self) -> Result<Option<u8>, Error> {
-        match (self.channel, self.input.first()) {
+        match (self.channel, self.input.bytes.first()) {
             (_, None) => Ok(None),
             (Channel::Message, Some(_)) => Ok(Some(MESSAGE)),
             (Channel::Append, Some(kind @ (&HEARTBEAT | &ENTRIES | &MESSAGE))) => Ok(Some(*kind)),
@@ -196,7 +196,7 @@ impl Decoder {
     fn decode_entries(&mut self) -> Result<Option<Message>, Error> {
         let entries = self.entries.as_mut().expect("called within such a frame");
         while entries.left > 0 {
-            let Some(entry) = take_framed(&mut self.input, 0)? else { return Ok(None) };
+            let Some(entry) = self.input.take_framed(0)? else { return Ok(None) };
             entries.bytes += entry.len();
             if entries.bytes > FRAME_BYTES_MAX {
                 return Err(Error::TooLarge);
@@ -204,8 +204,8 @@ impl Decoder {
             entries.append.entries.push(decode_entry(&entry)?);
             entries.left -= 1;
         }
-        let Some(commit) = u64_at(&self.input, 0) else { return Ok(None) };
-        self.input.advance(size_of::<u64>());
+        let Some(commit) = u64_at(&self.input.bytes, 0) else { return Ok(None) };
+        self.input.bytes.advance(size_of::<u64>());
         let mut append = self.entries.take().expect("as above").append;
         append.commit = LogIndex(commit);
         check_entries(&append)?;
@@ -222,7 +222,7 @@ pub fn encode_snapshot_head(message: &Message, snapshot_data: &[u8], out: &mut i
 /// Reads the head of a snapshot's transfer.
 #[derive(Debug, Default)]
 pub struct SnapshotHead {
-    input: BytesMut,
+    input: Input,
 }
 
 impl SnapshotHead {
@@ -233,9 +233,9 @@ impl SnapshotHead {
     /// # Errors
     /// The transfer cannot be used.
     pub fn push(&mut self, bytes: &[u8]) -> Result<Option<(Option<Envelope>, Bytes)>, Error> {
-        self.input.extend_from_slice(bytes);
-        let Some(frame) = take_framed(&mut self.input, 0)? else { return Ok(None) };
-        Ok(Some((decode_message(&frame)?, self.input.split().freeze())))
+        self.input.push(bytes);
+        let Some(frame) = self.input.take_framed(0)? else { return Ok(None) };
+        Ok(Some((decode_message(&frame)?, self.input.bytes.split().freeze())))
     }
 }
 
@@ -244,16 +244,56 @@ fn put_framed(message: &Message, snapshot_data: &[u8], out: &mut impl Sink) {
     encode_message(message, snapshot_data, out);
 }
 
-/// Takes a frame: the length at `offset`, and then that many bytes. `None` if it is incomplete.
-fn take_framed(input: &mut BytesMut, offset: usize) -> Result<Option<Bytes>, Error> {
-    let Some(length) = u64_at(input, offset) else { return Ok(None) };
-    let length = usize::try_from(length).ok().filter(|n| *n <= FRAME_BYTES_MAX).ok_or(Error::TooLarge)?;
-    let head_bytes = offset + size_of::<u64>();
-    if input.len() < head_bytes + length {
-        return Ok(None);
+/// Received bytes that were not decoded yet.
+#[derive(Debug, Default)]
+struct Input {
+    /// All of them except for the content of `begun`, whose length stays here.
+    bytes: BytesMut,
+    begun: Option<BegunFrame>,
+}
+
+/// A frame that arrives in parts. It gets memory of its own size, because the log keeps its entries: a
+/// buffer that grew with the parts would be moved several times, and could be half empty in the end.
+#[derive(Debug)]
+struct BegunFrame {
+    content: Vec<u8>,
+    length: usize,
+}
+
+impl Input {
+    fn push(&mut self, mut bytes: &[u8]) {
+        if let Some(BegunFrame { content, length }) = &mut self.begun {
+            let count = bytes.len().min(*length - content.len());
+            content.extend_from_slice(&bytes[..count]);
+            bytes = &bytes[count..];
+        }
+        self.bytes.extend_from_slice(bytes);
     }
-    input.advance(head_bytes);
-    Ok(Some(input.split_to(length).freeze()))
+
+    /// Takes a frame: the length at `offset`, and then that many bytes. `None` if it is incomplete. Nothing
+    /// else may be taken then before this frame.
+    fn take_framed(&mut self, offset: usize) -> Result<Option<Bytes>, Error> {
+        let Some(length) = u64_at(&self.bytes, offset) else { return Ok(None) };
+        let length = usize::try_from(length).ok().filter(|n| *n <= FRAME_BYTES_MAX).ok_or(Error::TooLarge)?;
+        let head_bytes = offset + size_of::<u64>();
+        if self.begun.is_some() {
+            let Some(frame) = self.begun.take_if(|frame| frame.content.len() == length) else {
+                return Ok(None);
+            };
+            self.bytes.advance(head_bytes);
+            return Ok(Some(frame.content.into()));
+        }
+        if self.bytes.len() < head_bytes + length {
+            // A mere announcement must not take much memory.
+            let mut content = Vec::with_capacity(length.min(WRITE_BYTES_MAX));
+            content.extend_from_slice(&self.bytes[head_bytes..]);
+            self.bytes.truncate(head_bytes);
+            self.begun = Some(BegunFrame { content, length });
+            return Ok(None);
+        }
+        self.bytes.advance(head_bytes);
+        Ok(Some(self.bytes.split_to(length).freeze()))
+    }
 }
 
 fn u64_at(input: &[u8], offset: usize) -> Option<u64> {

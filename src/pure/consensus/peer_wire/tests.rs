@@ -291,3 +291,26 @@ fn noise_never_panics() {
         drop(decode_message(&wire.into()));
     }
 }
+
+#[test]
+fn a_long_entry_that_comes_in_parts_keeps_no_more_memory_than_its_own() {
+    let mut messages: Vec<Message> = (1..5).map(|index| append(2, index, 1, index)).collect();
+    let mut encoder = Encoder::new(Channel::Append);
+    let mut wire = Vec::new();
+    for message in &mut messages {
+        message.entries[0].payload = (0..30_000).map(|at| (at % 251 + message.index.0) as u8).collect();
+        encoder.encode(message, &mut wire);
+    }
+    for part_bytes in [1, 1_000, 16_384] {
+        let mut decoder = Decoder::new(Channel::Append, MemberId(1), MemberId(2));
+        let mut decoded = Vec::new();
+        for part in wire.chunks(part_bytes) {
+            decoder.push(part);
+            decoded.extend(std::iter::from_fn(|| decoder.decode().expect("it is valid")));
+        }
+        assert!(decoded == messages, "parts of {part_bytes} bytes");
+        for entry in decoded.into_iter().flat_map(|message| message.entries) {
+            assert_eq!(entry.payload.try_into_mut().ok().map(|own| own.capacity()), Some(30_000));
+        }
+    }
+}
