@@ -495,7 +495,7 @@ impl Links {
             return send(&mut self.pieces, io, conn, records);
         }
         match self.tunnels.get_mut(&conn.0) {
-            Some(tunnel) => send(&mut self.pieces, io, conn, tunnel.write(&plain.concat())),
+            Some(tunnel) => send(&mut self.pieces, io, conn, tunnel.write_pieces(&plain)),
             None => send(&mut self.pieces, io, conn, plain),
         }
     }

@@ -3,7 +3,7 @@
 //! There are few of these connections and they last long, so the core that owns them also does their
 //! handshakes.
 
-use std::io::{Read, Write};
+use std::io::{BufRead, IoSlice, Write};
 use std::sync::Arc;
 
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
@@ -144,8 +144,13 @@ impl Tunnel {
         while !bytes.is_empty() {
             self.session.read_tls(&mut bytes).map_err(|error| error.to_string())?;
             self.session.process_new_packets().map_err(|error| Failure::of_member(&error, &self.identity))?;
+            let mut reader = self.session.reader();
             // This returns an error when no more data is available yet, which is expected.
-            drop(self.session.reader().read_to_end(&mut received.plain));
+            while let Ok(content @ [_, ..]) = reader.fill_buf() {
+                received.plain.extend_from_slice(content);
+                let count = content.len();
+                reader.consume(count);
+            }
         }
         if !self.is_open && !self.session.is_handshaking() {
             (self.is_open, received.has_opened) = (true, true);
@@ -156,7 +161,14 @@ impl Tunnel {
 
     /// Encrypts data, and returns the records that have to be sent now.
     pub fn write(&mut self, plain: &[u8]) -> Option<Vec<u8>> {
-        self.session.writer().write_all(plain).expect("there is no limit");
+        self.write_pieces(&[plain])
+    }
+
+    /// Does so for data in several pieces, which share their records.
+    pub fn write_pieces(&mut self, pieces: &[impl AsRef<[u8]>]) -> Option<Vec<u8>> {
+        let slices: Vec<IoSlice<'_>> = pieces.iter().map(|piece| IoSlice::new(piece.as_ref())).collect();
+        let written = self.session.writer().write_vectored(&slices).ok();
+        assert_eq!(written, Some(slices.iter().map(|slice| slice.len()).sum()), "there is no limit");
         self.records(true)
     }
 

@@ -74,19 +74,46 @@ pub(super) fn run(
     }
 }
 
-/// Encrypts `plain`, and appends the records to `out`.
+/// Encrypts the pieces into as few records as possible. rustls wants the content of a record in one piece, so
+/// one that spans several is put together in `gathered`, which has to be empty.
 ///
 /// # Errors
 /// The keys of the connection are used up, and it has to be closed.
-pub(super) fn seal(
+pub(super) fn seal<'a>(
+    connection: &mut UnbufferedServerConnection,
+    pieces: impl Iterator<Item = &'a [u8]> + Clone,
+    gathered: &mut Vec<u8>,
+) -> Result<Vec<u8>, ()> {
+    let mut unsealed: usize = pieces.clone().map(<[u8]>::len).sum();
+    let mut out = Vec::with_capacity(unsealed + unsealed.div_ceil(RECORD_BYTES_MAX) * RECORD_OVERHEAD_BYTES);
+    for mut piece in pieces {
+        while !piece.is_empty() {
+            let record_bytes = unsealed.min(RECORD_BYTES_MAX);
+            let (mut content, rest) = piece.split_at(piece.len().min(record_bytes - gathered.len()));
+            piece = rest;
+            if content.len() < record_bytes {
+                gathered.extend_from_slice(content);
+                content = gathered;
+            }
+            if content.len() == record_bytes {
+                seal_record(connection, content, &mut out)?;
+                gathered.clear();
+                unsealed -= record_bytes;
+            }
+        }
+    }
+    Ok(out)
+}
+
+/// Appends one record. Its room is cleared only now, so that it is still in the cache when it is filled.
+fn seal_record(
     connection: &mut UnbufferedServerConnection,
     plain: &[u8],
     out: &mut Vec<u8>,
 ) -> Result<(), ()> {
     with_traffic(connection, out, |traffic, out| {
         let start = out.len();
-        let records = plain.len().div_ceil(RECORD_BYTES_MAX);
-        out.resize(start + plain.len() + records * RECORD_OVERHEAD_BYTES, 0);
+        out.resize(start + plain.len() + RECORD_OVERHEAD_BYTES, 0);
         let sealed = loop {
             match traffic.encrypt(plain, &mut out[start..]) {
                 // The space does not suffice if a message of TLS itself has to be sent too.

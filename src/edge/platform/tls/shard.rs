@@ -377,26 +377,16 @@ impl Clients {
 
     /// Encrypts data of the session. Returns the bytes that have to be sent now; otherwise they follow the
     /// send under way. [`Event::Sent`] reports when they have been sent.
-    pub fn seal<'a>(&mut self, key: Key, mut pieces: impl Iterator<Item = &'a [u8]>) -> Option<Vec<u8>> {
+    pub fn seal<'a>(&mut self, key: Key, pieces: impl Iterator<Item = &'a [u8]> + Clone) -> Option<Vec<u8>> {
         let client = self.clients[key.slot()].as_deref_mut()?;
         let Stage::Open(open) = &mut client.stage else { return None };
-        let mut sealed = Vec::new();
-        let (first, second) = (pieces.next().unwrap_or_default(), pieces.next());
-        let result = if let Some(second) = second {
-            let plain = &mut self.plain;
-            plain.clear();
-            [first, second].into_iter().chain(pieces).for_each(|piece| plain.extend_from_slice(piece));
-            let result = records::seal(&mut open.connection, plain, &mut sealed);
-            plain.clear();
-            result
-        } else {
-            records::seal(&mut open.connection, first, &mut sealed)
-        };
-        if result.is_err() {
+        let sealed = records::seal(&mut open.connection, pieces, &mut self.plain);
+        self.plain.clear();
+        let Ok(sealed) = sealed else {
             // This happens after 2^24 records with TLS 1.2. The client has to connect again.
             self.events.push_back(Event::Ended(key, true));
             return None;
-        }
+        };
         client.outbox.push(sealed, true)
     }
 

@@ -263,6 +263,24 @@ fn bytes_go_through_in_both_directions() {
     assert!(!last.is_empty() && heard.is_closed, "the client is told, then it is over");
 }
 
+#[test]
+fn pieces_of_any_length_fill_their_records() {
+    let files = Files::new("tls-pieces");
+    let mut shard = Shard::new(&files.settings(), Security::Tls);
+    let key = shard.accept();
+    let mut client = connect(&files.client(None));
+    shard.talk(key, &mut client, &mut Heard::default()).expect("is good");
+    for bytes in [1_usize, 16_384, 16_385, 65_536, 100_000] {
+        let plain: Vec<u8> = (0..bytes).map(|at| (at % 251) as u8).collect();
+        for piece_bytes in [1, 9_000, 16_383, 16_384, 30_000, bytes] {
+            let records = shard.clients.seal(key, plain.chunks(piece_bytes)).expect("nothing is under way");
+            shard.clients.sent(key);
+            assert!(read(&mut client, &records) == plain, "{bytes} bytes in pieces of {piece_bytes}");
+            assert_eq!(records.len(), bytes + 22 * bytes.div_ceil(16_384), "TLS 1.3 adds 22 bytes to each");
+        }
+    }
+}
+
 /// Data that arrives together with the end of the handshake is not lost, even if the stream ends right after
 /// it.
 #[test]
@@ -612,7 +630,7 @@ fn members_with_certificates_of_their_own_understand_each_other() {
         let received = tunnel.receive(&std::mem::take(&mut answers)).expect("the server is right");
         on_the_way.extend(received.records.unwrap_or_default());
         if received.has_opened {
-            on_the_way.extend(tunnel.write(&long).unwrap_or_default());
+            on_the_way.extend(tunnel.write_pieces(&[&long[..10], b"", &long[10..]]).unwrap_or_default());
         }
     }
     assert!(heard.received == long && tunnel.is_open());

@@ -135,7 +135,7 @@ impl Transmit {
     }
 
     /// The bytes of all parts in their order.
-    pub fn slices(&self) -> impl Iterator<Item = &[u8]> {
+    pub fn slices(&self) -> impl Iterator<Item = &[u8]> + Clone {
         self.parts.iter().map(|part| match part {
             Part::Copied(range) => &self.copied[range.clone()],
             Part::Piece(piece) => piece.as_slice(),
