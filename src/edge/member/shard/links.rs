@@ -495,6 +495,8 @@ impl Links {
             return send(&mut self.pieces, io, conn, records);
         }
         match self.tunnels.get_mut(&conn.0) {
+            // A tunnel that has failed takes no data. It is closed when its alert has left.
+            Some(_) if self.refused.contains(&conn.0) => {}
             Some(tunnel) => send(&mut self.pieces, io, conn, tunnel.write_pieces(&plain)),
             None => send(&mut self.pieces, io, conn, plain),
         }
