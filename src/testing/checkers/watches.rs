@@ -224,20 +224,29 @@ impl WatchChecker<'_> {
         }
     }
 
-    /// Checker C5: a progress notification means that all events up to its revision have arrived.
+    /// Checker C5: a progress notification means that all events up to its revision have arrived. So
+    /// does the header of a response with events.
     fn bookmarks(&self, violations: &mut Vec<Violation>) {
         let Some(start) = self.start() else { return };
         let mut mark = 0;
         let mut last = 0;
         for response in &self.watch.responses {
             match &response.what {
-                ResponseKind::Events { events, .. } => {
+                ResponseKind::Events { events, fragment } => {
                     if let Some(event) = events.iter().find(|event| event.kv.mod_revision <= mark) {
                         let text = format!("revision {} after a bookmark of {mark}", event.kv.mod_revision);
                         violations.push(self.wrong("C5", text));
                         return;
                     }
                     last = events.last().map_or(last, |event| event.kv.mod_revision.max(last));
+                    if !fragment
+                        && response.revision > last
+                        && self.wanted(response.revision).any(|change| change.kv.mod_revision > last)
+                    {
+                        let text = format!("a header of {} with events up to {last} only", response.revision);
+                        violations.push(self.wrong("C5", text));
+                        return;
+                    }
                 }
                 ResponseKind::Progress => {
                     let missing =

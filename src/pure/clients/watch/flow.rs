@@ -165,7 +165,7 @@ impl Flow {
                 continue;
             }
             match self.step(registry, view, view.revision(), work) {
-                Step::Done(()) => self.end_slice(registry, view.revision()),
+                Step::Done(()) => self.end_slice(registry),
                 stopped => return stopped,
             }
         }
@@ -193,12 +193,12 @@ impl Flow {
                         return Step::Done(());
                     };
                     if first != self.next {
-                        self.end_slice(registry, view.revision());
+                        self.end_slice(registry);
                         self.seek(first);
                     }
                 }
                 if self.next < view.compact_revision() {
-                    self.end_slice(registry, view.revision());
+                    self.end_slice(registry);
                     self.cancel_one(registry, view.compact_revision());
                     work.charge(1);
                     continue;
@@ -210,7 +210,7 @@ impl Flow {
                     if !self.take_in(registry, self.next, work) {
                         return Step::More;
                     }
-                    self.end_slice(registry, view.revision());
+                    self.end_slice(registry);
                     self.leave_one(registry, head.next);
                     work.charge(1);
                     continue;
@@ -294,7 +294,7 @@ impl Flow {
                         return Step::More;
                     }
                     work.charge(u32::from(at % 4 == 0));
-                    self.commit(registry, self.touched[at], view.revision());
+                    self.commit(registry, self.touched[at]);
                     self.phase = Phase::Committing { at: at + 1 };
                 }
             }
@@ -428,7 +428,7 @@ impl Flow {
 
     /// Completes the revision under way for one watcher. Either the watcher gets its events, or it falls
     /// behind.
-    fn commit(&mut self, registry: &mut Registry, at: u32, view_revision: Revision) {
+    fn commit(&mut self, registry: &mut Registry, at: u32) {
         let entry = &mut self.entries[at as usize];
         entry.is_touched = false;
         let (number, list, committed) = (entry.watcher, entry.list, entry.committed);
@@ -452,7 +452,7 @@ impl Flow {
             registry.queued_bytes += more;
             self.entries[at as usize].committed = list;
             if self.events.revisions(list) >= CATCH_UP_REVISIONS_MAX {
-                self.flush(registry, at, view_revision);
+                self.flush(registry, at, self.next);
             }
             return;
         }
@@ -461,13 +461,14 @@ impl Flow {
             self.entries[at as usize].list = committed;
             return;
         }
-        self.flush(registry, at, view_revision);
+        self.flush(registry, at, self.delivered());
         self.leave(registry, number);
         registry.block(number, self.next);
     }
 
-    /// Queues the events that a sweep has gathered for a watcher.
-    fn flush(&mut self, registry: &mut Registry, at: u32, view_revision: Revision) {
+    /// Queues the events that a sweep has gathered for a watcher, which then has all up to `reached`. The
+    /// header names no later revision, because etcd's grpc-proxy would skip the events up to that one.
+    fn flush(&mut self, registry: &mut Registry, at: u32, reached: Revision) {
         let entry = &mut self.entries[at as usize];
         let (number, list) = (entry.watcher, entry.committed);
         (entry.list, entry.committed) = (EMPTY, EMPTY);
@@ -475,7 +476,7 @@ impl Flow {
             return;
         }
         self.unreserve(registry, registry.watchers[number].stream, list);
-        self.queue(registry, number, list, view_revision);
+        self.queue(registry, number, list, reached);
     }
 
     fn unreserve(&self, registry: &mut Registry, key: StreamKey, list: List) {
@@ -508,9 +509,9 @@ impl Flow {
         }
     }
 
-    /// Queues everything that was gathered, in responses with the revision of the view, and removes the
-    /// events of the slice. In the middle of a revision, everything stays for the next slice.
-    pub fn end_slice(&mut self, registry: &mut Registry, view_revision: Revision) {
+    /// Queues everything that was gathered, and removes the events of the slice. In the middle of a revision,
+    /// everything stays for the next slice.
+    pub fn end_slice(&mut self, registry: &mut Registry) {
         if self.is_inside() {
             return;
         }
@@ -519,7 +520,7 @@ impl Flow {
             if number == NONE {
                 continue;
             }
-            self.flush(registry, at as u32, view_revision);
+            self.flush(registry, at as u32, self.delivered());
             registry.watchers[number].entry = NONE;
         }
         self.entries.clear();

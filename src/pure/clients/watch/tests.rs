@@ -407,6 +407,7 @@ impl Client {
             got = rest;
         }
         check!(revision <= log.revision(), "a header of the future");
+        check!(watch.upcoming(log).is_none_or(|(at, _)| at > revision), "the header overtakes an event");
         check!(revisions <= 1_000, "too many revisions");
         if revisions > 1 {
             self.catch_ups += 1;
