@@ -249,7 +249,7 @@ fn put_framed(message: &Message, snapshot_data: &[u8], out: &mut impl Sink) {
 struct Input {
     /// All of them except for the content of `begun`, whose length stays here.
     bytes: BytesMut,
-    begun: Option<BegunFrame>,
+    begun: Option<Box<BegunFrame>>,
 }
 
 /// A frame that arrives in parts. It gets memory of its own size, because the log keeps its entries: a
@@ -262,7 +262,7 @@ struct BegunFrame {
 
 impl Input {
     fn push(&mut self, mut bytes: &[u8]) {
-        if let Some(BegunFrame { content, length }) = &mut self.begun {
+        if let Some(BegunFrame { content, length }) = self.begun.as_deref_mut() {
             let count = bytes.len().min(*length - content.len());
             content.extend_from_slice(&bytes[..count]);
             bytes = &bytes[count..];
@@ -288,7 +288,7 @@ impl Input {
             let mut content = Vec::with_capacity(length.min(WRITE_BYTES_MAX));
             content.extend_from_slice(&self.bytes[head_bytes..]);
             self.bytes.truncate(head_bytes);
-            self.begun = Some(BegunFrame { content, length });
+            self.begun = Some(Box::new(BegunFrame { content, length }));
             return Ok(None);
         }
         self.bytes.advance(head_bytes);

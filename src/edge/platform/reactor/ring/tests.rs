@@ -144,7 +144,7 @@ fn the_lock_lasts_as_long_as_the_ring() {
     drop(world.io.log.take());
     let waiting = {
         let options = scratch.options();
-        thread::spawn(move || DataDirectory::open(&options).map(|_| Clock.now()))
+        thread::spawn(move || crate::disk::DataDirectory::open(&options).map(|_| Clock.now()))
     };
     thread::sleep(Duration::from_millis(50));
     let dropped = Clock.now();
