@@ -6,16 +6,27 @@
 //!
 //! Messages that may not wait (see `watch::Ready`) have a queue of their own, and the hub finds no further
 //! events until that is empty. This bounds what a stream holds, so that no watcher falls behind by waiting.
+//! If that keeps the hub behind for long, the shard has more events than it can send. All of these messages
+//! then go to their sessions at once, so that the many watchers fall behind, and the others stay current.
 
 use std::collections::VecDeque;
+use std::time::Duration;
 
 use super::connections::connection::Connection;
 use super::connections::registry::Connections;
 use etchd_stdx::limits::slice::EVENT_UNITS;
 use etchd_stdx::slab::Key;
+use etchd_stdx::time::Monotonic;
 
 /// The units of work for requests that allow one more send in the same turn.
-const UNITS_PER_SEND: u32 = 4 * EVENT_UNITS;
+const UNITS_PER_SEND: u32 = 2 * EVENT_UNITS;
+/// The bytes that count as one more send.
+const BYTES_PER_SEND: usize = 8 * 1024;
+/// The unsent bytes up to which a connection that was served sends at once. Among the long answers, thousands
+/// of them would wait with their copies. Longer messages are not copied.
+const SENT_AT_ONCE_BYTES_MAX: usize = 64 * 1024;
+/// The time for which the hub may be behind the newest revision before the shard counts as overloaded.
+const BEHIND_MAX: Duration = Duration::from_secs(1);
 
 /// One of the two queues of connections.
 #[derive(Clone, Copy)]
@@ -24,41 +35,52 @@ pub(super) enum Lane {
     Patient,
 }
 
-/// The calls of one connection whose streams have messages. Some may have ended.
-#[derive(Default)]
-pub struct ReadyCalls {
-    calls: VecDeque<Key>,
-    /// Whether the connection is in the queue of each lane.
-    is_queued: [bool; 2],
-}
-
-impl ReadyCalls {
-    pub(super) fn pop(&mut self) -> Option<Key> {
-        self.calls.pop_front()
-    }
-}
-
 /// The connections that wait for their messages. Each is at most once in each lane, and some may be closed.
 #[derive(Default)]
 pub(super) struct FanOut {
     lanes: [VecDeque<Key>; 2],
+    /// The time since which the hub has not reached the newest revision.
+    behind_since: Option<Monotonic>,
+    is_overloaded: bool,
+    /// The sends of each lane in this turn.
+    sends_left: [usize; 2],
 }
 
 impl FanOut {
     /// Notes that the stream of a call has messages.
     pub(super) fn add(&mut self, connection: &mut Connection, call: Key, lane: Lane) {
-        connection.ready.calls.push_back(call);
-        if !std::mem::replace(&mut connection.ready.is_queued[lane as usize], true) {
+        connection.ready_calls.push_back(call);
+        if !std::mem::replace(&mut connection.is_in_lane[lane as usize], true) {
             self.lanes[lane as usize].push_back(connection.key);
         }
     }
 
-    /// Takes the next connection of a lane that has ready calls.
+    /// Gives each lane its sends for a turn. They grow with the turn's requests and with the revisions that
+    /// the hub is behind, so that neither readers nor writers starve the watchers.
+    pub(super) fn begin_turn(&mut self, sends: usize, request_units: u32, behind: usize, now: Monotonic) {
+        self.behind_since = (behind > 0).then(|| self.behind_since.unwrap_or(now));
+        self.is_overloaded = self.behind_since.is_some_and(|since| since + BEHIND_MAX <= now);
+        self.sends_left = [sends + (request_units / UNITS_PER_SEND) as usize + behind; 2];
+        if self.is_overloaded {
+            self.sends_left[Lane::Urgent as usize] = usize::MAX;
+        }
+    }
+
+    /// Counts the send of a connection that has got its messages.
+    pub(super) fn served(&mut self, lane: Lane, connection: &mut Connection) {
+        let unsent = connection.session.unsent_bytes();
+        connection.sends_at_once = unsent <= SENT_AT_ONCE_BYTES_MAX && !self.is_overloaded;
+        let sends = 1 + if connection.sends_at_once { unsent / BYTES_PER_SEND } else { 0 };
+        self.sends_left[lane as usize] = self.sends_left[lane as usize].saturating_sub(sends);
+    }
+
+    /// Takes the next connection of a lane that has ready calls, if the turn has a send left for it.
     pub(super) fn poll(&mut self, lane: Lane, connections: &mut Connections) -> Option<Key> {
-        while let Some(key) = self.lanes[lane as usize].pop_front() {
+        while self.sends_left[lane as usize] > 0 {
+            let key = self.lanes[lane as usize].pop_front()?;
             let Some(connection) = connections.get_mut(key) else { continue };
-            connection.ready.is_queued[lane as usize] = false;
-            if !connection.ready.calls.is_empty() {
+            connection.is_in_lane[lane as usize] = false;
+            if !connection.ready_calls.is_empty() {
                 return Some(key);
             }
         }
@@ -72,10 +94,4 @@ impl FanOut {
     pub(super) fn is_empty(&self) -> bool {
         self.lanes.iter().all(VecDeque::is_empty)
     }
-}
-
-/// The number of connections that each lane serves in a turn beyond the usual ones. It grows with the turn's
-/// requests and with the revisions that wait, so that neither readers nor writers starve the watchers.
-pub(super) fn extra_sends(request_units: u32, revisions_behind: usize) -> usize {
-    (request_units / UNITS_PER_SEND) as usize + revisions_behind
 }

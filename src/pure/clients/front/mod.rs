@@ -256,18 +256,15 @@ impl Front {
         let Context { watches, calls, config, now, .. } = &mut self.context;
         watches.turn(view, *now);
         watches.queue_ready(calls, &mut self.connections);
-        if watches.fan_out.is_empty() {
-            return;
-        }
-        let sends = config.hub.sends_per_turn
-            + fan_out::extra_sends(request_units, watches.hub.revisions_behind(&view.kv));
+        let behind = watches.hub.revisions_behind(&view.kv);
+        watches.fan_out.begin_turn(config.hub.sends_per_turn, request_units, behind, *now);
         for lane in [Lane::Urgent, Lane::Patient] {
-            for _ in 0..sends {
-                let Some(key) = self.context.watches.fan_out.poll(lane, &mut self.connections) else { break };
+            while let Some(key) = self.context.watches.fan_out.poll(lane, &mut self.connections) {
                 self.visit(key, |context, connection| {
-                    while let Some(call) = connection.ready.pop() {
+                    while let Some(call) = connection.ready_calls.pop_front() {
                         services::deliver(&mut ConnectionScope { context, connection, view }, call);
                     }
+                    context.watches.fan_out.served(lane, connection);
                 });
             }
         }

@@ -9,7 +9,6 @@ use hashbrown::HashMap;
 use super::long_answers::LongAnswers;
 use crate::front::calls::Call;
 use crate::front::config::{Peer, Serves};
-use crate::front::fan_out::ReadyCalls;
 use crate::front::identity::KnownToken;
 use crate::front::schedule::shares::ClientKey;
 use crate::watch::StreamKey;
@@ -46,7 +45,12 @@ pub struct Connection {
     pub long_answers: LongAnswers,
     /// Calls that wait for a leader, in the order in which their requests came. Some may have ended.
     pub waiting_for_leader: VecDeque<Key>,
-    pub ready: ReadyCalls,
+    /// Calls whose watch streams have messages. Some may have ended.
+    pub ready_calls: VecDeque<Key>,
+    /// Whether the connection is in each lane of the fan-out.
+    pub is_in_lane: [bool; 2],
+    /// True if its next send has had its turn in the fan-out, and does not wait among the long ones.
+    pub sends_at_once: bool,
     /// The watch stream that has requested progress last, while the hub wants to hear of reads for it.
     pub progress_asker: Option<StreamKey>,
     /// True while a send has not ended.
@@ -117,7 +121,9 @@ impl Connection {
             given_up: Vec::new(),
             long_answers: LongAnswers::default(),
             waiting_for_leader: VecDeque::new(),
-            ready: ReadyCalls::default(),
+            ready_calls: VecDeque::new(),
+            is_in_lane: [false; 2],
+            sends_at_once: false,
             progress_asker: None,
             is_sending: false,
             is_in_output: false,

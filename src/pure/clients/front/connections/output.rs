@@ -92,7 +92,9 @@ impl Output {
         }
         while let Some(key) = self.small.pop() {
             let Some(connection) = connections.get_mut(key) else { continue };
-            if connection.session.unsent_bytes() > limits::shard::SEND_SMALL_BYTES_MAX {
+            if connection.session.unsent_bytes() > limits::shard::SEND_SMALL_BYTES_MAX
+                && !connection.sends_at_once
+            {
                 self.large.of(connection.client).push_back(key);
                 continue;
             }
@@ -124,6 +126,7 @@ impl Output {
 /// Fills the transmit with the bytes that a connection has to send.
 fn fill(connection: &mut Connection, scheduler: &mut Scheduler, transmit: &mut Transmit) -> Option<Outgoing> {
     connection.is_in_output = false;
+    connection.sends_at_once = false;
     if connection.is_sending {
         return None;
     }

@@ -82,11 +82,24 @@ fn watchers_that_wait_for_their_turn_do_not_fall_behind() {
 }
 
 #[test]
+fn long_events_do_not_pile_up_in_sessions_and_hold_the_hub_for_a_second_at_most() {
+    let mut crowd = Crowd::new();
+    (0..6).for_each(|_| crowd.put(b"a", &[b'v'; 10_000]));
+    let World { front, view, now, .. } = &mut crowd.world;
+    front.turn(view, *now);
+    let transmit = || Transmit::new(limits::shard::SEND_BYTES_MAX, limits::shard::SEND_PIECES_MAX);
+    let sends = std::iter::from_fn(|| front.poll_outgoing(&mut transmit(), &mut 0)).count();
+    assert!((1..16).contains(&sends) && !front.has_bulk(), "{sends}");
+    crowd.world.now = crowd.world.now + Duration::from_secs(1);
+    assert!(crowd.turn().len() > WATCHERS / 2);
+}
+
+#[test]
 fn a_turn_with_many_requests_sends_more_events() {
     let mut crowd = Crowd::new();
     let reader = crowd.world.connect();
     crowd.put(b"a", b"1");
-    let get = |nth| request(1 + 2 * nth, "/etcdserverpb.KV/Range", [b"other", b""], 0);
+    let get = |nth: u32| request(1 + 2 * nth, "/etcdserverpb.KV/Range", [b"other", b""], 0);
     let gets: Vec<u8> = (0..200).flat_map(get).collect();
     crowd.world.front.handle_bytes(reader, &gets, &crowd.world.view, crowd.world.now);
     assert!(crowd.turn().len() > 64);
