@@ -225,7 +225,7 @@ impl WatchChecker<'_> {
     }
 
     /// Checker C5: a progress notification means that all events up to its revision have arrived. So
-    /// does the header of a response with events.
+    /// does the header of a response with events, for a watch that wants such notifications.
     fn bookmarks(&self, violations: &mut Vec<Violation>) {
         let Some(start) = self.start() else { return };
         let mut mark = 0;
@@ -240,6 +240,7 @@ impl WatchChecker<'_> {
                     }
                     last = events.last().map_or(last, |event| event.kv.mod_revision.max(last));
                     if !fragment
+                        && self.watch.request.progress_notify
                         && response.revision > last
                         && self.wanted(response.revision).any(|change| change.kv.mod_revision > last)
                     {

@@ -156,19 +156,19 @@ impl Events {
     }
 
     /// The list as one batch.
-    pub fn batch(&mut self, list: List, header_revision: Revision) -> Arc<Batch> {
+    pub fn batch(&mut self, list: List) -> Arc<Batch> {
         if let Some(batch) = &self.lists[list as usize].batch {
             return batch.clone();
         }
         let order = self.take_order(list);
-        let batch = Arc::new(self.build(&order, header_revision));
+        let batch = Arc::new(self.build(&order));
         self.order = order;
         self.lists[list as usize].batch = Some(batch.clone());
         batch
     }
 
     /// The list as several batches below `bytes_max`, cut between events. A single event may be larger.
-    pub fn fragments(&mut self, list: List, header_revision: Revision, bytes_max: usize) -> &[Arc<Batch>] {
+    pub fn fragments(&mut self, list: List, bytes_max: usize) -> &[Arc<Batch>] {
         if let Some(at) = self.fragments.iter().position(|(of, _)| *of == list) {
             return &self.fragments[at].1;
         }
@@ -177,12 +177,12 @@ impl Events {
         for (at, &event) in order.iter().enumerate() {
             let more = self.events[event as usize].bytes;
             if at > first && bytes + more >= bytes_max {
-                batches.push(Arc::new(self.build(&order[first..at], header_revision)));
+                batches.push(Arc::new(self.build(&order[first..at])));
                 (first, bytes) = (at, 0);
             }
             bytes += more;
         }
-        batches.push(Arc::new(self.build(&order[first..], header_revision)));
+        batches.push(Arc::new(self.build(&order[first..])));
         self.order = order;
         self.fragments.push((list, batches));
         &self.fragments.last().expect("just pushed").1
@@ -215,7 +215,7 @@ impl Events {
         order
     }
 
-    fn build(&self, order: &[u32], header_revision: Revision) -> Batch {
+    fn build(&self, order: &[u32]) -> Batch {
         let parts = order.iter().flat_map(|&event| &self.parts[self.events[event as usize].parts.clone()]);
         let (mut pieces, mut text, mut bytes) = (Vec::with_capacity(1), Vec::new(), 0);
         let mut has_unread = false;
@@ -233,13 +233,7 @@ impl Events {
         if !text.is_empty() {
             pieces.push(Piece::Bytes(Bytes::from(text)));
         }
-        Batch {
-            revision: header_revision,
-            events: order.len() as u32,
-            bytes,
-            has_unread,
-            pieces: pieces.into(),
-        }
+        Batch { events: order.len() as u32, bytes, has_unread, pieces: pieces.into() }
     }
 }
 

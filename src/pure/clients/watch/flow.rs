@@ -165,7 +165,7 @@ impl Flow {
                 continue;
             }
             match self.step(registry, view, view.revision(), work) {
-                Step::Done(()) => self.end_slice(registry),
+                Step::Done(()) => self.end_slice(registry, view.revision()),
                 stopped => return stopped,
             }
         }
@@ -193,12 +193,12 @@ impl Flow {
                         return Step::Done(());
                     };
                     if first != self.next {
-                        self.end_slice(registry);
+                        self.end_slice(registry, view.revision());
                         self.seek(first);
                     }
                 }
                 if self.next < view.compact_revision() {
-                    self.end_slice(registry);
+                    self.end_slice(registry, view.revision());
                     self.cancel_one(registry, view.compact_revision());
                     work.charge(1);
                     continue;
@@ -210,7 +210,7 @@ impl Flow {
                     if !self.take_in(registry, self.next, work) {
                         return Step::More;
                     }
-                    self.end_slice(registry);
+                    self.end_slice(registry, view.revision());
                     self.leave_one(registry, head.next);
                     work.charge(1);
                     continue;
@@ -294,7 +294,7 @@ impl Flow {
                         return Step::More;
                     }
                     work.charge(u32::from(at % 4 == 0));
-                    self.commit(registry, self.touched[at]);
+                    self.commit(registry, self.touched[at], view.revision());
                     self.phase = Phase::Committing { at: at + 1 };
                 }
             }
@@ -428,7 +428,7 @@ impl Flow {
 
     /// Completes the revision under way for one watcher. Either the watcher gets its events, or it falls
     /// behind.
-    fn commit(&mut self, registry: &mut Registry, at: u32) {
+    fn commit(&mut self, registry: &mut Registry, at: u32, view_revision: Revision) {
         let entry = &mut self.entries[at as usize];
         entry.is_touched = false;
         let (number, list, committed) = (entry.watcher, entry.list, entry.committed);
@@ -452,7 +452,7 @@ impl Flow {
             registry.queued_bytes += more;
             self.entries[at as usize].committed = list;
             if self.events.revisions(list) >= CATCH_UP_REVISIONS_MAX {
-                self.flush(registry, at, self.next);
+                self.flush(registry, at, view_revision);
             }
             return;
         }
@@ -461,14 +461,13 @@ impl Flow {
             self.entries[at as usize].list = committed;
             return;
         }
-        self.flush(registry, at, self.delivered());
+        self.flush(registry, at, view_revision);
         self.leave(registry, number);
         registry.block(number, self.next);
     }
 
-    /// Queues the events that a sweep has gathered for a watcher, which then has all up to `reached`. The
-    /// header names no later revision, because etcd's grpc-proxy would skip the events up to that one.
-    fn flush(&mut self, registry: &mut Registry, at: u32, reached: Revision) {
+    /// Queues the events that a sweep has gathered for a watcher.
+    fn flush(&mut self, registry: &mut Registry, at: u32, view_revision: Revision) {
         let entry = &mut self.entries[at as usize];
         let (number, list) = (entry.watcher, entry.committed);
         (entry.list, entry.committed) = (EMPTY, EMPTY);
@@ -476,7 +475,11 @@ impl Flow {
             return;
         }
         self.unreserve(registry, registry.watchers[number].stream, list);
-        self.queue(registry, number, list, reached);
+        // As in etcd, the header has the newest revision. But a watcher that follows progress may take it for
+        // that: etcd's grpc-proxy would skip the events of the further responses.
+        let follows_progress = registry.watchers[number].flags.has(Flags::NOTIFY);
+        let reached = self.delivered().max(registry.watchers[number].last_event);
+        self.queue(registry, number, list, if follows_progress { reached } else { view_revision });
     }
 
     fn unreserve(&self, registry: &mut Registry, key: StreamKey, list: List) {
@@ -488,7 +491,8 @@ impl Flow {
     }
 
     /// Queues a list of events for a watcher, as one message, or as fragments if the client allows them.
-    fn queue(&mut self, registry: &mut Registry, number: u32, list: List, header_revision: Revision) {
+    /// `revision` is that of the header.
+    fn queue(&mut self, registry: &mut Registry, number: u32, list: List, revision: Revision) {
         let watcher = &registry.watchers[number];
         let (key, watch_id) = (watcher.stream, watcher.id);
         let bytes_max = registry.config.fragment_bytes.saturating_sub(HEAD_BYTES);
@@ -497,21 +501,25 @@ impl Flow {
             && self.events.count(list) >= 2;
         let is_split = registry.has_bug(WatchBug::Split) && self.events.count(list) >= 2;
         if !is_cut && !is_split {
-            let batch = self.events.batch(list, header_revision);
-            registry.push_among(key, Queued::Events { watch_id, batch, fragment: false }, self.entries.len());
+            let batch = self.events.batch(list);
+            registry.push_among(
+                key,
+                Queued::Events { watch_id, revision, batch, fragment: false },
+                self.entries.len(),
+            );
             return;
         }
         let bytes_max = if is_split { 0 } else { bytes_max };
-        let batches = self.events.fragments(list, header_revision, bytes_max);
+        let batches = self.events.fragments(list, bytes_max);
         for (at, batch) in batches.iter().enumerate() {
             let fragment = at + 1 < batches.len() && !is_split;
-            registry.push(key, Queued::Events { watch_id, batch: batch.clone(), fragment });
+            registry.push(key, Queued::Events { watch_id, revision, batch: batch.clone(), fragment });
         }
     }
 
     /// Queues everything that was gathered, and removes the events of the slice. In the middle of a revision,
     /// everything stays for the next slice.
-    pub fn end_slice(&mut self, registry: &mut Registry) {
+    pub fn end_slice(&mut self, registry: &mut Registry, view_revision: Revision) {
         if self.is_inside() {
             return;
         }
@@ -520,7 +528,7 @@ impl Flow {
             if number == NONE {
                 continue;
             }
-            self.flush(registry, at as u32, self.delivered());
+            self.flush(registry, at as u32, view_revision);
             registry.watchers[number].entry = NONE;
         }
         self.entries.clear();

@@ -340,8 +340,8 @@ impl Hub {
                 break Step::More;
             }
         };
-        self.near.end_slice(&mut self.registry);
-        self.far.end_slice(&mut self.registry);
+        self.near.end_slice(&mut self.registry, view.revision());
+        self.far.end_slice(&mut self.registry, view.revision());
         if !self.head.is_inside() {
             for key in std::mem::take(&mut self.registry.answerable) {
                 if let Some(stream) = self.registry.streams.get_mut(key.0) {

@@ -50,7 +50,6 @@ pub struct WatchMessage {
 
 /// Encoded events, which all watchers with the same events share.
 pub struct Batch {
-    pub(super) revision: Revision,
     pub(super) events: u32,
     pub(super) bytes: usize,
     /// True if some of its records lay unread in files when it was made.

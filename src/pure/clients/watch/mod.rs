@@ -4,8 +4,8 @@
 //! Takes: requests of clients, published views, and the time. Gives: messages, one stream at a time.
 //! Always true: a watcher gets every matching event from its start on exactly once, in ascending order. All
 //! events of a revision come in one response, or in fragments if the client allows them. `created` comes
-//! first, and nothing comes after `canceled`. Neither a progress notification nor the revision in the header
-//! of events overtakes an event. A stream whose client does not read holds at most its bound and one revision. A compaction never cancels a synced
+//! first, and nothing comes after `canceled`. No progress notification overtakes an event. A stream whose
+//! client does not read holds at most its bound and one revision. A compaction never cancels a synced
 //! watcher.
 //! Not here: connections and their flow control, permissions, and the log of revisions itself.
 //!

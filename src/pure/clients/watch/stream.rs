@@ -71,7 +71,7 @@ pub(super) struct Stream {
 /// A queued message in a compact form.
 #[derive(Clone)]
 pub(super) enum Queued {
-    Events { watch_id: i64, batch: Arc<Batch>, fragment: bool },
+    Events { watch_id: i64, revision: Revision, batch: Arc<Batch>, fragment: bool },
     Progress { watch_id: i64, revision: Revision },
     Created { watch_id: i64, revision: Revision },
     Refused { revision: Revision, reason: Box<str> },
@@ -305,8 +305,8 @@ impl Queued {
             events: None,
         };
         match self {
-            Queued::Events { watch_id, batch, fragment } => {
-                WatchMessage { watch_id, revision: batch.revision, fragment, events: Some(batch), ..empty }
+            Queued::Events { watch_id, revision, batch, fragment } => {
+                WatchMessage { watch_id, revision, fragment, events: Some(batch), ..empty }
             }
             Queued::Progress { watch_id, revision } => WatchMessage { watch_id, revision, ..empty },
             Queued::Created { watch_id, revision } => {

@@ -407,7 +407,8 @@ impl Client {
             got = rest;
         }
         check!(revision <= log.revision(), "a header of the future");
-        check!(watch.upcoming(log).is_none_or(|(at, _)| at > revision), "the header overtakes an event");
+        let is_reached = watch.upcoming(log).is_none_or(|(at, _)| at > revision);
+        check!(is_reached || !watch.request.progress_notify, "the header overtakes an event");
         check!(revisions <= 1_000, "too many revisions");
         if revisions > 1 {
             self.catch_ups += 1;
