@@ -6,8 +6,8 @@
 //! of new revisions without asking.
 //!
 //! Each notification costs the client CPU time. One therefore leaves at once only when the stream's connection
-//! has read a newer revision. A client with several endpoints may have read it from another member, and a
-//! slow timer serves that case.
+//! has read a newer revision. A client with several endpoints may have read it from another member. It then
+//! repeats its request as soon as it may, and only such a stream also gets notifications by a slow timer.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -20,7 +20,9 @@ use etchd_stdx::work::Work;
 
 /// The time after a progress request for which its stream gets further notifications.
 const PERIOD: Duration = Duration::from_millis(100);
-/// The time between two of them, and the least time if the connection has read a newer revision.
+/// A request within this time of the last one shows that a read has waited for it.
+const REPEAT_WITHIN: Duration = Duration::from_millis(110);
+/// The time between two notifications by the timer, and the least time if the connection has read a newer revision.
 const SPACING: Duration = Duration::from_millis(25);
 const SPACING_AFTER_READ: Duration = Duration::from_millis(2);
 /// The most watchers with `progress_notify` on a stream that gets them. Each needs a message of its own.
@@ -28,7 +30,7 @@ const WATCHERS_MAX: usize = 4;
 /// The bound for a stream's list of such watchers, which also has those that were cancelled lately.
 const LISTED_MAX: usize = 32;
 
-/// The streams that have requested progress within the last [`PERIOD`]. Some may be closed.
+/// The streams that have requested progress within the last [`REPEAT_WITHIN`]. Some may be closed.
 #[derive(Default)]
 pub(super) struct EagerProgress {
     streams: BTreeMap<StreamKey, Asker>,
@@ -38,7 +40,8 @@ pub(super) struct EagerProgress {
 
 #[derive(Clone, Copy)]
 struct Asker {
-    until: Monotonic,
+    asked_at: Monotonic,
+    has_repeated: bool,
     /// The last revision that the stream was considered for, and the time of that.
     told: Revision,
     told_at: Monotonic,
@@ -47,19 +50,26 @@ struct Asker {
 }
 
 impl Asker {
+    /// The time of its next notification, or else the time at which it is forgotten.
     fn due(&self) -> Monotonic {
-        let spacing = if self.read > self.told { SPACING_AFTER_READ } else { SPACING };
-        (self.told_at + spacing).min(self.until)
+        let spacing = match (self.read > self.told, self.has_repeated) {
+            (true, _) => SPACING_AFTER_READ,
+            (false, true) => SPACING,
+            (false, false) => PERIOD,
+        };
+        let next = self.told_at + spacing;
+        if next < self.asked_at + PERIOD { next } else { self.asked_at + REPEAT_WITHIN }
     }
 }
 
 impl EagerProgress {
     /// Notes a progress request, whose answer will have at least this revision.
     pub fn asked(&mut self, key: StreamKey, revision: Revision, now: Monotonic) {
-        self.set(key, Asker { until: now + PERIOD, told: revision, told_at: now, read: revision });
+        let has_repeated = self.streams.contains_key(&key);
+        self.set(key, Asker { asked_at: now, has_repeated, told: revision, told_at: now, read: revision });
     }
 
-    /// Notes that the stream's connection has read this revision. False if its period is over.
+    /// Notes that the stream's connection has read this revision. False if it has not asked lately.
     pub fn has_read(&mut self, key: StreamKey, read: Revision) -> bool {
         let Some(&asker) = self.streams.get(&key) else { return false };
         if read > asker.read {
@@ -86,12 +96,12 @@ impl EagerProgress {
         {
             work.charge(1);
             let asker = self.streams[&key];
-            if asker.until <= now {
+            if asker.asked_at + REPEAT_WITHIN <= now {
                 self.timers.pop_first();
                 self.streams.remove(&key);
                 continue;
             }
-            if delivered > asker.told {
+            if delivered > asker.told && now < asker.asked_at + PERIOD {
                 notify(registry, key, delivered);
             }
             self.set(key, Asker { told: delivered.max(asker.told), told_at: now, ..asker });

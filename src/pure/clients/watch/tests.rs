@@ -1375,7 +1375,7 @@ fn eager_progress_follows_reads_and_ends_after_its_period() {
     scene.create(WatchCreate { progress_notify: true, ..on("quiet") });
     scene.create(WatchCreate { progress_notify: true, ..on("busy") });
     scene.create(on("plain"));
-    scene.ask_progress();
+    (0..2).for_each(|_| scene.ask_progress());
     scene.log.put("busy", b"v");
     assert_eq!(scene.notified_at(10), [], "nobody has read that revision here");
     assert!(scene.hub.note_read(scene.stream, &scene.log.store.view()));
@@ -1389,19 +1389,20 @@ fn eager_progress_follows_reads_and_ends_after_its_period() {
     assert_eq!(scene.notified_at(70), [], "nothing was written");
     scene.log.put("other", b"v");
     assert_eq!(scene.notified_at(100), []);
+    assert_eq!(scene.notified_at(110), []);
     assert!(!scene.hub.note_read(scene.stream, &scene.log.store.view()));
 }
 
 #[test]
-fn eager_progress_is_only_for_small_streams_that_have_asked() {
+fn the_timer_of_eager_progress_is_for_small_streams_that_have_asked_again() {
     for (is_on, asks, watchers, told) in
-        [(true, true, 4, 4), (false, true, 4, 0), (true, false, 4, 0), (true, true, 5, 0)]
+        [(true, 2, 4, 4), (false, 2, 4, 0), (true, 1, 4, 0), (true, 0, 4, 0), (true, 2, 5, 0)]
     {
         let mut scene = Scene::new(|config| config.has_eager_progress = is_on);
         for _ in 0..watchers {
             scene.create(WatchCreate { progress_notify: true, ..on("quiet") });
         }
-        if asks {
+        for _ in 0..asks {
             scene.ask_progress();
         }
         scene.log.put("other", b"v");
