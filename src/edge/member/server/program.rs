@@ -40,7 +40,7 @@ pub(super) fn name() -> &'static str {
     NAME.get().map_or("etchd", String::as_str)
 }
 
-/// The version of etchd and its commit, such as `etchd-0.1.0-1a2b3c4d5`.
+/// The version of etchd and its commit, such as `etchd-0.5.0-1a2b3c4d5`.
 pub(super) fn build() -> String {
     format!("etchd-{}-{}", env!("CARGO_PKG_VERSION"), COMMIT.get().unwrap_or(&"unknown"))
 }
