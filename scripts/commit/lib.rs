@@ -8,11 +8,13 @@ use proc_macro::TokenStream;
 /// The number of digits that name a commit, as in etcd's own version.
 const DIGITS: usize = 9;
 
-/// The beginning of the commit's hash, or `unknown` if the package's folder is not the root of a git repository.
+/// The beginning of the commit's hash, or `unknown` if the workspace is not the root of a git repository.
 #[proc_macro]
 pub fn commit(_: TokenStream) -> TokenStream {
-    let root = std::env::var_os("CARGO_MANIFEST_DIR").map(PathBuf::from).unwrap_or_default();
-    let (commit, files) = find(&root).unwrap_or_else(|| ("unknown".to_owned(), Vec::new()));
+    let package = std::env::var_os("CARGO_MANIFEST_DIR").map(PathBuf::from).unwrap_or_default();
+    // The search ends at the workspace, because the sources may lie inside somebody else's repository.
+    let root = package.ancestors().find(|folder| folder.join("scripts/commit/lib.rs").is_file());
+    let (commit, files) = root.and_then(find).unwrap_or_else(|| ("unknown".to_owned(), Vec::new()));
     // The compiler notes that the result depends on these files, so that cargo notices a new commit.
     let noted: String =
         files.iter().map(|file| format!("const _: &[u8] = include_bytes!({file:?});")).collect();
