@@ -99,14 +99,19 @@ pub(super) fn admit(
         }
         check(permission, identity.caller(), wanted, view).map_err(AuthError::status)?;
     } else if permission == Permission::Operator && !identity.is_local() {
-        return Err(status::NOT_LOCAL);
+        // Without users, as with kubeadm, a certificate is all by which an operator is known.
+        let may_look = identity.is_certified() && matches!(rpc, Rpc::UsageTop | Rpc::UsageSize);
+        if !may_look {
+            return Err(status::NOT_LOCAL);
+        }
     }
     Ok(Admission { identity })
 }
 
-/// True if the sender may see the names of clients and keys, as the service Usage shows them.
+/// True if the sender may see the names of clients and keys in the metrics. A certificate alone is not enough
+/// for that, because Prometheus has one, and shows what it stores to many.
 pub(super) fn may_see_usage(identity: Identity, view: &View) -> bool {
-    admit(Rpc::UsageTop, identity, Wanted::Nothing, view).is_ok()
+    admit(Rpc::ChangeSettings, identity, Wanted::Nothing, view).is_ok()
 }
 
 fn check(

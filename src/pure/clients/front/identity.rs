@@ -23,6 +23,8 @@ pub(super) struct Identity {
     token: TokenState,
     /// True if the request comes from the same machine, and no proxy says that it has passed it on.
     is_local: bool,
+    /// True if the sender itself, and no proxy or gateway, has shown a verified certificate.
+    is_certified: bool,
 }
 
 /// The validity of a request's token.
@@ -51,6 +53,11 @@ impl Identity {
     /// True if the request comes from the same machine. This is only known while authentication is off.
     pub(super) fn is_local(&self) -> bool {
         self.is_local
+    }
+
+    /// True if the sender has a verified certificate. This is only known while authentication is off.
+    pub(super) fn is_certified(&self) -> bool {
+        self.is_certified
     }
 
     /// The name of the user, if there is one.
@@ -126,7 +133,11 @@ impl Authenticator {
         now: Monotonic,
     ) -> Identity {
         if !view.auth.is_enabled() {
-            return Identity { is_local: peer.is_local && !meta.is_forwarded, ..Identity::default() };
+            return Identity {
+                is_local: peer.is_local && !meta.is_forwarded,
+                is_certified: peer.common_name.is_some() && !meta.is_forwarded && !meta.via_gateway,
+                ..Identity::default()
+            };
         }
         match meta.token() {
             Some(text) => self.identify_by_token(known_token, text, view, now),

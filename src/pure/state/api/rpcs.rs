@@ -36,6 +36,7 @@ pub enum Permission {
     /// The caller must have the role root.
     Admin,
     /// The caller must have the role root. Without authentication it must be on the same machine as the member.
+    /// To see the usage, a verified certificate is enough then.
     Operator,
 }
 

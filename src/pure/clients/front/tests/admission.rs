@@ -372,3 +372,24 @@ fn settings_are_changed_by_root_or_from_the_same_machine() {
         assert!(operator(&mut world, peer, &Meta::default()).is_err());
     }
 }
+
+#[test]
+fn without_users_a_certificate_shows_the_usage_but_changes_nothing() {
+    let admitted = |world: &mut World, name: Option<&str>, meta: Meta| {
+        let connection = world.keys.insert(());
+        let peer = Peer { common_name: name.map(Into::into), is_encrypted: true, ..Peer::default() };
+        world.front.handle_accepted(connection, 0, peer, world.now);
+        [Rpc::UsageTop, Rpc::UsageSize, Rpc::ChangeSettings]
+            .map(|rpc| world.admits(connection, rpc, &meta, Wanted::Nothing).is_ok())
+    };
+    let mut world = World::new(usize::MAX);
+    assert_eq!(admitted(&mut world, Some("anna"), Meta::default()), [true, true, false]);
+    assert_eq!(admitted(&mut world, None, Meta::default()), [false; 3]);
+    assert_eq!(
+        admitted(&mut world, Some("anna"), Meta { is_forwarded: true, ..Meta::default() }),
+        [false; 3]
+    );
+    assert_eq!(admitted(&mut world, Some("anna"), Meta { via_gateway: true, ..Meta::default() }), [false; 3]);
+    world.view.auth = users(1);
+    assert_eq!(admitted(&mut world, Some("anna"), Meta::default()), [false; 3]);
+}
