@@ -1,9 +1,13 @@
 //! Encrypted connections to other servers, for code that waits for their answers.
 
+use std::collections::BTreeSet;
+use std::ffi::OsString;
 use std::io::{self, Read, Write};
-use std::path::PathBuf;
-use std::sync::Arc;
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex, PoisonError};
+use std::{env, fs};
 
+use rustls::crypto::CryptoProvider;
 use rustls::pki_types::ServerName;
 use rustls::{AlertDescription, CertificateError, ClientConfig, ClientConnection, Error, StreamOwned};
 
@@ -12,6 +16,10 @@ use super::members::verify_with;
 use super::verifier::authorities;
 use super::{error_text, suites};
 use crate::net::is_over;
+
+/// The variables that name authorities beside those of the system: a file, and a list of folders.
+const CERT_FILE: &str = "SSL_CERT_FILE";
+const CERT_DIR: &str = "SSL_CERT_DIR";
 
 /// The certificate that is shown to servers, and the authorities that are trusted.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -25,7 +33,19 @@ pub struct ClientSettings {
 }
 
 /// Opens encrypted connections to other servers.
-pub struct Client(Arc<ClientConfig>);
+pub struct Client {
+    settings: ClientSettings,
+    provider: Arc<CryptoProvider>,
+    identity: Option<Arc<Identity>>,
+    trust: Mutex<Trust>,
+}
+
+struct Trust {
+    /// Each is one block of PEM.
+    authorities: BTreeSet<String>,
+    /// What was made of them for the last connection.
+    config: Option<Arc<ClientConfig>>,
+}
 
 /// A connection that encrypts and decrypts its data. The first read or write does the handshake.
 pub type ClientStream<S> = StreamOwned<ClientConnection, S>;
@@ -46,22 +66,47 @@ impl Client {
             ));
         }
         let provider = suites::provider(&[])?;
-        let trusted = match settings.trusts_all {
-            true => None,
-            false => Some(authorities(settings.authorities.as_deref())?),
+        let first = match settings.authorities.as_deref() {
+            _ if settings.trusts_all => Vec::new(),
+            // As in Go, only both variables together replace the authorities of the system.
+            None if variable(CERT_FILE).is_some() && variable(CERT_DIR).is_some() => Vec::new(),
+            file => authorities(file)?,
         };
-        let builder = ClientConfig::builder_with_provider(Arc::clone(&provider))
+        let identity = if shows_none {
+            None
+        } else {
+            Some(Arc::new(Identity::new(certificate.clone(), key.clone(), Arc::clone(&provider))?))
+        };
+        let trust = Mutex::new(Trust { authorities: certificates(&plain_text(first)), config: None });
+        Ok(Client { settings: settings.clone(), provider, identity, trust })
+    }
+
+    /// The configuration with all authorities that the files have had so far. None is ever dropped, because a
+    /// file that is half written looks like one from which an authority was removed.
+    fn config(&self) -> Result<Arc<ClientConfig>, String> {
+        let files = self.settings.authorities.clone().map_or_else(files_of_variables, |file| vec![file]);
+        let mut trust = self.trust.lock().unwrap_or_else(PoisonError::into_inner);
+        let known = trust.authorities.len();
+        for contents in files.iter().filter_map(|file| read_again(file)) {
+            trust.authorities.extend(certificates(&contents));
+        }
+        if trust.authorities.len() == known
+            && let Some(config) = &trust.config
+        {
+            return Ok(Arc::clone(config));
+        }
+        let pem: String = trust.authorities.iter().map(String::as_str).collect();
+        let trusted = (!self.settings.trusts_all).then_some(pem.as_bytes());
+        let builder = ClientConfig::builder_with_provider(Arc::clone(&self.provider))
             .with_safe_default_protocol_versions()
             .map_err(|error| format!("tls: {error}"))?;
-        let builder = verify_with(builder, Arc::clone(&provider), trusted.as_deref(), None);
-        let mut config = if shows_none {
-            builder.with_no_client_auth()
-        } else {
-            let identity = Identity::new(certificate.clone(), key.clone(), provider)?;
-            builder.with_client_cert_resolver(Arc::new(identity))
+        let builder = verify_with(builder, Arc::clone(&self.provider), trusted, None);
+        let mut config = match self.identity.clone() {
+            None => builder.with_no_client_auth(),
+            Some(identity) => builder.with_client_cert_resolver(identity),
         };
         config.alpn_protocols = vec![b"h2".to_vec()];
-        Ok(Client(Arc::new(config)))
+        Ok(Arc::clone(trust.config.insert(Arc::new(config))))
     }
 
     /// Starts TLS with a host on an existing connection.
@@ -70,9 +115,49 @@ impl Client {
     /// The name of the host can't be in a certificate.
     pub fn open<S: Read + Write>(&self, host: &str, stream: S) -> Result<ClientStream<S>, String> {
         let name = ServerName::try_from(host.to_owned()).map_err(|error| format!("{host}: {error}"))?;
-        let session = ClientConnection::new(Arc::clone(&self.0), name).map_err(|error| error.to_string())?;
+        let session = ClientConnection::new(self.config()?, name).map_err(|error| error.to_string())?;
         Ok(StreamOwned::new(session, stream))
     }
+}
+
+fn variable(name: &str) -> Option<OsString> {
+    env::var_os(name).filter(|value| !value.is_empty())
+}
+
+fn files_of_variables() -> Vec<PathBuf> {
+    let folders = variable(CERT_DIR).unwrap_or_default();
+    let entries = env::split_paths(&folders).flat_map(fs::read_dir).flatten().flatten();
+    entries.map(|entry| entry.path()).chain(variable(CERT_FILE).map(PathBuf::from)).collect()
+}
+
+/// The [`plain_text`] of a file, if it can be read now. A pipe is left alone, because it could block.
+pub fn read_again(file: &Path) -> Option<Vec<u8>> {
+    if file.is_file() { fs::read(file).ok().map(plain_text) } else { None }
+}
+
+/// Undoes what editors and shells do to a file of keys: UTF-16, byte order marks, and blanks around lines.
+/// What is no text stays as it is.
+pub fn plain_text(contents: Vec<u8>) -> Vec<u8> {
+    let of_utf16 = |unit: fn([u8; 2]) -> u16| {
+        char::decode_utf16(contents.as_chunks().0.iter().copied().map(unit)).map(Result::ok).collect()
+    };
+    let text: Option<String> = match contents[..] {
+        [0xff, 0xfe, ..] | [_, 0, ..] => of_utf16(u16::from_le_bytes),
+        [0xfe, 0xff, ..] | [0, ..] => of_utf16(u16::from_be_bytes),
+        _ => str::from_utf8(&contents).ok().map(str::to_owned),
+    };
+    let Some(text) = text else { return contents };
+    text.replace('\u{feff}', "").lines().flat_map(|line| [line.trim(), "\n"]).collect::<String>().into()
+}
+
+/// The whole certificates in a file of PEM.
+fn certificates(contents: &[u8]) -> BTreeSet<String> {
+    const BEGIN: &str = "-----BEGIN CERTIFICATE-----";
+    const END: &str = "-----END CERTIFICATE-----";
+    // A certificate begins a line. Otherwise it may have been turned into a comment.
+    let text = format!("\n{}", String::from_utf8_lossy(contents).replace('\r', "\n"));
+    let whole = |block: &str| Some(format!("{BEGIN}{}{END}\n", block.split_once(END)?.0));
+    text.split(&format!("\n{BEGIN}")).skip(1).filter_map(whole).collect()
 }
 
 /// The way in which a client's settings for TLS do not fit a server.

@@ -35,7 +35,7 @@ mod verifier;
 mod x509;
 
 pub use certificate::proves_itself;
-pub use client::{Client, ClientSettings, ClientStream, Mismatch};
+pub use client::{Client, ClientSettings, ClientStream, Mismatch, plain_text, read_again};
 pub use ends::{CertificateEnds, Used, warnings};
 pub use error_text::{Failure, quoted};
 pub use generated::generate;

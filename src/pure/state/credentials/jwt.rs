@@ -320,7 +320,10 @@ fn read_keys(
 }
 
 fn parse_pem(contents: &[u8], wanted: Wanted) -> Result<pem::Pem, Unusable> {
-    if let Some(mistake) = Mistake::find(contents, wanted) {
+    // Unlike the parser for TLS, this one takes indented lines.
+    if let Some(mistake) = Mistake::find(contents, wanted)
+        && mistake != Mistake::Indented
+    {
         return Err(Unusable::Unreadable(mistake));
     }
     pem::parse(contents).map_err(|_| Unusable::Unreadable(Mistake::Damaged))

@@ -23,6 +23,7 @@ pub enum Mistake {
     Empty,
     Utf16,
     ByteOrderMark,
+    Indented,
     CertificateInDer,
     KeyInDer,
     Pkcs12,
@@ -47,6 +48,7 @@ impl fmt::Display for Mistake {
             Mistake::Empty => "the file is empty",
             Mistake::Utf16 => "the file is text in UTF-16: save it as ASCII",
             Mistake::ByteOrderMark => "the file begins with a byte order mark: save it as ASCII, without one",
+            Mistake::Indented => "the lines of the file are indented: remove the blanks before them",
             Mistake::CertificateInDer => {
                 "the file is a certificate in DER, not in PEM: convert it by openssl x509 -inform der -in FILE -out NEW"
             }
@@ -103,6 +105,7 @@ impl Mistake {
             return match wanted {
                 Wanted::PrivateKey if has("OPENSSH PRIVATE KEY") => Some(Mistake::OpenSsh),
                 Wanted::PrivateKey if is_encrypted => Some(Mistake::Passphrase),
+                _ if is_indented(contents) => Some(Mistake::Indented),
                 _ => contents.starts_with(BYTE_ORDER_MARK).then_some(Mistake::ByteOrderMark),
             };
         }
@@ -124,6 +127,13 @@ pub fn labels(contents: &[u8]) -> Vec<String> {
     let label =
         |after: &str| Some(after.split_once("-----")?.0.to_owned()).filter(|label| !label.contains('\n'));
     text.split("-----BEGIN ").skip(1).filter_map(label).collect()
+}
+
+/// True if blocks begin only after blanks, as they do in a file of YAML.
+fn is_indented(contents: &[u8]) -> bool {
+    let lines = || contents.split(|byte| *byte == b'\n');
+    let begins_block = |line: &[u8]| line.starts_with(b"-----BEGIN ");
+    !lines().any(begins_block) && lines().map(<[u8]>::trim_ascii_start).any(begins_block)
 }
 
 const BYTE_ORDER_MARK: &[u8] = b"\xef\xbb\xbf";
