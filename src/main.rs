@@ -1,10 +1,11 @@
 //! The program `etchd`. It chooses the server or one of the other programs; `README.md` is the map of their crates.
 
 use std::ffi::OsString;
+use std::path::Path;
 
 use etchd_cli::{complain, inspect, keys, manual, migrate, print, rescue, set, top};
-use etchd_member::config::command_line::CommandLine;
-use etchd_member::config::commands::{self, Command};
+use etchd_member::config::command_line::{CommandLine, find_command};
+use etchd_member::config::commands::{COMMANDS, Command};
 use etchd_member::{import, server};
 use etchd_platform::os::heap::Heap;
 use etchd_platform::os::signals;
@@ -16,21 +17,30 @@ pub(crate) fn main() {
     // This comes before anything that may take long, such as an import.
     signals::end_at_once();
     let arguments: Vec<OsString> = std::env::args_os().collect();
-    let word = arguments.get(1).and_then(|word| word.to_str()).unwrap_or_default();
-    std::process::exit(match commands::find(word) {
-        Some(command) => run(command, &arguments[2..]),
-        None if word == manual::COMPLETE => manual::complete(&arguments[2..]),
+    let is_etcdctl = arguments.first().is_some_and(|name| Path::new(name).ends_with("etcdctl"));
+    let words = arguments.get(1..).unwrap_or_default();
+    std::process::exit(match find_command(COMMANDS, words) {
+        Some((command, rest)) if is_etcdctl && command.is_of_etcdctl() => {
+            run("etcdctl", command, &rest).unwrap_or_else(|problem| keys::etcdctl::refuse(&problem))
+        }
+        _ if is_etcdctl => keys::etcdctl::without_command(words),
+        Some((command, rest)) => run("etchd", command, &rest).unwrap_or_else(|problem| {
+            complain(&format!("etchd {0}: {problem}; etchd {0} --help tells more", command.name));
+            2
+        }),
+        None if words.first().is_some_and(|word| word == manual::COMPLETE) => manual::complete(&words[1..]),
         None => server::run(arguments, etchd_commit::commit!(), server::serve),
     });
 }
 
-/// Runs a program of the table, and returns its exit code. That is 2 if its arguments are wrong.
-fn run(command: &Command, arguments: &[OsString]) -> i32 {
+/// Runs a command of the program with this name. Returns the exit code, or what is wrong with the arguments.
+fn run(name: &str, command: &Command, arguments: &[OsString]) -> Result<i32, String> {
     let program = match command.name {
         "get" => keys::get,
         "put" => keys::put,
         "del" => keys::del,
         "watch" => keys::watch,
+        "endpoint" => keys::health,
         "migrate" => migrate::run,
         "import" => import::run,
         "inspect" => inspect::run,
@@ -44,13 +54,10 @@ fn run(command: &Command, arguments: &[OsString]) -> i32 {
         "help" => manual::print_help,
         name => unreachable!("{name} has no program"),
     };
-    let run = |line: Option<CommandLine>| {
-        line.map_or_else(|| Ok(print(&command.help("etchd"))), |line| program(&line))
-    };
-    CommandLine::parse(command, arguments).and_then(run).unwrap_or_else(|problem| {
-        complain(&format!("etchd {0}: {problem}; etchd {0} --help tells more", command.name));
-        2
-    })
+    match CommandLine::parse(command, arguments)? {
+        Some(line) => program(&line),
+        None => Ok(print(&command.help(name))),
+    }
 }
 
 /// Runs `etchd version`, which is another spelling of `etchd --version`.

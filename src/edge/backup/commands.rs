@@ -2,7 +2,8 @@
 
 use etchd_member::config::commands::Row::{Text, Word};
 use etchd_member::config::commands::{
-    CACERT, CERT, Command, KEY, PASSWORD, REMOTE, Row, SKIP_VERIFY, TIMEOUT, USER,
+    CACERT, CERT, Command, DIAL_TIMEOUT, INSECURE_TRANSPORT, KEY, PASSWORD, REMOTE, Row, SKIP_VERIFY,
+    TIMEOUT, USER,
 };
 use etchd_stdx::text::wrapped;
 
@@ -87,6 +88,8 @@ pub(crate) const COMMANDS: &[Command] = &[
             CERT,
             KEY,
             SKIP_VERIFY,
+            INSECURE_TRANSPORT,
+            DIAL_TIMEOUT,
             TIMEOUT,
         ],
     },
@@ -202,6 +205,8 @@ pub(crate) const COMMANDS: &[Command] = &[
             CERT,
             KEY,
             SKIP_VERIFY,
+            INSECURE_TRANSPORT,
+            DIAL_TIMEOUT,
             TIMEOUT,
         ],
     },

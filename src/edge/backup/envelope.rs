@@ -1,6 +1,6 @@
 //! What is around the contents of each object: a line with its format and its name, a checksum, gzip, and maybe age.
 
-use std::fs::File;
+use std::fs::{self, File};
 use std::io::{self, BufRead, BufReader, Read, Write};
 use std::path::PathBuf;
 
@@ -12,7 +12,8 @@ use flate2::read::MultiGzDecoder;
 use flate2::write::GzEncoder;
 
 use etchd_backup_core::names::Object;
-use etchd_member::config::command_line::CommandLine;
+use etchd_member::config::command_line::{CommandLine, is_key_itself};
+use etchd_platform::tls::plain_text;
 use etchd_stdx::text::visible;
 
 /// The first words of an object, and the version of its format.
@@ -148,16 +149,14 @@ pub(crate) struct Identities(Vec<Box<dyn age::Identity + Send + Sync>>);
 impl Identities {
     pub fn of(line: &CommandLine) -> Result<Identities, String> {
         let Some(path) = line.value("identity") else { return Ok(Identities(Vec::new())) };
-        let file = File::open(path).map_err(|error| {
-            let text = path.to_string_lossy().to_uppercase();
-            if ["AGE-SECRET-KEY-", "AGE-PLUGIN-", "PRIVATE KEY-"].iter().any(|mark| text.contains(mark)) {
-                "--identity takes the name of a file, not the secret key itself".to_owned()
-            } else {
-                format!("--identity: {path:?} can't be read: {error}")
-            }
-        })?;
-        let keys =
-            IdentityFile::from_buffer(BufReader::new(file)).ok().and_then(|file| file.into_identities().ok());
+        if is_key_itself(path) {
+            return Err("--identity takes the name of a file, not the secret key itself".to_owned());
+        }
+        let contents =
+            fs::read(path).map_err(|error| format!("--identity: {path:?} can't be read: {error}"))?;
+        let keys = IdentityFile::from_buffer(&plain_text(contents)[..])
+            .ok()
+            .and_then(|file| file.into_identities().ok());
         let keys = keys.filter(|keys| !keys.is_empty());
         keys.map(Identities).ok_or_else(|| {
             format!(

@@ -36,7 +36,7 @@ use std::ffi::OsString;
 
 use self::commands::{COMMANDS, Failure, PROGRAM};
 use etchd_cli::{complain, print};
-use etchd_member::config::command_line::CommandLine;
+use etchd_member::config::command_line::{CommandLine, find_command};
 use etchd_member::config::hints::nearest;
 
 /// Runs the program with the arguments after its name, and returns the exit code: 0 if it has done all that was asked, 2 if the
@@ -51,9 +51,14 @@ pub fn main(arguments: &[OsString], commit: &str) -> i32 {
         "version" | "--version" => {
             return print(&format!("{PROGRAM} {}-{commit}\n", env!("CARGO_PKG_VERSION")));
         }
-        word => find(word),
+        _ => find_command(COMMANDS, arguments),
     };
-    let Some(command) = command else {
+    let Some((command, arguments)) = command else {
+        // A flag is not repeated, because it may have a password.
+        if word(0).starts_with('-') {
+            complain(&format!("{PROGRAM}: a command has to come first; {PROGRAM} help lists them"));
+            return 2;
+        }
         let similar = nearest(&word(0), COMMANDS.iter().map(|command| command.name));
         let hint =
             similar.map_or(format!("{PROGRAM} help lists them"), |name| format!("did you mean {name}?"));
@@ -71,13 +76,13 @@ pub fn main(arguments: &[OsString], commit: &str) -> i32 {
     };
     let run = |line: Option<CommandLine>| match line {
         None => Ok(print(&command.help(PROGRAM))),
-        Some(line) => match line.words().get(usize::from(command.name == "restore")) {
-            Some(word) => Err(Failure::Usage(format!("unexpected argument {word:?}"))),
-            None => program(&line),
-        },
+        Some(line) => {
+            line.limit_words(usize::from(command.name == "restore"))?;
+            program(&line)
+        }
     };
     let name = format!("{PROGRAM} {}", command.name);
-    match CommandLine::parse(command, &arguments[1..]).map_err(Failure::Usage).and_then(run) {
+    match CommandLine::parse(command, &arguments).map_err(Failure::Usage).and_then(run) {
         Ok(code) => code,
         Err(Failure::Usage(problem)) => {
             complain(&format!("{name}: {problem}; {name} --help tells more"));

@@ -8,7 +8,7 @@
 //! |---|---|---|
 //! | `remote.rs`, `messages.rs` | how the programs reach running servers, and read their answers | what they ask |
 //! | `units.rs` | short forms of numbers | |
-//! | `keys/` | `etchd get`, `put`, `del` and `watch` | all else that etcdctl can do |
+//! | `keys/` | `etchd get`, `put`, `del`, `watch` and `endpoint health`, also under the name `etcdctl` | all else that etcdctl can do |
 //! | `top/` | `etchd top` and `etchd size` | how the figures are counted |
 //! | `migrate/` | `etchd migrate`, which leads from etcd to etchd and back | how a shadow compares its data |
 //! | `set.rs` | `etchd set`, which changes settings of a running server | what a change does |

@@ -122,3 +122,15 @@ pub(crate) struct AuthStatusResponse {
     #[prost(uint64, tag = "3")]
     pub auth_revision: u64,
 }
+
+#[derive(Message)]
+pub(crate) struct AlarmMember {
+    #[prost(int32, tag = "2")]
+    pub alarm: i32,
+}
+
+#[derive(Message)]
+pub(crate) struct AlarmResponse {
+    #[prost(message, repeated, tag = "2")]
+    pub alarms: Vec<AlarmMember>,
+}

@@ -5,38 +5,98 @@
 use std::fmt;
 use std::io::IsTerminal as _;
 use std::path::PathBuf;
+use std::sync::{Arc, mpsc};
 use std::time::Duration;
 
 use prost::Message;
 use termion::input::TermRead;
 
-use etchd_member::config::command_line::{CommandLine, is_true};
+use etchd_member::config::command_line::{CommandLine, is_key_itself, is_true};
 use etchd_member::config::spans;
 use etchd_platform::grpc_client::{Access, Connection, Login, OpenError, TOKEN};
 use etchd_platform::tls::{self, Mismatch};
 use etchd_protocol::wire::client::{Answer, Refusal};
 use etchd_state::api::rpcs::Rpc;
 use etchd_state::api::status::{Code, NOT_SUPPORTED_FOR_LEARNER};
+use etchd_state::credentials::pem::{Mistake, Wanted};
 use etchd_stdx::text::visible;
 
 const SKIP_VERIFY: &str = "insecure-skip-tls-verify";
 
-/// Reads the servers and the way to them from the flags, or else from the variables of etcdctl. `usual_timeout` is the default
-/// of `--command-timeout`.
+/// How long a server may take to greet and to log the user in before the next one is tried beside it.
+const HEAD_START: Duration = Duration::from_millis(500);
+
+/// The variable that stands for a flag of etcdctl.
+pub fn variable_of(flag: &str) -> String {
+    format!("ETCDCTL_{}", flag.to_uppercase().replace('-', "_"))
+}
+
+/// A value that is not UTF-8 must not count as missing, because the default may be another server.
+fn of_environment(name: &str) -> Option<String> {
+    std::env::var_os(name).map(|value| value.to_string_lossy().into_owned())
+}
+
+/// The value of a flag of etcdctl, or else that of its variable. It is empty if there is neither.
+///
+/// # Errors
+/// The flag is not UTF-8.
+pub fn setting(line: &CommandLine, flag: &str) -> Result<String, String> {
+    setting_in(line, flag, &of_environment)
+}
+
+fn setting_in(
+    line: &CommandLine,
+    flag: &str,
+    variable: &dyn Fn(&str) -> Option<String>,
+) -> Result<String, String> {
+    Ok(line.text(flag)?.map(str::to_owned).or_else(|| variable(&variable_of(flag))).unwrap_or_default())
+}
+
+/// The error for the variable of a flag that only etcdctl has.
+pub fn not_followed(flag: &str) -> String {
+    format!("{} is set, which this program does not follow: unset it, or use etcdctl", variable_of(flag))
+}
+
+/// Makes sure that the variables of these flags are not set.
+///
+/// # Errors
+/// A text that names the first one that is.
+pub fn refuse_variables(flags: &[&str]) -> Result<(), String> {
+    let is_set = |flag: &&&str| of_environment(&variable_of(flag)).is_some_and(|value| !value.is_empty());
+    flags.iter().find(is_set).map_or(Ok(()), |flag| Err(not_followed(flag)))
+}
+
+/// Reads a list of endpoints. Files of variables often leave quotes around it.
+fn endpoints_of(list: &str) -> Result<Vec<String>, String> {
+    if list.is_empty() {
+        return Ok(vec!["127.0.0.1:2379".to_owned()]);
+    }
+    let pieces = list.split(',').map(|piece| piece.trim().trim_matches('"'));
+    let endpoints: Vec<String> = pieces.filter(|piece| !piece.is_empty()).map(str::to_owned).collect();
+    if endpoints.is_empty() {
+        return Err("--endpoints names no server".to_owned());
+    }
+    if endpoints.iter().any(|it| it.contains('@') && !it.starts_with("unix:") && !it.starts_with("unixs:")) {
+        return Err("--endpoints takes no user or password; they belong in --user".to_owned());
+    }
+    Ok(endpoints)
+}
+
+/// Reads the servers and the way to them from the flags, or else from the variables of etcdctl.
+/// `usual_timeout` is the default of `--command-timeout`.
 fn read(
     line: &CommandLine,
     usual_timeout: Duration,
     variable: &dyn Fn(&str) -> Option<String>,
 ) -> Result<(Vec<String>, Access), String> {
-    let flag = |name: &str| {
-        let of_etcdctl = || variable(&format!("ETCDCTL_{}", name.to_uppercase().replace('-', "_")));
-        line.text(name).map(|value| value.map(str::to_owned).or_else(of_etcdctl).unwrap_or_default())
+    let flag = |name: &str| setting_in(line, name, variable);
+    let endpoints = endpoints_of(&flag("endpoints")?)?;
+    let path = |name| match flag(name)? {
+        value if is_key_itself(value.as_ref()) => {
+            Err(format!("--{name} and {} take the name of a file, not its contents", variable_of(name)))
+        }
+        value => Ok(PathBuf::from(value)),
     };
-    let endpoints = match flag("endpoints")? {
-        none if none.is_empty() => vec!["127.0.0.1:2379".to_owned()],
-        list => list.split(',').map(|endpoint| endpoint.trim().to_owned()).collect(),
-    };
-    let path = |name| flag(name).map(PathBuf::from);
     let security = tls::ClientSettings {
         identity: [path("cert")?, path("key")?],
         authorities: Some(path("cacert")?).filter(|path| !path.as_os_str().is_empty()),
@@ -47,31 +107,51 @@ fn read(
         [true, false] => return Err("--key needs --cert, the file with its certificate".to_owned()),
         _ => {}
     }
-    let (user, password) = (flag("user")?, flag("password")?);
-    let (user, password) = match user.split_once(':').filter(|_| password.is_empty()) {
-        Some((user, password)) => (user.to_owned(), password.to_owned()),
-        None => (user, password),
+    let user = flag("user")?;
+    let password = flag("password")?;
+    let login = match user.split_once(':') {
+        Some((user, own)) if password.is_empty() => Login { user: user.to_owned(), password: own.to_owned() },
+        _ => Login { user, password },
     };
     let timeout = match flag("command-timeout")?.as_str() {
         "" => usual_timeout,
         text => spans::above_zero("command-timeout", text)?,
     };
+    let dial_timeout = match flag("dial-timeout")?.as_str() {
+        "" => timeout.min(Duration::from_secs(5)),
+        // For etcdctl, zero means that a connection has no limit of its own.
+        text if spans::parse(text) == Ok(Duration::ZERO) => timeout,
+        text => spans::above_zero("dial-timeout", text)?,
+    };
+    let wants_tls = match flag("insecure-transport")?.as_str() {
+        "" => false,
+        text => !is_true("insecure-transport", text)?,
+    };
     let access = Access {
-        dial_timeout: timeout.min(Duration::from_secs(5)),
+        dial_timeout,
         request_timeout: timeout,
-        login: (!user.is_empty()).then_some(Login { user, password }),
-        is_secure: security != tls::ClientSettings::default(),
+        login: (!login.user.is_empty()).then_some(login),
+        is_secure: wants_tls || security != tls::ClientSettings::default(),
         security,
     };
     Ok((endpoints, access))
 }
 
+/// What has come of connecting to one server.
+pub struct Attempt {
+    /// Its address, as it was given.
+    pub endpoint: String,
+    /// The result of [`Servers::connect`].
+    pub connection: Result<Connection, String>,
+}
+
 /// The servers that a program asks.
+#[derive(Clone)]
 pub struct Servers {
     /// Their addresses, as they were given.
     pub endpoints: Vec<String>,
     access: Access,
-    tls: tls::Client,
+    tls: Arc<tls::Client>,
 }
 
 impl Servers {
@@ -80,12 +160,53 @@ impl Servers {
     /// # Errors
     /// What is wrong with the arguments, or with the files that they name.
     pub fn of(line: &CommandLine, usual_timeout: Duration) -> Result<Servers, String> {
-        let (endpoints, mut access) = read(line, usual_timeout, &|name| std::env::var(name).ok())?;
+        refuse_variables(&["discovery-srv", "auth-jwt-token"])?;
+        let (endpoints, mut access) = read(line, usual_timeout, &of_environment)?;
         if let Some(login) = access.login.as_mut().filter(|login| login.password.is_empty()) {
             login.password = ask_password()?;
         }
         let tls = tls::Client::new(&access.security).map_err(|why| with_flag(&why, &access.security))?;
-        Ok(Servers { endpoints, tls, access })
+        Ok(Servers { endpoints, tls: Arc::new(tls), access })
+    }
+
+    /// The time that a server has for an answer.
+    pub fn timeout(&self) -> Duration {
+        self.access.request_timeout
+    }
+
+    /// Connects to the servers in their order, as far as the caller reads on. A silent one is overtaken by the
+    /// next. Only logins run side by side, so the caller alone decides where a request goes.
+    pub fn attempts(&self) -> impl Iterator<Item = Attempt> {
+        let (sender, results) = mpsc::sync_channel(self.endpoints.len());
+        let mut untried = self.endpoints.iter().cloned();
+        let next = move || {
+            for endpoint in untried.by_ref() {
+                let servers = self.clone();
+                let sender = sender.clone();
+                std::thread::spawn(move || {
+                    let connection = servers.connect(&endpoint);
+                    // Nobody listens if another server has done the work.
+                    drop(sender.send(Attempt { endpoint, connection }));
+                });
+                if let Ok(attempt) = results.recv_timeout(HEAD_START) {
+                    return Some(attempt);
+                }
+            }
+            results.recv().ok()
+        };
+        std::iter::from_fn(next).take(self.endpoints.len())
+    }
+
+    /// Whoever uses TLS has agreed to credentials in the clear only for the addresses that they have named.
+    fn check_way_of_credentials(&self, endpoint: &str) -> Result<(), String> {
+        let uses_tls = self.endpoints.iter().any(|given| self.access.encrypts(given));
+        let is_given = self.endpoints.iter().any(|given| given == endpoint);
+        if uses_tls && !is_given && !self.access.encrypts(endpoint) {
+            return Err(
+                "no credentials are sent without TLS, unless this address is in --endpoints".to_owned()
+            );
+        }
+        Ok(())
     }
 
     /// Connects to one of them with the token of another connection, if that has one.
@@ -97,6 +218,9 @@ impl Servers {
         endpoint: &str,
         token: Option<String>,
     ) -> Result<Connection, String> {
+        if token.is_some() {
+            self.check_way_of_credentials(endpoint)?;
+        }
         let mut connection = self.open(&Access { login: None, ..self.access.clone() }, endpoint)?;
         connection.add_metadata(token.map(|token| (TOKEN.to_owned(), token)));
         Ok(connection)
@@ -122,6 +246,9 @@ impl Servers {
     }
 
     fn open(&self, access: &Access, endpoint: &str) -> Result<Connection, String> {
+        if access.login.is_some() {
+            self.check_way_of_credentials(endpoint)?;
+        }
         Connection::open(access, &self.tls, endpoint).map_err(|error| match error {
             OpenError::LoginRefused(why) | OpenError::Failed(why) => visible(why),
             OpenError::Tls(mismatch, why) => {
@@ -148,6 +275,13 @@ pub enum CallError {
     Refused(Refusal),
     /// The server does not know the call.
     Unimplemented,
+}
+
+impl CallError {
+    /// True if a learner has refused the call. It does so before it looks at the request, so nothing was done.
+    pub fn is_of_learner(&self) -> bool {
+        matches!(self, CallError::Refused(refusal) if refusal.text == NOT_SUPPORTED_FOR_LEARNER.message)
+    }
 }
 
 impl fmt::Display for CallError {
@@ -212,7 +346,9 @@ fn advice(mismatch: &Mismatch, why: &str, endpoint: &str, security: &tls::Client
                 .to_owned()
         }
         (Mismatch::UnknownAuthority, Some(file)) => {
-            format!("no authority in --cacert {} has signed the server's certificate", file.display())
+            let cause = tls::read_again(file).and_then(|bytes| Mistake::find(&bytes, Wanted::Certificate));
+            let cause = cause.map(|cause| format!(": {cause}")).unwrap_or_default();
+            format!("no authority in --cacert {} has signed the server's certificate{cause}", file.display())
         }
         (Mismatch::OtherHosts(hosts), _) if hosts.is_empty() => {
             "the server's certificate names no host: it needs that of --endpoints as a subjectAltName"
@@ -264,6 +400,8 @@ mod tests {
         assert_eq!(endpoints, ["a:1", "b:2"]);
         assert_eq!(access.login, Some(Login { user: "root".into(), password: "x".into() }));
         assert_eq!(parse("top --endpoints c:3").unwrap().0, ["c:3"]);
+        assert_eq!(parse("top --endpoints \"c:3\",d:4,").unwrap().0, ["c:3", "d:4"]);
+        assert_eq!(parse("top --endpoints ,").unwrap_err(), "--endpoints names no server");
         assert_eq!(
             parse("top --command-timeout 5").unwrap_err(),
             "--command-timeout: \"5\" is no span such as 500ms, 90m or 7d"

@@ -22,6 +22,10 @@ use etchd_state::api::status::{AUTH_FAILED, AUTH_NOT_ENABLED};
 
 /// The name of the metadata with the token of a user.
 pub const TOKEN: &str = "token";
+/// The reason if nobody listens at an address.
+pub const REFUSED: &str = "connection refused";
+/// The reason if a name is unknown, or an address is out of reach.
+pub const NOT_CONNECTED: &str = "no connection";
 const AUTHENTICATE: &str = "/etcdserverpb.Auth/Authenticate";
 
 /// How a server is reached, whatever its address.
@@ -37,6 +41,28 @@ pub struct Access {
     pub security: tls::ClientSettings,
     /// True if TLS is used for addresses without a scheme.
     pub is_secure: bool,
+}
+
+impl Access {
+    /// True if a connection to this endpoint uses TLS.
+    pub fn encrypts(&self, endpoint: &str) -> bool {
+        if has_scheme(endpoint) {
+            url_of(endpoint).is_ok_and(|url| url.scheme.is_secure())
+        } else {
+            self.is_secure
+        }
+    }
+}
+
+fn has_scheme(endpoint: &str) -> bool {
+    endpoint.contains("://") || endpoint.starts_with("unix:")
+}
+
+/// As in Go, a port without a host is one of this machine.
+fn url_of(endpoint: &str) -> Result<urls::Url, urls::UrlError> {
+    let url = if has_scheme(endpoint) { endpoint.to_owned() } else { format!("http://{endpoint}") };
+    let url = if url.starts_with("http") { url.replacen("://:", "://127.0.0.1:", 1) } else { url };
+    urls::parse(url.trim_end_matches('/'))
 }
 
 /// A user and the password.
@@ -105,8 +131,8 @@ impl Stream {
 
 fn not_dialled(reason: DialFailed) -> OpenError {
     OpenError::Failed(match reason {
-        DialFailed::Refused => "connection refused".to_owned(),
-        DialFailed::Other => "no connection".to_owned(),
+        DialFailed::Refused => REFUSED.to_owned(),
+        DialFailed::Other => NOT_CONNECTED.to_owned(),
     })
 }
 
@@ -133,10 +159,8 @@ impl Connection {
     /// Returns the reason why there is no connection.
     pub fn open(access: &Access, tls: &tls::Client, endpoint: &str) -> Result<Connection, OpenError> {
         let failed = |why: &dyn ToString| OpenError::Failed(why.to_string());
-        let has_scheme = endpoint.contains("://") || endpoint.starts_with("unix:");
-        let url = if has_scheme { endpoint.to_owned() } else { format!("http://{endpoint}") };
-        let url = urls::parse(url.trim_end_matches('/')).map_err(|error| failed(&error))?;
-        let is_secure = url.scheme.is_secure() || access.is_secure && !has_scheme;
+        let url = url_of(endpoint).map_err(|error| failed(&error))?;
+        let is_secure = access.encrypts(endpoint);
         let host = url.host_port().map_or("localhost", |(host, _)| host);
         let authority = if url.scheme.is_unix() && url.authority.is_empty() { host } else { &url.authority };
         let greet = |socket: OwnedFd| {
@@ -163,7 +187,10 @@ impl Connection {
             Connection::first_to_answer(authority, access.dial_timeout, greet)?
         };
         if let Some(login) = &access.login {
+            // etcd's client counts the login as a part of the connection, so its users raise that limit for it.
+            connection.timeout = access.request_timeout.max(access.dial_timeout);
             connection.log_in(login)?;
+            connection.timeout = access.request_timeout;
         }
         Ok(connection)
     }

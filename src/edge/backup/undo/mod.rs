@@ -31,10 +31,11 @@ use self::plan::Plan;
 use self::preview::Memory;
 use self::wishes::Wishes;
 use crate::commands::Failure;
-use etchd_cli::remote::Servers;
+use etchd_cli::remote::{Attempt, CallError, Servers, call};
 use etchd_cli::{complain, print};
 use etchd_member::config::command_line::CommandLine;
 use etchd_platform::grpc_client::Connection;
+use etchd_state::api::rpcs::Rpc;
 use etchd_stdx::text::{visible, wrapped};
 
 /// Runs the command. The exit code is 1 if the user has agreed to the plan, and a key of it was not written.
@@ -122,14 +123,22 @@ fn note(text: &str) -> String {
 
 fn connect(servers: &Servers) -> Result<Connection, Failure> {
     let mut failures = String::new();
-    let mut connect = |endpoint: &String| {
-        servers.connect(endpoint).map_err(|why| failures += &format!("\n  {}: {why}", visible(endpoint))).ok()
-    };
-    servers
-        .endpoints
-        .iter()
-        .find_map(&mut connect)
-        .ok_or_else(|| Failure::Work(format!("no server of --endpoints answers:{failures}")))
+    for Attempt { endpoint, connection } in servers.attempts() {
+        match connection.and_then(unless_learner) {
+            Ok(connection) => return Ok(connection),
+            Err(why) => failures += &format!("\n  {}: {why}", visible(endpoint)),
+        }
+    }
+    Err(Failure::Work(format!("no server of --endpoints answers:{failures}")))
+}
+
+/// A learner takes connections, and then refuses the calls.
+fn unless_learner(mut connection: Connection) -> Result<Connection, String> {
+    match call::<()>(&mut connection, Rpc::MemberList, &[]) {
+        Err(CallError::Failed(why)) => Err(visible(why)),
+        Err(error) if error.is_of_learner() => Err(error.to_string()),
+        _ => Ok(connection),
+    }
 }
 
 fn ask() -> bool {

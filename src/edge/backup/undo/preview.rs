@@ -34,6 +34,11 @@ pub(super) fn command(line: &CommandLine, servers: &Servers, past: &Past, live: 
             "user" if line.value("password").unwrap_or_default().is_empty() => {
                 value.split(|byte| *byte == b':').next().unwrap_or_default()
             }
+            // S3 does not use keys in its URL.
+            "s3-endpoint" if value.contains(&b'@') => {
+                let scheme = value.split(|byte| *byte == b':').next().unwrap_or_default();
+                &[scheme, b"://", value.rsplit(|byte| *byte == b'@').next().unwrap_or_default()].concat()
+            }
             _ => value,
         };
         text += &format!(" --{flag}={}", quoted_bytes(value));

@@ -1,16 +1,19 @@
-//! `etchd get`, `put`, `del` and `watch`: enough of etcdctl for the first steps and for a health check.
+//! `etchd get`, `put`, `del`, `watch` and `endpoint health`: enough of etcdctl for first steps and probes.
 //!
 //! Owns: the arguments of these programs, and what they print.
 //! Always true: a pipe gets the bytes that etcdctl prints, and a terminal gets no control character of a key or a value. A change
 //! is sent only once. The exit code is 0 only if a server has done what was asked.
 //! Not here: everything else that etcdctl can do, and how a server is reached (`remote.rs`).
 
+pub mod etcdctl;
+mod health;
 mod server;
 mod watch;
 
 use std::io::{IsTerminal, Read, stdin, stdout};
 use std::os::unix::ffi::OsStrExt;
 
+pub use self::health::health;
 use self::server::ask;
 pub use self::watch::watch;
 use crate::messages::{DeleteRangeResponse, PutResponse, RangeResponse};

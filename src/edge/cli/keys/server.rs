@@ -6,9 +6,9 @@ use std::time::Duration;
 use prost::Message;
 
 use crate::complain;
-use crate::remote::{CallError, Servers, call};
-use etchd_member::config::command_line::CommandLine;
-use etchd_platform::grpc_client::Connection;
+use crate::remote::{Attempt, CallError, Servers, call, not_followed, setting, variable_of};
+use etchd_member::config::command_line::{CommandLine, is_true};
+use etchd_platform::grpc_client::{Connection, REFUSED};
 use etchd_state::api::codec::{Encode, encode};
 use etchd_state::api::rpcs::Rpc;
 use etchd_state::api::status::{Code, USER_EMPTY};
@@ -36,60 +36,106 @@ pub(super) fn ask<A: Message + Default>(
     request: &impl Encode,
     show: impl Fn(A) -> i32,
 ) -> Result<i32, String> {
+    let client = Client::of(line)?;
     let request = encode(request);
-    let unanswered = |why: String| match rpc {
-        Rpc::Range => Failure::OfServer(why),
-        _ => Failure::Final(format!("{why}; the change may or may not have been made")),
-    };
-    with_any(line, |connection| match call(connection, rpc, &request) {
-        Ok(answer) => Ok(show(answer)),
-        Err(CallError::Failed(why)) => Err(unanswered(why)),
-        Err(CallError::Refused(refusal)) if refusal.code == Code::Unavailable as u32 => {
-            Err(unanswered(refusal.text))
-        }
-        Err(error) => Err(Failure::Final(error.to_string())),
-    })
+    if request.len() > bytes_max(line, "max-request-bytes")?.unwrap_or(usize::MAX) {
+        return Err("the request is longer than ETCDCTL_MAX_REQUEST_BYTES allows".to_owned());
+    }
+    Ok(client.ask(rpc, &request, show))
 }
 
-/// Tries the work with one server after the other. Returns its exit code, or says what has failed and returns 1.
-///
-/// # Errors
-/// What is wrong with the arguments.
-pub(super) fn with_any(
-    line: &CommandLine,
-    mut work: impl FnMut(&mut Connection) -> Result<i32, Failure>,
-) -> Result<i32, String> {
-    let servers = Servers::of(line, TIMEOUT)?;
-    let mut failures = Vec::new();
-    let is_absent = |(_, why): &(&String, String)| why.contains("connection refused");
-    for _ in 0..CONNECT_ROUNDS_MAX {
-        failures.clear();
-        for endpoint in &servers.endpoints {
-            let done = servers.connect(endpoint).map_err(Failure::OfServer).and_then(|mut connection| {
-                connection.accept_answers_of(ANSWER_BYTES_MAX);
-                work(&mut connection)
-            });
-            match done {
-                Ok(code) => return Ok(code),
-                Err(Failure::OfServer(why)) => failures.push((endpoint, why)),
-                Err(Failure::Final(why)) => {
-                    failures.push((endpoint, why));
-                    return Ok(report(&failures));
+/// The bound that a variable of etcdctl sets.
+fn bytes_max(line: &CommandLine, name: &str) -> Result<Option<usize>, String> {
+    match setting(line, name)?.as_str() {
+        "" | "0" => Ok(None),
+        text => text.parse().map(Some).map_err(|_| format!("{} is no number", variable_of(name))),
+    }
+}
+
+/// The servers of a command that etcdctl has, too.
+pub(super) struct Client {
+    pub servers: Servers,
+    answer_bytes_max: usize,
+}
+
+impl Client {
+    /// Reads the flags and variables.
+    ///
+    /// # Errors
+    /// They are wrong, or ask for what only etcdctl does.
+    pub(super) fn of(line: &CommandLine) -> Result<Client, String> {
+        if !matches!(setting(line, "write-out")?.as_str(), "" | "simple") {
+            return Err("--write-out and ETCDCTL_WRITE_OUT can only be simple; use etcdctl for other forms"
+                .to_owned());
+        }
+        if is_true("hex", &setting(line, "hex")?) != Ok(false) {
+            return Err(not_followed("hex"));
+        }
+        // With this, etcdctl 3.5 works on other keys.
+        if setting(line, "api")? == "2" {
+            return Err(not_followed("api"));
+        }
+        let answer_bytes_max = bytes_max(line, "max-recv-bytes")?.unwrap_or(ANSWER_BYTES_MAX);
+        // As with etcdctl, each --endpoints counts. The last comes first, because 0.4 takes only that one.
+        let mut lists: Vec<_> = line.values("endpoints").collect();
+        lists.reverse();
+        let mut joined = CommandLine(line.0.clone());
+        if lists.len() > 1 {
+            joined.0.push((Some("endpoints"), lists.join(",".as_ref())));
+        }
+        Ok(Client { servers: Servers::of(&joined, TIMEOUT)?, answer_bytes_max })
+    }
+
+    /// Makes one call, and shows its answer. Returns the exit code.
+    pub(super) fn ask<A: Message + Default>(&self, rpc: Rpc, request: &[u8], show: impl Fn(A) -> i32) -> i32 {
+        let unanswered = |why: String| match rpc {
+            Rpc::Range | Rpc::MemberList => Failure::OfServer(why),
+            _ => Failure::Final(format!("{why}; the change may or may not have been made")),
+        };
+        self.with_any(|connection| match call(connection, rpc, request) {
+            Ok(answer) => Ok(show(answer)),
+            Err(error) if error.is_of_learner() => Err(Failure::OfServer(error.to_string())),
+            Err(CallError::Failed(why)) => Err(unanswered(why)),
+            Err(CallError::Refused(refusal)) if refusal.code == Code::Unavailable as u32 => {
+                Err(unanswered(refusal.text))
+            }
+            Err(error) => Err(Failure::Final(error.to_string())),
+        })
+    }
+
+    /// Tries the work with one server after the other. Returns its exit code, or says what has failed and
+    /// returns 1.
+    pub(super) fn with_any(&self, mut work: impl FnMut(&mut Connection) -> Result<i32, Failure>) -> i32 {
+        let mut failures = Vec::new();
+        for _ in 0..CONNECT_ROUNDS_MAX {
+            failures.clear();
+            for Attempt { endpoint, connection } in self.servers.attempts() {
+                let done = connection.map_err(Failure::OfServer).and_then(|mut connection| {
+                    connection.accept_answers_of(self.answer_bytes_max);
+                    work(&mut connection)
+                });
+                match done {
+                    Ok(code) => return code,
+                    Err(Failure::OfServer(why)) => failures.push((endpoint, why)),
+                    Err(Failure::Final(why)) => {
+                        failures.push((endpoint, why));
+                        return report(&failures);
+                    }
                 }
             }
+            if failures.iter().any(|(_, why)| why != REFUSED) {
+                return report(&failures);
+            }
+            sleep(Duration::from_millis(CONNECT_PAUSE_MILLISECONDS));
         }
-        if !failures.iter().all(is_absent) {
-            return Ok(report(&failures));
-        }
-        sleep(Duration::from_millis(CONNECT_PAUSE_MILLISECONDS));
+        let code = report(&failures);
+        complain("Start a server with etchd, or name one that runs with --endpoints HOST:PORT.");
+        code
     }
-    let code = report(&failures);
-    complain("Start a server with etchd, or name one that runs with --endpoints HOST:PORT.");
-    Ok(code)
 }
 
 /// Prints why each server has failed, and returns the exit code.
-fn report(failures: &[(&String, String)]) -> i32 {
+fn report(failures: &[(String, String)]) -> i32 {
     for (endpoint, why) in failures {
         complain(&visible(format!("etchd: {endpoint}: {why}")));
     }

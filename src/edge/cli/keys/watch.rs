@@ -3,11 +3,11 @@
 use std::io::{ErrorKind, IsTerminal, Write, stdout};
 use std::time::Duration;
 
-use super::server::{Failure, with_any};
+use super::server::{Client, Failure};
 use super::{number, range, shown};
 use crate::complain;
 use crate::messages::WatchResponse;
-use crate::remote::decode;
+use crate::remote::{decode, refuse_variables};
 use etchd_member::config::command_line::CommandLine;
 use etchd_platform::grpc_client::Connection;
 use etchd_state::api::codec::encode;
@@ -22,6 +22,7 @@ use etchd_stdx::types::Revision;
 /// # Errors
 /// What is wrong with the arguments.
 pub fn watch(line: &CommandLine) -> Result<i32, String> {
+    refuse_variables(&["watch-key", "watch-range-end"])?;
     let (key, range_end) = range(line)?;
     let start_revision = number(line, "rev")?;
     let request = encode(&WatchRequest::Create(WatchCreateRequest {
@@ -30,7 +31,7 @@ pub fn watch(line: &CommandLine) -> Result<i32, String> {
         start_revision,
         ..WatchCreateRequest::default()
     }));
-    with_any(line, |connection| follow(connection, &request, start_revision))
+    Ok(Client::of(line)?.with_any(|connection| follow(connection, &request, start_revision)))
 }
 
 fn follow(connection: &mut Connection, request: &[u8], start: Revision) -> Result<i32, Failure> {

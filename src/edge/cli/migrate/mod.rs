@@ -57,9 +57,7 @@ pub fn run(line: &CommandLine) -> Result<i32, String> {
 }
 
 fn wishes(line: &CommandLine) -> Result<Wishes, String> {
-    if let Some(word) = line.words().first() {
-        return Err(format!("unexpected argument {word:?}"));
-    }
+    line.limit_words(0)?;
     let time = |text: &str| spans::parse(text).map_err(|why| format!("--after: {text:?} {why}"));
     let count = |text: &str| {
         text.parse()

@@ -35,9 +35,7 @@ const PRINTED_SIZE: (usize, usize) = (120, 40);
 /// # Errors
 /// What is wrong with the arguments.
 pub fn run(line: &CommandLine) -> Result<i32, String> {
-    if let Some(word) = line.words().first() {
-        return Err(format!("unexpected argument {word:?}"));
-    }
+    line.limit_words(0)?;
     let choice =
         Choice { measure: line.choice("sort", &MEASURES)?, window: line.choice("window", &Window::ALL)? };
     let (is_once, is_json) = (line.is_set("once")?, line.choice("write-out", &FORMATS)?);

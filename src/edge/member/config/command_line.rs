@@ -8,8 +8,9 @@
 use std::ffi::{OsStr, OsString};
 use std::io::Write as _;
 use std::os::unix::ffi::OsStrExt;
+use std::path::Path;
 
-use super::commands::{Command, Row};
+use super::commands::{Command, REMOTE, Row};
 use super::hints::nearest;
 
 /// The flags that have a short name.
@@ -36,16 +37,9 @@ impl CommandLine {
                     continue;
                 }
             };
-            let mut parts = flag.splitn(2, |byte| *byte == b'=').map(OsStr::from_bytes);
-            let (name, value) = (parts.next().unwrap_or_default().to_string_lossy(), parts.next());
-            let name = SHORT.iter().find(|(short, _)| *short == name).map_or(&*name, |(_, long)| long);
-            let row = command.rows.iter().find_map(|row| match row {
-                Row::Word(word, value, _) => {
-                    Some((word.strip_prefix("--").filter(|word| *word == name)?, *value))
-                }
-                Row::Text(_) => None,
-            });
-            let (name, value) = match row {
+            let (name, value) = name_and_value(flag);
+            let name = name.as_str();
+            let (name, value) = match find_flag(command, name) {
                 None if name == "help" => return Ok(None),
                 None => return Err(unknown(command, argument, name)),
                 Some((name, "")) => (name, value.unwrap_or("true".as_ref())),
@@ -85,6 +79,20 @@ impl CommandLine {
     /// One of them is not UTF-8.
     pub fn texts(&self) -> Result<Vec<&str>, String> {
         self.words().into_iter().map(text).collect()
+    }
+
+    /// Makes sure that there are at most so many arguments that are no flags.
+    ///
+    /// # Errors
+    /// A text that names the first further one, unless it may be a secret, as in `--user root PASSWORD`.
+    pub fn limit_words(&self, count: usize) -> Result<(), String> {
+        match self.words().get(count) {
+            None => Ok(()),
+            Some(word) if self.value("user").or(self.value("password")).is_some() || is_key_itself(word) => {
+                Err("unexpected argument, which is not shown because it may be a secret".to_owned())
+            }
+            Some(word) => Err(format!("unexpected argument {word:?}")),
+        }
     }
 
     /// All values of a flag that may be given several times.
@@ -138,6 +146,65 @@ impl CommandLine {
     }
 }
 
+/// Finds the command that the arguments name, and returns it with the other arguments. As with etcdctl, the
+/// flags of a command that asks servers may come before its name.
+pub fn find_command<'a>(
+    commands: &'a [Command],
+    arguments: &[OsString],
+) -> Option<(&'a Command, Vec<OsString>)> {
+    commands.iter().find_map(|command| {
+        let mut at = 0;
+        while let [b'-', b'-', flag @ ..] | [b'-', flag @ ..] = arguments.get(at)?.as_bytes() {
+            let (name, value) = name_and_value(flag);
+            let (_, placeholder) = find_flag(command, &name)?;
+            at += if value.is_some() || placeholder.is_empty() { 1 } else { 2 };
+        }
+        let is_named = arguments[at] == command.name && (at == 0 || command.rows.contains(&REMOTE));
+        is_named.then(|| (command, [&arguments[..at], &arguments[at + 1..]].concat()))
+    })
+}
+
+/// Splits a flag without its dashes into its long name and the value after `=`.
+fn name_and_value(flag: &[u8]) -> (String, Option<&OsStr>) {
+    let mut parts = flag.splitn(2, |byte| *byte == b'=').map(OsStr::from_bytes);
+    let name = parts.next().unwrap_or_default().to_string_lossy();
+    let name = SHORT.iter().find(|(short, _)| *short == name).map_or(&*name, |(_, long)| long);
+    (name.to_owned(), parts.next())
+}
+
+/// The name of a flag in the table, and what stands for its value there.
+fn find_flag(command: &Command, name: &str) -> Option<(&'static str, &'static str)> {
+    command.rows.iter().find_map(|row| match row {
+        Row::Word(word, value, _) => Some((word.strip_prefix("--").filter(|word| *word == name)?, *value)),
+        Row::Text(_) => None,
+    })
+}
+
+/// True if a value that should name a file looks like a key instead, so that no message may repeat it.
+pub fn is_key_itself(value: &OsStr) -> bool {
+    /// The shortest private key, one of Ed25519, has so many letters in base64.
+    const KEY_LETTERS_MIN: usize = 64;
+    let text = value.to_string_lossy().to_uppercase();
+    let has_mark =
+        ["AGE-SECRET-KEY-", "AGE-PLUGIN-", "-----", "\n"].iter().any(|mark| text.trim().contains(mark));
+    let is_base64 =
+        text.len() >= KEY_LETTERS_MIN && !text.starts_with('/') && !text.contains(['.', '-', '_']);
+    (has_mark || is_base64) && !Path::new(value).exists()
+}
+
+/// A flag without a value that may be joined to it, as in `-uroot:PASSWORD` or `"--user root:PASSWORD"`.
+fn without_value(flag: &str) -> String {
+    let letters = match flag {
+        _ if flag.starts_with("--password") => "--password".len(),
+        _ if flag.starts_with("--") => {
+            flag.chars().take_while(|it| matches!(it, 'a'..='z' | '0'..='9' | '-' | '_')).count()
+        }
+        _ => "-u".len(),
+    };
+    let shown: String = flag.chars().take(letters).collect();
+    if shown == flag { shown } else { shown + "..." }
+}
+
 /// Says on the standard error that only the last value of a flag or a setting counts. It shows none, as they may be passwords.
 pub fn warn_of_repetition(name: &str) {
     drop(writeln!(std::io::stderr(), "warning: {name} is given more than once; only the last one counts"));
@@ -159,7 +226,7 @@ fn unknown(command: &Command, argument: &OsStr, name: &str) -> String {
         }
         None => " (write -- before a key or a value that begins with a dash)".to_owned(),
     };
-    format!("unknown flag {flag}{hint}")
+    format!("unknown flag {}{hint}", without_value(flag))
 }
 
 fn text(argument: &OsStr) -> Result<&str, String> {
@@ -169,11 +236,11 @@ fn text(argument: &OsStr) -> Result<&str, String> {
 /// Reads the value of a flag that needs none.
 ///
 /// # Errors
-/// It is neither empty, nor `true` or `false`.
+/// It is neither empty, nor one of Go's spellings of true and false.
 pub fn is_true(flag: &str, value: &str) -> Result<bool, String> {
     match value {
-        "true" => Ok(true),
-        "" | "false" => Ok(false),
+        "1" | "t" | "T" | "true" | "True" | "TRUE" => Ok(true),
+        "" | "0" | "f" | "F" | "false" | "False" | "FALSE" => Ok(false),
         other => Err(format!("invalid value {other:?} for --{flag}: true or false")),
     }
 }
@@ -198,10 +265,31 @@ mod tests {
     }
 
     #[test]
+    fn the_value_of_a_flag_is_never_taken_for_the_command() {
+        for (line, expected) in [
+            ("--user del get put", Some("get --user del put")),
+            (
+                "--insecure-transport -w=simple endpoint health",
+                Some("endpoint --insecure-transport -w=simple health"),
+            ),
+            ("--user get", None),
+            ("--name get", None),
+            ("--data-dir a import", None),
+            ("-- get", None),
+        ] {
+            let arguments: Vec<OsString> = line.split(' ').map(OsString::from).collect();
+            let found = find_command(COMMANDS, &arguments)
+                .map(|(command, rest)| format!("{} {}", command.name, rest.join(" ".as_ref()).display()));
+            assert_eq!(found.as_deref(), expected, "{line}");
+        }
+    }
+
+    #[test]
     fn a_repeated_flag_counts_or_is_named() {
         for (name, flags, expected) in [
             ("top", "--user a --user b --user c -w json --write-out table", &["--write-out", "--user"][..]),
             ("top", "--once --once --endpoints a --endpoints b", &["--endpoints"]),
+            ("get", "--endpoints a --endpoints b", &[]),
             ("import", "--initial-cluster a --initial-cluster b", &["--initial-cluster"]),
             ("inspect", "a --wal-dir b --wal-dir c", &["--wal-dir"]),
             ("recover", "a --wal-dir b c --wal-dir d", &[]),
@@ -217,6 +305,9 @@ mod tests {
             ("top --pasword=secret", "unknown flag --pasword (did you mean --password?)"),
             ("put a b --lease=1", "unknown flag --lease (etcdctl put has more flags, and works with etchd)"),
             ("put a -1", "unknown flag -1 (write -- before a key or a value that begins with a dash)"),
+            ("top -uroot:secret", "unknown flag -u..."),
+            ("top --login:secret", "unknown flag --login..."),
+            ("top --passwordsecret", "unknown flag --password... (did you mean --password?)"),
             ("top -x", "unknown flag -x"),
             ("top -y", "unknown flag -y"),
             ("set --log-level=debug", "unknown flag --log-level"),

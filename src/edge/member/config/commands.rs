@@ -51,6 +51,12 @@ pub const CERT: Row = Word("--cert", "FILE", "The certificate that is shown to t
 pub const KEY: Row = Word("--key", "FILE", "The key of that certificate.");
 /// The flag that accepts every certificate.
 pub const SKIP_VERIFY: Row = Word("--insecure-skip-tls-verify", "", "Accept every certificate.");
+/// The flag that asks for TLS without naming a file.
+pub const INSECURE_TRANSPORT: Row =
+    Word("--insecure-transport", "", "With =false, use TLS for addresses without http:// or https://.");
+/// The flag for the time that a connection may take.
+pub const DIAL_TIMEOUT: Row =
+    Word("--dial-timeout", "TIME", "How long to wait for a connection. The default is at most 5s.");
 /// The flag for the time that a server has.
 pub const TIMEOUT: Row =
     Word("--command-timeout", "TIME", "How long to wait for each server. The default is 5s.");
@@ -62,9 +68,15 @@ const PREFIX: Row = Word("--prefix", "", "Take all keys that begin with KEY. Wit
 const ANY_ENDPOINT: Row = Word(
     "--endpoints",
     "HOST:PORT,...",
-    "The servers; the first that answers is enough. The default is 127.0.0.1:2379.",
+    "The servers; the first that answers is enough. The default is 127.0.0.1:2379. It may be given several times.",
+);
+const EACH_ENDPOINT: Row = Word(
+    "--endpoints",
+    "HOST:PORT,...",
+    "The servers; each is asked by itself. The default is 127.0.0.1:2379. It may be given several times.",
 );
 const ANY_USER: Row = Word("--user", "NAME[:PASSWORD]", "The user, if authentication is on.");
+const SIMPLE: Row = Word("--write-out", "simple", "The only form of the output, also as -w.");
 const SEE_ETCDCTL: Row = Text(
     "etcdctl, which comes with etcd, has more flags and commands: for ranges, leases, transactions, members and users.",
 );
@@ -98,7 +110,10 @@ pub const COMMANDS: &[Command] = &[
             CERT,
             KEY,
             SKIP_VERIFY,
+            INSECURE_TRANSPORT,
+            DIAL_TIMEOUT,
             TIMEOUT,
+            SIMPLE,
             SEE_ETCDCTL,
         ],
     },
@@ -118,7 +133,10 @@ pub const COMMANDS: &[Command] = &[
             CERT,
             KEY,
             SKIP_VERIFY,
+            INSECURE_TRANSPORT,
+            DIAL_TIMEOUT,
             TIMEOUT,
+            SIMPLE,
             SEE_ETCDCTL,
         ],
     },
@@ -136,7 +154,10 @@ pub const COMMANDS: &[Command] = &[
             CERT,
             KEY,
             SKIP_VERIFY,
+            INSECURE_TRANSPORT,
+            DIAL_TIMEOUT,
             TIMEOUT,
+            SIMPLE,
             SEE_ETCDCTL,
         ],
     },
@@ -163,7 +184,36 @@ pub const COMMANDS: &[Command] = &[
             CERT,
             KEY,
             SKIP_VERIFY,
+            INSECURE_TRANSPORT,
+            DIAL_TIMEOUT,
             TIMEOUT,
+            SIMPLE,
+            SEE_ETCDCTL,
+        ],
+    },
+    Command {
+        name: "endpoint",
+        arguments: "health",
+        summary: "Say whether servers are healthy: endpoint health.",
+        rows: &[
+            Word(
+                "health",
+                "",
+                "The exit code is 0 if each server reaches a majority and there is no alarm, and otherwise 1.",
+            ),
+            REMOTE,
+            Word("--cluster", "", "Ask all members of the cluster that --endpoints belongs to."),
+            EACH_ENDPOINT,
+            ANY_USER,
+            PASSWORD,
+            CACERT,
+            CERT,
+            KEY,
+            SKIP_VERIFY,
+            INSECURE_TRANSPORT,
+            DIAL_TIMEOUT,
+            TIMEOUT,
+            SIMPLE,
             SEE_ETCDCTL,
         ],
     },
@@ -205,6 +255,8 @@ pub const COMMANDS: &[Command] = &[
             CERT,
             KEY,
             SKIP_VERIFY,
+            INSECURE_TRANSPORT,
+            DIAL_TIMEOUT,
             TIMEOUT,
         ],
     },
@@ -331,6 +383,8 @@ pub const COMMANDS: &[Command] = &[
             CERT,
             KEY,
             SKIP_VERIFY,
+            INSECURE_TRANSPORT,
+            DIAL_TIMEOUT,
             TIMEOUT,
         ],
     },
@@ -341,7 +395,8 @@ pub const COMMANDS: &[Command] = &[
         rows: &[
             Text(
                 "In a terminal the view is live, and its last line names the keys. READ MS and WRITE MS are the median and the \
-                 99th percentile. While authentication is off, a server answers only its own machine.",
+                 99th percentile. While authentication is off, a server answers only its own machine, and clients \
+                 with a certificate.",
             ),
             Word("--sort", "cpu|requests|bytes|watches|events", "What comes first. The default is cpu."),
             Word(
@@ -364,6 +419,8 @@ pub const COMMANDS: &[Command] = &[
             CERT,
             KEY,
             SKIP_VERIFY,
+            INSECURE_TRANSPORT,
+            DIAL_TIMEOUT,
             TIMEOUT,
         ],
     },
@@ -374,7 +431,8 @@ pub const COMMANDS: &[Command] = &[
         rows: &[
             Text(
                 "BYTES and VERSIONS include the history, and a compaction frees what is not CURRENT. While authentication is \
-                 off, a server answers only its own machine.",
+                 off, a server answers only its own machine, and clients \
+                 with a certificate.",
             ),
             Word(
                 "--depth",
@@ -394,6 +452,8 @@ pub const COMMANDS: &[Command] = &[
             CERT,
             KEY,
             SKIP_VERIFY,
+            INSECURE_TRANSPORT,
+            DIAL_TIMEOUT,
             Word("--command-timeout", "TIME", "How long to wait for the answer. The default is 5m."),
         ],
     },

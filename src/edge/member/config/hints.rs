@@ -4,7 +4,7 @@ use super::commands::{self, COMMANDS, Row};
 use super::flags::{self, Class, FLAGS, Flag, Group, Kind};
 
 /// The commands of etcdctl and of etcdutl that `etchd` does not have.
-const OF_ETCDCTL: [&str; 18] = [
+const OF_ETCDCTL: [&str; 17] = [
     "alarm",
     "auth",
     "check",
@@ -12,7 +12,6 @@ const OF_ETCDCTL: [&str; 18] = [
     "defrag",
     "downgrade",
     "elect",
-    "endpoint",
     "hashkv",
     "lease",
     "lock",
@@ -50,7 +49,9 @@ pub fn for_flag(name: &str) -> Option<String> {
     let has_it = |row: &Row| matches!(row, Row::Word(word, ..) if word.strip_prefix("--") == Some(name));
     if let Some(command) = COMMANDS.iter().find(|command| command.rows.iter().any(has_it)) {
         let command = command.name;
-        return Some(format!("--{name} follows a command, as in: etchd {command} --{name} ..."));
+        return Some(format!(
+            "--{name} belongs to a command, as in: etchd {command} --{name} ...; etcdctl has more commands and flags"
+        ));
     }
     nearest(name, current_flags().map(|flag| flag.name)).map(|name| format!("did you mean --{name}?"))
 }
@@ -77,8 +78,8 @@ pub fn for_word(word: &str, before: Option<&str>) -> String {
     }
     if OF_ETCDCTL.contains(&word) {
         return format!(
-            "run etcdctl {word}, which comes with etcd and works with etchd; of its commands, etchd has only get, put, del \
-             and watch"
+            "run etcdctl {word}, which comes with etcd and works with etchd; of its commands, etchd has only get, put, del, \
+             watch and endpoint health"
         );
     }
     if flags::find(word).is_some() {
@@ -112,7 +113,7 @@ mod tests {
         }
         assert_eq!(for_flag("data-dri").unwrap(), "did you mean --data-dir?");
         assert_eq!(for_flag("listen-client-url").unwrap(), "did you mean --listen-client-urls?");
-        assert!(for_flag("endpoints").unwrap().starts_with("--endpoints follows a command"));
+        assert!(for_flag("endpoints").unwrap().starts_with("--endpoints belongs to a command"));
         assert_eq!(for_flag("bogus"), None);
         assert_eq!(for_variable("ETCD_DATADIR").unwrap(), "did you mean ETCD_DATA_DIR?");
         assert_eq!((for_variable("ETCD_PORT"), for_variable("ETCD_WAL_DIR")), (None, None));

@@ -463,6 +463,8 @@ fn parse_arguments<'a>(mut rest: &'a [String], options: &mut Options) -> Result<
                 return Ok(Parsed::Help);
             }
             let hint = hints::for_flag(name).map(|hint| format!("\n{hint}")).unwrap_or_default();
+            // The rest may be a password that was meant for a command, as in -uroot:PASSWORD.
+            let name = name.split([':', ' ']).next().unwrap_or_default();
             return usage(format!("flag provided but not defined: -{}{hint}", visible(name.as_bytes())));
         };
         if flag.kind == Kind::Bool {

@@ -1,0 +1,38 @@
+//! What the program says when it is called `etcdctl`, as in the container image. It is then only the small client.
+
+use std::ffi::OsString;
+
+use crate::{complain, print};
+use etchd_consensus::cluster::ETCD_VERSION;
+use etchd_member::config::command_line::CommandLine;
+use etchd_member::config::commands;
+
+const ABOUT: &str = concat!(
+    "This is the small client of etchd ",
+    env!("CARGO_PKG_VERSION"),
+    ". It has get, put, del, watch and\nendpoint health, each with --help. For more, use the etcdctl of etcd."
+);
+
+/// Answers arguments that name no command of the small client, and returns the exit code.
+pub fn without_command(arguments: &[OsString]) -> i32 {
+    // This one has all the flags that etcdctl takes before a command.
+    let get = commands::find("get").expect("it is in the table");
+    let line = match CommandLine::parse(get, arguments) {
+        Ok(line) => line.unwrap_or_default(),
+        Err(_) => return refuse("unknown command, or unknown flag before the command"),
+    };
+    match line.texts().as_deref() {
+        Ok([] | ["help", ..]) => print(&format!("{ABOUT}\n")),
+        Ok(["version"]) => {
+            let (api, _) = ETCD_VERSION.rsplit_once('.').expect("a version has three numbers");
+            print(&format!("etcdctl version: {ETCD_VERSION}\nAPI version: {api}\n{ABOUT}\n"))
+        }
+        _ => refuse("unknown command"),
+    }
+}
+
+/// Says what is wrong with the arguments, and returns etcdctl's exit code for a wrong flag.
+pub fn refuse(problem: &str) -> i32 {
+    complain(&format!("Error: {problem}\n{ABOUT}"));
+    1
+}

@@ -1,0 +1,100 @@
+//! `etchd endpoint health` asks each server what etcdctl asks it: a linearizable read, and the list of alarms.
+
+use std::thread;
+use std::time::{Duration, Instant};
+
+use super::server::Client;
+use crate::messages::{AlarmResponse, MemberListResponse, RangeResponse};
+use crate::remote::{CallError, Servers, call, setting};
+use crate::{complain, print};
+use etchd_member::config::command_line::{CommandLine, is_true};
+use etchd_platform::grpc_client::{NOT_CONNECTED, REFUSED};
+use etchd_state::api::codec::encode;
+use etchd_state::api::requests::RangeRequest;
+use etchd_state::api::rpcs::Rpc;
+use etchd_state::api::status::{Code, PERMISSION_DENIED};
+use etchd_stdx::limits::keys::CONNECT_PAUSE_MILLISECONDS;
+use etchd_stdx::text::visible;
+
+/// Runs the program, and returns the exit code: 0 if all servers are healthy, and otherwise 1.
+///
+/// # Errors
+/// What is wrong with the arguments.
+pub fn health(line: &CommandLine) -> Result<i32, String> {
+    if line.words() != ["health"] {
+        return Err("there is only endpoint health; use etcdctl for status and hashkv".to_owned());
+    }
+    let client = Client::of(line)?;
+    let servers = &client.servers;
+    if !is_true("cluster", &setting(line, "cluster")?)? {
+        return Ok(report(servers, &servers.endpoints));
+    }
+    Ok(client.ask(Rpc::MemberList, &[], |list: MemberListResponse| {
+        let urls: Vec<String> = list.members.into_iter().flat_map(|member| member.client_urls).collect();
+        report(servers, &urls)
+    }))
+}
+
+/// Checks all endpoints at once, prints a line for each, and returns the exit code.
+fn report(servers: &Servers, endpoints: &[String]) -> i32 {
+    let mut code = 0;
+    thread::scope(|scope| {
+        let checks: Vec<_> =
+            endpoints.iter().map(|it| scope.spawn(|| check_patiently(servers, it))).collect();
+        for (endpoint, check) in endpoints.iter().map(visible).zip(checks) {
+            match check.join().expect("a check does not panic") {
+                Ok(took) => {
+                    code |= print(&format!(
+                        "{endpoint} is healthy: successfully committed proposal: took = {took:?}\n"
+                    ));
+                }
+                Err(why) => {
+                    complain(&format!("{endpoint} is unhealthy: failed to commit proposal: {why}"));
+                    code = 1;
+                }
+            }
+        }
+    });
+    if code != 0 {
+        complain("Error: unhealthy cluster");
+    }
+    code
+}
+
+/// Scripts wait for a start with this command, so an absent server or leader has all of `--command-timeout`.
+fn check_patiently(servers: &Servers, endpoint: &str) -> Result<Duration, CallError> {
+    let began = Instant::now();
+    loop {
+        match check(servers, endpoint) {
+            last if began.elapsed() >= servers.timeout() => return last,
+            Err(CallError::Failed(why)) if why == REFUSED || why == NOT_CONNECTED => {}
+            Err(CallError::Refused(refusal)) if refusal.code == Code::Unavailable as u32 => {}
+            other => return other,
+        }
+        thread::sleep(Duration::from_millis(CONNECT_PAUSE_MILLISECONDS));
+    }
+}
+
+/// The time that the read has taken, if the server is healthy.
+fn check(servers: &Servers, endpoint: &str) -> Result<Duration, CallError> {
+    let mut connection = servers.connect(endpoint).map_err(CallError::Failed)?;
+    let began = Instant::now();
+    let request = RangeRequest { key: "health".into(), keys_only: true, ..RangeRequest::default() };
+    match call::<RangeResponse>(&mut connection, Rpc::Range, &encode(&request)) {
+        Ok(_) => {}
+        // The user need not have a right to the key. The list of alarms needs a majority, too.
+        Err(CallError::Refused(refusal)) if refusal.text == PERMISSION_DENIED.message => {}
+        Err(error) => return Err(error),
+    }
+    let took = began.elapsed();
+    let AlarmResponse { alarms } = call(&mut connection, Rpc::Alarm, &[])?;
+    if alarms.is_empty() {
+        return Ok(took);
+    }
+    let names = alarms.iter().map(|member| match member.alarm {
+        1 => "NOSPACE ",
+        2 => "CORRUPT ",
+        _ => "UNKNOWN ",
+    });
+    Err(CallError::Failed(format!("Active Alarm(s): {}", names.collect::<String>())))
+}
