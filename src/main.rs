@@ -3,12 +3,14 @@
 use std::ffi::OsString;
 use std::path::Path;
 
-use etchd_cli::{complain, inspect, keys, manual, migrate, print, rescue, set, top};
-use etchd_member::config::command_line::{CommandLine, find_command};
-use etchd_member::config::commands::{COMMANDS, Command};
+use etchd_cli::{inspect, keys, manual, migrate, rescue, set, top};
+use etchd_member::config::commands::{self, COMMANDS};
 use etchd_member::{import, server};
 use etchd_platform::os::heap::Heap;
 use etchd_platform::os::signals;
+use etchd_tool::command::Command;
+use etchd_tool::command_line::{CommandLine, find_command};
+use etchd_tool::output::{complain, print};
 
 #[global_allocator]
 static HEAP: Heap = Heap;
@@ -56,7 +58,7 @@ fn run(name: &str, command: &Command, arguments: &[OsString]) -> Result<i32, Str
     };
     match CommandLine::parse(command, arguments)? {
         Some(line) => program(&line),
-        None => Ok(print(&command.help(name))),
+        None => Ok(print(&commands::help(command, name))),
     }
 }
 

@@ -14,6 +14,7 @@ extern crate self as etchd_sequencer;
 extern crate self as etchd_state;
 extern crate self as etchd_stdx;
 extern crate self as etchd_store;
+extern crate self as etchd_tool;
 
 #[path = "../../src/edge/cli/lib.rs"]
 mod cli;
@@ -36,6 +37,8 @@ mod state;
 mod stdx;
 #[path = "../../src/pure/store/lib.rs"]
 mod store;
+#[path = "../../src/edge/tool/lib.rs"]
+mod tool;
 
 use crate::cli::*;
 use crate::clients::*;
@@ -47,6 +50,7 @@ use crate::sequencer::*;
 use crate::state::*;
 use crate::stdx::*;
 use crate::store::*;
+use crate::tool::*;
 
 #[path = "../../src/main.rs"]
 mod program;

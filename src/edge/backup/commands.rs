@@ -1,11 +1,11 @@
 //! The table of the commands, by which their arguments are read and their help pages are made.
 
-use etchd_member::config::commands::Row::{Text, Word};
-use etchd_member::config::commands::{
+use etchd_stdx::text::wrapped;
+use etchd_tool::command::Row::{Text, Word};
+use etchd_tool::command::{
     CACERT, CERT, Command, DIAL_TIMEOUT, INSECURE_TRANSPORT, KEY, PASSWORD, REMOTE, Row, SKIP_VERIFY,
     TIMEOUT, USER,
 };
-use etchd_stdx::text::wrapped;
 
 pub(crate) const PROGRAM: &str = "etchd-backup";
 

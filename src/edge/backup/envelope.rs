@@ -12,9 +12,9 @@ use flate2::read::MultiGzDecoder;
 use flate2::write::GzEncoder;
 
 use etchd_backup_core::names::Object;
-use etchd_member::config::command_line::{CommandLine, is_key_itself};
 use etchd_platform::tls::plain_text;
 use etchd_stdx::text::visible;
+use etchd_tool::command_line::{CommandLine, is_key_itself};
 
 /// The first words of an object, and the version of its format.
 const MAGIC: &str = "etchd-backup";

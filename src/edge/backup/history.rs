@@ -17,11 +17,11 @@ use etchd_backup_core::changes::Changes;
 use etchd_backup_core::clock::Steps;
 use etchd_backup_core::names::{Object, Time};
 use etchd_backup_core::replay::{Problem, Source, have_same_keys};
-use etchd_cli::complain;
-use etchd_member::config::command_line::CommandLine;
 use etchd_platform::log::progress::{Progress, Unit};
 use etchd_stdx::text::visible;
 use etchd_stdx::types::Revision;
+use etchd_tool::command_line::CommandLine;
+use etchd_tool::output::complain;
 
 struct Log<'a> {
     backup: &'a Backup,

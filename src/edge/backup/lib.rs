@@ -35,9 +35,8 @@ mod verify;
 use std::ffi::OsString;
 
 use self::commands::{COMMANDS, Failure, PROGRAM};
-use etchd_cli::{complain, print};
-use etchd_member::config::command_line::{CommandLine, find_command};
-use etchd_member::config::hints::nearest;
+use etchd_tool::command_line::{CommandLine, find_command, nearest};
+use etchd_tool::output::{complain, print};
 
 /// Runs the program with the arguments after its name, and returns the exit code: 0 if it has done all that was asked, 2 if the
 /// arguments are wrong, and otherwise 1.

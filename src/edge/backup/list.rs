@@ -7,9 +7,9 @@ use crate::reading::{Backup, defects, name};
 use crate::times::{exact, rfc_3339};
 use etchd_backup_core::catalogue::{Catalogue, Gap, Span};
 use etchd_backup_core::names::Time;
-use etchd_cli::print;
-use etchd_member::config::command_line::CommandLine;
 use etchd_stdx::types::Revision;
+use etchd_tool::command_line::CommandLine;
+use etchd_tool::output::print;
 
 /// Runs the command. The exit code is 1 if nothing can be restored.
 pub(crate) fn run(line: &CommandLine) -> Result<i32, Failure> {

@@ -9,10 +9,10 @@ use etchd_backup_core::catalogue::{Catalogue, Chain, Point, Span};
 use etchd_backup_core::choice::{Choice, Doubt, Refusal, Warning};
 use etchd_backup_core::names::{ChainId, Object, Time};
 use etchd_backup_core::replay::State;
-use etchd_cli::complain;
-use etchd_member::config::command_line::CommandLine;
 use etchd_platform::os::clock::Clock;
 use etchd_stdx::types::Revision;
+use etchd_tool::command_line::CommandLine;
+use etchd_tool::output::complain;
 
 /// A place that is read.
 pub(crate) struct Backup {

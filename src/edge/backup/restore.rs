@@ -8,13 +8,13 @@ use aws_lc_rs::digest::{Context, SHA256};
 use crate::commands::Failure;
 use crate::reading::{Backup, point};
 use etchd_backup_core::table::{Table, UNKNOWN_TTL};
-use etchd_cli::migrate::quoted;
-use etchd_cli::{print, units};
-use etchd_member::config::command_line::CommandLine;
 use etchd_platform::disk::sync_parent;
 use etchd_platform::log::progress::{Progress, Unit};
 use etchd_platform::os::clock::Clock;
 use etchd_stdx::text::wrapped;
+use etchd_tool::command_line::CommandLine;
+use etchd_tool::output::{print, quoted};
+use etchd_tool::units;
 
 /// Clients may have seen so many revisions beyond the highest one of the backup, and so many more for each millisecond since. The
 /// second part puts a later restore above an earlier one that was never backed up.

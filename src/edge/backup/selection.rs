@@ -3,8 +3,8 @@
 use std::os::unix::ffi::OsStrExt;
 
 use crate::kubernetes::{Resource, is_of_name};
-use etchd_member::config::command_line::CommandLine;
 use etchd_stdx::text::visible;
+use etchd_tool::command_line::CommandLine;
 
 /// Prefixes or namespaces, less some prefixes.
 pub(crate) struct Selection {

@@ -5,10 +5,10 @@ use std::time::Duration;
 use chrono::{DateTime, Days, FixedOffset, Local, NaiveDate, NaiveTime, TimeZone, Utc};
 
 use etchd_backup_core::names::Time;
-use etchd_cli::complain;
-use etchd_member::config::command_line::CommandLine;
-use etchd_member::config::spans;
 use etchd_platform::os::clock::Clock;
+use etchd_tool::command_line::CommandLine;
+use etchd_tool::output::complain;
+use etchd_tool::spans;
 
 /// A time with its milliseconds, such as `2026-05-04 14:03:20.417`.
 pub(crate) fn exact(time: Time) -> String {

@@ -8,10 +8,10 @@ use crate::times::exact;
 use etchd_backup_core::catalogue::{Chain, Point, Span};
 use etchd_backup_core::changes::Changes;
 use etchd_backup_core::replay::{Problem, Source, have_same_keys, replay};
-use etchd_cli::print;
-use etchd_member::config::command_line::CommandLine;
 use etchd_platform::log::progress::{Progress, Unit};
 use etchd_stdx::text::{visible, wrapped};
+use etchd_tool::command_line::CommandLine;
+use etchd_tool::output::print;
 
 /// How often all is read if a run removes objects meanwhile.
 const ATTEMPTS: usize = 3;

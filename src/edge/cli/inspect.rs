@@ -12,13 +12,13 @@ use std::os::fd::AsFd as _;
 use std::path::Path;
 
 use crate::rescue::{self, Exported};
-use etchd_member::config::command_line::CommandLine;
 use etchd_member::examine::{Found, examine};
 use etchd_member::import::StartFlags;
 use etchd_platform::net::reason;
 use etchd_platform::os::system::MappedFile;
 use etchd_sequencer::etcd::source::{Source, check_snapshot};
 use etchd_stdx::text::wrapped;
+use etchd_tool::command_line::CommandLine;
 
 /// Runs the program and returns the exit code. An inspection gives 0 if a start would continue with the data or the snapshot is good, and
 /// 1 if not. An export gives 0 if it has saved everything, 1 if it has saved nothing, and 3 if something is lost.
@@ -82,7 +82,11 @@ fn inspect_snapshot(path: &Path) -> i32 {
 
 /// Prints a report, and returns the exit code. In a terminal, long texts stay in their column.
 fn print(report: &str) -> i32 {
-    if std::io::stdout().is_terminal() { crate::print(&wrapped(report, 13)) } else { crate::print(report) }
+    if std::io::stdout().is_terminal() {
+        etchd_tool::output::print(&wrapped(report, 13))
+    } else {
+        etchd_tool::output::print(report)
+    }
 }
 
 /// Saves the data as a snapshot.
@@ -113,7 +117,11 @@ mod tests {
             ("inspect a --export=", "--export needs a value"),
             ("inspect a --force", "unknown flag --force"),
         ] {
-            assert_eq!(CommandLine::of(line).and_then(|line| run(&line)), Err(text.to_owned()), "{line}");
+            assert_eq!(
+                etchd_member::config::commands::line_of(line).and_then(|line| run(&line)),
+                Err(text.to_owned()),
+                "{line}"
+            );
         }
     }
 }

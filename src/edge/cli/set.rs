@@ -6,14 +6,14 @@
 
 use std::time::Duration;
 
-use crate::print;
-use crate::remote::Servers;
 use etchd_member::config::arguments::from_arguments;
 use etchd_member::config::changeable::{SETTINGS, words};
-use etchd_member::config::command_line::{CommandLine, warn_of_repetition};
 use etchd_state::api::codec::{decode, encode};
 use etchd_state::api::requests::SettingsMessage;
 use etchd_stdx::text::visible;
+use etchd_tool::command_line::{CommandLine, warn_of_repetition};
+use etchd_tool::output::print;
+use etchd_tool::remote::Servers;
 
 const CHANGE: &str = "/etchdpb.Settings/Change";
 

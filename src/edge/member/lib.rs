@@ -32,7 +32,7 @@
 //! | Where does "did you mean" come from? | `config/hints.rs` |
 //! | When is the log written for people, and how? | `server/program.rs` decides it; `edge/platform/log/terminal.rs` has the form |
 //! | Which flags are there? | `config/flags.rs` |
-//! | Which other programs does `etchd` have, and what do their help pages say? | `config/commands.rs`; `config/command_line.rs` reads their arguments, and `main.rs` starts them |
+//! | Which other programs does `etchd` have, and what do their help pages say? | `config/commands.rs`; `edge/tool/command_line.rs` reads their arguments, and `main.rs` starts them |
 //! | How are arguments, variables and the configuration file read, and which one counts? | `config/options.rs`, `config/file.rs` |
 //! | Which values of flags are valid together, and what follows from them? | the section of the part in `config`: `access` (limits for clients, HTTP), `addresses`, `cluster`, `credentials`, `discovery`, `log`, `requests`, `security` (TLS), `sequencer` (elections, leases, quota, compaction), `storage` (folders, syncs), `threads`, `traces` |
 //! | How are numbers, durations and URLs in flags read? | `config/values.rs`, `pure/consensus/cluster/urls.rs` |

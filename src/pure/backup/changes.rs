@@ -8,6 +8,7 @@ use prost::Message;
 use crate::names::{Object, Time};
 use etchd_sequencer::etcd::schema::{Change, Record};
 use etchd_sequencer::etcd::source::Source;
+pub use etchd_state::api::key_value::KeyValue;
 use etchd_stdx::crc;
 use etchd_stdx::types::{LeaseId, Revision};
 
@@ -54,24 +55,6 @@ pub struct Event {
     /// An encoded [`KeyValue`].
     #[prost(bytes = "bytes", tag = "2")]
     pub kv: Bytes,
-}
-
-/// etcd's `KeyValue`.
-#[derive(Clone, PartialEq, Eq, Message)]
-#[allow(missing_docs, reason = "schema/etcd describes the fields")]
-pub struct KeyValue {
-    #[prost(bytes = "bytes", tag = "1")]
-    pub key: Bytes,
-    #[prost(int64, tag = "2")]
-    pub create_revision: Revision,
-    #[prost(int64, tag = "3")]
-    pub mod_revision: Revision,
-    #[prost(int64, tag = "4")]
-    pub version: i64,
-    #[prost(bytes = "bytes", tag = "5")]
-    pub value: Bytes,
-    #[prost(int64, tag = "6")]
-    pub lease: LeaseId,
 }
 
 /// The granted TTL of a lease.

@@ -38,8 +38,8 @@ use self::folder::Folder;
 use self::settings::Settings;
 use crate::commands::Failure;
 use etchd_backup_core::names::Object;
-use etchd_member::config::command_line::CommandLine;
 use etchd_stdx::text::visible;
+use etchd_tool::command_line::CommandLine;
 
 /// Objects of changes that are fetched at once. A day has up to 86,400 of them.
 const FETCHES: usize = 16;

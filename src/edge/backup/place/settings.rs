@@ -13,8 +13,8 @@ use object_store::path::Path;
 use reqwest::Url;
 
 use super::explain;
-use etchd_member::config::command_line::CommandLine;
-use etchd_member::config::spans;
+use etchd_tool::command_line::CommandLine;
+use etchd_tool::spans;
 
 const KEYS: &str = "the variables AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY";
 

@@ -25,8 +25,8 @@ use tokio::time::timeout;
 
 use super::patience::{Patience, Sort};
 use super::{answers, store_error, trust};
-use etchd_member::config::spans;
 use etchd_platform::os::clock::Clock;
+use etchd_tool::spans;
 
 /// Bytes of a body that are handed to the connection at once. Each piece that it takes is a sign of life.
 const PIECE_BYTES: usize = 16 << 10;

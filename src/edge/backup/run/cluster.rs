@@ -13,7 +13,6 @@ use etchd_backup_core::changes::Lease;
 use etchd_backup_core::clock::Now;
 use etchd_backup_core::names::{ChainId, Kind, Object};
 use etchd_backup_core::run::{Base, Probe, Users, Watch, WatchResponse};
-use etchd_cli::remote::{CallError, Servers, call, decode};
 use etchd_platform::grpc_client::Connection;
 use etchd_platform::os::clock::Clock;
 use etchd_state::api::codec::encode;
@@ -23,41 +22,14 @@ use etchd_state::api::status::COMPACTED;
 use etchd_stdx::limits::keys::{ANSWER_BYTES_MAX, QUIET_SECONDS_MAX};
 use etchd_stdx::text::visible;
 use etchd_stdx::types::{LeaseId, Revision};
+use etchd_tool::messages::{LeaseTimeToLiveResponse, RangeResponse, ResponseHeader, SnapshotResponse};
+use etchd_tool::remote::{CallError, Servers, call, decode};
 
 const QUIET: Duration = Duration::from_secs(QUIET_SECONDS_MAX);
 /// Bytes of the longest message of a watch without fragments. It holds the deletes of 200,000 keys of 140 bytes.
 pub(super) const MESSAGE_BYTES_MAX: usize = 32 << 20;
 /// A longer message is passed on in fragments of so many bytes, so that the run can end objects and pause within it.
 const FRAGMENT_BYTES: usize = 1 << 20;
-
-/// The fields of etcd's `ResponseHeader` that are needed.
-#[derive(Message)]
-pub(crate) struct Header {
-    #[prost(uint64, tag = "1")]
-    pub cluster_id: u64,
-    #[prost(int64, tag = "3")]
-    pub revision: Revision,
-}
-
-#[derive(Message)]
-struct RangeResponse {
-    #[prost(message, required, tag = "1")]
-    header: Header,
-}
-
-#[derive(Message)]
-struct LeaseTimeToLiveResponse {
-    #[prost(int64, tag = "4")]
-    granted_ttl: i64,
-}
-
-#[derive(Message)]
-struct SnapshotResponse {
-    #[prost(uint64, tag = "2")]
-    remaining_bytes: u64,
-    #[prost(bytes = "bytes", tag = "3")]
-    blob: Bytes,
-}
 
 /// Keeps a connection from one piece of work to the next.
 pub(super) struct Caller<'a> {
@@ -100,10 +72,10 @@ pub(super) fn probe(connection: &mut Connection, with_users: bool) -> Result<Pro
     Ok(Probe { cluster: header.cluster_id, revision: header.revision, users })
 }
 
-fn read_at(connection: &mut Connection, revision: Revision) -> Result<Header, CallError> {
+fn read_at(connection: &mut Connection, revision: Revision) -> Result<ResponseHeader, CallError> {
     let request =
         RangeRequest { key: Bytes::from_static(&[0]), revision, count_only: true, ..RangeRequest::default() };
-    call(connection, Rpc::Range, &encode(&request)).map(|RangeResponse { header }| header)
+    call(connection, Rpc::Range, &encode(&request)).map(|RangeResponse { header, .. }| header)
 }
 
 /// The oldest revision up to `last` that is not compacted. No call tells it, short of a watch or a hash of the whole history.

@@ -29,8 +29,6 @@ use etchd_backup_core::clock::Now;
 use etchd_backup_core::names::{ChainId, Object};
 use etchd_backup_core::retention::Retention;
 use etchd_backup_core::run::{Break, Config, Effect, Outcome, Report, Run, Status, TICK, Watch};
-use etchd_cli::remote::Servers;
-use etchd_member::config::command_line::CommandLine;
 use etchd_platform::log::repeats::Repeats;
 use etchd_platform::log::{self, LogConfig, SUMMARY};
 use etchd_platform::os::clock::Clock;
@@ -38,6 +36,8 @@ use etchd_platform::os::signals::{self, Signals};
 use etchd_platform::os::system;
 use etchd_protocol::wire::client::TOO_LONG;
 use etchd_stdx::limits::shard::MAPPED_BLOCK_BYTES_MIN;
+use etchd_tool::command_line::CommandLine;
+use etchd_tool::remote::Servers;
 
 /// Bytes of changes that wait for the place, which leaves room for a message of the watch and all else in 128 MiB.
 const WAITING_BYTES_MAX: usize = 48 << 20;

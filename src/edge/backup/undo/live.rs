@@ -3,15 +3,11 @@
 //! Clusters that were started with the same flags have the same id. So each key that is read is also checked against the history
 //! of the backup.
 
-use prost::Message;
-
 use super::past::Past;
 use crate::commands::Failure;
-use crate::run::cluster::{Header, granted_ttl};
+use crate::run::cluster::granted_ttl;
 use crate::selection::Selection;
 use etchd_backup_core::changes::KeyValue;
-use etchd_cli::keys::range_of_prefix;
-use etchd_cli::remote::{CallError, call};
 use etchd_platform::grpc_client::Connection;
 use etchd_state::api::codec::encode;
 use etchd_state::api::requests::RangeRequest;
@@ -20,21 +16,13 @@ use etchd_state::api::status::Code;
 use etchd_stdx::limits::keys::ANSWER_BYTES_MAX;
 use etchd_stdx::text::visible;
 use etchd_stdx::types::{LeaseId, Revision};
+use etchd_tool::messages::RangeResponse;
+use etchd_tool::remote::{CallError, call, range_of_prefix};
 
 /// The most keys of an answer.
 const PAGE_KEYS: u16 = 500;
 /// The revision that stands for the present in a request.
 pub(super) const NOW: Revision = 0;
-
-#[derive(Message)]
-struct RangeResponse {
-    #[prost(message, required, tag = "1")]
-    header: Header,
-    #[prost(message, repeated, tag = "2")]
-    kvs: Vec<KeyValue>,
-    #[prost(bool, tag = "3")]
-    more: bool,
-}
 
 /// What has become of a key of the backup.
 #[derive(Clone, Copy, PartialEq, Eq)]

@@ -31,12 +31,12 @@ use self::plan::Plan;
 use self::preview::Memory;
 use self::wishes::Wishes;
 use crate::commands::Failure;
-use etchd_cli::remote::{Attempt, CallError, Servers, call};
-use etchd_cli::{complain, print};
-use etchd_member::config::command_line::CommandLine;
 use etchd_platform::grpc_client::Connection;
 use etchd_state::api::rpcs::Rpc;
 use etchd_stdx::text::{visible, wrapped};
+use etchd_tool::command_line::CommandLine;
+use etchd_tool::output::{complain, print};
+use etchd_tool::remote::{Attempt, CallError, Servers, call};
 
 /// Runs the command. The exit code is 1 if the user has agreed to the plan, and a key of it was not written.
 pub(crate) fn run(line: &CommandLine) -> Result<i32, Failure> {

@@ -9,10 +9,10 @@ use etchd_backup_core::catalogue::{Gap, Point};
 use etchd_backup_core::changes::KeyValue;
 use etchd_backup_core::names::ChainId;
 use etchd_backup_core::replay::State;
-use etchd_cli::migrate::quoted_bytes;
-use etchd_member::config::command_line::CommandLine;
 use etchd_stdx::text::wrapped;
 use etchd_stdx::types::Revision;
+use etchd_tool::command_line::CommandLine;
+use etchd_tool::output::quoted_bytes;
 
 pub(super) struct Past {
     pub start: Keys,

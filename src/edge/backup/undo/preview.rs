@@ -15,10 +15,10 @@ use super::live::Live;
 use super::past::Past;
 use crate::commands::{Failure, PROGRAM};
 use crate::reading::name;
-use etchd_cli::migrate::{quoted, quoted_bytes};
-use etchd_cli::remote::Servers;
-use etchd_member::config::command_line::CommandLine;
 use etchd_stdx::types::Revision;
+use etchd_tool::command_line::CommandLine;
+use etchd_tool::output::{quoted, quoted_bytes};
+use etchd_tool::remote::Servers;
 
 /// The flags for both ends of the span to undo.
 const SPAN: [&str; 4] = ["revision", "time", "until-revision", "until"];

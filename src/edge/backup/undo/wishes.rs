@@ -3,8 +3,8 @@
 use crate::reading::{point, point_of, revision_of};
 use crate::selection::Selection;
 use etchd_backup_core::catalogue::Point;
-use etchd_member::config::command_line::CommandLine;
 use etchd_stdx::types::Revision;
+use etchd_tool::command_line::CommandLine;
 
 pub(super) struct Wishes {
     /// It has a prefix or a namespace.

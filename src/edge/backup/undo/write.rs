@@ -1,10 +1,6 @@
 //! Writes the keys of a plan, each of them only if it still has the revision that the plan has seen.
 
-use prost::Message;
-
 use super::plan::Step;
-use etchd_cli::print;
-use etchd_cli::remote::{CallError, call};
 use etchd_platform::grpc_client::Connection;
 use etchd_platform::log::progress::{Progress, Unit};
 use etchd_protocol::wire::client::Refusal;
@@ -13,15 +9,12 @@ use etchd_state::api::requests::{Compare, CompareOperand, PutRequest, RequestOp,
 use etchd_state::api::rpcs::Rpc;
 use etchd_state::api::status::Code;
 use etchd_stdx::text::visible;
+use etchd_tool::messages::TxnResponse;
+use etchd_tool::output::print;
+use etchd_tool::remote::{CallError, call};
 
 /// The keys and the bytes of a transaction, which a server with its default settings takes.
 const BATCH_MAX: (usize, usize) = (128, 1 << 20);
-
-#[derive(Message)]
-struct TxnResponse {
-    #[prost(bool, tag = "2")]
-    succeeded: bool,
-}
 
 #[derive(Default)]
 pub(super) struct Written {

@@ -2,10 +2,10 @@
 
 use std::ffi::OsString;
 
-use crate::{complain, print};
 use etchd_consensus::cluster::ETCD_VERSION;
-use etchd_member::config::command_line::CommandLine;
 use etchd_member::config::commands;
+use etchd_tool::command_line::CommandLine;
+use etchd_tool::output::{complain, print};
 
 const ABOUT: &str = concat!(
     "This is the small client of etchd ",

@@ -4,10 +4,6 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use super::server::Client;
-use crate::messages::{AlarmResponse, MemberListResponse, RangeResponse};
-use crate::remote::{CallError, Servers, call, setting};
-use crate::{complain, print};
-use etchd_member::config::command_line::{CommandLine, is_true};
 use etchd_platform::grpc_client::{NOT_CONNECTED, REFUSED};
 use etchd_state::api::codec::encode;
 use etchd_state::api::requests::RangeRequest;
@@ -15,6 +11,10 @@ use etchd_state::api::rpcs::Rpc;
 use etchd_state::api::status::{Code, PERMISSION_DENIED};
 use etchd_stdx::limits::keys::CONNECT_PAUSE_MILLISECONDS;
 use etchd_stdx::text::visible;
+use etchd_tool::command_line::{CommandLine, is_true};
+use etchd_tool::messages::{AlarmResponse, MemberListResponse, RangeResponse};
+use etchd_tool::output::{complain, print};
+use etchd_tool::remote::{CallError, Servers, call, setting};
 
 /// Runs the program, and returns the exit code: 0 if all servers are healthy, and otherwise 1.
 ///

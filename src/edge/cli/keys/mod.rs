@@ -3,7 +3,7 @@
 //! Owns: the arguments of these programs, and what they print.
 //! Always true: a pipe gets the bytes that etcdctl prints, and a terminal gets no control character of a key or a value. A change
 //! is sent only once. The exit code is 0 only if a server has done what was asked.
-//! Not here: everything else that etcdctl can do, and how a server is reached (`remote.rs`).
+//! Not here: everything else that etcdctl can do, and how a server is reached (`tool::remote`).
 
 pub mod etcdctl;
 mod health;
@@ -16,13 +16,14 @@ use std::os::unix::ffi::OsStrExt;
 pub use self::health::health;
 use self::server::ask;
 pub use self::watch::watch;
-use crate::messages::{DeleteRangeResponse, PutResponse, RangeResponse};
-use crate::print_bytes;
-use etchd_member::config::command_line::CommandLine;
 use etchd_state::api::requests::{DeleteRangeRequest, PutRequest, RangeRequest};
 use etchd_state::api::rpcs::Rpc;
 use etchd_stdx::limits::keys::VALUE_BYTES_MAX;
 use etchd_stdx::text::visible;
+use etchd_tool::command_line::CommandLine;
+use etchd_tool::messages::{DeleteRangeResponse, PutResponse, RangeResponse};
+use etchd_tool::output::print_bytes;
+use etchd_tool::remote::range_of_prefix;
 
 /// Runs `etchd get`, and returns the exit code: 0 if a server has answered, even without a key, and otherwise 1.
 ///
@@ -105,16 +106,6 @@ fn range(line: &CommandLine) -> Result<(Vec<u8>, Vec<u8>), String> {
     Ok((key, Vec::new()))
 }
 
-/// The first key and the end of the range of all keys with a prefix.
-pub fn range_of_prefix(prefix: Vec<u8>) -> (Vec<u8>, Vec<u8>) {
-    let end = match prefix.iter().rposition(|byte| *byte < u8::MAX) {
-        Some(last) => [&prefix[..last], &[prefix[last] + 1]].concat(),
-        // This stands for a range without an end.
-        None => vec![0],
-    };
-    (if prefix.is_empty() { vec![0] } else { prefix }, end)
-}
-
 /// The value of a flag with a count or a revision, or 0 without the flag.
 fn number(line: &CommandLine, flag: &str) -> Result<i64, String> {
     let text = line.text(flag)?.unwrap_or("0");
@@ -134,22 +125,4 @@ fn shown<'a>(lines: impl Iterator<Item = &'a [u8]>) -> Vec<u8> {
         output.push(b'\n');
     }
     output
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_prefix_ends_before_the_next_one() {
-        let table: [[&[u8]; 3]; 4] = [
-            [b"a/", b"a/", b"a0"],
-            [b"a\xff\xff", b"a\xff\xff", b"b"],
-            [b"\xff", b"\xff", b"\0"],
-            [b"", b"\0", b"\0"],
-        ];
-        for [prefix, key, end] in table {
-            assert_eq!(range_of_prefix(prefix.to_vec()), (key.to_vec(), end.to_vec()));
-        }
-    }
 }

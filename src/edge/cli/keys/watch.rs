@@ -5,10 +5,6 @@ use std::time::Duration;
 
 use super::server::{Client, Failure};
 use super::{number, range, shown};
-use crate::complain;
-use crate::messages::WatchResponse;
-use crate::remote::{decode, refuse_variables};
-use etchd_member::config::command_line::CommandLine;
 use etchd_platform::grpc_client::Connection;
 use etchd_state::api::codec::encode;
 use etchd_state::api::requests::{WatchCreateRequest, WatchRequest};
@@ -16,6 +12,10 @@ use etchd_state::api::rpcs::Rpc;
 use etchd_state::api::status::COMPACTED;
 use etchd_stdx::limits::keys::QUIET_SECONDS_MAX;
 use etchd_stdx::types::Revision;
+use etchd_tool::command_line::CommandLine;
+use etchd_tool::messages::WatchResponse;
+use etchd_tool::output::complain;
+use etchd_tool::remote::{decode, refuse_variables};
 
 /// Runs the program, and returns the exit code: 0 if the reader of the output has gone, and 1 if the watch has ended.
 ///

@@ -13,11 +13,11 @@ mod words;
 
 use std::ffi::OsString;
 
-use crate::print;
-use etchd_member::config::command_line::CommandLine;
 use etchd_member::config::{commands, hints};
 use etchd_platform::os::clock::Clock;
 use etchd_stdx::time::civil_date;
+use etchd_tool::command_line::CommandLine;
+use etchd_tool::output::print;
 
 /// The word with which the scripts ask for candidates. It is that of cobra, the library of etcdctl's command line, and so is
 /// the form of the answer.
@@ -42,7 +42,7 @@ pub fn complete(words: &[OsString]) -> i32 {
 pub fn print_help(line: &CommandLine) -> Result<i32, String> {
     let Some(word) = line.texts()?.first().copied() else { return Ok(print(&commands::overview())) };
     let unknown = || format!("there is no command {word:?} ({})", hints::for_word(word, None));
-    Ok(print(&commands::find(word).ok_or_else(unknown)?.help("etchd")))
+    Ok(print(&commands::help(commands::find(word).ok_or_else(unknown)?, "etchd")))
 }
 
 /// Runs `etchd completion`, and returns the exit code.

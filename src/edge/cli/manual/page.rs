@@ -3,9 +3,10 @@
 use roff::{Inline, Roff, bold, italic, roman};
 
 use super::words::{self, Value, Word};
-use etchd_member::config::commands::{COMMANDS, Row, calls, sign};
+use etchd_member::config::commands::{COMMANDS, calls};
 use etchd_member::config::flags::{Class, FLAGS, Flag, Group};
 use etchd_member::server::EXIT_LOG_FAILED;
+use etchd_tool::command::{Row, sign};
 
 /// The page in the form of `man`, with this date.
 pub(super) fn page(date: &str) -> String {

@@ -1,7 +1,8 @@
 //! The words that the server and the other programs take, in one form.
 
-use etchd_member::config::commands::{Command, Row, meaning};
+use etchd_member::config::commands::meaning;
 use etchd_member::config::flags::{Class, FLAGS, Flag, GATES, Group, Kind, STAGES};
+use etchd_tool::command::{Command, Row};
 
 /// A flag, a setting in the form `NAME=VALUE`, or a word that stands for itself.
 pub(super) struct Word {

@@ -6,9 +6,9 @@ use super::facts::{Agreement, Facts, Member};
 use super::obstacles::{USER_ADVICE, obstacles, warnings};
 use super::steps::{Step, Steps};
 use super::{lists, releases};
-use crate::units::span;
 use etchd_state::api::status::INVALID_AUTH_TOKEN;
 use etchd_state::shadow::Verdict;
+use etchd_tool::units::span;
 
 /// An older result says too little about the data of now. A shadow compares at least once an hour.
 const RESULT_AGE_MAX: Duration = Duration::from_secs(2 * 3_600);

@@ -1,9 +1,9 @@
 //! What is known about a cluster at one moment.
 
-use crate::messages::StatusResponse;
 use etchd_state::shadow::{ShadowReport, Verdict};
 use etchd_state::usage::messages::ListedMember;
 use etchd_stdx::text::visible;
+use etchd_tool::messages::StatusResponse;
 
 /// The cluster.
 pub(super) struct Facts {

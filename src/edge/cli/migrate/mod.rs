@@ -22,11 +22,10 @@ mod tests;
 use std::time::Duration;
 
 use self::advice::{Advice, Wishes};
-pub use self::steps::{quoted, quoted_bytes};
-use crate::remote::Servers;
-use crate::{complain, print};
-use etchd_member::config::command_line::CommandLine;
-use etchd_member::config::spans;
+use etchd_tool::command_line::CommandLine;
+use etchd_tool::output::{complain, print};
+use etchd_tool::remote::Servers;
+use etchd_tool::spans;
 
 /// The default of `--after`.
 const TRIAL: Duration = Duration::from_secs(24 * 3_600);

@@ -5,10 +5,10 @@ use std::time::Duration;
 use super::advice::Stage;
 use super::facts::{Agreement, Facts, Member};
 use super::{lists, releases};
-use crate::units::{bytes, span};
 use etchd_consensus::cluster::{ETCD_VERSION, major_minor};
 use etchd_state::api::status::{PERMISSION_DENIED, USER_EMPTY};
 use etchd_stdx::text::visible;
+use etchd_tool::units::{bytes, span};
 
 /// What helps if a server does not answer everybody.
 pub(super) const USER_ADVICE: &str = "If authentication is on, name a user with the role root, with --user.";

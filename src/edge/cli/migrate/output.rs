@@ -8,10 +8,10 @@ use serde_json::{Value, json};
 use super::advice::{Advice, Stage};
 use super::facts::{Agreement, Facts, Member};
 use super::steps::{Action, Step, What};
-use crate::units::{bytes, count, span};
 use etchd_sequencer::node::memory_to_hold;
 use etchd_state::shadow::Verdict;
 use etchd_stdx::text::{COLUMNS, visible, wrapped};
+use etchd_tool::units::{bytes, count, span};
 
 /// The columns of the labels.
 const INDENT: usize = 11;

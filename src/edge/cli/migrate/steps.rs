@@ -3,6 +3,7 @@
 use super::facts::{Facts, Member};
 use super::releases;
 use etchd_stdx::text::visible;
+use etchd_tool::output::quoted;
 
 /// What is done next.
 pub(super) struct Step {
@@ -256,24 +257,4 @@ fn peer_urls(member: &Member) -> Vec<String> {
 
 fn named<'a>(name: &'a str, urls: &'a [String]) -> impl Iterator<Item = String> + 'a {
     urls.iter().map(move |url| format!("{name}={url}"))
-}
-
-/// A text as one word that a shell only passes on, and that a terminal only shows.
-pub fn quoted(text: &str) -> String {
-    quoted_bytes(text.as_bytes())
-}
-
-/// Works like [`quoted`] for bytes that need not be UTF-8.
-pub fn quoted_bytes(bytes: &[u8]) -> String {
-    let text = String::from_utf8_lossy(bytes);
-    let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || b"_-.,:/@%+".contains(&byte);
-    if !text.is_empty() && bytes.iter().copied().all(is_plain) {
-        text.into_owned()
-    } else if bytes.iter().copied().all(|byte| (b' '..=b'~').contains(&byte) && byte != b'\'') {
-        format!("'{text}'")
-    } else {
-        let escaped =
-            |byte: u8| if is_plain(byte) { char::from(byte).to_string() } else { format!("\\{byte:03o}") };
-        format!("$'{}'", bytes.iter().copied().map(escaped).collect::<String>())
-    }
 }

@@ -4,10 +4,6 @@ use std::thread;
 use std::time::Duration;
 
 use super::facts::{Agreement, Answer, Facts, Member};
-use crate::messages::{
-    AuthStatusResponse, LeaseLeasesResponse, MemberListResponse, RangeResponse, StatusResponse,
-};
-use crate::remote::{CallError, Servers, call, usable_urls};
 use etchd_platform::grpc_client::Connection;
 use etchd_platform::os::clock::Clock;
 use etchd_state::api::codec::encode;
@@ -17,6 +13,10 @@ use etchd_state::api::status::PERMISSION_DENIED;
 use etchd_state::lease::digest_of;
 use etchd_state::shadow::ShadowReport;
 use etchd_state::usage::messages::ListedMember;
+use etchd_tool::messages::{
+    AuthStatusResponse, LeaseLeasesResponse, MemberListResponse, RangeResponse, StatusResponse,
+};
+use etchd_tool::remote::{CallError, Servers, call, usable_urls};
 
 /// A member gets so many pauses to apply what is committed, and leases and users are compared so often.
 const ATTEMPTS: usize = 10;

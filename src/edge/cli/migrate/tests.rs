@@ -3,9 +3,10 @@
 use super::advice::Stage;
 use super::facts::{Agreement, Answer, Facts, Member};
 use super::*;
-use crate::messages::StatusResponse;
 use etchd_state::shadow::{ShadowReport, Verdict};
 use etchd_state::usage::messages::ListedMember;
+use etchd_tool::messages::StatusResponse;
+use etchd_tool::output::quoted;
 
 const NOW: u64 = 1_000_000;
 const PROVEN: Verdict = Verdict {
@@ -79,7 +80,10 @@ fn verdict(facts: &mut Facts) -> &mut Verdict {
 
 /// The stage, the exit code, and the text without its line breaks.
 fn told(facts: &Facts, flags: &str) -> (Stage, i32, String) {
-    let advice = Advice::new(facts, &wishes(&CommandLine::of(&format!("migrate {flags}")).unwrap()).unwrap());
+    let advice = Advice::new(
+        facts,
+        &wishes(&etchd_member::config::commands::line_of(&format!("migrate {flags}")).unwrap()).unwrap(),
+    );
     let text = output::text(facts, &advice);
     assert!(text.lines().all(|line| line.len() <= 80 || line.contains("--initial-cluster=")), "{text}");
     (

@@ -10,12 +10,12 @@ use etchd_consensus::cluster::survivors::{Survivor, Unfit, Verdict, judge};
 use etchd_consensus::cluster::{Member, context};
 use etchd_consensus::raft::{ConfChange, ConfChangeKind, EntryKind, MemberId};
 use etchd_consensus::wal;
-use etchd_member::config::command_line::CommandLine;
 use etchd_member::recovery::{self, Found, append_committed, recover_error};
 use etchd_platform::disk::{DataDirectory, DiskOptions, MEMBER, OWN, Relocation, Syncs, own_folder};
 use etchd_platform::os::clock::Clock;
 use etchd_stdx::types::Revision;
 use etchd_store::mvcc::LogCursor;
+use etchd_tool::command_line::CommandLine;
 
 /// A data directory, and the directory of its log if that is elsewhere.
 type Place = (PathBuf, Option<PathBuf>);
@@ -292,7 +292,8 @@ mod tests {
 
     #[test]
     fn a_log_belongs_to_the_directory_before_it() {
-        let parsed = |line: &str| places(&CommandLine::of(&format!("recover {line}"))?);
+        let parsed =
+            |line: &str| places(&etchd_member::config::commands::line_of(&format!("recover {line}"))?);
         let place = |folder: &str, log: Option<&str>| (folder.into(), log.map(PathBuf::from));
         let expected = vec![place("a", Some("x")), place("b", None), place("c", Some("y"))];
         assert_eq!(parsed("a --wal-dir x b -y c --wal-dir=y"), Ok(expected));

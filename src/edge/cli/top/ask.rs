@@ -4,14 +4,14 @@ use std::fmt;
 
 use prost::Message;
 
-use crate::messages::{MemberListResponse, StatusResponse};
-use crate::remote::{CallError, Servers, call};
 use etchd_platform::grpc_client::Connection;
 use etchd_state::api::rpcs::Rpc;
 use etchd_state::api::status::NOT_LOCAL;
 use etchd_state::usage::Window;
 use etchd_state::usage::messages::{SizeRequest, SizeResponse, TopRequest, TopResponse};
 use etchd_stdx::text::visible;
+use etchd_tool::messages::{MemberListResponse, StatusResponse};
+use etchd_tool::remote::{CallError, Servers, call};
 
 /// Why a server has given no figures.
 #[derive(Clone, Debug, PartialEq, Eq)]

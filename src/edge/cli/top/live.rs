@@ -16,11 +16,11 @@ use super::ask::{Asker, Failure};
 use super::members::{Answer, Probe, Target};
 use super::summary::{Choice, MEASURES, Summary};
 use super::{screen, text};
-use crate::remote::Servers;
 use etchd_platform::os::clock::Clock;
 use etchd_platform::os::signals::{self, Signals};
 use etchd_state::usage::Window;
 use etchd_state::usage::messages::{SizeRequest, SizeResponse};
+use etchd_tool::remote::Servers;
 
 /// The time between two questions to a member.
 const REFRESH: Duration = Duration::from_secs(1);

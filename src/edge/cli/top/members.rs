@@ -1,12 +1,12 @@
 //! Which members `etchd top` shows, where each is reached, and what it has answered.
 
 use super::ask::{Asker, Failure};
-use super::state::Trouble;
-use crate::messages::StatusResponse;
-use crate::remote::{Servers, usable_urls};
+use super::state::{Trouble, state_of};
 use etchd_state::api::status::NOT_SUPPORTED_FOR_LEARNER;
 use etchd_state::usage::Window;
 use etchd_state::usage::messages::{ListedMember, MemberState, TopResponse};
+use etchd_tool::messages::StatusResponse;
+use etchd_tool::remote::{Servers, usable_urls};
 
 /// A member that gets a line.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -109,7 +109,7 @@ impl Answer {
             endpoint: endpoint.to_owned(),
             id: report.map(|report| report.member_id).or_else(|| Some(status?.header.member_id)),
             name: report.map(|report| report.member_name.clone()),
-            state: report.and_then(|report| report.state).or_else(|| status.map(StatusResponse::state)),
+            state: report.and_then(|report| report.state).or_else(|| status.map(state_of)),
             figures,
         }
     }

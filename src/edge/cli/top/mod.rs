@@ -19,11 +19,11 @@ use std::time::Duration;
 use self::ask::Asker;
 use self::members::{Probe, Target};
 use self::summary::{Choice, MEASURES, Summary};
-use crate::print;
-use crate::remote::Servers;
-use etchd_member::config::command_line::CommandLine;
 use etchd_state::usage::Window;
 use etchd_state::usage::messages::SizeRequest;
+use etchd_tool::command_line::CommandLine;
+use etchd_tool::output::print;
+use etchd_tool::remote::Servers;
 
 /// The values of `--write-out`, with true for JSON.
 const FORMATS: [(bool, &str); 2] = [(false, "table"), (true, "json")];

@@ -5,9 +5,9 @@ use super::members::Answer;
 use super::state::Trouble;
 use super::summary::{self, Row, Summary};
 use super::text::{self, columns, fit, pad, readable};
-use crate::units;
 use etchd_state::usage::Window;
 use etchd_state::usage::messages::{Latency, TopResponse};
+use etchd_tool::units;
 
 /// The line of the live view that names its keys.
 pub(super) const KEYS: &str =

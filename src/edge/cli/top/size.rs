@@ -8,11 +8,12 @@ use serde_json::{Value, json};
 
 use super::ask::Asker;
 use super::{FORMATS, text};
-use crate::remote::Servers;
-use crate::{print, units};
-use etchd_member::config::command_line::CommandLine;
 use etchd_state::usage::messages::{SizeRequest, SizeResponse, SizeRow};
 use etchd_state::usage::printable;
+use etchd_tool::command_line::CommandLine;
+use etchd_tool::output::print;
+use etchd_tool::remote::Servers;
+use etchd_tool::units;
 
 const DEPTHS: [(u32, &str); 4] = [(2, "2"), (1, "1"), (3, "3"), (4, "4")];
 

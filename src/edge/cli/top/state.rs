@@ -1,7 +1,7 @@
 //! The states in which a member refuses requests, and how they are read from a server that tells only its `Status`.
 
-use crate::messages::StatusResponse;
 use etchd_state::usage::messages::MemberState;
+use etchd_tool::messages::StatusResponse;
 
 /// Why a member refuses requests.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -50,22 +50,20 @@ impl Trouble {
     }
 }
 
-impl StatusResponse {
-    pub(super) fn state(&self) -> MemberState {
-        let count = |words: &str| self.errors.iter().filter(|error| error.contains(words)).count();
-        let (is_disk_full, is_memory_full) =
-            (count("no space on the disk") > 0, count("no space in memory") > 0);
-        MemberState {
-            leader_id: self.leader,
-            is_learner: self.is_learner,
-            size_bytes: self.db_size.try_into().unwrap_or(0),
-            quota_bytes: self.db_size_quota.try_into().unwrap_or(0),
-            // A member that is full shows that as such an alarm, too.
-            has_no_space_alarm: count("alarm:NOSPACE") > usize::from(is_disk_full || is_memory_full),
-            has_corrupt_alarm: count("alarm:CORRUPT") > 0,
-            is_disk_full,
-            is_memory_full,
-        }
+/// The state of a member, as far as its status tells it.
+pub(super) fn state_of(status: &StatusResponse) -> MemberState {
+    let count = |words: &str| status.errors.iter().filter(|error| error.contains(words)).count();
+    let (is_disk_full, is_memory_full) = (count("no space on the disk") > 0, count("no space in memory") > 0);
+    MemberState {
+        leader_id: status.leader,
+        is_learner: status.is_learner,
+        size_bytes: status.db_size.try_into().unwrap_or(0),
+        quota_bytes: status.db_size_quota.try_into().unwrap_or(0),
+        // A member that is full shows that as such an alarm, too.
+        has_no_space_alarm: count("alarm:NOSPACE") > usize::from(is_disk_full || is_memory_full),
+        has_corrupt_alarm: count("alarm:CORRUPT") > 0,
+        is_disk_full,
+        is_memory_full,
     }
 }
 
@@ -78,7 +76,7 @@ mod tests {
         let troubles = |leader, errors: &[&str]| {
             let errors = errors.iter().map(ToString::to_string).collect();
             let state =
-                StatusResponse { leader, errors, db_size_quota: -1, ..StatusResponse::default() }.state();
+                state_of(&StatusResponse { leader, errors, db_size_quota: -1, ..StatusResponse::default() });
             assert_eq!(state.quota_bytes, 0);
             Trouble::ALL.into_iter().filter(|trouble| trouble.is_in(&state)).collect::<Vec<_>>()
         };

@@ -5,61 +5,12 @@ use std::fmt::Write as _;
 
 use super::flags;
 use etchd_stdx::text::wrapped;
+use etchd_tool::command::Row::{Text, Word};
+use etchd_tool::command::{
+    CACERT, CERT, Command, DIAL_TIMEOUT, INSECURE_TRANSPORT, KEY, PASSWORD, REMOTE, Row, SEE_ETCDCTL,
+    SKIP_VERIFY, TIMEOUT, USER, filled,
+};
 
-/// A program that is started by a word after `etchd`.
-#[derive(Clone, Copy, Debug)]
-pub struct Command {
-    /// The word that starts the program.
-    pub name: &'static str,
-    /// The arguments of a usual call. If the first one stands for a file or a folder, it is called `SOURCE` or `DIR`.
-    pub arguments: &'static str,
-    /// What the program does, in one sentence.
-    pub summary: &'static str,
-    /// The rest of the help page.
-    pub rows: &'static [Row],
-}
-
-/// A part of a help page.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Row {
-    /// A paragraph.
-    Text(&'static str),
-    /// A word that the program takes, what stands for its value, and its meaning. A flag begins with two dashes. `DIR` and
-    /// `FILE` stand for paths, words with `|` between them for themselves, and an empty text for no value. An empty meaning
-    /// is that of the server's flag. Each value of a flag counts if its meaning ends with "It may be given several times."
-    Word(&'static str, &'static str, &'static str),
-}
-
-use Row::{Text, Word};
-
-/// The text before the flags of programs that ask running servers.
-pub const REMOTE: Row = Text("Each of the following flags is also a variable, such as ETCDCTL_ENDPOINTS.");
-/// The flag for a user with the role root.
-pub const USER: Row =
-    Word("--user", "NAME[:PASSWORD]", "A user with the role root, if authentication is on.");
-/// The flag for the password of a user.
-pub const PASSWORD: Row = Word(
-    "--password",
-    "PASSWORD",
-    "The password. Without it and without one after the name, it is asked for.",
-);
-/// The flag for the authorities of a server.
-pub const CACERT: Row = Word("--cacert", "FILE", "The authorities of the server's certificate.");
-/// The flag for the certificate of a client.
-pub const CERT: Row = Word("--cert", "FILE", "The certificate that is shown to the server.");
-/// The flag for the key of that certificate.
-pub const KEY: Row = Word("--key", "FILE", "The key of that certificate.");
-/// The flag that accepts every certificate.
-pub const SKIP_VERIFY: Row = Word("--insecure-skip-tls-verify", "", "Accept every certificate.");
-/// The flag that asks for TLS without naming a file.
-pub const INSECURE_TRANSPORT: Row =
-    Word("--insecure-transport", "", "With =false, use TLS for addresses without http:// or https://.");
-/// The flag for the time that a connection may take.
-pub const DIAL_TIMEOUT: Row =
-    Word("--dial-timeout", "TIME", "How long to wait for a connection. The default is at most 5s.");
-/// The flag for the time that a server has.
-pub const TIMEOUT: Row =
-    Word("--command-timeout", "TIME", "How long to wait for each server. The default is 5s.");
 const WRITE_OUT: Row =
     Word("--write-out", "table|json", "The form of the output, also as -w. JSON is printed once.");
 
@@ -77,9 +28,6 @@ const EACH_ENDPOINT: Row = Word(
 );
 const ANY_USER: Row = Word("--user", "NAME[:PASSWORD]", "The user, if authentication is on.");
 const SIMPLE: Row = Word("--write-out", "simple", "The only form of the output, also as -w.");
-const SEE_ETCDCTL: Row = Text(
-    "etcdctl, which comes with etcd, has more flags and commands: for ranges, leases, transactions, members and users.",
-);
 
 /// All programs, in the order of the help page.
 pub const COMMANDS: &[Command] = &[
@@ -502,15 +450,6 @@ pub fn meaning(word: &str, help: &str) -> String {
         .map_or_else(|| help.to_owned(), |flag| format!("{} The default is '{}'.", flag.help, flag.default))
 }
 
-/// What is between a word and its value.
-pub fn sign(word: &str, value: &str) -> &'static str {
-    match () {
-        () if value.is_empty() => "",
-        () if word.starts_with('-') => " ",
-        () => "=",
-    }
-}
-
 /// All ways to call `etchd`: the arguments, and what they do.
 pub fn calls() -> impl Iterator<Item = (String, &'static str)> {
     let commands = COMMANDS.iter().map(|command| {
@@ -544,45 +483,118 @@ pub fn usage() -> String {
     page
 }
 
-impl Command {
-    /// True if etcdctl has a command of this name, which can do more.
-    pub fn is_of_etcdctl(&self) -> bool {
-        self.rows.contains(&SEE_ETCDCTL)
-    }
-
-    /// The help page of this command of `program`.
-    pub fn help(&self, program: &str) -> String {
-        let call = format!("{program} {} {}", self.name, self.arguments);
-        let mut page = format!("Usage:\n\n  {}\n{}", call.trim_end(), filled(self.summary, 4));
-        let mut is_list = false;
-        for row in self.rows {
-            match row {
-                Text(text) => page.push_str(&format!("\n{}", filled(text, 2))),
-                Word(word, value, help) => {
-                    let space = if is_list { "" } else { "\n" };
-                    let sign = sign(word, value);
-                    let help = filled(&meaning(word, help), 4);
-                    page.push_str(&format!("{space}  {word}{sign}{value}\n{help}"));
-                }
-            }
-            is_list = matches!(row, Word(..));
-        }
-        page
-    }
+/// The help page of a command of the table. `program` is the name by which it was called.
+pub fn help(command: &Command, program: &str) -> String {
+    command.help_with(program, meaning)
 }
 
-/// The text in lines that fit a terminal, each of which begins with this many spaces.
-fn filled(text: &str, indent: usize) -> String {
-    wrapped(&format!("{:indent$}{text}\n", ""), indent)
+/// Reads a line of a test, such as `inspect data --export file`.
+#[cfg(any(test, feature = "testing"))]
+pub fn line_of(line: &str) -> Result<etchd_tool::command_line::CommandLine, String> {
+    let words: Vec<std::ffi::OsString> = line.split_whitespace().map(Into::into).collect();
+    let command = find(&words[0].to_string_lossy()).ok_or("no program")?;
+    etchd_tool::command_line::CommandLine::parse(command, &words[1..])?.ok_or("help".into())
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use etchd_stdx::prng::Prng;
+    use etchd_tool::command_line::{CommandLine, find_command};
+    use std::ffi::OsString;
+    use std::os::unix::ffi::OsStringExt;
+
+    #[test]
+    fn flags_and_words_may_come_in_any_order() {
+        let line = line_of("top one --user=root:x=y --once -w json two -sort bytes -- --three").unwrap();
+        assert_eq!(line.texts(), Ok(vec!["one", "two", "--three"]));
+        assert_eq!((line.text("user"), line.text("sort")), (Ok(Some("root:x=y")), Ok(Some("bytes"))));
+        assert_eq!((line.is_set("once"), line.is_set("insecure-skip-tls-verify")), (Ok(true), Ok(false)));
+        assert_eq!(line.choice("write-out", &[(1, "table"), (2, "json")]), Ok(2));
+        assert_eq!(line.choice("window", &[(1, "now"), (2, "hour")]), Ok(1));
+        assert!(line.choice("write-out", &[(1, "table")]).is_err());
+    }
+
+    #[test]
+    fn the_value_of_a_flag_is_never_taken_for_the_command() {
+        for (line, expected) in [
+            ("--user del get put", Some("get --user del put")),
+            (
+                "--insecure-transport -w=simple endpoint health",
+                Some("endpoint --insecure-transport -w=simple health"),
+            ),
+            ("--user get", None),
+            ("--name get", None),
+            ("--data-dir a import", None),
+            ("-- get", None),
+        ] {
+            let arguments: Vec<OsString> = line.split(' ').map(OsString::from).collect();
+            let found = find_command(COMMANDS, &arguments)
+                .map(|(command, rest)| format!("{} {}", command.name, rest.join(" ".as_ref()).display()));
+            assert_eq!(found.as_deref(), expected, "{line}");
+        }
+    }
+
+    #[test]
+    fn a_repeated_flag_counts_or_is_named() {
+        for (name, flags, expected) in [
+            ("top", "--user a --user b --user c -w json --write-out table", &["--write-out", "--user"][..]),
+            ("top", "--once --once --endpoints a --endpoints b", &["--endpoints"]),
+            ("get", "--endpoints a --endpoints b", &[]),
+            ("import", "--initial-cluster a --initial-cluster b", &["--initial-cluster"]),
+            ("inspect", "a --wal-dir b --wal-dir c", &["--wal-dir"]),
+            ("recover", "a --wal-dir b c --wal-dir d", &[]),
+        ] {
+            let line = line_of(&format!("{name} {flags}")).unwrap();
+            assert_eq!(line.overridden(find(name).unwrap()).collect::<Vec<_>>(), expected, "{flags}");
+        }
+    }
+
+    #[test]
+    fn errors_name_the_argument_without_its_value() {
+        for (line, text) in [
+            ("top --pasword=secret", "unknown flag --pasword (did you mean --password?)"),
+            ("put a b --lease=1", "unknown flag --lease (etcdctl put has more flags, and works with etchd)"),
+            ("put a -1", "unknown flag -1 (write -- before a key or a value that begins with a dash)"),
+            ("top -uroot:secret", "unknown flag -u..."),
+            ("top --login:secret", "unknown flag --login..."),
+            ("top --passwordsecret", "unknown flag --password... (did you mean --password?)"),
+            ("top -x", "unknown flag -x"),
+            ("top -y", "unknown flag -y"),
+            ("set --log-level=debug", "unknown flag --log-level"),
+            ("top --endpoints", "--endpoints needs a value"),
+            ("top x -h", "help"),
+        ] {
+            assert_eq!(line_of(line).expect_err(line), text);
+        }
+        let refused = line_of("top --once=often").unwrap().is_set("once");
+        assert_eq!(refused, Err("invalid value \"often\" for --once: true or false".into()));
+    }
+
+    #[test]
+    fn any_bytes_are_read_or_refused_and_no_word_is_made_up() {
+        let pieces: [&[u8]; 10] = [b"-", b"--", b"=", b"\xff", b"wal-dir", b"yes", b"w", b"user", b"x", b""];
+        let (mut prng, mut read) = (Prng::new(1), 0);
+        for round in 0..20_000 {
+            let mut argument = |_| {
+                OsString::from_vec((0..3).flat_map(|_| pieces[prng.below(10) as usize]).copied().collect())
+            };
+            let arguments: Vec<OsString> = (0..round % 4).map(&mut argument).collect();
+            let Ok(Some(line)) = CommandLine::parse(&COMMANDS[round % COMMANDS.len()], &arguments) else {
+                continue;
+            };
+            assert!(
+                line.words().iter().all(|word| arguments.iter().any(|argument| argument == word)),
+                "{arguments:?}"
+            );
+            read += line.0.iter().filter(|(name, _)| name.is_some()).count();
+        }
+        assert!(read > 10, "{read}");
+    }
 
     #[test]
     fn help_pages() {
-        let page = find("import").unwrap().help("etchd");
+        let page = help(find("import").unwrap(), "etchd");
         assert!(
             page.starts_with("Usage:\n\n  etchd import SOURCE --data-dir DIR\n    Make a data directory"),
             "{page}"
@@ -591,7 +603,7 @@ mod tests {
             page.contains("\n  --name NAME\n    Name of this member. The default is 'default'.\n"),
             "{page}"
         );
-        let pages = COMMANDS.iter().map(|command| command.help("etchd")).chain([
+        let pages = COMMANDS.iter().map(|command| help(command, "etchd")).chain([
             usage(),
             overview(),
             crate::config::options::help(),

@@ -1,7 +1,9 @@
 //! What somebody may have meant by an argument or a variable that `etchd` does not know.
 
-use super::commands::{self, COMMANDS, Row};
+use super::commands::{self, COMMANDS};
 use super::flags::{self, Class, FLAGS, Flag, Group, Kind};
+use etchd_tool::command::Row;
+use etchd_tool::command_line::nearest;
 
 /// The commands of etcdctl and of etcdutl that `etchd` does not have.
 const OF_ETCDCTL: [&str; 17] = [
@@ -23,21 +25,6 @@ const OF_ETCDCTL: [&str; 17] = [
     "txn",
     "user",
 ];
-
-/// The known word that is closest to a typed one, if few letters differ or one of them begins with the other.
-pub fn nearest<T: AsRef<str>>(typed: &str, known: impl IntoIterator<Item = T>) -> Option<T> {
-    // Shorter beginnings say too little.
-    const BEGINNING_MIN: usize = 3;
-    let rank = |word: T| {
-        let text = word.as_ref();
-        let distance = strsim::osa_distance(typed, text);
-        let is_typo = distance <= (typed.len() / 3).min(3);
-        let begins = typed.len().min(text.len()) >= BEGINNING_MIN
-            && (text.starts_with(typed) || typed.starts_with(text));
-        (is_typo || begins).then_some((distance, word))
-    };
-    known.into_iter().filter_map(rank).min_by_key(|(distance, _)| *distance).map(|(_, word)| word)
-}
 
 /// The flags of the server that are worth a suggestion.
 fn current_flags() -> impl Iterator<Item = &'static Flag> {

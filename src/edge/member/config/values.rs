@@ -2,6 +2,7 @@
 //! manifests use `0x10`, `1_000`, `1h30m` and `T`. Sizes may also have a unit, which etcd does not know.
 
 use etchd_consensus::cluster::urls::UrlError;
+use etchd_tool::spans::scaled;
 
 /// The error for an invalid value. This is the text that etcd prints after the flag's name.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -180,26 +181,12 @@ fn piece(number: &str, unit: &str) -> Option<i128> {
     scaled(number, scale)
 }
 
-/// The product of a decimal number, which may have a fraction, and a unit. It is rounded down.
-pub(super) fn scaled(number: &str, scale: i128) -> Option<i128> {
-    let (whole, fraction) = number.split_once('.').unwrap_or((number, ""));
-    if (whole.is_empty() && fraction.is_empty()) || fraction.contains('.') {
-        return None;
-    }
-    let whole: i128 = if whole.is_empty() { 0 } else { i128::from(whole.parse::<u64>().ok()?) };
-    // Digits after the fifteenth are less than a nanosecond or a byte in any unit.
-    let kept = &fraction[..fraction.len().min(15)];
-    let fraction: i128 = if kept.is_empty() {
-        0
-    } else {
-        i128::from(kept.parse::<u64>().ok()?) * scale / 10_i128.pow(u32::try_from(kept.len()).ok()?)
-    };
-    Some(whole * scale + fraction)
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
+    use etchd_stdx::prng::Prng;
+    use etchd_tool::spans;
+    use std::time::Duration;
 
     #[test]
     fn numbers() {
@@ -317,5 +304,22 @@ mod tests {
         for text in ["", "yes", "TRue", "on"] {
             assert_eq!(parse_bool(text), Err(ValueError::syntax()));
         }
+    }
+
+    #[test]
+    fn any_span_is_read_or_refused_and_means_what_it_does_in_go() {
+        let pieces: Vec<&str> = "0|1|59|.|18446744073709551615|s|m|h|ns|µs|y|M| |\r|+|é".split('|').collect();
+        let (mut prng, mut compared) = (Prng::new(1), 0);
+        for round in 0..100_000 {
+            let text: String = (0..round % 7).map(|_| pieces[prng.below(16) as usize]).collect();
+            let read = spans::parse(&text);
+            assert!(read.is_err() || !text.contains('M') || text.contains("Ms"), "{text:?}");
+            assert_eq!(spans::parse(&format!(" {text}\r")), read, "{text:?}");
+            if let Ok(nanoseconds) = parse_duration(&text) {
+                assert_eq!(read, Ok(Duration::from_nanos(nanoseconds.cast_unsigned())), "{text:?}");
+                compared += 1;
+            }
+        }
+        assert!(compared > 1_000, "{compared}");
     }
 }

@@ -25,7 +25,6 @@ use self::source::Opened;
 pub use self::take_over::StartFlags;
 use self::target::Origin;
 use crate::config::Config;
-use crate::config::command_line::CommandLine;
 use crate::entrance::while_unready;
 use crate::recovery::data_error;
 use crate::start::StartError;
@@ -36,6 +35,7 @@ use etchd_platform::log;
 use etchd_platform::os::system;
 use etchd_sequencer::etcd::import::{self, Import};
 use etchd_sequencer::etcd::source::{Error, Source, check_snapshot};
+use etchd_tool::command_line::CommandLine;
 
 /// Imports data that a server has to start with and that is not in etchd's form yet: the state that another
 /// member has sent, or the data of an etcd. Moves the data below `member` if it is not there. `is_listening` is true if clients

@@ -4,10 +4,10 @@ use std::path::PathBuf;
 
 use crate::config::Bootstrap;
 use crate::config::arguments::from_arguments;
-use crate::config::command_line::CommandLine;
 use etchd_consensus::raft::MemberId;
 use etchd_sequencer::etcd::import::ImportAs;
 use etchd_stdx::types::Revision;
+use etchd_tool::command_line::CommandLine;
 
 /// The settings of an import.
 pub(super) struct Request {
@@ -81,7 +81,7 @@ mod tests {
     use super::*;
 
     fn request(line: &str) -> Result<Request, String> {
-        parse(&CommandLine::of(&format!("import {line}"))?)
+        parse(&crate::config::commands::line_of(&format!("import {line}"))?)
     }
 
     #[test]

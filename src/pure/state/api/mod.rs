@@ -9,6 +9,7 @@
 pub mod canonical;
 pub mod codec;
 pub mod cost;
+pub mod key_value;
 pub mod log_payload;
 pub mod login;
 pub mod requests;

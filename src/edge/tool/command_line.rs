@@ -1,4 +1,4 @@
-//! Reads the arguments of the programs beside the server, by their rows in the table of [`commands`](super::commands).
+//! Reads the arguments of the programs beside the server, by the rows of their [`Command`].
 //!
 //! As with etcd's own flags, one dash is as good as two, and a value follows `=` or is the next argument. Flags and other words
 //! may come in any order, and `--` ends the flags.
@@ -10,8 +10,7 @@ use std::io::Write as _;
 use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
 
-use super::commands::{Command, REMOTE, Row};
-use super::hints::nearest;
+use crate::command::{Command, REMOTE, Row};
 
 /// The flags that have a short name.
 const SHORT: [(&str, &str); 3] = [("h", "help"), ("w", "write-out"), ("y", "yes")];
@@ -59,7 +58,7 @@ impl CommandLine {
     }
 
     /// The flags that take one value, and were given different ones.
-    fn overridden(&self, command: &Command) -> impl Iterator<Item = &'static str> {
+    pub fn overridden(&self, command: &Command) -> impl Iterator<Item = &'static str> {
         command.rows.iter().filter_map(|row| {
             let Row::Word(word, _, meaning) = row else { return None };
             let flag = word.strip_prefix("--")?;
@@ -132,17 +131,6 @@ impl CommandLine {
             words.sort_unstable();
             format!("invalid value {given:?} for --{flag}: one of {}", words.join(", "))
         })
-    }
-
-    /// Reads a line of a test, such as `inspect data --export file`.
-    #[cfg(any(test, feature = "testing"))]
-    pub fn of(line: &str) -> Result<CommandLine, String> {
-        let words: Vec<OsString> = line.split_whitespace().map(OsString::from).collect();
-        CommandLine::parse(
-            super::commands::find(&words[0].to_string_lossy()).ok_or("no program")?,
-            &words[1..],
-        )?
-        .ok_or("help".into())
     }
 }
 
@@ -245,99 +233,17 @@ pub fn is_true(flag: &str, value: &str) -> Result<bool, String> {
     }
 }
 
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::config::commands::{COMMANDS, find};
-    use etchd_stdx::prng::Prng;
-    use std::os::unix::ffi::OsStringExt;
-
-    #[test]
-    fn flags_and_words_may_come_in_any_order() {
-        let line =
-            CommandLine::of("top one --user=root:x=y --once -w json two -sort bytes -- --three").unwrap();
-        assert_eq!(line.texts(), Ok(vec!["one", "two", "--three"]));
-        assert_eq!((line.text("user"), line.text("sort")), (Ok(Some("root:x=y")), Ok(Some("bytes"))));
-        assert_eq!((line.is_set("once"), line.is_set("insecure-skip-tls-verify")), (Ok(true), Ok(false)));
-        assert_eq!(line.choice("write-out", &[(1, "table"), (2, "json")]), Ok(2));
-        assert_eq!(line.choice("window", &[(1, "now"), (2, "hour")]), Ok(1));
-        assert!(line.choice("write-out", &[(1, "table")]).is_err());
-    }
-
-    #[test]
-    fn the_value_of_a_flag_is_never_taken_for_the_command() {
-        for (line, expected) in [
-            ("--user del get put", Some("get --user del put")),
-            (
-                "--insecure-transport -w=simple endpoint health",
-                Some("endpoint --insecure-transport -w=simple health"),
-            ),
-            ("--user get", None),
-            ("--name get", None),
-            ("--data-dir a import", None),
-            ("-- get", None),
-        ] {
-            let arguments: Vec<OsString> = line.split(' ').map(OsString::from).collect();
-            let found = find_command(COMMANDS, &arguments)
-                .map(|(command, rest)| format!("{} {}", command.name, rest.join(" ".as_ref()).display()));
-            assert_eq!(found.as_deref(), expected, "{line}");
-        }
-    }
-
-    #[test]
-    fn a_repeated_flag_counts_or_is_named() {
-        for (name, flags, expected) in [
-            ("top", "--user a --user b --user c -w json --write-out table", &["--write-out", "--user"][..]),
-            ("top", "--once --once --endpoints a --endpoints b", &["--endpoints"]),
-            ("get", "--endpoints a --endpoints b", &[]),
-            ("import", "--initial-cluster a --initial-cluster b", &["--initial-cluster"]),
-            ("inspect", "a --wal-dir b --wal-dir c", &["--wal-dir"]),
-            ("recover", "a --wal-dir b c --wal-dir d", &[]),
-        ] {
-            let line = CommandLine::of(&format!("{name} {flags}")).unwrap();
-            assert_eq!(line.overridden(find(name).unwrap()).collect::<Vec<_>>(), expected, "{flags}");
-        }
-    }
-
-    #[test]
-    fn errors_name_the_argument_without_its_value() {
-        for (line, text) in [
-            ("top --pasword=secret", "unknown flag --pasword (did you mean --password?)"),
-            ("put a b --lease=1", "unknown flag --lease (etcdctl put has more flags, and works with etchd)"),
-            ("put a -1", "unknown flag -1 (write -- before a key or a value that begins with a dash)"),
-            ("top -uroot:secret", "unknown flag -u..."),
-            ("top --login:secret", "unknown flag --login..."),
-            ("top --passwordsecret", "unknown flag --password... (did you mean --password?)"),
-            ("top -x", "unknown flag -x"),
-            ("top -y", "unknown flag -y"),
-            ("set --log-level=debug", "unknown flag --log-level"),
-            ("top --endpoints", "--endpoints needs a value"),
-            ("top x -h", "help"),
-        ] {
-            assert_eq!(CommandLine::of(line).expect_err(line), text);
-        }
-        let refused = CommandLine::of("top --once=often").unwrap().is_set("once");
-        assert_eq!(refused, Err("invalid value \"often\" for --once: true or false".into()));
-    }
-
-    #[test]
-    fn any_bytes_are_read_or_refused_and_no_word_is_made_up() {
-        let pieces: [&[u8]; 10] = [b"-", b"--", b"=", b"\xff", b"wal-dir", b"yes", b"w", b"user", b"x", b""];
-        let (mut prng, mut read) = (Prng::new(1), 0);
-        for round in 0..20_000 {
-            let mut argument = |_| {
-                OsString::from_vec((0..3).flat_map(|_| pieces[prng.below(10) as usize]).copied().collect())
-            };
-            let arguments: Vec<OsString> = (0..round % 4).map(&mut argument).collect();
-            let Ok(Some(line)) = CommandLine::parse(&COMMANDS[round % COMMANDS.len()], &arguments) else {
-                continue;
-            };
-            assert!(
-                line.words().iter().all(|word| arguments.iter().any(|argument| argument == word)),
-                "{arguments:?}"
-            );
-            read += line.0.iter().filter(|(name, _)| name.is_some()).count();
-        }
-        assert!(read > 10, "{read}");
-    }
+/// The known word that is closest to a typed one, if few letters differ or one of them begins with the other.
+pub fn nearest<T: AsRef<str>>(typed: &str, known: impl IntoIterator<Item = T>) -> Option<T> {
+    // Shorter beginnings say too little.
+    const BEGINNING_MIN: usize = 3;
+    let rank = |word: T| {
+        let text = word.as_ref();
+        let distance = strsim::osa_distance(typed, text);
+        let is_typo = distance <= (typed.len() / 3).min(3);
+        let begins = typed.len().min(text.len()) >= BEGINNING_MIN
+            && (text.starts_with(typed) || typed.starts_with(text));
+        (is_typo || begins).then_some((distance, word))
+    };
+    known.into_iter().filter_map(rank).min_by_key(|(distance, _)| *distance).map(|(_, word)| word)
 }

@@ -4,8 +4,6 @@
 
 use std::time::Duration;
 
-use super::values::scaled;
-
 const SECOND: i128 = 1_000_000_000;
 const DAY: i128 = 86_400 * SECOND;
 /// A longer span means "for ever" as well, and this one fits 63 bits of nanoseconds.
@@ -62,6 +60,23 @@ pub fn above_zero(flag: &str, text: &str) -> Result<Duration, String> {
         .map_err(|why| format!("--{flag}: {text:?} {why}"))
 }
 
+/// The product of a decimal number, which may have a fraction, and a unit. It is rounded down.
+pub fn scaled(number: &str, scale: i128) -> Option<i128> {
+    let (whole, fraction) = number.split_once('.').unwrap_or((number, ""));
+    if (whole.is_empty() && fraction.is_empty()) || fraction.contains('.') {
+        return None;
+    }
+    let whole: i128 = if whole.is_empty() { 0 } else { i128::from(whole.parse::<u64>().ok()?) };
+    // Digits after the fifteenth are less than a nanosecond or a byte in any unit.
+    let kept = &fraction[..fraction.len().min(15)];
+    let fraction: i128 = if kept.is_empty() {
+        0
+    } else {
+        i128::from(kept.parse::<u64>().ok()?) * scale / 10_i128.pow(u32::try_from(kept.len()).ok()?)
+    };
+    Some(whole * scale + fraction)
+}
+
 /// Removes the letters of one kind from the beginning, with the blanks after them.
 fn take<'a>(rest: &mut &'a str, is_wanted: impl Fn(char) -> bool) -> &'a str {
     let (taken, tail) = rest.split_at(rest.find(|letter| !is_wanted(letter)).unwrap_or(rest.len()));
@@ -72,8 +87,6 @@ fn take<'a>(rest: &mut &'a str, is_wanted: impl Fn(char) -> bool) -> &'a str {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::config::values::parse_duration;
-    use etchd_stdx::prng::Prng;
 
     #[test]
     fn spans_are_read_as_people_write_them() {
@@ -88,22 +101,5 @@ mod tests {
         }
         assert_eq!(parse("18446744073709551615y"), parse("100000d"));
         assert_eq!(above_zero("keep", "0s"), Err("--keep: \"0s\" has to be above zero".to_owned()));
-    }
-
-    #[test]
-    fn any_text_is_read_or_refused_and_means_what_it_does_in_go() {
-        let pieces: Vec<&str> = "0|1|59|.|18446744073709551615|s|m|h|ns|µs|y|M| |\r|+|é".split('|').collect();
-        let (mut prng, mut compared) = (Prng::new(1), 0);
-        for round in 0..100_000 {
-            let text: String = (0..round % 7).map(|_| pieces[prng.below(16) as usize]).collect();
-            let read = parse(&text);
-            assert!(read.is_err() || !text.contains('M') || text.contains("Ms"), "{text:?}");
-            assert_eq!(parse(&format!(" {text}\r")), read, "{text:?}");
-            if let Ok(nanoseconds) = parse_duration(&text) {
-                assert_eq!(read, Ok(Duration::from_nanos(nanoseconds.cast_unsigned())), "{text:?}");
-                compared += 1;
-            }
-        }
-        assert!(compared > 1_000, "{compared}");
     }
 }

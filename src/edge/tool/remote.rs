@@ -11,8 +11,8 @@ use std::time::Duration;
 use prost::Message;
 use termion::input::TermRead;
 
-use etchd_member::config::command_line::{CommandLine, is_key_itself, is_true};
-use etchd_member::config::spans;
+use crate::command_line::{CommandLine, is_key_itself, is_true};
+use crate::spans;
 use etchd_platform::grpc_client::{Access, Connection, Login, OpenError, TOKEN};
 use etchd_platform::tls::{self, Mismatch};
 use etchd_protocol::wire::client::{Answer, Refusal};
@@ -213,11 +213,7 @@ impl Servers {
     ///
     /// # Errors
     /// As for [`Servers::connect`].
-    pub(crate) fn connect_with_token(
-        &self,
-        endpoint: &str,
-        token: Option<String>,
-    ) -> Result<Connection, String> {
+    pub fn connect_with_token(&self, endpoint: &str, token: Option<String>) -> Result<Connection, String> {
         if token.is_some() {
             self.check_way_of_credentials(endpoint)?;
         }
@@ -260,7 +256,7 @@ impl Servers {
 
 /// The addresses of a member that are tried. The flags were chosen for one kind of address, and a password must not go to a plain
 /// one because TLS has failed.
-pub(crate) fn usable_urls(urls: &[String], is_secure: bool) -> Vec<String> {
+pub fn usable_urls(urls: &[String], is_secure: bool) -> Vec<String> {
     let is_alike = |url: &&String| (url.starts_with("https:") || url.starts_with("unixs:")) == is_secure;
     let has_alike = urls.iter().any(|url| is_alike(&url));
     urls.iter().filter(|url| !has_alike || is_alike(url)).cloned().collect()
@@ -319,6 +315,16 @@ pub fn decode<A: Message + Default>(answer: Result<Answer, String>) -> Result<A,
         Err(refusal) if refusal.code == Code::Unimplemented as u32 => Err(CallError::Unimplemented),
         Err(refusal) => Err(CallError::Refused(refusal)),
     }
+}
+
+/// The first key and the end of the range of all keys with a prefix.
+pub fn range_of_prefix(prefix: Vec<u8>) -> (Vec<u8>, Vec<u8>) {
+    let end = match prefix.iter().rposition(|byte| *byte < u8::MAX) {
+        Some(last) => [&prefix[..last], &[prefix[last] + 1]].concat(),
+        // This stands for a range without an end.
+        None => vec![0],
+    };
+    (if prefix.is_empty() { vec![0] } else { prefix }, end)
 }
 
 /// Puts the flags in front of the reason why one of their files can't be used.
@@ -388,29 +394,46 @@ fn ask_password() -> Result<String, String> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::command::{CERT, Command, KEY, Row, TIMEOUT, USER};
 
     fn parse(line: &str) -> Result<(Vec<String>, Access), String> {
         let variable = |name: &str| (name == "ETCDCTL_ENDPOINTS").then(|| "a:1, b:2".to_owned());
-        read(&CommandLine::of(line)?, Duration::from_secs(9), &variable)
+        let rows = &[Row::Word("--endpoints", "LIST", ""), USER, CERT, KEY, TIMEOUT];
+        let command = Command { name: "", arguments: "", summary: "", rows };
+        let words: Vec<_> = line.split(' ').map(Into::into).collect();
+        read(&CommandLine::parse(&command, &words)?.unwrap(), Duration::from_secs(9), &variable)
     }
 
     #[test]
     fn flags_come_before_variables() {
-        let (endpoints, access) = parse("top --user=root:x").unwrap();
+        let (endpoints, access) = parse("--user=root:x").unwrap();
         assert_eq!(endpoints, ["a:1", "b:2"]);
         assert_eq!(access.login, Some(Login { user: "root".into(), password: "x".into() }));
-        assert_eq!(parse("top --endpoints c:3").unwrap().0, ["c:3"]);
-        assert_eq!(parse("top --endpoints \"c:3\",d:4,").unwrap().0, ["c:3", "d:4"]);
-        assert_eq!(parse("top --endpoints ,").unwrap_err(), "--endpoints names no server");
+        assert_eq!(parse("--endpoints c:3").unwrap().0, ["c:3"]);
+        assert_eq!(parse("--endpoints \"c:3\",d:4,").unwrap().0, ["c:3", "d:4"]);
+        assert_eq!(parse("--endpoints ,").unwrap_err(), "--endpoints names no server");
         assert_eq!(
-            parse("top --command-timeout 5").unwrap_err(),
+            parse("--command-timeout 5").unwrap_err(),
             "--command-timeout: \"5\" is no span such as 500ms, 90m or 7d"
         );
     }
 
     #[test]
     fn half_an_identity_names_the_other_flag() {
-        assert!(parse("size --cert a").unwrap_err().starts_with("--cert needs --key"));
-        assert!(parse("size --key a").unwrap_err().starts_with("--key needs --cert"));
+        assert!(parse("--cert a").unwrap_err().starts_with("--cert needs --key"));
+        assert!(parse("--key a").unwrap_err().starts_with("--key needs --cert"));
+    }
+
+    #[test]
+    fn a_prefix_ends_before_the_next_one() {
+        let table: [[&[u8]; 3]; 4] = [
+            [b"a/", b"a/", b"a0"],
+            [b"a\xff\xff", b"a\xff\xff", b"b"],
+            [b"\xff", b"\xff", b"\0"],
+            [b"", b"\0", b"\0"],
+        ];
+        for [prefix, key, end] in table {
+            assert_eq!(range_of_prefix(prefix.to_vec()), (key.to_vec(), end.to_vec()));
+        }
     }
 }

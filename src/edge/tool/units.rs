@@ -13,7 +13,7 @@ fn scaled(mut number: f64, step: f64, units: &[&str]) -> String {
 }
 
 /// A count or a rate, such as `12k`.
-pub(crate) fn count(number: f64) -> String {
+pub fn count(number: f64) -> String {
     scaled(number, 1_000.0, &["", "k", "M", "G"])
 }
 
@@ -23,22 +23,22 @@ pub fn bytes(number: f64) -> String {
 }
 
 /// Bytes in at most four columns, such as `1.5M`, with the powers of 1,024 that `--quota-backend-bytes` takes.
-pub(crate) fn short_bytes(number: u64) -> String {
+pub fn short_bytes(number: u64) -> String {
     scaled(number as f64, 1_024.0, &["B", "K", "M", "G", "T", "P", "E"])
 }
 
 /// A part of 1, such as `35%`.
-pub(crate) fn percent(part: f64) -> String {
+pub fn percent(part: f64) -> String {
     format!("{:.0}%", 100.0 * part)
 }
 
 /// Nanoseconds as milliseconds. A member measures from turn to turn, so it can't tell the shortest times apart.
-pub(crate) fn milliseconds(nanoseconds: u64) -> String {
+pub fn milliseconds(nanoseconds: u64) -> String {
     if nanoseconds < 100_000 { "<0.1".to_owned() } else { count(nanoseconds as f64 / 1e6) }
 }
 
 /// A time in its largest fitting unit, rounded down, such as `47 hours`.
-pub(crate) fn span(time: Duration) -> String {
+pub fn span(time: Duration) -> String {
     let (number, unit) = match time.as_secs() {
         seconds @ ..120 => (seconds, "second"),
         seconds @ ..7_200 => (seconds / 60, "minute"),

@@ -1,11 +1,16 @@
 //! The fields of etcd's answers that the programs read. `schema/etcd` describes the whole messages.
+#![allow(missing_docs, reason = "schema/etcd describes the fields")]
 
+use bytes::Bytes;
 use prost::Message;
 
+use etchd_state::api::key_value::KeyValue;
 use etchd_state::usage::messages::ListedMember;
 
 #[derive(Message)]
-pub(crate) struct ResponseHeader {
+pub struct ResponseHeader {
+    #[prost(uint64, tag = "1")]
+    pub cluster_id: u64,
     #[prost(uint64, tag = "2")]
     pub member_id: u64,
     #[prost(int64, tag = "3")]
@@ -13,32 +18,26 @@ pub(crate) struct ResponseHeader {
 }
 
 #[derive(Message)]
-pub(crate) struct KeyValue {
-    #[prost(bytes = "vec", tag = "1")]
-    pub key: Vec<u8>,
-    #[prost(int64, tag = "3")]
-    pub mod_revision: i64,
-    #[prost(bytes = "vec", tag = "5")]
-    pub value: Vec<u8>,
-}
-
-#[derive(Message)]
-pub(crate) struct RangeResponse {
+pub struct RangeResponse {
+    #[prost(message, required, tag = "1")]
+    pub header: ResponseHeader,
     #[prost(message, repeated, tag = "2")]
     pub kvs: Vec<KeyValue>,
+    #[prost(bool, tag = "3")]
+    pub more: bool,
 }
 
 #[derive(Message)]
-pub(crate) struct PutResponse {}
+pub struct PutResponse {}
 
 #[derive(Message)]
-pub(crate) struct DeleteRangeResponse {
+pub struct DeleteRangeResponse {
     #[prost(int64, tag = "2")]
     pub deleted: i64,
 }
 
 #[derive(Message)]
-pub(crate) struct Event {
+pub struct Event {
     /// The field is an enumeration of PUT and DELETE.
     #[prost(bool, tag = "1")]
     pub is_delete: bool,
@@ -47,7 +46,7 @@ pub(crate) struct Event {
 }
 
 #[derive(Message)]
-pub(crate) struct WatchResponse {
+pub struct WatchResponse {
     #[prost(message, required, tag = "1")]
     pub header: ResponseHeader,
     #[prost(bool, tag = "3")]
@@ -63,7 +62,7 @@ pub(crate) struct WatchResponse {
 }
 
 #[derive(Message)]
-pub(crate) struct MemberListResponse {
+pub struct MemberListResponse {
     #[prost(message, required, tag = "1")]
     pub header: ResponseHeader,
     #[prost(message, repeated, tag = "2")]
@@ -72,7 +71,7 @@ pub(crate) struct MemberListResponse {
 
 /// etcd 3.5 has no quota here.
 #[derive(Message)]
-pub(crate) struct StatusResponse {
+pub struct StatusResponse {
     #[prost(message, required, tag = "1")]
     pub header: ResponseHeader,
     #[prost(string, tag = "2")]
@@ -98,25 +97,25 @@ pub(crate) struct StatusResponse {
 }
 
 #[derive(Message)]
-pub(crate) struct DowngradeInfo {
+pub struct DowngradeInfo {
     #[prost(bool, tag = "1")]
     pub enabled: bool,
 }
 
 #[derive(Message)]
-pub(crate) struct LeaseStatus {
+pub struct LeaseStatus {
     #[prost(int64, tag = "1")]
     pub id: i64,
 }
 
 #[derive(Message)]
-pub(crate) struct LeaseLeasesResponse {
+pub struct LeaseLeasesResponse {
     #[prost(message, repeated, tag = "2")]
     pub leases: Vec<LeaseStatus>,
 }
 
 #[derive(Message)]
-pub(crate) struct AuthStatusResponse {
+pub struct AuthStatusResponse {
     #[prost(bool, tag = "2")]
     pub enabled: bool,
     #[prost(uint64, tag = "3")]
@@ -124,13 +123,33 @@ pub(crate) struct AuthStatusResponse {
 }
 
 #[derive(Message)]
-pub(crate) struct AlarmMember {
+pub struct AlarmMember {
     #[prost(int32, tag = "2")]
     pub alarm: i32,
 }
 
 #[derive(Message)]
-pub(crate) struct AlarmResponse {
+pub struct AlarmResponse {
     #[prost(message, repeated, tag = "2")]
     pub alarms: Vec<AlarmMember>,
+}
+
+#[derive(Message)]
+pub struct LeaseTimeToLiveResponse {
+    #[prost(int64, tag = "4")]
+    pub granted_ttl: i64,
+}
+
+#[derive(Message)]
+pub struct SnapshotResponse {
+    #[prost(uint64, tag = "2")]
+    pub remaining_bytes: u64,
+    #[prost(bytes = "bytes", tag = "3")]
+    pub blob: Bytes,
+}
+
+#[derive(Message)]
+pub struct TxnResponse {
+    #[prost(bool, tag = "2")]
+    pub succeeded: bool,
 }
