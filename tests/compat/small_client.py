@@ -129,7 +129,10 @@ def endpoints(options, folder):
                 assert ask(options.server, f"put key value {flags}") == "OK\n"
                 assert running.await_safe() == before + 1, "the put was made once"
                 assert ask(options.server, f"del key {flags}") == "1\n"
-                place.ask("undo", "--prefix=key", "--revision", before + 1, "--yes", *flags.split())
+                undo = ("undo", "--prefix=key", "--revision", before + 1, *flags.split())
+                preview = place.ask(*undo, f"--s3-endpoint=http://key:hidden@{voter.endpoint}")
+                check_says(preview, f"--s3-endpoint=http://{voter.endpoint}")
+                place.ask(*undo, "--yes")
                 assert ask(options.server, f"get key {flags}") == "key\nvalue\n"
                 learner.process.send_signal(signal.SIGSTOP)
     return "both are passed over"

@@ -1,10 +1,11 @@
 //! `etchd endpoint health` asks each server what etcdctl asks it: a linearizable read, and the list of alarms.
 
 use std::thread;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use super::server::Client;
 use etchd_platform::grpc_client::{NOT_CONNECTED, REFUSED};
+use etchd_platform::os::clock::Clock;
 use etchd_state::api::codec::encode;
 use etchd_state::api::requests::RangeRequest;
 use etchd_state::api::rpcs::Rpc;
@@ -63,10 +64,10 @@ fn report(servers: &Servers, endpoints: &[String]) -> i32 {
 
 /// Scripts wait for a start with this command, so an absent server or leader has all of `--command-timeout`.
 fn check_patiently(servers: &Servers, endpoint: &str) -> Result<Duration, CallError> {
-    let began = Instant::now();
+    let began = Clock.now();
     loop {
         match check(servers, endpoint) {
-            last if began.elapsed() >= servers.timeout() => return last,
+            last if Clock.now().since(began) >= servers.timeout() => return last,
             Err(CallError::Failed(why)) if why == REFUSED || why == NOT_CONNECTED => {}
             Err(CallError::Refused(refusal)) if refusal.code == Code::Unavailable as u32 => {}
             other => return other,
@@ -78,7 +79,7 @@ fn check_patiently(servers: &Servers, endpoint: &str) -> Result<Duration, CallEr
 /// The time that the read has taken, if the server is healthy.
 fn check(servers: &Servers, endpoint: &str) -> Result<Duration, CallError> {
     let mut connection = servers.connect(endpoint).map_err(CallError::Failed)?;
-    let began = Instant::now();
+    let began = Clock.now();
     let request = RangeRequest { key: "health".into(), keys_only: true, ..RangeRequest::default() };
     match call::<RangeResponse>(&mut connection, Rpc::Range, &encode(&request)) {
         Ok(_) => {}
@@ -86,7 +87,7 @@ fn check(servers: &Servers, endpoint: &str) -> Result<Duration, CallError> {
         Err(CallError::Refused(refusal)) if refusal.text == PERMISSION_DENIED.message => {}
         Err(error) => return Err(error),
     }
-    let took = began.elapsed();
+    let took = Clock.now().since(began);
     let AlarmResponse { alarms } = call(&mut connection, Rpc::Alarm, &[])?;
     if alarms.is_empty() {
         return Ok(took);
