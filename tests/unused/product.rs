@@ -1,9 +1,11 @@
 //! Finds what the product exports and never uses.
 //!
 //! The compiler takes every export of a library for used. Here all crates are modules of one program, so it reports what
-//! `main` does not reach. The names of the crates stand for this one.
+//! neither `etchd` nor `etchd-backup` reaches. The names of the crates stand for this one.
 #![allow(unused_imports, reason = "the crates themselves report those, and may export names for tests")]
 
+extern crate self as etchd_backup;
+extern crate self as etchd_backup_core;
 extern crate self as etchd_cli;
 extern crate self as etchd_clients;
 extern crate self as etchd_consensus;
@@ -16,6 +18,10 @@ extern crate self as etchd_stdx;
 extern crate self as etchd_store;
 extern crate self as etchd_tool;
 
+#[path = "../../src/edge/backup/lib.rs"]
+mod backup;
+#[path = "../../src/pure/backup/lib.rs"]
+mod backup_core;
 #[path = "../../src/edge/cli/lib.rs"]
 mod cli;
 #[path = "../../src/pure/clients/lib.rs"]
@@ -40,6 +46,8 @@ mod store;
 #[path = "../../src/edge/tool/lib.rs"]
 mod tool;
 
+use crate::backup::*;
+use crate::backup_core::*;
 use crate::cli::*;
 use crate::clients::*;
 use crate::consensus::*;
@@ -52,9 +60,12 @@ use crate::stdx::*;
 use crate::store::*;
 use crate::tool::*;
 
+#[path = "../../src/edge/backup/main.rs"]
+mod backup_program;
 #[path = "../../src/main.rs"]
 mod program;
 
 fn main() {
     program::main();
+    backup_program::main();
 }

@@ -17,20 +17,21 @@
 //! | `list.rs`, `history.rs`, `restore.rs`, `undo/`, `verify.rs` | the other commands; `history.rs` is `etchd-backup log` | |
 #![deny(unsafe_code)]
 
-mod commands;
-mod envelope;
-mod history;
-mod kubernetes;
-mod list;
-mod place;
-mod reading;
-mod restore;
+pub(crate) mod commands;
+pub(crate) mod envelope;
+pub(crate) mod history;
+pub(crate) mod kubernetes;
+pub(crate) mod list;
+pub(crate) mod place;
+pub(crate) mod reading;
+pub(crate) mod restore;
+// `tests/unused` needs this one to be private, because the core has a room of the same name.
 mod run;
-mod selection;
-mod source;
-mod times;
-mod undo;
-mod verify;
+pub(crate) mod selection;
+pub(crate) mod source;
+pub(crate) mod times;
+pub(crate) mod undo;
+pub(crate) mod verify;
 
 use std::ffi::OsString;
 
@@ -40,7 +41,7 @@ use etchd_tool::output::{complain, print};
 
 /// Runs the program with the arguments after its name, and returns the exit code: 0 if it has done all that was asked, 2 if the
 /// arguments are wrong, and otherwise 1.
-pub fn main(arguments: &[OsString], commit: &str) -> i32 {
+pub fn execute(arguments: &[OsString], commit: &str) -> i32 {
     let word = |nth: usize| arguments.get(nth).map(|word| word.to_string_lossy()).unwrap_or_default();
     let find = |word: &str| COMMANDS.iter().find(|command| command.name == word);
     let command = match &*word(0) {

@@ -1,6 +1,6 @@
 //! The program `etchd-backup`.
 
-fn main() {
+pub(crate) fn main() {
     let arguments: Vec<_> = std::env::args_os().skip(1).collect();
-    std::process::exit(etchd_backup::main(&arguments, etchd_commit::commit!()));
+    std::process::exit(etchd_backup::execute(&arguments, etchd_commit::commit!()));
 }

@@ -309,7 +309,6 @@ impl Connection {
     ///
     /// # Errors
     /// Returns the reason why the connection can't be used any more.
-    #[cfg(feature = "internals")]
     pub fn open_download(&mut self, path: &str, quiet: Duration) -> Result<Answer, String> {
         self.client.open_stream(path, &pairs(&self.metadata), &[], true)?;
         self.next_message(quiet)
@@ -319,7 +318,6 @@ impl Connection {
     ///
     /// # Errors
     /// The process has no more descriptors.
-    #[cfg(feature = "internals")]
     pub fn socket(&self) -> io::Result<TcpStream> {
         match &self.stream {
             Stream::Plain(plain) => plain.stream.try_clone(),

@@ -12,14 +12,18 @@ use prost::Message;
 use termion::input::TermRead;
 
 use crate::command_line::{CommandLine, is_key_itself, is_true};
+use crate::messages::LeaseTimeToLiveResponse;
 use crate::spans;
 use etchd_platform::grpc_client::{Access, Connection, Login, OpenError, TOKEN};
 use etchd_platform::tls::{self, Mismatch};
 use etchd_protocol::wire::client::{Answer, Refusal};
+use etchd_state::api::codec::encode;
+use etchd_state::api::requests::LeaseTimeToLiveRequest;
 use etchd_state::api::rpcs::Rpc;
 use etchd_state::api::status::{Code, NOT_SUPPORTED_FOR_LEARNER};
 use etchd_state::credentials::pem::{Mistake, Wanted};
 use etchd_stdx::text::visible;
+use etchd_stdx::types::LeaseId;
 
 const SKIP_VERIFY: &str = "insecure-skip-tls-verify";
 
@@ -315,6 +319,16 @@ pub fn decode<A: Message + Default>(answer: Result<Answer, String>) -> Result<A,
         Err(refusal) if refusal.code == Code::Unimplemented as u32 => Err(CallError::Unimplemented),
         Err(refusal) => Err(CallError::Refused(refusal)),
     }
+}
+
+/// The TTL in seconds with which a lease was granted; `None` if it has ended.
+///
+/// # Errors
+/// Why there is no answer.
+pub fn granted_ttl(connection: &mut Connection, id: LeaseId) -> Result<Option<i64>, CallError> {
+    let answer: LeaseTimeToLiveResponse =
+        call(connection, Rpc::LeaseTimeToLive, &encode(&LeaseTimeToLiveRequest { id, keys: false }))?;
+    Ok(Some(answer.granted_ttl).filter(|ttl| *ttl > 0))
 }
 
 /// The first key and the end of the range of all keys with a prefix.

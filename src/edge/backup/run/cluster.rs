@@ -16,14 +16,14 @@ use etchd_backup_core::run::{Base, Probe, Users, Watch, WatchResponse};
 use etchd_platform::grpc_client::Connection;
 use etchd_platform::os::clock::Clock;
 use etchd_state::api::codec::encode;
-use etchd_state::api::requests::{LeaseTimeToLiveRequest, RangeRequest, WatchCreateRequest, WatchRequest};
+use etchd_state::api::requests::{RangeRequest, WatchCreateRequest, WatchRequest};
 use etchd_state::api::rpcs::Rpc;
 use etchd_state::api::status::COMPACTED;
 use etchd_stdx::limits::keys::{ANSWER_BYTES_MAX, QUIET_SECONDS_MAX};
 use etchd_stdx::text::visible;
 use etchd_stdx::types::{LeaseId, Revision};
-use etchd_tool::messages::{LeaseTimeToLiveResponse, RangeResponse, ResponseHeader, SnapshotResponse};
-use etchd_tool::remote::{CallError, Servers, call, decode};
+use etchd_tool::messages::{RangeResponse, ResponseHeader, SnapshotResponse};
+use etchd_tool::remote::{CallError, Servers, call, decode, granted_ttl};
 
 const QUIET: Duration = Duration::from_secs(QUIET_SECONDS_MAX);
 /// Bytes of the longest message of a watch without fragments. It holds the deletes of 200,000 keys of 140 bytes.
@@ -90,13 +90,6 @@ fn oldest(connection: &mut Connection, last: Revision) -> Result<Revision, CallE
         }
     }
     Ok(oldest)
-}
-
-/// The TTL in seconds with which a lease was granted; `None` if it has ended.
-pub(crate) fn granted_ttl(connection: &mut Connection, id: LeaseId) -> Result<Option<i64>, CallError> {
-    let answer: LeaseTimeToLiveResponse =
-        call(connection, Rpc::LeaseTimeToLive, &encode(&LeaseTimeToLiveRequest { id, keys: false }))?;
-    Ok(Some(answer.granted_ttl).filter(|ttl| *ttl > 0))
 }
 
 /// Those of the leases that have not ended.

@@ -4,7 +4,7 @@
 //! Always true: the loop waits for nothing but outcomes, so neither a server nor the place holds up other work.
 //! Not here: what is done when (`etchd_backup_core::run`).
 
-pub(crate) mod cluster;
+mod cluster;
 mod metrics;
 
 use std::fs::File;

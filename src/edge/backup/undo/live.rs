@@ -5,7 +5,6 @@
 
 use super::past::Past;
 use crate::commands::Failure;
-use crate::run::cluster::granted_ttl;
 use crate::selection::Selection;
 use etchd_backup_core::changes::KeyValue;
 use etchd_platform::grpc_client::Connection;
@@ -17,7 +16,7 @@ use etchd_stdx::limits::keys::ANSWER_BYTES_MAX;
 use etchd_stdx::text::visible;
 use etchd_stdx::types::{LeaseId, Revision};
 use etchd_tool::messages::RangeResponse;
-use etchd_tool::remote::{CallError, call, range_of_prefix};
+use etchd_tool::remote::{CallError, call, granted_ttl, range_of_prefix};
 
 /// The most keys of an answer.
 const PAGE_KEYS: u16 = 500;

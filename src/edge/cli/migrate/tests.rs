@@ -80,10 +80,7 @@ fn verdict(facts: &mut Facts) -> &mut Verdict {
 
 /// The stage, the exit code, and the text without its line breaks.
 fn told(facts: &Facts, flags: &str) -> (Stage, i32, String) {
-    let advice = Advice::new(
-        facts,
-        &wishes(&etchd_member::config::commands::line_of(&format!("migrate {flags}")).unwrap()).unwrap(),
-    );
+    let advice = Advice::new(facts, &wishes(&line_of(&format!("migrate {flags}")).unwrap()).unwrap());
     let text = output::text(facts, &advice);
     assert!(text.lines().all(|line| line.len() <= 80 || line.contains("--initial-cluster=")), "{text}");
     (

@@ -25,10 +25,8 @@ pub enum Unit {
     /// Entries of the log.
     Entries,
     /// Objects of a backup.
-    #[cfg(feature = "internals")]
     Objects,
     /// Keys of a cluster.
-    #[cfg(feature = "internals")]
     Keys,
 }
 
@@ -37,9 +35,7 @@ impl Unit {
         match self {
             Unit::Bytes => format!("{} MiB", count >> 20),
             Unit::Entries => format!("{count} entries"),
-            #[cfg(feature = "internals")]
             Unit::Objects => format!("{count} objects"),
-            #[cfg(feature = "internals")]
             Unit::Keys => format!("{count} keys"),
         }
     }
