@@ -36,7 +36,7 @@ enum Kind {
     Own,
     /// The server's own certificate, which it has made itself.
     Generated,
-    /// Authorities, which are read only at a start.
+    /// Authorities, of which the file may have several.
     Authorities,
 }
 
@@ -48,7 +48,7 @@ impl Kind {
             }
             Kind::Generated => "remove the file and its key, and restart the server, which makes new ones",
             Kind::Authorities => {
-                "add the next authority to the file, restart every member, and then renew the certificates that the old one has signed"
+                "add the next authority to the file on every member, and then renew the certificates that the old one has signed"
             }
         }
     }
@@ -172,8 +172,7 @@ impl Watched {
     /// Reads the file again if it has changed, and returns what is new.
     fn look(&mut self, now: u64) -> Option<News> {
         // A file that can't be read at the moment is not in use either.
-        if self.kind != Kind::Authorities
-            && let Ok(found) = self.files.get().0
+        if let Ok(found) = self.files.get().0
             && self.validity.replace(*found) != Some(*found)
         {
             self.warned = None;

@@ -21,7 +21,8 @@ use super::identity::Identity;
 use super::outbox::Outbox;
 use super::server::{Server, versions};
 use super::settings::{Callers, Settings};
-use super::verifier::{Allowed, Chains, authorities};
+use super::trust::Trusting;
+use super::verifier::{Allowed, Chains};
 use super::x509::{Purpose, Trusted};
 use super::{certificate, error_text, suites};
 use etchd_consensus::cluster::urls;
@@ -29,7 +30,7 @@ use etchd_consensus::cluster::urls;
 /// The certificate that a member shows to the others, and the rules for accepting theirs.
 pub struct Members {
     server: Arc<Server>,
-    client: Arc<ClientConfig>,
+    client: Trusting<ClientConfig>,
     /// What this member shows when it connects.
     identity: Arc<Identity>,
     /// The name that the certificates of all members have to contain; `None` if each has to contain its own
@@ -55,11 +56,17 @@ impl Members {
         let builder = ClientConfig::builder_with_provider(Arc::clone(&provider))
             .with_protocol_versions(&versions(settings))
             .map_err(|error| format!("tls: {error}"))?;
-        let trusted = if is_generated { None } else { Some(authorities(settings.authorities.as_deref())?) };
         let allowed = Allowed::new(settings, Callers::Members);
-        let builder = verify_with(builder, provider, trusted.as_deref(), Some(allowed));
-        let client = builder.with_client_cert_resolver(Arc::clone(&identity) as Arc<dyn ResolvesClientCert>);
-        Ok(Members { server: Arc::new(server), client: Arc::new(client), identity, name: None })
+        let shown = Arc::clone(&identity) as Arc<dyn ResolvesClientCert>;
+        let make = move |trusted: Option<&[u8]>| {
+            verify_with(builder.clone(), Arc::clone(&provider), trusted, Some(allowed.clone()))
+                .with_client_cert_resolver(Arc::clone(&shown))
+        };
+        let client = match is_generated {
+            true => Trusting::nobody(make(None)),
+            false => Trusting::new(settings.authorities.as_deref(), move |pem| Ok(make(Some(pem))))?,
+        };
+        Ok(Members { server: Arc::new(server), client, identity, name: None })
     }
 
     /// The configuration for connections from other members.
@@ -87,7 +94,7 @@ impl Members {
             }
         };
         let mut session =
-            ClientConnection::new(Arc::clone(&self.client), name).map_err(|error| error_text::of(&error))?;
+            ClientConnection::new(self.client.get(), name).map_err(|error| error_text::of(&error))?;
         // The callers limit what they write.
         session.set_buffer_limit(None);
         Ok(Tunnel {

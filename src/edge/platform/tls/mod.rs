@@ -31,6 +31,7 @@ mod suites;
 mod tests;
 mod threads;
 mod tickets;
+mod trust;
 mod verifier;
 mod x509;
 

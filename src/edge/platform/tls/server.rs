@@ -18,21 +18,27 @@ use super::files::Files;
 use super::identity::Identity;
 use super::settings::{Callers, Settings, Version};
 use super::tickets::Tickets;
-use super::verifier::{Allowed, Verifier, authorities};
+use super::trust::Trusting;
+use super::verifier::{Allowed, Verifier};
 use super::{error_text, suites};
 
 /// The TLS configuration of one kind of listener.
 pub struct Server {
-    config: Arc<ServerConfig>,
+    rules: Trusting<Rules>,
     callers: Callers,
     identity: Arc<Identity>,
-    /// Verifies the certificates of clients; `None` if clients show none.
-    verifier: Option<Arc<Verifier>>,
     /// The serial numbers of revoked certificates.
     revoked: Option<Files<BTreeSet<Vec<u8>>>>,
     names_clients: bool,
     checks_address: bool,
     tickets: Arc<Tickets>,
+}
+
+/// The part that depends on the trusted authorities.
+struct Rules {
+    config: Arc<ServerConfig>,
+    /// Verifies the certificates of clients; `None` if clients show none.
+    verifier: Option<Arc<Verifier>>,
 }
 
 impl Server {
@@ -70,46 +76,48 @@ impl Server {
         if !is_empty(client_certificate) {
             Identity::new(client_certificate.clone(), client_key.clone(), Arc::clone(&provider))?;
         }
-        let verifier = if settings.asks_clients() {
-            Some(Arc::new(Verifier::new(
-                &authorities(settings.authorities.as_deref())?,
-                Allowed::new(settings, callers),
-                &provider,
-            )?))
-        } else {
-            None
-        };
-        let of_clients: Arc<dyn ClientCertVerifier> = match &verifier {
-            Some(verifier) => Arc::clone(verifier) as Arc<dyn ClientCertVerifier>,
-            None => WebPkiClientVerifier::no_client_auth(),
-        };
         let error = |error: Error| format!("tls: {error}");
-        let mut config = ServerConfig::builder_with_provider(provider)
+        let builder = ServerConfig::builder_with_provider(Arc::clone(&provider))
             .with_protocol_versions(&versions(settings))
-            .map_err(error)?
-            .with_client_cert_verifier(of_clients)
-            .with_cert_resolver(Arc::clone(&identity) as Arc<dyn ResolvesServerCert>);
-        // Members don't negotiate a protocol.
-        if callers == Callers::Clients {
-            // A proxy that offers both may carry gRPC, which needs HTTP/2. Everything else is served by both.
-            config.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
-        }
-        // If the processor has no instructions for AES, the client's preference for another cipher is
-        // followed.
-        config.ignore_client_order = suites::aes_is_fast();
-        // The client keeps everything that its session needs.
+            .map_err(error)?;
         let tickets = Arc::new(Tickets::new().map_err(error)?);
-        config.ticketer = Arc::clone(&tickets) as Arc<dyn ProducesTickets>;
-        config.send_tls13_tickets = 1;
+        let ticketer = Arc::clone(&tickets) as Arc<dyn ProducesTickets>;
+        let shown = Arc::clone(&identity) as Arc<dyn ResolvesServerCert>;
+        let make = move |verifier: Option<Arc<Verifier>>| {
+            let of_clients = match &verifier {
+                Some(verifier) => Arc::clone(verifier) as Arc<dyn ClientCertVerifier>,
+                None => WebPkiClientVerifier::no_client_auth(),
+            };
+            let mut config =
+                builder.clone().with_client_cert_verifier(of_clients).with_cert_resolver(Arc::clone(&shown));
+            // Members don't negotiate a protocol.
+            if callers == Callers::Clients {
+                // A proxy that offers both may carry gRPC, which needs HTTP/2. Everything else is served by both.
+                config.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
+            }
+            // If the processor has no instructions for AES, the client's preference for another cipher is
+            // followed.
+            config.ignore_client_order = suites::aes_is_fast();
+            // The client keeps everything that its session needs.
+            config.ticketer = Arc::clone(&ticketer);
+            config.send_tls13_tickets = 1;
+            Rules { config: Arc::new(config), verifier }
+        };
+        let allowed = Allowed::new(settings, callers);
+        let rules = match settings.asks_clients() {
+            false => Trusting::nobody(make(None)),
+            true => Trusting::new(settings.authorities.as_deref(), move |pem| {
+                Ok(make(Some(Arc::new(Verifier::new(pem, allowed.clone(), &provider)?))))
+            })?,
+        };
         let revoked = settings
             .revoked
             .clone()
             .map(|path| Files::new(vec![path], |contents| certificate::revoked(&contents[0])));
         Ok(Server {
-            config: Arc::new(config),
+            rules,
             callers,
             identity,
-            verifier,
             revoked,
             names_clients: settings.names_clients,
             checks_address: settings.checks_address,
@@ -130,7 +138,7 @@ impl Server {
     /// # Errors
     /// The system has no random numbers.
     pub(super) fn begin(&self) -> Result<UnbufferedServerConnection, Error> {
-        UnbufferedServerConnection::new(Arc::clone(&self.config))
+        UnbufferedServerConnection::new(Arc::clone(&self.rules.get().config))
     }
 
     /// True if [`Server::admit`] may ask name servers about this client.
@@ -149,7 +157,7 @@ impl Server {
         connection: &CommonState,
         client: Option<IpAddr>,
     ) -> Result<Option<Arc<str>>, Refusal> {
-        let Some(verifier) = &self.verifier else { return Ok(None) };
+        let Some(verifier) = &self.rules.get().verifier else { return Ok(None) };
         let chain = connection.peer_certificates().unwrap_or_default();
         let Some((leaf, intermediates)) = chain.split_first() else {
             return Err(Refusal::Tls(Error::NoCertificatesPresented));

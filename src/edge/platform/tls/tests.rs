@@ -370,6 +370,40 @@ fn authorities_may_share_a_name() {
     }
 }
 
+#[test]
+fn a_new_authority_counts_at_once_and_a_removed_one_stays() {
+    let files = Files::new("tls-new-authority");
+    let next = Authority::new("next");
+    let mut shard = Shard::new(&files.settings_with_clients(), Security::Tls);
+    let pem = &next.made.certificate;
+    for (contents, is_next_in) in [(&pem[..pem.len() / 2], false), (&pem[..], true), (&[][..], true)] {
+        files.write("ca.pem", contents);
+        for (authority, is_in) in [(&files.authority, true), (&next, is_next_in)] {
+            let (heard, _, _) = visit(&mut shard, &files.client(Some(&authority.issue("me", Form::Client))));
+            assert_eq!(heard.accepted.is_some(), is_in);
+        }
+    }
+}
+
+#[test]
+fn members_that_are_dialled_may_have_a_new_authority() {
+    let [own, other] = ["tls-dialling", "tls-dialled"].map(Files::new);
+    let members = Members::new(&own.settings_with_clients(), false).expect("they are good");
+    let is_trusted = || {
+        let mut shard = Shard::new(&other.settings(), Security::Tls);
+        let key = shard.accept();
+        let mut tunnel = members.connect("https://localhost:2380").expect("a host");
+        shard.clients.receive(key, &mut tunnel.records(false).expect("it begins"));
+        shard.clients.turn(shard.now);
+        shard.bell.recv_timeout(PATIENCE).expect("the threads answer");
+        shard.clients.turn(shard.now);
+        tunnel.receive(&shard.carry_out(key, &mut Heard::default())).is_ok()
+    };
+    assert!(!is_trusted());
+    own.write("ca.pem", &other.authority.made.certificate);
+    assert!(is_trusted());
+}
+
 /// A resumed session must not let in a client that would be rejected today.
 #[test]
 fn resumed_sessions_are_judged_again() {

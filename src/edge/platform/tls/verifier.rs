@@ -97,7 +97,7 @@ pub(super) struct Verifier {
 }
 
 impl Verifier {
-    /// Trusts these authorities (PEM). As in etcd, a change of their file needs a restart of the server.
+    /// Trusts these authorities (PEM).
     ///
     /// # Errors
     /// One of them can't be read. The text is that of Go.
