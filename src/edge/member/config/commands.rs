@@ -224,6 +224,11 @@ pub const COMMANDS: &[Command] = &[
                  was killed: then this one goes on with it.",
             ),
             Word("--force-new-cluster", "", "Go on with this member alone, though its cluster has others."),
+            Word(
+                "--wal-dir",
+                "DIR",
+                "Where the new log goes, for a server with --wal-dir. It must have no log yet.",
+            ),
             Word("--source-wal-dir", "DIR", "Where SOURCE has its log, if etcd was started with --wal-dir."),
             Word("--skip-hash-check", "", "Take a database without a checksum, copied from member/snap/db."),
             Text(

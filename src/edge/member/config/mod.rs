@@ -103,7 +103,7 @@ impl Config {
     pub fn new(options: &Options, host: &Host<'_>) -> Result<(Config, Vec<Notice>), Vec<ConfigError>> {
         let mut found = Findings::default();
         let log = log::read(options, &mut found);
-        let storage = Storage::new(options);
+        let storage = Storage::new(options, &mut found.notices);
         let security = Security::new(options, &storage.data_dir, &mut found.notices);
         let security = found.accept(security);
         let credentials = Credentials::new(options, &mut found.notices);

@@ -2,8 +2,9 @@
 
 use std::path::PathBuf;
 
-use super::options::Options;
+use super::options::{Notice, Options};
 use etchd_platform::disk::{DiskOptions, Syncs, separate_log};
+use etchd_stdx::limits::memory::LIMIT_BYTES_MIN;
 
 /// The settings of the files.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -26,7 +27,14 @@ pub struct Storage {
 
 impl Storage {
     /// Reads the flags.
-    pub(super) fn new(options: &Options) -> Storage {
+    pub(super) fn new(options: &Options, notices: &mut Vec<Notice>) -> Storage {
+        if let bytes @ 1..LIMIT_BYTES_MIN = options.uint("memory-bytes") {
+            notices.push(Notice::Adjusted(format!(
+                "--memory-bytes is {bytes} bytes, and no server can run in less than {} MiB: it sets no limit, but \
+                 all values move to files. Give it a unit, as in 4096MiB",
+                LIMIT_BYTES_MIN >> 20
+            )));
+        }
         let data_dir = match options.text("data-dir") {
             text if text.is_empty() => PathBuf::from(format!("{}.etcd", options.text("name"))),
             text => PathBuf::from(text),

@@ -481,3 +481,9 @@ fn times_until_another_member_counts_as_dead() {
     let raised = Notice::Adjusted("raft-write-timeout increased to minimum value: 5s".to_owned());
     assert!(notices.contains(&raised), "{notices:?}");
 }
+
+#[test]
+fn a_memory_limit_that_lacks_its_unit_is_warned_of() {
+    let is_warned = |line| format!("{:?}", convert(line).expect("it starts").1).contains("Give it a unit");
+    assert!(is_warned("--memory-bytes 4096") && !is_warned("--memory-bytes 4096MiB"));
+}

@@ -17,6 +17,7 @@ pub(crate) mod tests;
 
 use std::fmt;
 use std::io;
+use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
 use self::options::Request;
@@ -28,7 +29,7 @@ use crate::config::Config;
 use crate::config::command_line::CommandLine;
 use crate::entrance::while_unready;
 use crate::recovery::data_error;
-use crate::start::StartError;
+use crate::start::{StartError, shell_word};
 use etchd_platform::disk::{
     Relocated, Relocation, advice_on, keep_etcd_out, lock_for_take_over, outlives_member, outlives_snap,
 };
@@ -136,13 +137,18 @@ fn failed(doing: &'static str, path: &Path) -> impl FnOnce(io::Error) -> Failure
 const DAMAGED_ADVICE: &str = "Nothing was changed. Try another member's data directory, or a snapshot.";
 
 fn carry_out(request: &Request) -> Result<String, Failure> {
-    let target = target::Target::prepare(&request.data_dir)?;
+    let target = target::Target::prepare(&request.data_dir, request.wal_dir.clone())?;
     let opened = source::open(&request.source, request.log.as_deref())?;
     let absolute = |path| std::path::absolute(path).map_err(failed("find", path));
-    if absolute(&request.data_dir)?.starts_with(absolute(&request.source)?) {
-        let what = format!("{} is inside of {}", request.data_dir.display(), request.source.display());
-        return Err(Failure::new(what, "Choose another --data-dir: the source is only read."));
+    for (flag, place) in [("--data-dir", Some(&request.data_dir)), ("--wal-dir", request.wal_dir.as_ref())] {
+        if let Some(place) = place
+            && absolute(place)?.starts_with(absolute(&request.source)?)
+        {
+            let what = format!("{} is inside of {}", place.display(), request.source.display());
+            return Err(Failure::new(what, &format!("Choose another {flag}: the source is only read.")));
+        }
     }
+    let chown = chown_command(request);
     let report = import_to(&target, request, &opened)?;
     target.clear()?;
     keep_etcd_out(&request.data_dir);
@@ -153,7 +159,24 @@ fn carry_out(request: &Request) -> Result<String, Failure> {
             "the data is in the folder etchd and not below member, so only the whole directory may be moved: {reason}"
         );
     }
+    if let Some(command) = chown {
+        eprintln!(
+            "the directory belongs to another user than the new files. If that user runs the server: {command}"
+        );
+    }
     Ok(report)
+}
+
+/// The command that gives the new files to the owner of the directory in which they are made, if that is
+/// neither this user nor root.
+fn chown_command(request: &Request) -> Option<String> {
+    let owner =
+        std::path::absolute(&request.data_dir).ok()?.ancestors().find_map(|path| path.metadata().ok())?;
+    let own = Path::new("/proc/self").metadata().ok()?;
+    let places = std::iter::once(&request.data_dir).chain(&request.wal_dir);
+    let places: Vec<String> = places.map(|place| shell_word(&place.to_string_lossy())).collect();
+    (![0, own.uid()].contains(&owner.uid()))
+        .then(|| format!("chown -R {}:{} {}", owner.uid(), owner.gid(), places.join(" ")))
 }
 
 /// Imports the opened source, and returns a description of what was done.

@@ -15,6 +15,8 @@ pub(super) struct Request {
     /// The source's log, if it has a directory of its own: `--source-wal-dir`.
     pub log: Option<PathBuf>,
     pub data_dir: PathBuf,
+    /// The directory of the new log, if that is not in the data directory: `--wal-dir`.
+    pub wal_dir: Option<PathBuf>,
     pub import_as: ImportAs,
     pub skips_hash_check: bool,
     pub revision_bump: Revision,
@@ -47,6 +49,7 @@ pub(super) fn parse(line: &CommandLine) -> Result<Request, String> {
             "--force-new-cluster keeps the member, the flags of a new cluster make another".to_owned()
         );
     }
+    for_server.extend(line.text("wal-dir")?.map(|value| format!("--wal-dir={value}")));
     let config = from_arguments(&for_server)?;
     let import_as = if is_new || source.is_file() {
         let Bootstrap { member_id, members, .. } =
@@ -70,6 +73,7 @@ pub(super) fn parse(line: &CommandLine) -> Result<Request, String> {
         source,
         log: line.value("source-wal-dir").map(PathBuf::from),
         data_dir: config.storage.data_dir,
+        wal_dir: config.storage.wal_dir,
         import_as,
         skips_hash_check: line.is_set("skip-hash-check")?,
         revision_bump,
@@ -124,7 +128,7 @@ mod tests {
             ("a b --data-dir new", "it takes one source, not 2"),
             ("old", "--data-dir is needed"),
             ("old --data-dir", "--data-dir needs a value"),
-            ("old --data-dir new --wal-dir x", "unknown flag --wal-dir"),
+            ("old --data-dir new --shards 2", "unknown flag --shards"),
             ("old --data-dir new --bump-revision 5", "--bump-revision and --mark-compacted go together"),
             ("old --data-dir new --bump-revision x", "--bump-revision \"x\" is no number"),
             (

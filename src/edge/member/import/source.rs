@@ -84,7 +84,16 @@ fn database_of(data_dir: &Path) -> PathBuf {
 /// Opens a source. `log` is the directory of its log if that is elsewhere.
 pub(super) fn open(path: &Path, log: Option<&Path>) -> Result<Opened, Failure> {
     if path.is_file() {
-        return Ok(Opened::Database(map(path)?));
+        let file = map(path)?;
+        if let Some(program) = packer_of(&file) {
+            let what = format!("{} is packed with {program}", path.display());
+            return Err(Failure::new(what, "Unpack it, and import the snapshot that it holds."));
+        }
+        return Ok(Opened::Database(file));
+    }
+    if path.metadata().is_ok_and(|found| !found.is_dir()) {
+        let what = format!("{} is a pipe or a device, which can't be read more than once", path.display());
+        return Err(Failure::new(what, "Save the snapshot to a file, and import that."));
     }
     let snap = path.join("member").join("snap");
     let database = database_of(path);
@@ -124,6 +133,18 @@ pub(super) fn open(path: &Path, log: Option<&Path>) -> Result<Opened, Failure> {
         log: log_of(path, log, oldest)?,
         _lock: lock,
     }))
+}
+
+/// The program that has made this archive. A database begins with zeros.
+fn packer_of(file: &[u8]) -> Option<&'static str> {
+    match file {
+        [0x1f, 0x8b, ..] => Some("gzip"),
+        [b'P', b'K', 3, 4, ..] => Some("zip"),
+        [0x28, 0xb5, 0x2f, 0xfd, ..] => Some("zstd"),
+        [0xfd, b'7', b'z', b'X', b'Z', ..] => Some("xz"),
+        [b'B', b'Z', b'h', ..] => Some("bzip2"),
+        _ => (file.get(257..262) == Some(b"ustar")).then_some("tar"),
+    }
 }
 
 /// Returns the index in the name of a Raft snapshot, `TERM-INDEX.snap`.

@@ -94,6 +94,7 @@ impl StartFlags {
         Request {
             source: data_dir.to_owned(),
             log: None,
+            wal_dir: None,
             data_dir: data_dir.to_owned(),
             import_as: if self.leaves_others { ImportAs::ItselfAlone } else { ImportAs::ItselfInPlace },
             skips_hash_check: false,

@@ -65,23 +65,24 @@ pub(super) struct Origin<'a> {
 
 impl Target {
     /// Checks whether new data can be made in this directory.
-    pub fn prepare(path: &Path) -> Result<Target, Failure> {
+    pub fn prepare(path: &Path, wal_dir: Option<PathBuf>) -> Result<Target, Failure> {
         let unfinished = path.join(UNFINISHED_IMPORT);
         let existed = path.exists();
         if existed {
             let entries = fs::read_dir(path).map_err(failed("list", path))?;
             // What an earlier import has left does not count, nor does the folder that a new file system has.
-            // Nor does what is left when `member` is deleted.
+            // Nor does what is left when `member` is deleted, or the directory for the log.
             let is_ignored = |entry: &fs::DirEntry| {
                 [UNFINISHED_IMPORT, IMPORTED, "lost+found"].iter().any(|name| entry.file_name() == *name)
                     || is_own_link(&entry.path())
+                    || wal_dir.as_ref().is_some_and(|log| *log == entry.path())
             };
             if entries.filter_map(Result::ok).any(|entry| !is_ignored(&entry)) {
                 let what = format!("{} is not empty", path.display());
                 return Err(Failure::new(what, "Choose another --data-dir, or remove what is there."));
             }
         }
-        Ok(Target { path: path.to_owned(), unfinished, wal_dir: None, existed, replaces: false })
+        Ok(Target { path: path.to_owned(), unfinished, wal_dir, existed, replaces: false })
     }
 
     /// Returns the target for an import into the directory of the source itself.

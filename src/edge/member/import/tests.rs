@@ -204,6 +204,7 @@ fn data_of_etcd_beside_that_of_etchd_is_told_apart() {
     let request = Request {
         source: data_dir.clone(),
         log: None,
+        wal_dir: None,
         data_dir: data_dir.clone(),
         import_as: ImportAs::Itself,
         skips_hash_check: false,
@@ -355,4 +356,44 @@ fn a_start_that_was_killed_takes_the_received_state_once() {
     replace();
     files.unmark().unwrap_or_else(|failure| panic!("{}", failure.what));
     assert!(is_taken(), "killed before the rest was gone");
+}
+
+#[test]
+fn an_archive_and_a_device_are_called_what_they_are() {
+    let scratch = Scratch::new("import");
+    let packed = scratch.0.join("snapshot");
+    fs::write(&packed, include_bytes!("../../../pure/sequencer/etcd/cases/3.7.3/db.gz")).expect("writes");
+    for (source, words) in [(packed.to_str().expect("UTF-8"), "packed with gzip"), ("/dev/null", "a pipe or")]
+    {
+        assert!(failure(&request_for(source, &scratch, &[])).contains(words), "{source}");
+    }
+}
+
+#[test]
+fn the_log_reaches_its_own_directory_with_the_import_or_with_the_first_start() {
+    for is_given in [true, false] {
+        let scratch = Scratch::new("import");
+        let wal_dir = scratch.0.join("wal");
+        let flag = format!("--wal-dir={}", wal_dir.display());
+        let request = request(&scratch, &[flag.as_str()][..usize::from(is_given)]);
+        carry_out(&request).unwrap_or_else(|failure| panic!("{}", failure.what));
+        assert_eq!((wal_dir.exists(), &request.import_as), (is_given, &ImportAs::Itself));
+        let first = |data: DataDirectory| {
+            let (number, _) = *data.log().segments().ok()?.first()?;
+            data.log().read_segment(number).ok()
+        };
+        let data_dir = &request.data_dir;
+        let start = |wal_dir: &Path| {
+            let options = DiskOptions {
+                data_dir: data_dir.clone(),
+                wal_dir: Some(wal_dir.to_owned()),
+                syncs: Syncs::On,
+            };
+            first(DataDirectory::open(&options).expect("opens"))
+        };
+        let checked = first(DataDirectory::unlocked(data_dir, Some(&wal_dir)));
+        assert!(is_given || start(&data_dir.join("etchd/log")) == checked, "it is not moved onto itself");
+        assert!(checked.is_some() && start(&wal_dir) == checked);
+        assert!(first(DataDirectory::unlocked(data_dir, None)).is_none(), "no outdated log stays");
+    }
 }

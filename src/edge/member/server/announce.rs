@@ -4,6 +4,7 @@ use std::net::{IpAddr, SocketAddr, ToSocketAddrs};
 use std::thread::Builder;
 
 use crate::config::{Config, Listen, ListenTarget, PEER_URL_DEFAULT};
+use crate::start::shell_word;
 use etchd_clients::front::Serves;
 use etchd_consensus::cluster::{Member, urls};
 use etchd_consensus::wal::Identity;
@@ -240,12 +241,6 @@ fn client_options(config: &Config, listen: &Listen, address: &str) -> Option<Str
     authority.then(|| {
         format!("--endpoints=https://{address} --cacert={}", shell_word(&certificate.display().to_string()))
     })
-}
-
-/// A text as one word of a shell's command line.
-fn shell_word(text: &str) -> String {
-    let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || b"/._-:@=+,%".contains(&byte);
-    if text.bytes().all(is_plain) { text.to_owned() } else { format!("'{}'", text.replace('\'', r"'\''")) }
 }
 
 /// Logs that a signal ends the server, and that the graceful stop begins.

@@ -13,7 +13,7 @@ use super::layout::{MEMBER, OWN, UNFINISHED_IMPORT, home, is_there, make_link, r
 use super::lock::{LOCK, take_lock};
 use super::relocate::remove_leftovers;
 use super::segments::{LogFiles, segment_number};
-use super::{DataFiles, Mirror, ReceivedFiles, VerdictFile, has_data_of_etcd};
+use super::{DataFiles, Mirror, ReceivedFiles, VerdictFile, has_data_of_etcd, imported_log};
 use crate::io::FileError;
 use etchd_stdx::limits::log::LOCK_RETRY_MILLISECONDS;
 use etchd_store::files::FileName;
@@ -174,6 +174,14 @@ impl DataDirectory {
         // The permissions of `member` do not matter, because the folders in it and around it are checked.
         make_private_directory(&home, &mut Vec::new())?;
         data.make_and_lock(&home, options, patience)?;
+        if let Some(imported) = data.imported_log() {
+            let moved = imported_log::carry_out(&imported, &data.log);
+            moved.map_err(|error| DiskError::Failed {
+                action: "move to --wal-dir the log in",
+                path: imported.path,
+                error,
+            })?;
+        }
         for unfinished in places.map(|place| place.join(UNFINISHED_IMPORT)) {
             if unfinished.exists() {
                 // The import is complete: the data has its final name, and etcd's own data was moved away.
@@ -211,7 +219,17 @@ impl DataDirectory {
             wal_dir: separate_log(data_dir, wal_dir),
             syncs: Syncs::On,
         };
-        DataDirectory::at(&home(data_dir), &options)
+        let mut data = DataDirectory::at(&home(data_dir), &options);
+        if let Some(imported) = data.imported_log() {
+            data.log = imported;
+        }
+        data
+    }
+
+    /// The log in a directory that was never served, if a start would move it to `--wal-dir`.
+    fn imported_log(&self) -> Option<LogFiles> {
+        let inner = LogFiles { path: self.log_note.with_file_name("log"), ..self.log.clone() };
+        (!is_there(&self.log_note) && imported_log::is_due(&inner, &self.log)).then_some(inner)
     }
 
     fn at(home: &Path, options: &DiskOptions) -> DataDirectory {

@@ -15,6 +15,7 @@ mod discarded;
 mod files;
 mod flush;
 mod foreign;
+mod imported_log;
 mod inline_writes;
 mod jobs;
 mod layout;

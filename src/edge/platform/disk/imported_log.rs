@@ -1,0 +1,40 @@
+//! Moves the log that an import has left in the data directory to the `--wal-dir` of the first start.
+//!
+//! The log leaves its place only when all copies are durable, so a start after a kill goes on with the move.
+
+use std::fs::{self, File};
+use std::io;
+use std::os::unix::fs::MetadataExt;
+
+use super::directory::{sync_directory, sync_parent};
+use super::segments::LogFiles;
+
+/// True if `source` has a log, and `target` is another place with no segments but copies of it.
+pub(super) fn is_due(source: &LogFiles, target: &LogFiles) -> bool {
+    let is_copy = |number| -> io::Result<bool> {
+        let [original, copy] = [source, target].map(|log| log.segment_path(number));
+        let identity = |path| fs::metadata(path).map(|file| (file.dev(), file.ino()));
+        Ok(identity(&original)? != identity(&copy)? && fs::read(&original)? == fs::read(&copy)?)
+    };
+    let is_inside = || Some(target.path.canonicalize().ok()?.starts_with(source.path.canonicalize().ok()?));
+    let has_only_copies =
+        |segments: Vec<(u64, u64)>| segments.iter().all(|(number, _)| is_copy(*number).unwrap_or(false));
+    source.segments().is_ok_and(|segments| !segments.is_empty())
+        && is_inside() != Some(true)
+        && (!target.path.exists() || target.segments().is_ok_and(has_only_copies))
+}
+
+/// Moves all segments. The two directories may be on different file systems.
+pub(super) fn carry_out(source: &LogFiles, target: &LogFiles) -> io::Result<()> {
+    let unfinished = target.path.join("moving");
+    for (number, _) in source.segments().map_err(io::Error::other)? {
+        fs::copy(source.segment_path(number), &unfinished)?;
+        File::open(&unfinished)?.sync_all()?;
+        fs::rename(&unfinished, target.segment_path(number))?;
+    }
+    sync_directory(&target.path)?;
+    let moved = source.path.with_extension("moved");
+    fs::rename(&source.path, &moved)?;
+    sync_parent(&moved)?;
+    fs::remove_dir_all(moved)
+}
