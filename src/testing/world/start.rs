@@ -395,7 +395,11 @@ pub(super) fn start(
         keeps_version: flags.keeps_version,
         ..ClusterPolicy::default()
     };
-    cores.node().set_policy(policy, is_shadow.then(|| world.borrow().start_shadow(number)));
+    if is_shadow {
+        let (config, verdict) = world.borrow().start_shadow(number);
+        cores.node().start_shadow(config, verdict);
+    }
+    cores.node().set_policy(policy);
     cores.node().testing().log_messages();
     cores.node().testing().set_record_segment_bytes(plan.record_segment_bytes);
     cores.node().testing().keep_log_bytes(plan.log_bytes_kept);

@@ -422,9 +422,10 @@ fn run_member<I: HostIo>(
         certificate_ends: tls::CertificateEnds::watch(used_certificates(&config)),
     };
     let (mut core, others) = threads.assign(io, assemble(log, raft, node_config, front_config, wiring));
-    core.sequencer()
-        .node
-        .set_policy(config.sequencer.policy(has_data, leaves_others), shadow::start(&config)?);
+    if let Some((shadow, verdict)) = shadow::start(&config)? {
+        core.sequencer().node.start_shadow(shadow, verdict);
+    }
+    core.sequencer().node.set_policy(config.sequencer.policy(has_data, leaves_others));
     core.sequencer().keeps_listeners = entrance::held::are_wanted(&config);
     core.sequencer().folders = (&files(&config)).into();
     if let Some(unsaved) = unsaved {

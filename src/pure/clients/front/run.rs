@@ -81,8 +81,7 @@ fn wait_for_revision(request: &mut Request<'_>) {
 
 /// Continues a call that has waited for a turn in which the sequencer takes requests.
 pub(super) fn resume(scope: &mut ConnectionScope<'_>, mut call: Call) {
-    scope.connection.release(&mut call);
-    scope.connection.calls.remove(&call.origin.stream);
+    scope.connection.take_up(&mut call);
     let mut to = scope.responder(call.origin);
     match call.state {
         State::Early { message, meta } => run(&mut Request::new(to, meta, &message)),
@@ -191,8 +190,7 @@ pub(super) fn begin_with_leader(scope: &mut ConnectionScope<'_>) {
         }
         scope.connection.waiting_for_leader.pop_front();
         let Some(mut call) = scope.context.calls.remove(key) else { continue };
-        scope.connection.release(&mut call);
-        scope.connection.calls.remove(&call.origin.stream);
+        scope.connection.take_up(&mut call);
         let State::NoLeader { message, meta } = call.state else {
             unreachable!("only such calls are in the queue")
         };
@@ -211,8 +209,7 @@ pub(super) fn run_waiting(scope: &mut ConnectionScope<'_>) {
         }
         scope.connection.long_answers.waiting.pop_front();
         let Some(mut call) = scope.context.calls.remove(key) else { continue };
-        scope.connection.release(&mut call);
-        scope.connection.calls.remove(&call.origin.stream);
+        scope.connection.take_up(&mut call);
         let State::Waiting { message, meta } = call.state else {
             unreachable!("only such calls are in the queue")
         };
@@ -287,8 +284,7 @@ fn handle_reply(scope: &mut ConnectionScope<'_>, call: &mut Call, reply: Reply) 
 
 /// Goes on with a call whose credential job is done.
 pub(super) fn handle_job_done(scope: &mut ConnectionScope<'_>, mut call: Call, result: CredentialResult) {
-    scope.connection.release(&mut call);
-    scope.connection.calls.remove(&call.origin.stream);
+    scope.connection.take_up(&mut call);
     let mut to = scope.responder(call.origin);
     if let Err(status) = auth::handle_job_done(&mut to, call.state, result) {
         to.end(&status);

@@ -132,7 +132,7 @@ pub struct InstallMark {
     /// The member's vote in that term.
     pub vote: MemberId,
     /// What the message says about the database, in which etcd 3.5 does not keep the members current. The marks of releases
-    /// up to 4ca0951 lack it.
+    /// up to 0.4 lack it.
     pub message: Option<Snapshot>,
 }
 
@@ -297,7 +297,7 @@ mod tests {
     fn a_member_remembers_itself() {
         let identity = wal::Identity { cluster_id: u64::MAX, member_id: 2 };
         let mark = InstallMark { identity, term: Term(3), vote: MemberId(0), message: None };
-        assert_eq!(InstallMark::parse("18446744073709551615 2 3 0\n"), Some(mark.clone()), "of 4ca0951");
+        assert_eq!(InstallMark::parse("18446744073709551615 2 3 0\n"), Some(mark.clone()), "of 0.4");
         let conf_state = Some(ConfState { voters: vec![MemberId(2), MemberId(5)], learners: Vec::new() });
         let metadata = SnapshotMetadata { index: LogIndex(9), term: Term(3), conf_state };
         let members = vec![Member { id: 2, name: "two\nlines".to_owned(), ..Member::default() }];

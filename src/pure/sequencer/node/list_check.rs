@@ -1,6 +1,6 @@
 //! Has the other members confirm a list of members that may be wrong.
 //!
-//! Releases up to 4ca0951 took the list from the database in a snapshot, where etcd 3.5 has promoted voters as learners. Such a
+//! Releases up to 0.4 took the list from the database in a snapshot, where etcd 3.5 has promoted voters as learners. Such a
 //! member counts too few votes for a majority, and nothing in its own data shows that.
 //!
 //! Always true: a member does not begin to lead or to serve while another one contradicts its list, or while two of its learners

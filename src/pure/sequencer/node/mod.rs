@@ -225,11 +225,15 @@ impl Node {
         self.storage.identity()
     }
 
-    /// Replaces etcd's default policy. A shadow goes on with the verdict of earlier processes. This has to be called before the first
-    /// turn.
-    pub fn set_policy(&mut self, policy: ClusterPolicy, shadow: Option<(ShadowConfig, Verdict)>) {
-        (self.core.policy, self.core.started_as_shadow) = (policy, shadow.is_some());
-        self.shadow = shadow.map(|(config, verdict)| Box::new(Shadow::new(config, verdict)));
+    /// Makes this member a shadow, with its earlier verdict. This has to be called before the first turn.
+    pub fn start_shadow(&mut self, config: ShadowConfig, verdict: Verdict) {
+        self.core.started_as_shadow = true;
+        self.shadow = Some(Box::new(Shadow::new(config, verdict)));
+    }
+
+    /// Sets how this member behaves in its cluster. This has to be called before the first turn.
+    pub fn set_policy(&mut self, policy: ClusterPolicy) {
+        self.core.policy = policy;
         if policy.leaves_others {
             self.membership.leave_others(&self.core);
         }

@@ -578,7 +578,7 @@ fn a_turn_makes_few_long_lists_about_leases_and_a_keepalive_passes_the_others() 
 fn a_keepalive_waits_until_the_noted_time_is_void() {
     let mut desk = desk();
     let notes_lease_times = Some(Duration::from_secs(1));
-    desk.node.set_policy(ClusterPolicy { notes_lease_times, ..ClusterPolicy::default() }, None);
+    desk.node.set_policy(ClusterPolicy { notes_lease_times, ..ClusterPolicy::default() });
     desk.node.leases.begin_term(&desk.node.core);
     desk.propose(1, Operation::LeaseGrant(LeaseGrantRequest { ttl: 9, id: 5 }));
     desk.settle();

@@ -172,6 +172,12 @@ impl Connection {
         (call.charged_bytes, call.weight) = (0, 0);
     }
 
+    /// Forgets a call that has waited, because its handler goes on with it now.
+    pub fn take_up(&mut self, call: &mut Call) {
+        self.release(call);
+        self.calls.remove(&call.origin.stream);
+    }
+
     /// True if a long answer of this weight may begin now.
     pub fn may_make(&mut self, weight: u32) -> bool {
         let sent_lately = self.sent_bytes - self.sent_seen;

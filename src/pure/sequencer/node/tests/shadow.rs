@@ -13,7 +13,7 @@ fn shadow() -> Desk {
     let mut desk = desk_among(&[8, 9, 10], wal::Config::standard(), |_| {});
     let began = (desk.now, Duration::from_secs(1_000));
     let config = ShadowConfig { delay: DELAY, present_interval: HOUR, began };
-    desk.node.set_policy(ClusterPolicy::default(), Some((config, Verdict::default())));
+    desk.node.start_shadow(config, Verdict::default());
     desk.settle();
     desk.is_led_by(8);
     let member =
