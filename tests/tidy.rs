@@ -187,7 +187,8 @@ fn no_circle_between_the_rooms_of_a_crate() {
 }
 
 /// Rooms whose files must not see each other in circles.
-const ROOMS_WITHOUT_CIRCLES: [&str; 2] = ["src/pure/clients/front", "src/pure/sequencer/node"];
+const ROOMS_WITHOUT_CIRCLES: [&str; 3] =
+    ["src/pure/clients/front", "src/pure/consensus/peers", "src/pure/sequencer/node"];
 
 /// The paths of a file's code that begin with `crate::` or `super::`, one for each name in braces.
 fn paths(text: &str) -> Vec<String> {
@@ -285,7 +286,11 @@ fn no_circle_between_the_files_of_a_room() {
 }
 
 /// The objects that the loop drives, and their rooms. What they do belongs to their parts.
-const DRIVEN: [(&str, &str); 2] = [("Front", "src/pure/clients/front"), ("Node", "src/pure/sequencer/node")];
+const DRIVEN: [(&str, &str); 3] = [
+    ("Front", "src/pure/clients/front"),
+    ("Node", "src/pure/sequencer/node"),
+    ("Peers", "src/pure/consensus/peers"),
+];
 
 /// Lines of the first block that begins with `head`, without its first line.
 fn block<'a>(text: &'a str, head: &'a str) -> impl Iterator<Item = &'a str> {

@@ -25,10 +25,11 @@
 //! | When does a member stand for election, and when is a leader's disk stuck? | `raft/elections.rs` |
 //! | When does a member forward a write to the leader, and how many may be under way? | `raft/proposals.rs` |
 //! | Which messages go to another member, on which connection? | `peers/sending.rs` |
-//! | When is a connection to another member opened, and when is an attempt given up? | `peers/members.rs`, `peers/connections.rs`; `edge/platform/net/dial.rs` connects, and `testing/world/dials.rs` does so in the simulator |
+//! | When is a connection to another member opened, and when is an attempt given up? | `peers/receiving.rs` asks for streams, `peers/members.rs` picks the URL, and `peers/connections.rs` has the deadlines; `edge/platform/net/dial.rs` connects, and `testing/world/dials.rs` does so in the simulator |
 //! | Which connections do keepalives and other questions to a member share? | `peers/asking.rs`; `peers/serving.rs` keeps the answers in order |
 //! | How much does the leader send a slow member, and when does it try a failed snapshot again? | `raft/flow.rs` |
-//! | When does the log warn of another member's clock? | `peers/news.rs` |
+//! | When does the log warn of another member's clock? | `peers/probes.rs` |
+//! | What follows when a connection to another member ends, and when is that member gone? | `peers/mod.rs`, `end`; `peers/members.rs`, `take_gone` |
 //! | Which requests of other members are refused? | `peers/gate.rs` |
 //! | Which entries are kept for members that lag? | `raft/progress.rs`, `may_forget`; `pure/sequencer/node/storage/memory.rs` says how much memory they get |
 //! | When does a member get a snapshot instead of entries? | `raft/log.rs` tells the crate `raft` that the entries are gone |

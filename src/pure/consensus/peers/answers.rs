@@ -1,15 +1,13 @@
 //! The answers to requests of other members, with the same bytes as etcd's.
 
-use std::io::Write;
 use std::time::Duration;
 
 use bytes::Bytes;
 use time::OffsetDateTime;
 use time::format_description::well_known::Rfc3339;
 
-use super::calls::Reply;
+use super::http::Response;
 use crate::cluster::{Member, context, versions};
-use etchd_protocol::wire::http1::reason;
 use etchd_protocol::wire::protobuf::{
     Reader, Value, bytes_field_len, int_field_len, put_bytes_field, put_int_field, put_message_head,
 };
@@ -111,6 +109,17 @@ impl Answer {
     }
 }
 
+/// A response of another member.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Reply {
+    /// The HTTP status.
+    pub status: u16,
+    /// The cluster that the member belongs to, if the response names it.
+    pub cluster: Option<u64>,
+    /// The body, unchanged.
+    pub body: Bytes,
+}
+
 impl Reply {
     /// Returns the member's version from its answer to [`super::Question::Versions`].
     pub fn server_version(&self) -> Option<String> {
@@ -118,13 +127,15 @@ impl Reply {
         versions.get("etcdserver")?.as_str().map(str::to_owned)
     }
 
-    /// Returns the members from an answer to [`super::Question::Members`], or `None` if it has none of this cluster.
+    /// Returns the members from an answer to [`super::Question::Members`], or `None` if it has none of this
+    /// cluster.
     pub fn members(&self, cluster: u64) -> Option<Vec<Member>> {
-        context::decode_list(&self.body).filter(|_| self.status == 200 && self.cluster == Some(cluster))
+        let is_ours = self.status == 200 && self.cluster == Some(cluster);
+        if is_ours { context::decode_list(&self.body) } else { None }
     }
 
-    /// Returns the member's revision and the hash from its answer to [`super::Question::HashKv`] of `revision`, or
-    /// `None` if the answer has no hash.
+    /// Returns the member's revision and the hash from its answer to [`super::Question::HashKv`] of
+    /// `revision`, or `None` if the answer has no hash.
     pub fn hash_kv(&self, revision: Revision) -> Option<(Revision, HistoryHash)> {
         if self.status != 200 {
             return None;
@@ -168,7 +179,8 @@ pub struct LeaseLeft {
 
 /// Reads a LeaseTimeToLiveResponse, or a LeaseKeepAliveResponse, which has only the first number.
 fn read_lease(response: &[u8]) -> Option<LeaseLeft> {
-    let (mut reader, mut lease) = (Reader::new(response), LeaseLeft::default());
+    let mut reader = Reader::new(response);
+    let mut lease = LeaseLeft::default();
     while let Some(field) = reader.next().ok()? {
         match (field.number, field.value) {
             (3, Value::Varint(value)) => lease.ttl_seconds = value.cast_signed(),
@@ -219,63 +231,10 @@ pub(super) fn read_clock(body: &[u8]) -> Option<Duration> {
 
 /// Formats a time as Go does, without trailing zeros in the fraction.
 fn rfc3339(unix_time: Duration) -> String {
-    let (seconds, nanoseconds) = (unix_time.as_secs(), unix_time.subsec_nanos());
+    let seconds = unix_time.as_secs();
     let (year, month, day) = civil_date(seconds / 86_400);
-    let (hour, minute, second) = (seconds / 3600 % 24, seconds / 60 % 60, seconds % 60);
-    let fraction = format!(".{nanoseconds:09}");
+    let time = format!("{:02}:{:02}:{:02}", seconds / 3600 % 24, seconds / 60 % 60, seconds % 60);
+    let fraction = format!(".{:09}", unix_time.subsec_nanos());
     let fraction = fraction.trim_end_matches('0').trim_end_matches('.');
-    format!("{year:04}-{month:02}-{day:02}T{hour:02}:{minute:02}:{second:02}{fraction}Z")
-}
-
-/// A complete HTTP response.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Response {
-    pub(super) status: u16,
-    pub(super) fields: Vec<(&'static str, String)>,
-    pub(super) body: Vec<u8>,
-}
-
-impl Response {
-    pub(super) fn ok(content_type: &str, body: Vec<u8>) -> Response {
-        Response { status: 200, fields: vec![("Content-Type", content_type.into())], body }
-    }
-
-    pub(super) fn empty(status: u16) -> Response {
-        Response { status, fields: vec![], body: vec![] }
-    }
-
-    /// Makes an error in Go's form: the text and a newline.
-    pub(super) fn error(status: u16, text: &str) -> Response {
-        let content_type = ("Content-Type", "text/plain; charset=utf-8".into());
-        let fields = vec![content_type, ("X-Content-Type-Options", "nosniff".into())];
-        Response { status, fields, body: format!("{text}\n").into_bytes() }
-    }
-
-    pub(super) fn with(mut self, name: &'static str, value: String) -> Response {
-        self.fields.push((name, value));
-        self
-    }
-
-    /// Appends the response. `keeps_connection` says whether another one may follow it.
-    pub(super) fn write(&self, keeps_connection: bool, out: &mut Vec<u8>) {
-        self.write_head(out);
-        if self.status != 204 {
-            write!(out, "Content-Length: {}\r\n", self.body.len()).expect("memory takes all");
-        }
-        out.extend_from_slice(if keeps_connection { b"\r\n" } else { b"Connection: close\r\n\r\n" });
-        out.extend_from_slice(&self.body);
-    }
-
-    /// Appends the head of a response whose body has no end.
-    pub(super) fn write_stream_head(&self, out: &mut Vec<u8>) {
-        self.write_head(out);
-        out.extend_from_slice(b"Transfer-Encoding: chunked\r\n\r\n");
-    }
-
-    fn write_head(&self, out: &mut Vec<u8>) {
-        write!(out, "HTTP/1.1 {} {}\r\n", self.status, reason(self.status)).expect("memory takes all");
-        for (name, value) in &self.fields {
-            write!(out, "{name}: {value}\r\n").expect("memory takes all");
-        }
-    }
+    format!("{year:04}-{month:02}-{day:02}T{time}{fraction}Z")
 }

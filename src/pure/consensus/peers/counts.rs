@@ -2,8 +2,6 @@
 
 use std::time::Duration;
 
-use super::Peers;
-use crate::raft::MemberId;
 use etchd_stdx::histogram::Histogram;
 
 /// The counters of one member since this process began. They are kept when the member leaves. All except
@@ -78,18 +76,5 @@ impl Transfers {
             }
             None => self.failed += 1,
         }
-    }
-}
-
-impl Peers {
-    /// Returns the counters of each member that this one has ever known, and whether the member is connected
-    /// now.
-    pub fn counts(&self) -> impl Iterator<Item = (MemberId, &Counts, bool)> {
-        self.counts.iter().map(|(id, counts)| (*id, counts, self.connected_since(*id).is_some()))
-    }
-
-    /// Returns the counters of a member that is known or was known earlier.
-    pub(super) fn count(&mut self, id: MemberId) -> Option<&mut Counts> {
-        self.counts.get_mut(&id)
     }
 }

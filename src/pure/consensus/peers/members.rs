@@ -1,94 +1,74 @@
-//! The known members, their URLs, and the streams from them that are missing.
+//! What is known of the other members: their URLs, whether they are there, their counters, and their news.
 
-use std::collections::{BTreeMap, BTreeSet};
-use std::time::Duration;
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use super::sending::Posts;
-use super::{ConnectionId, Contact, DialFailed, Effect, News, Peers, Traits};
-use crate::peer_wire::Channel;
-use crate::raft::MemberId;
-use etchd_stdx::limits::peers::{PROBE_SECONDS, REDIAL_MILLISECONDS, REMOTES_MAX, URLS_MAX};
+use super::counts::Counts;
+use super::effects::DialFailed;
+use super::news::News;
+use crate::raft::{MemberId, Message};
+use etchd_stdx::limits::peers::{REMOTES_MAX, URLS_MAX};
 use etchd_stdx::time::Monotonic;
 
-/// Another member, with the connections to it and from it.
-#[derive(Debug)]
+/// A member and its URLs, as in `http://10.0.0.1:2380`.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Contact {
+    /// The member's id.
+    pub id: MemberId,
+    /// The member's URLs, at least one.
+    pub urls: Vec<String>,
+}
+
+/// What a member says about itself at the beginning of its streams. A member of etcd says nothing.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Traits {
+    /// What the member's calls of Lock and Campaign can bear.
+    pub lock_rules: LockRules,
+    /// True if the member has `--avoid-leading`.
+    pub avoids_leading: bool,
+}
+
+/// What the calls of Lock and Campaign do at a member, on which the clean-up of other calls relies. Each
+/// value includes those before it. Decision 0020 has the rules.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub enum LockRules {
+    /// They behave as those of etcd.
+    #[default]
+    OfEtcd,
+    /// A repeated call marks its key.
+    Marks,
+    /// A call that waits enters again if the clean-up of another one has deleted its key.
+    EntersAgain,
+}
+
+/// Another member.
+#[derive(Debug, Default)]
 pub(super) struct Peer {
     pub(super) urls: Urls,
-    /// The log does not name the member yet. It is known by its requests, or from those who described the
-    /// cluster to this member.
-    pub(super) is_remote: bool,
-    /// The streams on which the member sends to this one. Empty if the member is known only by its requests;
-    /// it is then answered by posts.
-    pub(super) receiving: BTreeMap<Channel, Wanted>,
-    /// The connections that the member has opened to receive messages.
-    pub(super) sending: BTreeMap<Channel, ConnectionId>,
-    pub(super) posts: Posts,
-    /// The connection of a snapshot that is being sent to the member.
-    pub(super) snapshot: Option<ConnectionId>,
-    /// Since when there has been a stream from the member. Without one, messages to it may be lost for a long
-    /// time.
+    /// False while the member is known only by its requests, or from those who described the cluster.
+    is_in_log: bool,
+    /// Since when there has been a stream from the member. Without one, messages to it may be lost for long.
     pub(super) connected_since: Option<Monotonic>,
+    /// The number of streams to the member.
+    pub(super) streams_to: usize,
     /// True if there has been a stream to or from the member since it was last reported as gone.
     pub(super) was_reached: bool,
     /// What the member's last stream has said about it.
     pub(super) traits: Traits,
-    pub(super) probe_at: Monotonic,
-    /// The member's clock is not reported again before this time.
-    pub(super) warn_at: Monotonic,
-    /// Why the last snapshot to the member has failed, if it has.
-    pub(super) snapshot_failure: Option<String>,
     /// The last news that was reported about the member.
     pub(super) told: Option<News>,
 }
 
-/// A stream from a member. It exists or has to be asked for.
-#[derive(Clone, Copy, Debug)]
-pub(super) struct Wanted {
-    pub(super) connection: Option<ConnectionId>,
-    /// True once the other side has agreed to the stream.
-    pub(super) is_open: bool,
-    /// The stream is not asked for before this time.
-    pub(super) dial_at: Monotonic,
-}
-
 impl Peer {
-    /// Makes a member that the log does not name yet.
-    fn new(urls: &[String]) -> Peer {
-        Peer {
-            urls: Urls::new(urls),
-            is_remote: true,
-            receiving: BTreeMap::new(),
-            sending: BTreeMap::new(),
-            posts: Posts::default(),
-            snapshot: None,
-            connected_since: None,
-            was_reached: false,
-            traits: Traits::default(),
-            probe_at: Monotonic::default(),
-            warn_at: Monotonic::default(),
-            snapshot_failure: None,
-            told: None,
-        }
-    }
-
-    /// Handles that the log now names the member.
-    fn become_member(&mut self, now: Monotonic) {
-        self.is_remote = false;
-        self.want_streams(now);
-        self.probe_at = now + Duration::from_secs(PROBE_SECONDS);
-    }
-
-    /// Asks for the member's streams, unless that was done before.
-    fn want_streams(&mut self, now: Monotonic) {
-        if self.receiving.is_empty() {
-            let stream = Wanted { connection: None, is_open: false, dial_at: now };
-            self.receiving = [Channel::Append, Channel::Message].map(|channel| (channel, stream)).into();
-        }
+    /// Returns true if the member's process has ended, once for each time that it has run.
+    pub(super) fn take_gone(&mut self) -> bool {
+        let has_stream = self.connected_since.is_some() || self.streams_to > 0;
+        let is_refused = self.urls.all.iter().all(|url| self.urls.refused.contains(url));
+        !has_stream && is_refused && std::mem::take(&mut self.was_reached)
     }
 }
 
 /// The URLs of a member. One of them is used until it fails.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(super) struct Urls {
     all: Vec<String>,
     picked: usize,
@@ -107,7 +87,7 @@ impl Urls {
     }
 
     /// Switches to the next URL, unless that has already been done since.
-    fn handle_failure(&mut self, url: &str, why: DialFailed) {
+    pub(super) fn handle_failure(&mut self, url: &str, why: DialFailed) {
         if self.pick() == url {
             self.picked = (self.picked + 1) % self.all.len();
         }
@@ -117,156 +97,118 @@ impl Urls {
         };
     }
 
-    fn are_all_refused(&self) -> bool {
-        self.all.iter().all(|url| self.refused.contains(url))
+    /// Notes that somebody listens at this URL.
+    pub(super) fn handle_listener(&mut self, url: &str) {
+        self.refused.remove(url);
     }
 }
 
-impl Peers {
-    /// Sets the current members of the cluster and all members that it has ever removed. `members` may
-    /// include this member. Connections to new members are opened, and those to members that are gone are
-    /// closed.
-    pub fn set_members(&mut self, now: Monotonic, members: &[Contact], removed: &[MemberId]) {
+/// The other members.
+#[derive(Debug, Default)]
+pub(super) struct Members {
+    own: MemberId,
+    pub(super) known: BTreeMap<MemberId, Peer>,
+    removed: BTreeSet<MemberId>,
+    /// The counters of all members that are known or were known earlier.
+    pub(super) counts: BTreeMap<MemberId, Counts>,
+    /// True if the members or their streams have changed since the driver has asked.
+    pub(super) has_changed: bool,
+    pub(super) news: VecDeque<News>,
+    /// The members of other clusters that were reported. Beyond a limit, no further ones are.
+    strangers: BTreeSet<News>,
+}
+
+impl Members {
+    pub(super) fn new(own: MemberId) -> Members {
+        Members { own, ..Members::default() }
+    }
+
+    /// Forgets the members that have left according to these lists of the log, and returns them.
+    pub(super) fn retain(&mut self, members: &[Contact], removed: &[MemberId]) -> Vec<MemberId> {
         self.has_changed = true;
         self.removed = removed.iter().copied().collect();
-        let gone = |id: &MemberId, peer: &Peer| {
-            !members.iter().any(|member| member.id == *id) && (!peer.is_remote || removed.contains(id))
+        let has_left = |id: &MemberId, peer: &Peer| {
+            !members.iter().any(|member| member.id == *id) && (peer.is_in_log || removed.contains(id))
         };
-        let gone: Vec<MemberId> =
-            self.members.iter().filter(|(id, peer)| gone(id, peer)).map(|(id, _)| *id).collect();
-        for id in gone {
-            let peer = self.members.remove(&id);
-            if peer.is_some_and(|peer| peer.connected_since.is_some()) {
-                self.count(id).expect("it was known").disconnections += 1;
-            }
-            self.close_all_of(now, id);
-        }
-        for member in members.iter().filter(|member| member.id != self.config.member) {
-            self.counts.entry(member.id).or_default();
-            let peer = self.members.entry(member.id).or_insert_with(|| Peer::new(&member.urls));
-            if peer.urls.all != member.urls {
-                peer.urls = Urls::new(&member.urls);
-            }
-            if peer.is_remote {
-                peer.become_member(now);
+        let left = self.known.iter().filter(|(id, peer)| has_left(id, peer));
+        let left: Vec<MemberId> = left.map(|(id, _)| *id).collect();
+        for id in &left {
+            if self.known.remove(id).is_some_and(|peer| peer.connected_since.is_some()) {
+                self.count(*id, |counts| counts.disconnections += 1);
             }
         }
-        self.wake(now);
+        left
     }
 
-    /// Adds a member that the log does not name yet, and that is answered at the URLs that it gives. Members
-    /// that are already known do not change.
-    pub fn add_remote(&mut self, remote: &Contact) {
-        let remotes = self.members.values().filter(|peer| peer.is_remote).count();
-        if remote.id == self.config.member || self.removed.contains(&remote.id) || remotes >= REMOTES_MAX {
-            return;
+    /// Adds or updates a member that the log names. Returns true if the log did not name it before.
+    pub(super) fn add_from_log(&mut self, member: &Contact) -> bool {
+        let peer = self.add(member);
+        if peer.urls.all != member.urls {
+            peer.urls = Urls::new(&member.urls);
         }
-        self.counts.entry(remote.id).or_default();
-        self.members.entry(remote.id).or_insert_with(|| Peer::new(&remote.urls));
+        !std::mem::replace(&mut peer.is_in_log, true)
     }
 
-    /// Adds a member that this one was told of while it joins. This member asks it for streams before the log
-    /// names it. So joining also works if the other members can't connect to this one.
-    pub fn add_told(&mut self, told: &Contact) {
-        self.add_remote(told);
-        if let Some(peer) = self.members.get_mut(&told.id) {
-            peer.want_streams(Monotonic::default());
-            self.wake(Monotonic::default());
+    pub(super) fn add_remote(&mut self, remote: &Contact) {
+        let remotes = self.known.values().filter(|peer| !peer.is_in_log).count();
+        if remote.id != self.own && !self.is_removed(remote.id) && remotes < REMOTES_MAX {
+            self.add(remote);
         }
     }
 
-    /// Returns true if the log names the member.
-    pub(super) fn is_member(&self, id: MemberId) -> bool {
-        self.members.get(&id).is_some_and(|peer| !peer.is_remote)
+    fn add(&mut self, Contact { id, urls }: &Contact) -> &mut Peer {
+        self.counts.entry(*id).or_default();
+        self.known.entry(*id).or_insert_with(|| Peer { urls: Urls::new(urls), ..Peer::default() })
     }
 
-    /// Returns true if [`Peers::connected_since`] or [`Peers::traits`] may have changed since the last call.
-    pub fn take_changed(&mut self) -> bool {
-        std::mem::take(&mut self.has_changed)
+    pub(super) fn is_in_log(&self, id: MemberId) -> bool {
+        self.known.get(&id).is_some_and(|peer| peer.is_in_log)
     }
 
-    /// Returns since when a member has been connected without interruption.
-    pub fn connected_since(&self, id: MemberId) -> Option<Monotonic> {
-        self.members.get(&id)?.connected_since
+    pub(super) fn is_removed(&self, id: MemberId) -> bool {
+        self.removed.contains(&id)
     }
 
-    /// Returns what another member has said about itself.
-    pub fn traits(&self, id: MemberId) -> Traits {
-        self.members.get(&id).map_or_else(Traits::default, |peer| peer.traits)
+    /// Returns false for a message from a removed member, or to another one that had this one's address.
+    pub(super) fn is_welcome(&self, message: &Message) -> bool {
+        message.to == self.own && !self.is_removed(message.from)
     }
 
-    /// Asks for missing streams and sends probes, as far as they are due.
-    pub(super) fn dial_due(&mut self, now: Monotonic) {
-        let (mut streams, mut probes) = (Vec::new(), Vec::new());
-        for (id, peer) in &mut self.members {
-            for (channel, stream) in &mut peer.receiving {
-                if stream.connection.is_none() && stream.dial_at <= now {
-                    stream.dial_at = now + Duration::from_millis(REDIAL_MILLISECONDS);
-                    streams.push((*id, *channel));
-                }
-            }
-            if !peer.is_remote && peer.probe_at <= now {
-                peer.probe_at = now + Duration::from_secs(PROBE_SECONDS);
-                probes.push(*id);
-            }
-        }
-        for (from, channel) in streams {
-            self.dial_stream(now, from, channel);
-        }
-        for id in probes {
-            self.probe(now, id);
-            if self.members[&id].told.is_none() {
-                // Members that start together have found each other by now.
-                self.note_news(id, News::Silent(id));
-            }
+    /// Changes the counters of a member, unless it was never known.
+    pub(super) fn count(&mut self, id: MemberId, change: impl FnOnce(&mut Counts)) {
+        if let Some(counts) = self.counts.get_mut(&id) {
+            change(counts);
         }
     }
 
-    /// Returns when [`Peers::dial_due`] has something to do.
-    pub(super) fn next_dial(&self) -> Option<Monotonic> {
-        let due = self.members.values().flat_map(|peer| {
-            let missing = peer.receiving.values().filter(|stream| stream.connection.is_none());
-            missing.map(|stream| stream.dial_at).chain((!peer.is_remote).then_some(peer.probe_at))
-        });
-        due.min()
-    }
-
-    /// Handles a failed attempt to use a URL.
-    pub(super) fn note_failure(&mut self, id: MemberId, url: &str, why: DialFailed) {
-        let Some(peer) = self.members.get_mut(&id) else { return };
-        peer.urls.handle_failure(url, why);
-        self.report_if_gone(id);
-    }
-
-    /// Reports a member whose process has ended, once for each time that it has run.
-    pub(super) fn report_if_gone(&mut self, id: MemberId) {
-        let Some(peer) = self.members.get_mut(&id) else { return };
-        let has_stream = peer.connected_since.is_some() || !peer.sending.is_empty();
-        if !has_stream && peer.urls.are_all_refused() && std::mem::take(&mut peer.was_reached) {
-            self.effects.push_back(Effect::Gone(id));
-        }
-    }
-
-    /// Notes that somebody listens at this URL.
-    pub(super) fn note_listener(&mut self, id: MemberId, url: &str) {
-        if let Some(peer) = self.members.get_mut(&id) {
-            peer.urls.refused.remove(url);
-        }
-    }
-
-    /// Updates the state of a member after a stream from it was opened or closed.
-    pub(super) fn note_streams(&mut self, now: Monotonic, id: MemberId) {
-        let Some(peer) = self.members.get_mut(&id) else { return };
+    /// Notes whether any stream from a member is open, after one was opened or closed.
+    pub(super) fn note_streams(&mut self, now: Monotonic, id: MemberId, is_heard: bool) {
+        let Some(peer) = self.known.get_mut(&id) else { return };
         self.has_changed = true;
-        let is_heard = peer.receiving.values().any(|stream| stream.is_open);
-        let was_heard = peer.connected_since.is_some();
-        peer.connected_since = peer.connected_since.or(Some(now)).filter(|_| is_heard);
-        peer.was_reached |= is_heard;
         if is_heard {
+            peer.connected_since.get_or_insert(now);
+            peer.was_reached = true;
             self.note_news(id, News::Heard(id));
-        } else if was_heard {
-            self.count(id).expect("it is known").disconnections += 1;
+        } else if peer.connected_since.take().is_some() {
+            self.count(id, |counts| counts.disconnections += 1);
             self.note_news(id, News::Silent(id));
+        }
+    }
+
+    /// Notes the new state of a member.
+    pub(super) fn note_news(&mut self, member: MemberId, news: News) {
+        if let Some(peer) = self.known.get_mut(&member)
+            && peer.told.replace(news.clone()).as_ref() != Some(&news)
+        {
+            self.news.push_back(news);
+        }
+    }
+
+    /// Notes that a member of another cluster was refused.
+    pub(super) fn note_stranger(&mut self, member: MemberId, cluster: u64) {
+        let news = News::Stranger { member, cluster };
+        if self.strangers.len() < REMOTES_MAX && self.strangers.insert(news.clone()) {
+            self.news.push_back(news);
         }
     }
 }

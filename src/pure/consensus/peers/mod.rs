@@ -7,7 +7,7 @@
 //! Always true: the data that may wait is bounded; data beyond that is dropped, and the loss is reported.
 //! Nothing that belongs to a connection is handled after the connection's end. A message for another member,
 //! or from a removed one, never reaches Raft.
-//! Not here: sockets and TLS, the meaning of a message (`raft`), the formats (`wire::peer`, `wire::http1`),
+//! Not here: sockets and TLS, the meaning of a message (`raft`), the formats (`peer_wire`, `wire::http1`),
 //! and the content of a snapshot (`etcd`).
 //!
 //! # Who connects to whom
@@ -22,7 +22,7 @@
 //! |<- GET /raft/stream/msgapp/B, GET /raft/stream/message/B --|   A's messages to B leave on these
 //! |-- POST /raft -------------------------------------------->|   one message, while B has not connected yet
 //! |-- POST /raft/snapshot ----------------------------------->|   a snapshot, on a connection of its own
-//! |-- POST /leases, GET /version ... ------------------------>|   questions, on a few connections of each kind
+//! |-- POST /leases, GET /version ... ------------------------>|   questions, on a few shared connections
 //! ```
 //!
 //! A stream that is silent for 5 s counts as dead, so it carries heartbeats, which Raft never sees. A member
@@ -37,258 +37,76 @@
 //! [`Peers::poll_effect`] returns, in their order, until it returns `None`. Call [`Peers::handle_timeout`] at
 //! [`Peers::next_timeout`].
 //!
-//! | file | owns |
-//! |---|---|
-//! | `members` | the known members, their URLs, and the streams that are missing |
-//! | `sending` | outgoing messages: the way that each one takes, streams to others, posts |
-//! | `receiving` | streams from others |
-//! | `serving` | connections that others have opened, until their purpose is known |
-//! | `gate` | which requests are accepted, with etcd's checks in etcd's order |
-//! | `questions`, `answers` | requests other than messages, and responses with etcd's bytes |
-//! | `asking` | the node's questions, and the connections that they share |
-//! | `calls` | requests to another member and their responses |
-//! | `snapshots` | the transfer of snapshots in both directions, part by part |
-//! | `connections` | each connection: its purpose, its bytes, its deadline, its end |
-//! | `output` | the outgoing bytes of one connection |
-//! | `counts` | the counters of each member |
-//! | `news` | changes that an operator may want to know of |
+//! # The parts
+//!
+//! [`Peers`] passes each event to the part that it concerns. A part has its own state, gets the `Core` that
+//! all of them share, and calls no other part. Only [`Peers`] ends connections: a part returns `Next::Close`,
+//! and is then told of the end like of any other. No file uses one that uses it back.
 
 mod answers;
 mod asking;
 mod calls;
+mod config;
 mod connections;
+mod core;
 mod counts;
+mod effects;
 mod gate;
+mod http;
 mod members;
 mod news;
 mod output;
+mod probes;
 mod questions;
 mod receiving;
 mod sending;
 mod serving;
 mod snapshots;
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
 use bytes::Bytes;
 
 use crate::raft::{MemberId, Message};
-use etchd_stdx::limits::peers::{SILENCE_SECONDS, STREAM_BYTES_MAX};
+use etchd_stdx::limits::peers::{ACCEPTED_MAX, STREAM_BYTES_MAX};
 use etchd_stdx::time::Monotonic;
 
-use asking::Pool;
-use connections::Connection;
-use members::Peer;
-use questions::Kind;
+use asking::{Asker, PoolId};
+use calls::{Call, Purpose};
+use connections::{Connection, Connections, Next, Role};
+use core::Core;
+use members::Members;
+use probes::Prober;
+use receiving::Receiver;
+use sending::{Sender, keep_last_responses};
+use serving::{Phase, Serving};
+use snapshots::SnapshotSender;
 
-pub use answers::{Answer, LeaseLeft};
-pub use asking::QuestionId;
-pub use calls::{CallFailed, Reply};
+pub use answers::{Answer, LeaseLeft, Reply};
+pub use config::{Config, Timeouts};
 pub use counts::{Counts, Transfers};
+pub use effects::{CallFailed, ConnectionId, DialFailed, Effect, PeerRequest, QuestionId, SnapshotEvent};
+pub use members::{Contact, LockRules, Traits};
 pub use news::{News, Probe};
 pub use questions::Question;
-pub use serving::PeerRequest;
-
-/// Settings that do not change while a member runs.
-#[derive(Clone, Debug)]
-pub struct Config {
-    /// This member's id.
-    pub member: MemberId,
-    /// The id of its cluster.
-    pub cluster: u64,
-    /// The version of etcd that this member announces, as in `3.7.0`. It is a promise, because leaders raise
-    /// the cluster's version by it.
-    pub version: String,
-    /// The URLs at which others reach this member, `--initial-advertise-peer-urls`.
-    pub urls: Vec<String>,
-    /// `--election-timeout`. The opening of a connection may take one second more.
-    pub election_timeout: Duration,
-    /// When a connection to another member is considered dead.
-    pub timeouts: Timeouts,
-    /// `--avoid-leading`, which the others are told.
-    pub avoids_leading: bool,
-}
-
-/// What a member says about itself at the beginning of its streams. A member of etcd says nothing.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Traits {
-    /// What the member's calls of Lock and Campaign can bear.
-    pub lock_rules: LockRules,
-    /// True if the member has `--avoid-leading`.
-    pub avoids_leading: bool,
-}
-
-/// What the calls of Lock and Campaign do at a member, on which the clean-up of other calls relies. Each value includes those
-/// before it. Decision 0020 has the rules.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub enum LockRules {
-    /// They behave as those of etcd.
-    #[default]
-    OfEtcd,
-    /// A repeated call marks its key.
-    Marks,
-    /// A call that waits enters again if the clean-up of another one has deleted its key.
-    EntersAgain,
-}
-
-/// The times after which a connection to another member is considered dead. None is shorter than the default, because
-/// members send a heartbeat at fixed intervals.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Timeouts {
-    /// The longest silence of the other member (`--raft-read-timeout`).
-    pub read: Duration,
-    /// The longest time for which the other member takes nothing (`--raft-write-timeout`).
-    pub write: Duration,
-}
-
-impl Default for Timeouts {
-    fn default() -> Timeouts {
-        let silence = Duration::from_secs(SILENCE_SECONDS);
-        Timeouts { read: silence, write: silence }
-    }
-}
-
-/// A member and its URLs, as in `http://10.0.0.1:2380`.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Contact {
-    /// The member's id.
-    pub id: MemberId,
-    /// The member's URLs, at least one.
-    pub urls: Vec<String>,
-}
-
-/// Identifies a connection. An id is never used for another one.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct ConnectionId(pub u64);
-
-/// Why a connection could not be opened.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum DialFailed {
-    /// The other machine reports that nobody listens.
-    Refused,
-    /// Any other reason: a timeout, a reset, no route, or a certificate.
-    Other,
-}
-
-/// The effects that the driver has to carry out.
-#[derive(Clone, Debug, PartialEq, Eq)]
-#[must_use]
-pub enum Effect {
-    /// Open a connection, then call [`Peers::handle_connected`] or [`Peers::handle_dial_failed`]. The attempt must
-    /// not wait for another one. It needs no timeout, because an [`Effect::Close`] ends it.
-    Dial {
-        /// The id that the connection has from now on.
-        connection: ConnectionId,
-        /// The scheme, host and port to connect to.
-        url: String,
-    },
-    /// Write these bytes, and call [`Peers::handle_written`] when all of them are written. There is no other
-    /// write for this connection until then.
-    Write {
-        /// The connection to write to.
-        connection: ConnectionId,
-        /// The bytes to write, in at most `SEND_PIECES_MAX` pieces.
-        pieces: Vec<Bytes>,
-    },
-    /// Close this connection, even if something is in progress on it. No further event on it has to be
-    /// reported.
-    Close(ConnectionId),
-    /// Let this connection break when bytes that were written to it stay unacknowledged for this long.
-    LimitUnacknowledged(ConnectionId, Duration),
-    /// Stop reading from this connection until [`Effect::Resume`].
-    Pause(ConnectionId),
-    /// Read from this connection again.
-    Resume(ConnectionId),
-    /// Pass this message to Raft.
-    Deliver(Message),
-    /// Report to Raft that something for this member was lost.
-    Unreachable(MemberId),
-    /// All streams to and from this member have ended, and nobody listens at any of its URLs. Its process is gone, so there is
-    /// no need to wait for a timeout.
-    Gone(MemberId),
-    /// The other members say that this member was removed from the cluster. It has to stop.
-    Removed,
-    /// Another member asks the node a question. Answer it with [`Peers::answer`].
-    Asked {
-        /// The request that waits for the answer.
-        request: PeerRequest,
-        /// The question that the node has to answer.
-        question: Question,
-    },
-    /// The result of a [`Peers::ask`].
-    Answered {
-        /// The id that [`Peers::ask`] returned.
-        question: QuestionId,
-        /// The response, whatever its status.
-        reply: Result<Reply, CallFailed>,
-    },
-    /// A member has answered a probe. Pass the result to [`Peers::compare_clock`], with this member's time.
-    Probed(Probe),
-    /// Something has happened in the transfer of a snapshot.
-    Snapshot(SnapshotEvent),
-}
-
-/// What the driver has to do for the transfer of a snapshot.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum SnapshotEvent {
-    /// There is room for the next part of the snapshot that is being sent to this member. Pass it to
-    /// [`Peers::send_snapshot_part`].
-    Wanted(MemberId),
-    /// Report to Raft whether a snapshot has arrived at its receiver.
-    Sent {
-        /// The member that receives the snapshot.
-        to: MemberId,
-        /// True if the receiver has the snapshot.
-        is_done: bool,
-    },
-    /// A snapshot begins to arrive. Its parts follow.
-    Begins {
-        /// The connection on which it arrives.
-        connection: ConnectionId,
-        /// The message that has to be passed to Raft once the snapshot is on disk.
-        message: Message,
-        /// The members as JSON in the form of etcd's v2 store. Empty from version 3.8 on.
-        data: Bytes,
-    },
-    /// Write the next part of the database to disk, then call [`Peers::handle_snapshot_kept`].
-    Part {
-        /// The connection on which the snapshot arrives.
-        connection: ConnectionId,
-        /// The bytes of this part.
-        bytes: Bytes,
-    },
-    /// The snapshot is complete. Call [`Peers::answer_snapshot`] when it is durable and Raft has the message.
-    Ends(ConnectionId),
-    /// The rest of the snapshot will not arrive. Delete its parts.
-    Lost(ConnectionId),
-}
 
 /// All links of a member to the others.
 #[derive(Debug)]
 pub struct Peers {
-    config: Config,
-    members: BTreeMap<MemberId, Peer>,
-    /// True if the members or their streams have changed since [`Peers::take_changed`].
-    has_changed: bool,
-    removed: BTreeSet<MemberId>,
-    counts: BTreeMap<MemberId, Counts>,
-    connections: BTreeMap<ConnectionId, Connection>,
-    last_connection: ConnectionId,
-    pools: BTreeMap<(MemberId, Kind), Pool>,
-    last_question: QuestionId,
-    /// `STREAM_BYTES_MAX`, unless a test has lowered it.
-    stream_bytes_max: usize,
-    /// The number of messages that were dropped because their stream was full.
-    #[cfg(any(test, feature = "testing"))]
-    dropped: u64,
-    /// Connections that may have something to write, or a new deadline.
-    touched: BTreeSet<ConnectionId>,
-    effects: VecDeque<Effect>,
-    news: VecDeque<News>,
-    strangers: news::Strangers,
-    /// The time before which nothing is due.
-    next_timeout: Monotonic,
+    core: Core,
+    /// Sends Raft's messages, on streams or as posts.
+    sender: Sender,
+    /// Asks for the streams of other members, and reads them.
+    receiver: Receiver,
+    /// Sends the node's questions.
+    asker: Asker,
+    /// Measures round trips, and compares clocks.
+    prober: Prober,
+    /// Sends snapshots. One that arrives belongs to its served connection.
+    snapshots: SnapshotSender,
+    /// Serves the posts, questions and snapshots of others, on each connection that they have opened.
+    served: BTreeMap<ConnectionId, Serving>,
 }
 
 /// The length of the longest queue of each kind.
@@ -311,82 +129,377 @@ impl Peers {
     /// Starts without members. [`Peers::set_members`] adds them.
     pub fn new(config: Config) -> Peers {
         Peers {
-            config,
-            members: BTreeMap::new(),
-            has_changed: false,
-            removed: BTreeSet::new(),
-            counts: BTreeMap::new(),
-            connections: BTreeMap::new(),
-            last_connection: ConnectionId(0),
-            pools: BTreeMap::new(),
-            last_question: QuestionId::default(),
-            stream_bytes_max: STREAM_BYTES_MAX,
-            #[cfg(any(test, feature = "testing"))]
-            dropped: 0,
-            touched: BTreeSet::new(),
-            effects: VecDeque::new(),
-            news: VecDeque::new(),
-            strangers: news::Strangers::default(),
-            next_timeout: Monotonic(u64::MAX),
+            core: Core {
+                members: Members::new(config.member),
+                config,
+                connections: Connections::default(),
+                effects: VecDeque::new(),
+                next_timeout: Monotonic(u64::MAX),
+            },
+            sender: Sender::new(STREAM_BYTES_MAX),
+            receiver: Receiver::default(),
+            asker: Asker::default(),
+            prober: Prober::default(),
+            snapshots: SnapshotSender::default(),
+            served: BTreeMap::new(),
         }
+    }
+
+    /// Sets the current members of the cluster and all members that it has ever removed. `members` may
+    /// include this member. Connections to new members are opened, and those to members that are gone are
+    /// closed.
+    pub fn set_members(&mut self, now: Monotonic, members: &[Contact], removed: &[MemberId]) {
+        for id in self.core.members.retain(members, removed) {
+            self.sender.forget(id);
+            self.receiver.forget(id);
+            self.prober.forget(id);
+            self.snapshots.forget(id);
+            self.close(now, self.core.connections.select(|state| state.member() == Some(id)));
+        }
+        for member in members.iter().filter(|member| member.id != self.core.config.member) {
+            if self.core.members.add_from_log(member) {
+                self.receiver.want(now, member.id);
+                self.prober.add(now, member.id);
+            }
+        }
+        self.core.wake(now);
+    }
+
+    /// Adds a member that the log does not name yet, and that is answered at the URLs that it gives. Members
+    /// that are already known do not change.
+    pub fn add_remote(&mut self, remote: &Contact) {
+        self.core.members.add_remote(remote);
+    }
+
+    /// Adds a member that this one was told of while it joins. This member asks it for streams before the log
+    /// names it. So joining also works if the other members can't connect to this one.
+    pub fn add_told(&mut self, told: &Contact) {
+        self.add_remote(told);
+        if self.core.members.known.contains_key(&told.id) {
+            self.receiver.want(Monotonic::default(), told.id);
+            self.core.wake(Monotonic::default());
+        }
+    }
+
+    /// Returns true if [`Peers::connected_since`] or [`Peers::traits`] may have changed since the last call.
+    pub fn take_changed(&mut self) -> bool {
+        std::mem::take(&mut self.core.members.has_changed)
+    }
+
+    /// Returns since when a member has been connected without interruption.
+    pub fn connected_since(&self, id: MemberId) -> Option<Monotonic> {
+        self.core.members.known.get(&id)?.connected_since
+    }
+
+    /// Returns what another member has said about itself.
+    pub fn traits(&self, id: MemberId) -> Traits {
+        self.core.members.known.get(&id).map_or_else(Traits::default, |peer| peer.traits)
+    }
+
+    /// Returns the counters of each member that this one has ever known, and whether the member is connected
+    /// now.
+    pub fn counts(&self) -> impl Iterator<Item = (MemberId, &Counts, bool)> {
+        self.core.members.counts.iter().map(|(id, counts)| (*id, counts, self.connected_since(*id).is_some()))
+    }
+
+    /// Returns the next change to report.
+    pub fn poll_news(&mut self) -> Option<News> {
+        self.core.members.news.pop_front()
+    }
+
+    /// Compares a member's clock with this one's, which shows `own` since 1970. As in etcd, only the member
+    /// that is ahead reports a difference.
+    pub fn compare_clock(&mut self, now: Monotonic, probe: Probe, own: Duration) {
+        self.prober.compare_clock(&mut self.core, now, probe, own);
+    }
+
+    /// Sends the messages that Raft has made in one step. Messages that can't be sent are dropped, and the
+    /// loss is reported. Snapshots are sent with [`Peers::send_snapshot`].
+    pub fn send(&mut self, now: Monotonic, mut messages: Vec<Message>) {
+        keep_last_responses(&mut messages);
+        for message in messages {
+            self.sender.send(&mut self.core, now, message);
+        }
+    }
+
+    /// Returns the bytes of proposals that may be forwarded to a member now. Further ones have to wait until
+    /// more has been written, because they would be dropped in the end.
+    pub fn forwarding_room(&self, to: MemberId) -> usize {
+        self.sender.forwarding_room(&self.core, to)
+    }
+
+    /// Asks a member a question. Exactly one [`Effect::Answered`] follows.
+    pub fn ask(&mut self, now: Monotonic, to: MemberId, question: Question) -> QuestionId {
+        self.asker.ask(&mut self.core, now, to, question)
+    }
+
+    /// Gives up the questions that only a leader answers, because the leader has changed. The former one may
+    /// be silent, and its connections would then hold them for seconds.
+    pub fn withdraw_questions(&mut self, now: Monotonic) {
+        self.close(now, self.asker.connections_to_leaders());
+    }
+
+    /// Answers an [`Effect::Asked`]. The response leaves after those to earlier requests of the connection.
+    /// Does nothing if the connection is gone.
+    pub fn answer(&mut self, now: Monotonic, request: PeerRequest, answer: &Answer) {
+        let Some(serving) = self.served.get_mut(&request.connection) else { return };
+        let next = serving.answer(&mut self.core, now, request.number, answer);
+        self.proceed(now, request.connection, next);
+    }
+
+    /// Begins to send a snapshot: the message, which names the state of the database, and the members as JSON
+    /// (empty for a cluster of version 3.8 or later). The parts of the database follow when
+    /// [`SnapshotEvent::Wanted`] asks for them. Returns false if the member is not known, or if a snapshot
+    /// is already being sent to it.
+    pub fn send_snapshot(&mut self, now: Monotonic, message: &Message, data: &[u8]) -> bool {
+        self.snapshots.begin(&mut self.core, now, message, data)
+    }
+
+    /// Sends the next part of the database, for which [`SnapshotEvent::Wanted`] has asked. An empty part
+    /// ends the snapshot.
+    pub fn send_snapshot_part(&mut self, to: MemberId, part: &Bytes) {
+        self.snapshots.send_part(&mut self.core, to, part);
+    }
+
+    /// Notes that this many bytes of a snapshot were written to disk. The transfer continues once all bytes
+    /// that the node was given are written.
+    pub fn handle_snapshot_kept(&mut self, now: Monotonic, connection: ConnectionId, bytes: usize) {
+        if let Some(Serving { phase: Phase::Snapshot(incoming), .. }) = self.served.get_mut(&connection) {
+            incoming.handle_kept(&mut self.core, now, bytes);
+        }
+    }
+
+    /// Confirms a snapshot, or refuses it with a text. It may be refused before all of it has arrived. Does
+    /// nothing if the transfer has already ended.
+    pub fn answer_snapshot(&mut self, now: Monotonic, connection: ConnectionId, result: Result<(), &str>) {
+        let Some(serving) = self.served.get_mut(&connection) else { return };
+        serving.answer_snapshot(&mut self.core, now, result);
+    }
+
+    /// Handles a connection that somebody opened to this member.
+    pub fn handle_accepted(&mut self, now: Monotonic) -> ConnectionId {
+        let connection = self.core.connections.insert(now, Role::Serving, String::new());
+        self.served.insert(connection, Serving::new(connection));
+        let all = &self.core.connections.all;
+        if all.values().filter(|state| state.url.is_empty()).count() > ACCEPTED_MAX {
+            let idle = self.served.iter().filter(|(_, serving)| serving.is_idle()).map(|(id, _)| *id);
+            self.close(now, idle.min_by_key(|id| all[id].heard_at));
+        }
+        connection
+    }
+
+    /// Handles a connection that was asked for and is now open.
+    pub fn handle_connected(&mut self, now: Monotonic, connection: ConnectionId) {
+        let Some(state) = self.core.connections.try_touch(connection) else { return };
+        state.is_open = true;
+        state.heard_at = now;
+        state.output.handle_written();
+        if let Some(peer) = state.member().and_then(|to| self.core.members.known.get_mut(&to)) {
+            peer.urls.handle_listener(&state.url);
+        }
+        let Role::Calling(call) = &mut state.role else { return };
+        // Opening a connection takes round trips of its own, with TLS several.
+        call.began_at = now;
+        if let Call { to, purpose: Purpose::Ask(kind), .. } = *call {
+            self.asker.begin(&mut self.core, now, connection, PoolId { to, kind });
+        }
+    }
+
+    /// Handles a connection that was asked for and could not be opened.
+    pub fn handle_dial_failed(&mut self, now: Monotonic, connection: ConnectionId, why: DialFailed) {
+        self.end(now, connection, why);
+    }
+
+    /// Reports that the last [`Effect::Write`] of this connection is done.
+    pub fn handle_written(&mut self, now: Monotonic, connection: ConnectionId) {
+        let Some(state) = self.core.connections.try_touch(connection) else { return };
+        state.output.handle_written();
+        if let Role::Calling(Call { purpose: Purpose::Snapshot, until, .. }) = &mut state.role {
+            *until = now + snapshots::STALLED;
+        }
+    }
+
+    /// Handles bytes that arrived on a connection.
+    pub fn handle_bytes(&mut self, now: Monotonic, connection: ConnectionId, bytes: &[u8]) {
+        let core = &mut self.core;
+        let Some(state) = core.connections.try_touch(connection) else { return };
+        state.heard_at = now;
+        if let Some(from) = state.member() {
+            core.members.count(from, |counts| counts.received_bytes += bytes.len() as u64);
+        }
+        let next = match state.role {
+            Role::Serving => {
+                self.served.get_mut(&connection).expect("it is served").receive(core, now, bytes)
+            }
+            Role::Receiving(stream) => self.receiver.receive(core, now, stream, bytes),
+            Role::Calling(_) => self.receive_replies(now, connection, bytes),
+            // The receiver of a stream has nothing to say.
+            Role::Sending(_) => Next::Keep,
+        };
+        self.proceed(now, connection, next);
+    }
+
+    /// Handles a connection that the other side has closed, or that broke.
+    pub fn handle_closed(&mut self, now: Monotonic, connection: ConnectionId) {
+        self.end(now, connection, DialFailed::Other);
     }
 
     /// Returns the next effect to carry out, or `None` if there is nothing to do until something happens.
     pub fn poll_effect(&mut self, now: Monotonic) -> Option<Effect> {
-        loop {
-            if let Some(effect) = self.effects.pop_front() {
-                return Some(effect);
-            }
-            let connection = self.touched.pop_first()?;
+        while self.core.effects.is_empty() {
+            let connection = self.core.connections.touched.pop_first()?;
             self.settle(now, connection);
         }
+        self.core.effects.pop_front()
     }
 
     /// Returns when [`Peers::handle_timeout`] has to be called at the latest. It may be called at any time.
     pub fn next_timeout(&self) -> Monotonic {
-        self.next_timeout
+        self.core.next_timeout
     }
 
     /// Does what is due: closes connections that were silent for too long, sends heartbeats, and opens
     /// connections.
     pub fn handle_timeout(&mut self, now: Monotonic) {
-        if now < self.next_timeout {
+        if now < self.core.next_timeout {
             return;
         }
-        self.next_timeout = Monotonic(u64::MAX);
-        let connections: Vec<ConnectionId> = self.connections.keys().copied().collect();
-        for connection in connections {
-            self.handle_due(now, connection);
+        self.core.next_timeout = Monotonic(u64::MAX);
+        for connection in self.core.connections.select(|_| true) {
+            let Some(at) = self.due_at(connection) else { continue };
+            let Connection { role, output, .. } = &self.core.connections.all[&connection];
+            match *role {
+                _ if at > now => self.core.wake(at),
+                Role::Sending(stream) if output.busy_since.is_none() => {
+                    self.sender.send_heartbeat(&mut self.core, stream);
+                }
+                _ => self.close(now, [connection]),
+            }
         }
-        self.dial_due(now);
-        if let Some(at) = self.next_dial() {
-            self.wake(at);
-        }
+        self.receiver.handle_timeout(&mut self.core, now);
+        self.prober.handle_timeout(&mut self.core, now);
     }
 
     /// Returns the lengths of the queues. The checker of bounded memory uses them.
     #[cfg(any(test, feature = "testing"))]
     pub fn queues(&self) -> Queues {
-        let (connections, members) = (|| self.connections.values(), self.members.values());
-        let opened: Vec<MemberId> = connections().filter_map(Connection::being_opened_to).collect();
-        let attempts = |to: &MemberId| opened.iter().filter(|other| *other == to).count();
+        let connections = || self.core.connections.all.values();
+        let opened: Vec<_> = connections().filter(|one| !one.is_open).map(Connection::member).collect();
+        let attempts = |to| opened.iter().filter(|other| *other == to).count();
+        let unkept = self.served.values().map(|serving| match &serving.phase {
+            Phase::Snapshot(incoming) if !incoming.is_complete() => incoming.unkept_bytes,
+            _ => 0,
+        });
         Queues {
             output_bytes: connections().map(|one| one.output.waiting_bytes()).max().unwrap_or(0),
-            posts: members.map(|member| member.posts.waiting()).max().unwrap_or(0),
-            snapshot_bytes: connections().map(Connection::unkept_bytes).max().unwrap_or(0),
+            posts: self.core.members.known.keys().map(|to| self.sender.waiting_posts(*to)).max().unwrap_or(0),
+            snapshot_bytes: unkept.max().unwrap_or(0),
             attempts: opened.iter().map(attempts).max().unwrap_or(0),
-            dropped: self.dropped,
+            dropped: self.sender.dropped,
         }
     }
 
     /// Lowers the bound of the streams, so that a test reaches it with little data.
     #[cfg(any(test, feature = "testing"))]
     pub fn set_stream_bytes_max(&mut self, bytes: usize) {
-        self.stream_bytes_max = bytes;
+        self.sender.stream_bytes_max = bytes;
     }
 
-    fn wake(&mut self, at: Monotonic) {
-        self.next_timeout = self.next_timeout.min(at);
+    /// Passes each complete response to the part that has sent the request.
+    fn receive_replies(&mut self, now: Monotonic, connection: ConnectionId, bytes: &[u8]) -> Next {
+        let core = &mut self.core;
+        core.connections.touch(connection).call().input.extend_from_slice(bytes);
+        loop {
+            let state = core.connections.touch(connection);
+            let Ok(done) = state.call().next(now, connection) else { return Next::Close };
+            let Some(done) = done else { return Next::Keep };
+            state.is_unanswered = false;
+            let next = match state.call().purpose {
+                Purpose::Post => self.sender.handle_reply(core, now, &done),
+                Purpose::Probe => Prober::handle_reply(core, &done),
+                Purpose::Snapshot => self.snapshots.handle_reply(core, &done),
+                Purpose::Ask(kind) => self.asker.handle_reply(core, now, kind, done),
+            };
+            if !matches!(next, Next::Keep) {
+                return next;
+            }
+        }
+    }
+
+    /// Does with a connection what its part has decided.
+    fn proceed(&mut self, now: Monotonic, connection: ConnectionId, next: Next) {
+        match next {
+            Next::Keep => {}
+            Next::Close => self.close(now, [connection]),
+            Next::Send(stream) => {
+                let older = self.sender.connection(stream);
+                self.served.remove(&connection);
+                self.sender.begin_stream(&mut self.core, connection, stream);
+                self.close(now, older);
+            }
+        }
+    }
+
+    /// Closes existing connections from this side.
+    fn close(&mut self, now: Monotonic, connections: impl IntoIterator<Item = ConnectionId>) {
+        for connection in connections {
+            self.end(now, connection, DialFailed::Other);
+            self.core.effects.push_back(Effect::Close(connection));
+        }
+    }
+
+    /// Removes a connection, unless that was done before, and tells its part.
+    fn end(&mut self, now: Monotonic, connection: ConnectionId, why: DialFailed) {
+        let core = &mut self.core;
+        let Some(state) = core.connections.all.remove(&connection) else { return };
+        if state.is_unanswered
+            && let Some(member) = state.member()
+            && let Some(peer) = core.members.known.get_mut(&member)
+        {
+            peer.urls.handle_failure(&state.url, why);
+            core.report_if_gone(member);
+        }
+        match state.role {
+            Role::Serving => {
+                let serving = self.served.remove(&connection).expect("it was served");
+                if let Phase::Snapshot(incoming) = serving.phase {
+                    incoming.end(core, now, false);
+                }
+            }
+            Role::Sending(stream) => self.sender.end_stream(core, connection, stream),
+            Role::Receiving(stream) => self.receiver.end(core, now, stream),
+            Role::Calling(Call { to, purpose, .. }) => match purpose {
+                Purpose::Post => self.sender.end_post(core, connection, to),
+                Purpose::Ask(kind) => self.asker.end(core, connection, PoolId { to, kind }, why),
+                Purpose::Snapshot if state.is_unanswered => self.snapshots.handle_lost(core, to, why),
+                Purpose::Snapshot | Purpose::Probe => {}
+            },
+        }
+    }
+
+    /// Writes what waits after something has happened on a connection, and notes when to check it again.
+    fn settle(&mut self, now: Monotonic, connection: ConnectionId) {
+        let Core { connections, members, effects, .. } = &mut self.core;
+        let Some(state) = connections.all.get_mut(&connection) else { return };
+        if let Some(pieces) = state.output.poll(now) {
+            if let Some(counts) = state.member().and_then(|to| members.counts.get_mut(&to)) {
+                counts.sent_bytes += pieces.iter().map(|piece| piece.len() as u64).sum::<u64>();
+            }
+            effects.push_back(Effect::Write { connection, pieces });
+        }
+        if let Role::Calling(Call { to, purpose: Purpose::Snapshot, .. }) = state.role
+            && state.output.waiting_bytes() == 0
+        {
+            effects.extend(self.snapshots.want_part(to));
+        }
+        if let Some(at) = self.due_at(connection) {
+            self.core.wake(at);
+        }
+    }
+
+    fn due_at(&self, connection: ConnectionId) -> Option<Monotonic> {
+        let served = self.served.get(&connection).and_then(|serving| serving.due_at(&self.core));
+        self.core.connections.all[&connection].due_at(&self.core.config, served)
     }
 }
 

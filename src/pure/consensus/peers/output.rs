@@ -42,14 +42,9 @@ impl Sink for Output {
 }
 
 impl Output {
-    /// Makes the output of a connection that is open.
+    /// Makes an output that is ready for its first write.
     pub(super) fn open(now: Monotonic) -> Output {
         Output { written_at: now, ..Output::default() }
-    }
-
-    /// Makes the output of a connection that is being opened. `first` is sent once it is open.
-    pub(super) fn dialling(now: Monotonic, first: Vec<u8>) -> Output {
-        Output { copied: first, busy_since: Some(now), ..Output::open(now) }
     }
 
     /// Returns the number of bytes that the driver has not taken yet.
@@ -57,8 +52,8 @@ impl Output {
         self.uncopied_bytes + self.copied.len()
     }
 
-    /// Appends what `append` writes, as a chunk (RFC 9112, section 7.1). The size is known only afterwards, so it has a fixed number
-    /// of digits.
+    /// Appends what `append` writes, as a chunk (RFC 9112, section 7.1). The size is known only afterwards,
+    /// so it has a fixed number of digits.
     pub(super) fn put_chunk(&mut self, append: impl FnOnce(&mut Output)) {
         let size_at = self.copied.len();
         self.copied.extend_from_slice(b"00000000\r\n");
@@ -75,7 +70,8 @@ impl Output {
 
     fn cut_pieces(&mut self) {
         self.uncopied_bytes += self.copied.len();
-        let (mut rest, mut taken) = (Bytes::from(std::mem::take(&mut self.copied)), 0);
+        let mut rest = Bytes::from(std::mem::take(&mut self.copied));
+        let mut taken = 0;
         for (offset, payload) in self.shared.drain(..) {
             self.pieces.extend([rest.split_to(offset - taken), payload]);
             taken = offset;
@@ -94,7 +90,8 @@ impl Output {
             return None;
         }
         self.cut_pieces();
-        let (mut write, mut room) = (Vec::new(), WRITE_BYTES_MAX);
+        let mut write = Vec::new();
+        let mut room = WRITE_BYTES_MAX;
         while room > 0 && write.len() < SEND_PIECES_MAX {
             let Some(mut piece) = self.pieces.pop_front() else { break };
             if piece.len() > room {
@@ -104,7 +101,8 @@ impl Output {
             write.push(piece);
         }
         self.uncopied_bytes -= WRITE_BYTES_MAX - room;
-        (self.busy_since, self.written_at) = (Some(now), now);
+        self.busy_since = Some(now);
+        self.written_at = now;
         Some(write)
     }
 }
@@ -115,7 +113,9 @@ mod tests {
 
     #[test]
     fn long_payloads_are_not_copied_and_writes_are_bounded() {
-        let (mut output, mut expected, mut long) = (Output::open(Monotonic(0)), Vec::new(), Vec::new());
+        let mut output = Output::open(Monotonic(0));
+        let mut expected = Vec::new();
+        let mut long = Vec::new();
         for (nth, length) in
             [1, SHARED_BYTES_MIN, 300_000, 4_000].into_iter().flat_map(|one| [one; 70]).enumerate()
         {

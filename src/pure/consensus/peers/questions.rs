@@ -2,9 +2,8 @@
 
 use serde_json::Value as Json;
 
-use super::answers::Response;
+use super::http::{HttpRequest, Response};
 use crate::raft::MemberId;
-use etchd_protocol::wire::http1::Request;
 use etchd_protocol::wire::protobuf::{
     DecodeError, Reader, Value, int_field_len, put_int_field, put_message_head, put_uint_field,
     uint_field_len,
@@ -60,7 +59,8 @@ pub(super) enum Kind {
 }
 
 impl Kind {
-    /// True if the next question may be sent and read before this one is answered. Its answer is short and quick.
+    /// True if the next question may be sent and read before this one is answered. Its answer is short and
+    /// quick.
     pub(super) fn is_pipelined(self) -> bool {
         matches!(self, Kind::Renewal | Kind::TimeToLive)
     }
@@ -87,7 +87,7 @@ impl Asks {
     pub(super) fn read(self, body: &[u8]) -> Result<Question, Response> {
         let question = match self {
             Asks::HashKv => hash_kv(body),
-            Asks::RenewLease => lease(body).map(|(lease, _)| Question::RenewLease(lease)).ok(),
+            Asks::RenewLease => lease(body).map(|asked| Question::RenewLease(asked.id)).ok(),
             Asks::LeaseTimeToLive => lease_time_to_live(body).ok(),
         };
         question.ok_or_else(|| Response::error(400, "error unmarshalling request"))
@@ -100,39 +100,35 @@ fn hash_kv(body: &[u8]) -> Option<Question> {
     Some(Question::HashKv { revision })
 }
 
-/// Returns the fields `ID` and `keys` of a LeaseTimeToLiveRequest. A LeaseKeepAliveRequest has only the first
-/// of them.
-fn lease(message: &[u8]) -> Result<(LeaseId, bool), DecodeError> {
-    let (mut lease, mut with_keys) = (0, false);
+/// A LeaseTimeToLiveRequest, or a LeaseKeepAliveRequest, which has only the id.
+#[derive(Default)]
+struct LeaseRequest {
+    id: LeaseId,
+    with_keys: bool,
+}
+
+fn lease(message: &[u8]) -> Result<LeaseRequest, DecodeError> {
+    let mut asked = LeaseRequest::default();
     let mut reader = Reader::new(message);
     while let Some(field) = reader.next()? {
         match (field.number, field.value) {
-            (1, Value::Varint(id)) => lease = id.cast_signed(),
-            (2, Value::Varint(keys)) => with_keys = keys != 0,
+            (1, Value::Varint(id)) => asked.id = id.cast_signed(),
+            (2, Value::Varint(keys)) => asked.with_keys = keys != 0,
             _ => {}
         }
     }
-    Ok((lease, with_keys))
+    Ok(asked)
 }
 
 fn lease_time_to_live(message: &[u8]) -> Result<Question, DecodeError> {
     let mut reader = Reader::new(message);
-    let (mut id, mut with_keys) = (0, false);
+    let mut asked = LeaseRequest::default();
     while let Some(field) = reader.next()? {
         if let (1, Value::Bytes(request)) = (field.number, field.value) {
-            (id, with_keys) = lease(request)?;
+            asked = lease(request)?;
         }
     }
-    Ok(Question::LeaseTimeToLive { lease: id, with_keys })
-}
-
-/// A question in the form of an HTTP request.
-pub(super) struct HttpRequest {
-    pub(super) method: &'static str,
-    pub(super) path: String,
-    /// Header fields in addition to those that every request has.
-    pub(super) fields: Vec<(&'static str, String)>,
-    pub(super) body: Vec<u8>,
+    Ok(Question::LeaseTimeToLive { lease: asked.id, with_keys: asked.with_keys })
 }
 
 impl Question {
@@ -161,9 +157,8 @@ impl Question {
 
     /// Makes the HTTP request that asks the question.
     pub(super) fn http_request(&self) -> HttpRequest {
-        let get =
-            |path: &str| HttpRequest { method: "GET", path: path.to_owned(), fields: vec![], body: vec![] };
-        let post = |path: &str, body| HttpRequest { method: "POST", body, ..get(path) };
+        let get = |path| HttpRequest::new("GET", path, vec![]);
+        let post = |path: &str, body| HttpRequest::new("POST", path, body);
         match self {
             Question::Clock => get("/raft/probing"),
             Question::Members => get("/members"),
@@ -179,11 +174,7 @@ impl Question {
             }
             Question::HashKv { revision } => {
                 let body = format!("{{\"revision\":{revision}}}").into_bytes();
-                HttpRequest {
-                    body,
-                    fields: vec![("Content-Type", "application/json".into())],
-                    ..get("/members/hashkv")
-                }
+                HttpRequest::new("GET", "/members/hashkv", body).with("Content-Type", "application/json")
             }
             Question::RenewLease(lease) => {
                 let mut body = Vec::new();
@@ -200,9 +191,4 @@ impl Question {
             }
         }
     }
-}
-
-/// Returns the text of a header field, or an empty text if the field is missing.
-pub(super) fn text<'a>(request: &'a Request, name: &str) -> &'a str {
-    request.field(name).and_then(|value| std::str::from_utf8(value).ok()).unwrap_or_default()
 }

@@ -1,110 +1,100 @@
-//! The streams from other members, which this member has asked for.
+//! The streams from other members: when this member asks for them, and the messages that arrive on them.
 
-use std::collections::BTreeSet;
+use std::collections::btree_map::{BTreeMap, Entry};
+use std::time::Duration;
 
-use super::connections::Role;
-use super::gate::cluster_of;
-use super::members::Wanted;
-use super::questions::HttpRequest;
-use super::{Config, ConnectionId, Effect, LockRules, News, Peers, Traits};
+use super::connections::{Next, Role, StreamId};
+use super::core::Core;
+use super::effects::{ConnectionId, Effect};
+use super::http::{HttpRequest, cluster_of};
+use super::members::{LockRules, Traits};
+use super::news::News;
 use crate::peer_wire::{Channel, Decoder};
-use crate::raft::{MemberId, Message, MessageKind};
+use crate::raft::{MemberId, Message};
 use etchd_protocol::wire::http1::{Body, Response, take_response};
+use etchd_stdx::limits::peers::REDIAL_MILLISECONDS;
 use etchd_stdx::time::Monotonic;
 
-/// A stream from another member.
+/// Keeps two streams from each member open, except from one that is known only by its requests.
+#[derive(Debug, Default)]
+pub(super) struct Receiver {
+    /// The streams that this member wants, each with the time before which it is not asked for.
+    wanted: BTreeMap<StreamId, Monotonic>,
+    /// Those of them that have a connection.
+    streams: BTreeMap<StreamId, Inbound>,
+}
+
 #[derive(Debug)]
-pub(super) struct Inbound {
-    pub(super) from: MemberId,
-    pub(super) channel: Channel,
+struct Inbound {
+    connection: ConnectionId,
     input: Vec<u8>,
     /// `None` until the other side has agreed to the stream.
     body: Option<Body>,
     decoder: Decoder,
 }
 
-impl Peers {
-    pub(super) fn dial_stream(&mut self, now: Monotonic, from: MemberId, channel: Channel) {
-        let name = match channel {
-            Channel::Append => "msgapp",
-            Channel::Message => "message",
-        };
-        let path = format!("/raft/stream/{name}/{:x}", self.config.member.0);
-        let fields = vec![("X-Raft-To", format!("{:x}", from.0))];
-        let url = self.members[&from].urls.pick().to_owned();
-        let request = self.request(&url, &HttpRequest { method: "GET", path, fields, body: vec![] });
-        let decoder = Decoder::new(channel, from, self.config.member);
-        let stream = Inbound { from, channel, input: vec![], body: None, decoder };
-        let connection = self.dial(now, &url, request, Role::Receiving(stream));
-        self.wanted(from, channel).expect("it is missed").connection = Some(connection);
+impl Receiver {
+    /// Asks for a member's streams from this time on, unless that was done before.
+    pub(super) fn want(&mut self, at: Monotonic, member: MemberId) {
+        for channel in [Channel::Append, Channel::Message] {
+            self.wanted.entry(StreamId { member, channel }).or_insert(at);
+        }
     }
 
-    fn wanted(&mut self, from: MemberId, channel: Channel) -> Option<&mut Wanted> {
-        self.members.get_mut(&from)?.receiving.get_mut(&channel)
+    pub(super) fn forget(&mut self, member: MemberId) {
+        self.wanted.retain(|id, _| id.member != member);
+    }
+
+    /// Asks for the missing streams that are due.
+    pub(super) fn handle_timeout(&mut self, core: &mut Core, now: Monotonic) {
+        for (id, dial_at) in &mut self.wanted {
+            match self.streams.entry(*id) {
+                Entry::Occupied(_) => {}
+                Entry::Vacant(_) if *dial_at > now => core.wake(*dial_at),
+                Entry::Vacant(missing) => {
+                    *dial_at = now + Duration::from_millis(REDIAL_MILLISECONDS);
+                    missing.insert(Inbound::dial(core, now, *id));
+                }
+            }
+        }
     }
 
     /// Handles the end of a stream from a member. The next one will be asked for.
-    pub(super) fn end_inbound(&mut self, now: Monotonic, connection: ConnectionId, stream: &Inbound) {
-        let Some(wanted) = self.wanted(stream.from, stream.channel) else { return };
-        if wanted.connection == Some(connection) {
-            (wanted.connection, wanted.is_open) = (None, false);
-            let dial_at = wanted.dial_at;
-            self.wake(dial_at);
-        }
-        self.note_streams(now, stream.from);
+    pub(super) fn end(&mut self, core: &mut Core, now: Monotonic, id: StreamId) {
+        self.streams.remove(&id);
+        let Some(dial_at) = self.wanted.get(&id) else { return };
+        core.wake(*dial_at);
+        let mut theirs = self.streams.iter().filter(|(other, _)| other.member == id.member);
+        core.members.note_streams(now, id.member, theirs.any(|(_, stream)| stream.body.is_some()));
     }
 
-    pub(super) fn handle_stream_bytes(&mut self, now: Monotonic, connection: ConnectionId, bytes: &[u8]) {
-        let Role::Receiving(stream) = &mut self.touch(connection).role else {
-            unreachable!("told by the caller")
-        };
+    /// Takes the bytes that have arrived on a stream, and passes its messages on.
+    pub(super) fn receive(&mut self, core: &mut Core, now: Monotonic, id: StreamId, bytes: &[u8]) -> Next {
+        let stream = self.streams.get_mut(&id).expect("it has a connection");
         stream.input.extend_from_slice(bytes);
         if stream.body.is_none() {
-            let (status, cluster, traits) = match take_response(&mut stream.input) {
-                Ok(None) => return,
-                Ok(Some((response, body))) => {
-                    stream.body = Some(body);
-                    (response.status, cluster_of(response.field("x-etcd-cluster-id")), traits_of(&response))
-                }
-                Err(_) => return self.close(now, connection),
-            };
-            let (from, channel) = (stream.from, stream.channel);
-            if let Some(cluster) = cluster.filter(|cluster| *cluster != self.config.cluster) {
-                self.note_news(from, News::OfOtherCluster { member: from, cluster });
+            let Ok(response) = take_response(&mut stream.input) else { return Next::Close };
+            let Some((head, body)) = response else { return Next::Keep };
+            core.connections.touch(stream.connection).is_unanswered = false;
+            let cluster = cluster_of(head.field("x-etcd-cluster-id"));
+            if let Some(cluster) = cluster.filter(|cluster| *cluster != core.config.cluster) {
+                core.members.note_news(id.member, News::OfOtherCluster { member: id.member, cluster });
             }
-            if status == 410 {
-                self.effects.push_back(Effect::Removed);
+            if head.status == 410 {
+                core.effects.push_back(Effect::Removed);
             }
-            if status != 200 {
-                return self.close(now, connection);
+            if head.status != 200 {
+                return Next::Close;
             }
-            self.wanted(from, channel).expect("it was").is_open = true;
-            self.members.get_mut(&from).expect("it was").traits = traits;
-            self.note_streams(now, from);
+            stream.body = Some(body);
+            core.members.known.get_mut(&id.member).expect("it has a connection").traits = traits_of(&head);
+            core.members.note_streams(now, id.member, true);
         }
-        self.deliver_all(now, connection);
-    }
-
-    fn deliver_all(&mut self, now: Monotonic, connection: ConnectionId) {
-        loop {
-            let Role::Receiving(stream) = &mut self.touch(connection).role else { unreachable!("as above") };
-            match stream.next() {
-                Ok(Some(message)) => drop(self.deliver(message)),
-                Ok(None) => return,
-                Err(()) => return self.close(now, connection),
-            }
+        while let Ok(message) = stream.next() {
+            let Some(message) = message else { return Next::Keep };
+            core.deliver(message);
         }
-    }
-
-    /// Passes a message to Raft. Returns false if the message does not belong there. Snapshots arrive in
-    /// another way, with their database.
-    pub(super) fn deliver(&mut self, message: Message) -> bool {
-        let is_taken =
-            is_welcome(&self.config, &self.removed, &message) && message.kind != MessageKind::Snapshot;
-        if is_taken {
-            self.effects.push_back(Effect::Deliver(message));
-        }
-        is_taken
+        Next::Close
     }
 }
 
@@ -117,16 +107,18 @@ fn traits_of(head: &Response) -> Traits {
     Traits { lock_rules, avoids_leading: head.field("x-etchd-avoids-leading").is_some() }
 }
 
-/// Returns false for messages from removed members, and for messages to another member. The latter happens
-/// because addresses are reused.
-pub(super) fn is_welcome(config: &Config, removed: &BTreeSet<MemberId>, message: &Message) -> bool {
-    message.to == config.member && !removed.contains(&message.from)
-}
-
 impl Inbound {
-    /// Returns true once the other side has agreed to the stream.
-    pub(super) fn is_open(&self) -> bool {
-        self.body.is_some()
+    fn dial(core: &mut Core, now: Monotonic, id: StreamId) -> Inbound {
+        let name = match id.channel {
+            Channel::Append => "msgapp",
+            Channel::Message => "message",
+        };
+        let path = format!("/raft/stream/{name}/{:x}", core.config.member.0);
+        let request = HttpRequest::new("GET", &path, vec![]).with("X-Raft-To", &format!("{:x}", id.member.0));
+        let connection = core.dial(now, id.member, Role::Receiving(id));
+        core.request(connection, &request);
+        let decoder = Decoder::new(id.channel, id.member, core.config.member);
+        Inbound { connection, input: vec![], body: None, decoder }
     }
 
     /// Returns the next message, or an error at the end of the stream.

@@ -1,40 +1,28 @@
 //! Outgoing messages: which of them are sent, and in which way.
 
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
-use super::answers::Response;
-use super::calls::Purpose;
-use super::connections::Role;
-use super::members::Peer;
-use super::output::Output;
-use super::questions::HttpRequest;
-use super::{ConnectionId, Effect, Peers};
+use super::calls::{Call, Completed, Purpose};
+use super::connections::{Next, Role, StreamId};
+use super::core::Core;
+use super::effects::{ConnectionId, Effect};
+use super::http::{HttpRequest, Response};
 use crate::peer_wire::{Channel, Encoder, Sink, encode_message, message_len};
 use crate::raft::{MemberId, Message, MessageKind};
-use etchd_stdx::limits::peers::{
-    FORWARDING_PARTS, LINK_HEARTBEAT_MILLISECONDS, POSTS_AT_ONCE, POSTS_WAITING_MAX,
-};
+use etchd_stdx::limits::peers::{CALL_IDLE_SECONDS, FORWARDING_PARTS, POSTS_AT_ONCE, POSTS_WAITING_MAX};
 use etchd_stdx::time::Monotonic;
 
 /// A stream to another member, which has asked for it.
 #[derive(Debug)]
-pub(super) struct Outbound {
-    pub(super) to: MemberId,
-    pub(super) channel: Channel,
+struct Outbound {
+    connection: ConnectionId,
     encoder: Encoder,
-}
-
-impl Outbound {
-    /// Appends a heartbeat, which shows that the stream is alive.
-    pub(super) fn put_heartbeat(&self, output: &mut Output) {
-        output.put_chunk(|out| self.encoder.encode_heartbeat(out.buffer()));
-    }
 }
 
 /// Messages to a member that has not asked for streams.
 #[derive(Debug, Default)]
-pub(super) struct Posts {
+struct Posts {
     waiting: VecDeque<Message>,
     /// Number of connections that were opened for these messages.
     open: usize,
@@ -42,162 +30,166 @@ pub(super) struct Posts {
     idle: Vec<ConnectionId>,
 }
 
-impl Posts {
-    /// Returns how many messages wait for a connection.
-    #[cfg(any(test, feature = "testing"))]
-    pub(super) fn waiting(&self) -> usize {
-        self.waiting.len()
-    }
+/// Sends Raft's messages on the streams that their receivers have asked for, and otherwise as posts.
+#[derive(Debug, Default)]
+pub(super) struct Sender {
+    streams: BTreeMap<StreamId, Outbound>,
+    posts: BTreeMap<MemberId, Posts>,
+    /// A stream on which more bytes wait takes no message.
+    pub(super) stream_bytes_max: usize,
+    /// The number of messages that were dropped because their stream was full.
+    pub(super) dropped: u64,
 }
 
-impl Peers {
-    /// Sends the messages that Raft has made in one step. Messages that can't be sent are dropped, and the
-    /// loss is reported. Snapshots are sent with [`Peers::send_snapshot`].
-    pub fn send(&mut self, now: Monotonic, mut messages: Vec<Message>) {
-        keep_last_responses(&mut messages);
-        for message in messages {
-            assert_ne!(message.kind, MessageKind::Snapshot, "it has a database behind it");
-            self.send_one(now, message);
-        }
+impl Sender {
+    pub(super) fn new(stream_bytes_max: usize) -> Sender {
+        Sender { stream_bytes_max, ..Sender::default() }
     }
 
-    /// Returns the bytes of proposals that may be forwarded to a member now. Further ones have to wait until more
-    /// has been written, because they would be dropped in the end.
-    pub fn forwarding_room(&self, to: MemberId) -> usize {
+    pub(super) fn forget(&mut self, member: MemberId) {
+        self.posts.remove(&member);
+    }
+
+    pub(super) fn connection(&self, stream: StreamId) -> Option<ConnectionId> {
+        Some(self.streams.get(&stream)?.connection)
+    }
+
+    pub(super) fn waiting_posts(&self, to: MemberId) -> usize {
+        self.posts.get(&to).map_or(0, |posts| posts.waiting.len())
+    }
+
+    pub(super) fn forwarding_room(&self, core: &Core, to: MemberId) -> usize {
         let room = self.stream_bytes_max / FORWARDING_PARTS;
-        let Some(peer) = self.members.get(&to) else { return room };
-        match peer.sending.get(&Channel::Message) {
-            Some(stream) => room.saturating_sub(self.connections[stream].output.waiting_bytes()),
-            None if peer.posts.waiting.len() < POSTS_WAITING_MAX / 2 => room,
+        match self.connection(StreamId { member: to, channel: Channel::Message }) {
+            Some(id) => room.saturating_sub(core.connections.all[&id].output.waiting_bytes()),
+            None if self.waiting_posts(to) < POSTS_WAITING_MAX / 2 => room,
             None => 0,
         }
     }
 
-    fn send_one(&mut self, now: Monotonic, message: Message) {
-        let to = message.to;
-        // The member may have been removed, or may not be known yet.
-        let Some(peer) = self.members.get(&to) else { return };
-        let append = peer.sending.get(&Channel::Append).filter(|_| message.kind == MessageKind::Append);
-        let Some(connection) = append.or(peer.sending.get(&Channel::Message)).copied() else {
-            return self.post(now, message);
-        };
-        let bytes_max = self.stream_bytes_max;
-        let state = self.touch(connection);
-        if state.output.waiting_bytes() > bytes_max {
-            #[cfg(any(test, feature = "testing"))]
-            {
-                self.dropped += 1;
-            }
-            return self.report_unreachable(to);
+    pub(super) fn send(&mut self, core: &mut Core, now: Monotonic, message: Message) {
+        assert_ne!(message.kind, MessageKind::Snapshot, "it has a database behind it");
+        let mut stream = StreamId { member: message.to, channel: Channel::Append };
+        if message.kind != MessageKind::Append || !self.streams.contains_key(&stream) {
+            stream.channel = Channel::Message;
         }
-        let Role::Sending(stream) = &mut state.role else { unreachable!("only streams are listed there") };
-        state.output.put_chunk(|out| stream.encoder.encode(&message, out));
+        let Some(outbound) = self.streams.get_mut(&stream) else { return self.post(core, now, message) };
+        let output = &mut core.connections.touch(outbound.connection).output;
+        if output.waiting_bytes() > self.stream_bytes_max {
+            self.dropped += 1;
+            return core.report_unreachable(message.to);
+        }
+        output.put_chunk(|out| outbound.encoder.encode(&message, out));
     }
 
-    /// Starts a stream that a member has asked for. An older stream of the same kind is closed.
-    pub(super) fn begin_outbound(
-        &mut self,
-        now: Monotonic,
-        connection: ConnectionId,
-        to: MemberId,
-        channel: Channel,
-    ) {
-        let mut head =
-            self.versioned(self.named(Response::empty(200))).with("X-Etchd-Marks-Locks", "2".into());
-        if self.config.avoids_leading {
+    /// Sends a heartbeat, which shows that the stream is alive.
+    pub(super) fn send_heartbeat(&self, core: &mut Core, stream: StreamId) {
+        let Outbound { connection, encoder } = &self.streams[&stream];
+        core.connections.touch(*connection).output.put_chunk(|out| encoder.encode_heartbeat(out.buffer()));
+    }
+
+    /// Starts a stream that a member has asked for. It replaces an older one of the same kind.
+    pub(super) fn begin_stream(&mut self, core: &mut Core, connection: ConnectionId, stream: StreamId) {
+        let mut head = Response::empty(200).named(&core.config).versioned(&core.config);
+        head = head.with("X-Etchd-Marks-Locks", "2".into());
+        if core.config.avoids_leading {
             head = head.with("X-Etchd-Avoids-Leading", "1".into());
         }
-        // etcd never gives up a silent stream. After a partition, its messages would wait until TCP repeats a packet, which
-        // may take as long as the partition did. Without the stream they are posted.
-        let patience = self.config.timeouts.write.max(self.config.election_timeout);
-        self.effects.push_back(Effect::LimitUnacknowledged(connection, patience));
-        let state = self.touch(connection);
+        // etcd never gives up a silent stream. After a partition, its messages would wait until TCP repeats a
+        // packet, which may take as long as the partition did. Without the stream they are posted.
+        let patience = core.config.timeouts.write.max(core.config.election_timeout);
+        core.effects.push_back(Effect::LimitUnacknowledged(connection, patience));
+        let state = core.connections.touch(connection);
         head.write_stream_head(state.output.buffer());
-        state.role = Role::Sending(Outbound { to, channel, encoder: Encoder::new(channel) });
-        let peer = self.members.get_mut(&to).expect("let in as a member");
+        state.role = Role::Sending(stream);
+        self.streams.insert(stream, Outbound { connection, encoder: Encoder::new(stream.channel) });
+        let peer = core.members.known.get_mut(&stream.member).expect("let in as a member");
         peer.was_reached = true;
-        if let Some(older) = peer.sending.insert(channel, connection) {
-            self.close(now, older);
-        }
+        peer.streams_to += 1;
     }
 
     /// Handles the end of a stream to a member. All messages that were still on it are lost.
-    pub(super) fn end_outbound(&mut self, connection: ConnectionId, stream: &Outbound) {
-        if let Some(peer) = self.members.get_mut(&stream.to)
-            && peer.sending.get(&stream.channel) == Some(&connection)
-        {
-            peer.sending.remove(&stream.channel);
+    pub(super) fn end_stream(&mut self, core: &mut Core, connection: ConnectionId, stream: StreamId) {
+        if self.connection(stream) == Some(connection) {
+            self.streams.remove(&stream);
         }
-        self.report_unreachable(stream.to);
-        self.report_if_gone(stream.to);
+        if let Some(peer) = core.members.known.get_mut(&stream.member) {
+            peer.streams_to -= 1;
+        }
+        core.report_unreachable(stream.member);
+        core.report_if_gone(stream.member);
     }
 
-    /// Reports a loss, because Raft otherwise assumes that everything it has sent to this member arrives.
-    pub(super) fn report_unreachable(&mut self, id: MemberId) {
-        if let Some(counts) = self.count(id) {
-            counts.send_failures += 1;
+    fn post(&mut self, core: &mut Core, now: Monotonic, message: Message) {
+        // The member may have been removed, or may not be known yet.
+        if !core.members.known.contains_key(&message.to) {
+            return;
         }
-        let report = Effect::Unreachable(id);
-        if self.members.contains_key(&id) && self.effects.back() != Some(&report) {
-            self.effects.push_back(report);
-        }
-    }
-
-    fn post(&mut self, now: Monotonic, message: Message) {
-        let to = message.to;
-        let posts = &mut self.members.get_mut(&to).expect("looked up by the caller").posts;
+        let posts = self.posts.entry(message.to).or_default();
         if let Some(connection) = posts.idle.pop() {
-            self.call_again(now, connection, &post_request(&message));
+            post_on(core, now, connection, &message);
         } else if posts.open < POSTS_AT_ONCE {
             posts.open += 1;
-            self.call_member(now, to, Purpose::Post(to), &post_request(&message));
+            let connection = core.dial_call(now, message.to, Purpose::Post);
+            post_on(core, now, connection, &message);
         } else if posts.waiting.len() < POSTS_WAITING_MAX {
             posts.waiting.push_back(message);
         } else {
-            self.report_unreachable(to);
+            core.report_unreachable(message.to);
         }
     }
 
-    /// Handles a post that has arrived. Its connection takes the next one.
-    pub(super) fn handle_posted(&mut self, now: Monotonic, connection: ConnectionId, to: MemberId) {
-        let Some(peer) = self.members.get_mut(&to) else { return self.close(now, connection) };
-        match peer.posts.waiting.pop_front() {
-            Some(message) => self.call_again(now, connection, &post_request(&message)),
-            None => peer.posts.idle.push(connection),
+    /// Handles the response to a post. If the message has arrived, its connection takes the next one.
+    pub(super) fn handle_reply(&mut self, core: &mut Core, now: Monotonic, done: &Completed) -> Next {
+        let state = core.connections.touch(done.connection);
+        // Any other status in response to a message counts as a failure. This includes 403, which makes
+        // etcd's senders believe that they were removed. It also comes from a member that has taken over
+        // another one's URL; the streams report a removal reliably.
+        state.is_unanswered = done.reply.status != 204;
+        if state.is_unanswered || !done.keeps_connection {
+            return Next::Close;
         }
+        state.call().until = now + Duration::from_secs(CALL_IDLE_SECONDS);
+        // Nothing else was asked, so that further bytes could only pass for the next response.
+        state.call().input.clear();
+        let Some(posts) = self.posts.get_mut(&done.to) else { return Next::Close };
+        match posts.waiting.pop_front() {
+            Some(message) => post_on(core, now, done.connection, &message),
+            None => posts.idle.push(done.connection),
+        }
+        Next::Keep
     }
 
     /// Handles the end of a connection for posts. If a post was on it, that one is lost, and the waiting ones
     /// are out of date by now.
-    pub(super) fn end_post(&mut self, connection: ConnectionId, to: MemberId) {
-        let Some(Peer { posts, .. }) = self.members.get_mut(&to) else { return };
+    pub(super) fn end_post(&mut self, core: &mut Core, connection: ConnectionId, to: MemberId) {
+        let Some(posts) = self.posts.get_mut(&to) else { return };
         posts.open -= 1;
         if let Some(place) = posts.idle.iter().position(|idle| *idle == connection) {
             posts.idle.remove(place);
         } else {
             let lost = std::mem::take(&mut posts.waiting).len();
-            if let Some(counts) = self.count(to) {
-                counts.send_failures += lost as u64;
-            }
-            self.report_unreachable(to);
+            core.members.count(to, |counts| counts.send_failures += lost as u64);
+            core.report_unreachable(to);
         }
     }
 }
 
-/// A third of the silence after which a stream counts as dead.
-pub(super) const LINK_HEARTBEAT: Duration = Duration::from_millis(LINK_HEARTBEAT_MILLISECONDS);
-
 /// Keeps only the last of several answers to the appends of one leader, because it includes the others.
-fn keep_last_responses(messages: &mut Vec<Message>) {
+pub(super) fn keep_last_responses(messages: &mut Vec<Message>) {
     let mut answered = BTreeSet::new();
     messages.reverse();
     messages.retain(|message| message.kind != MessageKind::AppendResponse || answered.insert(message.to));
     messages.reverse();
 }
 
-fn post_request(message: &Message) -> HttpRequest {
+/// Posts a message on a connection that is new, or whose last post was answered.
+fn post_on(core: &mut Core, now: Monotonic, connection: ConnectionId, message: &Message) {
+    let state = core.connections.touch(connection);
+    state.is_unanswered = true;
+    *state.call() = Call::new(&core.config, now, message.to, Purpose::Post);
     let mut body = Vec::with_capacity(message_len(message, &[]));
     encode_message(message, &[], &mut body);
-    let fields = vec![("Content-Type", "application/protobuf".to_owned())];
-    HttpRequest { method: "POST", path: "/raft".to_owned(), fields, body }
+    let request = HttpRequest::new("POST", "/raft", body).with("Content-Type", "application/protobuf");
+    core.request(connection, &request);
 }

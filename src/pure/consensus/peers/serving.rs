@@ -1,43 +1,34 @@
-//! Connections that others have opened, until their purpose is known.
+//! A connection that somebody else has opened: its requests, and their responses in the same order.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 use std::time::Duration;
 
 use bytes::Bytes;
 
-use super::answers::{Answer, Response};
-use super::connections::{Connection, Role};
-use super::gate::Route;
+use super::answers::Answer;
+use super::connections::Next;
+use super::core::Core;
+use super::effects::{ConnectionId, Effect, PeerRequest};
+use super::gate::{Route, admit};
+use super::http::{Response, refusal};
+use super::questions::Question;
 use super::snapshots::Incoming;
-use super::{ConnectionId, Effect, Peers, SnapshotEvent};
-use crate::peer_wire::Sink;
-use crate::peer_wire::decode_message;
-use crate::raft::MemberId;
-use etchd_protocol::wire::http1::{Body, Refused, Request, reason, take_request};
-use etchd_stdx::limits::peers::{LINGER_SECONDS, PIPELINED_BYTES_MAX, PIPELINED_MAX};
+use crate::peer_wire::{Sink, decode_message};
+use etchd_protocol::wire::http1::{Body, Refused, take_request};
+use etchd_stdx::limits::peers::{IDLE_SECONDS, LINGER_SECONDS, PIPELINED_BYTES_MAX, PIPELINED_MAX};
 use etchd_stdx::time::Monotonic;
 
 /// The server's side of a connection.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(super) struct Serving {
+    connection: ConnectionId,
     /// Received bytes that were not parsed yet.
-    pub(super) input: Vec<u8>,
+    input: Vec<u8>,
     pub(super) phase: Phase,
-    /// The member that sends a snapshot on this connection, and since when.
-    pub(super) snapshot: Option<(MemberId, Monotonic)>,
     /// The requests whose responses were not written yet, in their order. The first one waits for the node.
     pending: VecDeque<Pending>,
     /// The number of responses that were written.
     written: u64,
-}
-
-/// Identifies a request of another member that waits for the node's answer.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct PeerRequest {
-    /// The connection on which the request came.
-    pub connection: ConnectionId,
-    /// The number of earlier requests on that connection.
-    pub number: u64,
 }
 
 /// A request whose response waits for the node, or for earlier responses.
@@ -51,48 +42,21 @@ struct Pending {
     is_pipelined: bool,
 }
 
-impl Serving {
-    /// Returns true while a request waits for the node.
-    pub(super) fn has_questions(&self) -> bool {
-        !self.pending.is_empty()
-    }
-
-    fn takes_request(&self) -> bool {
-        self.pending.len() < PIPELINED_MAX
-            && self.pending.back().is_none_or(|last| last.is_pipelined && last.keeps_connection)
-    }
-
-    /// Appends the responses whose turn it is.
-    fn write_responses(&mut self, now: Monotonic, out: &mut Vec<u8>) {
-        while let Some(Pending { response: Some(response), keeps_connection, .. }) = self.pending.front() {
-            response.write(*keeps_connection, out);
-            if !keeps_connection {
-                self.phase = Phase::over(now);
-            }
-            self.pending.pop_front();
-            self.written += 1;
-        }
-    }
-}
-
 /// The state of a connection:
 ///
 /// ```text
 /// Head --> Body --> Head ... --last response--> Over
-///   +--> Snapshot --> Storing --> Over
+///   +--> Snapshot --> Over
 ///   +--> a stream: the connection leaves this state machine
 /// ```
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(super) enum Phase {
     /// Waits for the head of a request.
-    #[default]
     Head,
     /// Waits for the body of a request.
-    Body(Box<Begun>),
-    /// Receives a snapshot.
+    Body(Begun),
+    /// Receives a snapshot, and waits until the node has stored it.
     Snapshot(Box<Incoming>),
-    /// Waits until the node has stored a snapshot.
-    Storing,
     /// The last response is being sent. Further input is read and discarded for a while, because closing a
     /// connection with unread bytes would also discard the response.
     Over { until: Monotonic },
@@ -107,196 +71,174 @@ impl Phase {
 /// A request whose body is not complete.
 #[derive(Debug)]
 pub(super) struct Begun {
-    request: Request,
     route: Route,
+    keeps_connection: bool,
     body: Body,
     bytes: Vec<u8>,
 }
 
-impl Peers {
-    pub(super) fn handle_request_bytes(&mut self, now: Monotonic, connection: ConnectionId, bytes: &[u8]) {
-        let serving = serving(&mut self.connections, connection);
-        if serving.has_questions() && serving.input.len() > PIPELINED_BYTES_MAX {
-            self.close(now, connection);
-        } else if !matches!(serving.phase, Phase::Over { .. }) {
-            serving.input.extend_from_slice(bytes);
-            self.serve(now, connection);
+/// The result of a step through the input: `None` if another step follows, or the last response as an error.
+type Step = Result<Option<Next>, Response>;
+
+impl Serving {
+    pub(super) fn new(connection: ConnectionId) -> Serving {
+        Serving { connection, input: Vec::new(), phase: Phase::Head, pending: VecDeque::new(), written: 0 }
+    }
+
+    /// Returns true if the other side may send a request but has not begun one.
+    pub(super) fn is_idle(&self) -> bool {
+        matches!(self.phase, Phase::Head) && self.pending.is_empty()
+    }
+
+    /// Returns when the connection is closed if nothing more arrives.
+    pub(super) fn due_at(&self, core: &Core) -> Option<Monotonic> {
+        let heard_at = core.connections.all[&self.connection].heard_at;
+        match &self.phase {
+            Phase::Head if self.is_idle() => Some(heard_at + Duration::from_secs(IDLE_SECONDS)),
+            Phase::Head => None,
+            Phase::Body(_) => Some(heard_at + core.config.timeouts.read),
+            Phase::Snapshot(incoming) => incoming.due_at(heard_at),
+            Phase::Over { until } => Some(*until),
         }
+    }
+
+    pub(super) fn receive(&mut self, core: &mut Core, now: Monotonic, bytes: &[u8]) -> Next {
+        if !self.pending.is_empty() && self.input.len() > PIPELINED_BYTES_MAX {
+            return Next::Close;
+        }
+        if !matches!(self.phase, Phase::Over { .. }) {
+            self.input.extend_from_slice(bytes);
+        }
+        self.serve(core, now)
     }
 
     /// Handles the input until more bytes or an answer are needed.
-    pub(super) fn serve(&mut self, now: Monotonic, connection: ConnectionId) {
-        while let Some(Connection { role: Role::Serving(serving), .. }) =
-            self.connections.get_mut(&connection)
-        {
-            let step = match &serving.phase {
-                Phase::Head if !serving.takes_request() => return,
-                Phase::Head => self.serve_head(now, connection),
-                Phase::Body(_) => self.serve_body(now, connection),
-                Phase::Snapshot(_) => {
-                    self.receive_snapshot(now, connection).map_err(|refused| self.named(refused))
+    fn serve(&mut self, core: &mut Core, now: Monotonic) -> Next {
+        loop {
+            let step = match &mut self.phase {
+                Phase::Head => self.serve_head(core, now),
+                Phase::Body(_) => self.serve_body(core, now),
+                Phase::Snapshot(incoming) if !incoming.is_complete() => {
+                    let Err(refused) = incoming.receive(core, now, &mut self.input) else {
+                        return Next::Keep;
+                    };
+                    Err(refused.named(&core.config))
                 }
-                Phase::Storing | Phase::Over { .. } => return,
+                Phase::Snapshot(_) | Phase::Over { .. } => return Next::Keep,
             };
             match step {
-                Ok(true) => {}
-                Ok(false) => return,
-                Err(response) => return self.respond(now, connection, response, false),
+                Ok(None) => {}
+                Ok(Some(next)) => return next,
+                Err(response) => self.respond(core, now, response, false),
             }
         }
     }
 
-    /// Handles the head of a request. Returns true if it was complete.
-    fn serve_head(&mut self, now: Monotonic, connection: ConnectionId) -> Result<bool, Response> {
-        let Some((request, body)) =
-            take_request(&mut serving(&mut self.connections, connection).input).map_err(refusal)?
-        else {
-            return Ok(false);
-        };
-        let route = match self.admit(&request) {
-            Ok(route) => route,
+    fn serve_head(&mut self, core: &mut Core, now: Monotonic) -> Step {
+        let may_follow = self.pending.back().is_none_or(|last| last.is_pipelined && last.keeps_connection);
+        if !may_follow || self.pending.len() >= PIPELINED_MAX {
+            return Ok(Some(Next::Keep));
+        }
+        let head = take_request(&mut self.input).map_err(refusal)?;
+        let Some((request, body)) = head else { return Ok(Some(Next::Keep)) };
+        let keeps_connection = request.keeps_connection();
+        match admit(core, &request) {
             // There is no need to wait for the body of a refused request.
-            Err(response) => {
-                let keeps_connection = body == Body::NONE && request.keeps_connection();
-                self.respond(now, connection, response, keeps_connection);
-                return Ok(true);
-            }
-        };
-        let serving = serving(&mut self.connections, connection);
-        serving.phase = match route {
+            Err(response) => self.respond(core, now, response, keeps_connection && body == Body::NONE),
             // They take the whole connection.
-            Route::Stream { .. } | Route::Snapshot if serving.has_questions() => {
-                return Err(refusal(Refused(400)));
-            }
-            Route::Stream { to, channel } => {
-                self.begin_outbound(now, connection, to, channel);
-                return Ok(false);
-            }
-            Route::Snapshot => Phase::Snapshot(Box::new(Incoming::new(body))),
-            _ => Phase::Body(Box::new(Begun { request, route, body, bytes: Vec::new() })),
-        };
-        Ok(true)
+            Ok(Route::Stream(_) | Route::Snapshot) if !self.is_idle() => return Err(refusal(Refused(400))),
+            Ok(Route::Stream(stream)) => return Ok(Some(Next::Send(stream))),
+            Ok(Route::Snapshot) => self.phase = Phase::Snapshot(Incoming::new(self.connection, body).into()),
+            Ok(route) => self.phase = Phase::Body(Begun { route, keeps_connection, body, bytes: vec![] }),
+        }
+        Ok(None)
     }
 
-    /// Handles the body of a request. Returns true if it was complete.
-    fn serve_body(&mut self, now: Monotonic, connection: ConnectionId) -> Result<bool, Response> {
-        let serving = serving(&mut self.connections, connection);
-        let Phase::Body(begun) = &mut serving.phase else { unreachable!("told by the caller") };
+    fn serve_body(&mut self, core: &mut Core, now: Monotonic) -> Step {
+        let Phase::Body(begun) = &mut self.phase else { unreachable!("told by the caller") };
         let room = begun.route.body_bytes_max() - begun.bytes.len();
-        let Begun { body, bytes, .. } = begun.as_mut();
-        let taken = body.take(&mut serving.input, room, |part| bytes.extend_from_slice(part));
+        let taken = begun.body.take(&mut self.input, room, |part| begun.bytes.extend_from_slice(part));
         if !taken.map_err(refusal)? {
-            return Ok(false);
+            return Ok(Some(Next::Keep));
         }
-        let body = Bytes::from(std::mem::take(bytes));
-        let keeps_connection = begun.request.keeps_connection();
-        let question = match begun.route.clone() {
-            Route::Question(question) => question,
+        let body = Bytes::from(std::mem::take(&mut begun.bytes));
+        let keeps_connection = begun.keeps_connection;
+        match begun.route.clone() {
+            Route::Question(question) => self.ask_node(core, question, keeps_connection),
             Route::Asks(asks) => match asks.read(&body) {
-                Ok(question) => question,
-                Err(response) => {
-                    self.respond(now, connection, response, keeps_connection);
-                    return Ok(true);
-                }
+                Ok(question) => self.ask_node(core, question, keeps_connection),
+                Err(response) => self.respond(core, now, response, keeps_connection),
             },
             Route::Message => {
-                let response = self.take_message(&body)?;
-                self.respond(now, connection, response, keeps_connection);
-                return Ok(true);
+                let response = take_message(core, &body)?;
+                self.respond(core, now, response, keeps_connection);
             }
-            Route::Stream { .. } | Route::Snapshot => unreachable!("they have phases of their own"),
-        };
-        let request = PeerRequest { connection, number: serving.written + serving.pending.len() as u64 };
-        let (is_named, is_pipelined) = (question.concerns_cluster(), question.kind().is_pipelined());
-        serving.pending.push_back(Pending { response: None, keeps_connection, is_named, is_pipelined });
-        serving.phase = Phase::Head;
-        self.effects.push_back(Effect::Asked { request, question });
-        Ok(true)
-    }
-
-    /// Handles a message that was posted. The response tells the sender whether Raft has the message. If the
-    /// message can't be processed, the connection is closed, as in etcd.
-    fn take_message(&mut self, body: &Bytes) -> Result<Response, Response> {
-        let is_processed = match decode_message(body) {
-            Ok(Some(envelope)) => {
-                if let Some(counts) = self.count(envelope.message.from) {
-                    counts.received_bytes += body.len() as u64;
-                }
-                self.deliver(envelope.message)
-            }
-            Ok(None) => true,
-            Err(_) => return Ok(self.named(Response::error(400, "error unmarshalling raft message"))),
-        };
-        if is_processed {
-            Ok(self.named(Response::empty(204)))
-        } else {
-            Err(self.named(Response::error(500, "error processing raft message")))
+            Route::Stream(_) | Route::Snapshot => unreachable!("they have phases of their own"),
         }
+        Ok(None)
     }
 
-    /// Answers an [`Effect::Asked`]. The response leaves after those to earlier requests of the connection. Does
-    /// nothing if the connection is gone.
-    pub fn answer(&mut self, now: Monotonic, request: PeerRequest, answer: &Answer) {
-        let PeerRequest { connection, number } = request;
-        let Some(Connection { role: Role::Serving(serving), .. }) = self.connections.get(&connection) else {
-            return;
-        };
-        let place = (number - serving.written) as usize;
-        let response = answer.to_response(&self.config.version);
-        let response = if serving.pending[place].is_named { self.named(response) } else { response };
-        let Connection { role: Role::Serving(serving), output, .. } = self.touch(connection) else {
-            unreachable!("it was just seen")
-        };
-        serving.pending[place].response = Some(response);
-        serving.write_responses(now, output.buffer());
-        self.serve(now, connection);
+    fn ask_node(&mut self, core: &mut Core, question: Question, keeps_connection: bool) {
+        let number = self.written + self.pending.len() as u64;
+        let request = PeerRequest { connection: self.connection, number };
+        let is_named = question.concerns_cluster();
+        let is_pipelined = question.kind().is_pipelined();
+        self.pending.push_back(Pending { response: None, keeps_connection, is_named, is_pipelined });
+        self.phase = Phase::Head;
+        core.effects.push_back(Effect::Asked { request, question });
+    }
+
+    pub(super) fn answer(&mut self, core: &mut Core, now: Monotonic, number: u64, answer: &Answer) -> Next {
+        let pending = &mut self.pending[(number - self.written) as usize];
+        let response = answer.to_response(&core.config.version);
+        pending.response = Some(if pending.is_named { response.named(&core.config) } else { response });
+        self.write_responses(core, now);
+        self.serve(core, now)
+    }
+
+    pub(super) fn answer_snapshot(&mut self, core: &mut Core, now: Monotonic, result: Result<(), &str>) {
+        if matches!(self.phase, Phase::Snapshot(_)) {
+            let response = result.map_or_else(|text| Response::error(500, text), |()| Response::empty(204));
+            self.respond(core, now, response.named(&core.config), false);
+        }
     }
 
     /// Ends the request that is being read with a response.
-    pub(super) fn respond(
-        &mut self,
-        now: Monotonic,
-        connection: ConnectionId,
-        response: Response,
-        keeps_connection: bool,
-    ) {
-        let Connection { role: Role::Serving(serving), output, .. } = self.touch(connection) else {
-            unreachable!("told by the caller")
-        };
-        let is_taken = response.status == 204;
-        let next = if keeps_connection { Phase::Head } else { Phase::over(now) };
-        let (phase, snapshot) = (std::mem::replace(&mut serving.phase, next), serving.snapshot.take());
+    fn respond(&mut self, core: &mut Core, now: Monotonic, response: Response, keeps_connection: bool) {
+        if let Phase::Snapshot(incoming) = &self.phase {
+            incoming.end(core, now, response.status == 204);
+        }
+        self.phase = if keeps_connection { Phase::Head } else { Phase::over(now) };
         let response = Some(response);
-        serving.pending.push_back(Pending {
-            response,
-            keeps_connection,
-            is_named: false,
-            is_pipelined: false,
-        });
-        serving.write_responses(now, output.buffer());
-        self.end_request(connection, &phase);
-        self.count_received(snapshot, |since| is_taken.then(|| now.since(since)));
+        self.pending.push_back(Pending { response, keeps_connection, is_named: false, is_pipelined: false });
+        self.write_responses(core, now);
     }
 
-    /// Handles a request that ends before it is complete.
-    pub(super) fn end_request(&mut self, connection: ConnectionId, phase: &Phase) {
-        if matches!(phase, Phase::Snapshot(incoming) if incoming.has_begun()) {
-            self.effects.push_back(Effect::Snapshot(SnapshotEvent::Lost(connection)));
+    /// Sends the responses whose turn it is.
+    fn write_responses(&mut self, core: &mut Core, now: Monotonic) {
+        let out = core.connections.touch(self.connection).output.buffer();
+        while let Some(Pending { response: Some(response), keeps_connection, .. }) = self.pending.front() {
+            response.write(*keeps_connection, out);
+            if !keeps_connection {
+                self.phase = Phase::over(now);
+            }
+            self.pending.pop_front();
+            self.written += 1;
         }
     }
 }
 
-/// Returns the server's side of a connection that has one.
-pub(super) fn serving(
-    connections: &mut BTreeMap<ConnectionId, Connection>,
-    connection: ConnectionId,
-) -> &mut Serving {
-    match connections.get_mut(&connection).map(|state| &mut state.role) {
-        Some(Role::Serving(serving)) => serving,
-        _ => unreachable!("told by the caller"),
+/// Handles a message that was posted. The response tells the sender whether Raft has the message. If the
+/// message can't be processed, the connection is closed, as in etcd.
+fn take_message(core: &mut Core, body: &Bytes) -> Result<Response, Response> {
+    let Ok(envelope) = decode_message(body) else {
+        return Ok(Response::error(400, "error unmarshalling raft message").named(&core.config));
+    };
+    if let Some(envelope) = envelope {
+        core.members.count(envelope.message.from, |counts| counts.received_bytes += body.len() as u64);
+        if !core.deliver(envelope.message) {
+            return Err(Response::error(500, "error processing raft message").named(&core.config));
+        }
     }
-}
-
-pub(super) fn refusal(Refused(status): Refused) -> Response {
-    Response::error(status, reason(status))
+    Ok(Response::empty(204).named(&core.config))
 }

@@ -14,8 +14,16 @@ use etchd_stdx::types::{LogIndex, Term};
 const MOMENT: Duration = Duration::from_millis(10);
 
 fn message(kind: MessageKind, from: usize, to: usize, index: u64) -> Message {
-    let (from, to, index) = (id(from), id(to), LogIndex(index));
-    Message { kind, from, to, term: Term(2), log_term: Term(2), index, ..Message::default() }
+    let index = LogIndex(index);
+    Message {
+        kind,
+        from: id(from),
+        to: id(to),
+        term: Term(2),
+        log_term: Term(2),
+        index,
+        ..Message::default()
+    }
 }
 
 fn append(from: usize, to: usize, index: u64, payload: usize) -> Message {
@@ -35,7 +43,13 @@ fn counts(network: &Network, member: usize, of: usize) -> Counts {
 }
 
 fn dials(network: &Network, member: usize) -> u64 {
-    network.members[member].last_connection.0
+    network.members[member].core.connections.last_id
+}
+
+/// Returns the connections of the streams to a member, that for appends first.
+fn streams(peers: &Peers, to: usize) -> Vec<ConnectionId> {
+    let connection = |channel| peers.sender.connection(connections::StreamId { member: id(to), channel });
+    [Channel::Append, Channel::Message].into_iter().filter_map(connection).collect()
 }
 
 #[test]
@@ -44,9 +58,9 @@ fn messages_travel_on_the_streams_that_their_receiver_has_asked_for() {
     network.run(MOMENT);
     for member in 0..3 {
         for other in (0..3).filter(|other| *other != member) {
-            let peer = &network.members[member].members[&id(other)];
-            assert_eq!(peer.sending.len(), 2, "{member} to {other}");
-            assert!(peer.connected_since.is_some());
+            let peers = &network.members[member];
+            assert_eq!(streams(peers, other).len(), 2, "{member} to {other}");
+            assert!(peers.connected_since(id(other)).is_some());
         }
     }
     let sent = [heartbeat(0, 1, 5), append(0, 1, 7, 30), append(0, 1, 8, 0), heartbeat(0, 2, 4)];
@@ -65,7 +79,11 @@ fn who_has_not_asked_for_streams_gets_posts() {
     let mut network = Network::new(2, 2);
     network.members[0].set_members(network.now, &[], &[]);
     network.run(MOMENT);
-    assert!(network.members[0].members[&id(1)].is_remote, "its request has told where it is");
+    let members = &network.members[0].core.members;
+    assert!(
+        members.known.contains_key(&id(1)) && !members.is_in_log(id(1)),
+        "its request has told where it is"
+    );
     let sent: Vec<Message> = (0..20).map(|index| heartbeat(0, 1, index)).collect();
     network.members[0].send(network.now, sent.clone());
     network.run(MOMENT);
@@ -76,10 +94,10 @@ fn who_has_not_asked_for_streams_gets_posts() {
     // When the log names the member, streams are opened, and the posts end.
     network.members[0].set_members(network.now, &[contact(1)], &[]);
     network.run(Duration::from_millis(4_500));
-    let peer = &network.members[0].members[&id(1)];
-    assert_eq!((peer.sending.len(), peer.is_remote), (2, false));
-    let connections = network.members[0].connections.values();
-    let posts = connections.filter(|state| matches!(state.role, connections::Role::Calling(_)));
+    assert!(network.members[0].core.members.is_in_log(id(1)));
+    assert_eq!(streams(&network.members[0], 1).len(), 2);
+    let connections = network.members[0].core.connections.all.values();
+    let posts = connections.filter(|state| matches!(state.role, Role::Calling(_)));
     assert_eq!(posts.count(), 0, "etcd would close them");
     assert!(network.told[0].is_empty(), "{:?}", network.told[0]);
 }
@@ -112,9 +130,9 @@ fn silent_streams_stay() {
     let mut network = Network::new(2, 3);
     network.run(MOMENT);
     let since = network.members[0].connected_since(id(1));
-    let streams = network.members[0].members[&id(1)].sending.clone();
+    let before = streams(&network.members[0], 1);
     network.run(Duration::from_secs(60));
-    assert_eq!(network.members[0].members[&id(1)].sending, streams);
+    assert_eq!(streams(&network.members[0], 1), before);
     assert_eq!(network.members[0].connected_since(id(1)), since);
     let counts = counts(&network, 0, 1);
     let round_trips = counts.round_trip_seconds;
@@ -158,7 +176,7 @@ fn dead_streams_are_given_up() {
     assert!(!network.was_told(0, &Effect::Gone(id(1))), "nobody has refused");
     network.cut.clear();
     network.run(Duration::from_millis(2_200));
-    assert_eq!(network.members[0].members[&id(1)].sending.len(), 2);
+    assert_eq!(streams(&network.members[0], 1).len(), 2);
     assert!(network.was_told(0, &Effect::Unreachable(id(1))));
 }
 
@@ -178,7 +196,7 @@ fn a_process_that_is_gone_is_known_at_once() {
     assert!((18..=24).contains(&(dials(&network, 0) - before)));
     network.start(1, &[contact(0), contact(2)]);
     network.run(Duration::from_millis(110));
-    assert_eq!(network.members[0].members[&id(1)].sending.len(), 2);
+    assert_eq!(streams(&network.members[0], 1).len(), 2);
 }
 
 #[test]
@@ -296,8 +314,8 @@ fn what_a_slow_member_does_not_take_is_bounded_and_reported() {
     for index in 0..fits as u64 + 5 {
         sender.send(network.now, vec![append(0, 1, index, payload)]);
     }
-    let connection = sender.members[&id(1)].sending[&Channel::Append];
-    let waiting = sender.connections[&connection].output.waiting_bytes();
+    let connection = streams(sender, 1)[0];
+    let waiting = sender.core.connections.all[&connection].output.waiting_bytes();
     assert!(waiting > STREAM_BYTES_MAX && waiting < STREAM_BYTES_MAX + 2 * payload);
     network.run(Duration::from_secs(1));
     assert!(network.was_told(0, &Effect::Unreachable(id(1))));
@@ -331,7 +349,8 @@ fn a_snapshot_goes_part_by_part() {
     // The source returns its parts starting from the end.
     let expected: Vec<u8> = database.rchunks(50_000).flatten().copied().collect();
     assert!(network.snapshots == expected);
-    let (sent, received) = (counts(&network, 0, 1), counts(&network, 1, 0));
+    let sent = counts(&network, 0, 1);
+    let received = counts(&network, 1, 0);
     for (transfers, bytes) in
         [(sent.snapshots_sent, sent.sent_bytes), (received.snapshots_received, received.received_bytes)]
     {

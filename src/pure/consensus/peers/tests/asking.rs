@@ -51,7 +51,7 @@ fn thousands_of_keepalives_share_a_few_connections() {
     }
     assert!(dials(&network, 1) - before <= QUESTION_CONNECTIONS_MAX as u64);
     network.run(Duration::from_secs(5));
-    assert!(network.members[1].pools.is_empty(), "idle connections are closed");
+    assert!(network.members[1].asker.pools.is_empty(), "idle connections are closed");
 }
 
 /// The leader confirms many keepalives with one round of heartbeats, so it has to see them together.
@@ -108,7 +108,9 @@ fn questions_to_a_silent_leader_are_withdrawn_at_once() {
 #[test]
 fn each_question_has_one_result_whatever_happens_to_its_connection() {
     for seed in 0..20 {
-        let (mut network, mut prng, mut asked) = (Network::new(2, seed), Prng::new(seed), Vec::new());
+        let mut network = Network::new(2, seed);
+        let mut prng = Prng::new(seed);
+        let mut asked = Vec::new();
         for lease in 0..600 {
             network.resets = [0, 0, 30, 3][prng.below(4) as usize];
             match prng.below(200) {

@@ -196,11 +196,14 @@ fn idle_connections_make_room() {
     peers.handle_bytes(Monotonic(1), first, format!("{MEMBER}Content-Length: 1\r\n\r\n").as_bytes());
     let idle = peers.handle_accepted(Monotonic(2));
     for count in 3..=ACCEPTED_MAX as u64 + 1 {
-        assert!(peers.connections.contains_key(&idle));
+        assert!(peers.core.connections.all.contains_key(&idle));
         peers.handle_accepted(Monotonic(count));
     }
-    assert!(!peers.connections.contains_key(&idle));
-    assert_eq!((peers.connections.len(), peers.connections.contains_key(&first)), (ACCEPTED_MAX, true));
+    assert!(!peers.core.connections.all.contains_key(&idle));
+    assert_eq!(
+        (peers.core.connections.all.len(), peers.core.connections.all.contains_key(&first)),
+        (ACCEPTED_MAX, true)
+    );
 }
 
 /// Members are listed as in etcd: in ascending order of their ids, and without empty fields.

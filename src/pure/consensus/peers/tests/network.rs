@@ -153,8 +153,8 @@ impl Network {
         }
         // The connection ids continue after a restart. Otherwise the new process would receive events that
         // are meant for the old one.
-        let last_connection = self.members[member].last_connection;
-        self.members[member] = Peers { last_connection, ..Peers::new(config(member)) };
+        let old = std::mem::replace(&mut self.members[member], Peers::new(config(member)));
+        self.members[member].core.connections.last_id = old.core.connections.last_id;
     }
 
     pub fn start(&mut self, member: usize, members: &[Contact]) {
@@ -304,7 +304,8 @@ impl Network {
         if self.stopped.contains(&member) {
             return;
         }
-        let (now, peers) = (self.now, &mut self.members[member]);
+        let now = self.now;
+        let peers = &mut self.members[member];
         match event {
             Event::Connected => peers.handle_connected(now, connection),
             Event::Refused => peers.handle_dial_failed(now, connection, DialFailed::Refused),

@@ -1,0 +1,72 @@
+//! The state that all parts use: the settings, the members, the connections, and the effects.
+
+use std::collections::VecDeque;
+
+use super::calls::{Call, Purpose};
+use super::config::Config;
+use super::connections::{Connections, Role};
+use super::effects::{ConnectionId, Effect};
+use super::http::HttpRequest;
+use super::members::{Members, Peer};
+use crate::peer_wire::Sink;
+use crate::raft::{MemberId, Message, MessageKind};
+use etchd_stdx::time::Monotonic;
+
+#[derive(Debug)]
+pub(super) struct Core {
+    pub(super) config: Config,
+    pub(super) members: Members,
+    pub(super) connections: Connections,
+    pub(super) effects: VecDeque<Effect>,
+    /// The time before which nothing is due.
+    pub(super) next_timeout: Monotonic,
+}
+
+impl Core {
+    pub(super) fn wake(&mut self, at: Monotonic) {
+        self.next_timeout = self.next_timeout.min(at);
+    }
+
+    /// Opens a connection to a known member.
+    pub(super) fn dial(&mut self, now: Monotonic, to: MemberId, role: Role) -> ConnectionId {
+        let url = self.members.known[&to].urls.pick().to_owned();
+        let connection = self.connections.insert(now, role, url.clone());
+        self.effects.push_back(Effect::Dial { connection, url });
+        connection
+    }
+
+    pub(super) fn dial_call(&mut self, now: Monotonic, to: MemberId, purpose: Purpose) -> ConnectionId {
+        self.dial(now, to, Role::Calling(Call::new(&self.config, now, to, purpose)))
+    }
+
+    /// Sends a request as soon as its connection is open.
+    pub(super) fn request(&mut self, connection: ConnectionId, request: &HttpRequest) {
+        let state = self.connections.touch(connection);
+        request.write(&self.config, &state.url, state.output.buffer());
+    }
+
+    /// Passes a message to Raft. Returns false if the message does not belong there. Snapshots arrive in
+    /// another way, with their database.
+    pub(super) fn deliver(&mut self, message: Message) -> bool {
+        let is_taken = self.members.is_welcome(&message) && message.kind != MessageKind::Snapshot;
+        if is_taken {
+            self.effects.push_back(Effect::Deliver(message));
+        }
+        is_taken
+    }
+
+    /// Reports a loss, because Raft otherwise assumes that everything it has sent to this member arrives.
+    pub(super) fn report_unreachable(&mut self, id: MemberId) {
+        self.members.count(id, |counts| counts.send_failures += 1);
+        let report = Effect::Unreachable(id);
+        if self.members.known.contains_key(&id) && self.effects.back() != Some(&report) {
+            self.effects.push_back(report);
+        }
+    }
+
+    pub(super) fn report_if_gone(&mut self, id: MemberId) {
+        if self.members.known.get_mut(&id).is_some_and(Peer::take_gone) {
+            self.effects.push_back(Effect::Gone(id));
+        }
+    }
+}

@@ -1,0 +1,139 @@
+//! Requests and responses as this member writes them, and the header fields by which members know each other.
+
+use std::io::Write;
+
+use super::config::Config;
+use crate::cluster::urls::authority;
+use crate::raft::MemberId;
+use etchd_protocol::wire::http1::{Refused, reason};
+
+/// The oldest cluster version in which this member can work. All members of version 3.x announce this one.
+pub(super) const MIN_CLUSTER_VERSION: &str = "3.0.0";
+
+/// A request to another member.
+pub(super) struct HttpRequest {
+    method: &'static str,
+    path: String,
+    /// Header fields in addition to those that every request has.
+    pub(super) fields: Vec<(&'static str, String)>,
+    body: Vec<u8>,
+}
+
+impl HttpRequest {
+    pub(super) fn new(method: &'static str, path: &str, body: Vec<u8>) -> HttpRequest {
+        HttpRequest { method, path: path.to_owned(), fields: vec![], body }
+    }
+
+    pub(super) fn with(mut self, name: &'static str, value: &str) -> HttpRequest {
+        self.fields.push((name, value.to_owned()));
+        self
+    }
+
+    /// Appends the request, with the header fields in which members describe themselves.
+    pub(super) fn write(&self, config: &Config, url: &str, out: &mut Vec<u8>) {
+        self.write_head(config, url, out);
+        write!(out, "Content-Length: {}\r\n\r\n", self.body.len()).expect("memory takes all");
+        out.extend_from_slice(&self.body);
+    }
+
+    /// Appends the head up to the field that says how the body is framed.
+    pub(super) fn write_head(&self, config: &Config, url: &str, out: &mut Vec<u8>) {
+        let HttpRequest { method, path, fields, body } = self;
+        out.reserve(512 + body.len());
+        write!(out, "{method} {path} HTTP/1.1\r\nHost: {}\r\n", authority(url)).expect("memory takes all");
+        // Nobody looks at these fields in questions about leases, of which there are thousands a second.
+        if !path.starts_with("/leases") {
+            write!(
+                out,
+                "X-Server-From: {:x}\r\nX-Server-Version: {}\r\nX-Min-Cluster-Version: {MIN_CLUSTER_VERSION}\r\n\
+                 X-Etcd-Cluster-ID: {:x}\r\nX-PeerURLs: {}\r\n",
+                config.member.0,
+                config.version,
+                config.cluster,
+                config.urls.join(","),
+            )
+            .expect("memory takes all");
+        }
+        for (name, value) in fields {
+            write!(out, "{name}: {value}\r\n").expect("memory takes all");
+        }
+    }
+}
+
+/// A complete HTTP response.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) struct Response {
+    pub(super) status: u16,
+    pub(super) fields: Vec<(&'static str, String)>,
+    pub(super) body: Vec<u8>,
+}
+
+impl Response {
+    pub(super) fn ok(content_type: &str, body: Vec<u8>) -> Response {
+        Response { status: 200, fields: vec![("Content-Type", content_type.into())], body }
+    }
+
+    pub(super) fn empty(status: u16) -> Response {
+        Response { status, fields: vec![], body: vec![] }
+    }
+
+    /// Makes an error in Go's form: the text and a newline.
+    pub(super) fn error(status: u16, text: &str) -> Response {
+        let content_type = ("Content-Type", "text/plain; charset=utf-8".into());
+        let fields = vec![content_type, ("X-Content-Type-Options", "nosniff".into())];
+        Response { status, fields, body: format!("{text}\n").into_bytes() }
+    }
+
+    pub(super) fn with(mut self, name: &'static str, value: String) -> Response {
+        self.fields.push((name, value));
+        self
+    }
+
+    /// Adds the cluster's id. New members learn the id from it.
+    pub(super) fn named(self, config: &Config) -> Response {
+        self.with("X-Etcd-Cluster-Id", format!("{:x}", config.cluster))
+    }
+
+    /// Adds this member's version.
+    pub(super) fn versioned(self, config: &Config) -> Response {
+        self.with("X-Server-Version", config.version.clone())
+    }
+
+    /// Appends the response. `keeps_connection` says whether another one may follow it.
+    pub(super) fn write(&self, keeps_connection: bool, out: &mut Vec<u8>) {
+        self.write_head(out);
+        if self.status != 204 {
+            write!(out, "Content-Length: {}\r\n", self.body.len()).expect("memory takes all");
+        }
+        out.extend_from_slice(if keeps_connection { b"\r\n" } else { b"Connection: close\r\n\r\n" });
+        out.extend_from_slice(&self.body);
+    }
+
+    /// Appends the head of a response whose body has no end.
+    pub(super) fn write_stream_head(&self, out: &mut Vec<u8>) {
+        self.write_head(out);
+        out.extend_from_slice(b"Transfer-Encoding: chunked\r\n\r\n");
+    }
+
+    fn write_head(&self, out: &mut Vec<u8>) {
+        write!(out, "HTTP/1.1 {} {}\r\n", self.status, reason(self.status)).expect("memory takes all");
+        for (name, value) in &self.fields {
+            write!(out, "{name}: {value}\r\n").expect("memory takes all");
+        }
+    }
+}
+
+pub(super) fn refusal(Refused(status): Refused) -> Response {
+    Response::error(status, reason(status))
+}
+
+/// Parses an id as it is written in paths and header fields. 0 is not an id.
+pub(super) fn hex(text: &str) -> Option<MemberId> {
+    let is_hex = !text.is_empty() && text.bytes().all(|digit| digit.is_ascii_hexdigit());
+    u64::from_str_radix(text, 16).ok().filter(|id| is_hex && *id != 0).map(MemberId)
+}
+
+/// Returns the cluster that a header field names.
+pub(super) fn cluster_of(field: Option<&[u8]>) -> Option<u64> {
+    std::str::from_utf8(field?).ok().and_then(hex).map(|id| id.0)
+}

@@ -1,0 +1,68 @@
+//! Probes, which measure the round trip to each member of the log and compare its clock.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use super::answers::read_clock;
+use super::calls::{Completed, Purpose};
+use super::connections::Next;
+use super::core::Core;
+use super::effects::Effect;
+use super::news::{News, Probe};
+use super::questions::Question;
+use crate::raft::MemberId;
+use etchd_stdx::limits::peers::{CLOCK_DRIFT_MILLISECONDS_MAX, CLOCK_WARNING_SECONDS, PROBE_SECONDS};
+use etchd_stdx::time::Monotonic;
+
+#[derive(Debug, Default)]
+pub(super) struct Prober {
+    probe_at: BTreeMap<MemberId, Monotonic>,
+    /// A member's clock is not reported again before this time.
+    warn_at: BTreeMap<MemberId, Monotonic>,
+}
+
+impl Prober {
+    pub(super) fn add(&mut self, now: Monotonic, member: MemberId) {
+        self.probe_at.insert(member, now + Duration::from_secs(PROBE_SECONDS));
+    }
+
+    pub(super) fn forget(&mut self, member: MemberId) {
+        self.probe_at.remove(&member);
+        self.warn_at.remove(&member);
+    }
+
+    pub(super) fn handle_timeout(&mut self, core: &mut Core, now: Monotonic) {
+        for (&member, at) in &mut self.probe_at {
+            if *at <= now {
+                *at = now + Duration::from_secs(PROBE_SECONDS);
+                let connection = core.dial_call(now, member, Purpose::Probe);
+                core.request(connection, &Question::Clock.http_request());
+                if core.members.known[&member].told.is_none() {
+                    // Members that start together have found each other by now.
+                    core.members.note_news(member, News::Silent(member));
+                }
+            }
+            core.wake(*at);
+        }
+    }
+
+    pub(super) fn handle_reply(core: &mut Core, done: &Completed) -> Next {
+        core.members.count(done.to, |counts| counts.round_trip_seconds.observe_duration(done.took));
+        if let Some(clock) = read_clock(&done.reply.body) {
+            core.effects.push_back(Effect::Probed(Probe { member: done.to, clock, round_trip: done.took }));
+        }
+        Next::Close
+    }
+
+    pub(super) fn compare_clock(&mut self, core: &mut Core, now: Monotonic, probe: Probe, own: Duration) {
+        let behind = own.saturating_sub(probe.clock);
+        // The answer may have been under way for nearly the whole round trip.
+        if behind > probe.round_trip + Duration::from_millis(CLOCK_DRIFT_MILLISECONDS_MAX)
+            && core.members.known.contains_key(&probe.member)
+            && self.warn_at.get(&probe.member).is_none_or(|at| *at <= now)
+        {
+            self.warn_at.insert(probe.member, now + Duration::from_secs(CLOCK_WARNING_SECONDS));
+            core.members.news.push_back(News::ClockBehind { probe, drift: behind - probe.round_trip / 2 });
+        }
+    }
+}
