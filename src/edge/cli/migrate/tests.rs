@@ -3,6 +3,7 @@
 use super::advice::Stage;
 use super::facts::{Agreement, Answer, Facts, Member};
 use super::*;
+use etchd_member::config::commands::line_of;
 use etchd_state::shadow::{ShadowReport, Verdict};
 use etchd_state::usage::messages::ListedMember;
 use etchd_tool::messages::StatusResponse;
