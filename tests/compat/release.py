@@ -291,6 +291,11 @@ def check_package(package, root):
     entry = rf"etchd \({re.escape(version)}\) .*\n\n(  .*\n)+\n -- {re.escape(maintainer)}  \w+, .* \+0000\n"
     if not re.fullmatch(entry, changes) or not re.fullmatch(r".+ <\S+@\S+>", maintainer):
         raise RuntimeError(f"the Debian package of {maintainer} has this changelog:\n{changes}")
+    if "/usr/share/doc/etchd/docs/releases.md" not in changes:
+        raise RuntimeError(f"the changelog does not lead to the page on releases:\n{changes}")
+    number = os.path.basename(package).split("_")[1].replace("-", "~")
+    if not re.fullmatch(rf"{re.escape(number)}\+\d{{12}}\..+", version):
+        raise RuntimeError(f"{package} has the version {version}, so that a later commit would be no upgrade")
     check_unit("Debian package", root, "/usr")
     if IS_ROOT:
         check_removal(root)
