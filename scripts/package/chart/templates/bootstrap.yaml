@@ -1,0 +1,59 @@
+{{- /*
+A member can't tell its first start from a start after the loss of its volume. With the settings of a new
+cluster it could then found an empty one, or vote although it has forgotten what it acknowledged. So those
+settings, NAME-new, count only until all members have served. Then NAME-formed hides them behind a list without
+any member, with which only a member that has data can start. NAME-join is made by hand, to let a new one in.
+*/}}
+{{- $formed := lookup "v1" "ConfigMap" .Release.Namespace (print .Release.Name "-formed") }}
+{{- range $key, $wanted := include "etchd.fixed" . | fromYaml }}
+{{- $present := dig "metadata" "annotations" $key $wanted $formed }}
+{{- if ne $present $wanted }}
+{{- fail (printf "the chart can't change the %s from %s to %s: see docs/kubernetes.md#what-an-upgrade-cant-change" (base $key) $present $wanted) }}
+{{- end }}
+{{- end }}
+{{- $peers := list }}
+{{- range until (int .Values.members) }}
+{{- $pod := printf "%s-%d" $.Release.Name . }}
+{{- $peers = append $peers (printf "%s=%s://%s.%s:2380" $pod (include "etchd.scheme" $) $pod (include "etchd.domain" $)) }}
+{{- end }}
+apiVersion: v1
+kind: ConfigMap
+metadata: {name: {{ .Release.Name }}-new, labels: { {{ include "etchd.labels" . }} }}
+data:
+  ETCD_INITIAL_CLUSTER: {{ join "," $peers }}
+{{- if not $formed }}
+---
+apiVersion: batch/v1
+kind: Job
+metadata:
+  name: {{ .Release.Name }}-wait
+  labels: { {{ include "etchd.labels" . }} }
+  annotations:
+    helm.sh/hook: post-install,post-upgrade
+    helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded
+spec:
+  backoffLimit: 20
+  template:
+    spec:
+      restartPolicy: OnFailure
+      {{- include "etchd.pod" . | nindent 6 }}
+      containers:
+        - name: wait
+          {{- include "etchd.container" . | nindent 10 }}
+          command: [etcdctl, endpoint, health]
+          resources: {{ toJson .Values.resources }}
+---
+# As a hook it is made after the job has succeeded, and stays after `helm uninstall`, as the volumes do.
+apiVersion: v1
+kind: ConfigMap
+metadata:
+  name: {{ .Release.Name }}-formed
+  labels: { {{ include "etchd.labels" . }} }
+  annotations:
+    helm.sh/hook: post-install,post-upgrade
+    helm.sh/hook-weight: "1"
+    {{- include "etchd.fixed" . | nindent 4 }}
+data:
+  ETCD_INITIAL_CLUSTER_STATE: existing
+  ETCD_INITIAL_CLUSTER: volume-is-empty-see-helm-get-notes=http://127.0.0.1:2380
+{{- end }}

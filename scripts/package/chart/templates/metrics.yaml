@@ -1,0 +1,34 @@
+{{- if .Values.metrics.operator }}
+apiVersion: monitoring.coreos.com/v1
+kind: PodMonitor
+metadata: {name: {{ quote .Release.Name }}, labels: {{ toJson .Values.metrics.labels }}}
+spec:
+  selector: {matchLabels: { {{ include "etchd.labels" . }} }}
+  podTargetLabels: [app.kubernetes.io/instance]
+  podMetricsEndpoints:
+    # The alerts of etcd take each job with "etcd" in its name for the members of one cluster.
+    - port: metrics
+      relabelings: [{targetLabel: job, replacement: etcd/{{ .Release.Namespace }}/{{ .Release.Name }}}]
+    - port: backup-metrics
+      # The age of a sample counts towards the 60 seconds of the alert.
+      interval: 15s
+      relabelings: [{targetLabel: job, replacement: etchd-backup}]
+{{- if .Values.backup.to }}
+---
+apiVersion: monitoring.coreos.com/v1
+kind: PrometheusRule
+metadata: {name: {{ .Release.Name }}-backup, labels: {{ toJson .Values.metrics.labels }}}
+spec:
+  groups:
+    - name: etchd-backup
+      rules:
+        - alert: EtchdBackupIsNotCurrent
+          expr: {{ include "etchd.alert" . | quote }}
+          # Each restart of the pod leaves a short gap in the metric.
+          for: 1m
+          labels: {severity: critical}
+          annotations:
+            summary: No current state of {{ .Release.Namespace }}/{{ .Release.Name }} can be restored.
+            description: The log of the deployment {{ .Release.Name }}-backup has the cause.
+{{- end }}
+{{- end }}
