@@ -1,7 +1,8 @@
-"""Runs the released kube-apiserver, with the controller that empties deleted namespaces. Both use only loopback."""
+"""Runs the released kube-apiserver, with its controllers and its scheduler. All use only loopback."""
 
 import base64
 import contextlib
+import functools
 import http.client
 import json
 import os
@@ -17,7 +18,7 @@ PROGRAMS = os.path.join(servers.ORACLES, "control-plane", "bin")
 class ControlPlane(contextlib.ExitStack):
     """It has the users `admin`, who may do everything, and `guest`. Secrets and persistent volumes are encrypted."""
 
-    def __init__(self, folder, url, prefix):
+    def __init__(self, folder, url, prefix, protects_volumes=False):
         super().__init__()
         self.folder, self.port = folder, servers.free_port()
         self.tokens = {user: os.urandom(16).hex() for user in ("admin", "guest")}
@@ -35,7 +36,8 @@ class ControlPlane(contextlib.ExitStack):
             f"--secure-port={self.port}", "--permit-address-sharing", "--service-cluster-ip-range=10.0.0.0/24",
             f"--token-auth-file={folder}/tokens", "--authorization-mode=RBAC", "--service-account-issuer=test",
             f"--service-account-key-file={key}", f"--service-account-signing-key-file={key}",
-            f"--encryption-provider-config={encryption}", "--disable-admission-plugins=StorageObjectInUseProtection",
+            f"--encryption-provider-config={encryption}",
+            *(() if protects_volumes else ("--disable-admission-plugins=StorageObjectInUseProtection",)),
         ))
 
     def file(self, kind, **fields):
@@ -55,16 +57,23 @@ class ControlPlane(contextlib.ExitStack):
             process.kill()
             process.wait()
 
-    def controller(self):
-        """Runs the controller of namespaces during a `with`."""
+    @functools.cached_property
+    def config(self):
+        """The file with which a program of Kubernetes acts as `admin`."""
         cluster = {"server": f"https://127.0.0.1:{self.port}", "certificate-authority": self.authority}
-        config = self.file(
+        return self.file(
             "Config", apiVersion="v1", clusters=[{"name": "test", "cluster": cluster}],
             users=[{"name": "admin", "user": {"token": self.tokens["admin"]}}],
             contexts=[{"name": "test", "context": {"cluster": "test", "user": "admin"}}], **{"current-context": "test"},
         )
-        flags = ("--controllers=namespace", "--leader-elect=false", "--secure-port=0")
-        return self.running("kube-controller-manager", f"--kubeconfig={config}", *flags)
+
+    def controller(self, names="namespace"):
+        """Runs these controllers during a `with`."""
+        flags = (f"--controllers={names}", "--leader-elect=false", "--secure-port=0")
+        return self.running("kube-controller-manager", f"--kubeconfig={self.config}", *flags)
+
+    def scheduler(self):
+        return self.running("kube-scheduler", f"--kubeconfig={self.config}", "--leader-elect=false", "--secure-port=0")
 
     def connect(self):
         context = ssl.create_default_context(cafile=self.authority)
