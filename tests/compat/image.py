@@ -70,6 +70,13 @@ def check_serves(image, user, seccomp=None):
     print(f"image: is healthy, serves a put and a watch, and backs up as the user {user}", flush=True)
 
 
+def check_mounted_client(image):
+    log = f"{image.folder}/mounted.out"
+    mounts = [images.bind(servers.ETCDCTL, "/usr/local/bin/etcdctl", read_only=True)]
+    with image.container(log, {"uid": 0, "gid": 0}, ["etchd", "--version"], mounts=mounts) as process:
+        assert process.wait(60) == 0 and images.VERSION.encode() in read(log), "a mounted etcdctl hides the server"
+
+
 def main():
     flags = images.programs(__doc__)
     images.isolate()
@@ -80,6 +87,7 @@ def main():
             write(f"{folder}/etchd-{images.VERSION}-{processor}.tar.gz", b"")
         image = images.Image(folder, flags)
         check_files(image, local)
+        check_mounted_client(image)
         check_serves(image, 0)
         check_serves(image, 54321, json.loads(read(f"{image.tree}/share/etchd/seccomp.json")))
 
