@@ -236,7 +236,7 @@ fn version() -> String {
     format!(
         "etcd Version: {ETCD_VERSION}\nGit SHA: {}\nGo Version: none (etchd, Rust)\nGo OS/Arch: linux/{}\n",
         build(),
-        if cfg!(target_arch = "x86_64") { "amd64" } else { std::env::consts::ARCH },
+        if cfg!(target_arch = "aarch64") { "arm64" } else { "amd64" },
     )
 }
 

@@ -72,6 +72,6 @@ fn version_has_four_lines() {
     assert_eq!(lines[0], "etcd Version: 3.7.4");
     assert!(lines[1].starts_with("Git SHA: etchd-"));
     assert!(lines[2].starts_with("Go Version: "));
-    assert!(lines[3].starts_with("Go OS/Arch: linux/"));
+    assert!(["Go OS/Arch: linux/amd64", "Go OS/Arch: linux/arm64"].contains(&lines[3]));
     assert_eq!(lines.len(), 4);
 }
