@@ -237,6 +237,7 @@ pub(crate) fn load_into_huge_pages(load: &dyn Fn()) {
 #[cfg(test)]
 mod tests {
     use std::cell::RefCell;
+    use std::os::unix::fs::FileExt;
     use std::sync::mpsc::channel;
 
     use super::*;
@@ -306,6 +307,21 @@ mod tests {
         };
         assert_eq!(background::with_loop(|| [(); 3].map(|()| cuts_while_busy())), [0, 2, 2]);
         system::unmap_pages(first, 4 * half);
+    }
+
+    #[test]
+    fn a_byte_of_a_region_takes_no_more_memory_than_a_usual_huge_page() {
+        let region = Region::new().expect("there is memory");
+        // SAFETY: the byte lies in the region, which nobody else uses.
+        unsafe { region.start.add(REGION_BYTES / 2).write_volatile(1) };
+        // The file has a word for each page, whose highest bit tells whether the page is in memory.
+        let file = std::fs::File::open("/proc/self/pagemap").expect("opens");
+        let page = system::page_bytes();
+        let mut words = vec![[0; 8]; REGION_BYTES / page];
+        let offset = region.start.addr().get() / page * 8;
+        file.read_exact_at(words.as_flattened_mut(), offset as u64).expect("reads");
+        let taken = page * words.into_iter().filter(|word| u64::from_ne_bytes(*word) >> 63 == 1).count();
+        assert!((page..=HUGE_PAGE_BYTES).contains(&taken), "{taken} bytes");
     }
 
     #[test]

@@ -28,7 +28,7 @@ use etchd_stdx::append::PageSource;
 pub const PAGES: PageSource =
     unsafe { PageSource::new(map_pages, unmap_pages).with_prepare(populate, populate) };
 
-/// Bytes of a huge page on the processors that we know.
+/// Bytes of a huge page where a page has 4 KiB.
 pub(crate) const HUGE_PAGE_BYTES: usize = 2 << 20;
 
 /// Returns the bytes of a page of this machine's memory: 4 KiB, or 16 or 64 KiB on some arm64 kernels.
@@ -99,13 +99,17 @@ pub(crate) fn unmap_pages(start: NonNull<u8>, bytes: usize) {
 
 /// Asks for huge pages for memory that is about to be written to completely. This makes writing and all later
 /// accesses faster. If there are none, nothing is lost.
+///
+/// Where a page has 16 or 64 KiB, a huge page has 32 or 512 MiB. Those are declined, because one write would
+/// take far more memory and time than the callers reckon with.
 pub(crate) fn prefer_huge_pages<T>(memory: &mut [T]) {
+    let advice = if page_bytes() == 4_096 { libc::MADV_HUGEPAGE } else { libc::MADV_NOHUGEPAGE };
     let (start, bytes) = (memory.as_mut_ptr().cast::<u8>(), size_of_val(memory));
     let skipped = start.align_offset(page_bytes()).min(bytes);
     let whole = start.wrapping_add(skipped).cast();
     // SAFETY: the call changes no content. It only changes how the kernel maps pages of the caller's own
     // memory, and of the memory that shares the last page.
-    unsafe { libc::madvise(whole, bytes - skipped, libc::MADV_HUGEPAGE) };
+    unsafe { libc::madvise(whole, bytes - skipped, advice) };
 }
 
 /// Lets the kernel give memory to mapped pages in one call, which is cheaper than a fault for each of them. Kernels before
