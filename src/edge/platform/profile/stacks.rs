@@ -130,5 +130,19 @@ fn registers(sample: &TakenSample) -> UnwindRegsNative {
 
 #[cfg(target_arch = "aarch64")]
 fn registers(sample: &TakenSample) -> UnwindRegsNative {
-    UnwindRegsNative::new(sample.lr, sample.sp, sample.fp)
+    // Code with pointer authentication keeps a signature in the upper bits of its return addresses. Linux
+    // gives no addresses of more than 48 bits unless it is asked for them.
+    let mask = framehop::aarch64::PtrAuthMask((1 << 48) - 1);
+    UnwindRegsNative::new_with_ptr_auth_mask(mask, sample.lr, sample.sp, sample.fp)
+}
+
+#[cfg(all(test, target_arch = "aarch64"))]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_return_address_loses_its_signature() {
+        let sample = TakenSample { lr: 0x005a_ffff_1234_5678, ..TakenSample::default() };
+        assert_eq!(registers(&sample).lr(), 0xffff_1234_5678);
+    }
 }
