@@ -12,7 +12,8 @@ use super::client::{Client, PATIENCE, ask, get, keys, path, put};
 use super::server::{Server, on};
 use super::system::{Scratch, free_port, kill_at_calls};
 
-static VALUE: [u8; 20_000] = [b'v'; 20_000];
+/// Half of it is more than a page of 64 KiB, so that a cut in its middle takes a whole page away.
+static VALUE: [u8; 200_000] = [b'v'; 200_000];
 
 /// Starts a server, and has it move the keys `a` and `b` to a file.
 fn with_mapped_keys(command: &mut Command, port: u16) -> (Server, Client) {
@@ -39,7 +40,7 @@ fn ends_at(name: &str, damage: impl FnOnce(&File, u64)) -> String {
         .find(|file| is_records(file))
         .expect("it was written");
     let opened = File::options().write(true).open(&file).expect("it is there");
-    damage(&opened, opened.metadata().expect("it is there").len() - 10_000);
+    damage(&opened, opened.metadata().expect("it is there").len() - 100_000);
 
     assert_eq!(keys(&client.unary(path::RANGE, &get(b"a")).expect("it is whole"))[0].value, VALUE);
     assert!(client.unary(path::RANGE, &get(b"b")).is_err());
@@ -52,7 +53,7 @@ fn ends_at(name: &str, damage: impl FnOnce(&File, u64)) -> String {
 #[test]
 fn a_changed_byte_is_never_served() {
     let log = ends_at("mapped-byte", |file, at| file.write_all_at(b"w", at).expect("it writes"));
-    assert!(log.contains("the record at byte 24129 is damaged"), "{log}");
+    assert!(log.contains("the record at byte 204129 is damaged"), "{log}");
 }
 
 #[test]
