@@ -153,6 +153,10 @@ impl Sender {
         // Nothing else was asked, so that further bytes could only pass for the next response.
         state.call().input.clear();
         let Some(posts) = self.posts.get_mut(&done.to) else { return Next::Close };
+        // Nothing was asked. A connection that was listed as idle twice would be used after its end.
+        if posts.idle.contains(&done.connection) {
+            return Next::Close;
+        }
         match posts.waiting.pop_front() {
             Some(message) => post_on(core, now, done.connection, &message),
             None => posts.idle.push(done.connection),

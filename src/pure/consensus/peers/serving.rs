@@ -103,7 +103,8 @@ impl Serving {
     }
 
     pub(super) fn receive(&mut self, core: &mut Core, now: Monotonic, bytes: &[u8]) -> Next {
-        if !self.pending.is_empty() && self.input.len() > PIPELINED_BYTES_MAX {
+        let is_stored = matches!(&self.phase, Phase::Snapshot(incoming) if incoming.is_complete());
+        if (is_stored || !self.pending.is_empty()) && self.input.len() > PIPELINED_BYTES_MAX {
             return Next::Close;
         }
         if !matches!(self.phase, Phase::Over { .. }) {

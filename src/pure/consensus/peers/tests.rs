@@ -512,3 +512,20 @@ fn nothing_is_lost_in_silence() {
         assert_eq!(network.delivered(2).last(), Some(&last[1]), "seed {seed}");
     }
 }
+
+#[test]
+fn a_second_response_to_one_post_closes_its_connection() {
+    let now = Monotonic(1);
+    let mut peers = Peers::new(config(0));
+    peers.add_remote(&contact(1));
+    peers.send(now, vec![heartbeat(0, 1, 1)]);
+    let Some(Effect::Dial { connection, .. }) = peers.poll_effect(now) else { panic!("it is posted") };
+    peers.handle_connected(now, connection);
+    for _ in 0..2 {
+        peers.handle_bytes(now, connection, b"HTTP/1.1 204 No Content\r\n\r\n");
+    }
+    peers.handle_closed(now, connection);
+    peers.send(now, vec![heartbeat(0, 1, 2)]);
+    assert_eq!(peers.poll_effect(now), Some(Effect::Close(connection)));
+    assert!(matches!(peers.poll_effect(now), Some(Effect::Dial { .. })));
+}
