@@ -6,7 +6,7 @@
 //!
 //! | room | what it does | what is elsewhere |
 //! |---|---|---|
-//! | `limits.rs` | has the bounds of queues and requests, each with its unit, its reason, and what happens beyond it | bounds that only one parser needs |
+//! | `limits.rs` | has the bounds of queues and requests, each with its unit, its reason, and what happens beyond it | numbers that only tune one file |
 //! | `slab.rs`, `cow.rs`, `turns.rs`, `histogram.rs` | containers: values by key, a copy-on-write map, queues that take turns, a histogram | |
 //! | `append.rs`, `pool.rs` | memory: buffers that are read while they grow, and a pool for small values | where the pages come from |
 //! | `fetch.rs` | the parts of buffers that lie in mapped files, and the wait for them | the files, and the threads that read them |

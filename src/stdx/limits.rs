@@ -1,4 +1,5 @@
-//! Every bound of the server, with its unit, its reason and what happens when it is reached.
+//! The bounds that users can meet, and the numbers that several files share, each with its unit, its reason and
+//! what happens when it is reached. A number that only tunes one file stands in that file.
 //!
 //! Assertions under each group prove at compile time how its bounds relate to each other.
 
@@ -77,12 +78,6 @@ pub mod account {
     /// they are made beside it, because a proposal that was lost with its leader stays unanswered for a
     /// long time.
     pub const HEAD_START_MILLISECONDS: u64 = 1_000;
-    /// A client that reads its answers gets additional memory for long answers: one byte for this many bytes
-    /// that it was sent in the last seconds. So a client that lists a gigabyte can have its other lists made
-    /// once a part of the gigabyte has left.
-    pub const READER_BONUS_DIVISOR: u64 = 8;
-    /// Bytes that a client gets in this way at most.
-    pub const READER_BONUS_BYTES_MAX: u64 = 64 << 20;
 }
 
 /// Bounds on responses.
@@ -101,9 +96,6 @@ pub mod response {
     pub const BYTES_PER_UNIT: usize = 512;
     /// Bytes of a snapshot in one message, as in etcd.
     pub const SNAPSHOT_BLOB_BYTES: usize = 32 * 1024;
-    /// Bytes of a snapshot that can be hashed with SHA-256 for one unit of work, on a processor that has
-    /// instructions for it.
-    pub const BYTES_HASHED_PER_UNIT: usize = 128;
 }
 
 /// Bounds of HTTP/2 and gRPC, per connection unless stated otherwise.
@@ -142,11 +134,6 @@ pub mod http2 {
     /// always admitted. The others wait for their turn, and each of them holds at most a stream's window here.
     /// So a client may start any number of them.
     pub const LONG_MESSAGE_BYTES_AT_ONCE: usize = 4 << 20;
-    /// Milliseconds for which a client may send nothing of the admitted messages while others wait. After that
-    /// its connection admits twice as many bytes, and allows twice as long a pause.
-    pub const LONG_MESSAGE_PAUSE_MILLISECONDS: u64 = 25;
-    /// Such doublings after which all messages are admitted. Their pauses take less than two seconds.
-    pub const LONG_MESSAGE_DOUBLINGS_MAX: u32 = 6;
     /// Control replies (acknowledgements of PING and SETTINGS, RST_STREAM) that wait to be sent. More of them
     /// close the connection.
     pub const CONTROL_REPLIES_MAX: usize = 256;
@@ -172,9 +159,6 @@ pub mod http2 {
     pub const COPIED_PIECE_BYTES_MAX: usize = 4 * 1024;
     /// Bytes of a piece of shared memory up to which it is copied, too. Such a copy takes less memory than the references.
     pub const COPIED_SHARED_PIECE_BYTES_MAX: usize = 256;
-    /// Finished streams that a connection remembers, so that it still understands their late frames. DATA for
-    /// older ones is skipped, and HEADERS for them end the connection.
-    pub const FINISHED_STREAMS_REMEMBERED: usize = 256;
     /// Size of the bucket for frames without effect (PING, empty DATA, a WINDOW_UPDATE that frees nothing,
     /// and others). Useful frames earn some of them back. A client that empties the bucket
     /// gets ENHANCE_YOUR_CALM.
@@ -260,8 +244,6 @@ pub mod http2 {
 
     /// Bytes of buffer capacity that a connection keeps for its next request. Capacity beyond that is freed.
     pub const KEPT_CAPACITY_BYTES: usize = 4 * 1024;
-    /// Heads of requests that a connection remembers, so that they are not decoded again. A further one replaces the oldest.
-    pub const KNOWN_HEADS_MAX: usize = 4;
     /// Events that an empty queue may have capacity for. A queue with more capacity frees its memory.
     pub const KEPT_EVENTS: usize = 64;
 
@@ -286,9 +268,6 @@ pub mod slice {
     /// take long entries faster than it applies them.
     pub const APPLY_BYTES: usize =
         super::shard::RECEIVE_BUFFERS as usize * super::shard::RECEIVE_BUFFER_BYTES;
-    /// Units for the view that is published before an entry that may take long, such as a revoke. They include the nodes of the
-    /// index and of the table of leases that the entry has to copy, because the view shares them.
-    pub const VIEW_UNITS: u32 = 32;
     /// Units that the requests of one connection may use before the other connections have their turn: for
     /// handling and inflating them, and for the beginning of their reads.
     pub const EVENTS_UNITS: u32 = 2_048;
@@ -304,8 +283,6 @@ pub mod slice {
     pub const READ_BEGIN_UNITS: u32 = 600;
     /// Units for all long reads of a shard in one turn.
     pub const RANGE_UNITS: u32 = 128;
-    /// Units that one long read may use before the next one has its turn.
-    pub const RANGE_QUANTUM_UNITS: u32 = 128;
     /// Units after which a turn of the sequencer begins no further list of leases, or of the keys of a lease. Each list is made
     /// in one piece.
     pub const LEASE_LIST_UNITS: u32 = 1_000;
@@ -317,10 +294,6 @@ pub mod slice {
     /// Bytes of entries in one message of a leader. A larger entry is sent alone. A member that has got so many gets the next ones
     /// in a later turn.
     pub const APPEND_BYTES: usize = 256 << 10;
-    /// Bytes of applied entries that one turn removes from the log in memory, beside two entries for each that it applies.
-    pub const FORGOTTEN_BYTES: usize = 256 << 10;
-    /// Keys of a revoked lease above which their set is freed outside of the loop.
-    pub const DROPPED_LEASE_KEYS_MAX: usize = 500;
     /// Units for delivering watch events in a shard, per turn.
     pub const WATCH_UNITS: u32 = 1_000;
 }
@@ -329,12 +302,6 @@ pub mod slice {
 pub mod shares {
     /// Units for the requests of one client in a turn, while several clients are active. They take about 100 us.
     pub const TURN_UNITS: u32 = 256;
-    /// Requests that a client may have outstanding for each credit that is still free, and bytes for each free byte. A client
-    /// that is alone thus gets seven eighths of the credits, and there are always some for another one.
-    pub const CREDITS_FOR_EACH_FREE_ONE: usize = 7;
-    /// That number for keepalives and other urgent requests. They pass their client's other requests, and still leave a
-    /// sixteenth of the credits to other clients.
-    pub const URGENT_CREDITS_FOR_EACH_FREE_ONE: usize = 15;
     /// Proposals that a client may always have under way on a member while others write, too.
     pub const WINDOW_PROPOSALS_MIN: usize = 64;
     /// Bytes of those proposals. The last one may exceed them.
@@ -353,15 +320,11 @@ pub mod shares {
     pub const URGENT_EVENTS_MAX: u32 = 64;
     /// Bytes of the message of such an event.
     pub const URGENT_BYTES_MAX: usize = 1_024;
-    /// Long reads get one unit of work for so many that requests have taken.
-    pub const REQUEST_UNITS_FOR_EACH_READ_UNIT: u32 = 8;
     /// Turns in a row in which long reads may give way to requests and to long sends.
     pub const TURNS_WITHOUT_READS_MAX: u32 = 3;
     /// Milliseconds from which on a late turn counts as a time in which keepalives were not heard, and so does a slow log write
     /// behind which they wait.
     pub const DEAF_MILLISECONDS_MIN: u64 = 200;
-    /// Milliseconds that leases get beyond a late turn, in which the keepalives that wait in sockets are read.
-    pub const CATCH_UP_MILLISECONDS: u64 = 100;
 }
 
 /// When greedy clients pause, and for how long (`clients::front::schedule::pace`, `state::usage::crowding`).
@@ -369,8 +332,6 @@ pub mod pace {
     /// Units that a client may use on a shard beyond its rate before it is greedy. They are enough for a list of 8 MB or for
     /// 1,000 puts.
     pub const BURST_UNITS: u64 = 16_384;
-    /// Nanoseconds of CPU time that a client may use at a time while greedy ones pause.
-    pub const SLICE_NANOSECONDS: u64 = 80_000;
     /// Nanoseconds of CPU time that a unit counts for at least.
     pub const UNIT_NANOSECONDS_MIN: u64 = 50;
     /// Nanoseconds that it counts for at most. The thread also works for watchers and for other members, and this bound keeps
@@ -378,34 +339,18 @@ pub mod pace {
     pub const UNIT_NANOSECONDS_MAX: u64 = 1_500;
     /// Units from which that time is measured at least.
     pub const MEASURED_UNITS_MIN: u64 = 1_024;
-    /// Milliseconds between two readings of a thread's CPU time, and between two readings of its waits for a processor.
-    pub const LOOK_MILLISECONDS: u64 = 5;
     /// Nanoseconds of each such wait that don't count, because an idle processor may need them to wake.
     pub const WAKE_NANOSECONDS: u64 = 10_000;
-    /// Percent of the time for which a thread may wait beyond that.
-    pub const WAIT_PERCENT_MAX: u64 = 1;
-    /// Nanoseconds of further waits from which on the processors count as crowded.
-    pub const WAIT_NANOSECONDS_MAX: u64 = 2_000_000;
     /// Milliseconds for which they do so. The pauses end the waits, so modest clients feel some waits once in this time.
     pub const CROWDED_MILLISECONDS: u64 = 5_000;
-    /// Milliseconds for which a client counts as greedy after its bucket has overflowed.
-    pub const GREEDY_MILLISECONDS: u64 = 1_000;
     /// Milliseconds for which one request of a modest client makes greedy ones pause. A probe once a second costs them little.
     pub const MODEST_MILLISECONDS: u64 = 50;
 }
 
 /// Bounds on the figures about clients and prefixes (`state::usage`).
 pub mod usage {
-    /// Milliseconds between two reports of a busy core to the member's board.
-    pub const REPORT_MILLISECONDS: u64 = 250;
-    /// Samples of each kind that a shard aims at for each report. With fewer requests, all are counted.
-    pub const SAMPLES_PER_REPORT: u64 = 64;
-    /// Units for applying a write from which on they count for its prefix. A shorter write counts only by its size.
-    pub const LONG_APPLY_UNITS: u32 = 128;
     /// Clients that are kept for each measure and period, and as many prefixes.
     pub const NAMES_KEPT: usize = 32;
-    /// Clients and prefixes that `/metrics` shows for each measure.
-    pub const NAMES_IN_METRICS: usize = 5;
     /// Levels of a key that are counted.
     pub const LEVELS_MAX: usize = 4;
     /// Bytes of a prefix or of the name of a user. Longer prefixes are not counted, and longer names are cut.
@@ -414,8 +359,6 @@ pub mod usage {
     pub const LOGGED_KEY_BYTES_MAX: usize = 512;
     /// Prefixes that a walk for sizes keeps for each of its four numbers.
     pub const SIZE_ROWS_MAX: usize = 256;
-    /// Prefixes that the log names when the quota is reached.
-    pub const LARGEST_LOGGED: usize = 5;
     /// Seconds for which a client counts as active after its last request.
     pub const COMPETITION_SECONDS: u64 = 10;
     /// Nanoseconds of a core's time that one unit of a client's work is charged with at most.
@@ -424,13 +367,6 @@ pub mod usage {
 
 /// Bounds on the expiry of leases (`state::lease`, `sequencer::node::leases`).
 pub mod leases {
-    /// Leases and keys whose revokes the leader has under way together, which take about a millisecond to apply. Other expired
-    /// leases wait for them, so that the writes of clients come in between.
-    pub const REVOKE_UNITS_MAX: usize = 1_024;
-    /// Revokes that it may have under way however many keys they have, as in etcd.
-    pub const REVOKES_MIN: usize = 16;
-    /// Deadlines that one turn looks at. The next turn goes on with the others.
-    pub const DEADLINES_PER_TURN_MAX: usize = 256;
     /// Entries that wait in the leader's log, from which on a client of another member may have used up its credits. Its
     /// keepalives then wait behind its writes, which the leader can't see.
     pub const BACKLOG_ENTRIES_MIN: u64 = super::request::PROPOSALS_OUTSTANDING_MAX as u64 / 4;
@@ -440,16 +376,6 @@ pub mod leases {
 
 /// Bounds on what the services Lock and Election keep.
 pub mod locks {
-    /// Bytes of the sorted keys that a shard keeps for the waiters of all locks, enough for about 250,000 keys. Each waiter of
-    /// a lock that does not fit walks all its keys, as in etcd.
-    pub const LINE_BYTES_MAX: usize = 32 << 20;
-    /// Keys of a lock that are listed in one step, which takes about 20 us. Further ones follow in the next step.
-    pub const LISTED_KEYS_MAX: usize = 64;
-    /// Keys of which a shard remembers that their creators hold them. A call that is repeated for an older one marks it.
-    pub const TOLD_KEYS_MAX: usize = 4_096;
-    /// Marks that a member remembers, and as many shared keys that a clean-up has deleted. An observer that lags behind by more hears
-    /// the leader's value once again, and a waiter fails instead of entering again.
-    pub const MARKS_MAX: usize = 1_024;
     /// Seconds for which the deletion of an abandoned key is repeated if it is lost. They are that many election timeouts if
     /// those are longer. After that the key stays until Unlock or the end of its lease.
     pub const WITHDRAWAL_SECONDS: u32 = 30;
@@ -493,19 +419,9 @@ pub mod watch {
     pub const QUEUES_PARTS: usize = 4;
     /// Bytes that a queued message counts for in addition to its events, for its slot and its envelope.
     pub const MESSAGE_OVERHEAD_BYTES: usize = 64;
-    /// Bytes of a record from which on an event refers to the stored message instead of copying it.
-    pub const RECORD_SHARED_BYTES_MIN: usize = 4 * 1024;
     /// Bytes of copied events in a slice beyond which events also refer to shorter records. One revision may have more previous
     /// values than fit into the memory.
     pub const COPIED_BYTES_MAX: usize = 2 << 20;
-    /// Revisions that a watcher may be behind the newest one to be served by the short sweep. So it never
-    /// waits for a watcher that is far behind.
-    pub const NEAR_REVISIONS: i64 = 2_000;
-    /// Distinct prefix lengths that are looked up by hash. Prefixes of further lengths are kept in the tree.
-    pub const HASHED_LENGTHS_MAX: usize = 16;
-    /// Bytes of a prefix that is looked up by hash, so that hashing a long key costs little. Longer prefixes
-    /// are kept in the tree.
-    pub const HASHED_PREFIX_BYTES_MAX: usize = 256;
     /// Units that one flow of events may use before the next one has its turn.
     pub const QUANTUM_UNITS: u32 = 64;
     /// Milliseconds between two periodic progress messages, the default of
@@ -529,8 +445,6 @@ pub mod log {
     pub const SEGMENT_BYTES_FIRST: u64 = 4 << 20;
     /// Bytes of every later segment.
     pub const SEGMENT_BYTES: u64 = 16 << 20;
-    /// Segments that are kept for reuse once no checkpoint needs them. Further ones are removed.
-    pub const SPARE_SEGMENTS_MAX: usize = 2;
     /// Bytes of payload in one batch. The remaining entries wait for the next batch.
     pub const BATCH_BYTES_MAX: usize = 4 << 20;
     /// Bytes of the blocks in which a start holds the entries that it has read. The allocator maps such a block by itself, and
@@ -539,8 +453,6 @@ pub mod log {
     /// Bytes of entries that may wait behind a write while they are already applied. Each counts with whole blocks, so these are
     /// 2,048 small entries. Beyond that, entries are applied when this member's disk has them.
     pub const APPLY_LEAD_BYTES_MAX: u64 = 8 << 20;
-    /// Blocks of a batch up to which an almost empty last block is left to the next batch.
-    pub const WHOLE_BLOCKS_MAX: usize = 16;
     /// Bytes of an entry's payload. This is an assertion and no limit for clients, whose requests are refused
     /// far below it: the length fields of the format have 32 bits, and a batch with only this entry has
     /// to fit.
@@ -564,39 +476,9 @@ pub mod log {
     /// Milliseconds for which the server retries to lock the data directory. A killed process holds the lock
     /// for about 40 ms more.
     pub const LOCK_RETRY_MILLISECONDS: u64 = 3_000;
-    /// Milliseconds for which programs that only read the directory retry, before they say that a server runs with it.
-    pub const SHARED_LOCK_RETRY_MILLISECONDS: u64 = 500;
-    /// Times that a write is repeated because it was interrupted or cancelled. After that it has failed, and the
-    /// server stops.
-    pub const INTERRUPTIONS_MAX: u32 = 100;
-    /// Nanoseconds from which on a durable write counts as slow.
-    pub const DSYNC_SLOW_NANOSECONDS_MIN: u64 = 3_000_000;
-    /// Slow writes among the last 64 that begin a pause from the flag `RWF_DSYNC`.
-    pub const DSYNC_SLOW_WRITES: u32 = 2;
-    /// Writes without the flag in the first pause. Pauses start at this length again after as many quick
-    /// writes with the flag in a row.
-    pub const DSYNC_PAUSE_WRITES_MIN: u32 = 1_024;
-    /// Writes without the flag in the longest pause. Each pause is twice as long as the one before.
-    pub const DSYNC_PAUSE_WRITES_MAX: u32 = 65_536;
-    /// Writes with the flag that are judged by the disk's own share of slow writes, after that share has ended a pause.
-    pub const DSYNC_PARDONED_WRITES: u32 = 4_096;
-    /// Turns in a row without sleep after which a loop makes its writes durable with an `fdatasync` instead
-    /// of the flag. By then it has more work than the writes themselves cause.
-    pub const DSYNC_BUSY_TURNS: u32 = 64;
     /// Writes in a row during which no other work came, after which the loop makes the next write itself and
     /// waits for it. One client's puts reach this number in about 50 ms.
     pub const INLINE_WRITE_THRESHOLD: u32 = 256;
-    /// Nanoseconds of a write after which the loop stops making writes itself for a while, because other
-    /// requests would wait too long.
-    pub const INLINE_WRITE_NANOSECONDS_MAX: u64 = 1_000_000;
-    /// Quick writes that have to follow a slow one before the loop makes writes itself again. They are few
-    /// because disks are slow now and then: with a larger number, one slow write in a hundred would turn the
-    /// method off most of the time.
-    pub const INLINE_WRITE_THRESHOLD_AFTER_SLOW: u32 = 32;
-    /// Nanoseconds from which on a write that the loop made itself is added to the deadlines of all leases,
-    /// because keepalives that came in time were not handled meanwhile. Leases last for seconds, so that
-    /// shorter writes do not matter.
-    pub const BLOCKED_NANOSECONDS_MIN: u64 = 10_000_000;
 
     const _: () = assert!(REGISTERED_BUFFER_BYTES.is_multiple_of(BLOCK_BYTES));
     const _: () = assert!(SEGMENT_BYTES_FIRST.is_multiple_of(BLOCK_BYTES as u64));
@@ -613,12 +495,6 @@ pub mod raft {
     /// Bytes of payload in those messages. The last one may exceed them. They are more than TCP has under way with
     /// Linux's default buffers, so that a distant member is no slower for them.
     pub const INFLIGHT_BYTES_MAX: usize = 8 << 20;
-    /// Bytes of payload in a probe, with which the leader looks for the end of a member's log. A probe is repeated for
-    /// each answer to a heartbeat, so a longer one is sent without its entries.
-    pub const PROBE_BYTES_MAX: usize = 4 << 10;
-    /// Election timeouts of the longest pause after snapshots to a member have failed. The first pause is one
-    /// heartbeat interval, and each further one is about twice as long.
-    pub const SNAPSHOT_PAUSE_ELECTIONS_MAX: u32 = 3;
     /// Bytes of payload that a leader has accepted and that are not committed yet. While there are more, its own
     /// proposals wait, and those that other members forward are dropped.
     pub const UNCOMMITTED_BYTES_MAX: usize = 128 << 20;
@@ -637,9 +513,6 @@ pub mod raft {
     /// Members without a vote, the default of `--max-learners`. A further one is refused with `etcdserver:
     /// too many learner members in cluster`.
     pub const LEARNERS_MAX_DEFAULT: usize = 1;
-    /// Bytes of entries that the slowest disk writes between two heartbeats. A leader waits that much longer for
-    /// large entries before it takes its disk for stuck.
-    pub const DISK_BYTES_PER_TICK_MIN: usize = 1 << 20;
     /// Reads that wait for their read index. When this member's own reads exceed the number, the oldest is
     /// dropped; when those that other members forward exceed it, they are refused.
     pub const READS_WAITING_MAX: usize = 4_096;
@@ -673,14 +546,9 @@ pub mod files {
     pub const RESERVE_BYTES: u64 = 24 << 20;
     /// Bytes that have to be free on a full disk before data may be added again: the reserve and a segment of the log.
     pub const ROOM_AGAIN_BYTES: u64 = RESERVE_BYTES + super::log::SEGMENT_BYTES;
-    /// Threads that read the segments of records at a start, and make the index of them. With more of them the
-    /// disk and the memory would be the limit.
-    pub const READ_THREADS_MAX: usize = 4;
     /// Bytes of a segment that a start reads at a time. They have to stay in the processor's cache until they are
     /// checked.
     pub const READ_BYTES: usize = 256 << 10;
-    /// Bytes of the log after which the next checkpoint is made. A start replays at most about twice as many.
-    pub const CHECKPOINT_LOG_BYTES: u64 = 32 << 20;
 }
 
 /// Bounds on the work for passwords and tokens.
@@ -723,16 +591,12 @@ pub mod tls {
     /// Threads for handshakes with other members. A handshake that has to ask a name server gets a thread of its
     /// own.
     pub const MEMBER_THREADS: usize = 2;
-    /// Milliseconds that a client has to take the end of its connection. After that the connection is cut.
-    pub const CLOSE_MILLISECONDS: u64 = 1_000;
     /// Bytes of capacity that a shard keeps in its buffer for decrypted input. Capacity beyond that is freed.
     pub const KEPT_BYTES: usize = 256 << 10;
 }
 
 /// Bounds on the connections and buffers of one shard.
 pub mod shard {
-    /// Sends to clients that may leave before the news of a commit. More would delay the clients of the other members.
-    pub const SENDS_BEFORE_COMMITS: usize = 2;
     /// Receive buffers that are lent to the kernel.
     pub const RECEIVE_BUFFERS: u16 = 256;
     /// Bytes of each receive buffer.
@@ -745,12 +609,6 @@ pub mod shard {
     /// Bytes from which on the system's allocator maps a block by itself. It keeps twice as many free bytes at the end of each
     /// heap. The largest request fits into a smaller block.
     pub const MAPPED_BLOCK_BYTES_MIN: i32 = 2 << 20;
-    /// Nanoseconds of the time slice that the threads of the cores request from the scheduler, the shortest
-    /// that it grants. With it, a core that wakes up does not have to wait for programs that compute
-    /// for long.
-    pub const TURN_NANOSECONDS: u64 = 100_000;
-    /// Jobs that wait for the background thread, most of which unmap a segment. A loop does further ones itself.
-    pub const BACKGROUND_JOBS_MAX: usize = 4_096;
     /// Operations that are queued for one submission. When there are more, the queue is submitted earlier.
     pub const SUBMISSION_ENTRIES: u32 = 512;
     /// Completions that the ring has room for. The kernel keeps further ones itself, which is slower.
@@ -758,11 +616,6 @@ pub mod shard {
     /// Completions that are taken in one turn of the loop. The others are taken in the next turn, which does
     /// not sleep.
     pub const COMPLETIONS_PER_TURN: usize = 1_024;
-    /// Descriptors that one call of epoll reports as ready. The next call reports the others.
-    pub const READINESS_PER_TURN: usize = 512;
-    /// Connections that are accepted from one listener in one turn of an epoll loop. The others are accepted
-    /// in the next turn.
-    pub const ACCEPTS_PER_TURN: usize = 64;
     /// Connections that wait to be accepted. The kernel reduces the number to `net.core.somaxconn`.
     pub const LISTEN_BACKLOG: i32 = 4_096;
     /// Milliseconds for which the server retries to bind an address that is in use. A killed process holds it
@@ -825,18 +678,12 @@ pub mod shard {
     pub const CONNECTIONS_MAX: u64 = 1 << 20;
     /// Cores of a server, each with a thread of its own. With more the server does not start.
     pub const SHARDS_MAX: usize = 1_024;
-    /// Cores up to which the first one serves clients beside the work of the sequencer. With more cores it
-    /// only runs the sequencer.
-    pub const SERVING_FIRST_CORES_MAX: usize = 4;
     /// Connections that are being handed from the first core to another one. When there are more, the client
     /// is turned away.
     pub const CONNECTIONS_ON_THEIR_WAY_MAX: usize = 4_096;
     /// File descriptors that are reserved for files and the log, as in etcd. The server does not start if it
     /// may open no more than these.
     pub const RESERVED_DESCRIPTORS: u64 = 150;
-    /// Seconds between two warnings that clients are turned away. In between, they are turned away without
-    /// a warning.
-    pub const TURNED_AWAY_WARNING_SECONDS: u64 = 60;
 
     const _: () = assert!(RECEIVE_BUFFERS.is_power_of_two() && RECEIVE_BUFFERS <= 1 << 15);
     const _: () = assert!(RECEIVE_BUFFER_BYTES.is_multiple_of(super::log::BLOCK_BYTES));
@@ -861,8 +708,6 @@ pub mod peers {
     pub const FORWARDING_PARTS: usize = 32;
     /// Bytes of one write, which has to be sent within `SILENCE_SECONDS`.
     pub const WRITE_BYTES_MAX: usize = 256 << 10;
-    /// Bytes of an entry's payload from which on it is sent from where it is, instead of being copied.
-    pub const SHARED_BYTES_MIN: usize = 4 << 10;
     /// Seconds of silence after which a stream, a write or an unfinished request is considered dead and its
     /// connection is closed, as in etcd.
     pub const SILENCE_SECONDS: u64 = 5;
@@ -880,33 +725,11 @@ pub mod peers {
     /// Seconds for which an idle connection for POST requests or questions is kept. etcd closes it
     /// after `SILENCE_SECONDS`.
     pub const CALL_IDLE_SECONDS: u64 = 4;
-    /// Seconds that another member has to answer a request, besides two election timeouts. After that the request is given up.
-    /// Some requests wait there for a linearizable read, which takes up to 5 s besides those.
-    pub const CALL_SECONDS: u64 = 8;
     /// Connections to a member for each kind of question. They are opened one after the other, and only while the
     /// existing ones are busy. Further questions wait.
     pub const QUESTION_CONNECTIONS_MAX: usize = 16;
     /// Questions with short answers that are unanswered on one connection. A member sends no more, and reads no more.
     pub const PIPELINED_MAX: usize = 256;
-    /// Unanswered questions on each of the connections from which on another one is opened. A leader of etcd answers
-    /// those of one connection one after the other.
-    pub const PIPELINED_BUSY: usize = 8;
-    /// Bytes of requests that wait on a connection until earlier ones are answered. More of them close the connection.
-    pub const PIPELINED_BYTES_MAX: usize = 4 << 20;
-    /// Milliseconds for which another member's question about a lease waits until the leader has applied what is
-    /// committed, as in etcd. After that it is refused and asked again, so that the answers behind it can leave.
-    pub const APPLY_WAIT_MILLISECONDS: u64 = 1_000;
-    /// Milliseconds for which one address of a host name may be silent before the next one is tried beside it (RFC 8305).
-    pub const NEXT_ADDRESS_MILLISECONDS: u64 = 250;
-    /// Milliseconds by which the clock of another member may be behind before the log warns, as in etcd.
-    pub const CLOCK_DRIFT_MILLISECONDS_MAX: u64 = 1_000;
-    /// Seconds between two such warnings about a member, as in etcd.
-    pub const CLOCK_WARNING_SECONDS: u64 = 30;
-    /// Bytes of another member's error text that the log shows.
-    pub const REASON_BYTES_MAX: usize = 256;
-    /// Seconds for which another member may leave its connection without a request. After that the connection
-    /// is closed.
-    pub const IDLE_SECONDS: u64 = 30;
     /// Seconds for which input after the last answer of a connection is still read and discarded. After that
     /// the connection is closed.
     pub const LINGER_SECONDS: u64 = 5;
@@ -917,15 +740,10 @@ pub mod peers {
     /// Bytes of the body of a question from another member. A longer one is refused with 413, and the
     /// connection is closed.
     pub const QUESTION_BYTES_MAX: usize = 64 << 10;
-    /// Members that are known only by their requests. Further ones are not answered until the log names them.
-    pub const REMOTES_MAX: usize = 64;
     /// URLs of a member. Further ones are not used.
     pub const URLS_MAX: usize = 16;
     /// Bytes of an incoming snapshot that are not written to disk yet. While there are more, reading pauses.
     pub const SNAPSHOT_BYTES_AHEAD: usize = 1 << 20;
-    /// Snapshots that a member refuses at their beginning after one did not fit, as long as its disk or its memory has
-    /// too little room for that one. They take about half a minute. The next one is received, because the store may have shrunk.
-    pub const SNAPSHOTS_REFUSED_UNSEEN_MAX: u32 = 12;
     /// Seconds for which a snapshot may make no progress, its last sync included. After that it is given up
     /// and started again.
     pub const SNAPSHOT_STALLED_SECONDS: u64 = 300;
@@ -946,28 +764,11 @@ pub mod mvcc {
     pub const QUOTA_BYTES_DEFAULT: u64 = 2 << 30;
     /// Bytes from which on a quota causes a warning, as in etcd.
     pub const QUOTA_BYTES_ADVISED_MAX: u64 = 8 << 30;
-    /// Pages of lists, of all clients, after which the number of keys that follow is remembered. When there are more,
-    /// the oldest are forgotten, and the next pages of those lists at a revision that is not the newest cost as much as
-    /// the whole rest of the list.
-    pub const PAGES_REMEMBERED_MAX: usize = 256;
-    /// Bytes of a key at which such a page may end. For a longer key nothing is remembered.
-    pub const PAGE_KEY_BYTES_MAX: usize = 4 << 10;
     /// Bytes of a segment of records in memory. A larger record gets a segment of its own size.
     pub const SEGMENT_BYTES: usize = 1 << 20;
     /// Bytes of the store from which on it grows in huge pages. For fewer, the unused rests of these pages would be a large
     /// part of the memory.
     pub const HUGE_PAGES_FROM_BYTES: usize = 16 << 20;
-    /// Bytes of addresses that a thread maps at a time for that. Larger segments get a mapping of their own.
-    pub const REGION_BYTES: usize = 128 << 20;
-    /// Microseconds of CPU time that the fault of a huge page may take while the store grows. Clearing the page takes about a
-    /// tenth of this, and the faults of its small pages about half. Beyond it the store grows in small pages for a while.
-    pub const HUGE_FAULT_MICROSECONDS_MAX: u64 = 2_000;
-    /// Bytes that are mapped in small pages after such a fault, before a huge page is tried again.
-    pub const SMALL_BYTES_AFTER_SLOW_FAULT: usize = 64 << 20;
-    /// Segments that cleaning joins into one at a time. The last step replaces all of them within a turn.
-    pub const SEGMENTS_JOINED_MAX: usize = 64;
-    /// Percentage of dead bytes above which a sealed segment is rewritten.
-    pub const SEGMENT_DEAD_PERCENT: u64 = 50;
 }
 
 /// Bounds on imports of etcd's data.
@@ -977,8 +778,6 @@ pub mod import {
     pub const STEP_BYTES: usize = 32 << 20;
     /// Bytes that are made durable at a time. More would delay other programs that write to the same disk.
     pub const SYNC_BYTES: usize = 4 << 20;
-    /// Segments that wait to be written. While there are more, reading waits.
-    pub const SEGMENTS_AHEAD: usize = 2;
     /// Bytes of free disk space that an import in place needs in addition to the size of the database, for
     /// the log's first segments.
     pub const ROOM_BYTES: u64 = 64 << 20;
@@ -996,8 +795,6 @@ pub mod memory {
     pub const EMPTY_MEMBER_BYTES: u64 = 8 << 20;
     /// Bytes of the greatest margin. More would refuse writes that a large machine has room for.
     pub const MARGIN_BYTES_MAX: u64 = 256 << 20;
-    /// Bytes of tombstones from which on a lease has memory reserved for its end. Those of smaller leases fit into the margin.
-    pub const LARGE_LEASE_BYTES_MIN: u64 = 1 << 20;
     /// Bytes of memory that a shard's growing lists or events have to hold before one of them is given up for lack of memory.
     pub const LARGE_ANSWER_BYTES_MIN: usize = 1 << 20;
     /// Bytes for each nanosecond by which such answers are taken to grow at most, on all cores together.
@@ -1035,9 +832,6 @@ pub mod logging {
     /// The most bytes of lines that wait for one output of the log. Further lines are dropped, and the log
     /// reports their number later.
     pub const QUEUE_BYTES_MAX: usize = 1 << 20;
-    /// The number of reasons for which repeated warnings are counted instead of logged. If there are more
-    /// reasons within ten seconds, every warning for a further reason is logged.
-    pub const REASONS_MAX: usize = 64;
 }
 
 /// Bounds of `etchd get`, `put`, `del` and `watch`.
@@ -1046,8 +840,6 @@ pub mod keys {
     pub const ANSWER_BYTES_MAX: usize = i32::MAX as usize;
     /// Bytes of a value from the standard input, far more than a server takes by default. A longer value is an error.
     pub const VALUE_BYTES_MAX: usize = 256 << 20;
-    /// Attempts while all servers refuse the connection, because the command before may just have started one.
-    pub const CONNECT_ROUNDS_MAX: usize = 20;
     /// Milliseconds between two of these attempts.
     pub const CONNECT_PAUSE_MILLISECONDS: u64 = 50;
     /// Seconds without a message after which a watch pings its server. Proxies often close connections after a minute of
@@ -1062,11 +854,6 @@ pub mod discovery {
     pub const DATAGRAM_BYTES_MAX: u16 = 1_232;
     /// Bytes of a discovery service's answer, enough for thousands of members. A longer answer is an error.
     pub const ANSWER_BYTES_MAX: usize = 1 << 20;
-    /// Milliseconds between two requests for the list of registered members.
-    pub const POLL_MILLISECONDS: u64 = 500;
-    /// Doublings of the pause after a failed request, which starts at two seconds, as in etcd. After that the
-    /// pause stays the same.
-    pub const PAUSE_DOUBLINGS_MAX: u32 = 7;
 }
 
 /// Bounds on traces, which are sent to a collector (`--enable-distributed-tracing`).
@@ -1079,19 +866,6 @@ pub mod traces {
     /// Bytes of spans in one request to the collector. Collectors accept messages of 4 MiB, and a connection's window of
     /// 64 KiB.
     pub const BATCH_BYTES: usize = 24 << 10;
-    /// Milliseconds between two looks at the spans that wait.
-    pub const INTERVAL_MILLISECONDS: u64 = 200;
-    /// Seconds that the collector has for an answer, unless `OTEL_EXPORTER_OTLP_TIMEOUT` is set.
-    pub const ANSWER_SECONDS: u64 = 10;
-    /// Milliseconds until a collector that can't be reached is tried again.
-    pub const PAUSE_MILLISECONDS: u64 = 5_000;
-    /// Seconds for which a batch is sent again that the collector does not take, as in OpenTelemetry's exporters. It is dropped
-    /// then, so that later spans get their turn. No pause that the collector asks for is longer.
-    pub const RETRY_SECONDS_MAX: u64 = 60;
-    /// Characters of a collector's message that are logged.
-    pub const REASON_CHARACTERS_MAX: usize = 512;
-    /// Seconds that the last spans have when the server stops.
-    pub const STOP_SECONDS: u64 = 2;
     /// Bytes of `tracestate`. A longer one is dropped, although the trace goes on.
     pub const STATE_BYTES_MAX: usize = 4 << 10;
     /// Members of `tracestate`, as the standard says.

@@ -9,11 +9,14 @@ use etchd_platform::grpc_client::{Connection, REFUSED};
 use etchd_state::api::codec::{Encode, encode};
 use etchd_state::api::rpcs::Rpc;
 use etchd_state::api::status::{Code, USER_EMPTY};
-use etchd_stdx::limits::keys::{ANSWER_BYTES_MAX, CONNECT_PAUSE_MILLISECONDS, CONNECT_ROUNDS_MAX};
+use etchd_stdx::limits::keys::{ANSWER_BYTES_MAX, CONNECT_PAUSE_MILLISECONDS};
 use etchd_stdx::text::visible;
 use etchd_tool::command_line::{CommandLine, is_true};
 use etchd_tool::output::complain;
 use etchd_tool::remote::{Attempt, CallError, Servers, call, not_followed, setting, variable_of};
+
+/// Attempts while all servers refuse the connection, because the command before may just have started one.
+const CONNECT_ROUNDS_MAX: usize = 20;
 
 /// The default of `--command-timeout`, which is that of etcdctl.
 const TIMEOUT: Duration = Duration::from_secs(5);

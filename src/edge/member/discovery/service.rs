@@ -10,7 +10,12 @@ use crate::start::StartError;
 use etchd_consensus::cluster::registry::{self, RegistrationState, Registry, SizeError};
 use etchd_platform::grpc_client::{Connection, OpenError};
 use etchd_platform::tls;
-use etchd_stdx::limits::discovery::{PAUSE_DOUBLINGS_MAX, POLL_MILLISECONDS};
+
+/// Milliseconds between two requests for the list of registered members.
+const POLL_MILLISECONDS: u64 = 500;
+/// Doublings of the pause after a failed request, which starts at two seconds, as in etcd. After that the
+/// pause stays the same.
+const PAUSE_DOUBLINGS_MAX: u32 = 7;
 
 const RANGE: &str = "/etcdserverpb.KV/Range";
 const PUT: &str = "/etcdserverpb.KV/Put";

@@ -32,8 +32,11 @@ use etchd_platform::os::memory;
 use etchd_platform::os::system;
 use etchd_sequencer::etcd::import::Import;
 use etchd_sequencer::node::memory_to_hold;
-use etchd_stdx::limits::import::{ROOM_BYTES, SEGMENTS_AHEAD, STEP_BYTES};
+use etchd_stdx::limits::import::{ROOM_BYTES, STEP_BYTES};
 use etchd_store::files::FileName;
+
+/// Segments that wait to be written. While there are more, reading waits.
+const SEGMENTS_AHEAD: usize = 2;
 
 /// Name of the file that identifies the state of the source.
 const SOURCE: &str = "source";

@@ -59,6 +59,11 @@ use etchd_stdx::limits;
 use etchd_stdx::prng::Prng;
 use etchd_stdx::types::LogIndex;
 
+/// Nanoseconds of the time slice that the threads of the cores request from the scheduler, the shortest
+/// that it grants. With it, a core that wakes up does not have to wait for programs that compute
+/// for long.
+const TURN_NANOSECONDS: u64 = 100_000;
+
 /// What stays the same when the member restarts within this process.
 struct Process {
     config: Config,
@@ -243,7 +248,7 @@ fn serve_by<I: HostIo>(
         data.set_mirror(mirror.map_err(data_error)?);
     }
     // This has to come before the other threads are started, because they inherit it.
-    if let Err(error) = system::ask_for_short_turns(limits::shard::TURN_NANOSECONDS) {
+    if let Err(error) = system::ask_for_short_turns(TURN_NANOSECONDS) {
         tracing::debug!(%error, "the scheduler gives turns of the usual length");
     }
     // The rings of the other cores come first, because they are necessary. What the first core registers in

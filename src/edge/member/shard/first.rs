@@ -15,6 +15,13 @@ use etchd_stdx::limits;
 use etchd_stdx::mesh::Reader;
 use etchd_stdx::time::Monotonic;
 
+/// Milliseconds that leases get beyond a late turn, in which the keepalives that wait in sockets are read.
+const CATCH_UP_MILLISECONDS: u64 = 100;
+/// Nanoseconds from which on a write that the loop made itself is added to the deadlines of all leases,
+/// because keepalives that came in time were not handled meanwhile. Leases last for seconds, so that
+/// shorter writes do not matter.
+const BLOCKED_NANOSECONDS_MIN: u64 = 10_000_000;
+
 /// A question that the first core asks the program around it.
 pub type Condition = Box<dyn FnMut() -> bool + Send>;
 
@@ -99,9 +106,9 @@ impl<S> FirstCore<S> {
     /// `late`, because the last one took long or the thread did not get a processor.
     pub(super) fn tell_if_blocked(&mut self, mut blocked: Duration, late: Duration, now: Monotonic) {
         if late >= Duration::from_millis(limits::shares::DEAF_MILLISECONDS_MIN) {
-            blocked = blocked.max(late + Duration::from_millis(limits::shares::CATCH_UP_MILLISECONDS));
+            blocked = blocked.max(late + Duration::from_millis(CATCH_UP_MILLISECONDS));
         }
-        if blocked >= Duration::from_nanos(limits::log::BLOCKED_NANOSECONDS_MIN) {
+        if blocked >= Duration::from_nanos(BLOCKED_NANOSECONDS_MIN) {
             self.sequencer.node.handle_event(Event::Blocked(blocked), now);
         }
     }

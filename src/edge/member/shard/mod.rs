@@ -65,6 +65,9 @@ use etchd_stdx::limits;
 use etchd_stdx::mesh::{Reader, Receiver, Sender};
 use etchd_stdx::time::Monotonic;
 
+/// Sends to clients that may leave before the news of a commit. More would delay the clients of the other members.
+const SENDS_BEFORE_COMMITS: usize = 2;
+
 /// A shard: its clients, and its connection to the sequencer.
 pub struct Shard {
     /// The clients of this shard.
@@ -584,7 +587,7 @@ impl<I: Io> Loop<I> {
             return false;
         }
         self.wake_others();
-        self.submit_some_sends(limits::shard::SENDS_BEFORE_COMMITS, 0);
+        self.submit_some_sends(SENDS_BEFORE_COMMITS, 0);
         self.io.submit();
         self.role.first().sequencer.turn_links(&mut self.io, now)
     }

@@ -6,12 +6,19 @@ use super::slot::ShardSlot;
 use etchd_stdx::limits;
 use etchd_stdx::time::Monotonic;
 
+/// Cores up to which the first one serves clients beside the work of the sequencer. With more cores it
+/// only runs the sequencer.
+const SERVING_FIRST_CORES_MAX: usize = 4;
+/// Seconds between two warnings that clients are turned away. In between, they are turned away without
+/// a warning.
+const TURNED_AWAY_WARNING_SECONDS: u64 = 60;
+
 /// The core that runs the sequencer, accepts connections and handles signals.
 pub const FIRST: usize = 0;
 
 /// True if this core serves clients. With many cores, the first one only runs the sequencer.
 pub fn serves(core: usize, cores: usize) -> bool {
-    core != FIRST || cores <= limits::shard::SERVING_FIRST_CORES_MAX
+    core != FIRST || cores <= SERVING_FIRST_CORES_MAX
 }
 
 /// Chooses a shard for each new connection: the one with the fewest clients.
@@ -86,9 +93,9 @@ impl Acceptor {
         );
     }
 
-    /// True if there was no warning within the last [`limits::shard::TURNED_AWAY_WARNING_SECONDS`].
+    /// True if there was no warning within the last [`TURNED_AWAY_WARNING_SECONDS`].
     fn may_warn(&mut self, now: Monotonic) -> bool {
-        let pause = Duration::from_secs(limits::shard::TURNED_AWAY_WARNING_SECONDS);
+        let pause = Duration::from_secs(TURNED_AWAY_WARNING_SECONDS);
         let may = self.warned.is_none_or(|warned| now.since(warned) >= pause);
         if may {
             self.warned = Some(now);
@@ -154,7 +161,7 @@ mod tests {
         let mut acceptor = Acceptor::new(&slots(1), 0);
         assert_eq!((acceptor.choose(0, Monotonic(0)), acceptor.warned.is_some()), (None, true));
         acceptor.warned = None;
-        let pause = Duration::from_secs(limits::shard::TURNED_AWAY_WARNING_SECONDS);
+        let pause = Duration::from_secs(TURNED_AWAY_WARNING_SECONDS);
         let (first, second) = (Monotonic(5), Monotonic(5) + pause);
         let told: Vec<bool> =
             [first, first, Monotonic(second.0 - 1), second, second].map(|now| acceptor.may_warn(now)).into();
@@ -163,7 +170,7 @@ mod tests {
 
     #[test]
     fn with_many_cores_the_first_one_only_sequences() {
-        let cores = limits::shard::SERVING_FIRST_CORES_MAX + 1;
+        let cores = SERVING_FIRST_CORES_MAX + 1;
         let mut acceptor = Acceptor::new(&slots(cores), 1_000);
         let chosen: Vec<_> =
             (0..cores).map(|_| acceptor.choose(0, Monotonic(0)).expect("there is room")).collect();

@@ -13,8 +13,16 @@ use etchd_platform::os::clock::Clock;
 use etchd_platform::tls;
 use etchd_protocol::wire::client::Refusal;
 use etchd_protocol::wire::otlp::{self, EXPORT, Span};
-use etchd_stdx::limits::traces::{BATCH_BYTES, INTERVAL_MILLISECONDS, PAUSE_MILLISECONDS, RETRY_SECONDS_MAX};
+use etchd_stdx::limits::traces::BATCH_BYTES;
 use etchd_stdx::time::Monotonic;
+
+/// Milliseconds between two looks at the spans that wait.
+const INTERVAL_MILLISECONDS: u64 = 200;
+/// Milliseconds until a collector that can't be reached is tried again.
+const PAUSE_MILLISECONDS: u64 = 5_000;
+/// Seconds for which a batch is sent again that the collector does not take, as in OpenTelemetry's exporters. It is dropped
+/// then, so that later spans get their turn. No pause that the collector asks for is longer.
+const RETRY_SECONDS_MAX: u64 = 60;
 
 const INTERVAL: Duration = Duration::from_millis(INTERVAL_MILLISECONDS);
 const RETRY_MAX: Duration = Duration::from_secs(RETRY_SECONDS_MAX);

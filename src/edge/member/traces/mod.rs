@@ -18,7 +18,10 @@ use self::exporter::Exporter;
 use self::settings::Settings;
 use crate::config::traces::Traces;
 use etchd_protocol::wire::otlp::Span;
-use etchd_stdx::limits::traces::{STOP_SECONDS, WAITING_BYTES_MAX};
+use etchd_stdx::limits::traces::WAITING_BYTES_MAX;
+
+/// Seconds that the last spans have when the server stops.
+const STOP_SECONDS: u64 = 2;
 
 /// The shards' end of the queue.
 struct Queue {

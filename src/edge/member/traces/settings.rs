@@ -9,7 +9,11 @@ use etchd_platform::grpc_client::Access;
 use etchd_platform::tls::ClientSettings;
 use etchd_protocol::wire::client::{binary_value, plain, unescaped};
 use etchd_protocol::wire::otlp::Resource;
-use etchd_stdx::limits::traces::{ANSWER_SECONDS, REASON_CHARACTERS_MAX};
+
+/// Seconds that the collector has for an answer, unless `OTEL_EXPORTER_OTLP_TIMEOUT` is set.
+const ANSWER_SECONDS: u64 = 10;
+/// Characters of a collector's message that are logged.
+const REASON_CHARACTERS_MAX: usize = 512;
 
 /// The settings of the exporter. They have secrets, and therefore no `Debug`.
 pub(super) struct Settings {

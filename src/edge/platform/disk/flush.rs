@@ -19,10 +19,18 @@ use std::os::fd::AsFd;
 use std::time::Duration;
 
 use crate::os::system;
-use etchd_stdx::limits::log::{
-    DSYNC_PARDONED_WRITES, DSYNC_PAUSE_WRITES_MAX, DSYNC_PAUSE_WRITES_MIN, DSYNC_SLOW_NANOSECONDS_MIN,
-    DSYNC_SLOW_WRITES,
-};
+
+/// Nanoseconds from which on a durable write counts as slow.
+const DSYNC_SLOW_NANOSECONDS_MIN: u64 = 3_000_000;
+/// Slow writes among the last 64 that begin a pause from the flag `RWF_DSYNC`.
+const DSYNC_SLOW_WRITES: u32 = 2;
+/// Writes without the flag in the first pause. Pauses start at this length again after as many quick
+/// writes with the flag in a row.
+const DSYNC_PAUSE_WRITES_MIN: u32 = 1_024;
+/// Writes without the flag in the longest pause. Each pause is twice as long as the one before.
+const DSYNC_PAUSE_WRITES_MAX: u32 = 65_536;
+/// Writes with the flag that are judged by the disk's own share of slow writes, after that share has ended a pause.
+const DSYNC_PARDONED_WRITES: u32 = 4_096;
 
 /// How a write is made durable.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -16,9 +16,15 @@
 
 use std::time::Duration;
 
-use etchd_stdx::limits::log::{
-    INLINE_WRITE_NANOSECONDS_MAX, INLINE_WRITE_THRESHOLD, INLINE_WRITE_THRESHOLD_AFTER_SLOW,
-};
+use etchd_stdx::limits::log::INLINE_WRITE_THRESHOLD;
+
+/// Nanoseconds of a write after which the loop stops making writes itself for a while, because other
+/// requests would wait too long.
+const INLINE_WRITE_NANOSECONDS_MAX: u64 = 1_000_000;
+/// Quick writes that have to follow a slow one before the loop makes writes itself again. They are few
+/// because disks are slow now and then: with a larger number, one slow write in a hundred would turn the
+/// method off most of the time.
+const INLINE_WRITE_THRESHOLD_AFTER_SLOW: u32 = 32;
 
 /// The counter of one log.
 #[derive(Default)]

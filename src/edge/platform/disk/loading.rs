@@ -3,9 +3,12 @@
 use std::thread;
 
 use crate::os::huge_pages::load_into_huge_pages;
-use etchd_stdx::limits::files::READ_THREADS_MAX;
 use etchd_stdx::limits::mvcc::HUGE_PAGES_FROM_BYTES;
 use etchd_stdx::workers::Workers;
+
+/// Threads that read the segments of records at a start, and make the index of them. With more of them the
+/// disk and the memory would be the limit.
+const READ_THREADS_MAX: usize = 4;
 
 /// Runs `work` on this thread and on others, so many in all. If the system refuses a thread, there are fewer.
 fn on_threads(threads: usize, work: &(dyn Fn() + Sync)) {

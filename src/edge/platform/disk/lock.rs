@@ -11,7 +11,9 @@ use std::time::Duration;
 use super::DiskError;
 use super::layout::own_folder;
 use crate::os::system;
-use etchd_stdx::limits::log::SHARED_LOCK_RETRY_MILLISECONDS;
+
+/// Milliseconds for which programs that only read the directory retry, before they say that a server runs with it.
+const SHARED_LOCK_RETRY_MILLISECONDS: u64 = 500;
 
 /// Name of the file that a server locks.
 pub(super) const LOCK: &str = "LOCK";

@@ -28,12 +28,16 @@ use crate::io::{Completion, SetupError, Waker};
 use crate::os::buffer::{AlignedBuffer, Pool};
 use crate::os::clock::Clock;
 use crate::os::system;
-use etchd_stdx::limits::log::{
-    BLOCK_BYTES, DSYNC_BUSY_TURNS, INTERRUPTIONS_MAX, LARGE_BUFFER_BYTES, REGISTERED_BUFFER_BYTES,
-    REGISTERED_BUFFERS,
-};
+use etchd_stdx::limits::log::{BLOCK_BYTES, LARGE_BUFFER_BYTES, REGISTERED_BUFFER_BYTES, REGISTERED_BUFFERS};
 use etchd_stdx::time::Monotonic;
 use etchd_store::files::{FileJob, JobToken};
+
+/// Times that a write is repeated because it was interrupted or cancelled. After that it has failed, and the
+/// server stops.
+const INTERRUPTIONS_MAX: u32 = 100;
+/// Turns in a row without sleep after which a loop makes its writes durable with an `fdatasync` instead
+/// of the flag. By then it has more work than the writes themselves cause.
+const DSYNC_BUSY_TURNS: u32 = 64;
 
 /// A write that has to be carried out now.
 pub(crate) struct Submission<'a> {

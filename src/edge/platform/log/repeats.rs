@@ -6,8 +6,11 @@ use std::collections::BTreeMap;
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
-use etchd_stdx::limits::logging::REASONS_MAX;
 use etchd_stdx::time::Monotonic;
+
+/// The number of reasons for which repeated warnings are counted instead of logged. If there are more
+/// reasons within ten seconds, every warning for a further reason is logged.
+const REASONS_MAX: usize = 64;
 
 const INTERVAL: Duration = Duration::from_secs(10);
 

@@ -19,8 +19,10 @@ use crate::io::{Completion, Waker};
 use crate::os::clock::Clock;
 use etchd_consensus::cluster::urls;
 use etchd_consensus::peers::DialFailed;
-use etchd_stdx::limits::peers::NEXT_ADDRESS_MILLISECONDS;
 use etchd_stdx::time::Monotonic;
+
+/// Milliseconds for which one address of a host name may be silent before the next one is tried beside it (RFC 8305).
+const NEXT_ADDRESS_MILLISECONDS: u64 = 250;
 
 type Dialled = (u64, Result<OwnedFd, DialFailed>);
 

@@ -10,7 +10,9 @@ use std::sync::OnceLock;
 use std::sync::mpsc::{SyncSender, TrySendError, sync_channel};
 
 use crate::os::system;
-use etchd_stdx::limits::shard::BACKGROUND_JOBS_MAX;
+
+/// Jobs that wait for the background thread, most of which unmap a segment. A loop does further ones itself.
+const BACKGROUND_JOBS_MAX: usize = 4_096;
 
 type Job = Box<dyn FnOnce() + Send>;
 

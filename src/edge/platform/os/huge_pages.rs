@@ -23,9 +23,15 @@ use std::time::Duration;
 use crate::os::background;
 use crate::os::system::{self, HUGE_PAGE_BYTES};
 use etchd_stdx::append::PageSource;
-use etchd_stdx::limits::mvcc::{
-    HUGE_FAULT_MICROSECONDS_MAX, HUGE_PAGES_FROM_BYTES, REGION_BYTES, SMALL_BYTES_AFTER_SLOW_FAULT,
-};
+use etchd_stdx::limits::mvcc::HUGE_PAGES_FROM_BYTES;
+
+/// Bytes of addresses that a thread maps at a time for that. Larger segments get a mapping of their own.
+const REGION_BYTES: usize = 128 << 20;
+/// Microseconds of CPU time that the fault of a huge page may take while the store grows. Clearing the page takes about a
+/// tenth of this, and the faults of its small pages about half. Beyond it the store grows in small pages for a while.
+const HUGE_FAULT_MICROSECONDS_MAX: u64 = 2_000;
+/// Bytes that are mapped in small pages after such a fault, before a huge page is tried again.
+const SMALL_BYTES_AFTER_SLOW_FAULT: usize = 64 << 20;
 
 /// The memory of a store.
 // SAFETY: `map` gives private memory of zeros that begins with a page. It gives each part of a region only once, in whole pages,

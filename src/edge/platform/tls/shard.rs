@@ -23,11 +23,13 @@ use crate::log::repeats::Repeats;
 use crate::os::clock::Clock;
 use etchd_protocol::wire::h2::frame::looks_like_tls;
 use etchd_stdx::limits::tls::{
-    CLOSE_MILLISECONDS, GRACE_MILLISECONDS, HANDSHAKE_BYTES_MAX, HANDSHAKE_SECONDS, KEPT_BYTES,
-    SILENT_BYTES_MAX, SILENT_MAX,
+    GRACE_MILLISECONDS, HANDSHAKE_BYTES_MAX, HANDSHAKE_SECONDS, KEPT_BYTES, SILENT_BYTES_MAX, SILENT_MAX,
 };
 use etchd_stdx::slab::Key;
 use etchd_stdx::time::Monotonic;
+
+/// Milliseconds that a client has to take the end of its connection. After that the connection is cut.
+const CLOSE_MILLISECONDS: u64 = 1_000;
 
 /// The protocol that a listener accepts.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

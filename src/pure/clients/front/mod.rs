@@ -86,6 +86,9 @@ pub use record::access_log::AccessLine;
 pub use record::counters::{ClientCount, Counters, Durations, RpcCounts, SlowRequests, seconds};
 pub use record::meter::REPORT_INTERVAL;
 
+/// Units that one long read may use before the next one has its turn.
+const RANGE_QUANTUM_UNITS: u32 = 128;
+
 /// The clients of one shard.
 ///
 /// The loop reports events with `handle_*`, and then asks with `poll_*` what has to be done. It calls
@@ -287,7 +290,7 @@ impl Front {
         while left > 0 {
             let Context { calls, scheduler, .. } = &mut self.context;
             let Some(key) = calls.next_to_read(|reader| scheduler.may_read(reader)) else { return };
-            let mut work = Work::fetching(left.min(limits::slice::RANGE_QUANTUM_UNITS));
+            let mut work = Work::fetching(left.min(RANGE_QUANTUM_UNITS));
             // The call is gone if it was cancelled.
             if let Some(call) = self.context.calls.remove(key) {
                 self.visit(call.origin.connection, |context, connection| {

@@ -13,9 +13,12 @@ use bytes::Bytes;
 
 use super::message::{Batch, Piece, field_bytes, put_event_head, put_prev_head};
 use etchd_stdx::limits::http2::COPIED_SHARED_PIECE_BYTES_MAX;
-use etchd_stdx::limits::watch::{COPIED_BYTES_MAX, RECORD_SHARED_BYTES_MIN};
+use etchd_stdx::limits::watch::COPIED_BYTES_MAX;
 use etchd_stdx::types::Revision;
 use etchd_store::mvcc::RecordRef;
+
+/// Bytes of a record from which on an event refers to the stored message instead of copying it.
+const RECORD_SHARED_BYTES_MIN: usize = 4 * 1024;
 
 /// The number of a list of events. [`EMPTY`] has no events.
 pub(super) type List = u32;

@@ -21,12 +21,16 @@ use super::unread::Unread;
 use super::{HubConfig, StreamKey, WatchCreate};
 use etchd_state::api::status::watch_reason;
 use etchd_stdx::fetch::{Fetch, Wait};
-use etchd_stdx::limits::watch::{NEAR_REVISIONS, QUANTUM_UNITS};
+use etchd_stdx::limits::watch::QUANTUM_UNITS;
 use etchd_stdx::prng::Prng;
 use etchd_stdx::time::Monotonic;
 use etchd_stdx::types::Revision;
 use etchd_stdx::work::{Step, Work};
 use etchd_store::mvcc::KvView;
+
+/// Revisions that a watcher may be behind the newest one to be served by the short sweep. So it never
+/// waits for a watcher that is far behind.
+const NEAR_REVISIONS: i64 = 2_000;
 
 /// The watch streams of one shard.
 pub struct Hub {

@@ -18,8 +18,13 @@ use foldhash::quality::FixedState;
 use hashbrown::HashTable;
 
 use super::pages::Pages;
-use etchd_stdx::limits::watch::{HASHED_LENGTHS_MAX, HASHED_PREFIX_BYTES_MAX};
 use etchd_stdx::prng::Prng;
+
+/// Distinct prefix lengths that are looked up by hash. Prefixes of further lengths are kept in the tree.
+const HASHED_LENGTHS_MAX: usize = 16;
+/// Bytes of a prefix that is looked up by hash, so that hashing a long key costs little. Longer prefixes
+/// are kept in the tree.
+const HASHED_PREFIX_BYTES_MAX: usize = 256;
 
 /// The flow that serves a watcher. The watchers within a node are in this order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -13,9 +13,13 @@ use super::effects::{CallFailed, ConnectionId, DialFailed, Effect, QuestionId};
 use super::questions::{Kind, Question};
 use crate::raft::MemberId;
 use etchd_stdx::limits::peers::{
-    CALL_IDLE_SECONDS, PIPELINED_BUSY, PIPELINED_MAX, QUESTION_CONNECTIONS_MAX, REDIAL_MILLISECONDS,
+    CALL_IDLE_SECONDS, PIPELINED_MAX, QUESTION_CONNECTIONS_MAX, REDIAL_MILLISECONDS,
 };
 use etchd_stdx::time::Monotonic;
+
+/// Unanswered questions on each of the connections from which on another one is opened. A leader of etcd answers
+/// those of one connection one after the other.
+const PIPELINED_BUSY: usize = 8;
 
 /// Sends the node's questions, and reports exactly one result for each.
 #[derive(Debug, Default)]

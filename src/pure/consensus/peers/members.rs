@@ -6,8 +6,11 @@ use super::counts::Counts;
 use super::effects::DialFailed;
 use super::news::News;
 use crate::raft::{MemberId, Message};
-use etchd_stdx::limits::peers::{REMOTES_MAX, URLS_MAX};
+use etchd_stdx::limits::peers::URLS_MAX;
 use etchd_stdx::time::Monotonic;
+
+/// Members that are known only by their requests. Further ones are not answered until the log names them.
+const REMOTES_MAX: usize = 64;
 
 /// A member and its URLs, as in `http://10.0.0.1:2380`.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -6,9 +6,12 @@ use std::io::Write;
 use bytes::Bytes;
 
 use crate::peer_wire::Sink;
-use etchd_stdx::limits::peers::{SHARED_BYTES_MIN, WRITE_BYTES_MAX};
+use etchd_stdx::limits::peers::WRITE_BYTES_MAX;
 use etchd_stdx::limits::shard::SEND_PIECES_MAX;
 use etchd_stdx::time::Monotonic;
+
+/// Bytes of an entry's payload from which on it is sent from where it is, instead of being copied.
+const SHARED_BYTES_MIN: usize = 4 << 10;
 
 /// The bytes that still have to be written. The driver has one write at a time.
 #[derive(Debug, Default)]

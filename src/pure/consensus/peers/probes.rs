@@ -11,8 +11,13 @@ use super::effects::Effect;
 use super::news::{News, Probe};
 use super::questions::Question;
 use crate::raft::MemberId;
-use etchd_stdx::limits::peers::{CLOCK_DRIFT_MILLISECONDS_MAX, CLOCK_WARNING_SECONDS, PROBE_SECONDS};
+use etchd_stdx::limits::peers::PROBE_SECONDS;
 use etchd_stdx::time::Monotonic;
+
+/// Milliseconds by which the clock of another member may be behind before the log warns, as in etcd.
+const CLOCK_DRIFT_MILLISECONDS_MAX: u64 = 1_000;
+/// Seconds between two such warnings about a member, as in etcd.
+const CLOCK_WARNING_SECONDS: u64 = 30;
 
 #[derive(Debug, Default)]
 pub(super) struct Prober {

@@ -14,8 +14,11 @@ use super::news::News;
 use crate::peer_wire::{Envelope, Sink, SnapshotHead, encode_snapshot_head};
 use crate::raft::{MemberId, Message, MessageKind};
 use etchd_protocol::wire::http1::Body;
-use etchd_stdx::limits::peers::{REASON_BYTES_MAX, SNAPSHOT_BYTES_AHEAD, SNAPSHOT_STALLED_SECONDS};
+use etchd_stdx::limits::peers::{SNAPSHOT_BYTES_AHEAD, SNAPSHOT_STALLED_SECONDS};
 use etchd_stdx::time::Monotonic;
+
+/// Bytes of another member's error text that the log shows.
+const REASON_BYTES_MAX: usize = 256;
 
 /// A transfer that makes no progress for this long is given up.
 pub(super) const STALLED: Duration = Duration::from_secs(SNAPSHOT_STALLED_SECONDS);

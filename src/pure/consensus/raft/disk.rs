@@ -3,8 +3,11 @@
 use std::collections::VecDeque;
 
 use super::types::{Persisted, Ticket};
-use etchd_stdx::limits::raft::DISK_BYTES_PER_TICK_MIN;
 use etchd_stdx::types::LogIndex;
+
+/// Bytes of entries that the slowest disk writes between two heartbeats. A leader waits that much longer for
+/// large entries before it takes its disk for stuck.
+const DISK_BYTES_PER_TICK_MIN: usize = 1 << 20;
 
 /// Why a report of the disk is impossible.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -13,10 +13,15 @@ use ::raft::eraftpb::{self, MessageType};
 use super::core::Raft;
 use super::message::{Message, MessageKind};
 use super::types::{Entry, MemberId};
-use etchd_stdx::limits::raft::{
-    INFLIGHT_BYTES_MAX, INFLIGHT_MESSAGES_MAX, PROBE_BYTES_MAX, SNAPSHOT_PAUSE_ELECTIONS_MAX,
-};
+use etchd_stdx::limits::raft::{INFLIGHT_BYTES_MAX, INFLIGHT_MESSAGES_MAX};
 use etchd_stdx::limits::slice::APPEND_BYTES;
+
+/// Bytes of payload in a probe, with which the leader looks for the end of a member's log. A probe is repeated for
+/// each answer to a heartbeat, so a longer one is sent without its entries.
+const PROBE_BYTES_MAX: usize = 4 << 10;
+/// Election timeouts of the longest pause after snapshots to a member have failed. The first pause is one
+/// heartbeat interval, and each further one is about twice as long.
+const SNAPSHOT_PAUSE_ELECTIONS_MAX: u32 = 3;
 
 /// What the leader has under way to the other members. It is empty on a member that does not lead.
 #[derive(Debug)]

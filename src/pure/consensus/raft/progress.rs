@@ -10,8 +10,10 @@ use super::message::{Message, MessageKind};
 use super::reads;
 use super::types::{Entry, EntryKind, Persisted, Ticket};
 use etchd_stdx::limits::raft::LOG_BYTES_MAX;
-use etchd_stdx::limits::slice::FORGOTTEN_BYTES;
 use etchd_stdx::types::LogIndex;
+
+/// Bytes of applied entries that one turn removes from the log in memory, beside two entries for each that it applies.
+const FORGOTTEN_BYTES: usize = 256 << 10;
 
 impl Raft {
     /// Reports that the disk has all tickets up to `persisted.ticket`, and entries up to `persisted.index`. A

@@ -9,10 +9,13 @@ use super::format::{
 use super::fresh::{push_hard_state, push_identity};
 use super::{Config, RecoveryStart, Resume, SegmentSpan};
 use crate::raft::{Entry, HardState, Persisted, Ticket};
-use etchd_stdx::limits::log::{
-    BLOCK_BYTES, ENTRY_BYTES_MAX, ROOM_RESERVE_BYTES, SPARE_SEGMENTS_MAX, WHOLE_BLOCKS_MAX,
-};
+use etchd_stdx::limits::log::{BLOCK_BYTES, ENTRY_BYTES_MAX, ROOM_RESERVE_BYTES};
 use etchd_stdx::types::{LogIndex, Term};
+
+/// Segments that are kept for reuse once no checkpoint needs them. Further ones are removed.
+const SPARE_SEGMENTS_MAX: usize = 2;
+/// Blocks of a batch up to which an almost empty last block is left to the next batch.
+const WHOLE_BLOCKS_MAX: usize = 16;
 
 /// Forms batches, and knows which part of the log is on disk.
 ///

@@ -24,9 +24,12 @@ use super::wal::SnapshotMetadata;
 use etchd_consensus::raft::{ConfState, HardState, MemberId};
 use etchd_consensus::wal;
 use etchd_stdx::append::PageSource;
-use etchd_stdx::limits::peers::SNAPSHOTS_REFUSED_UNSEEN_MAX;
 use etchd_stdx::types::{LogIndex, Term};
 use etchd_store::files::ReceiveJob;
+
+/// Snapshots that a member refuses at their beginning after one did not fit, as long as its disk or its memory has
+/// too little room for that one. They take about half a minute. The next one is received, because the store may have shrunk.
+const SNAPSHOTS_REFUSED_UNSEEN_MAX: u32 = 12;
 
 /// The result of a job.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -7,6 +7,9 @@ use etchd_consensus::cluster::ETCD_CLUSTER_VERSION;
 use etchd_stdx::limits;
 use etchd_stdx::time::Monotonic;
 
+/// Bytes of the log after which the next checkpoint is made. A start replays at most about twice as many.
+const CHECKPOINT_LOG_BYTES: u64 = 32 << 20;
+
 /// The configuration of a member.
 #[derive(Clone, Debug)]
 pub struct Config {
@@ -61,7 +64,7 @@ impl Config {
             settings: Settings::STANDARD,
             ttl_seconds_min: 2,
             token_ttl: Duration::from_secs(300),
-            checkpoint_log_bytes: limits::files::CHECKPOINT_LOG_BYTES,
+            checkpoint_log_bytes: CHECKPOINT_LOG_BYTES,
             clean_units: limits::slice::CLEAN_UNITS,
             reserve_bytes: limits::files::RESERVE_BYTES,
             checkpoint_entries: u64::MAX,

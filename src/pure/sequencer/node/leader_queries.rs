@@ -20,11 +20,14 @@ use etchd_consensus::peers::{self, Answer, CallFailed, LeaseLeft, Question};
 use etchd_state::api::requests::{LeaseCheckpoint, Operation};
 use etchd_state::api::status;
 use etchd_state::lease::Renewal;
-use etchd_stdx::limits::peers::APPLY_WAIT_MILLISECONDS;
 use etchd_stdx::limits::slice::LEASE_LIST_UNITS;
 use etchd_stdx::time::Monotonic;
 use etchd_stdx::types::{LeaseId, LogIndex};
 use etchd_stdx::work::Work;
+
+/// Milliseconds for which another member's question about a lease waits until the leader has applied what is
+/// committed, as in etcd. After that it is refused and asked again, so that the answers behind it can leave.
+const APPLY_WAIT_MILLISECONDS: u64 = 1_000;
 
 /// If a leader has not answered, it is asked again after this time.
 const ASK_AGAIN: Duration = Duration::from_millis(50);

@@ -125,6 +125,10 @@ use etchd_stdx::work::Work;
 use etchd_store::files::{JobToken, NoSpace};
 use etchd_store::mvcc::{KvView, OutOfReach};
 
+/// Units for the view that is published before an entry that may take long, such as a revoke. They include the nodes of the
+/// index and of the table of leases that the entry has to copy, because the view shares them.
+const VIEW_UNITS: u32 = 32;
+
 /// One member.
 pub struct Node {
     core: Core,
@@ -916,7 +920,7 @@ impl Node {
             match next {
                 Next::Applied { index, id, outcome } => self.finish_entry(index, id, outcome),
                 Next::Publish => {
-                    work.charge(limits::slice::VIEW_UNITS);
+                    work.charge(VIEW_UNITS);
                     self.flush();
                 }
                 Next::TermBegins { index, term } => {

@@ -10,6 +10,9 @@ use etchd_stdx::limits;
 use etchd_stdx::types::LogIndex;
 use etchd_stdx::work::{Step, Work};
 
+/// Prefixes that the log names when the quota is reached.
+const LARGEST_LOGGED: usize = 5;
+
 /// The alarms of which the operator knows.
 pub(super) struct ReportedAlarms {
     active: Vec<AlarmMember>,
@@ -67,7 +70,7 @@ impl ReportedAlarms {
         };
         let mut work = Work::fetching(limits::slice::CLEAN_UNITS);
         if let Step::Done(sizes) = walk.step(&core.applier.store_mut().view(), &mut work) {
-            let largest = sizes.largest().into_iter().take(limits::usage::LARGEST_LOGGED);
+            let largest = sizes.largest().into_iter().take(LARGEST_LOGGED);
             core.report(Report::LargestPrefixes(
                 largest.map(|row| (row.prefix.clone(), row.bytes)).collect(),
             ));

@@ -9,8 +9,11 @@
 use std::collections::VecDeque;
 use std::sync::Arc;
 
-use etchd_stdx::limits::locks::MARKS_MAX;
 use etchd_stdx::types::Revision;
+
+/// Marks that a member remembers, and as many shared keys that a clean-up has deleted. An observer that lags behind by more hears
+/// the leader's value once again, and a waiter fails instead of entering again.
+const MARKS_MAX: usize = 1_024;
 
 /// The newest marks and withdrawals. A clone costs O(1) and never changes.
 #[derive(Clone, Debug, Default)]

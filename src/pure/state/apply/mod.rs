@@ -48,6 +48,9 @@ use etchd_store::mvcc::{
     KeyRange, LOOK_AHEAD, RangeQuery, Reads, RecordRef, SortOrder, SortTarget, Store, Version,
 };
 
+/// Keys of a revoked lease above which their set is freed outside of the loop.
+const DROPPED_LEASE_KEYS_MAX: usize = 500;
+
 /// All replicated state of a member, and the entry that is being applied to it.
 pub struct Applier {
     store: Store,
@@ -520,7 +523,7 @@ impl RevokeRun {
                 work.charge(DELETE_UNITS);
             }
         }
-        if self.lease.keys.len() > limits::slice::DROPPED_LEASE_KEYS_MAX {
+        if self.lease.keys.len() > DROPPED_LEASE_KEYS_MAX {
             applier.revoked = Some(Arc::clone(&self.lease));
         }
         Step::Done(Outcome::LeaseRevoke { revision: applier.store.end_txn(), id: self.lease.id })

@@ -6,9 +6,16 @@ use std::time::Duration;
 use super::LeaseTable;
 use super::pauses::Pauses;
 use crate::api::requests::LeaseCheckpoint;
-use etchd_stdx::limits::leases::{DEADLINES_PER_TURN_MAX, REVOKE_UNITS_MAX, REVOKES_MIN};
 use etchd_stdx::time::Monotonic;
 use etchd_stdx::types::LeaseId;
+
+/// Leases and keys whose revokes the leader has under way together, which take about a millisecond to apply. Other expired
+/// leases wait for them, so that the writes of clients come in between.
+const REVOKE_UNITS_MAX: usize = 1_024;
+/// Revokes that it may have under way however many keys they have, as in etcd.
+const REVOKES_MIN: usize = 16;
+/// Deadlines that one turn looks at. The next turn goes on with the others.
+const DEADLINES_PER_TURN_MAX: usize = 256;
 
 /// How often a lease is looked at that lives on the time of pauses, because a pause that goes on takes that time away again.
 const LOOK_AGAIN: Duration = Duration::from_millis(500);

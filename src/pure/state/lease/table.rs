@@ -5,10 +5,12 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use etchd_stdx::cow::{Map, Weigh};
-use etchd_stdx::limits::memory::LARGE_LEASE_BYTES_MIN;
 use etchd_stdx::prng::Prng;
 use etchd_stdx::types::LeaseId;
 use etchd_store::mvcc::tombstone_bytes;
+
+/// Bytes of tombstones from which on a lease has memory reserved for its end. Those of smaller leases fit into the margin.
+const LARGE_LEASE_BYTES_MIN: u64 = 1 << 20;
 
 /// A lease, as every member knows it.
 #[derive(Clone, Debug)]

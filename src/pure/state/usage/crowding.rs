@@ -3,10 +3,15 @@
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use etchd_stdx::limits::pace::{
-    CROWDED_MILLISECONDS, LOOK_MILLISECONDS, WAIT_NANOSECONDS_MAX, WAIT_PERCENT_MAX, WAKE_NANOSECONDS,
-};
+use etchd_stdx::limits::pace::{CROWDED_MILLISECONDS, WAKE_NANOSECONDS};
 use etchd_stdx::time::Monotonic;
+
+/// Milliseconds between two readings of a thread's CPU time, and between two readings of its waits for a processor.
+const LOOK_MILLISECONDS: u64 = 5;
+/// Percent of the time for which a thread may wait beyond that.
+const WAIT_PERCENT_MAX: u64 = 1;
+/// Nanoseconds of further waits from which on the processors count as crowded.
+const WAIT_NANOSECONDS_MAX: u64 = 2_000_000;
 
 /// The shortest time between two questions to the kernel.
 pub const LOOK_INTERVAL: Duration = Duration::from_millis(LOOK_MILLISECONDS);

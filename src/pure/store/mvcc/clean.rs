@@ -24,7 +24,6 @@ use hashbrown::HashSet;
 
 use crate::revfile::HEADER_BYTES;
 use etchd_stdx::append::Appender;
-use etchd_stdx::limits;
 use etchd_stdx::types::Revision;
 use etchd_stdx::work::{Step, Work};
 
@@ -35,6 +34,11 @@ use super::segments::{Position, Segment};
 use super::store::Store;
 use super::versions::{Chain, EntryRef, Garbage};
 use super::{Addr, Version};
+
+/// Segments that cleaning joins into one at a time. The last step replaces all of them within a turn.
+const SEGMENTS_JOINED_MAX: usize = 64;
+/// Percentage of dead bytes above which a sealed segment is rewritten.
+const SEGMENT_DEAD_PERCENT: u64 = 50;
 
 /// How far cleaning has come, and the work that is under way.
 #[derive(Default)]
@@ -272,8 +276,7 @@ impl Store {
             let eligible = !self.log.is_active(segment)
                 && (settled || scan.forced)
                 && (self.is_sparse(segment, scan.forced) || live * 4 <= segment_size);
-            let fits = run.is_empty()
-                || retained + live <= segment_size && run.len() < limits::mvcc::SEGMENTS_JOINED_MAX;
+            let fits = run.is_empty() || retained + live <= segment_size && run.len() < SEGMENTS_JOINED_MAX;
             if eligible && fits {
                 run.push((*first, segment.clone()));
                 retained += live;
@@ -288,7 +291,7 @@ impl Store {
 
     fn is_sparse(&self, segment: &Segment, forced: bool) -> bool {
         let dead = self.log.dead(segment);
-        let share = if forced { 0 } else { segment.record_bytes() * limits::mvcc::SEGMENT_DEAD_PERCENT };
+        let share = if forced { 0 } else { segment.record_bytes() * SEGMENT_DEAD_PERCENT };
         dead * 100 > share
     }
 

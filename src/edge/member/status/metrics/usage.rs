@@ -7,8 +7,11 @@ use prometheus::proto::MetricType;
 use super::{Families, gauge};
 use etchd_state::usage::messages::UsageRow;
 use etchd_state::usage::{Board, Measure, Window, prefixes, printable};
-use etchd_stdx::limits::usage::{NAMES_IN_METRICS, NAMES_KEPT};
+use etchd_stdx::limits::usage::NAMES_KEPT;
 use etchd_stdx::time::Monotonic;
+
+/// Clients and prefixes that `/metrics` shows for each measure.
+const NAMES_IN_METRICS: usize = 5;
 
 /// The end of the name of a measure's families, and what they count.
 fn describe(measure: Measure) -> (&'static str, &'static str) {

@@ -35,9 +35,11 @@ use crate::reactor::wake::LoopWake;
 use etchd_state::credentials::CredentialJob;
 use etchd_state::usage::ProcessorWaits;
 use etchd_stdx::fetch::Fetch;
-use etchd_stdx::limits::shard::READINESS_PER_TURN;
 use etchd_stdx::time::Monotonic;
 use etchd_store::files::{FileJob, JobToken};
+
+/// Descriptors that one call of epoll reports as ready. The next call reports the others.
+const READINESS_PER_TURN: usize = 512;
 
 /// An implementation of [`Io`] with epoll. It belongs to the thread that made it.
 pub struct Epoll {

@@ -20,9 +20,13 @@ use crate::net::{Acceptors, Listener, SendProgress, is_local, local_address, pee
 use crate::os::buffer::{Pool, ReceivedBytes};
 use crate::os::system;
 use crate::reactor::host::{Fault, Operation};
-use etchd_stdx::limits::shard::{ACCEPTS_PER_TURN, COMPLETIONS_PER_TURN, SEND_PIECES_MAX};
+use etchd_stdx::limits::shard::{COMPLETIONS_PER_TURN, SEND_PIECES_MAX};
 use etchd_stdx::slab::{Key, Slab};
 use etchd_stdx::time::Monotonic;
+
+/// Connections that are accepted from one listener in one turn of an epoll loop. The others are accepted
+/// in the next turn.
+const ACCEPTS_PER_TURN: usize = 64;
 
 /// The object that a report of epoll refers to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

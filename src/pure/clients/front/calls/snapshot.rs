@@ -10,10 +10,14 @@ use aws_lc_rs::digest::{Context, SHA256};
 
 use etchd_sequencer::etcd::snapshot::{Parts, Snapshot};
 use etchd_sequencer::node::View;
-use etchd_stdx::limits::response::{BYTES_HASHED_PER_UNIT, SNAPSHOT_BLOB_BYTES};
+use etchd_stdx::limits::response::SNAPSHOT_BLOB_BYTES;
 use etchd_stdx::types::Revision;
 use etchd_stdx::work::Work;
 use etchd_store::mvcc::KvView;
+
+/// Bytes of a snapshot that can be hashed with SHA-256 for one unit of work, on a processor that has
+/// instructions for it.
+const BYTES_HASHED_PER_UNIT: usize = 128;
 
 /// A snapshot that is being sent to a client.
 pub struct SnapshotRead {

@@ -10,9 +10,16 @@
 use std::collections::VecDeque;
 
 use etchd_protocol::session::{Account, MemoryPurpose};
-use etchd_stdx::limits::account::{LONG_ANSWERS_MAX, READER_BONUS_BYTES_MAX, READER_BONUS_DIVISOR};
+use etchd_stdx::limits::account::LONG_ANSWERS_MAX;
 use etchd_stdx::slab::Key;
 use etchd_stdx::time::Monotonic;
+
+/// A client that reads its answers gets additional memory for long answers: one byte for this many bytes
+/// that it was sent in the last seconds. So a client that lists a gigabyte can have its other lists made
+/// once a part of the gigabyte has left.
+const READER_BONUS_DIVISOR: u64 = 8;
+/// Bytes that a client gets in this way at most.
+const READER_BONUS_BYTES_MAX: u64 = 64 << 20;
 
 /// The number of bytes that a client may be sent without reading them, because the buffers of its socket hold
 /// so much.

@@ -11,10 +11,15 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 
-use etchd_stdx::limits::locks::{LINE_BYTES_MAX, LISTED_KEYS_MAX};
 use etchd_stdx::types::Revision;
 use etchd_stdx::work::{Step, Work};
 use etchd_store::mvcc::{KeyRange, KvView, LogCursor, RangeQuery, RangeWalk, Reads, RecordRef};
+
+/// Bytes of the sorted keys that a shard keeps for the waiters of all locks, enough for about 250,000 keys. Each waiter of
+/// a lock that does not fit walks all its keys, as in etcd.
+const LINE_BYTES_MAX: usize = 32 << 20;
+/// Keys of a lock that are listed in one step, which takes about 20 us. Further ones follow in the next step.
+const LISTED_KEYS_MAX: usize = 64;
 
 /// The bytes that a key takes in a line besides its own.
 const ENTRY_BYTES: usize = 96;

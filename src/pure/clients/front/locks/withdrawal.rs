@@ -18,9 +18,11 @@ use super::waiting_lines::{prefix, prefix_end};
 use crate::front::admission::Admission;
 use etchd_consensus::peers::LockRules;
 use etchd_state::api::requests::{Compare, CompareOperand, DeleteRangeRequest, RequestOp, TxnRequest};
-use etchd_stdx::limits::locks::TOLD_KEYS_MAX;
 use etchd_stdx::time::Monotonic;
 use etchd_stdx::types::Revision;
+
+/// Keys of which a shard remembers that their creators hold them. A call that is repeated for an older one marks it.
+const TOLD_KEYS_MAX: usize = 4_096;
 
 /// The number on the wire for a compare that holds if its left side is the greater one.
 const GREATER: i32 = 1;

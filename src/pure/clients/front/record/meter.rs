@@ -11,10 +11,15 @@ use etchd_state::api::rpcs::Rpc;
 use etchd_state::api::status::Code;
 use etchd_state::usage::{Measure, Period, Usage, add, prefixes};
 use etchd_stdx::limits::slice::PROPOSAL_UNITS;
-use etchd_stdx::limits::usage::{LEVELS_MAX, REPORT_MILLISECONDS, SAMPLES_PER_REPORT};
+use etchd_stdx::limits::usage::LEVELS_MAX;
 use etchd_stdx::prng::Prng;
 use etchd_stdx::slab::Key;
 use etchd_stdx::time::Monotonic;
+
+/// Milliseconds between two reports of a busy core to the member's board.
+const REPORT_MILLISECONDS: u64 = 250;
+/// Samples of each kind that a shard aims at for each report. With fewer requests, all are counted.
+const SAMPLES_PER_REPORT: u64 = 64;
 
 /// The time between two reports of a core to the board.
 pub const REPORT_INTERVAL: Duration = Duration::from_millis(REPORT_MILLISECONDS);

@@ -28,10 +28,12 @@ use etchd_state::api::rpcs::Rpc;
 use etchd_state::api::status::{self, Status};
 use etchd_state::usage::Measure;
 use etchd_stdx::limits::slice::EVENT_UNITS;
-use etchd_stdx::limits::usage::LONG_APPLY_UNITS;
 use etchd_stdx::time::Monotonic;
 use meter::{Meter, Occasion, Sample, WATCH_EVENT_UNITS, write_units};
 use traces::Tracer;
+
+/// Units for applying a write from which on they count for its prefix. A shorter write counts only by its size.
+const LONG_APPLY_UNITS: u32 = 128;
 
 /// What has to be logged or exported about requests that have ended.
 pub struct Records {

@@ -36,9 +36,7 @@ use etchd_protocol::session::Upcoming;
 use etchd_sequencer::node::View;
 use etchd_state::api::rpcs::{Class, Rpc};
 use etchd_state::usage::{Board, ProcessorWaits};
-use etchd_stdx::limits::shares::{
-    REQUEST_UNITS_FOR_EACH_READ_UNIT, TURN_UNITS, TURNS_WITHOUT_READS_MAX, URGENT_BYTES_MAX,
-};
+use etchd_stdx::limits::shares::{TURN_UNITS, TURNS_WITHOUT_READS_MAX, URGENT_BYTES_MAX};
 use etchd_stdx::limits::slice::{EVENTS_UNITS, EVENTS_UNITS_PER_TURN, PROPOSAL_UNITS, RANGE_UNITS};
 use etchd_stdx::slab::Key;
 use etchd_stdx::time::Monotonic;
@@ -46,6 +44,9 @@ use etchd_stdx::turns::Turns;
 use etchd_stdx::work::Work;
 use pace::Pace;
 use shares::{ClientKey, Shares};
+
+/// Long reads get one unit of work for so many that requests have taken.
+const REQUEST_UNITS_FOR_EACH_READ_UNIT: u32 = 8;
 
 /// The scheduler of one shard.
 #[derive(Default)]

@@ -13,10 +13,15 @@ use std::time::Duration;
 
 use etchd_state::usage::{ClientTotals, Crowding, LOOK_INTERVAL, ProcessorWaits, WaitJudge};
 use etchd_stdx::limits::pace::{
-    BURST_UNITS, CROWDED_MILLISECONDS, GREEDY_MILLISECONDS, MEASURED_UNITS_MIN, MODEST_MILLISECONDS,
-    SLICE_NANOSECONDS, UNIT_NANOSECONDS_MAX, UNIT_NANOSECONDS_MIN,
+    BURST_UNITS, CROWDED_MILLISECONDS, MEASURED_UNITS_MIN, MODEST_MILLISECONDS, UNIT_NANOSECONDS_MAX,
+    UNIT_NANOSECONDS_MIN,
 };
 use etchd_stdx::time::Monotonic;
+
+/// Nanoseconds of CPU time that a client may use at a time while greedy ones pause.
+const SLICE_NANOSECONDS: u64 = 80_000;
+/// Milliseconds for which a client counts as greedy after its bucket has overflowed.
+const GREEDY_MILLISECONDS: u64 = 1_000;
 
 /// The bucket of one client: the value of `Pace::drained` at which it is empty.
 #[derive(Default)]

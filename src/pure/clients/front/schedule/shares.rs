@@ -21,12 +21,19 @@ use crate::front::config::Peer;
 use crate::front::sequencer::{Outstanding, SequencerLink};
 use etchd_state::usage::{Board, ClientTotals};
 use etchd_stdx::limits::shares::{
-    APPLY_UNITS_MAX, BYTE_NANOSECONDS, CREDITS_FOR_EACH_FREE_ONE, PROPOSAL_NANOSECONDS,
-    SHARED_APPLY_UNITS_MAX, URGENT_CREDITS_FOR_EACH_FREE_ONE, WINDOW_BYTES_MIN, WINDOW_PROPOSALS_MIN,
+    APPLY_UNITS_MAX, BYTE_NANOSECONDS, PROPOSAL_NANOSECONDS, SHARED_APPLY_UNITS_MAX, WINDOW_BYTES_MIN,
+    WINDOW_PROPOSALS_MIN,
 };
 use etchd_stdx::limits::usage::NAME_BYTES_MAX;
 use etchd_stdx::slab::{Key, Slab};
 use etchd_stdx::time::Monotonic;
+
+/// Requests that a client may have outstanding for each credit that is still free, and bytes for each free byte. A client
+/// that is alone thus gets seven eighths of the credits, and there are always some for another one.
+const CREDITS_FOR_EACH_FREE_ONE: usize = 7;
+/// That number for keepalives and other urgent requests. They pass their client's other requests, and still leave a
+/// sixteenth of the credits to other clients.
+const URGENT_CREDITS_FOR_EACH_FREE_ONE: usize = 15;
 
 /// A client of this shard. It is valid while the client has a connection here, or waits for the sequencer.
 pub type ClientKey = Key;

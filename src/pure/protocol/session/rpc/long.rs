@@ -11,12 +11,15 @@ use std::time::Duration;
 
 use super::super::events::pop;
 use super::{Call, Phase, Rpc};
-use etchd_stdx::limits::http2::{
-    FRAME_BYTES_MAX, KEPT_EVENTS, LONG_MESSAGE_BYTES_AT_ONCE, LONG_MESSAGE_DOUBLINGS_MAX,
-    LONG_MESSAGE_PAUSE_MILLISECONDS,
-};
+use etchd_stdx::limits::http2::{FRAME_BYTES_MAX, KEPT_EVENTS, LONG_MESSAGE_BYTES_AT_ONCE};
 use etchd_stdx::slab::Key;
 use etchd_stdx::time::Monotonic;
+
+/// Milliseconds for which a client may send nothing of the admitted messages while others wait. After that
+/// its connection admits twice as many bytes, and allows twice as long a pause.
+const LONG_MESSAGE_PAUSE_MILLISECONDS: u64 = 25;
+/// Such doublings after which all messages are admitted. Their pauses take less than two seconds.
+const LONG_MESSAGE_DOUBLINGS_MAX: u32 = 6;
 
 /// The state of a message that is longer than its stream's window.
 ///

@@ -1,7 +1,9 @@
 //! The last few heads that a connection has accepted, which are found by their outlines.
 
 use crate::wire::hpack::Outline;
-use etchd_stdx::limits::http2::KNOWN_HEADS_MAX;
+
+/// Heads of requests that a connection remembers, so that they are not decoded again. A further one replaces the oldest.
+const KNOWN_HEADS_MAX: usize = 4;
 
 /// What was read from a head with this outline.
 #[derive(Debug)]

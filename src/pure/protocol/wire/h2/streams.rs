@@ -9,8 +9,12 @@ use hashbrown::HashMap;
 use super::account::MemoryPurpose;
 use super::frame;
 use super::transmit::{Piece, Transmit};
-use etchd_stdx::limits::http2::{COPIED_PIECE_BYTES_MAX, FINISHED_STREAMS_REMEMBERED, FRAME_BYTES_MAX};
+use etchd_stdx::limits::http2::{COPIED_PIECE_BYTES_MAX, FRAME_BYTES_MAX};
 use etchd_stdx::slab::{Key, SLOTS_KEPT, Slab};
+
+/// Finished streams that a connection remembers, so that it still understands their late frames. DATA for
+/// older ones is skipped, and HEADERS for them end the connection.
+const FINISHED_STREAMS_REMEMBERED: usize = 256;
 
 /// The id of a stream. Streams of clients have odd ids, which only grow.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
