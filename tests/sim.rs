@@ -147,7 +147,8 @@ fn parse() -> Result<Arguments, String> {
                     Some((from, to)) => (number(from)?, number(to)?.saturating_sub(number(from)?)),
                     None => (arguments.from, number(&text)?),
                 };
-                (arguments.from, arguments.seeds) = (from, Some(count));
+                arguments.from = from;
+                arguments.seeds = Some(count);
             }
             "--without" => {
                 for name in words.next().unwrap_or_default().split(',') {
@@ -288,7 +289,8 @@ fn shorten(seed: u64, without: u64) {
                 at += size;
             } else {
                 left.drain(some);
-                (without, shortest) = (fewer, Some(report));
+                without = fewer;
+                shortest = Some(report);
             }
         }
         size /= 2;

@@ -74,7 +74,9 @@ pub fn wake_promptly() -> io::Result<()> {
     let (mut attributes, nice): (libc::sched_attr, _) =
         unsafe { (std::mem::zeroed(), libc::getpriority(libc::PRIO_PROCESS, 0)) };
     attributes.size = size_of::<libc::sched_attr>() as u32;
-    (attributes.sched_flags, attributes.sched_nice, attributes.sched_runtime) = (KEEP_POLICY, nice, 100_000);
+    attributes.sched_flags = KEEP_POLICY;
+    attributes.sched_nice = nice;
+    attributes.sched_runtime = 100_000;
     // SAFETY: the kernel reads `attributes`, which contains its own size.
     let result = unsafe { libc::syscall(libc::SYS_sched_setattr, 0, &raw const attributes, 0) };
     if result == 0 { Ok(()) } else { Err(io::Error::last_os_error()) }

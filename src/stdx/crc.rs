@@ -35,7 +35,8 @@ mod x86_64 {
             if step % 64 == 0 {
                 factors[step / 64] = power;
             }
-            (power, step) = ((power >> 1) ^ (POLYNOMIAL * (power & 1)), step + 1);
+            power = (power >> 1) ^ (POLYNOMIAL * (power & 1));
+            step = step + 1;
         }
         factors
     };
@@ -62,10 +63,12 @@ mod x86_64 {
             }
             state = words.iter().fold(sum, add) as u32;
             if let Some((bytes, after)) = rest.split_first_chunk() {
-                (state, rest) = (_mm_crc32_u32(state, u32::from_le_bytes(*bytes)), after);
+                state = _mm_crc32_u32(state, u32::from_le_bytes(*bytes));
+                rest = after;
             }
             if let Some((bytes, after)) = rest.split_first_chunk() {
-                (state, rest) = (_mm_crc32_u16(state, u16::from_le_bytes(*bytes)), after);
+                state = _mm_crc32_u16(state, u16::from_le_bytes(*bytes));
+                rest = after;
             }
             if let Some(byte) = rest.first() {
                 state = _mm_crc32_u8(state, *byte);

@@ -281,7 +281,8 @@ fn lock(shared: &Shared, size: usize) -> MutexGuard<'_, Size> {
 
 impl Size {
     fn link(&mut self, head: &mut Block) {
-        (head.previous, head.next) = (ptr::null_mut(), self.first);
+        head.previous = ptr::null_mut();
+        head.next = self.first;
         // SAFETY: the blocks in the list are mapped, and the caller holds their lock. `head` is not in the
         // list.
         if let Some(next) = unsafe { self.first.as_mut() } {
@@ -301,7 +302,8 @@ impl Size {
         if let Some(next) = unsafe { head.next.as_mut() } {
             next.previous = head.previous;
         }
-        (head.previous, head.next) = (ptr::null_mut(), ptr::null_mut());
+        head.previous = ptr::null_mut();
+        head.next = ptr::null_mut();
     }
 }
 

@@ -90,7 +90,8 @@ impl<T> Slab<T> {
             return;
         }
         self.generation_first = self.slots.iter().map(|slot| slot.0).max().expect("there are slots");
-        (self.slots, self.free) = (Vec::new(), Vec::new());
+        self.slots = Vec::new();
+        self.free = Vec::new();
     }
 
     /// The number of stored values.

@@ -46,7 +46,8 @@ pub fn bytes(count: u64) -> String {
     while value >= 1_000.0
         && let Some(next) = units.next()
     {
-        (value, unit) = (value / 1_000.0, next);
+        value = value / 1_000.0;
+        unit = next;
     }
     let value = (value * 10.0 + 0.5).floor() / 10.0;
     if value < 10.0 { format!("{value:.1} {unit}") } else { format!("{value:.0} {unit}") }

@@ -75,7 +75,9 @@ impl<W: FnMut(&mut Vec<u8>) -> (&'static str, usize) + Send> Kind for Simple<W> 
 
     fn next(&mut self, note: u64, is_ok: bool, _message: &mut Vec<u8>) -> Option<Call> {
         let (report, times) = *self.calls.get(note);
-        if let Some(times) = times.filter(|_| is_ok) {
+        if let Some(times) = times
+            && is_ok
+        {
             self.reports[report].add(times.due, times.ended);
         }
         self.calls.remove(note);
@@ -240,7 +242,9 @@ impl Kind for Pages {
             Read { key, ..self.read.clone() }.write(revision, message);
             return Some(Call { path: path::RANGE, note });
         }
-        if let Some(times) = list.times.filter(|_| is_ok) {
+        if let Some(times) = list.times
+            && is_ok
+        {
             self.report.add(times.due, times.ended);
         }
         self.lists.remove(note);

@@ -368,7 +368,9 @@ impl Kind for Stm {
             running.step = next;
             return Some(self.call(note, message));
         }
-        if let Some(times) = running.times.filter(|_| !running.has_failed) {
+        if let Some(times) = running.times
+            && !running.has_failed
+        {
             self.report.add(times.due, times.ended);
         }
         if running.lease != 0 {

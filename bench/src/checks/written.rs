@@ -20,7 +20,8 @@ impl Written {
     pub fn add(&mut self, other: Written) {
         self.count += other.count;
         if other.revision > self.revision {
-            (self.revision, self.stamp) = (other.revision, other.stamp);
+            self.revision = other.revision;
+            self.stamp = other.stamp;
         }
     }
 }

@@ -83,7 +83,9 @@ impl Progress {
             }
             News::Checking => ("reading back what was written".to_owned(), now, true),
         };
-        (self.step, self.since, self.reminders) = (step, since, 0);
+        self.step = step;
+        self.since = since;
+        self.reminders = 0;
         is_shown.then(|| self.step.clone())
     }
 

@@ -305,7 +305,8 @@ impl Worker {
         unread: Option<Nanos>,
         now: Nanos,
     ) -> Result<(), ConnectionError> {
-        (self.state.now, self.state.unread) = (now, unread);
+        self.state.now = now;
+        self.state.unread = unread;
         let result = self.links[link].connection.receive(bytes, &mut self.state);
         self.go_on(link);
         let one = &self.links[link];
@@ -317,7 +318,8 @@ impl Worker {
 
     /// Handles the loss of a connection, for this reason. Its bytes are those of a new connection from now on.
     pub fn handle_lost(&mut self, link: usize, why: &str, now: Nanos) {
-        (self.state.now, self.state.unread) = (now, None);
+        self.state.now = now;
+        self.state.unread = None;
         self.links[link].departing.clear();
         self.links[link].connection.restart(why, &mut self.state);
         if self.links[link].role == Role::Fresh {
@@ -382,7 +384,8 @@ impl Worker {
     pub fn finish(mut self, now: Nanos, ends: &BTreeMap<Arc<str>, Arc<Baseline>>) -> Outcome {
         let window = self.state.window;
         let watches = self.state.watchers.finish(ends);
-        (self.state.now, self.state.is_over) = (now, true);
+        self.state.now = now;
+        self.state.is_over = true;
         for link in &mut self.links {
             link.connection.abandon("the run is over", &mut self.state);
         }
@@ -444,7 +447,9 @@ impl Receiver<Purpose> for State {
         match result {
             Ok(()) => {
                 running.record.answered(&self.window, due, self.now);
-                if let Some(unread) = self.unread.filter(|_| due >= self.window.begin) {
+                if let Some(unread) = self.unread
+                    && due >= self.window.begin
+                {
                     running.record.unread.saturating_record(unread);
                 }
             }

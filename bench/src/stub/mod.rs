@@ -250,7 +250,9 @@ impl Stub {
                 let name = bytes_field(&message, 1);
                 let waiting = self.locks.entry(name.clone()).or_default();
                 waiting.pop_front();
-                if let Some((link, stream)) = waiting.front().copied().filter(|_| self.wrong.is_none()) {
+                if let Some((link, stream)) = waiting.front().copied()
+                    && self.wrong.is_none()
+                {
                     self.give_lock(&name, link, stream);
                 }
                 self.header()
@@ -341,7 +343,9 @@ impl Stub {
             before: (0, Vec::new()),
         });
         entry.before = (entry.modified, std::mem::take(&mut entry.value));
-        (entry.modified, entry.version, entry.value) = (modified, entry.version + 1, bytes_field(message, 2));
+        entry.modified = modified;
+        entry.version = entry.version + 1;
+        entry.value = bytes_field(message, 2);
         if self.wrong == Some(Wrong::Altered(self.puts)) {
             *entry.value.last_mut().expect("values are not empty") ^= 1;
         }

@@ -249,8 +249,11 @@ impl<T: Copy> Connection<T> {
         self.decoder = Decoder::default();
         self.partial.clear();
         self.block = None;
-        (self.next_stream, self.streams_max, self.received) = (1, usize::MAX, 0);
-        (self.window, self.stream_window) = (i64::from(INITIAL_WINDOW), i64::from(INITIAL_WINDOW));
+        self.next_stream = 1;
+        self.streams_max = usize::MAX;
+        self.received = 0;
+        self.window = i64::from(INITIAL_WINDOW);
+        self.stream_window = i64::from(INITIAL_WINDOW);
         self.blocked.clear();
         self.is_leaving = false;
         self.greet();

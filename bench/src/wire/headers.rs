@@ -49,14 +49,16 @@ impl Headers {
 
     /// Forgets what the server's table had, because the connection is a new one.
     pub fn restart(&mut self) {
-        (self.table_bytes_max, self.must_clear) = (TABLE_BYTES, false);
+        self.table_bytes_max = TABLE_BYTES;
+        self.must_clear = false;
         self.forget();
     }
 
     /// Handles the size that the server allows its table to have. A smaller table than usual stays empty.
     pub fn handle_table_size(&mut self, bytes: u32) {
         if (bytes as usize) < TABLE_BYTES && self.table_bytes_max > 0 {
-            (self.table_bytes_max, self.must_clear) = (0, true);
+            self.table_bytes_max = 0;
+            self.must_clear = true;
             self.forget();
         }
     }

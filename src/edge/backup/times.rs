@@ -35,7 +35,8 @@ pub(crate) fn in_words(span: Duration) -> String {
         if !number.is_multiple_of(factor) {
             break;
         }
-        (number, unit) = (number / factor, larger);
+        number = number / factor;
+        unit = larger;
     }
     format!("{number} {unit}{}", if number == 1 { "" } else { "s" })
 }

@@ -81,7 +81,8 @@ fn change(settings: &[&str]) -> Result<SettingsMessage, String> {
         return Err("auto-compaction-mode needs auto-compaction-retention with it".to_owned());
     }
     if !has("auto-compaction-retention") {
-        (all.compaction_period, all.compaction_revisions) = (0, 0);
+        all.compaction_period = 0;
+        all.compaction_revisions = 0;
     }
     Ok(all)
 }

@@ -70,7 +70,9 @@ fn inspect(data: &DataDirectory, flags: StartFlags, report: &mut String) -> Resu
         }
     }
     let segments = if data.log().path().exists() { data.segments().map_err(told)? } else { Vec::new() };
-    if let Some(former) = data.former_log().map_err(told)?.filter(|_| segments.is_empty()) {
+    if let Some(former) = data.former_log().map_err(told)?
+        && segments.is_empty()
+    {
         line(report, "what to do", &recovery::missing_log_advice());
         return Err(format!(
             "the log was in {}, and {} has none",
@@ -107,11 +109,15 @@ fn inspect(data: &DataDirectory, flags: StartFlags, report: &mut String) -> Resu
     let is_doubtful =
         restored.replicated.members.len() > 1 && !data.has_checked_members() && !flags.leaves_others;
     let mut judge = || {
-        if let Some(learners_max) = flags.learners_max.filter(|_| is_doubtful) {
+        if let Some(learners_max) = flags.learners_max
+            && is_doubtful
+        {
             recovery::check_learners(&restored, learners_max)?;
         }
         let start = recovery::take_start(&restored, &mut log);
-        if let Some(start) = start.as_ref().filter(|_| flags.leaves_others) {
+        if let Some(start) = start.as_ref()
+            && flags.leaves_others
+        {
             recovery::check_own_membership(&restored, start, log.identity)?;
         }
         match start.map(|start| start.check()) {

@@ -249,7 +249,8 @@ impl<'a> Chain<'a> {
             if object.after > last.0 {
                 break;
             }
-            (last, count) = ((last.0.max(object.last), last.1.max(object.time)), count + 1);
+            last = (last.0.max(object.last), last.1.max(object.time));
+            count = count + 1;
         }
         // A later base can show that nothing has changed after the last changes.
         let later = self.bases[..self.bases.partition_point(|it| it.after <= last.0)].iter();

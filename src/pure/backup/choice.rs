@@ -161,7 +161,8 @@ impl<S: Source> Choice<'_, S> {
             if state.next.is_some_and(|(earliest, _)| earliest > latest.saturating_add(SKEW_MAX)) {
                 return Err(Refusal::Ambiguous(Doubt::Times, having));
             }
-            (state.next, latest) = (state.next.or(Some((latest, latest))), Time::MAX);
+            state.next = state.next.or(Some((latest, latest)));
+            latest = Time::MAX;
         }
         for (other, _) in found {
             self.compare_at(state.table.reached().0.max(other.oldest), &span, Some(&state), &other)?;

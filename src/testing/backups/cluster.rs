@@ -83,7 +83,8 @@ impl Cluster {
             if !is_delete {
                 (pair.create_revision, pair.version) =
                     old.map_or((revision, 1), |old| (old.create_revision, old.version + 1));
-                (pair.value, pair.lease) = (prng.next_u64().to_string().into(), prng.below(3).cast_signed());
+                pair.value = prng.next_u64().to_string().into();
+                pair.lease = prng.below(3).cast_signed();
                 keys.insert(key, pair.clone());
             }
             events.push(Event { is_delete, kv: pair.encode_to_vec().into() });

@@ -341,7 +341,9 @@ impl World {
                 effect => self.later(nth, Work::Asked(effect)),
             }
         }
-        if let Some(chain) = self.machines[nth].process.chain.filter(|_| clocks.unix != now) {
+        if let Some(chain) = self.machines[nth].process.chain
+            && clocks.unix != now
+        {
             self.chains.get_mut(&chain).expect("it has begun").wrong_at = now;
         }
     }

@@ -66,7 +66,9 @@ pub fn replay(history: &History, truth: &GroundTruth) -> (Replay, Vec<Violation>
     let mut violations = Vec::new();
     let mut response: BTreeMap<Revision, Vec<usize>> = BTreeMap::new();
     for (number, call) in history.calls.iter().enumerate() {
-        if let Some(revision) = call.revision().filter(|_| !is_c2(&call.request)) {
+        if let Some(revision) = call.revision()
+            && !is_c2(&call.request)
+        {
             response.entry(revision).or_default().push(number);
         }
     }

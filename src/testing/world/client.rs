@@ -168,7 +168,9 @@ impl World {
             let link = self.dial(id);
             let (now, window, patience) = (self.now, self.plan.window, self.plan.patience);
             let client = &mut self.clients[id];
-            (client.link, client.wire, client.ready) = (Some(link), Some(Wire::new(window)), false);
+            client.link = Some(link);
+            client.wire = Some(Wire::new(window));
+            client.ready = false;
             client.heard = now;
             self.after(patience, Event::Patience { client: id, link });
         } else if ready {
@@ -419,7 +421,8 @@ impl World {
             match what {
                 ServerEvent::Ready => {
                     let client = &mut self.clients[id];
-                    (client.ready, client.dial_delay) = (true, DIAL_DELAY);
+                    client.ready = true;
+                    client.dial_delay = DIAL_DELAY;
                 }
                 ServerEvent::GoAway { last } => {
                     leaving = true;
@@ -464,7 +467,8 @@ impl World {
             client.wire().forget(stream);
             let call = client.calls.remove(&stream).expect("it was just listed");
             let call = &mut self.history.calls[call];
-            (call.outcome, call.returned) = (Outcome::Refused(Refusal::NotTaken), now);
+            call.outcome = Outcome::Refused(Refusal::NotTaken);
+            call.returned = now;
             self.counts.not_taken += 1;
             if client.retry.len() < RETRIES_MAX {
                 client.retry.push_back(call.request.clone());
@@ -486,7 +490,8 @@ impl World {
                 return;
             };
             let renewal = &mut self.history.renewals[client.renewals.remove(at)];
-            (renewal.returned, renewal.ttl) = (now, Some(ttl));
+            renewal.returned = now;
+            renewal.ttl = Some(ttl);
             if ttl == 0 {
                 client.leases.retain(|known| *known != lease);
             }
@@ -517,7 +522,8 @@ impl World {
             if code != 0 {
                 self.counts.denied += u64::from(outcome == Outcome::Refused(Refusal::Denied));
                 let unknown = outcome == Outcome::Unknown;
-                (call.outcome, call.returned) = (outcome, now);
+                call.outcome = outcome;
+                call.returned = now;
                 if unknown {
                     self.retry_if_safe(id, number);
                 }
@@ -629,8 +635,12 @@ impl World {
         for renewal in std::mem::take(&mut client.renewals) {
             self.history.renewals[renewal].returned = now;
         }
-        (client.link, client.wire, client.ready, client.held) = (None, None, false, false);
-        (client.watch_stream, client.keepalive_stream) = (None, None);
+        client.link = None;
+        client.wire = None;
+        client.ready = false;
+        client.held = false;
+        client.watch_stream = None;
+        client.keepalive_stream = None;
         client.next_watch_id = 1;
         let wait = client.dial_delay / 2 + client.prng.below(client.dial_delay);
         client.dial_from = now + wait;

@@ -145,14 +145,16 @@ impl Plan {
             self.members = [1, 1, 2, 3, 3, 3, 3, 4, 5][prng.below(9) as usize];
             self.spares =
                 if self.members == 1 { 1 + prng.below(2) } else { prng.below(5).saturating_sub(2) } as usize;
-            (self.only_learners_join, self.learners_max) = (true, 2);
+            self.only_learners_join = true;
+            self.learners_max = 2;
         }
         self.election = [1, 1, 1, 1, 3, 6, 10][prng.below(7) as usize] * SECOND;
         self.conditions = Conditions::draw(prng, self.members + self.spares, self.election);
         self.is_steady = !changes && (injected_bug.is_some() || prng.chance(2, 3));
         match injected_bug {
             Some(M48) => {
-                (self.election, self.conditions) = (6 * SECOND, Conditions::draw(prng, 1, 6 * SECOND))
+                self.election = 6 * SECOND;
+                self.conditions = Conditions::draw(prng, 1, 6 * SECOND);
             }
             Some(M51) => (self.members, self.spares) = (1, 1),
             Some(M52) => self.has_contests = true,
@@ -170,29 +172,45 @@ impl Plan {
                 self.conditions.barrier = None;
             }
         }
-        (self.leader_sticks, self.forgetful, self.flood) = (false, None, 0);
+        self.leader_sticks = false;
+        self.forgetful = None;
+        self.flood = 0;
         self.lasting_faults.clear();
         self.value_bytes = self.value_bytes.min(600);
         if self.is_steady {
             self.make_steady(prng);
         }
         if self.conditions.uplink.is_some() {
-            (self.value_bytes, self.keys, self.window) = (16 << 10, self.keys.min(4), 1 << 20);
+            self.value_bytes = 16 << 10;
+            self.keys = self.keys.min(4);
+            self.window = 1 << 20;
             // With a small window the link would carry less than the clients write.
             self.flow = FlowLimits::REAL;
-            (self.clients, self.call_every) = (self.clients.min(4), self.call_every.max(100 * MILLI));
+            self.clients = self.clients.min(4);
+            self.call_every = self.call_every.max(100 * MILLI);
         }
         self.stretch_times();
     }
 
     /// Takes all other faults out, and everything that makes a client wait for itself.
     fn make_steady(&mut self, prng: &mut Prng) {
-        (self.fault_every, self.repeat_every, self.cut_recovery, self.read_errors) = (0, 0, false, false);
-        (self.clients, self.call_every, self.calls_at_once) = (4, (60 + prng.below(60)) * MILLI, 64);
-        (self.credits, self.streams_max, self.flow) = (4_096, u32::MAX, FlowLimits::REAL);
-        (self.call_timeout, self.patience, self.keepalive_idle) = (8 * SECOND, 8 * SECOND, 0);
-        (self.fault_time, self.fetch_delay) = (RECOVERY + (15 + prng.below(10)) * SECOND, MILLI);
-        (self.window, self.socket_bytes) = (self.window.max(65_535), self.socket_bytes.max(64 << 10));
+        self.fault_every = 0;
+        self.repeat_every = 0;
+        self.cut_recovery = false;
+        self.read_errors = false;
+        self.clients = 4;
+        self.call_every = (60 + prng.below(60)) * MILLI;
+        self.calls_at_once = 64;
+        self.credits = 4_096;
+        self.streams_max = u32::MAX;
+        self.flow = FlowLimits::REAL;
+        self.call_timeout = 8 * SECOND;
+        self.patience = 8 * SECOND;
+        self.keepalive_idle = 0;
+        self.fault_time = RECOVERY + (15 + prng.below(10)) * SECOND;
+        self.fetch_delay = MILLI;
+        self.window = self.window.max(65_535);
+        self.socket_bytes = self.socket_bytes.max(64 << 10);
         self.log_bytes_kept = LOG_BYTES_KEPT;
     }
 

@@ -54,7 +54,8 @@ impl World {
         }
         if contender.lease == 0 {
             let Some(lease) = client.leases.last() else { return };
-            (contender.lease, contender.held) = (*lease, None);
+            contender.lease = *lease;
+            contender.held = None;
         }
         let Contender { held, calls, .. } = *contender;
         if self.plan.is_steady && client.prng.chance(1, 4) {
@@ -154,7 +155,8 @@ impl World {
     /// Takes the answer to a contender's call.
     pub(super) fn lock_call_answered(&mut self, open: OpenCall, message: &[u8]) {
         let call = &mut self.history.lock_calls[open.number];
-        (call.told, call.returned) = (Some(answers::told(call.rpc, message)), self.now);
+        call.told = Some(answers::told(call.rpc, message));
+        call.returned = self.now;
         let contender = &mut self.contenders[open.contender];
         if call.rpc != LockRpc::Release && contender.lease == open.lease {
             contender.held = call.told;
@@ -172,7 +174,8 @@ impl World {
         contender.calls -= 1;
         // Nearly all errors of these services have this code, among them that of a lease that has ended.
         if code == Code::Unknown as u32 && contender.lease == open.lease && client.prng.chance(3, 4) {
-            (contender.lease, contender.held) = (0, None);
+            contender.lease = 0;
+            contender.held = None;
         }
     }
 }

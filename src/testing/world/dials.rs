@@ -50,7 +50,9 @@ impl World {
     pub(super) fn member_cancels_dial(&mut self, process: Process, token: u64) {
         let mut under_way = self.dials[&process.life].under_way.iter();
         let link = under_way.find(|(_, of)| **of == token).map(|(link, _)| *link);
-        if let Some(link) = link.filter(|_| self.injected_bug != Some(InjectedBug::M31)) {
+        if let Some(link) = link
+            && self.injected_bug != Some(InjectedBug::M31)
+        {
             self.dial_ends(link, Err(DialFailed::Other));
         }
     }

@@ -101,7 +101,8 @@ impl World {
                     machine.disk = *copy;
                 }
                 machine.memory = Memory::Lost;
-                (machine.last_write, machine.rotten) = (None, Vec::new());
+                machine.last_write = None;
+                machine.rotten = Vec::new();
             }
             memory => {
                 machine.memory = memory;

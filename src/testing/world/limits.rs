@@ -100,23 +100,35 @@ impl Plan {
         if self.members > 1 && growth == Growth::Values {
             (self.faults[Fault::StickDisk as usize], self.fault_every) = (4, SECOND);
         }
-        (self.clients, self.calls_at_once) = (2 + prng.below(3) as usize, 1 + prng.below(8) as usize);
-        (self.call_every, self.call_timeout) =
-            ((20 + prng.below(30)) * MILLI, self.call_timeout.max(2 * SECOND));
-        (self.value_bytes, self.keys, self.flood, self.window) = (200, self.keys.min(6), 0, 1 << 20);
-        (self.socket_bytes, self.streams_max) = (self.socket_bytes.max(32 << 10), u32::MAX);
+        self.clients = 2 + prng.below(3) as usize;
+        self.calls_at_once = 1 + prng.below(8) as usize;
+        self.call_every = (20 + prng.below(30)) * MILLI;
+        self.call_timeout = self.call_timeout.max(2 * SECOND);
+        self.value_bytes = 200;
+        self.keys = self.keys.min(6);
+        self.flood = 0;
+        self.window = 1 << 20;
+        self.socket_bytes = self.socket_bytes.max(32 << 10);
+        self.streams_max = u32::MAX;
         self.compact_every = [0, 0, 100][prng.below(3) as usize];
-        (self.record_segment_bytes, self.checkpoint_log_bytes) = (2 << 10, 256 << 10);
+        self.record_segment_bytes = 2 << 10;
+        self.checkpoint_log_bytes = 256 << 10;
         self.flow = FlowLimits { window: 32 << 10, message: 4 << 10, ..FlowLimits::REAL };
-        (self.memory_budget, self.log_bytes_kept) = (Some(bytes), 128 << 10);
-        (self.fault_time, self.calm_time) = ((4 + prng.below(4)) * SECOND, 30 * SECOND);
-        (self.rest_time, self.rot) = (10 * SECOND, false);
+        self.memory_budget = Some(bytes);
+        self.log_bytes_kept = 128 << 10;
+        self.fault_time = (4 + prng.below(4)) * SECOND;
+        self.calm_time = 30 * SECOND;
+        self.rest_time = 10 * SECOND;
+        self.rot = false;
         if bug == Some(InjectedBug::M54) {
             // Only reservations protect a member that is alone. Under this limit, one transaction takes the last free slot of each
             // key, and the chunks for the next one do not fit.
             let (bytes, growth) = (280 << 10, Growth::History);
             self.limits = Some(Limits { bytes, growth, are_changing: false, small_member: None });
-            (self.members, self.clients, self.calls_at_once, self.call_every) = (1, 4, 8, 2 * MILLI);
+            self.members = 1;
+            self.clients = 4;
+            self.calls_at_once = 8;
+            self.call_every = 2 * MILLI;
         }
     }
 }
@@ -155,7 +167,9 @@ impl World {
     /// above what the member holds by a margin.
     pub(super) fn set_next_limit(&mut self, member: usize) {
         let machine = &mut self.machines[member];
-        if let Some(wanted) = machine.next_memory_limit.take().filter(|_| self.phase == Phase::Faults) {
+        if let Some(wanted) = machine.next_memory_limit.take()
+            && self.phase == Phase::Faults
+        {
             machine.memory_limit = wanted.max((machine.memory_needed * 4 / 3).min(machine.memory_limit));
             self.counts.limits_changed += 1;
             self.disturb(self.truth.calm);

@@ -151,7 +151,8 @@ impl World {
     /// Handles the end of a process: what happens to its files and connections, and when it starts again.
     pub(super) fn after_death(&mut self, member: usize) {
         let machine = &mut self.machines[member];
-        (machine.running, machine.serving) = (false, false);
+        machine.running = false;
+        machine.serving = false;
         let (death, process) = (machine.dying.take(), Process { member, life: machine.life });
         match death {
             Some(Death::PowerCut) => self.counts.power_cuts += 1,
@@ -238,7 +239,8 @@ impl World {
             // The refusal is right, because the disk has lost data. The operator takes the machine out of
             // service.
             self.counts.forgotten_found += 1;
-            (machine.member_config, machine.is_lost) = (None, true);
+            machine.member_config = None;
+            machine.is_lost = true;
             return;
         }
         if machine.rotten.is_empty() {

@@ -100,7 +100,9 @@ impl Member {
         let Some(mut cores) = self.cores.take() else { return };
         let data_told = checkers::permissions::check_text("metrics", &cores.metrics());
         world.borrow_mut().violations.extend(data_told);
-        (self.is_ready, self.known, self.leader) = (false, (0, false, LogIndex(0)), None);
+        self.is_ready = false;
+        self.known = (0, false, LogIndex(0));
+        self.leader = None;
         let world = &mut *world.borrow_mut();
         if let Some(life) = self.leads.take() {
             world.truth.lives[life].ended = world.now;

@@ -87,7 +87,9 @@ impl World {
         self.plan.conditions = Default::default();
         self.mend_network();
         for machine in &mut self.machines {
-            (machine.is_faulty, machine.is_lost, machine.paused_until) = (false, false, 0);
+            machine.is_faulty = false;
+            machine.is_lost = false;
+            machine.paused_until = 0;
         }
     }
 }

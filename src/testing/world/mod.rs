@@ -484,8 +484,8 @@ impl World {
                 let most = world.plan.clock_error;
                 machine.gains = world.prng.below(2 * most + 1).cast_signed() - most.cast_signed();
             }
-            (machine.member_config, machine.down_until) =
-                (Some(MemberConfig::first(member, world.plan.members)), 0);
+            machine.member_config = Some(MemberConfig::first(member, world.plan.members));
+            machine.down_until = 0;
         }
         if world.plan.spares > 0 {
             world.after(SECOND, Event::Operator);
@@ -514,7 +514,8 @@ impl World {
         world.at(calm, Event::Calm);
         world.at(calm + world.plan.calm_time, Event::Rest);
         let rest = calm + world.plan.calm_time;
-        (world.truth.settled, world.truth.rest) = (calm + world.plan.recovery(), rest);
+        world.truth.settled = calm + world.plan.recovery();
+        world.truth.rest = rest;
         world.at(rest + world.plan.rest_time, Event::LastWords);
         world.at(rest + world.plan.rest_time + 2 * SECOND, Event::End);
         world.schedule_fault();
@@ -603,7 +604,8 @@ impl World {
                 self.phase = Phase::Calm;
                 for machine in &mut self.machines {
                     machine.disk.set_faults(Faults::default());
-                    (machine.fuse, machine.disk_stuck_until) = (None, 0);
+                    machine.fuse = None;
+                    machine.disk_stuck_until = 0;
                 }
                 self.mend_network();
                 self.mend_disks();

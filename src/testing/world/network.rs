@@ -723,7 +723,9 @@ impl World {
             let ends = &mut self.network.links[link].ends;
             let is_lost = ends.iter().any(|end| end.out.is_lost);
             for end in ends.iter_mut() {
-                (end.out.reset_after, end.out.is_lost, end.out.stuck_until) = (None, false, 0);
+                end.out.reset_after = None;
+                end.out.is_lost = false;
+                end.out.stuck_until = 0;
             }
             self.shape(link);
             if is_lost {
@@ -759,7 +761,10 @@ impl World {
         let machine = &mut self.machines[member];
         let Some((link, end)) = machine.connections.remove(conn) else { return };
         let state = &mut self.network.links[link].ends[end];
-        (state.conn, state.sending, state.out.is_closed, state.is_gone) = (None, false, true, true);
+        state.conn = None;
+        state.sending = false;
+        state.out.is_closed = true;
+        state.is_gone = true;
         // Completions that the member has not taken yet would name a connection that no longer exists.
         machine.completions[state.core].retain(|completion| match completion {
             Completion::Received { conn: of, .. }

@@ -68,7 +68,8 @@ impl Plan {
             }
             Operation::LearnersServe => (self.spares, self.only_learners_join) = (self.spares.max(1), true),
             Operation::Disarms => {
-                (self.compact_every, self.calm_time) = (20, self.calm_time.max(15 * SECOND))
+                self.compact_every = 20;
+                self.calm_time = self.calm_time.max(15 * SECOND);
             }
             Operation::None => {}
         }

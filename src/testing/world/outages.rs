@@ -61,9 +61,16 @@ impl Plan {
             None if self.members > 2 && self.spares == 0 && prng.chance(1, 5) => prng.chance(2, 3),
             _ => return,
         };
-        (self.fault_every, self.flood, self.leader_sticks, self.forgetful) = (0, 0, false, None);
-        (self.cut_recovery, self.read_errors, self.clients) = (false, false, 4);
-        (self.credits, self.streams_max, self.calls_at_once) = (4_096, u32::MAX, 8);
+        self.fault_every = 0;
+        self.flood = 0;
+        self.leader_sticks = false;
+        self.forgetful = None;
+        self.cut_recovery = false;
+        self.read_errors = false;
+        self.clients = 4;
+        self.credits = 4_096;
+        self.streams_max = u32::MAX;
+        self.calls_at_once = 8;
         self.lasting_faults.clear();
         // Repeated heartbeats would make a silent leader seem alive, and repeated rejections would refill a window.
         self.repeat_every = 0;
@@ -73,9 +80,10 @@ impl Plan {
             }
             let most = (self.members - 1) / 2;
             self.outage = Some(Outage::Silence(most - prng.below(2 * most as u64) as usize / (most + 1)));
-            (self.fault_time, self.call_timeout) = ((70 + prng.below(110)) * SECOND, ANSWER_MAX);
-            (self.call_every, self.value_bytes) =
-                ((150 + prng.below(200)) * MILLI, self.value_bytes.min(600));
+            self.fault_time = (70 + prng.below(110)) * SECOND;
+            self.call_timeout = ANSWER_MAX;
+            self.call_every = (150 + prng.below(200)) * MILLI;
+            self.value_bytes = self.value_bytes.min(600);
             self.compact_every = self.compact_every.max(100);
         } else {
             let (member, bandwidth) =
@@ -84,8 +92,12 @@ impl Plan {
             let FlowLimits { window, message, stream } = FlowLimits::REAL;
             self.flow =
                 FlowLimits { window: window / SCALE, message: message / SCALE, stream: stream / SCALE };
-            (self.fault_time, self.call_every, self.value_bytes) = (7 * SECOND, 20 * MILLI, 16 << 10);
-            (self.keys, self.window, self.rest_time) = (self.keys.min(4), 1 << 20, 180 * SECOND);
+            self.fault_time = 7 * SECOND;
+            self.call_every = 20 * MILLI;
+            self.value_bytes = 16 << 10;
+            self.keys = self.keys.min(4);
+            self.window = 1 << 20;
+            self.rest_time = 180 * SECOND;
             if injected_bug.is_some() {
                 self.flow.window = usize::MAX;
             }

@@ -369,7 +369,8 @@ impl Plan {
             } else {
                 // No checkpoint is due for any reason, so that the whole log is available to members that
                 // come back.
-                (plan.checkpoint_log_bytes, plan.defragments) = (1 << 40, false);
+                plan.checkpoint_log_bytes = 1 << 40;
+                plan.defragments = false;
             }
             plan.faults[Fault::NoSpace as usize] = 0;
             plan.calm_time += 8 * SECOND;
@@ -408,7 +409,8 @@ impl Plan {
                 _ => self.members,
             };
             if prng.chance(1, 8) {
-                (self.spares, self.only_learners_join) = (1, true);
+                self.spares = 1;
+                self.only_learners_join = true;
             }
         }
         if self.has_others() && prng.chance(1, 4) {
@@ -420,7 +422,8 @@ impl Plan {
             // All of them together send about as many requests as a few clients would.
             let crowd = 8 + prng.below(57);
             self.call_every *= crowd / self.clients as u64;
-            (self.clients, self.calls_at_once) = (crowd as usize, self.calls_at_once.min(2));
+            self.clients = crowd as usize;
+            self.calls_at_once = self.calls_at_once.min(2);
         }
     }
 
@@ -441,7 +444,8 @@ impl Plan {
     /// Draws the newest features, also with a generator of their own.
     pub(super) fn draw_rest(&mut self, prng: &mut Prng, changes: bool) {
         if prng.chance(1, 12) {
-            (self.clocks_drift, self.clock_error) = (true, SECOND / 10);
+            self.clocks_drift = true;
+            self.clock_error = SECOND / 10;
         }
         self.read_errors = prng.chance(1, 6);
         if self.has_others() {
@@ -504,14 +508,25 @@ impl Plan {
         {
             return;
         }
-        (self.clients, self.credits) = (30 + prng.below(30) as usize, 8 + prng.below(16) as usize);
-        (self.greed, self.calls_at_once, self.call_every) = (self.credits, 1, 10 * MILLI);
-        (self.fault_every, self.pause_every, self.fault_time, self.calm_time) = (0, 0, SECOND, 2 * SECOND);
-        (self.disk_delay, self.network_delay, self.wake_delay) =
-            (self.disk_delay.max(50 * MILLI), MILLI, MILLI / 10);
-        (self.value_bytes, self.window, self.streams_max, self.call_timeout) =
-            (60, 65_535, u32::MAX, 5 * SECOND);
-        (self.segment_bytes, self.checkpoint_log_bytes, self.cores) = (4 << 20, 1 << 40, self.cores.min(2));
+        self.clients = 30 + prng.below(30) as usize;
+        self.credits = 8 + prng.below(16) as usize;
+        self.greed = self.credits;
+        self.calls_at_once = 1;
+        self.call_every = 10 * MILLI;
+        self.fault_every = 0;
+        self.pause_every = 0;
+        self.fault_time = SECOND;
+        self.calm_time = 2 * SECOND;
+        self.disk_delay = self.disk_delay.max(50 * MILLI);
+        self.network_delay = MILLI;
+        self.wake_delay = MILLI / 10;
+        self.value_bytes = 60;
+        self.window = 65_535;
+        self.streams_max = u32::MAX;
+        self.call_timeout = 5 * SECOND;
+        self.segment_bytes = 4 << 20;
+        self.checkpoint_log_bytes = 1 << 40;
+        self.cores = self.cores.min(2);
         self.grants.clear();
     }
 
@@ -536,10 +551,13 @@ impl Plan {
         match injected_bug {
             // C12 gives single calls a time limit only beside a faulty minority.
             Some(M36) => {
-                (self.memory_budget, self.lasting_faults) = (Some(0), minority::draw(prng, self.members));
+                self.memory_budget = Some(0);
+                self.lasting_faults = minority::draw(prng, self.members);
             }
             Some(_) => {
-                (self.memory_budget, self.fetch_delay, self.compact_every) = (Some(0), 500 * MILLI, 4);
+                self.memory_budget = Some(0);
+                self.fetch_delay = 500 * MILLI;
+                self.compact_every = 4;
             }
             None => {}
         }
@@ -601,7 +619,9 @@ impl Plan {
             }
             Some(InjectedBug::M22) => (self.leader_sticks, self.leader_sticks_for) = (true, 10 * SECOND),
             Some(InjectedBug::M33) => {
-                (self.leader_sticks, self.checkpoint_log_bytes, self.defragments) = (true, 32 << 10, true)
+                self.leader_sticks = true;
+                self.checkpoint_log_bytes = 32 << 10;
+                self.defragments = true;
             }
             Some(InjectedBug::M6 | InjectedBug::M7 | InjectedBug::M12) => {
                 self.crowd(Fault::Part);
@@ -623,7 +643,8 @@ impl Plan {
             }
             Some(InjectedBug::M8 | InjectedBug::M10) => {
                 self.stalls = true;
-                (self.value_bytes, self.flood) = (64 << 10, 0);
+                self.value_bytes = 64 << 10;
+                self.flood = 0;
                 self.queue_bytes_max = 200;
                 self.window = 20_000;
                 self.call_every = 10 * MILLI;
@@ -648,8 +669,12 @@ impl Plan {
                 self.expect_fault(Fault::Kill);
             }
             Some(InjectedBug::M26) => {
-                (self.credits, self.send, self.flood) = (2, SMALL_SEND, 200);
-                (self.keys, self.value_bytes, self.queue_bytes_max) = (40, 600, 4 << 10);
+                self.credits = 2;
+                self.send = SMALL_SEND;
+                self.flood = 200;
+                self.keys = 40;
+                self.value_bytes = 600;
+                self.queue_bytes_max = 4 << 10;
             }
             _ => {}
         }
@@ -658,9 +683,14 @@ impl Plan {
     /// Lets many clients work on all members, with one kind of fault.
     fn crowd(&mut self, fault: Fault) {
         // Calls without an answer must not keep a client from making further calls.
-        (self.clients, self.call_every, self.calls_at_once) = (6, 10 * MILLI, 1_000);
-        (self.credits, self.call_timeout) = (4_096, 500 * MILLI);
-        (self.keys, self.value_bytes, self.flood) = (6, 60, 0);
+        self.clients = 6;
+        self.call_every = 10 * MILLI;
+        self.calls_at_once = 1_000;
+        self.credits = 4_096;
+        self.call_timeout = 500 * MILLI;
+        self.keys = 6;
+        self.value_bytes = 60;
+        self.flood = 0;
         self.faults = [0; FAULTS];
         self.expect_fault(fault);
         self.fault_every = 3 * SECOND;

@@ -165,7 +165,8 @@ impl Replace for Files<'_> {
                 machine.disk.rename_folder(OWN, FORMER);
             }
             // These described the old log.
-            (machine.last_write, machine.rotten) = (None, Vec::new());
+            machine.last_write = None;
+            machine.rotten = Vec::new();
             Ok(())
         })?;
         self.own.step(|machine| {

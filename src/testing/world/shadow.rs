@@ -18,10 +18,15 @@ impl Plan {
     /// Draws whether the learners that stay learners are shadows.
     pub(super) fn draw_shadows(&mut self, prng: &mut Prng, injected_bug: Option<InjectedBug>) {
         if matches!(injected_bug, Some(InjectedBug::M37 | InjectedBug::M38)) {
-            (self.spares, self.only_learners_join, self.has_shadows) = (1, true, true);
-            (self.is_shadow_over_quota, self.compares_data, self.compact_every) = (true, true, 100);
+            self.spares = 1;
+            self.only_learners_join = true;
+            self.has_shadows = true;
+            self.is_shadow_over_quota = true;
+            self.compares_data = true;
+            self.compact_every = 100;
         } else if self.only_learners_join {
-            (self.has_shadows, self.is_shadow_over_quota) = (prng.chance(2, 3), prng.chance(1, 2));
+            self.has_shadows = prng.chance(2, 3);
+            self.is_shadow_over_quota = prng.chance(1, 2);
         }
     }
 }

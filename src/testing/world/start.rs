@@ -264,7 +264,9 @@ pub(super) fn start(
             machine.verdict = machine.verdict.after_snapshot(1);
         }
         machine.unreadable = unreadable;
-        (machine.dying, machine.fuse, machine.stop_asked) = (None, fuse, Arc::new(AtomicBool::new(false)));
+        machine.dying = None;
+        machine.fuse = fuse;
+        machine.stop_asked = Arc::new(AtomicBool::new(false));
         machine.completions.iter_mut().for_each(Vec::clear);
         (wal_config(&world), seeds, world.plan.clone())
     };

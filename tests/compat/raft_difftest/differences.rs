@@ -165,7 +165,8 @@ fn common(message: &Message) -> Message {
         MessageKind::Heartbeat | MessageKind::HeartbeatResponse => message.context.clear(),
         // Our side also sends its commit index, which etcd's side ignores.
         MessageKind::VoteResponse | MessageKind::PreVoteResponse => {
-            (message.log_term, message.commit) = (Term(0), LogIndex(0));
+            message.log_term = Term(0);
+            message.commit = LogIndex(0);
         }
         _ => {}
     }

@@ -105,7 +105,9 @@ fn main() -> ExitCode {
     }
     let numbers: Vec<String> = all.iter().map(|(what, count)| format!("{count} {what}")).collect();
     println!("{count} seeds: {}", numbers.join(", "));
-    if let Some(complaint) = complaint(&all).filter(|_| SEEDS_ENOUGH <= count) {
+    if let Some(complaint) = complaint(&all)
+        && SEEDS_ENOUGH <= count
+    {
         println!("{complaint}");
         return ExitCode::FAILURE;
     }

@@ -122,7 +122,8 @@ impl Kind for Update {
         let update = self.updates.get(note);
         if !update.has_read {
             let (revision, stamp) = read_get(self.run, message);
-            (update.revision, update.has_read) = (revision, true);
+            update.revision = revision;
+            update.has_read = true;
             self.put.log.got(update.key, times, revision, stamp);
         } else if has_succeeded(message) {
             update.is_done = true;

@@ -167,7 +167,9 @@ fn section<'a>(text: &'a str, name: &str) -> HashMap<String, &'a str> {
     for line in text.trim_start_matches('\u{feff}').lines().map(str::trim) {
         if let Some(title) = line.strip_prefix('[') {
             is_inside = title.split_once(']').is_some_and(|(title, _)| title.trim() == name);
-        } else if let Some((key, value)) = line.split_once('=').filter(|_| is_inside) {
+        } else if let Some((key, value)) = line.split_once('=')
+            && is_inside
+        {
             values.insert(key.trim().to_lowercase(), value.trim());
         }
     }

@@ -173,7 +173,8 @@ pub(super) fn take_base(
     while !is_whole {
         sealer.write(&part.blob).map_err(scratch_failed)?;
         sum.update(&part.blob);
-        (is_whole, bytes) = (part.remaining_bytes == 0, bytes + part.blob.len() as u64);
+        is_whole = part.remaining_bytes == 0;
+        bytes = bytes + part.blob.len() as u64;
         part = decode(connection.next_message(QUIET)).map_err(failed)?;
     }
     if sum.finish().as_ref() != part.blob {

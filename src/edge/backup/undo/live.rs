@@ -72,7 +72,8 @@ impl<'a> Live<'a> {
             for revision in [past.start.revision, NOW] {
                 match live.page(range_of_prefix(prefix.to_vec()), revision) {
                     Ok(RangeResponse { header, .. }) => {
-                        (live.cluster, live.revision) = (header.cluster_id, header.revision)
+                        live.cluster = header.cluster_id;
+                        live.revision = header.revision;
                     }
                     Err(error) if has_code(&error, Code::OutOfRange) => {}
                     Err(error)

@@ -85,13 +85,16 @@ impl Advice {
         }
         // Everything else rests on one of these lists, and could advise to remove a real voter.
         if let Some(disagreement) = lists::disagreement(facts) {
-            (advice.obstacles, advice.warnings) = (vec![disagreement], Vec::new());
+            advice.obstacles = vec![disagreement];
+            advice.warnings = Vec::new();
         }
         if let Some(member) = facts.members.iter().find(|member| member.is_behind()) {
-            (advice.wait, advice.next) = (Some(format!("{} is catching up.", member.name())), None);
+            advice.wait = Some(format!("{} is catching up.", member.name()));
+            advice.next = None;
         }
         if !advice.obstacles.is_empty() {
-            (advice.wait, advice.next) = (None, None);
+            advice.wait = None;
+            advice.next = None;
         }
         advice
     }

@@ -236,7 +236,9 @@ pub(super) fn warnings(facts: &Facts, stage: Stage, goes_back: bool) -> Vec<Stri
             releases::fitting(facts)
         ));
     }
-    if let Some((shadow, _)) = facts.shadow().filter(|_| !goes_back) {
+    if let Some((shadow, _)) = facts.shadow()
+        && !goes_back
+    {
         found.push(format!(
             "The shadow has the one place for a learner, which `kubeadm join` needs. Before that, remove it with `etcdctl member \
              remove {:x}`.",

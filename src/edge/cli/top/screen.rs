@@ -257,8 +257,9 @@ mod tests {
             [("a", well), ("b", well), ("c", full), ("d", lost)].into_iter().enumerate()
         {
             let answer = &mut answers[nth];
-            (answer.name, answer.id, answer.state) =
-                (Some(name.to_owned()), Some(nth as u64 + 1), Some(state));
+            answer.name = Some(name.to_owned());
+            answer.id = Some(nth as u64 + 1);
+            answer.state = Some(state);
         }
         answers[4].figures = Err(Failure::Other("word ".repeat(20)));
         let lines = table(&Summary::new(&answers, None, CHOICE), (80, 24));

@@ -109,7 +109,9 @@ impl Target {
         let data = DataDirectory::open_unfinished(&DiskOptions { data_dir, wal_dir, syncs: Syncs::On })
             .map_err(disk_failed)?;
         let has_begun = self.unfinished.join(SOURCE).exists();
-        if let Some(wal_dir) = self.wal_dir.as_ref().filter(|_| !has_begun && !self.replaces)
+        if let Some(wal_dir) = self.wal_dir.as_ref()
+            && !has_begun
+            && !self.replaces
             && !data.log().segments().map_err(disk_failed)?.is_empty()
         {
             let what = format!("{} holds the log of another data directory of etchd", wal_dir.display());

@@ -40,7 +40,8 @@ impl Payloads {
             if !self.is_wanted(index) {
                 *payload = Bytes::new();
             } else if index > self.placed {
-                (self.placed, self.room) = (index, self.room.saturating_sub(payload.len() as u64));
+                self.placed = index;
+                self.room = self.room.saturating_sub(payload.len() as u64);
                 surplus.extend((self.room == 0 && !payload.is_empty()).then_some(payload));
             }
         }

@@ -454,7 +454,8 @@ impl ForeignClients {
             what_to_do = "connect to http://, or serve by https:// in --listen-client-urls, with --cert-file and --key-file",
             "rejected connection on client endpoint"
         );
-        (self.told, self.told_at) = (clients, Some(now));
+        self.told = clients;
+        self.told_at = Some(now);
     }
 }
 

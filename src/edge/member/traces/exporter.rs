@@ -144,7 +144,9 @@ impl Exporter {
                 if !std::mem::replace(&mut self.is_well, true) {
                     tracing::info!(%address, "the collector of traces takes spans again");
                 }
-                if let Some((rejected, reason)) = partial.as_ref().filter(|_| is_due("partial success")) {
+                if let Some((rejected, reason)) = partial.as_ref()
+                    && is_due("partial success")
+                {
                     let reason = settings.without_secrets(reason);
                     tracing::warn!(%address, rejected, %reason, "the collector of traces objects to some spans");
                 }

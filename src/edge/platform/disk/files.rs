@@ -129,7 +129,9 @@ impl DataFiles {
             let file = File::open(&path)?;
             let bytes = usize::try_from(file.metadata()?.len().min(bytes.saturating_add(1)));
             let bytes = bytes.map_err(|_| io::ErrorKind::FileTooLarge)?;
-            if let Some(buffer) = maps_with.filter(|_| bytes > 0 && mapped::is_possible())
+            if let Some(buffer) = maps_with
+                && bytes > 0
+                && mapped::is_possible()
                 && let Some(image) = mapped::open(&file, name, bytes)
             {
                 return scan_file(&file, bytes, buffer, scan).map(|()| image);

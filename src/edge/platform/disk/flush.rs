@@ -174,7 +174,9 @@ impl Flush {
         // The disk's share of slow writes varies, so the flag may have twice as many.
         let of_disk = if self.pardoned > 0 { 2 * self.slow_anyway } else { 0 };
         if self.count(is_slow) >= DSYNC_SLOW_WRITES + of_disk {
-            (self.paused_after, self.slow, self.pardoned) = (Some(std::mem::take(&mut self.tally)), 0, 0);
+            self.paused_after = Some(std::mem::take(&mut self.tally));
+            self.slow = 0;
+            self.pardoned = 0;
         }
     }
 
@@ -182,15 +184,19 @@ impl Flush {
         let slow = self.count(is_slow);
         if self.tally.writes >= JUDGED_WRITES && self.tally.is_about_as_slow_as(flagged) {
             // The disk is slow in both ways, as one is that others share, or that limits its operations for each second.
-            (self.slow_anyway, self.pardoned) = (slow, DSYNC_PARDONED_WRITES);
-            (self.slow, self.pause) = (0, DSYNC_PAUSE_WRITES_MIN);
+            self.slow_anyway = slow;
+            self.pardoned = DSYNC_PARDONED_WRITES;
+            self.slow = 0;
+            self.pause = DSYNC_PAUSE_WRITES_MIN;
         } else if self.tally.writes >= self.pause {
             // The pause has helped, so a single slow write soon after it begins the next one.
-            (self.slow, self.pause) = (1, (2 * self.pause).min(DSYNC_PAUSE_WRITES_MAX));
+            self.slow = 1;
+            self.pause = (2 * self.pause).min(DSYNC_PAUSE_WRITES_MAX);
         } else {
             return;
         }
-        (self.paused_after, self.tally) = (None, Tally::default());
+        self.paused_after = None;
+        self.tally = Tally::default();
     }
 }
 

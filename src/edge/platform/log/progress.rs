@@ -128,7 +128,9 @@ impl Progress {
     fn is_due(&mut self, what: &'static str, done: u64, now: Monotonic, every: Duration) -> bool {
         if what != self.what {
             self.end();
-            (self.what, self.began, self.from) = (what, now, done);
+            self.what = what;
+            self.began = now;
+            self.from = done;
         }
         self.shown.map_or(now.since(self.began) >= SILENT, |shown| now.since(shown) >= every)
     }

@@ -76,7 +76,8 @@ impl Pages {
         while left > 0 {
             let step = left.min(HUGE_PAGE_BYTES - start.addr().get() % HUGE_PAGE_BYTES);
             system::unmap_pages(start, step);
-            (start, left) = (start.map_addr(|address| address.saturating_add(step)), left - step);
+            start = start.map_addr(|address| address.saturating_add(step));
+            left = left - step;
         }
     }
 }

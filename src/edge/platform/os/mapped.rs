@@ -161,7 +161,8 @@ fn catch_unreadable_pages() {
     }
     // SAFETY: all zeros are a valid action.
     let mut action: libc::sigaction = unsafe { std::mem::zeroed() };
-    (action.sa_sigaction, action.sa_flags) = (handle as *const () as libc::sighandler_t, libc::SA_SIGINFO);
+    action.sa_sigaction = handle as *const () as libc::sighandler_t;
+    action.sa_flags = libc::SA_SIGINFO;
     // SAFETY: `action` lives through the call, and its handler has the signature that the flag asks for.
     unsafe { libc::sigaction(libc::SIGBUS, &raw const action, ptr::null_mut()) };
 }

@@ -69,11 +69,14 @@ pub fn hold(socket: BorrowedFd<'_>) -> io::Result<()> {
     // reads memory that lives until the call returns.
     let sent = unsafe {
         let (mut rights, mut message) = (std::mem::zeroed::<Rights>(), std::mem::zeroed::<libc::msghdr>());
-        (rights.head.cmsg_level, rights.head.cmsg_type, rights.descriptor) =
-            (libc::SOL_SOCKET, libc::SCM_RIGHTS, socket.as_raw_fd());
+        rights.head.cmsg_level = libc::SOL_SOCKET;
+        rights.head.cmsg_type = libc::SCM_RIGHTS;
+        rights.descriptor = socket.as_raw_fd();
         rights.head.cmsg_len = (size_of::<libc::cmsghdr>() + size_of::<libc::c_int>()) as _;
-        (message.msg_iov, message.msg_iovlen) = (&raw mut part, 1);
-        (message.msg_control, message.msg_controllen) = ((&raw mut rights).cast(), size_of::<Rights>() as _);
+        message.msg_iov = &raw mut part;
+        message.msg_iovlen = 1;
+        message.msg_control = (&raw mut rights).cast();
+        message.msg_controllen = size_of::<Rights>() as _;
         libc::sendmsg(sender.as_raw_fd(), &raw const message, libc::MSG_NOSIGNAL)
     };
     if sent < 0 { Err(io::Error::last_os_error()) } else { Ok(()) }
@@ -97,7 +100,9 @@ pub fn take_held() -> Vec<OwnedFd> {
             .then(|| OwnedFd::from_raw_fd(descriptor))
     };
     let held: Vec<OwnedFd> = held.filter_map(|(_, descriptor)| own(descriptor)).collect();
-    if let Some(path) = notify_socket().filter(|_| !held.is_empty()) {
+    if let Some(path) = notify_socket()
+        && !held.is_empty()
+    {
         // If this fails, systemd closes them when the service stops.
         drop(notify(&path, &format!("FDSTOREREMOVE=1\nFDNAME={HELD}")));
     }

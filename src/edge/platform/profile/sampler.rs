@@ -133,8 +133,10 @@ impl Sampler {
         let Some(length) = slot.filled.load(Ordering::Acquire).checked_sub(1) else { return false };
         sample.thread = slot.thread.load(Ordering::Relaxed);
         let [pc, sp, fp, lr] = &slot.registers;
-        (sample.pc, sample.sp) = (pc.load(Ordering::Relaxed), sp.load(Ordering::Relaxed));
-        (sample.fp, sample.lr) = (fp.load(Ordering::Relaxed), lr.load(Ordering::Relaxed));
+        sample.pc = pc.load(Ordering::Relaxed);
+        sample.sp = sp.load(Ordering::Relaxed);
+        sample.fp = fp.load(Ordering::Relaxed);
+        sample.lr = lr.load(Ordering::Relaxed);
         sample.stack.resize(usize::try_from(length).unwrap_or_default().min(STACK_BYTES), 0);
         let file = FILE.get().expect("it is made before the first sample");
         if file.read_exact_at(&mut sample.stack, (index * STACK_BYTES) as u64).is_err() {

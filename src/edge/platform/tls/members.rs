@@ -160,7 +160,8 @@ impl Tunnel {
             }
         }
         if !self.is_open && !self.session.is_handshaking() {
-            (self.is_open, received.has_opened) = (true, true);
+            self.is_open = true;
+            received.has_opened = true;
         }
         received.records = self.records(false);
         Ok(received)

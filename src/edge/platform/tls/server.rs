@@ -182,7 +182,9 @@ impl Server {
                 }
             }
         }
-        if let Some(client) = client.filter(|_| self.checks_address) {
+        if let Some(client) = client
+            && self.checks_address
+        {
             address::check(leaf, client).map_err(Refusal::Text)?;
         }
         Ok(self.names_clients.then(|| certificate::common_name(leaf).into()))

@@ -105,7 +105,9 @@ impl Bases {
             self.taking = Retry::default();
         }
         self.taking.delay(now, gap);
-        (self.step, self.taken_at, self.changed_bytes) = (Step::Taking(watch), now, 0);
+        self.step = Step::Taking(watch);
+        self.taken_at = now;
+        self.changed_bytes = 0;
         self.users = None;
         true
     }

@@ -73,7 +73,8 @@ impl Chain {
 
     /// Forgets what the watch has proven, and what it has left incomplete.
     pub fn watch_ended(&mut self) {
-        (self.check, self.open) = (Check::Comparing(self.oldest()), Commit::default());
+        self.check = Check::Comparing(self.oldest());
+        self.open = Commit::default();
     }
 
     /// Notes that the cluster has failed to answer, as it does while it is restored.
@@ -202,8 +203,9 @@ impl Chain {
                 self.recent.push(digest);
                 // After a pause of the watch, the first probe that has shown a revision is far closer to its time than its arrival.
                 self.time = self.time.max(self.probes.front().map_or(now, |(.., answered)| *answered));
-                (self.received, commit.earliest, commit.latest) =
-                    (commit.revision, self.complete_until, self.time);
+                self.received = commit.revision;
+                commit.earliest = self.complete_until;
+                commit.latest = self.time;
                 self.append(&Changes { commits: vec![commit], ..Changes::default() });
                 Check::Passed
             }

@@ -60,7 +60,8 @@ impl Inventory {
             _ => self.checks / 2 * PAGE,
         };
         let ends_round = self.checks % 2 == 1 && first + PAGE >= self.changes.len();
-        (self.checks, self.has_news) = (if ends_round { 0 } else { self.checks + 1 }, false);
+        self.checks = if ends_round { 0 } else { self.checks + 1 };
+        self.has_news = false;
         let page = self.changes.iter().skip(first.min(self.changes.len().saturating_sub(PAGE))).take(PAGE);
         self.asked = std::iter::once(base).chain(page.copied()).collect();
         Some(Effect::Check(base.0, self.asked[1..].iter().map(|(object, _)| *object).collect()))

@@ -274,7 +274,9 @@ impl Run {
     /// Ends the watch. The next probe begins a new one.
     fn unwatch(&mut self) {
         self.probing.next_at = Monotonic(0);
-        if let Some(chain) = self.chain.as_mut().filter(|_| self.watching.end()) {
+        if let Some(chain) = self.chain.as_mut()
+            && self.watching.end()
+        {
             chain.watch_ended();
             self.effects.push_back(Effect::Unwatch);
         }
@@ -285,7 +287,9 @@ impl Run {
         self.seal(now);
         let chain = self.chain.take().expect("it has not ended before");
         // The new history may have passed this revision already, and would then look like a continuation.
-        if let Some((base, _)) = self.bases.of(chain.id).filter(|_| why == Break::Restored) {
+        if let Some((base, _)) = self.bases.of(chain.id)
+            && why == Break::Restored
+        {
             self.outbox.push_note(Object { kind: Kind::Kept, ..base.object });
         }
         self.probing.retry.delay(now, PAUSE_MAX);
@@ -408,7 +412,8 @@ impl Run {
         #[cfg(feature = "testing")]
         let lost = lost.filter(|_| !self.bugs.ignores_losses);
         let Some(lost) = lost else { return };
-        (self.status.safe_until, self.status.revision) = (0, 0);
+        self.status.safe_until = 0;
+        self.status.revision = 0;
         if self.chain.as_ref().is_some_and(|chain| chain.id == lost.chain) {
             self.end_chain(Break::Lost(lost), now);
         }
@@ -451,8 +456,10 @@ impl Run {
         let Step::Storing(base) = self.bases.step else { unreachable!("it was asked for") };
         match result {
             Ok(bytes) => {
-                (self.bases.step, self.bases.last) = (Step::None, Some((base, now)));
-                (self.bases.storing, self.bases.failing_since) = (Retry::default(), None);
+                self.bases.step = Step::None;
+                self.bases.last = Some((base, now));
+                self.bases.storing = Retry::default();
+                self.bases.failing_since = None;
                 self.inventory.add(base.object, bytes);
                 self.effects.push_back(Effect::Report(Report::BaseStored(base.object)));
             }

@@ -39,7 +39,8 @@ impl Outbox {
     pub fn push(&mut self, object: Object, contents: Bytes, complete_until: Time, now: Monotonic) {
         self.bytes += contents.len();
         self.objects.push_back((object, contents, complete_until));
-        (self.empty_at, self.sealed_at) = (now, now);
+        self.empty_at = now;
+        self.sealed_at = now;
     }
 
     pub fn push_note(&mut self, note: Object) {
@@ -70,7 +71,8 @@ impl Outbox {
         if object.kind == Kind::Changes {
             self.stored = Some((object, complete_until));
         }
-        (self.is_storing, self.retry) = (false, Retry::default());
+        self.is_storing = false;
+        self.retry = Retry::default();
         self.bytes -= contents.len();
         self.is_full &= self.bytes > config.waiting_bytes_max / 2;
         object

@@ -21,7 +21,8 @@ pub(super) struct Recent {
 
 impl Recent {
     pub fn push(&mut self, digest: Digest) {
-        (self.bytes, self.puts) = (self.bytes + digest.bytes, self.puts + usize::from(digest.has_put));
+        self.bytes = self.bytes + digest.bytes;
+        self.puts = self.puts + usize::from(digest.has_put);
         self.digests.push_back(digest);
         while (self.digests.len() > ENOUGH.0 || self.bytes > ENOUGH.1) && self.forget_oldest() {}
     }
@@ -36,7 +37,8 @@ impl Recent {
         let may_go =
             |oldest: &Digest| self.puts > usize::from(oldest.has_put) || self.digests.len() > REVISIONS_MAX;
         let Some(oldest) = self.digests.front().copied().filter(may_go) else { return false };
-        (self.bytes, self.puts) = (self.bytes - oldest.bytes, self.puts - usize::from(oldest.has_put));
+        self.bytes = self.bytes - oldest.bytes;
+        self.puts = self.puts - usize::from(oldest.has_put);
         self.digests.pop_front().is_some()
     }
 }

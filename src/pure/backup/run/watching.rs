@@ -51,7 +51,9 @@ impl Watching {
     }
 
     pub fn begin(&mut self, from: Revision, now: Monotonic) -> Watch {
-        (self.count, self.began, self.heard) = (self.count + 1, Some(now), now);
+        self.count = self.count + 1;
+        self.began = Some(now);
+        self.heard = now;
         Watch { number: self.count, from, is_fragmented: self.wants_fragments }
     }
 
@@ -69,7 +71,8 @@ impl Watching {
         self.began?;
         let repeats_little = chain.repeated_bytes() <= config.message_bytes_max / SHORT_PART;
         if !chain.is_behind() {
-            (self.heard, self.doublings) = (now, 0);
+            self.heard = now;
+            self.doublings = 0;
             let is_done = self.wants_fragments && repeats_little && !chain.is_learning();
             return is_done.then_some(Verdict::CaughtUp);
         }

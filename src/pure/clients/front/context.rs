@@ -181,7 +181,8 @@ impl Context {
             self.now,
         );
         self.scheduler.shares.leave(std::mem::replace(&mut connection.client, client));
-        (connection.user, connection.memory) = (user.cloned(), Holding::new(totals, Held::Bytes));
+        connection.user = user.cloned();
+        connection.memory = Holding::new(totals, Held::Bytes);
     }
 
     /// True if the first of the connection's requests that wait for their turn may begin.

@@ -239,7 +239,8 @@ impl Front {
             let Some(key) = self.context.scheduler.poll(&self.context.sequencer) else { break };
             let shared = self.connections.shared_bytes();
             self.visit(key, |context, connection| {
-                (connection.is_in_input, connection.is_read_ahead) = (false, false);
+                connection.is_in_input = false;
+                connection.is_read_ahead = false;
                 context.set_pressure(connection, shared, view);
                 events::take(&mut ConnectionScope { context, connection, view }, now);
             });
@@ -389,7 +390,8 @@ impl Front {
         self.set_time(now);
         let mut close = false;
         self.visit(key, |context, connection| {
-            (connection.ended, context.has_abandoned) = (true, true);
+            connection.ended = true;
+            context.has_abandoned = true;
             end_input(&mut ConnectionScope { context, connection, view }, now);
             close = at_once || connection.session.wants_close() && !connection.is_sending;
         });
@@ -695,7 +697,8 @@ impl Front {
     /// Turns on the injected bugs of locks and of fetches.
     #[cfg(any(test, feature = "testing"))]
     pub fn inject_bugs(&mut self, of_locks: Option<LockBug>, of_fetches: Option<FetchBug>) {
-        (self.context.lock_bug, self.context.calls.fetch_bug) = (of_locks, of_fetches);
+        self.context.lock_bug = of_locks;
+        self.context.calls.fetch_bug = of_fetches;
     }
 
     /// The RPCs of the calls that wait for something else than their clients.

@@ -240,7 +240,9 @@ pub(super) fn take_reply(
     let took = context.now.0.saturating_sub(call.origin.begun.0);
     context.scheduler.answered(call.origin.client, call.outstanding_bytes, took, units);
     if context.handle_late_reply(call, &reply) {
-        if let Some(connection) = connection.filter(|_| call.charged_bytes > 0) {
+        if let Some(connection) = connection
+            && call.charged_bytes > 0
+        {
             connection.release(call);
         }
         return;

@@ -72,7 +72,8 @@ impl TextReader for SocketText {
                 is_blank && self.taken == 0 && !self.text.is_empty() && self.rpc.row().kind != Kind::Bidi;
             if is_blank || self.taken > 0 {
                 self.text = if is_blank { Vec::new() } else { self.text[self.taken..].to_vec() };
-                (self.taken, self.searched) = (0, self.text.len());
+                self.taken = 0;
+                self.searched = self.text.len();
             }
             return Ok(is_request.then(Bytes::new));
         }

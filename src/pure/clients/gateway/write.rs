@@ -175,7 +175,8 @@ impl Message {
         if self.last.is_some() {
             out.push(b',');
         }
-        (self.last, self.is_list) = (Some(number), field.repeated);
+        self.last = Some(number);
+        self.is_list = field.repeated;
         text(&field.name, out);
         out.push(b':');
         if self.is_list {
@@ -237,7 +238,8 @@ impl Input {
             let bytes = &piece.as_slice()[skipped..];
             let length = bytes.len().min(out.len() - filled);
             out[filled..filled + length].copy_from_slice(&bytes[..length]);
-            (skipped, filled) = (0, filled + length);
+            skipped = 0;
+            filled = filled + length;
             if filled == out.len() {
                 break;
             }
@@ -249,7 +251,8 @@ impl Input {
         self.unread -= bytes;
         while bytes > 0 {
             let length = self.first().len().min(bytes);
-            (self.read, bytes) = (self.read + length, bytes - length);
+            self.read = self.read + length;
+            bytes = bytes - length;
             if self.first().is_empty() {
                 self.pieces.pop_front();
                 self.read = 0;

@@ -181,7 +181,8 @@ impl Events {
             let more = self.events[event as usize].bytes;
             if at > first && bytes + more >= bytes_max {
                 batches.push(Arc::new(self.build(&order[first..at])));
-                (first, bytes) = (at, 0);
+                first = at;
+                bytes = 0;
             }
             bytes += more;
         }

@@ -470,7 +470,8 @@ impl Flow {
     fn flush(&mut self, registry: &mut Registry, at: u32, view_revision: Revision) {
         let entry = &mut self.entries[at as usize];
         let (number, list) = (entry.watcher, entry.committed);
-        (entry.list, entry.committed) = (EMPTY, EMPTY);
+        entry.list = EMPTY;
+        entry.committed = EMPTY;
         if number == NONE || list == EMPTY {
             return;
         }

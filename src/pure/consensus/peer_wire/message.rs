@@ -116,7 +116,8 @@ pub(super) fn check_entries(append: &Message) -> Result<(), Error> {
         if entry.index.0.checked_sub(1) != Some(index.0) || entry.term < term || entry.term > append.term {
             return Err(Error::Gap);
         }
-        (term, index) = (entry.term, entry.index);
+        term = entry.term;
+        index = entry.index;
     }
     Ok(())
 }

@@ -109,7 +109,8 @@ fn check_append(message: &Message, own: Own<'_>) -> Result<(), MessageRefused> {
         possible(entry.index.0 == index.0 + 1, "entries with a gap")?;
         possible(term <= entry.term && entry.term <= message.term, "terms out of order")?;
         possible(entry.term != Term(0), "an entry without a term")?;
-        (term, index) = (entry.term, entry.index);
+        term = entry.term;
+        index = entry.index;
     }
     Ok(())
 }

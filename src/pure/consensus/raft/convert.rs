@@ -12,7 +12,9 @@ use etchd_stdx::types::{LogIndex, Term};
 
 pub(super) fn hard_state(state: &HardState) -> eraftpb::HardState {
     let mut out = eraftpb::HardState::default();
-    (out.term, out.vote, out.commit) = (state.term.0, state.vote.0, state.commit.0);
+    out.term = state.term.0;
+    out.vote = state.vote.0;
+    out.commit = state.commit.0;
     out
 }
 
@@ -32,7 +34,8 @@ pub(super) fn conf_state_back(conf: &eraftpb::ConfState) -> ConfState {
 
 pub(super) fn snapshot(term: Term, index: LogIndex, conf: &ConfState) -> eraftpb::Snapshot {
     let mut meta = SnapshotMetadata::default();
-    (meta.term, meta.index) = (term.0, index.0);
+    meta.term = term.0;
+    meta.index = index.0;
     meta.set_conf_state(conf_state(conf));
     let mut out = eraftpb::Snapshot::default();
     out.set_metadata(meta);
@@ -50,7 +53,9 @@ pub(super) fn snapshot_back(snapshot: &eraftpb::Snapshot) -> SnapshotMeta {
 
 pub(super) fn entry(entry: Entry) -> eraftpb::Entry {
     let mut out = eraftpb::Entry::default();
-    (out.term, out.index, out.data) = (entry.term.0, entry.index.0, entry.payload);
+    out.term = entry.term.0;
+    out.index = entry.index.0;
+    out.data = entry.payload;
     out.entry_type = match entry.kind {
         EntryKind::Normal => EntryType::EntryNormal,
         EntryKind::ConfChange => EntryType::EntryConfChange,
@@ -78,7 +83,8 @@ pub(super) fn conf_change(change: &ConfChange) -> Option<ConfChangeV2> {
         ConfChangeKind::UpdateNode => return None,
     };
     let mut single = ConfChangeSingle::default();
-    (single.change_type, single.node_id) = (kind, change.member.0);
+    single.change_type = kind;
+    single.node_id = change.member.0;
     let mut out = ConfChangeV2::default();
     out.mut_changes().push(single);
     Some(out)
@@ -105,7 +111,9 @@ fn message_type(kind: MessageKind) -> MessageType {
 
 pub(super) fn message(message: Message) -> eraftpb::Message {
     let mut out = eraftpb::Message { msg_type: message_type(message.kind), ..Default::default() };
-    (out.to, out.from, out.term) = (message.to.0, message.from.0, message.term.0);
+    out.to = message.to.0;
+    out.from = message.from.0;
+    out.term = message.term.0;
     match is_vote_response(message.kind) {
         true => out.commit_term = message.log_term.0,
         false => out.log_term = message.log_term.0,
@@ -116,7 +124,9 @@ pub(super) fn message(message: Message) -> eraftpb::Message {
     if let Some(meta) = message.snapshot {
         out.set_snapshot(snapshot(meta.term, meta.index, &meta.conf_state));
     }
-    (out.reject, out.reject_hint, out.context) = (message.reject, message.reject_hint.0, message.context);
+    out.reject = message.reject;
+    out.reject_hint = message.reject_hint.0;
+    out.context = message.context;
     out
 }
 

@@ -299,13 +299,15 @@ impl Raft {
     /// Keeps this many bytes of applied entries instead of `LOG_BYTES_KEPT`.
     #[cfg(any(test, feature = "testing"))]
     pub fn keep_log_bytes(&mut self, bytes: usize) {
-        (self.log_bytes_kept, self.catch_up_room) = (bytes, bytes);
+        self.log_bytes_kept = bytes;
+        self.catch_up_room = bytes;
     }
 
     /// Sends a member this many bytes before it has to answer, in messages of at most `message_bytes`.
     #[cfg(any(test, feature = "testing"))]
     pub fn set_window(&mut self, bytes: usize, message_bytes: usize) {
-        (self.flow.bytes_max, self.engine.max_msg_size) = (bytes, message_bytes as u64);
+        self.flow.bytes_max = bytes;
+        self.engine.max_msg_size = message_bytes as u64;
     }
 
     /// Handles a message that came from `sender`.
@@ -413,7 +415,9 @@ impl Raft {
     /// Passes to the engine what it expects as a message from a member to itself.
     pub(super) fn tell_engine(&mut self, kind: MessageType, about: MemberId, reject: bool) {
         let mut message = eraftpb::Message::default();
-        (message.msg_type, message.from, message.reject) = (kind, about.0, reject);
+        message.msg_type = kind;
+        message.from = about.0;
+        message.reject = reject;
         self.step(message);
         self.settle();
     }

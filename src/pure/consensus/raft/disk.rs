@@ -88,7 +88,8 @@ impl Disk {
         if persisted.ticket < self.done {
             return Err(PersistedRefused::OutOfOrder);
         }
-        (self.done, self.reported) = (persisted.ticket, now);
+        self.done = persisted.ticket;
+        self.reported = now;
         let mut snapshot = None;
         while let Some((_, write)) = self.open.front().filter(|(ticket, _)| *ticket <= persisted.ticket) {
             snapshot = write.snapshot.or(snapshot);

@@ -238,9 +238,11 @@ impl Raft {
         if !self.may_campaign() {
             return;
         }
-        (self.engine.election_elapsed, self.elections.led_at) = (0, self.elections.now);
+        self.engine.election_elapsed = 0;
+        self.elections.led_at = self.elections.now;
         let mut message = eraftpb::Message::default();
-        (message.msg_type, message.from) = (MessageType::MsgHup, self.config.id.0);
+        message.msg_type = MessageType::MsgHup;
+        message.from = self.config.id.0;
         self.step(message);
         self.elections.draw();
     }

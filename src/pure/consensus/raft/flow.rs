@@ -160,9 +160,13 @@ impl Raft {
             return self.handle_unreachable(MemberId(to));
         };
         let mut message = eraftpb::Message::default();
-        (message.msg_type, message.from, message.to) = (MessageType::MsgAppend, self.config.id.0, to);
-        (message.term, message.commit) = (self.engine.term, log.committed);
-        (message.index, message.log_term) = (index, log_term);
+        message.msg_type = MessageType::MsgAppend;
+        message.from = self.config.id.0;
+        message.to = to;
+        message.term = self.engine.term;
+        message.commit = log.committed;
+        message.index = index;
+        message.log_term = log_term;
         self.engine.msgs.push(message);
     }
 

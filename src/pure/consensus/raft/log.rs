@@ -94,7 +94,9 @@ impl Log {
     /// Empties the log, which then continues after a snapshot.
     pub(super) fn restart(&mut self, before: (Term, LogIndex), conf: ConfState) {
         self.entries.clear();
-        (self.before, self.bytes, self.conf) = (before, 0, conf);
+        self.before = before;
+        self.bytes = 0;
+        self.conf = conf;
     }
 
     pub(super) fn set_applied(&mut self, index: LogIndex) {

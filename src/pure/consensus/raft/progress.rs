@@ -221,7 +221,8 @@ impl Raft {
             return;
         }
         let entries: Vec<Entry> = log.range(self.given, last).cloned().collect();
-        (self.promised, self.given) = (promise, last);
+        self.promised = promise;
+        self.given = last;
         let (snapshot, overrides) = (self.snapshot.take(), self.overrides.take());
         let write = Write {
             last,
@@ -244,7 +245,8 @@ impl Raft {
             let meta = convert::snapshot_back(snapshot);
             log.stable_snap(meta.index.0);
             log.store.restart((meta.term, meta.index), meta.conf_state.clone());
-            (self.applying, self.given) = (meta.index, meta.index);
+            self.applying = meta.index;
+            self.given = meta.index;
             // Everything that the disk has is obsolete.
             self.early_to = LogIndex(0);
             self.overrides = Some(LogIndex(1));
@@ -263,7 +265,8 @@ impl Raft {
         for entry in log.unstable.entries.drain(..) {
             log.store.append(convert::entry_back(entry));
         }
-        (log.unstable.offset, log.unstable.entries_size) = (log.store.last().1.next().0, 0);
+        log.unstable.offset = log.store.last().1.next().0;
+        log.unstable.entries_size = 0;
     }
 
     fn collect_messages(&mut self) {

@@ -477,7 +477,8 @@ impl Recovery {
         while let Some(entry) = self.state.entries.front()
             && entry.index <= self.state.hard_state.commit
         {
-            (self.state.handed_out, self.state.settled) = (entry.index, entry.index);
+            self.state.handed_out = entry.index;
+            self.state.settled = entry.index;
             self.state.handed_out_term = entry.term;
             each(self.state.entries.pop_front().expect("seen above"));
         }
@@ -552,7 +553,9 @@ impl Recovery {
         resume.former = self.segments.iter().filter_map(span).collect();
         resume.unused = sizes_of(&self.segments, |segment| former(segment).is_none());
         if let Some((number, bytes)) = spare {
-            (fresh.recycled, fresh.segment_bytes, resume.segment_bytes) = (Some(number), bytes, bytes);
+            fresh.recycled = Some(number);
+            fresh.segment_bytes = bytes;
+            resume.segment_bytes = bytes;
             resume.unused.retain(|(unused, _)| *unused != number);
         }
         let in_place = self.in_place(salt, identity, highest);

@@ -381,7 +381,8 @@ impl Http1 {
             _ => (String::new(), Phase::Closed),
         };
         self.phase = phase;
-        (self.head_bytes, self.body) = (0, Vec::new());
+        self.head_bytes = 0;
+        self.body = Vec::new();
         if self.is_closed() {
             self.input = Vec::new();
         }
@@ -413,7 +414,8 @@ impl Http1 {
             // Input that had only empty lines has begun no request.
             return if self.input.is_empty() { Ok(true) } else { self.wait_for_more() };
         };
-        (self.greeted, self.head_bytes) = (true, request.head_memory());
+        self.greeted = true;
+        self.head_bytes = request.head_memory();
         if self.head_bytes > HTTP1_SHORT_HEAD_BYTES_MAX {
             self.trim_input();
         }

@@ -213,8 +213,10 @@ impl Exchange {
     /// Ends the answer after its messages.
     pub(super) fn set_end(&mut self, code: Code, text: &str) {
         self.end = Some((code, text.to_owned()));
-        (self.events, self.event_bytes) = (VecDeque::new(), 0);
-        (self.is_held, self.wants_room) = (false, false);
+        self.events = VecDeque::new();
+        self.event_bytes = 0;
+        self.is_held = false;
+        self.wants_room = false;
     }
 
     /// Adds an event for the application.
@@ -476,7 +478,8 @@ impl Http1 {
     pub(super) fn cancel_json(&mut self) {
         if let Some(json) = self.json.as_mut().filter(|json| json.end.is_none()) {
             json.events = VecDeque::from([SessionEvent::Cancelled { stream: json.stream }]);
-            (json.is_held, json.wants_room) = (false, false);
+            json.is_held = false;
+            json.wants_room = false;
         }
     }
 }

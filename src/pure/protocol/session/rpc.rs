@@ -416,7 +416,8 @@ impl Rpc {
                 Err(status) => {
                     if what == What::Call {
                         // The application does not know the request, and nothing was done for it.
-                        (call.phase, call.delivered) = (Phase::Waiting, false);
+                        call.phase = Phase::Waiting;
+                        call.delivered = false;
                     }
                     self.fail(key, &status);
                     return Some(SessionEvent::Undone { bytes: self.message_bytes_max });

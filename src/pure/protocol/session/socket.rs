@@ -180,7 +180,8 @@ impl Http1 {
             self.close();
             self.input = Vec::new();
             if let Some(socket) = &mut self.socket {
-                (socket.reader, socket.partial) = (None, None);
+                socket.reader = None;
+                socket.partial = None;
             }
         }
     }

@@ -184,7 +184,8 @@ impl<'a> Import<'a> {
                 // entries with the same term and index for the same entry.
                 let (term, last) = (Term(1), LogIndex(ids.len() as u64));
                 for (entry, index) in entries.iter_mut().zip(last.0 + 1..) {
-                    (entry.term, entry.index) = (term, LogIndex(index));
+                    entry.term = term;
+                    entry.index = LogIndex(index);
                 }
                 let vote = ids.first().map_or(*own, |id| MemberId(*id));
                 let hard_state = HardState { term, vote, commit: last };
@@ -195,7 +196,8 @@ impl<'a> Import<'a> {
             (ImportAs::ItselfInPlace, Some(identity)) if !is_only_member(membership, identity.member) => {
                 check_cluster(membership, identity.member)?;
                 *membership = members_before;
-                (entries, keeps_others) = (tail, true);
+                entries = tail;
+                keeps_others = true;
                 (identity, applied)
             }
             (import_as, Some(identity)) => {
@@ -260,7 +262,8 @@ impl<'a> Import<'a> {
         }
         let bytes = written.segments.iter().map(|segment| segment.bytes - revfile::HEADER_BYTES as u64);
         self.log = ForeignLog::after(last, bytes.sum(), self.pages);
-        (self.records, self.keys) = (records, written.marks.keys);
+        self.records = records;
+        self.keys = written.marks.keys;
         self.segments.clone_from(&written.segments);
         Ok(true)
     }

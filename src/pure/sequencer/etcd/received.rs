@@ -64,7 +64,8 @@ impl Receiver {
         self.give_up();
         let (bytes, times) = &mut self.too_large;
         self.jobs.push_back(ReceiveJob::Begin(if *times > 0 { *bytes } else { 0 }));
-        (*times, self.bytes) = (times.saturating_sub(1), 0);
+        *times = times.saturating_sub(1);
+        self.bytes = 0;
     }
 
     /// Adds the next part of the database.

@@ -548,7 +548,8 @@ fn the_members_of_a_received_database_are_those_of_its_message() {
     };
     let installed = |membership| {
         let mut source = Source::of_database(&case.database).unwrap();
-        (source.tables.membership.members, source.tables.membership.removed) = (stored.clone(), vec![2]);
+        source.tables.membership.members = stored.clone();
+        source.tables.membership.removed = vec![2];
         let conf_state = Some(conf_state(&[1, 2, 5], &[3]));
         let metadata = wal::SnapshotMetadata { index: LogIndex(99), term: Term(7), conf_state };
         let (identity, message) =

@@ -165,7 +165,9 @@ impl Apply {
         }
         let request =
             (entry.kind == EntryKind::Normal).then(|| log_payload::decode(&entry.payload).ok()).flatten();
-        if let Some(request) = request.as_ref().filter(|_| index > self.fetched) {
+        if let Some(request) = request.as_ref()
+            && index > self.fetched
+        {
             core.applier.require_values(&request.operation, work);
             if work.must_fetch() {
                 self.fetched = index;

@@ -140,7 +140,8 @@ impl CorruptionChecker {
     pub(super) fn compare(&mut self, core: &mut Core, own: HistoryHash) {
         let awaited = core.ask_others(Asker::Comparison, &Question::HashKv { revision: own.revision });
         let running = self.running();
-        (running.own, running.awaited) = (Some(own), awaited);
+        running.own = Some(own);
+        running.awaited = awaited;
         running.count += 1;
         running.answers.clear();
         if awaited == 0 {

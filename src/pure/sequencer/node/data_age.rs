@@ -41,11 +41,14 @@ impl DataAge {
         let Some(limit) = core.policy.learner_age_max else { return };
         let began = *self.began.get_or_insert(core.now);
         let fresh_at = (core.is_serving_learner() && core.is_ready()).then(|| self.fresh_at.unwrap_or(began));
-        if let Some(read_index) =
-            read_index.filter(|_| fresh_at.is_some() && self.ask_at <= core.now && self.open < OPEN_MAX)
+        if let Some(read_index) = read_index
+            && fresh_at.is_some()
+            && self.ask_at <= core.now
+            && self.open < OPEN_MAX
         {
             read_index.add(core, Reader::Age(core.now));
-            (self.ask_at, self.open) = (core.now + INTERVAL.min(limit / 4), self.open + 1);
+            self.ask_at = core.now + INTERVAL.min(limit / 4);
+            self.open = self.open + 1;
         }
         let is_too_old = fresh_at.is_some_and(|at| core.now.since(at) >= limit);
         core.is_view_outdated |= (fresh_at, is_too_old) != (self.fresh_at, self.is_too_old);

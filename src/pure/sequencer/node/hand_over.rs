@@ -140,7 +140,8 @@ impl HandOver {
 
     /// Notes that another member leads, or that there is no leader.
     pub(super) fn leader_changed(&mut self, has_leader: bool, now: Monotonic) {
-        (self.leader_since, self.attempts) = (has_leader.then_some(now), None);
+        self.leader_since = has_leader.then_some(now);
+        self.attempts = None;
     }
 
     /// Begins the stop of this member, whose clients should not have to wait for an election.

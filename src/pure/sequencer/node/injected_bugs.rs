@@ -126,7 +126,8 @@ const RECEIVED_MAX: usize = 16;
 impl MessageLog {
     pub(super) fn note_effect(&mut self, effect: Option<&Effect>) {
         use MessageKind::{AppendResponse, HeartbeatResponse, Vote, VoteResponse};
-        if let Some(Effect::Send(message)) = effect.filter(|_| self.is_on)
+        if let Some(Effect::Send(message)) = effect
+            && self.is_on
             && matches!(message.kind, AppendResponse | HeartbeatResponse | Vote | VoteResponse)
         {
             self.sent.push(message.clone());

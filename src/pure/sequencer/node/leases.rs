@@ -159,7 +159,9 @@ impl Leases {
     /// Renews a lease as soon as its keepalive has come, because the answer may have to wait for other members and their disks.
     /// That is safe even if this member no longer leads: a lease may always last longer than its client was told.
     pub(super) fn keepalive_came(&mut self, core: &Core, id: LeaseId) {
-        if let Some(deadlines) = self.deadlines.as_mut().filter(|_| !core.is_alone) {
+        if let Some(deadlines) = self.deadlines.as_mut()
+            && !core.is_alone
+        {
             deadlines.renew(id, core.lease_time());
         }
     }

@@ -54,7 +54,8 @@ impl ListCheck {
 
     /// Handles the end of a linearizable read, with the time of its beginning if it has succeeded.
     pub(super) fn read_ended(&mut self, asked: Option<Monotonic>) {
-        (self.is_reading, self.caught_up_to) = (false, asked);
+        self.is_reading = false;
+        self.caught_up_to = asked;
     }
 
     /// Judges the answers so far, and asks again when that is due.
@@ -65,7 +66,8 @@ impl ListCheck {
                 None => self.count_answers(core),
             }
         } else if core.raft.doubts_members() && core.applied == core.raft.committed() {
-            (self.began, self.ask_at) = (Some(core.now), Some(core.now));
+            self.began = Some(core.now);
+            self.ask_at = Some(core.now);
         }
         if self.ask_at.is_none_or(|at| at > core.now) {
             return;
@@ -94,7 +96,8 @@ impl ListCheck {
             return;
         }
         if silent_learners == 0 && 2 * silent_voters < voters {
-            (core.has_confirmed_members, self.ask_at) = (true, None);
+            core.has_confirmed_members = true;
+            self.ask_at = None;
         }
         if core.doubts_members() {
             core.raft.trust_members();

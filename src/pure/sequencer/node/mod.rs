@@ -263,7 +263,9 @@ impl Node {
         self.core.now = now;
         let ToSequencer { ticket, ask } = request;
         let core = &mut self.core;
-        if let Some(install) = self.install.as_mut().filter(|_| !ask.is_answered_locally()) {
+        if let Some(install) = self.install.as_mut()
+            && !ask.is_answered_locally()
+        {
             return install.hold(core, ticket);
         }
         match ask {
@@ -838,7 +840,9 @@ impl Node {
                     core.effects.push_back(Effect::SendSnapshot(message));
                 }
                 RaftEffect::Apply { entries } => {
-                    if let Some(last) = entries.last().filter(|_| core.config.settings.access_log.is_on()) {
+                    if let Some(last) = entries.last()
+                        && core.config.settings.access_log.is_on()
+                    {
                         self.timeline.committed(last.index, core.now);
                     }
                     #[cfg(any(test, feature = "testing"))]

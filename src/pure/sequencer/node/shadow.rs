@@ -304,7 +304,8 @@ impl Shadow {
             }
             Finding::Different { .. } => {
                 if verdict.different == 0 {
-                    (verdict.different_revision, verdict.different_time) = (revision, time);
+                    verdict.different_revision = revision;
+                    verdict.different_time = time;
                 }
                 verdict.different += 1;
             }

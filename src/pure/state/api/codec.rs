@@ -855,7 +855,8 @@ impl Decode for MemberAttributes {
                         client_urls: std::mem::take(&mut self.client_urls),
                     };
                     attributes.merge(from.nested(message)?)?;
-                    (self.name, self.client_urls) = (attributes.name, attributes.client_urls);
+                    self.name = attributes.name;
+                    self.client_urls = attributes.client_urls;
                 }
                 _ => {}
             }

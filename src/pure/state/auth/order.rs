@@ -197,7 +197,8 @@ impl<T, F: Fn(&T, &T) -> bool> Sorter<'_, T, F> {
                 return left;
             }
             self.items.swap(left, right);
-            (left, right) = (left + 1, right - 1);
+            left = left + 1;
+            right = right - 1;
         }
     }
 
@@ -218,7 +219,9 @@ impl<T, F: Fn(&T, &T) -> bool> Sorter<'_, T, F> {
                 return (right, was_partitioned);
             }
             self.items.swap(left, right);
-            (left, right, was_partitioned) = (left + 1, right - 1, false);
+            left = left + 1;
+            right = right - 1;
+            was_partitioned = false;
         }
     }
 }

@@ -176,7 +176,8 @@ fn what_is_restored_looks_and_goes_on_the_same() {
             (0..3).for_each(|_| change(&mut again, &mut later));
             assert_eq!(seen(&again.view()), seen(&store.view()), "seed {seed}, round {round}, later");
             if prng.chance(1, 2) {
-                (store, checkpointer) = (again, restored.checkpointer);
+                store = again;
+                checkpointer = restored.checkpointer;
             }
         }
         // In the end only live data is left, in memory and on disk.

@@ -303,7 +303,8 @@ fn read_keys(
     if !options.private_key.is_empty() {
         let key = parse_pem(options.private_key, Wanted::PrivateKey)?;
         let (own, read) = read_private(key.contents()).map_err(|_| Unusable::Private(kind))?;
-        (public, signer) = (own, Some(read));
+        public = own;
+        signer = Some(read);
     }
     if !options.public_key.is_empty() {
         public = parse_pem(options.public_key, Wanted::PublicKey)?.into_contents();

@@ -138,7 +138,8 @@ impl Deadlines {
         for (at, id) in order {
             let at = at.max(earliest);
             if at.0 / 1_000_000_000 != second {
-                (second, count) = (at.0 / 1_000_000_000, 0);
+                second = at.0 / 1_000_000_000;
+                count = 0;
             }
             count += 1;
             if count > SPREAD_PER_SECOND {

@@ -303,8 +303,9 @@ impl Store {
             return;
         };
         if rewrite.offset == segment.buffer.len() || self.log.dead(segment) == segment.record_bytes() {
-            (rewrite.input, rewrite.offset, rewrite.required) =
-                (rewrite.input + 1, HEADER_BYTES, Required::default());
+            rewrite.input = rewrite.input + 1;
+            rewrite.offset = HEADER_BYTES;
+            rewrite.required = Required::default();
             return;
         }
         let Step::Done(record) = rewrite.required.read(Arc::clone(&segment.buffer), rewrite.offset, work)

@@ -121,7 +121,8 @@ impl LogCursor {
             let Some(hint) = self.hint.as_mut().filter(|_| is_hinted) else {
                 return Some(self.set_hint(segment));
             };
-            (hint.has_jumped, hint.required) = (false, Required::default());
+            hint.has_jumped = false;
+            hint.required = Required::default();
             if hint.offset < segment.buffer.len() {
                 return Some(Arc::clone(&segment.buffer));
             }

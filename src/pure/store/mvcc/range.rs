@@ -243,7 +243,8 @@ impl RangeWalk {
         let RangeQuery { keys, revision, .. } = &self.query;
         let is_new = self.counted.is_none() && *revision < view.revision();
         if let Some(count) = is_new.then(|| view.pages.count(*revision, keys)).flatten() {
-            (self.count, self.count_known) = (count, true);
+            self.count = count;
+            self.count_known = true;
             return;
         }
         let from = bound(keys, self.counted.as_ref());
@@ -331,7 +332,9 @@ impl RangeWalk {
         let limit = usize::try_from(self.query.limit).ok().filter(|limit| *limit > 0);
         let more = limit.is_some_and(|limit| records.len() > limit);
         records.truncate(limit.unwrap_or(usize::MAX));
-        if let Some(last) = self.page_end.as_ref().filter(|_| more) {
+        if let Some(last) = self.page_end.as_ref()
+            && more
+        {
             let left = self.count - i64::try_from(records.len()).expect("fewer keys than 2^63");
             view.pages.remember(self.query.revision, &self.query.keys, last, left);
         }
@@ -351,7 +354,8 @@ fn prefetched<'a>(
     std::iter::from_fn(move || {
         if next == count {
             let wanted = if is_long { LOOK_AHEAD } else { (2 * count).clamp(2, LOOK_AHEAD) };
-            (next, count) = (0, view.prefetch_entries(entries.by_ref(), revision, &mut group[..wanted]));
+            next = 0;
+            count = view.prefetch_entries(entries.by_ref(), revision, &mut group[..wanted]);
         }
         let entry = *group[..count].get(next)?;
         next += 1;

@@ -65,10 +65,12 @@ impl Small {
         *first = tag;
         for (at, byte) in number.iter_mut().enumerate() {
             if value < 0x80 {
-                (*byte, self.len) = (value as u8, self.len + at + 2);
+                *byte = value as u8;
+                self.len = self.len + at + 2;
                 return;
             }
-            (*byte, value) = (value as u8 | 0x80, value >> 7);
+            *byte = value as u8 | 0x80;
+            value = value >> 7;
         }
     }
 
@@ -331,7 +333,8 @@ pub fn require_some(records: impl Iterator<Item = impl Borrow<RecordRef>>, work:
     let (mut count, mut bytes) = (0, 0);
     for record in records.take(RECORDS_MAX) {
         record.borrow().require(work);
-        (count, bytes) = (count + 1, bytes + record.borrow().stored_bytes());
+        count = count + 1;
+        bytes = bytes + record.borrow().stored_bytes();
         if bytes >= BYTES_MAX {
             break;
         }

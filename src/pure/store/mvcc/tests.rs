@@ -438,7 +438,9 @@ impl World {
                 self.store.working_revision(),
                 self.model.log.last().map_or(1, |k| k.main).max(main - 1)
             );
-            if let Some(known) = self.model.log.last_mut().filter(|_| self.store.changes() > sub) {
+            if let Some(known) = self.model.log.last_mut()
+                && self.store.changes() > sub
+            {
                 let mut cursor = LogCursor::at(main);
                 let view = self.store.view();
                 let mut last = None;
@@ -514,7 +516,8 @@ impl World {
                     assert_eq!(known.map(|k| k.main), record.as_ref().map(RecordRef::main));
                     let (Some(known), Some(record)) = (known, record) else { break };
                     assert!(known.same(&record));
-                    (*next, *floor) = (*next + 1, known.main);
+                    *next = *next + 1;
+                    *floor = known.main;
                 }
                 prng.chance(1, 30)
             }

@@ -440,7 +440,9 @@ impl<'a> Entry<'a> {
             if let Some(at) = here.newest_at(floor) {
                 break (here, at);
             }
-            (newer, next, chunks) = (Some(here), here.older(), chunks + 1);
+            newer = Some(here);
+            next = here.older();
+            chunks = chunks + 1;
         };
         let kept = here.slot(at).read();
         let oldest = self.oldest();
@@ -528,7 +530,8 @@ impl<'a> Entry<'a> {
             if here.newest_at(main).is_some() {
                 return (find(here), chunks);
             }
-            (chunk, chunks) = (here.older(), chunks + 1);
+            chunk = here.older();
+            chunks = chunks + 1;
         }
         (false, chunks)
     }

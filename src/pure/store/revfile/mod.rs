@@ -119,7 +119,8 @@ impl DeadRecords {
             shift += 7;
             if byte & 0x80 == 0 {
                 dead.mark(offset);
-                (offset, shift) = (offset + RECORD_BYTES_MIN, 0);
+                offset = offset + RECORD_BYTES_MIN;
+                shift = 0;
             }
         }
         (shift == 0).then_some(dead)

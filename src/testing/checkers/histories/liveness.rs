@@ -131,12 +131,14 @@ const SHARES: &[(&str, Edit, Edit)] = &[
 pub(super) fn judge() -> Vec<Judged> {
     let has_greedy = |calls: &mut Vec<Call>, truth: &mut GroundTruth| {
         calls[0].outcome = answered();
-        (truth.modest_wait_max, truth.ended) = (Some(SECOND), 30 * SECOND);
+        truth.modest_wait_max = Some(SECOND);
+        truth.ended = 30 * SECOND;
     };
     let shares = SHARES.iter().map(|pair| judge_calls(pair, "modest client", has_greedy));
     let is_faulty = |calls: &mut Vec<Call>, truth: &mut GroundTruth| {
         calls[0].outcome = answered();
-        (truth.faulty_lives, truth.ended) = ([3].into(), 30 * SECOND);
+        truth.faulty_lives = [3].into();
+        truth.ended = 30 * SECOND;
     };
     let calls = PAIRS.iter().map(|pair| judge_calls(pair, "nobody", |_, _| {}));
     let waits = WAITS.iter().map(|pair| judge_calls(pair, "has waited", is_faulty));

@@ -141,7 +141,8 @@ impl StreamRead {
         let is_sorted = self.request.sort_target != 0 && !self.is_in_key_order;
         let begins_again = is_sorted && found.more && self.left() != Some(found.records.len() as i64);
         if begins_again {
-            (self.walk, self.is_in_key_order) = (None, true);
+            self.walk = None;
+            self.is_in_key_order = true;
         }
         begins_again
     }

@@ -159,7 +159,8 @@ impl Connection {
     /// Updates the connection's account after a call has gone on.
     pub fn charge(&mut self, call: &mut Call) {
         self.release(call);
-        (call.charged_bytes, call.weight) = (call.state.kept_bytes(call.request_bytes), call.state.weight());
+        call.charged_bytes = call.state.kept_bytes(call.request_bytes);
+        call.weight = call.state.weight();
         self.long_answers.weight += call.weight;
         self.account().charge(call.state.held_for(), call.charged_bytes);
     }
@@ -169,7 +170,8 @@ impl Connection {
     pub fn release(&mut self, call: &mut Call) {
         self.long_answers.weight -= call.weight;
         self.account().release(call.state.held_for(), call.charged_bytes);
-        (call.charged_bytes, call.weight) = (0, 0);
+        call.charged_bytes = 0;
+        call.weight = 0;
     }
 
     /// Forgets a call that has waited, because its handler goes on with it now.
@@ -241,7 +243,8 @@ impl Connection {
         let kept = self.session.account().map_or(0, |account| account.held(MemoryPurpose::LongAnswers));
         let gives_no_room = share.is_some_and(|share| kept > share) && !self.long_answers.is_making();
         let stays = self.sent_seen == sent && (takes_nothing || ends_nothing || gives_no_room);
-        (self.sent_seen, self.received_seen) = (sent, received);
+        self.sent_seen = sent;
+        self.received_seen = received;
         self.stalled_since = stays.then(|| self.stalled_since.unwrap_or(now));
         let patience = Duration::from_secs(STALLED_SECONDS_UNDER_MEMORY_PRESSURE);
         share.is_some() && self.stalled_since.is_some_and(|since| now.since(since) >= patience)

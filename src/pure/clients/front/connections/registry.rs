@@ -74,7 +74,8 @@ impl Connections {
 
     /// Sets the number of connections for which the shard has descriptors.
     pub fn set_live_max(&mut self, most: usize) {
-        (self.live_max, self.live_plenty) = (most, most - most.div_ceil(SPARE_DESCRIPTORS_DIVISOR));
+        self.live_max = most;
+        self.live_plenty = most - most.div_ceil(SPARE_DESCRIPTORS_DIVISOR);
     }
 
     pub fn get_mut(&mut self, key: Key) -> Option<&mut Connection> {

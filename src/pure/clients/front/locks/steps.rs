@@ -74,7 +74,9 @@ pub fn search(to: &mut Responder<'_>, call: &mut Call, work: &mut Work) -> Slice
     let has_key = contender.has_key(&to.view.kv);
     if !has_key && to.view.marks.is_withdrawn(contender.created) {
         to.context.leave_line(&mut contender);
-        (contender.stage, contender.created, contender.is_creator) = (Stage::Withdrawn, 0, false);
+        contender.stage = Stage::Withdrawn;
+        contender.created = 0;
+        contender.is_creator = false;
         to.resume_later(State::Contender(contender));
     } else if !has_key {
         lose(to, &mut contender);

@@ -195,12 +195,16 @@ impl Line {
         let Step::Done(found) = RangeWalk::new(query).step(view, &mut page) else { return Ok(()) };
         work.charge(page.used());
         found.records.iter().try_for_each(|record| listing.keys.add(record, room))?;
-        if let Some(last) = found.records.last().filter(|_| found.more) {
+        if let Some(last) = found.records.last()
+            && found.more
+        {
             listing.from = [last.key(), b"\0"].concat().into();
         } else if let Some(Listing { began, keys, .. }) = self.listing.take() {
             self.clear(room);
-            (self.known, self.cursor) = (began, Some(LogCursor::at(began + 1)));
-            (self.listed, self.keys) = (keys.sorted.len(), keys);
+            self.known = began;
+            self.cursor = Some(LogCursor::at(began + 1));
+            self.listed = keys.sorted.len();
+            self.keys = keys;
         }
         Ok(())
     }
@@ -227,7 +231,8 @@ impl Keys {
         let bytes = ENTRY_BYTES + record.key().len();
         let left = room.checked_sub(bytes).ok_or(TooLong)?;
         if self.sorted.insert((record.create(), Bytes::copy_from_slice(record.key()))) {
-            (self.bytes, *room) = (self.bytes + bytes, left);
+            self.bytes = self.bytes + bytes;
+            *room = left;
         }
         Ok(())
     }
@@ -235,6 +240,7 @@ impl Keys {
     fn remove(&mut self, created: Revision, key: Bytes, room: &mut usize) {
         let bytes = ENTRY_BYTES + key.len();
         self.sorted.remove(&(created, key));
-        (self.bytes, *room) = (self.bytes - bytes, *room + bytes);
+        self.bytes = self.bytes - bytes;
+        *room = *room + bytes;
     }
 }

@@ -67,7 +67,9 @@ fn advance(until: &mut Monotonic, time: Monotonic) -> Duration {
 impl Open {
     /// Notes that the request runs, or a message of its stream.
     pub fn runs(&mut self, key: Option<&[u8]>, revision: Revision, now: Monotonic) {
-        if let Some(key) = key.filter(|_| self.line.key.is_none()) {
+        if let Some(key) = key
+            && self.line.key.is_none()
+        {
             let whole = &key[..key.len().min(LOGGED_KEY_BYTES_MAX)];
             self.line.key =
                 Some(if self.has_whole_key { whole } else { prefixes::longest(key, LEVELS_MAX) }.to_vec());
@@ -104,7 +106,8 @@ impl Open {
     /// Notes that the whole answer was given to the session.
     pub fn ended(&mut self, code: Code, now: Monotonic) {
         if !std::mem::replace(&mut self.has_ended, true) {
-            (self.line.code, self.line.applying) = (code, advance(&mut self.until, now));
+            self.line.code = code;
+            self.line.applying = advance(&mut self.until, now);
         }
     }
 }

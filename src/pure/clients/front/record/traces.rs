@@ -101,7 +101,8 @@ impl Tracer {
 
     fn finish(&mut self, mut span: Span, status: &Status, now: Monotonic) {
         self.open_state_bytes -= span.state.len();
-        (span.ended, span.code) = (now, status.code);
+        span.ended = now;
+        span.code = status.code;
         if is_fault(status.code) {
             span.fault = Box::from(&*status.message);
         }

@@ -89,7 +89,8 @@ impl Scheduler {
     }
 
     pub fn begin_turn(&mut self, view: &View, board: &Board, now: Monotonic) {
-        (self.units_of_turn, self.has_users) = (0, view.auth.is_enabled());
+        self.units_of_turn = 0;
+        self.has_users = view.auth.is_enabled();
         self.shares.begin_turn();
         let percent = view.settings.greedy_percent;
         if percent.is_some() || self.pace.is_some() {
@@ -147,7 +148,8 @@ impl Scheduler {
     /// pass for a modest client.
     #[inline]
     fn charge_pace(&mut self, client: ClientKey, units: u32) {
-        if let Some(pace) = self.pace.as_mut().filter(|_| units > 0)
+        if let Some(pace) = self.pace.as_mut()
+            && units > 0
             && let Some(share) = self.shares.get_mut(client).filter(|share| share.is_user || !self.has_users)
         {
             pace.charge(&mut share.bucket, &share.totals, units);
@@ -197,7 +199,8 @@ impl Scheduler {
         }
         let mut waiting = std::mem::take(&mut self.waiting);
         let key = waiting.pop_of(|client| self.shares.has_room(client, link) && self.units_left(client) > 0);
-        (self.waiting, self.waiting_count) = (waiting, self.waiting_count - usize::from(key.is_some()));
+        self.waiting = waiting;
+        self.waiting_count = self.waiting_count - usize::from(key.is_some());
         key
     }
 

@@ -110,7 +110,8 @@ fn a_watch_ends_with_the_permission_for_its_range_before_any_later_event() {
         };
         let mut tokens = SimpleTokens::new(Duration::from_secs(300));
         tokens.assign("t.1".into(), "anna".into(), world.now);
-        (world.view.kv, world.view.auth) = (store.view(), with_roles(1, &["anna", "ben"]));
+        world.view.kv = store.view();
+        world.view.auth = with_roles(1, &["anna", "ben"]);
         world.view.tokens = tokens.table().clone();
         let fields = [&request::fields("/etcdserverpb.Watch/Watch", "localhost")[..], &[("token", "t.1")]];
         let creates = [framed(b"\x0a\x06\x0a\x04anna"), framed(b"\x0a\x05\x0a\x03ben")];
@@ -124,7 +125,8 @@ fn a_watch_ends_with_the_permission_for_its_range_before_any_later_event() {
         store.put(b"anna", b"still shown", 0);
         store.put(b"ben", b"secret", 0);
         store.end_txn();
-        (world.view.kv, world.view.auth) = (store.view(), with_roles(2, &["anna"]));
+        world.view.kv = store.view();
+        world.view.auth = with_roles(2, &["anna"]);
         world.view.tokens = tokens.table().clone();
         world.settle();
         let sent = String::from_utf8_lossy(&world.sent[&client].0);
@@ -137,7 +139,8 @@ fn a_watch_ends_with_the_permission_for_its_range_before_any_later_event() {
 #[test]
 fn a_token_is_waited_for_until_its_login_is_applied() {
     let mut world = world();
-    (world.view.local_read_ok, world.view.applied) = (false, LogIndex(4));
+    world.view.local_read_ok = false;
+    world.view.applied = LogIndex(4);
     let (client, mut tokens) = (world.connect(), SimpleTokens::new(Duration::from_secs(300)));
     let ask = |stream, path, message: &[u8], token, ends| {
         let fields = [&request::fields(path, "localhost")[..], &[("token", token)]].concat();
@@ -153,7 +156,8 @@ fn a_token_is_waited_for_until_its_login_is_applied() {
     world.send(client, &[get(3, "t.4"), watch(5, "t.4"), progress, get(7, "u.4")].concat());
     assert_eq!(world.ended(client), [1]);
     tokens.assign("t.4".into(), "anna".into(), world.now);
-    (world.view.applied, world.view.tokens) = (LogIndex(5), tokens.table().clone());
+    world.view.applied = LogIndex(5);
+    world.view.tokens = tokens.table().clone();
     let waiting: Vec<_> = std::iter::from_fn(|| world.front.poll_request()).collect();
     assert_eq!(waiting.len(), 4);
     for asked in waiting {

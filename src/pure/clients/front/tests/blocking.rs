@@ -66,7 +66,8 @@ fn without_a_leader_serializable_reads_pass_the_calls_that_wait() {
         |serializable| encode(&RangeRequest { key: "small".into(), serializable, ..Default::default() });
     for (path, message) in [(RANGE, get(false)), ("/etcdserverpb.KV/Put", b"\x0a\x01k".to_vec())] {
         let mut world = World::new(usize::MAX);
-        (world.view.leader, world.view.local_read_ok) = (0, false);
+        world.view.leader = 0;
+        world.view.local_read_ok = false;
         let (client, other) = (world.connect(), world.connect());
         let calls = (0..CALLS).map(|at| call(1 + 2 * at, path, &message));
         world.send(client, &calls.collect::<Vec<_>>().concat());
@@ -96,7 +97,8 @@ fn without_a_leader_serializable_reads_pass_the_calls_that_wait() {
 fn without_a_leader_serializable_transactions_and_calls_that_require_one_pass_too() {
     const PUT: &str = "/etcdserverpb.KV/Put";
     let mut world = World::new(usize::MAX);
-    (world.view.leader, world.view.local_read_ok) = (0, false);
+    world.view.leader = 0;
+    world.view.local_read_ok = false;
     let client = world.connect();
     world.send(client, &(0..5_000).flat_map(|at| call(1 + 2 * at, PUT, b"\x0a\x01k")).collect::<Vec<_>>());
     world.asked();

@@ -45,8 +45,10 @@ impl Contest {
 
     fn publish(&mut self) {
         let view = &mut self.world.view;
-        (view.kv, view.leases) = (self.applier.store_mut().view(), self.applier.leases().clone());
-        (view.auth, view.marks) = (self.applier.auth().clone(), self.applier.marks().clone());
+        view.kv = self.applier.store_mut().view();
+        view.leases = self.applier.leases().clone();
+        view.auth = self.applier.auth().clone();
+        view.marks = self.applier.marks().clone();
     }
 
     fn apply(&mut self, caller: Caller<'_>, operation: Operation) -> Outcome {
@@ -527,7 +529,9 @@ fn a_lost_clean_up_is_not_repeated_for_ever() {
     contest.hang_up(last);
     contest.world.settle();
     let mut tries = 0;
-    while let Some(lost) = contest.world.front.poll_request().filter(|_| tries < 100) {
+    while let Some(lost) = contest.world.front.poll_request()
+        && tries < 100
+    {
         tries += 1;
         contest.world.wait(7);
         contest.world.settle();

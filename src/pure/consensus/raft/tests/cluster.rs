@@ -43,7 +43,8 @@ impl Disk {
     /// Carries out the first `count` entries of an order.
     fn write(&mut self, order: &Persist, count: usize) {
         if let Some(meta) = &order.snapshot {
-            (self.before, self.entries) = ((meta.term, meta.index), Vec::new());
+            self.before = (meta.term, meta.index);
+            self.entries = Vec::new();
         }
         for entry in &order.entries[..count] {
             let keep = usize::try_from(entry.index.0 - self.before.1.0 - 1).unwrap();
@@ -196,7 +197,8 @@ impl Cluster {
         let mut hard_state = disk.hard_state;
         hard_state.commit = hard_state.commit.max(applied.1);
         if bug == Some(Bug::ForgetsPromises) {
-            (hard_state.term, hard_state.vote) = (disk.last().0, MemberId::NONE);
+            hard_state.term = disk.last().0;
+            hard_state.vote = MemberId::NONE;
         }
         let log = disk.entries.iter().map(|entry| (entry.index.0, entry.term));
         member.log = log.chain([(disk.before.1.0, disk.before.0)]).collect();
@@ -386,7 +388,9 @@ impl Cluster {
             _ => {}
         }
         self.drain(to);
-        if let Some(raft) = self.raft(from).filter(|_| is_snapshot) {
+        if let Some(raft) = self.raft(from)
+            && is_snapshot
+        {
             raft.handle_snapshot_sent(MemberId(to), result.is_ok());
             self.drain(from);
         }

@@ -217,7 +217,9 @@ impl Rpc {
         }
         let call = self.connection.app_mut(key).expect("found alive");
         let before = call.meta.text_bytes();
-        (call.route, call.kind, call.meta) = (json.route, json.kind, mem::take(&mut json.meta));
+        call.route = json.route;
+        call.kind = json.kind;
+        call.meta = mem::take(&mut json.meta);
         let after = call.meta.text_bytes();
         self.connection.account.change(MemoryPurpose::Messages, before, after);
         let messages = mem::take(&mut json.messages);
@@ -289,7 +291,8 @@ impl Rpc {
         let charged = json.held_bytes();
         self.connection.account.charge(purpose, charged);
         let http = self.connection.app_mut(key).and_then(Call::http_mut).expect("its answer is not over");
-        (http.json, http.charged) = (Some(json), (purpose, charged));
+        http.json = Some(json);
+        http.charged = (purpose, charged);
     }
 
     /// Goes on with an answer in JSON after the client has taken a part of it. Returns false if the application
@@ -361,7 +364,10 @@ fn head_block(status: u16, fields: &[(&str, &str)], body_bytes: Option<usize>) -
         };
         encoder::field(&mut block, name.as_bytes(), value.as_bytes());
     }
-    if let Some(length) = body_bytes.filter(|_| status != 204 && status != 304) {
+    if let Some(length) = body_bytes
+        && status != 204
+        && status != 304
+    {
         encoder::field(&mut block, b"content-length", length.to_string().as_bytes());
     }
     block

@@ -165,7 +165,8 @@ impl Replay {
         let mut payload = payload;
         match head.kind {
             kind::HEADERS => {
-                (self.continuations, self.block) = (0, Vec::new());
+                self.continuations = 0;
+                self.block = Vec::new();
                 assert!(!head.has(flag::PADDED), "no client pads");
                 payload = &payload[if head.has(flag::PRIORITY) { 5 } else { 0 }..];
             }

@@ -209,7 +209,8 @@ impl Client {
         self.unsent = [&message::prefix(false, message.len())[..], message].concat().into();
         (self.windows[1], self.unreturned[1]) = (self.initial_window, 0);
         self.reading = Reading::default();
-        (self.is_waiting, self.is_streaming) = (true, is_streaming);
+        self.is_waiting = true;
+        self.is_streaming = is_streaming;
         self.send();
         Ok(())
     }

@@ -324,8 +324,9 @@ impl HeadReader {
             (Ok(encoding), Target::Rpc { route, kind }) => {
                 let timeout = self.timeout;
                 let is_plain = subtype.is_empty() && meta.trace.is_none() && self.timeouts <= 1;
-                if let Some(outline) =
-                    self.outline.take().filter(|_| is_plain && meta.text_bytes() <= KEPT_CAPACITY_BYTES)
+                if let Some(outline) = self.outline.take()
+                    && is_plain
+                    && meta.text_bytes() <= KEPT_CAPACITY_BYTES
                 {
                     self.known.add(KnownHead {
                         outline,
@@ -366,7 +367,8 @@ impl HeadReader {
         }
         for last in [&mut self.version_last, &mut self.token_last, &mut self.authorization_last] {
             if last.as_ref().is_some_and(|value| value.len() > KEPT_CAPACITY_BYTES) {
-                (*last, self.texts_last) = (None, None);
+                *last = None;
+                self.texts_last = None;
             }
         }
     }
@@ -509,13 +511,16 @@ impl FieldSink for HeadReader {
     }
 
     fn begin(&mut self) {
-        (self.repeated, self.outline) = (None, None);
+        self.repeated = None;
+        self.outline = None;
         self.target = Target::Malformed;
         self.post = false;
         self.content_type_valid = false;
         self.encoding = Some(Encoding::Identity);
         self.timeout = None;
-        (self.timeouts, self.authorities, self.hosts) = (0, 0, 0);
+        self.timeouts = 0;
+        self.authorities = 0;
+        self.hosts = 0;
         self.leader_seen = false;
         self.meta = Meta::default();
         self.texts = Texts::default();

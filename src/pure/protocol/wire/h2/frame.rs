@@ -185,7 +185,8 @@ pub fn without_padding(head: FrameHead, payload: &[u8]) -> Result<&[u8], Fault> 
     let mut padding = 0;
     if head.has(flag::PADDED) {
         let (&length, tail) = rest.split_first().ok_or(SHORT)?;
-        (padding, rest) = (usize::from(length), tail);
+        padding = usize::from(length);
+        rest = tail;
     }
     if head.has(flag::PRIORITY) {
         rest = rest.get(5..).ok_or(SHORT)?;

@@ -62,7 +62,8 @@ impl Bucket {
         let earned = u32::try_from(elapsed.as_nanos() / per_token.as_nanos()).unwrap_or(u32::MAX);
         // The remaining part of a token's time counts for the next token, unless the bucket is full.
         if earned >= self.tokens_max - self.tokens {
-            (self.tokens, self.refilled_at) = (self.tokens_max, now);
+            self.tokens = self.tokens_max;
+            self.refilled_at = now;
         } else {
             self.tokens += earned;
             self.refilled_at = self.refilled_at + per_token * earned;
@@ -88,7 +89,8 @@ impl Waits {
         let age = Duration::from_millis(RESET_FREE_MILLISECONDS);
         if self.marked_at + age <= now {
             self.old_up_to = if before + age <= now { stream_last } else { self.marked };
-            (self.marked, self.marked_at) = (stream_last, now);
+            self.marked = stream_last;
+            self.marked_at = now;
         }
     }
 

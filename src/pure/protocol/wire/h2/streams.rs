@@ -108,7 +108,8 @@ impl Outbound {
         is_last: bool,
         transmit: &mut Transmit,
     ) -> usize {
-        (self.sent, self.bytes) = (self.sent + length, self.bytes - length);
+        self.sent = self.sent + length;
+        self.bytes = self.bytes - length;
         if self.message_starts.front() == Some(&self.sent) {
             self.message_starts.pop_front();
         }
@@ -129,11 +130,13 @@ impl Outbound {
             if let Some(piece) = referenced {
                 transmit.reference(piece.slice(start..end));
             }
-            (left, self.front_sent) = (left - (end - start), end);
+            left = left - (end - start);
+            self.front_sent = end;
             if end == piece_end
                 && let Some(piece) = self.queue.pop_front()
             {
-                (freed, self.front_sent) = (freed + memory_of(&piece), 0);
+                freed = freed + memory_of(&piece);
+                self.front_sent = 0;
             }
         }
         freed

@@ -216,7 +216,8 @@ fn long_varint(bytes: &[u8]) -> Option<(u64, NonZeroUsize)> {
     {
         let pairs = word & 0x007f_007f_007f_007f | (word & 0x7f00_7f00_7f00_7f00) >> 1;
         let fours = pairs & 0x0000_3fff_0000_3fff | (pairs & 0x3fff_0000_3fff_0000) >> 2;
-        (value, done) = (fours & 0x0fff_ffff | (fours & 0x0fff_ffff_0000_0000) >> 4, 8);
+        value = fours & 0x0fff_ffff | (fours & 0x0fff_ffff_0000_0000) >> 4;
+        done = 8;
     }
     for index in done..10 {
         let byte = *bytes.get(index).filter(|byte| index < 9 || **byte <= 1)?;

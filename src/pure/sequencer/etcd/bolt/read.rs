@@ -368,7 +368,8 @@ impl<'a> Elements<'a> {
                 }
                 // In a branch, the last such element leads to the key.
                 if here.page.is_leaf {
-                    (*frame, self.last_key) = (here, found);
+                    *frame = here;
+                    self.last_key = found;
                 } else {
                     *frame = before;
                 }

@@ -199,7 +199,8 @@ impl Checkpoints {
         self.begun_at = log.writer.end();
         self.applied = core.applied;
         self.records_bytes = core.applier.store().bytes().total;
-        (self.retry_at, self.pause_at) = (None, None);
+        self.retry_at = None;
+        self.pause_at = None;
         self.is_wanted = false;
         self.served.append(&mut self.waiting);
         let applied = LogIndex(core.applied.0 - u64::from(core.bugs().applied_lags));

@@ -25,7 +25,9 @@ impl Eviction {
         let is_early = |file| core.bugs().maps_early && file + 1 < store.next_file();
         let is_durable = |file| checkpoints.files().contains(&FileName::Records(file)) || is_early(file);
         let oldest = store.segments().find(|(file, image)| !image.is_in_file() && is_durable(*file));
-        if let Some((file, image)) = oldest.filter(|_| self.moving.is_none()) {
+        if let Some((file, image)) = oldest
+            && self.moving.is_none()
+        {
             let job = FileJob::Map { name: FileName::Records(file), image: Arc::clone(image) };
             self.moving = Some((file, Arc::clone(image)));
             core.start_job(JobToken::Map, job);

@@ -115,7 +115,9 @@ impl Log {
     /// # Panics
     /// Panics if the write was short. That has to be reported as a failure.
     pub fn written(&mut self, token: u64, bytes: usize, now: Monotonic) -> Persisted {
-        (self.writing_since, self.written_at, self.idle_since) = (None, Some(now), Some(now));
+        self.writing_since = None;
+        self.written_at = Some(now);
+        self.idle_since = Some(now);
         self.writer.handle_written(token, bytes).expect("a short write was reported as written")
     }
 

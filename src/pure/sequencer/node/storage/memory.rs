@@ -375,7 +375,8 @@ impl Memory {
         core.applier.store_mut().set_copy_bytes_max(room.for_entry(false));
         core.raft.set_log_room(usize::try_from(for_log).unwrap_or(usize::MAX));
         core.raft.set_catch_up_room(usize::try_from(for_absent).unwrap_or(usize::MAX));
-        (core.counters.memory_budget, core.counters.bytes_in_files) = (memory.budget, records - in_memory);
+        core.counters.memory_budget = memory.budget;
+        core.counters.bytes_in_files = records - in_memory;
         has_too_many
     }
 
@@ -450,7 +451,8 @@ impl Memory {
         let fits =
             self.room.as_ref().is_none_or(|room| room.spent(core) + bytes <= room.for_entry(is_lasting));
         if !fits && !core.bugs().applies_anything {
-            (self.blocked, self.is_outdated) = (Some(Blocked { bytes, is_lasting, since: core.now }), true);
+            self.blocked = Some(Blocked { bytes, is_lasting, since: core.now });
+            self.is_outdated = true;
         }
         !self.is_blocking()
     }

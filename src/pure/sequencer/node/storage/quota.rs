@@ -68,7 +68,9 @@ impl Quota {
         }
         // A member that joins is no learner yet while it applies what came before its addition.
         if !core.raft.conf_state().voters.contains(&core.own_id()) && !core.bugs().shadow_raises_alarm {
-            if let Some(quota) = core.config.settings.quota_bytes.filter(|_| !self.has_warned) {
+            if let Some(quota) = core.config.settings.quota_bytes
+                && !self.has_warned
+            {
                 core.report(Report::LearnerOverQuota { bytes: core.applier.store().bytes().total, quota });
             }
             self.has_warned = true;

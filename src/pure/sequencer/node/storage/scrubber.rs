@@ -42,11 +42,13 @@ impl Scrubber {
         }
         let files = checkpoints.files();
         if files.is_empty() {
-            (self.next, self.find_at) = (None, None);
+            self.next = None;
+            self.find_at = None;
             return;
         }
         if *self.find_at.get_or_insert(now + FIND_PAUSE) <= now {
-            (self.find_at, self.is_checking) = (Some(now + FIND_PAUSE), true);
+            self.find_at = Some(now + FIND_PAUSE);
+            self.is_checking = true;
             return core.start_job(JobToken::Find, FileJob::Find { names: files.clone() });
         }
         let pause = (ROUND / u32::try_from(files.len()).unwrap_or(u32::MAX)).max(PAUSE_MIN);

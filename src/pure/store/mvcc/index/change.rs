@@ -120,7 +120,8 @@ impl Index {
         for _ in height..self.root.height {
             let inner = self.inner(node);
             let at = inner.search(key);
-            (node, fences) = (inner.node(at), fences.of(inner, at));
+            node = inner.node(at);
+            fences = fences.of(inner, at);
         }
         fences
     }

@@ -163,7 +163,8 @@ impl<'a> Look<'a> {
             let inner = self.inner(node);
             let at = inner.search(from.key);
             *place = (node, at as u32 + 1);
-            (node, totals) = (inner.node(at), inner.totals(at));
+            node = inner.node(at);
+            totals = inner.totals(at);
         }
         let mut live = Live { look: self, revision, path, leaf: self.leaf(node), left: 0 };
         live.enter(node, totals);

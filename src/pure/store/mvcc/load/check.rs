@@ -97,7 +97,9 @@ impl Checker {
                 return Some(SegmentDamage::Order { offset });
             }
             each(offset, &record);
-            (self.offset, self.last, self.end) = (offset + record.length, Some(offset), record.position);
+            self.offset = offset + record.length;
+            self.last = Some(offset);
+            self.end = record.position;
         }
         None
     }

@@ -417,7 +417,9 @@ impl<T: Default> Connection<T> {
         }
         // A block can't be skipped, because later ones depend on it. So a long one that has no memory ends the connection.
         let kept = block.bytes.capacity();
-        if let Some(bound) = self.pressure.refuses(kept, kept).filter(|_| kept > UNFINISHED_BYTES_FREE) {
+        if let Some(bound) = self.pressure.refuses(kept, kept)
+            && kept > UNFINISHED_BYTES_FREE
+        {
             return Err(Fault::Bound(bound, "no memory for the header block"));
         }
         self.keep_block(block);
