@@ -33,12 +33,12 @@ macro_rules! rules {
 rules! {
     the_top_level_is_as_on_the_map
     pure_sees_no_clock_thread_or_file
-    no_circle_between_the_rooms_of_a_crate
-    no_circle_between_the_files_of_a_room
+    no_circle_between_the_modules_of_a_crate
+    no_circle_between_the_files_of_a_module
     the_driven_objects_stay_small
     unsafe_stays_where_it_is_listed
     every_module_has_a_contract
-    the_map_names_every_crate_and_each_crate_its_rooms
+    the_map_names_every_crate_and_each_crate_its_modules
     the_map_and_the_headers_of_crates_name_only_what_exists
     no_stub_and_no_forgotten_debugging
     decisions_are_numbered_and_have_a_status
@@ -141,33 +141,33 @@ fn crate_of(file: &str) -> Option<(&str, &str)> {
     file.match_indices('/').find(is_crate).map(|(end, _)| (&file[..end], &file[end + 1..]))
 }
 
-/// The room of a file, after the folder of its crate: `mvcc`, `io` (a file beside the folders), or one in a group of rooms,
+/// The module of a file, after the folder of its crate: `mvcc`, `io` (a file beside the folders), or one in a group of modules,
 /// such as `wire/h2`.
-fn room_of(file: &str) -> Option<String> {
+fn module_of(file: &str) -> Option<String> {
     let (folder, rest) = crate_of(file.trim_end_matches(".rs"))?;
     let names: Vec<&str> = rest.split('/').collect();
     let depth = if ["wire", "os", "reactor"].contains(&names[0]) { 2 } else { 1 };
     Some(format!("{folder}/{}", names[..depth.min(names.len())].join("/")))
 }
 
-/// What one room sees must not see it, not even by a third one: each can be read, and tested, without those that
+/// What one module sees must not see it, not even by a third one: each can be read, and tested, without those that
 /// build on it. Between crates the compiler checks this.
-fn no_circle_between_the_rooms_of_a_crate() {
+fn no_circle_between_the_modules_of_a_crate() {
     let mut sees: BTreeMap<String, BTreeSet<String>> = BTreeMap::new();
     let all: BTreeSet<String> = files("src", "rs").iter().map(|path| path.display().to_string()).collect();
     for file in &all {
         let is_test = file.ends_with("tests.rs") || file.contains("/tests/") || file.contains("/loom/");
-        let Some(room) = room_of(file).filter(|_| !is_test && !file.starts_with("src/testing")) else {
+        let Some(module) = module_of(file).filter(|_| !is_test && !file.starts_with("src/testing")) else {
             continue;
         };
         let seen = paths(&read(Path::new(file)));
-        let seen = seen.iter().filter_map(|path| room_of(&target(file, path, &all)?));
-        sees.entry(room.clone()).or_default().extend(seen.filter(|other| *other != room));
+        let seen = seen.iter().filter_map(|path| module_of(&target(file, path, &all)?));
+        sees.entry(module.clone()).or_default().extend(seen.filter(|other| *other != module));
     }
     assert!(sees["src/pure/clients/front"].contains("src/pure/clients/watch"));
     assert!(sees["src/pure/protocol/session"].contains("src/pure/protocol/wire/grpc"));
     assert!(sees["src/edge/platform/os/buffer"].contains("src/edge/platform/os/system"));
-    // Rooms that see nobody who is left go, until only circles are left.
+    // Modules that see nobody who is left go, until only circles are left.
     loop {
         let left: BTreeSet<String> = sees.keys().cloned().collect();
         let before = sees.len();
@@ -177,17 +177,17 @@ fn no_circle_between_the_rooms_of_a_crate() {
         }
     }
     let left: BTreeSet<String> = sees.keys().cloned().collect();
-    let complaints = sees.iter().map(|(room, others)| {
+    let complaints = sees.iter().map(|(module, others)| {
         let others: Vec<&String> = others.intersection(&left).collect();
         format!(
-            "{room} sees {others:?}, and one of these sees it again: move what both need into a room below"
+            "{module} sees {others:?}, and one of these sees it again: move what both need into a module below"
         )
     });
     complain(complaints.collect());
 }
 
-/// Rooms whose files must not see each other in circles.
-const ROOMS_WITHOUT_CIRCLES: [&str; 3] =
+/// Modules whose files must not see each other in circles.
+const MODULES_WITHOUT_CIRCLES: [&str; 3] =
     ["src/pure/clients/front", "src/pure/consensus/peers", "src/pure/sequencer/node"];
 
 /// The paths of a file's code that begin with `crate::` or `super::`, one for each name in braces.
@@ -250,10 +250,10 @@ fn target(file: &str, path: &str, files: &BTreeSet<String>) -> Option<String> {
 }
 
 /// Files that see each other can only be read, tested and changed together.
-fn no_circle_between_the_files_of_a_room() {
+fn no_circle_between_the_files_of_a_module() {
     let mut complaints = Vec::new();
-    for room in ROOMS_WITHOUT_CIRCLES {
-        let all = files(room, "rs").into_iter().map(|path| path.to_str().expect("UTF-8").to_owned());
+    for module in MODULES_WITHOUT_CIRCLES {
+        let all = files(module, "rs").into_iter().map(|path| path.to_str().expect("UTF-8").to_owned());
         let all: BTreeSet<String> =
             all.filter(|name| !name.ends_with("/tests.rs") && !name.contains("/tests/")).collect();
         let mut sees: BTreeMap<&str, BTreeSet<String>> = BTreeMap::new();
@@ -285,7 +285,7 @@ fn no_circle_between_the_files_of_a_room() {
     complain(complaints);
 }
 
-/// The objects that the loop drives, and their rooms. What they do belongs to their parts.
+/// The objects that the loop drives, and their modules. What they do belongs to their parts.
 const DRIVEN: [(&str, &str); 3] = [
     ("Front", "src/pure/clients/front"),
     ("Node", "src/pure/sequencer/node"),
@@ -300,9 +300,9 @@ fn block<'a>(text: &'a str, head: &'a str) -> impl Iterator<Item = &'a str> {
 fn the_driven_objects_stay_small() {
     const FIELDS_MAX: usize = 25;
     let mut complaints = Vec::new();
-    for (name, room) in DRIVEN {
+    for (name, module) in DRIVEN {
         let mut fields = 0;
-        for path in files(room, "rs") {
+        for path in files(module, "rs") {
             if path.ends_with("tests.rs") || path.components().any(|part| part.as_os_str() == "tests") {
                 continue;
             }
@@ -313,7 +313,7 @@ fn the_driven_objects_stay_small() {
             };
             fields += block(&text, &format!("pub struct {name} {{")).filter(is_field).count();
         }
-        assert!(fields > 0, "{name} is found in {room}");
+        assert!(fields > 0, "{name} is found in {module}");
         if fields > FIELDS_MAX {
             complaints.push(format!(
                 "{name} has {fields} fields, of at most {FIELDS_MAX}: give them to the part that they are about"
@@ -391,7 +391,7 @@ fn places(text: &str) -> impl Iterator<Item = &str> {
     text.lines().flat_map(|line| line.split('`').skip(1).step_by(2)).filter(is_place)
 }
 
-fn the_map_names_every_crate_and_each_crate_its_rooms() {
+fn the_map_names_every_crate_and_each_crate_its_modules() {
     let map = read(Path::new("src/README.md"));
     let mut complaints = Vec::new();
     for folder in crates() {
@@ -399,12 +399,12 @@ fn the_map_names_every_crate_and_each_crate_its_rooms() {
             complaints.push(format!("{folder}: link its lib.rs in src/README.md"));
         }
         let text = read(&Path::new(&folder).join("lib.rs"));
-        for room in code(&text).filter_map(|(_, line)| line.strip_suffix(';')?.rsplit_once("mod ")) {
-            if !places(&text).any(|place| place.split(['/', '.']).next() == Some(room.1)) {
-                complaints.push(format!("{folder}/lib.rs: say in the header what {} is for", room.1));
+        for module in code(&text).filter_map(|(_, line)| line.strip_suffix(';')?.rsplit_once("mod ")) {
+            if !places(&text).any(|place| place.split(['/', '.']).next() == Some(module.1)) {
+                complaints.push(format!("{folder}/lib.rs: say in the header what {} is for", module.1));
             }
         }
-        // A folder in a room is named by its path, or in the row of the folder above it.
+        // A folder in a module is named by its path, or in the row of the folder above it.
         for file in files(&folder, "rs").iter().filter_map(|path| path.to_str()?.strip_suffix("/mod.rs")) {
             let inner = &file[folder.len() + 1..];
             let Some((above, name)) = inner.rsplit_once('/') else { continue };

@@ -4,7 +4,7 @@
 //! Always true: the code is deterministic, and uses no clock and no entropy.
 //! Not here: any behaviour of etcd.
 //!
-//! | room | what it does | what is elsewhere |
+//! | module | what it does | what is elsewhere |
 //! |---|---|---|
 //! | `limits.rs` | has the bounds of queues and requests, each with its unit, its reason, and what happens beyond it | numbers that only tune one file |
 //! | `slab.rs`, `cow.rs`, `turns.rs`, `histogram.rs` | containers: values by key, a copy-on-write map, queues that take turns, a histogram | |

@@ -7,7 +7,7 @@
 //! as the released server.
 //! Not here: anything that is shipped.
 //!
-//! | room | what it does | what is elsewhere |
+//! | module | what it does | what is elsewhere |
 //! |---|---|---|
 //! | `model.rs`, `history.rs` | the model that answers are compared with, and the record of what a run has seen | |
 //! | `injected_bug.rs` | the bugs that are injected, each with the checker that has to find it | |

@@ -5,7 +5,7 @@
 //! as text.
 //! Not here: the decisions (`pure/backup/`).
 //!
-//! | room | what it does | what is elsewhere |
+//! | module | what it does | what is elsewhere |
 //! |---|---|---|
 //! | `commands.rs`, `times.rs` | the arguments, and times as people write them | |
 //! | `selection.rs`, `kubernetes.rs` | which keys are asked for, and which object of Kubernetes a key holds | |

@@ -67,11 +67,11 @@ impl Backup {
         let (identities, place) = (Identities::of(line)?, Place::of(line, "from")?);
         let mut objects = Vec::new();
         let listed = place.each(None, |object, _| objects.push(object));
-        listed.map_err(|why| Failure::Work(format!("the place can't be listed: {why}")))?;
+        listed.map_err(|why| Failure::Work(format!("the storage can't be listed: {why}")))?;
         let mut catalogue = Catalogue::new(objects);
         let Some(highest) = catalogue.chains().filter_map(|chain| Some(chain.extent()?.last)).max() else {
             return Err(Failure::Work(
-                "there is no backup; --from has to name the place that run had as --to".to_owned(),
+                "there is no backup; --from has to name the storage that run had as --to".to_owned(),
             ));
         };
         if let Some(wanted) = line.text("chain")? {
@@ -189,7 +189,7 @@ pub(crate) fn nearest_text(nearest: Option<(ChainId, (Revision, Time))>) -> Stri
 
 fn ambiguity(doubt: &Doubt, spans: &[Span]) -> String {
     let why = match doubt {
-        Doubt::Clusters => "the place has chains of several clusters",
+        Doubt::Clusters => "the storage has chains of several clusters",
         Doubt::Keys => {
             "several chains have the same revision, with different keys. Their cluster was restored, or two clusters have one id"
         }

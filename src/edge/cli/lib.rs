@@ -4,7 +4,7 @@
 //! Always true: they change a running member only through its API, and a data directory only while no server has it.
 //! Not here: the server (`member`), and how arguments are read and servers are reached (`tool`).
 //!
-//! | room | what it does | what is elsewhere |
+//! | module | what it does | what is elsewhere |
 //! |---|---|---|
 //! | `keys/` | `etchd get`, `put`, `del`, `watch` and `endpoint health`, also under the name `etcdctl` | all else that etcdctl can do |
 //! | `top/` | `etchd top` and `etchd size` | how the figures are counted |

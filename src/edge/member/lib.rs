@@ -4,7 +4,7 @@
 //! Always true: nothing that is replicated is decided here. The simulator runs the same loops.
 //! Not here: how I/O is done (`platform`), and the other programs of `etchd` (`cli`).
 //!
-//! | room | what it does | what is elsewhere |
+//! | module | what it does | what is elsewhere |
 //! |---|---|---|
 //! | `config/` | flags, variables and the configuration file, which become one checked configuration | the files that the options name |
 //! | `status/` | the `metrics`, and the HTTP answers about health and version | connections |

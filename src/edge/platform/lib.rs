@@ -4,7 +4,7 @@
 //! Always true: nothing that is replicated is decided here. An error of the log's disk is final.
 //! Not here: the loops that use all this (`member`).
 //!
-//! | room | what it does | what is elsewhere |
+//! | module | what it does | what is elsewhere |
 //! |---|---|---|
 //! | `io.rs` | the trait `Io` between a loop and the outside, which the kernel and the simulator implement | how it is done |
 //! | `tls/` | certificates, handshakes on separate threads, and encrypted connections | what is said in them |

@@ -5,7 +5,7 @@
 //! uses TLS, credentials go without it only to addresses that the user has named.
 //! Not here: the commands and their tables (`cli`, `member`, `backup`), and the flags of the server.
 //!
-//! | room | what it does | what is elsewhere |
+//! | module | what it does | what is elsewhere |
 //! |---|---|---|
 //! | `command.rs` | the form of a table of commands, the rows that they share, and help pages | the tables |
 //! | `command_line.rs`, `spans.rs` | read arguments, and spans of time | what they mean |

@@ -4,7 +4,7 @@
 //! Always true: a chain has one unbroken history of one cluster, and no object ends inside a revision.
 //! Not here: connections, places, compression and encryption (`edge/backup/`).
 //!
-//! | room | what it does | what is elsewhere |
+//! | module | what it does | what is elsewhere |
 //! |---|---|---|
 //! | `names.rs` | the names of chains and objects | |
 //! | `changes.rs` | the contents of an object of changes | |

@@ -4,7 +4,7 @@
 //! Always true: a shard reads only published views, and changes data only through the sequencer.
 //! Not here: frames (`protocol`), and the log (`sequencer`).
 //!
-//! | room | what it does | what is elsewhere |
+//! | module | what it does | what is elsewhere |
 //! |---|---|---|
 //! | `watch/` | the watchers of a shard and the queues of their events | connections |
 //! | `gateway/` | the JSON gateway: paths, and JSON to protobuf and back | connections |
@@ -46,7 +46,7 @@
 //! | Which path of the gateway is which RPC, and what do its header fields mean? | `gateway/head.rs`; the paths are in `pure/state/api/rpcs.rs` |
 //! | Which status of HTTP does an error of the gateway get? | `gateway/mod.rs` |
 //! | How does JSON become a request, and an answer JSON? | `gateway/read.rs`, `gateway/write.rs` |
-//! | How long does a stop wait for clients? | `front/parting.rs` |
+//! | How long does a stop wait for clients? | `front/drain.rs` |
 //! | Which watchers have a key in their range? | `watch/index.rs` |
 //! | Which events does a watcher get, with filters and `prev_kv`, and how does a slow one catch up? | `watch/flow.rs` |
 //! | When is a new watch refused, and which id does it get? | `watch/hub.rs`, `create` |

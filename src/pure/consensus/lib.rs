@@ -4,7 +4,7 @@
 //! Always true: a message leaves only when the disk has what it speaks for.
 //! Not here: what an entry means (`state`), and when it is proposed (`sequencer`).
 //!
-//! | room | what it does | what is elsewhere |
+//! | module | what it does | what is elsewhere |
 //! |---|---|---|
 //! | `peer_wire/` | the bytes of messages between members | connections |
 //! | `peers/` | etcd's peer protocol without sockets: which member connects to which, and what goes on which connection | what a message does, what a snapshot contains |

@@ -4,7 +4,7 @@
 //! Always true: hostile bytes give errors and never panics, and every buffer has a bound.
 //! Not here: what an RPC does (`clients`), and sockets (`platform`).
 //!
-//! | room | what it does | what is elsewhere |
+//! | module | what it does | what is elsewhere |
 //! |---|---|---|
 //! | `wire/` | the formats between processes: `protobuf`, `hpack`, `h2`, `grpc`, `http1` and `websocket`; `dns` for name servers; `client` for calls to other gRPC servers | what a message means |
 //! | `session/` | one client connection: bytes to requests, and answers to bytes | what an RPC does |

@@ -4,7 +4,7 @@
 //! Always true: a reply leaves after the view that shows its effect.
 //! Not here: connections of clients (`clients`), and files and threads (`platform`).
 //!
-//! | room | what it does | what is elsewhere |
+//! | module | what it does | what is elsewhere |
 //! |---|---|---|
 //! | `etcd/` | the formats of etcd's own files: `bolt` for pages, `schema` for their content, and its log; imports of them, and snapshots in both directions | etchd's own log and checkpoints |
 //! | `node/` | the sequencer: one file for each of its parts, and `storage` for everything about disk space | sockets |

@@ -4,7 +4,7 @@
 //! Always true: every member has the same state after the same entry.
 //! Not here: the order of entries (`consensus`), and connections (`clients`).
 //!
-//! | room | what it does | what is elsewhere |
+//! | module | what it does | what is elsewhere |
 //! |---|---|---|
 //! | `api/` | the table of RPCs, their messages, the checks of requests, the statuses, and the payloads of log entries | connections, storage |
 //! | `auth/` | users, roles, and the rules that every request and every entry has to pass | how users prove who they are |

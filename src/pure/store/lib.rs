@@ -4,7 +4,7 @@
 //! Always true: there is one writer, and readers on any thread see only published revisions.
 //! Not here: leases and permissions (`state`), and reading and writing files (`platform`).
 //!
-//! | room | what it does | what is elsewhere |
+//! | module | what it does | what is elsewhere |
 //! |---|---|---|
 //! | `mvcc/` | the key space: all versions of all keys, ranges, cleaning after compactions, and its hash; `index` has the keys in order | deadlines of leases, permissions |
 //! | `revfile/` | the layout of record segments, which is the same in memory and on disk | what a record contains |

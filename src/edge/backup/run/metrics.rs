@@ -79,7 +79,7 @@ fn text(Status { safe_until, revision, holes, errors }: Status) -> String {
             "errors_total",
             "counter",
             errors as f64,
-            "The calls of the cluster and of the place that have failed.",
+            "The calls of the cluster and of the storage that have failed.",
         ),
     ];
     let lines = |(name, kind, value, help)| {

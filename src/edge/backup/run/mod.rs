@@ -144,7 +144,7 @@ fn drive<'a>(mut run: Run, shared: &'a Shared, scope: &'a Scope<'a, '_>) -> i32 
             Some(None) if now.monotonic.since(*stopped_at.get_or_insert(now.monotonic)) > STOP_TIME => {
                 tracing::error!(
                     revision = status.revision,
-                    "stopped; the place has not taken the changes after this revision"
+                    "stopped; the storage has not taken the changes after this revision"
                 );
                 return 1;
             }
@@ -251,7 +251,7 @@ impl Shared {
             self.store(&Object { is_encrypted: self.recipients.encrypt(), ..note }, &[], &mut None)?;
             tracing::warn!(
                 folder = %note.chain,
-                what_to_do = "delete this folder of the place when nobody needs it any more",
+                what_to_do = "delete this folder of the storage when nobody needs it any more",
                 "a chain may be the end of another history, so --keep leaves its last state"
             );
         }
@@ -308,14 +308,14 @@ fn tell(report: &Report, servers: &Servers, repeats: &Repeats) {
             reason = match why {
                 Break::Compacted => "the cluster has compacted revisions that the backup needs",
                 Break::Restored => "the cluster has another history now, as after a restore",
-                Break::Lost(_) => "the place has lost an object of this chain, or a part of it",
+                Break::Lost(_) => "the storage has lost an object of this chain, or a part of it",
                 Break::Unproven => "nothing proves that the cluster still has the same history",
             },
             object = if let Break::Lost(object) = why { Some(object.to_string()) } else { None },
             "the chain ends here, and a new one begins"
         ),
         Report::Paused => tracing::warn!(
-            "the place is far behind, so the watch pauses; a compaction meanwhile leaves a hole"
+            "the storage is far behind, so the watch pauses; a compaction meanwhile leaves a hole"
         ),
         Report::ClockSet(step) => tracing::warn!(
             seconds = *step as f64 / 1e3,
@@ -323,7 +323,10 @@ fn tell(report: &Report, servers: &Servers, repeats: &Repeats) {
         ),
         Report::Unchecked(error) => {
             if repeats.count("check".to_owned(), Clock.now()).is_some() {
-                tracing::warn!(error, "the place can't be listed, so only verify would notice a lost object");
+                tracing::warn!(
+                    error,
+                    "the storage can't be listed, so only verify would notice a lost object"
+                );
             }
         }
         Report::Failed(work, endpoint, error) => {

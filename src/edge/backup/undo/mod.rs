@@ -4,7 +4,7 @@
 //! Always true: nothing is written before the whole plan is shown, and each put is guarded by the revision that the plan has seen.
 //! Not here: which state of the backup a revision or a time means (`etchd_backup_core::choice`).
 //!
-//! | room | what it does |
+//! | module | what it does |
 //! |---|---|
 //! | `wishes.rs` | reads the arguments |
 //! | `past.rs` | the keys that the backup has for them |

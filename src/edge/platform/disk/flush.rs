@@ -30,7 +30,7 @@ const DSYNC_PAUSE_WRITES_MIN: u32 = 1_024;
 /// Writes without the flag in the longest pause. Each pause is twice as long as the one before.
 const DSYNC_PAUSE_WRITES_MAX: u32 = 65_536;
 /// Writes with the flag that are judged by the disk's own share of slow writes, after that share has ended a pause.
-const DSYNC_PARDONED_WRITES: u32 = 4_096;
+const DSYNC_TOLERATED_WRITES: u32 = 4_096;
 
 /// How a write is made durable.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -104,7 +104,7 @@ pub(super) struct Flush {
     /// How many of the recent writes were slow without the flag, when that ended a pause.
     slow_anyway: u32,
     /// For how many more writes with the flag that number holds.
-    pardoned: u32,
+    tolerated: u32,
 }
 
 impl Flush {
@@ -117,7 +117,7 @@ impl Flush {
             pause: DSYNC_PAUSE_WRITES_MIN,
             quick: 0,
             slow_anyway: 0,
-            pardoned: 0,
+            tolerated: 0,
         }
     }
 
@@ -166,17 +166,17 @@ impl Flush {
     }
 
     fn flag_took(&mut self, is_slow: bool) {
-        self.pardoned = self.pardoned.saturating_sub(1);
+        self.tolerated = self.tolerated.saturating_sub(1);
         self.quick = if is_slow { 0 } else { self.quick.saturating_add(1) };
         if self.quick >= DSYNC_PAUSE_WRITES_MIN {
             self.pause = DSYNC_PAUSE_WRITES_MIN;
         }
         // The disk's share of slow writes varies, so the flag may have twice as many.
-        let of_disk = if self.pardoned > 0 { 2 * self.slow_anyway } else { 0 };
+        let of_disk = if self.tolerated > 0 { 2 * self.slow_anyway } else { 0 };
         if self.count(is_slow) >= DSYNC_SLOW_WRITES + of_disk {
             self.paused_after = Some(std::mem::take(&mut self.tally));
             self.slow = 0;
-            self.pardoned = 0;
+            self.tolerated = 0;
         }
     }
 
@@ -185,7 +185,7 @@ impl Flush {
         if self.tally.writes >= JUDGED_WRITES && self.tally.is_about_as_slow_as(flagged) {
             // The disk is slow in both ways, as one is that others share, or that limits its operations for each second.
             self.slow_anyway = slow;
-            self.pardoned = DSYNC_PARDONED_WRITES;
+            self.tolerated = DSYNC_TOLERATED_WRITES;
             self.slow = 0;
             self.pause = DSYNC_PAUSE_WRITES_MIN;
         } else if self.tally.writes >= self.pause {
@@ -287,7 +287,7 @@ mod tests {
     #[test]
     fn a_disk_that_has_become_slow_is_no_reason() {
         let mut flush = tried();
-        let round = DSYNC_PAUSE_WRITES_MIN + DSYNC_PARDONED_WRITES;
+        let round = DSYNC_PAUSE_WRITES_MIN + DSYNC_TOLERATED_WRITES;
         let flagged = with_flag(&mut flush, 10 * round, SLOW, SLOW);
         assert!((9 * round..10 * round).contains(&flagged), "both ways are looked at: {flagged}");
         // The disk is quick again, but the worker still waits for its processor.

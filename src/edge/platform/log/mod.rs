@@ -2,7 +2,7 @@
 //!
 //! Owns: the form of a line, the outputs of the log with their queues and threads, and the display of
 //! progress.
-//! Always true: a line that can't be written is lost, and the server continues. Only the threads of this room
+//! Always true: a line that can't be written is lost, and the server continues. Only the threads of this module
 //! wait for an output.
 //! Not here: what is logged, and when.
 //!

@@ -22,6 +22,7 @@ mod calls;
 mod config;
 mod connections;
 mod context;
+mod drain;
 mod events;
 mod fan_out;
 mod gateway;
@@ -31,7 +32,6 @@ mod identity;
 mod leaderless;
 mod locks;
 mod overtaking;
-mod parting;
 mod permitted;
 mod reads;
 mod record;
@@ -52,9 +52,9 @@ use connections::connection::Connection;
 use connections::output::Output;
 use connections::registry::Connections;
 use context::Context;
+use drain::Drain;
 use fan_out::Lane;
 use headroom::Headroom;
-use parting::Parting;
 use record::Recorder;
 use request::ConnectionScope;
 use schedule::Scheduler;
@@ -99,7 +99,7 @@ pub struct Front {
     output: Output,
     headroom: Headroom,
     /// It is there from the beginning of a stop on.
-    parting: Option<Parting>,
+    drain: Option<Drain>,
     /// The common names that the clients of some listeners have without certificates, for tests.
     #[cfg(any(test, feature = "testing"))]
     client_names: std::collections::BTreeMap<usize, std::sync::Arc<str>>,
@@ -143,7 +143,7 @@ impl Front {
             connections,
             output: Output::default(),
             headroom: Headroom::default(),
-            parting: None,
+            drain: None,
             #[cfg(any(test, feature = "testing"))]
             client_names: Default::default(),
         }
@@ -201,7 +201,7 @@ impl Front {
                 events::take(scope, now);
             });
         }
-        if self.parting.as_mut().is_some_and(|parting| parting.is_due(now)) {
+        if self.drain.as_mut().is_some_and(|drain| drain.is_due(now)) {
             for key in self.connections.iter().map(|connection| connection.key).collect::<Vec<_>>() {
                 if self.connections.get_mut(key).is_some_and(|connection| connection.is_frozen(now)) {
                     self.close(key, None);
@@ -306,7 +306,7 @@ impl Front {
     pub fn next_timeout(&self) -> Option<Monotonic> {
         let due = [
             self.connections.next_timeout(),
-            self.parting.and_then(|parting| parting.check_at),
+            self.drain.and_then(|drain| drain.check_at),
             self.context.watches.hub.next_timeout(),
             self.context.leaderless.next_timeout(),
             self.context.early_reads.next_timeout(),
@@ -330,7 +330,7 @@ impl Front {
 
     /// Begins a graceful stop: open requests are finished, and no new ones begin. A member that `is_alone` waits less long.
     pub fn drain(&mut self, is_alone: bool, now: Monotonic) {
-        let Parting { patience, .. } = *self.parting.insert(Parting::new(is_alone, now));
+        let Drain { patience, .. } = *self.drain.insert(Drain::new(is_alone, now));
         self.context.is_draining = true;
         let keys: Vec<Key> = self.connections.iter().map(|connection| connection.key).collect();
         for key in keys {
@@ -360,7 +360,7 @@ impl Front {
         let client = self.context.scheduler.shares.join(None, &peer, &config.board, now);
         let connection = Connection::new(key, serves, peer, client, config.session, config.seed, now);
         self.connections.insert(Box::new(connection));
-        if let Some(Parting { patience, .. }) = self.parting {
+        if let Some(Drain { patience, .. }) = self.drain {
             self.visit(key, |_, connection| connection.session.go_away_graceful(now, patience));
         }
         while let Some(late) = self.connections.poll_late_handshake(now) {
@@ -497,7 +497,7 @@ impl Front {
         match outgoing {
             Some(Outgoing::Send(key)) => {
                 context.recorder.counters.sent_bytes += transmit.len() as u64;
-                if transmit.len() >= parting::BULK_BYTES
+                if transmit.len() >= drain::BULK_BYTES
                     && let Some(connection) = connections.get_mut(key)
                 {
                     connection.bulk_sent_at = Some(context.now);

@@ -22,7 +22,7 @@ pub struct Cleaner {
     /// True when a pass has made the room for which the quota has waited.
     room_made: bool,
     /// The compact revision up to which all dead records were removed because the memory is short.
-    squeezed_to: Option<Revision>,
+    cleans_all_to: Option<Revision>,
 }
 
 #[derive(Clone, Copy)]
@@ -49,7 +49,7 @@ impl Cleaner {
             defragments: Vec::new(),
             room_demanded: false,
             room_made: false,
-            squeezed_to: None,
+            cleans_all_to: None,
         }
     }
 
@@ -75,8 +75,8 @@ impl Cleaner {
     }
 
     /// Requests the same once for each compact revision. `None` means that the memory is not short.
-    pub(super) fn squeeze(&mut self, to: Option<Revision>) {
-        self.room_demanded |= std::mem::replace(&mut self.squeezed_to, to) != to && to.is_some();
+    pub(super) fn clean_all(&mut self, to: Option<Revision>) {
+        self.room_demanded |= std::mem::replace(&mut self.cleans_all_to, to) != to && to.is_some();
     }
 
     /// True if memory is being given back.

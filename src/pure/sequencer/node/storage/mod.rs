@@ -405,7 +405,7 @@ impl Storage {
         self.quota.turn(core, &mut self.cleaner);
         self.disarm.turn(core, &mut self.cleaner);
         let is_thorough = self.memory.rules().cleaning == Cleaning::Thorough;
-        self.cleaner.squeeze(is_thorough.then(|| core.applier.store().compact_revision()));
+        self.cleaner.clean_all(is_thorough.then(|| core.applier.store().compact_revision()));
         self.scrubber.turn(core, &self.checkpoints);
     }
 

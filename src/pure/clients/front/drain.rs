@@ -15,21 +15,21 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The stop of a shard.
 #[derive(Clone, Copy)]
-pub(super) struct Parting {
+pub(super) struct Drain {
     /// How long a client of HTTP/2 has to confirm that it sends no more calls.
     pub patience: Duration,
     /// When frozen clients are looked for; never in a cluster.
     pub check_at: Option<Monotonic>,
 }
 
-impl Parting {
-    pub fn new(is_alone: bool, now: Monotonic) -> Parting {
+impl Drain {
+    pub fn new(is_alone: bool, now: Monotonic) -> Drain {
         let patience = if is_alone {
             Duration::from_millis(PARTING_MILLISECONDS)
         } else {
             Duration::from_secs(DRAIN_SECONDS)
         };
-        Parting { patience, check_at: is_alone.then_some(now + CHECK_INTERVAL) }
+        Drain { patience, check_at: is_alone.then_some(now + CHECK_INTERVAL) }
     }
 
     /// True if it is time to look for frozen clients. The next time is set then.
