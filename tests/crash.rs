@@ -13,10 +13,10 @@
 #![allow(clippy::disallowed_methods, reason = "a test outside of the server has a clock of its own")]
 
 mod crash {
-    pub mod client;
-    pub mod load;
-    pub mod server;
-    pub mod system;
+    pub(crate) mod client;
+    pub(crate) mod load;
+    pub(crate) mod server;
+    pub(crate) mod system;
 
     mod cores;
     mod damage;

@@ -9,13 +9,13 @@
 #[allow(dead_code, reason = "the crash tests use the rest")]
 #[path = "crash"]
 mod crash {
-    pub mod client;
-    pub mod server;
-    pub mod system;
+    pub(crate) mod client;
+    pub(crate) mod server;
+    pub(crate) mod system;
 }
 
 mod flood {
-    pub mod hostile;
+    pub(crate) mod hostile;
 
     mod connections;
     mod frames;

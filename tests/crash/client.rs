@@ -20,16 +20,16 @@ use etchd_state::api::requests::{
 };
 
 /// The longest wait in any test. Even on a busy machine an answer arrives within this time.
-pub const PATIENCE: Duration = Duration::from_secs(60);
+pub(crate) const PATIENCE: Duration = Duration::from_secs(60);
 
 /// gRPC's code for a full store.
-pub const RESOURCE_EXHAUSTED: u32 = 8;
+pub(crate) const RESOURCE_EXHAUSTED: u32 = 8;
 /// gRPC's code for a service that does not exist at this address.
-pub const UNIMPLEMENTED: u32 = 12;
+pub(crate) const UNIMPLEMENTED: u32 = 12;
 
 /// The address of a server.
 #[derive(Clone, Debug)]
-pub enum Endpoint {
+pub(crate) enum Endpoint {
     /// A port of 127.0.0.1.
     Tcp(u16),
     /// The path of a Unix socket.
@@ -38,7 +38,7 @@ pub enum Endpoint {
 
 /// The status with which a call ended.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Status {
+pub(crate) struct Status {
     /// gRPC's status code, 0 for success.
     pub code: u32,
     /// The message of the status, with its percent-encoding.
@@ -47,7 +47,7 @@ pub struct Status {
 
 /// Something that the server has sent.
 #[derive(Debug)]
-pub enum Event {
+pub(crate) enum Event {
     /// A message on a stream.
     Message(u32, Vec<u8>),
     /// The end of a stream, with its status.
@@ -58,7 +58,7 @@ pub enum Event {
 
 /// The reason why a unary call has no answer.
 #[derive(Debug)]
-pub enum Failure {
+pub(crate) enum Failure {
     /// The server returned an error.
     Status(Status),
     /// The connection ended.
@@ -72,7 +72,7 @@ impl Socket for TcpStream {}
 impl Socket for UnixStream {}
 
 /// One connection.
-pub struct Client {
+pub(crate) struct Client {
     socket: Box<dyn Socket>,
     input: Vec<u8>,
     /// The number of bytes of `input` that were already processed.
@@ -114,7 +114,7 @@ impl FieldSink for Fields {
 
 impl Client {
     /// Connects and waits for the server's SETTINGS.
-    pub fn connect(endpoint: &Endpoint) -> io::Result<Client> {
+    pub(crate) fn connect(endpoint: &Endpoint) -> io::Result<Client> {
         let socket: Box<dyn Socket> = match endpoint {
             Endpoint::Tcp(port) => {
                 let socket = TcpStream::connect(("127.0.0.1", *port))?;
@@ -153,14 +153,14 @@ impl Client {
     }
 
     /// Begins a unary call. [`Client::flush`] sends it.
-    pub fn call(&mut self, path: &str, message: &impl Encode) -> io::Result<u32> {
+    pub(crate) fn call(&mut self, path: &str, message: &impl Encode) -> io::Result<u32> {
         let stream = self.head(path);
         self.message(stream, message, true)?;
         Ok(stream)
     }
 
     /// Begins a streaming call and sends its first message.
-    pub fn open(&mut self, path: &str, message: &impl Encode) -> io::Result<u32> {
+    pub(crate) fn open(&mut self, path: &str, message: &impl Encode) -> io::Result<u32> {
         let stream = self.head(path);
         self.message(stream, message, false)?;
         self.flush()?;
@@ -177,7 +177,7 @@ impl Client {
 
     /// Sends another message on an open stream. The window of the stream, 1 MiB, is not counted, because no
     /// message in the tests is longer.
-    pub fn message(&mut self, stream: u32, message: &impl Encode, end: bool) -> io::Result<()> {
+    pub(crate) fn message(&mut self, stream: u32, message: &impl Encode, end: bool) -> io::Result<()> {
         let message = encode(message);
         let mut body = message::prefix(false, message.len()).to_vec();
         body.extend_from_slice(&message);
@@ -199,14 +199,14 @@ impl Client {
     }
 
     /// Sends everything that is still buffered.
-    pub fn flush(&mut self) -> io::Result<()> {
+    pub(crate) fn flush(&mut self) -> io::Result<()> {
         let written = self.socket.write_all(&self.output);
         self.output.clear();
         written
     }
 
     /// Waits for the next event.
-    pub fn next(&mut self) -> io::Result<Event> {
+    pub(crate) fn next(&mut self) -> io::Result<Event> {
         self.flush()?;
         loop {
             if let Some(event) = self.events.pop_front() {
@@ -217,12 +217,12 @@ impl Client {
     }
 
     /// True if [`Client::next`] returns without waiting.
-    pub fn has_events(&self) -> bool {
+    pub(crate) fn has_events(&self) -> bool {
         !self.events.is_empty()
     }
 
     /// Waits for the next message of a stream. Events of other streams are dropped.
-    pub fn next_message(&mut self, stream: u32) -> Result<Vec<u8>, Failure> {
+    pub(crate) fn next_message(&mut self, stream: u32) -> Result<Vec<u8>, Failure> {
         loop {
             match self.next().map_err(Failure::Connection)? {
                 Event::Message(at, message) if at == stream => return Ok(message),
@@ -233,7 +233,7 @@ impl Client {
     }
 
     /// Makes a unary call and returns its answer.
-    pub fn unary(&mut self, path: &str, message: &impl Encode) -> Result<Vec<u8>, Failure> {
+    pub(crate) fn unary(&mut self, path: &str, message: &impl Encode) -> Result<Vec<u8>, Failure> {
         let stream = self.call(path, message).map_err(Failure::Connection)?;
         let mut answer = Vec::new();
         loop {
@@ -332,24 +332,24 @@ impl Client {
 }
 
 /// The paths of the calls.
-pub mod path {
-    pub const RANGE: &str = "/etcdserverpb.KV/Range";
-    pub const PUT: &str = "/etcdserverpb.KV/Put";
-    pub const DELETE: &str = "/etcdserverpb.KV/DeleteRange";
-    pub const TXN: &str = "/etcdserverpb.KV/Txn";
-    pub const COMPACT: &str = "/etcdserverpb.KV/Compact";
-    pub const HASH_KV: &str = "/etcdserverpb.Maintenance/HashKV";
-    pub const DEFRAGMENT: &str = "/etcdserverpb.Maintenance/Defragment";
-    pub const WATCH: &str = "/etcdserverpb.Watch/Watch";
-    pub const GRANT: &str = "/etcdserverpb.Lease/LeaseGrant";
-    pub const REVOKE: &str = "/etcdserverpb.Lease/LeaseRevoke";
-    pub const TIME_TO_LIVE: &str = "/etcdserverpb.Lease/LeaseTimeToLive";
-    pub const STATUS: &str = "/etcdserverpb.Maintenance/Status";
-    pub const ALARM: &str = "/etcdserverpb.Maintenance/Alarm";
+pub(crate) mod path {
+    pub(crate) const RANGE: &str = "/etcdserverpb.KV/Range";
+    pub(crate) const PUT: &str = "/etcdserverpb.KV/Put";
+    pub(crate) const DELETE: &str = "/etcdserverpb.KV/DeleteRange";
+    pub(crate) const TXN: &str = "/etcdserverpb.KV/Txn";
+    pub(crate) const COMPACT: &str = "/etcdserverpb.KV/Compact";
+    pub(crate) const HASH_KV: &str = "/etcdserverpb.Maintenance/HashKV";
+    pub(crate) const DEFRAGMENT: &str = "/etcdserverpb.Maintenance/Defragment";
+    pub(crate) const WATCH: &str = "/etcdserverpb.Watch/Watch";
+    pub(crate) const GRANT: &str = "/etcdserverpb.Lease/LeaseGrant";
+    pub(crate) const REVOKE: &str = "/etcdserverpb.Lease/LeaseRevoke";
+    pub(crate) const TIME_TO_LIVE: &str = "/etcdserverpb.Lease/LeaseTimeToLive";
+    pub(crate) const STATUS: &str = "/etcdserverpb.Maintenance/Status";
+    pub(crate) const ALARM: &str = "/etcdserverpb.Maintenance/Alarm";
 }
 
 /// The first integer field with this number, or 0 if there is none, as in protobuf.
-pub fn integer(message: &[u8], number: u32) -> i64 {
+pub(crate) fn integer(message: &[u8], number: u32) -> i64 {
     let mut reader = Reader::new(message);
     while let Some(field) = reader.next().expect("the answer decodes") {
         if let (true, Value::Varint(value)) = (field.number == number, field.value) {
@@ -360,7 +360,7 @@ pub fn integer(message: &[u8], number: u32) -> i64 {
 }
 
 /// All length-delimited fields with this number.
-pub fn nested(message: &[u8], number: u32) -> Vec<&[u8]> {
+pub(crate) fn nested(message: &[u8], number: u32) -> Vec<&[u8]> {
     let mut found = Vec::new();
     let mut reader = Reader::new(message);
     while let Some(field) = reader.next().expect("the answer decodes") {
@@ -372,18 +372,18 @@ pub fn nested(message: &[u8], number: u32) -> Vec<&[u8]> {
 }
 
 /// A field in the header of an answer: 1 is the cluster id, 2 the member id, 3 the revision, 4 the term.
-pub fn header(answer: &[u8], number: u32) -> i64 {
+pub(crate) fn header(answer: &[u8], number: u32) -> i64 {
     nested(answer, 1).first().map_or(0, |header| integer(header, number))
 }
 
 /// The revision in the header of an answer.
-pub fn revision(answer: &[u8]) -> i64 {
+pub(crate) fn revision(answer: &[u8]) -> i64 {
     header(answer, 3)
 }
 
 /// A key with its value, as an answer contains it.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct KeyValue {
+pub(crate) struct KeyValue {
     /// The name of the key.
     pub key: Vec<u8>,
     /// The value.
@@ -398,7 +398,7 @@ pub struct KeyValue {
 
 impl KeyValue {
     /// Decodes an mvccpb.KeyValue.
-    pub fn decode(message: &[u8]) -> KeyValue {
+    pub(crate) fn decode(message: &[u8]) -> KeyValue {
         let bytes = |number| nested(message, number).first().map(|bytes| bytes.to_vec()).unwrap_or_default();
         KeyValue {
             key: bytes(1),
@@ -411,7 +411,7 @@ impl KeyValue {
 }
 
 /// A put without options.
-pub fn put(key: &[u8], value: &[u8]) -> PutRequest {
+pub(crate) fn put(key: &[u8], value: &[u8]) -> PutRequest {
     PutRequest {
         key: Bytes::copy_from_slice(key),
         value: Bytes::copy_from_slice(value),
@@ -420,17 +420,17 @@ pub fn put(key: &[u8], value: &[u8]) -> PutRequest {
 }
 
 /// A transaction of puts without conditions.
-pub fn puts(puts: impl IntoIterator<Item = PutRequest>) -> TxnRequest {
+pub(crate) fn puts(puts: impl IntoIterator<Item = PutRequest>) -> TxnRequest {
     TxnRequest { success: puts.into_iter().map(RequestOp::Put).collect(), ..TxnRequest::default() }
 }
 
 /// A range that reads one key.
-pub fn get(key: &[u8]) -> RangeRequest {
+pub(crate) fn get(key: &[u8]) -> RangeRequest {
     RangeRequest { key: Bytes::copy_from_slice(key), ..RangeRequest::default() }
 }
 
 /// A range that reads all keys.
-pub fn everything() -> RangeRequest {
+pub(crate) fn everything() -> RangeRequest {
     RangeRequest {
         key: Bytes::from_static(b"\0"),
         range_end: Bytes::from_static(b"\0"),
@@ -439,7 +439,7 @@ pub fn everything() -> RangeRequest {
 }
 
 /// The request for a watch of all keys from now on.
-pub fn watch_everything() -> WatchRequest {
+pub(crate) fn watch_everything() -> WatchRequest {
     WatchRequest::Create(WatchCreateRequest {
         key: Bytes::from_static(b"\0"),
         range_end: Bytes::from_static(b"\0"),
@@ -448,34 +448,34 @@ pub fn watch_everything() -> WatchRequest {
 }
 
 /// The keys in the answer to a range.
-pub fn keys(answer: &[u8]) -> Vec<KeyValue> {
+pub(crate) fn keys(answer: &[u8]) -> Vec<KeyValue> {
     nested(answer, 2).into_iter().map(KeyValue::decode).collect()
 }
 
 /// The index and the term of the log, from the server's status.
-pub fn raft_position(client: &mut Client) -> (i64, i64) {
+pub(crate) fn raft_position(client: &mut Client) -> (i64, i64) {
     let status = client.unary(path::STATUS, &EmptyRequest).expect("the server says its status");
     (integer(&status, 5), integer(&status, 6))
 }
 
 /// Grants a lease with this TTL in seconds, and returns its id.
-pub fn grant(client: &mut Client, ttl: i64) -> i64 {
+pub(crate) fn grant(client: &mut Client, ttl: i64) -> i64 {
     let answer = client.unary(path::GRANT, &LeaseGrantRequest { ttl, id: 0 }).expect("the lease is granted");
     integer(&answer, 2)
 }
 
 /// A compaction that is answered only when the space is free.
-pub fn compaction(revision: i64) -> CompactionRequest {
+pub(crate) fn compaction(revision: i64) -> CompactionRequest {
     CompactionRequest { revision, physical: true }
 }
 
 /// Asks for a path over HTTP/1 and returns the whole answer.
-pub fn ask(port: u16, path: &str) -> String {
+pub(crate) fn ask(port: u16, path: &str) -> String {
     exchange(port, &format!("GET {path} HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n"))
 }
 
 /// Sends a request over HTTP/1, which has to ask for the end of the connection, and returns the whole answer.
-pub fn exchange(port: u16, request: &str) -> String {
+pub(crate) fn exchange(port: u16, request: &str) -> String {
     let mut socket = TcpStream::connect(("127.0.0.1", port)).expect("it listens");
     socket.set_read_timeout(Some(PATIENCE)).expect("is set");
     // The request is sent in one piece. A server that closes the connection after the first bytes would

@@ -14,7 +14,7 @@ const DEPTH: usize = 32;
 
 /// One write. No other write has the same keys.
 #[derive(Clone, Debug)]
-pub struct Write {
+pub(crate) struct Write {
     /// One key, or two that are written in one transaction.
     keys: Vec<Vec<u8>>,
     value: Vec<u8>,
@@ -22,7 +22,7 @@ pub struct Write {
 
 /// What one writer has observed.
 #[derive(Default)]
-pub struct Report {
+pub(crate) struct Report {
     /// The acknowledged writes, with their revisions.
     pub acknowledged: Vec<(Write, i64)>,
     /// The writes whose result is unknown.
@@ -35,20 +35,20 @@ pub struct Report {
 
 /// A counter of the acknowledged writes of all writers.
 #[derive(Default)]
-pub struct Count {
+pub(crate) struct Count {
     count: Mutex<u64>,
     more: Condvar,
 }
 
 impl Count {
     /// Counts one more write.
-    pub fn add_one(&self) {
+    pub(crate) fn add_one(&self) {
         *self.count.lock().expect("not poisoned") += 1;
         self.more.notify_all();
     }
 
     /// Waits until this many writes are acknowledged, or until no writer is left.
-    pub fn wait_for(&self, writes: u64, is_over: impl Fn() -> bool) {
+    pub(crate) fn wait_for(&self, writes: u64, is_over: impl Fn() -> bool) {
         let mut count = self.count.lock().expect("not poisoned");
         while *count < writes && !is_over() {
             // Writers that end do not notify this thread, so it wakes now and then.
@@ -58,7 +58,7 @@ impl Count {
 }
 
 /// Writers that work on connections of their own until these end.
-pub struct Load {
+pub(crate) struct Load {
     writers: Vec<JoinHandle<Report>>,
     reader: JoinHandle<i64>,
     done: Arc<Count>,
@@ -67,7 +67,7 @@ pub struct Load {
 impl Load {
     /// Starts four writers and a reader. `name` makes their keys unique, and values have up to `value_bytes`
     /// bytes.
-    pub fn start(endpoint: &Endpoint, name: &str, value_bytes: usize) -> Load {
+    pub(crate) fn start(endpoint: &Endpoint, name: &str, value_bytes: usize) -> Load {
         let done = Arc::new(Count::default());
         let writers = (0..4)
             .map(|writer| {
@@ -82,13 +82,13 @@ impl Load {
     }
 
     /// Waits until this many writes are acknowledged, or until all writers have ended.
-    pub fn wait_for(&self, writes: u64) {
+    pub(crate) fn wait_for(&self, writes: u64) {
         self.done.wait_for(writes, || self.writers.iter().all(JoinHandle::is_finished));
     }
 
     /// Waits for the end of all connections. Returns the reports of the writers, and the newest revision that
     /// the reader saw.
-    pub fn join(self) -> (Vec<Report>, i64) {
+    pub(crate) fn join(self) -> (Vec<Report>, i64) {
         let reports = self.writers.into_iter().map(|writer| writer.join().expect("a writer")).collect();
         (reports, self.reader.join().expect("the reader"))
     }
@@ -170,7 +170,7 @@ fn read(endpoint: &Endpoint) -> i64 {
 
 /// What a data directory has to contain.
 #[derive(Default)]
-pub struct Expected {
+pub(crate) struct Expected {
     known: BTreeMap<Vec<u8>, (Vec<u8>, i64)>,
     unknown: HashMap<Vec<u8>, Write>,
     newest: i64,
@@ -178,7 +178,7 @@ pub struct Expected {
 
 impl Expected {
     /// Adds what the writers have observed.
-    pub fn add(&mut self, reports: Vec<Report>, newest_read: i64) {
+    pub(crate) fn add(&mut self, reports: Vec<Report>, newest_read: i64) {
         self.newest = self.newest.max(newest_read);
         for report in reports {
             for (write, revision) in report.acknowledged {
@@ -196,7 +196,7 @@ impl Expected {
     }
 
     /// The number of keys that have to be there.
-    pub fn len(&self) -> usize {
+    pub(crate) fn len(&self) -> usize {
         self.known.len()
     }
 
@@ -204,7 +204,7 @@ impl Expected {
     ///
     /// Every write raises the revision by one, and no write overwrites another. The revisions of all keys
     /// therefore have no gap.
-    pub fn check(&mut self, client: &mut Client) {
+    pub(crate) fn check(&mut self, client: &mut Client) {
         let answer = client.unary(path::RANGE, &everything()).expect("the server reads");
         let newest = revision(&answer);
         assert!(newest >= self.newest, "revision {} was seen, now it is {newest}", self.newest);

@@ -25,7 +25,7 @@ type Ended = bool;
 const READY: &str = "ready to serve client requests";
 
 /// A running server. It is killed when this value is dropped.
-pub struct Server {
+pub(crate) struct Server {
     child: Child,
     log: Arc<Log>,
     /// The address at which it listens when it is ready.
@@ -36,18 +36,18 @@ pub struct Server {
 const IO: &str = "ETCHD_TEST_IO";
 
 /// True if the servers run under a filter of system calls.
-pub fn is_contained() -> bool {
+pub(crate) fn is_contained() -> bool {
     std::env::var(IO).is_ok_and(|kind| kind == "contained")
 }
 
 /// The server under test: the one that `ETCHD_TEST_SERVER` names, or else the one that cargo has built.
-pub fn program_path() -> PathBuf {
+pub(crate) fn program_path() -> PathBuf {
     std::env::var_os("ETCHD_TEST_SERVER").map_or(env!("CARGO_BIN_EXE_etchd").into(), PathBuf::from)
 }
 
 /// The program without arguments and without the caller's `ETCD_` variables, with the implementation of I/O
 /// that [`IO`] selects.
-pub fn program() -> Command {
+pub(crate) fn program() -> Command {
     let mut command = bare_program();
     match std::env::var(IO).as_deref() {
         Err(_) => {}
@@ -58,19 +58,19 @@ pub fn program() -> Command {
 }
 
 /// The program without arguments and without the caller's `ETCD_` variables. [`IO`] has no effect.
-pub fn bare_program() -> Command {
+pub(crate) fn bare_program() -> Command {
     let mut command = Command::new(program_path());
     command.env_clear().stdin(Stdio::null());
     command
 }
 
 /// The command for a server with this data directory and port.
-pub fn on(data: &Path, port: u16) -> Command {
+pub(crate) fn on(data: &Path, port: u16) -> Command {
     directed(program(), data, port)
 }
 
 /// Adds this data directory and port to a given command.
-pub fn directed(mut command: Command, data: &Path, port: u16) -> Command {
+pub(crate) fn directed(mut command: Command, data: &Path, port: u16) -> Command {
     let url = format!("http://127.0.0.1:{port}");
     command.arg("--data-dir").arg(data);
     command.args(["--listen-client-urls", &url, "--advertise-client-urls", &url]);
@@ -80,13 +80,13 @@ pub fn directed(mut command: Command, data: &Path, port: u16) -> Command {
 
 impl Server {
     /// Starts a server without waiting until it is ready.
-    pub fn spawn(command: &mut Command, endpoint: Endpoint) -> Server {
+    pub(crate) fn spawn(command: &mut Command, endpoint: Endpoint) -> Server {
         let child = command.stderr(Stdio::piped()).spawn().expect("the program starts");
         Server::control(child, endpoint)
     }
 
     /// Controls a process that was started with its standard error piped.
-    pub fn control(mut child: Child, endpoint: Endpoint) -> Server {
+    pub(crate) fn control(mut child: Child, endpoint: Endpoint) -> Server {
         let log = Arc::new(Log::default());
         let (errors, target) = (child.stderr.take().expect("it is piped"), Arc::clone(&log));
         std::thread::spawn(move || {
@@ -101,29 +101,29 @@ impl Server {
     }
 
     /// Starts a server with this data directory and port, and waits until it is ready.
-    pub fn start(data: &Path, port: u16) -> Server {
+    pub(crate) fn start(data: &Path, port: u16) -> Server {
         Server::start_with(&mut on(data, port), port)
     }
 
     /// Starts a server with the caller's command, and waits until it is ready.
-    pub fn start_with(command: &mut Command, port: u16) -> Server {
+    pub(crate) fn start_with(command: &mut Command, port: u16) -> Server {
         let server = Server::spawn(command, Endpoint::Tcp(port));
         server.wait_ready();
         server
     }
 
     /// Waits until the server is ready.
-    pub fn wait_ready(&self) {
+    pub(crate) fn wait_ready(&self) {
         self.wait_line(READY);
     }
 
     /// Waits until the server is ready. If it ends before that, the error says why.
-    pub fn try_ready(&self) -> Result<(), String> {
+    pub(crate) fn try_ready(&self) -> Result<(), String> {
         self.find_line(READY).map(drop)
     }
 
     /// Waits for a line of the log that contains this text.
-    pub fn wait_line(&self, text: &str) -> String {
+    pub(crate) fn wait_line(&self, text: &str) -> String {
         self.find_line(text).unwrap_or_else(|reason| panic!("{reason}"))
     }
 
@@ -146,28 +146,28 @@ impl Server {
     }
 
     /// The whole log so far.
-    pub fn log(&self) -> String {
+    pub(crate) fn log(&self) -> String {
         self.log.lines.lock().unwrap_or_else(PoisonError::into_inner).0.join("\n")
     }
 
     /// Opens a new connection to the server.
-    pub fn connect(&self) -> Client {
+    pub(crate) fn connect(&self) -> Client {
         Client::connect(&self.endpoint).expect("a ready server takes connections")
     }
 
     /// Sends a signal to the server.
-    pub fn signal(&self, number: i32) {
+    pub(crate) fn signal(&self, number: i32) {
         signal(&self.child, number);
     }
 
     /// Sends `kill -9`. The kernel may still hold the files and the port of the process when this returns.
-    pub fn kill(&mut self) {
+    pub(crate) fn kill(&mut self) {
         self.signal(libc::SIGKILL);
         self.child.wait().expect("waits for the child");
     }
 
     /// Waits for the end of the process.
-    pub fn wait_exit(&mut self) -> ExitStatus {
+    pub(crate) fn wait_exit(&mut self) -> ExitStatus {
         self.wait_exit_unless("\0")
     }
 
@@ -186,7 +186,7 @@ impl Server {
     }
 
     /// Asks the server to stop and waits for its end. All data is then on disk.
-    pub fn stop(mut self) {
+    pub(crate) fn stop(mut self) {
         self.signal(libc::SIGTERM);
         let status = self.wait_exit();
         assert_eq!(status.signal(), Some(libc::SIGTERM), "{status}:\n{}", self.log());
@@ -208,7 +208,7 @@ impl Server {
     }
 
     /// How often each thread with this name has gone to sleep voluntarily.
-    pub fn sleeps(&self, thread: &str) -> Vec<u64> {
+    pub(crate) fn sleeps(&self, thread: &str) -> Vec<u64> {
         let tasks =
             std::fs::read_dir(format!("/proc/{}/task", self.child.id())).expect("the process is there");
         let paths = tasks.map(|task| task.expect("a thread").path());
@@ -226,12 +226,12 @@ impl Server {
     }
 
     /// The resident memory in bytes.
-    pub fn resident_bytes(&self) -> u64 {
+    pub(crate) fn resident_bytes(&self) -> u64 {
         self.memory_bytes("VmRSS:")
     }
 
     /// The largest resident memory so far, in bytes.
-    pub fn resident_bytes_peak(&self) -> u64 {
+    pub(crate) fn resident_bytes_peak(&self) -> u64 {
         self.memory_bytes("VmHWM:")
     }
 
@@ -253,25 +253,25 @@ impl Drop for Server {
 }
 
 /// Starts a server that has to refuse its start. Returns its exit code and its log.
-pub fn refused(command: &mut Command) -> (Option<i32>, String) {
+pub(crate) fn refused(command: &mut Command) -> (Option<i32>, String) {
     let mut server = Server::spawn(command, Endpoint::Tcp(0));
     let status = server.wait_exit_unless(READY);
     (status.code(), server.log())
 }
 
 /// Receives what a server sends to systemd by `NOTIFY_SOCKET`.
-pub struct Init(UnixDatagram);
+pub(crate) struct Init(UnixDatagram);
 
 impl Init {
     /// Listens on a socket at this path.
-    pub fn at(socket: &Path) -> Init {
+    pub(crate) fn at(socket: &Path) -> Init {
         let init = UnixDatagram::bind(socket).expect("binds");
         init.set_read_timeout(Some(PATIENCE)).expect("is set");
         Init(init)
     }
 
     /// Waits for a message that has this line, and returns the whole message.
-    pub fn wait_for(&self, line: &str) -> String {
+    pub(crate) fn wait_for(&self, line: &str) -> String {
         let mut message = [0; 256];
         loop {
             let length = self.0.recv(&mut message).unwrap_or_else(|error| panic!("no {line:?}: {error}"));

@@ -12,11 +12,11 @@ use std::sync::atomic::{AtomicU16, AtomicU32, Ordering};
 use std::time::Duration;
 
 /// A directory that is removed with its content when this value is dropped. A test that fails keeps it.
-pub struct Scratch(pub PathBuf);
+pub(crate) struct Scratch(pub PathBuf);
 
 impl Scratch {
     /// Creates a directory below the one for temporary files.
-    pub fn new(name: &str) -> Scratch {
+    pub(crate) fn new(name: &str) -> Scratch {
         static COUNT: AtomicU32 = AtomicU32::new(0);
         let count = COUNT.fetch_add(1, Ordering::Relaxed);
         let path = std::env::temp_dir().join(format!("etchd-crash-{}-{count}-{name}", std::process::id()));
@@ -37,7 +37,7 @@ impl Drop for Scratch {
 
 /// A free port. It is outside of the range from which the kernel assigns ports, so that it is still free when
 /// a server restarts.
-pub fn free_port() -> u16 {
+pub(crate) fn free_port() -> u16 {
     static NEXT: AtomicU16 = AtomicU16::new(0);
     let first = 12_000 + (std::process::id() % 190) as u16 * 100;
     loop {
@@ -49,7 +49,7 @@ pub fn free_port() -> u16 {
 }
 
 /// Sends a signal to a child that was not waited for yet.
-pub fn signal(child: &std::process::Child, signal: i32) {
+pub(crate) fn signal(child: &std::process::Child, signal: i32) {
     let id = i32::try_from(child.id()).expect("process ids are small");
     // SAFETY: kill takes no pointers. The child has not been waited for, so the number still belongs to it.
     assert_eq!(unsafe { libc::kill(id, signal) }, 0, "{}", io::Error::last_os_error());
@@ -249,12 +249,12 @@ fn error(number: i32) -> u32 {
 }
 
 /// Makes all calls of io_uring fail with this error for the program of `command`. All other calls work.
-pub fn refuse_io_uring(command: &mut Command, number: i32) {
+pub(crate) fn refuse_io_uring(command: &mut Command, number: i32) {
     refuse_calls(command, &IO_URING, number);
 }
 
 /// Makes these calls fail with this error for the program of `command`. All other calls work.
-pub fn refuse_calls(command: &mut Command, calls: &[libc::c_long], number: i32) {
+pub(crate) fn refuse_calls(command: &mut Command, calls: &[libc::c_long], number: i32) {
     let mut filter = Filter::new();
     calls.iter().for_each(|call| filter.on(*call, error(number)));
     filter.otherwise(libc::SECCOMP_RET_ALLOW);
@@ -263,7 +263,7 @@ pub fn refuse_calls(command: &mut Command, calls: &[libc::c_long], number: i32) 
 
 /// Runs the program of `command` as a systemd unit with `SystemCallFilter=~@resources` does: a process that makes one
 /// of these calls is killed at once.
-pub fn harden(command: &mut Command) {
+pub(crate) fn harden(command: &mut Command) {
     const RESOURCES: [libc::c_long; 11] = [
         libc::SYS_ioprio_set,
         libc::SYS_mbind,
@@ -281,7 +281,7 @@ pub fn harden(command: &mut Command) {
 }
 
 /// Has the program of `command` killed at once if it makes one of these calls. All other calls work.
-pub fn kill_at_calls(command: &mut Command, calls: &[libc::c_long]) {
+pub(crate) fn kill_at_calls(command: &mut Command, calls: &[libc::c_long]) {
     let mut filter = Filter::new();
     calls.iter().for_each(|call| filter.on(*call, libc::SECCOMP_RET_KILL_PROCESS));
     filter.otherwise(libc::SECCOMP_RET_ALLOW);
@@ -290,7 +290,7 @@ pub fn kill_at_calls(command: &mut Command, calls: &[libc::c_long]) {
 
 /// Runs the program of `command` under a filter like the default one of container runtimes. Everything that
 /// is not on the list is forbidden, including io_uring, and new processes can't get namespaces of their own.
-pub fn contain(command: &mut Command) {
+pub(crate) fn contain(command: &mut Command) {
     /// The flags of clone that create namespaces.
     const NAME_SPACES: u32 = 0x7e02_0000;
     let mut filter = Filter::new();
@@ -312,7 +312,7 @@ pub fn contain(command: &mut Command) {
 
 /// Runs the program of `command` as the user nobody, with this limit of locked memory in bytes. Only root can
 /// do this.
-pub fn as_nobody(command: &mut Command, locked_bytes: u64) {
+pub(crate) fn as_nobody(command: &mut Command, locked_bytes: u64) {
     let limit = libc::rlimit { rlim_cur: locked_bytes, rlim_max: locked_bytes };
     let set = move || {
         // SAFETY: the kernel reads one limit, which lives longer than the call.
@@ -325,16 +325,16 @@ pub fn as_nobody(command: &mut Command, locked_bytes: u64) {
 }
 
 /// The id of the user without any permissions.
-pub const NOBODY: u32 = 65_534;
+pub(crate) const NOBODY: u32 = 65_534;
 
 /// True if the tests run as root, who may mount file systems and run programs as other users.
-pub fn is_root() -> bool {
+pub(crate) fn is_root() -> bool {
     // SAFETY: the call takes nothing and can't fail.
     unsafe { libc::geteuid() == 0 }
 }
 
 /// A mounted file system: an ext4 or a btrfs in a file, or a ramfs.
-pub struct FileSystem {
+pub(crate) struct FileSystem {
     mounted: bool,
     image: PathBuf,
     /// The directory at which it is mounted.
@@ -347,7 +347,7 @@ impl FileSystem {
     ///
     /// # Errors
     /// The reason why this machine or user can't do it.
-    pub fn new(name: &str, bytes: u64) -> Result<FileSystem, String> {
+    pub(crate) fn new(name: &str, bytes: u64) -> Result<FileSystem, String> {
         FileSystem::made(name, bytes, make_ext4)
     }
 
@@ -355,7 +355,7 @@ impl FileSystem {
     ///
     /// # Errors
     /// The reason why this machine or user can't do it.
-    pub fn btrfs(name: &str, bytes: u64) -> Result<FileSystem, String> {
+    pub(crate) fn btrfs(name: &str, bytes: u64) -> Result<FileSystem, String> {
         FileSystem::made(name, bytes, |image| run(Command::new("mkfs.btrfs").arg("-q").arg(image)))
     }
 
@@ -384,7 +384,7 @@ impl FileSystem {
     ///
     /// # Errors
     /// The reason why this machine or user can't do it.
-    pub fn of(image: PathBuf, path: PathBuf) -> Result<FileSystem, String> {
+    pub(crate) fn of(image: PathBuf, path: PathBuf) -> Result<FileSystem, String> {
         let mut system = FileSystem { mounted: false, image, path, _scratch: None };
         system.mount()?;
         Ok(system)
@@ -394,7 +394,7 @@ impl FileSystem {
     ///
     /// # Errors
     /// The reason why this machine or user can't do it.
-    pub fn without_direct(name: &str) -> Result<FileSystem, String> {
+    pub(crate) fn without_direct(name: &str) -> Result<FileSystem, String> {
         if !is_root() {
             return Err("only root can mount".to_owned());
         }
@@ -406,14 +406,14 @@ impl FileSystem {
     }
 
     /// Mounts the file system, also after it was unmounted.
-    pub fn mount(&mut self) -> Result<(), String> {
+    pub(crate) fn mount(&mut self) -> Result<(), String> {
         run(Command::new("mount").args(["-o", "loop"]).arg(&self.image).arg(&self.path))?;
         self.mounted = true;
         Ok(())
     }
 
     /// Unmounts the file system.
-    pub fn unmount(&mut self) {
+    pub(crate) fn unmount(&mut self) {
         self.mounted = false;
         if let Err(error) = unmount(&self.path) {
             eprintln!("{} stays mounted: {error}", self.path.display());
@@ -422,7 +422,7 @@ impl FileSystem {
 
     /// Cuts the file system off from its device, like a power failure. Unsynced data is lost, and every later
     /// operation fails.
-    pub fn cut_power(&self) {
+    pub(crate) fn cut_power(&self) {
         /// The ioctl `EXT4_IOC_SHUTDOWN`, and its flag "without flushing the journal".
         const SHUTDOWN: libc::c_ulong = 0x8004_587d;
         const WITHOUT_FLUSH: u32 = 2;
@@ -444,7 +444,7 @@ impl Drop for FileSystem {
 
 /// Unmounts the file system at this path. This may take some time, because the kernel may still hold files of
 /// a killed process.
-pub fn unmount(path: &Path) -> io::Result<()> {
+pub(crate) fn unmount(path: &Path) -> io::Result<()> {
     const PAUSE: Duration = Duration::from_millis(2);
     const PAUSES_MAX: u32 = 30_000;
     let path = CString::new(path.as_os_str().as_bytes())?;
@@ -464,7 +464,7 @@ pub fn unmount(path: &Path) -> io::Result<()> {
 }
 
 /// Creates an ext4 in a file without changing the size of the file.
-pub fn make_ext4(image: &Path) -> Result<(), String> {
+pub(crate) fn make_ext4(image: &Path) -> Result<(), String> {
     run(Command::new("mkfs.ext4").args(["-q", "-F", "-m", "0"]).arg(image))
 }
 
@@ -477,7 +477,7 @@ fn run(command: &mut Command) -> Result<(), String> {
 }
 
 /// Copies a directory with its whole content. Links stay links.
-pub fn copy(from: &Path, to: &Path) {
+pub(crate) fn copy(from: &Path, to: &Path) {
     fs::create_dir(to).expect("makes a directory");
     for entry in fs::read_dir(from).expect("lists") {
         let entry = entry.expect("lists");

@@ -19,14 +19,14 @@ use crate::crash::server::{Server, on};
 use crate::crash::system::{Scratch, free_port};
 
 /// The least number of frames that a flood sends.
-pub const FRAMES: u64 = 1_000_000;
+pub(crate) const FRAMES: u64 = 1_000_000;
 /// A flood ends after this number of frames, whatever the other client has done until then.
 const FRAMES_MAX: u64 = 2 * FRAMES;
 /// The number of puts that the other client makes during a flood.
-pub const PUTS: usize = 1_000;
+pub(crate) const PUTS: usize = 1_000;
 /// How much the server's resident memory may grow at any moment of a flood: 8 MiB, and the freed blocks that a core keeps.
 /// Those count twice, because they lie scattered and hold on to the pages around them.
-pub const GROWTH_BYTES_MAX: u64 = (8 << 20) + 2 * limits::shard::FREE_BYTES_MAX as u64;
+pub(crate) const GROWTH_BYTES_MAX: u64 = (8 << 20) + 2 * limits::shard::FREE_BYTES_MAX as u64;
 /// The number of bytes that are written at once.
 const BATCH_BYTES: usize = 64 * 1024;
 /// A client that does not read the answers opens a new connection if the server takes none of its frames for
@@ -41,7 +41,7 @@ const HOPELESS: u64 = 8;
 const LISTED_VALUE_BYTES: usize = 100;
 
 /// The frames that are still to be sent to the server, and the counters of the connection.
-pub struct Wire {
+pub(crate) struct Wire {
     /// The encoded frames.
     pub out: Vec<u8>,
     /// The number of frames so far.
@@ -52,7 +52,7 @@ pub struct Wire {
 
 impl Wire {
     /// Appends a frame of any type.
-    pub fn raw(&mut self, kind: u8, flags: u8, stream: u32, payload: &[u8]) {
+    pub(crate) fn raw(&mut self, kind: u8, flags: u8, stream: u32, payload: &[u8]) {
         let length = u32::try_from(payload.len()).expect("frames are short");
         self.out.extend_from_slice(&FrameHead { length, kind, flags, stream }.to_bytes());
         self.out.extend_from_slice(payload);
@@ -60,31 +60,31 @@ impl Wire {
     }
 
     /// True before the first stream of the connection.
-    pub fn is_new(&self) -> bool {
+    pub(crate) fn is_new(&self) -> bool {
         self.stream == 1
     }
 
     /// The id of a new stream.
-    pub fn open(&mut self) -> u32 {
+    pub(crate) fn open(&mut self) -> u32 {
         let stream = self.stream;
         self.stream += 2;
         stream
     }
 
     /// Appends the HEADERS frame of a call, and returns its stream.
-    pub fn call(&mut self, path: &str, extra: &[(&str, &str)]) -> u32 {
+    pub(crate) fn call(&mut self, path: &str, extra: &[(&str, &str)]) -> u32 {
         let stream = self.open();
         self.raw(kind::HEADERS, flag::END_HEADERS, stream, &head(path, extra));
         stream
     }
 
     /// Appends a DATA frame with one message.
-    pub fn message(&mut self, stream: u32, message: &[u8], end: bool) {
+    pub(crate) fn message(&mut self, stream: u32, message: &[u8], end: bool) {
         self.data(stream, false, message, end);
     }
 
     /// Appends a DATA frame with one compressed message. The call has to announce the compression.
-    pub fn compressed_message(&mut self, stream: u32, message: &[u8], end: bool) {
+    pub(crate) fn compressed_message(&mut self, stream: u32, message: &[u8], end: bool) {
         self.data(stream, true, message, end);
     }
 
@@ -95,23 +95,23 @@ impl Wire {
     }
 
     /// Appends an RST_STREAM frame with the code CANCEL.
-    pub fn reset(&mut self, stream: u32) {
+    pub(crate) fn reset(&mut self, stream: u32) {
         self.raw(kind::RST_STREAM, 0, stream, &8_u32.to_be_bytes());
     }
 
     /// Appends a WINDOW_UPDATE frame.
-    pub fn window(&mut self, stream: u32, increment: u32) {
+    pub(crate) fn window(&mut self, stream: u32, increment: u32) {
         self.raw(kind::WINDOW_UPDATE, 0, stream, &increment.to_be_bytes());
     }
 }
 
 /// The header block of a call.
-pub fn head(path: &str, extra: &[(&str, &str)]) -> Vec<u8> {
+pub(crate) fn head(path: &str, extra: &[(&str, &str)]) -> Vec<u8> {
     request::block(path, "etchd", extra)
 }
 
 /// The bounds that an attack has to reach.
-pub enum Breach {
+pub(crate) enum Breach {
     /// The attack has to raise this counter of `/metrics`.
     Of(&'static str),
     /// The attack stays within all bounds.
@@ -121,7 +121,7 @@ pub enum Breach {
 }
 
 /// The description of an attack.
-pub struct Attack {
+pub(crate) struct Attack {
     /// The settings that each connection announces.
     pub settings: Vec<(u16, u32)>,
     /// Whether the client reads the answers.
@@ -143,7 +143,7 @@ pub struct Attack {
 
 impl Attack {
     /// An attack that reads its answers and exceeds this bound.
-    pub fn beyond(breach: &'static str) -> Attack {
+    pub(crate) fn beyond(breach: &'static str) -> Attack {
         Attack {
             settings: vec![(setting::INITIAL_WINDOW_SIZE, 1 << 30)],
             reads: true,
@@ -156,13 +156,13 @@ impl Attack {
     }
 
     /// An attack that reads its answers and stays within all bounds.
-    pub fn within() -> Attack {
+    pub(crate) fn within() -> Attack {
         Attack { breach: Breach::Nothing, ..Attack::beyond("") }
     }
 
     /// An attack that requests answers from many keys, each with a call and a message, and opens no window
     /// for them. Each request is expensive, so there are fewer than a million.
-    pub fn untaken(keys: usize, requests: u64) -> Attack {
+    pub(crate) fn untaken(keys: usize, requests: u64) -> Attack {
         Attack {
             settings: vec![(setting::INITIAL_WINDOW_SIZE, 0)],
             frames: 2 * requests,
@@ -175,14 +175,14 @@ impl Attack {
 
     /// An attack that requests answers from many keys and opens the windows, but does not read from the
     /// socket.
-    pub fn unread(keys: usize, requests: u64) -> Attack {
+    pub(crate) fn unread(keys: usize, requests: u64) -> Attack {
         Attack { settings: Attack::within().settings, reads: false, ..Attack::untaken(keys, requests) }
     }
 }
 
 /// What the hostile client has sent and received.
 #[derive(Debug, Default)]
-pub struct Seen {
+pub(crate) struct Seen {
     /// The number of connections that it opened.
     pub connections: u64,
     /// The number of frames that it sent.
@@ -192,7 +192,7 @@ pub struct Seen {
 }
 
 /// A server that is ready to be attacked.
-pub struct Target {
+pub(crate) struct Target {
     /// The server process.
     pub server: Server,
     /// The port on which the server listens.
@@ -203,12 +203,12 @@ pub struct Target {
 
 impl Target {
     /// Starts a server and lets it serve some calls, so that the memory that every server needs is resident.
-    pub fn start(name: &str) -> Target {
+    pub(crate) fn start(name: &str) -> Target {
         Target::start_with_keys(name, 0)
     }
 
     /// Starts a server with this number of keys that attacks can list.
-    pub fn start_with_keys(name: &str, keys: usize) -> Target {
+    pub(crate) fn start_with_keys(name: &str, keys: usize) -> Target {
         let (scratch, port) = (Scratch::new(name), free_port());
         let data = scratch.0.join("data");
         // Syncs don't matter to floods but would take most of the time. There is one shard because bounds
@@ -224,17 +224,17 @@ impl Target {
     }
 
     /// The most that the server's memory has grown since the start of the test, in bytes.
-    pub fn growth_bytes(&self) -> u64 {
+    pub(crate) fn growth_bytes(&self) -> u64 {
         self.server.resident_bytes_peak().saturating_sub(self.baseline)
     }
 
     /// How much the server's memory is larger now than at the start of the test, in bytes.
-    pub fn growth_bytes_now(&self) -> u64 {
+    pub(crate) fn growth_bytes_now(&self) -> u64 {
         self.server.resident_bytes().saturating_sub(self.baseline)
     }
 
     /// How often a bound was reached, from the metrics.
-    pub fn breaches(&self, bound: &str) -> u64 {
+    pub(crate) fn breaches(&self, bound: &str) -> u64 {
         let line = format!("etchd_client_bounds_reached_total{{bound=\"{bound}\"}} ");
         let text = ask(self.port, "/metrics");
         let value = text.lines().find_map(|l| l.strip_prefix(&line));
@@ -263,21 +263,21 @@ impl Target {
     }
 
     /// All bounds that were reached, for error messages.
-    pub fn breaches_all(&self) -> Vec<String> {
+    pub(crate) fn breaches_all(&self) -> Vec<String> {
         let text = ask(self.port, "/metrics");
         let lines = text.lines().filter_map(|line| line.strip_prefix("etchd_client_bounds_reached_total"));
         lines.filter(|line| !line.ends_with(" 0")).map(str::to_owned).collect()
     }
 
     /// Stops the server in the ordinary way, which shows that it still works.
-    pub fn stop(self) {
+    pub(crate) fn stop(self) {
         self.server.stop();
         drop(self.scratch);
     }
 }
 
 /// Makes puts one after the other on a new connection. All of them have to succeed.
-pub fn serve(server: &Server, puts: usize) {
+pub(crate) fn serve(server: &Server, puts: usize) {
     let mut client = server.connect();
     for number in 0..puts {
         let key = format!("served/{}", number % 100);
@@ -312,7 +312,7 @@ fn put_listed(server: &Server, keys: usize) {
 /// Runs the attack until its frames are sent and the other client has been served, whichever comes later.
 /// `fill` appends some frames. It is called repeatedly, and `Wire::is_new` is true at the first call on each
 /// connection.
-pub fn flood(name: &str, attack: &Attack, fill: impl FnMut(&mut Wire) + Send) -> Seen {
+pub(crate) fn flood(name: &str, attack: &Attack, fill: impl FnMut(&mut Wire) + Send) -> Seen {
     let target = Target::start_with_keys(name, attack.keys);
     let before = if let Breach::Of(bound) = attack.breach { target.breaches(bound) } else { 0 };
     let served = AtomicBool::new(false);

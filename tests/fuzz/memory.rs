@@ -45,7 +45,7 @@ unsafe impl GlobalAlloc for Counting {
 
 /// Runs `body` and returns the largest number of bytes that were allocated at one time, beyond those before
 /// the call.
-pub fn peak_of(body: impl FnOnce()) -> usize {
+pub(crate) fn peak_of(body: impl FnOnce()) -> usize {
     let before = LIVE.get();
     PEAK.set(before);
     body();

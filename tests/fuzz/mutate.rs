@@ -11,12 +11,12 @@ use super::targets::SEGMENT_BYTES;
 const NUMBERS: [u64; 14] =
     [0, 1, 9, 127, 128, 255, 16_383, 16_384, 65_535, 65_536, 0x7fff_ffff, 0xffff_ffff, 1 << 35, u64::MAX];
 
-pub fn below(prng: &mut Prng, bound: usize) -> usize {
+pub(crate) fn below(prng: &mut Prng, bound: usize) -> usize {
     prng.below(bound.max(1) as u64) as usize
 }
 
 /// Makes some changes at any place.
-pub fn bytes(prng: &mut Prng, input: &mut Vec<u8>, others: &[Vec<u8>]) {
+pub(crate) fn bytes(prng: &mut Prng, input: &mut Vec<u8>, others: &[Vec<u8>]) {
     for _ in 0..=below(prng, 6) {
         let at = below(prng, input.len());
         let end = (at + 1 + below(prng, 64)).min(input.len());
@@ -63,7 +63,7 @@ pub fn bytes(prng: &mut Prng, input: &mut Vec<u8>, others: &[Vec<u8>]) {
 }
 
 /// Changes the order and the content of whole frames. Their lengths stay right.
-pub fn frames(prng: &mut Prng, input: &mut Vec<u8>, others: &[Vec<u8>]) {
+pub(crate) fn frames(prng: &mut Prng, input: &mut Vec<u8>, others: &[Vec<u8>]) {
     let mut list = split(input);
     let donors = split(&others[below(prng, others.len())]);
     for _ in 0..=below(prng, 6) {
@@ -109,7 +109,7 @@ fn split(input: &[u8]) -> Vec<(FrameHead, Vec<u8>)> {
 
 /// Changes a log, mostly the numbers in it, and repairs the checksums afterwards, so that the code behind the
 /// checksums is reached.
-pub fn log(prng: &mut Prng, input: &mut [u8]) {
+pub(crate) fn log(prng: &mut Prng, input: &mut [u8]) {
     for _ in 0..=below(prng, 4) {
         let places = places(input);
         let (at, width) = match places.get(below(prng, places.len())) {

@@ -10,7 +10,7 @@ use flate2::read::GzDecoder;
 use flate2::write::GzEncoder;
 
 /// The inputs that a packed file contains.
-pub fn unpack(packed: &[u8]) -> Vec<Vec<u8>> {
+pub(crate) fn unpack(packed: &[u8]) -> Vec<Vec<u8>> {
     let mut bytes = Vec::new();
     GzDecoder::new(packed).read_to_end(&mut bytes).expect("the corpus is whole");
     let (mut rest, mut inputs) = (&bytes[..], Vec::new());
@@ -24,7 +24,7 @@ pub fn unpack(packed: &[u8]) -> Vec<Vec<u8>> {
 }
 
 /// Writes each input into a file of its own.
-pub fn write_out(folder: &Path, inputs: &[Vec<u8>]) {
+pub(crate) fn write_out(folder: &Path, inputs: &[Vec<u8>]) {
     fs::create_dir_all(folder).expect("makes the folder");
     for (nth, input) in inputs.iter().enumerate() {
         fs::write(folder.join(format!("seed-{nth:04}")), input).expect("writes a seed");
@@ -33,7 +33,7 @@ pub fn write_out(folder: &Path, inputs: &[Vec<u8>]) {
 
 /// Packs the files of a folder, the shortest first, until the packed file has reached the size that is worth
 /// keeping.
-pub fn pack(folder: &Path, target: &Path) {
+pub(crate) fn pack(folder: &Path, target: &Path) {
     const BYTES_MAX: usize = 24 * 1024;
     let files = fs::read_dir(folder).expect("lists the inputs").map(|file| file.expect("lists").path());
     let mut inputs: Vec<Vec<u8>> = files.map(|path| fs::read(path).expect("reads an input")).collect();

@@ -18,7 +18,7 @@ use etchd_store::mvcc::Store;
 use super::targets::{NAME, NOW, SEGMENT_BYTES, carry_out, log_config, member};
 
 /// The valid inputs of a target.
-pub fn of(target: &str) -> Vec<Vec<u8>> {
+pub(crate) fn of(target: &str) -> Vec<Vec<u8>> {
     match target {
         "frames" => connections(),
         "http1" => requests_over_http1(),

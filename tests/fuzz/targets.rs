@@ -48,14 +48,14 @@ use etchd_stdx::types::{LogIndex, Revision};
 use etchd_store::mvcc::{Marks, salvage_segment};
 
 /// A target, and the memory that it may use: a fixed number of bytes, plus a number for each byte of input.
-pub struct Target {
+pub(crate) struct Target {
     pub name: &'static str,
     pub run: fn(&[u8]),
     pub bytes_max: usize,
     pub bytes_max_per_byte: usize,
 }
 
-pub const ALL: [Target; 16] = [
+pub(crate) const ALL: [Target; 16] = [
     // The decompressed message, which exists twice for a moment, and the answers of the session.
     Target { name: "frames", run: frames, bytes_max: 16 << 20, bytes_max_per_byte: 64 },
     Target { name: "http1", run: http1, bytes_max: 1 << 20, bytes_max_per_byte: 16 },
@@ -86,12 +86,12 @@ pub const ALL: [Target; 16] = [
 
 /// The connection of a client. The bytes arrive in parts, and the application answers requests, ends streams
 /// and forgets them.
-pub fn frames(input: &[u8]) {
+pub(crate) fn frames(input: &[u8]) {
     connection(input, Protocols::Both);
 }
 
 /// The connection of a client at a listener that speaks only HTTP/1.
-pub fn http1(input: &[u8]) {
+pub(crate) fn http1(input: &[u8]) {
     connection(input, Protocols::Http);
 }
 
@@ -218,7 +218,7 @@ fn answer(session: &mut Session, event: SessionEvent, turn: usize, now: Monotoni
 }
 
 /// Bodies of the JSON gateway. The first byte selects the path.
-pub fn json(input: &[u8]) {
+pub(crate) fn json(input: &[u8]) {
     const PATHS: [&str; 5] = ["kv/txn", "kv/range", "watch", "auth/role/grant", "cluster/member/add"];
     let Some((first, body)) = input.split_first() else { return };
     let request = HttpRequest {
@@ -248,7 +248,7 @@ pub fn json(input: &[u8]) {
 }
 
 /// A configuration file, with all rules for its settings.
-pub fn configuration(input: &[u8]) {
+pub(crate) fn configuration(input: &[u8]) {
     let files = options::Files { read: &|_| Ok(input.to_vec()), exists: &|_| false };
     let arguments = ["--config-file=etcd.yml".to_owned()];
     if let Ok(Command::Serve(options, _)) = options::parse(&arguments, &[], &files) {
@@ -277,7 +277,7 @@ const VARYING: &[u8] = b"grpc-timeout";
 
 /// Header blocks, one after the other. Each follows its length in two bytes. A second decoder passes over those that have
 /// an outline.
-pub fn hpack(input: &[u8]) {
+pub(crate) fn hpack(input: &[u8]) {
     let (mut decoder, mut passing) = (Decoder::default(), Decoder::default());
     let mut last = (Vec::new(), Vec::new());
     let mut rest = input;
@@ -314,7 +314,7 @@ pub fn hpack(input: &[u8]) {
 }
 
 /// The body of a request, which arrives in parts and has compressed messages.
-pub fn grpc(input: &[u8]) {
+pub(crate) fn grpc(input: &[u8]) {
     const BYTES_MAX: usize = 1 << 20;
     let mut assembler = Assembler::default();
     let (mut rest, mut turn) = (input, input.len());
@@ -347,7 +347,7 @@ fn again<M: Decode + Encode + PartialEq + Debug>(message: &Bytes) -> Option<M> {
 }
 
 /// Request messages. The first byte selects the type, and the rest is the message.
-pub fn requests(input: &[u8]) {
+pub(crate) fn requests(input: &[u8]) {
     let Some((root, message)) = input.split_first() else { return };
     let message = Bytes::copy_from_slice(message);
     match root % 20 {
@@ -406,7 +406,7 @@ pub fn requests(input: &[u8]) {
 }
 
 /// The payload of a log entry.
-pub fn payloads(input: &[u8]) {
+pub(crate) fn payloads(input: &[u8]) {
     log_payload::decode_put(input);
     let payload = Bytes::copy_from_slice(input);
     if let Ok(request) = log_payload::decode(&payload) {
@@ -416,7 +416,7 @@ pub fn payloads(input: &[u8]) {
 }
 
 /// Bytes that enter the log unchanged. A canonical message has to be encoded to the same bytes.
-pub fn canonical_form(input: &[u8]) {
+pub(crate) fn canonical_form(input: &[u8]) {
     let message = Bytes::copy_from_slice(input);
     if canonical::is_canonical(&canonical::PUT, input) {
         let put: PutRequest = decode(&message).expect("what is canonical decodes");
@@ -428,16 +428,16 @@ pub fn canonical_form(input: &[u8]) {
 }
 
 /// The size of each segment in [`log`], a multiple of the block size.
-pub const SEGMENT_BYTES: u64 = 32 << 10;
+pub(crate) const SEGMENT_BYTES: u64 = 32 << 10;
 
 /// The configuration of the log in these tests.
-pub fn log_config() -> wal::Config {
+pub(crate) fn log_config() -> wal::Config {
     let (segment_bytes_first, segment_bytes) = (SEGMENT_BYTES, SEGMENT_BYTES);
     wal::Config { segment_bytes_first, segment_bytes, batch_bytes_max: 6 << 10, ..wal::Config::standard() }
 }
 
 /// The segments of a log, one after the other. All but the last have `SEGMENT_BYTES`.
-pub fn log(input: &[u8]) {
+pub(crate) fn log(input: &[u8]) {
     // Refusing a log is a valid result.
     std::hint::black_box(recover(input)).ok();
     let images = input.chunks(SEGMENT_BYTES as usize).zip(1..);
@@ -448,7 +448,7 @@ pub fn log(input: &[u8]) {
 }
 
 /// A segment of records, of which a damaged file may have some left.
-pub fn records(input: &[u8]) {
+pub(crate) fn records(input: &[u8]) {
     let (pages, newest) = (PageSource::HEAP, Revision::MAX);
     let Some(segment) = salvage_segment(1, input, input.len() + 9, None, None, newest, pages).segment else {
         return;
@@ -481,7 +481,7 @@ fn recover(input: &[u8]) -> Result<(), Refused> {
 
 /// The database, the Raft snapshot and the log of a member. The lengths of the first two come first. The input is also
 /// read as the lines that follow the first one in the mark of a received snapshot.
-pub fn etcd_files(input: &[u8]) {
+pub(crate) fn etcd_files(input: &[u8]) {
     let lines = String::from_utf8_lossy(&input[..input.len().min(4_096)]);
     for known in ["1 2 3 4\n", "1 2 3 4\n5 6\n7 8\n9\n"] {
         drop(InstallMark::parse(&format!("{known}{lines}")));
@@ -506,7 +506,7 @@ pub fn etcd_files(input: &[u8]) {
 }
 
 /// Member 1 or 2 of a cluster. Each requests the streams of the other.
-pub fn member(id: u64) -> Peers {
+pub(crate) fn member(id: u64) -> Peers {
     let url = |id: u64| vec![format!("http://m{id}")];
     let (member, urls, election_timeout) = (MemberId(id), url(id), Duration::from_secs(1));
     let version = "3.7.0".to_owned();
@@ -526,11 +526,11 @@ pub fn member(id: u64) -> Peers {
 }
 
 /// The time in these tests, which does not pass.
-pub const NOW: Monotonic = Monotonic(1);
+pub(crate) const NOW: Monotonic = Monotonic(1);
 
 /// Carries out all effects that a member asks for. Returns the connections that it has opened, and all bytes
 /// that it has written.
-pub fn carry_out(peers: &mut Peers) -> (Vec<ConnectionId>, Vec<u8>) {
+pub(crate) fn carry_out(peers: &mut Peers) -> (Vec<ConnectionId>, Vec<u8>) {
     let (mut dialled, mut written) = (Vec::new(), Vec::new());
     while let Some(effect) = peers.poll_effect(NOW) {
         match effect {
@@ -557,7 +557,7 @@ pub fn carry_out(peers: &mut Peers) -> (Vec<ConnectionId>, Vec<u8>) {
 }
 
 /// The answers of a discovery service to several calls. They arrive in parts.
-pub fn services(input: &[u8]) {
+pub(crate) fn services(input: &[u8]) {
     let mut client = Client::new("a:1".to_owned(), false);
     let (mut rest, mut turn, mut is_answered) = (input, input.len(), true);
     while !rest.is_empty() {
@@ -580,7 +580,7 @@ pub fn services(input: &[u8]) {
 }
 
 /// The names in the place of a backup, one in each line, and then the contents of the last one.
-pub fn backups(input: &[u8]) {
+pub(crate) fn backups(input: &[u8]) {
     let (mut objects, mut rest) = (Vec::new(), input);
     while let Some(end) = rest.iter().position(|byte| *byte == b'\n')
         && let Some(object) = std::str::from_utf8(&rest[..end]).ok().and_then(Object::parse)
@@ -625,7 +625,7 @@ impl replay::Source for Unreadable {
 }
 
 /// The answer of a name server, and the file that lists the name servers.
-pub fn names(input: &[u8]) {
+pub(crate) fn names(input: &[u8]) {
     for by_datagram in [true, false] {
         if let dns::Answer::Services(services) = dns::read_answer(7, NAME, input, by_datagram) {
             assert!(!services.is_empty() && services.is_sorted());
@@ -637,11 +637,11 @@ pub fn names(input: &[u8]) {
 }
 
 /// The name that [`names`] asks for.
-pub const NAME: &str = "_a._tcp.b";
+pub(crate) const NAME: &str = "_a._tcp.b";
 
 /// What another member sends. The first byte selects whether it arrives on the member's own connection or on
 /// one that was opened to it.
-pub fn peers(input: &[u8]) {
+pub(crate) fn peers(input: &[u8]) {
     let Some((choice, mut rest)) = input.split_first() else { return };
     let mut peers = member(1);
     let accepted = peers.handle_accepted(NOW);

@@ -46,7 +46,7 @@ pub fn bytes(count: u64) -> String {
     while value >= 1_000.0
         && let Some(next) = units.next()
     {
-        value = value / 1_000.0;
+        value /= 1_000.0;
         unit = next;
     }
     let value = (value * 10.0 + 0.5).floor() / 10.0;

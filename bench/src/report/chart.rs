@@ -31,8 +31,8 @@ impl Axis {
             from = 100.0;
             to = 10_000.0;
         }
-        from = from / 1.2;
-        to = to * 1.2;
+        from /= 1.2;
+        to *= 1.2;
         loop {
             let steps: &[f64] = if to / from > 300.0 { &[1.0] } else { &[1.0, 2.0, 5.0] };
             let decades = from.log10().floor() as i32..=to.log10().ceil() as i32;
@@ -42,8 +42,8 @@ impl Axis {
             if ticks.len() >= 2 {
                 return Axis { from, to, is_log: true, ticks };
             }
-            from = from / 1.3;
-            to = to * 1.3;
+            from /= 1.3;
+            to *= 1.3;
         }
     }
 

@@ -344,7 +344,7 @@ impl Stub {
         });
         entry.before = (entry.modified, std::mem::take(&mut entry.value));
         entry.modified = modified;
-        entry.version = entry.version + 1;
+        entry.version += 1;
         entry.value = bytes_field(message, 2);
         if self.wrong == Some(Wrong::Altered(self.puts)) {
             *entry.value.last_mut().expect("values are not empty") ^= 1;

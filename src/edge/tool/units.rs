@@ -6,8 +6,8 @@ use std::time::Duration;
 fn scaled(mut number: f64, step: f64, units: &[&str]) -> String {
     let mut unit = 0;
     while number >= 999.5 && unit + 1 < units.len() {
-        number = number / step;
-        unit = unit + 1;
+        number /= step;
+        unit += 1;
     }
     let decimals = usize::from(number < 9.95 && (number - number.round()).abs() >= 0.05);
     format!("{number:.decimals$}{}", units[unit])

@@ -250,7 +250,7 @@ impl<'a> Chain<'a> {
                 break;
             }
             last = (last.0.max(object.last), last.1.max(object.time));
-            count = count + 1;
+            count += 1;
         }
         // A later base can show that nothing has changed after the last changes.
         let later = self.bases[..self.bases.partition_point(|it| it.after <= last.0)].iter();
@@ -264,7 +264,7 @@ pub(crate) mod tests {
     use super::*;
 
     /// Reads objects such as `b1:2-3@40`, which is a base of the chain that began at 1, with the bounds 2 and 3 and the time 40.
-    pub fn catalogue(text: &str) -> Catalogue {
+    pub(crate) fn catalogue(text: &str) -> Catalogue {
         let object = |word: &str| {
             let numbers: Vec<u64> =
                 word[1..].split([':', '-', '@']).map(|digits| digits.parse().unwrap()).collect();

@@ -77,7 +77,7 @@ pub(crate) struct Digest {
 }
 
 impl Digest {
-    pub fn of(events: &[Event]) -> Digest {
+    pub(crate) fn of(events: &[Event]) -> Digest {
         Digest {
             sum: events
                 .iter()

@@ -36,7 +36,7 @@ pub(crate) struct SteadyClock {
 
 impl SteadyClock {
     /// The steady time of a moment, and the milliseconds of the step that the machine's clock has made since the last call.
-    pub fn read(&mut self, now: Now) -> (Time, Option<i64>) {
+    pub(crate) fn read(&mut self, now: Now) -> (Time, Option<i64>) {
         let shift = now.unix.wrapping_sub(self.start.get_or_insert(now).at(now.monotonic)).cast_signed();
         let step = Some(shift - self.shift).filter(|step| step.unsigned_abs() > UNNOTED_MAX);
         self.shift += step.unwrap_or(0);
@@ -46,12 +46,12 @@ impl SteadyClock {
     }
 
     /// A steady time by the machine's clock as it is set now.
-    pub fn shown(&self, time: Time) -> Time {
+    pub(crate) fn shown(&self, time: Time) -> Time {
         time.saturating_add_signed(self.shift)
     }
 
     /// The note that says how the machine's clock is set from a steady time on.
-    pub fn note(&self, chain: ChainId, time: Time, is_encrypted: bool) -> Object {
+    pub(crate) fn note(&self, chain: ChainId, time: Time, is_encrypted: bool) -> Object {
         let shown = self.shown(time).cast_signed();
         Object { chain, kind: Kind::Clock, after: shown, last: shown, time, is_encrypted }
     }

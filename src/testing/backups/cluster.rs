@@ -38,36 +38,36 @@ pub(super) struct Cluster {
 
 impl History {
     /// When it made a revision with these keys, if it has.
-    pub fn made(&self, revision: Revision, keys: &[KeyValue]) -> Option<Time> {
+    pub(crate) fn made(&self, revision: Revision, keys: &[KeyValue]) -> Option<Time> {
         self.revisions.get(revision as usize - 1).filter(|it| it.keys.values().eq(keys)).map(|it| it.at)
     }
 }
 
 impl Cluster {
     /// A cluster with one write, so that no other one has its keys.
-    pub fn new(id: u64, prng: &mut Prng) -> Cluster {
+    pub(crate) fn new(id: u64, prng: &mut Prng) -> Cluster {
         let histories = vec![History { since: 0, revisions: vec![Rc::default()] }];
         let mut cluster = Cluster { id, histories, compacted: 1, away_until: 0 };
         cluster.change(prng, b'z'..=b'z', 0);
         cluster
     }
 
-    pub fn revisions(&self) -> &[Rc<Made>] {
+    pub(crate) fn revisions(&self) -> &[Rc<Made>] {
         &self.histories.last().expect("there is one").revisions
     }
 
-    pub fn revision(&self) -> Revision {
+    pub(crate) fn revision(&self) -> Revision {
         self.revisions().len() as Revision
     }
 
     /// Its history and its revision at a time.
-    pub fn at(&self, time: Time) -> (&History, Revision) {
+    pub(crate) fn at(&self, time: Time) -> (&History, Revision) {
         let history = self.histories.iter().rfind(|it| it.since <= time).expect("the first one is");
         (history, history.revisions.partition_point(|it| it.at <= time) as Revision)
     }
 
     /// Makes a revision with one or more puts and deletes. Values are unique, and deletes are not.
-    pub fn write(&mut self, prng: &mut Prng, now: Time) {
+    pub(crate) fn write(&mut self, prng: &mut Prng, now: Time) {
         let first = b'a' + prng.below(6) as u8;
         let last = first + prng.below(3) as u8;
         self.change(prng, first..=last, now);
@@ -93,7 +93,7 @@ impl Cluster {
     }
 
     /// Goes back to an earlier revision. It may pass its old one before anybody looks.
-    pub fn restore(&mut self, prng: &mut Prng, now: Time) {
+    pub(crate) fn restore(&mut self, prng: &mut Prng, now: Time) {
         let most = if prng.chance(1, 3) { 60 } else { 5 };
         let kept = (self.revision() - prng.below(most).cast_signed()).max(2);
         self.histories.push(History { since: now, revisions: self.revisions()[..kept as usize].to_vec() });
@@ -102,7 +102,7 @@ impl Cluster {
     }
 
     /// The database of a snapshot, with the history since the last compaction.
-    pub fn snapshot(&self) -> Bytes {
+    pub(crate) fn snapshot(&self) -> Bytes {
         let place = |main, sub, is_delete| RevisionKey::new(main, sub, is_delete).as_bytes().to_vec();
         let (compacted, later) = self.revisions().split_at(self.compacted as usize);
         let keys = compacted.last().expect("it has revision 1").keys.values().zip(0..);

@@ -23,12 +23,12 @@ pub(super) struct Place {
 
 impl Place {
     /// The length of an object, with one byte for its envelope.
-    pub fn length(&self, object: &Object) -> Option<u64> {
+    pub(crate) fn length(&self, object: &Object) -> Option<u64> {
         self.objects.get(object).map(|contents| contents.as_ref().map_or(0, |it| it.len() as u64 + 1))
     }
 
     /// The objects that have their contents.
-    pub fn catalogue(&self) -> Catalogue {
+    pub(crate) fn catalogue(&self) -> Catalogue {
         Catalogue::new(
             self.objects.iter().filter(|(_, it)| it.is_some()).map(|(object, _)| *object).collect(),
         )

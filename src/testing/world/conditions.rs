@@ -15,14 +15,14 @@ use etchd_stdx::prng::Prng;
 
 /// Something that lasts for `length`, and begins again in each `period`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Cycle {
+pub(crate) struct Cycle {
     length: Time,
     period: Time,
 }
 
 /// A link that carries everything that one machine sends to the others.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Uplink {
+pub(crate) struct Uplink {
     machine: usize,
     /// The bytes a second for each connection.
     bandwidth: u64,
@@ -32,7 +32,7 @@ pub struct Uplink {
 
 /// What refuses new connections between members.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Barrier {
+pub(crate) enum Barrier {
     /// A firewall rejects all connections that this machine opens.
     From(usize),
     /// A firewall rejects all connections to this machine.

@@ -207,7 +207,7 @@ impl Fault {
 const FAULTS: usize = 14;
 
 /// Something that can be taken out of a plan: its name, and the function that takes it out.
-pub type RemovableFault = (&'static str, fn(&mut Plan));
+pub(crate) type RemovableFault = (&'static str, fn(&mut Plan));
 
 /// Everything that can be taken out of a plan, to find the shortest run that still shows a violation.
 pub const REMOVABLE_FAULTS: &[RemovableFault] = &[

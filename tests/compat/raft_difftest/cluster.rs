@@ -19,9 +19,9 @@ use crate::outcome::Outcome;
 const MEMBERS_MAX: u64 = 12;
 
 /// How often each kind of event happened. This shows that the comparison covered all kinds.
-pub type Tally = BTreeMap<&'static str, u64>;
+pub(crate) type Tally = BTreeMap<&'static str, u64>;
 
-pub struct Cluster<'a> {
+pub(crate) struct Cluster<'a> {
     etcds: &'a mut RawNodes,
     members: BTreeMap<u64, Member>,
     /// The messages under way, in the order in which they were sent.
@@ -42,7 +42,7 @@ pub struct Cluster<'a> {
 
 impl<'a> Cluster<'a> {
     /// Starts a cluster of one to five members.
-    pub fn new(
+    pub(crate) fn new(
         etcds: &'a mut RawNodes,
         seed: u64,
         story: Option<&'a mut Vec<String>>,
@@ -101,7 +101,7 @@ impl<'a> Cluster<'a> {
 
     /// Lets one event happen. Everything about it is drawn from its own seed, so that it stays much the same
     /// when other events are left out.
-    pub fn event(&mut self, seed: u64) -> Result<(), String> {
+    pub(crate) fn event(&mut self, seed: u64) -> Result<(), String> {
         let mut prng = Prng::new(seed);
         let nth = prng.below(self.members.len() as u64) as usize;
         let id = *self.members.keys().nth(nth).expect("it is below their number");
@@ -225,7 +225,7 @@ impl<'a> Cluster<'a> {
     /// A leader is paused while the others elect a new one. When it continues, it receives old messages: a request for
     /// a read that was answered long ago, and an answer to a heartbeat of that time. Random events hardly ever lead
     /// to this case.
-    pub fn answer_late(etcds: &mut RawNodes) -> Result<(), String> {
+    pub(crate) fn answer_late(etcds: &mut RawNodes) -> Result<(), String> {
         let mut cluster = Cluster::of(etcds, 1, 3, false, None)?;
         let arrive_all = |cluster: &mut Cluster| {
             while let Some(letter) = cluster.network.pop_front() {

@@ -23,14 +23,14 @@ use crate::outcome::Outcome;
 
 /// One message as both sides have sent it. Each side receives its own version.
 #[derive(Clone, Debug)]
-pub struct Letter {
+pub(crate) struct Letter {
     pub ours: Message,
     pub etcds: Message,
 }
 
 /// A linearizable read that some member has asked for.
 #[derive(Clone, Copy, Debug)]
-pub struct Read {
+pub(crate) struct Read {
     /// The highest index that was committed on any member when the read began: no answer may be below it. It is 0 when
     /// messages are changed on their way, because then anything may count as committed.
     pub floor: u64,
@@ -55,7 +55,7 @@ impl Read {
 
 /// True if etcd's side gets the message too. It does not get some messages that our side refuses and etcd's
 /// would accept.
-pub fn is_for_etcd(taken: Result<(), MessageRefused>) -> bool {
+pub(crate) fn is_for_etcd(taken: Result<(), MessageRefused>) -> bool {
     match taken {
         // etcd's side would stop the process, or accept the message as true.
         Err(MessageRefused::Impossible(_) | MessageRefused::LogLost) => false,
@@ -74,7 +74,7 @@ pub fn is_for_etcd(taken: Result<(), MessageRefused>) -> bool {
 ///
 /// # Errors
 /// A description of the first difference that is not permitted.
-pub fn compare(
+pub(crate) fn compare(
     ours: &Outcome,
     theirs: &Outcome,
     reads: &mut BTreeMap<u64, Read>,
@@ -181,12 +181,12 @@ fn common_entry(entry: &Entry) -> Entry {
 }
 
 /// Names the read that a message asks for or answers.
-pub fn context(message: &Message) -> u64 {
+pub(crate) fn context(message: &Message) -> u64 {
     u64::from_be_bytes(message.entries[0].payload[..].try_into().expect("a read's context is a number"))
 }
 
 /// A message in one line. Entries and snapshots are shown as index@term.
-pub fn show(message: &Message) -> String {
+pub(crate) fn show(message: &Message) -> String {
     let Message { kind, to, from, term, log_term, index, commit, reject, reject_hint, context, .. } = message;
     let mut text = format!("{kind:?} {}->{} of term {}, {}@{}", from.0, to.0, term.0, index.0, log_term.0);
     for entry in &message.entries {

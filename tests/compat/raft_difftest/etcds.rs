@@ -11,7 +11,7 @@ use etchd_stdx::types::{LogIndex, Term};
 use crate::outcome::Outcome;
 
 /// The running program. It ends when its input ends.
-pub struct RawNodes {
+pub(crate) struct RawNodes {
     process: Child,
     output: BufReader<ChildStdout>,
     /// Whether all its members use pre-vote.
@@ -19,7 +19,7 @@ pub struct RawNodes {
 }
 
 impl RawNodes {
-    pub fn new(program: &str, pre_vote: bool) -> RawNodes {
+    pub(crate) fn new(program: &str, pre_vote: bool) -> RawNodes {
         let mut command = Command::new(program);
         command.arg(format!("-pre-vote={pre_vote}")).stdin(Stdio::piped()).stdout(Stdio::piped());
         let mut process = command.spawn().unwrap_or_else(|error| panic!("{program}: {error}"));
@@ -28,7 +28,7 @@ impl RawNodes {
     }
 
     /// Delivers a message to a member.
-    pub fn step(&mut self, id: u64, message: &Message) -> Result<Outcome, String> {
+    pub(crate) fn step(&mut self, id: u64, message: &Message) -> Result<Outcome, String> {
         let mut bytes = Vec::new();
         peer_wire::encode_message(message, &[], &mut bytes);
         self.command("step", id, 0, &bytes)
@@ -38,7 +38,13 @@ impl RawNodes {
     ///
     /// # Errors
     /// The state that etcd's Raft considered impossible when it stopped.
-    pub fn command(&mut self, verb: &str, id: u64, number: u64, data: &[u8]) -> Result<Outcome, String> {
+    pub(crate) fn command(
+        &mut self,
+        verb: &str,
+        id: u64,
+        number: u64,
+        data: &[u8],
+    ) -> Result<Outcome, String> {
         let mut command = format!("{verb} {id} {number} {}\n", data.len()).into_bytes();
         command.extend_from_slice(data);
         let input = self.process.stdin.as_mut().expect("it is piped");

@@ -7,7 +7,7 @@ use etchd_stdx::types::{LogIndex, Term};
 
 use crate::outcome::Outcome;
 
-pub struct Member {
+pub(crate) struct Member {
     pub raft: Raft,
     /// True while its disk hangs.
     pub is_held: bool,
@@ -18,11 +18,11 @@ pub struct Member {
 }
 
 impl Member {
-    pub fn new(raft: Raft) -> Member {
+    pub(crate) fn new(raft: Raft) -> Member {
         Member { raft, is_held: false, ready: Vec::new(), last: Default::default() }
     }
 
-    pub fn restart(config: Config, start: Start) -> Member {
+    pub(crate) fn restart(config: Config, start: Start) -> Member {
         let last = start.entries.last().map_or(start.before, |entry| (entry.term, entry.index));
         let raft = Raft::restart(config, start).expect("etcd's member starts from the same");
         Member { last, ..Member::new(raft) }
@@ -30,7 +30,7 @@ impl Member {
 
     /// Carries out everything that the member asks for. While its disk hangs, only the first set of effects
     /// is taken and kept, as etcd's side does with a `Ready`.
-    pub fn settle(&mut self) -> Outcome {
+    pub(crate) fn settle(&mut self) -> Outcome {
         let mut outcome = Outcome::default();
         loop {
             if self.ready.is_empty() {

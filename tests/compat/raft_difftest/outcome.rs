@@ -4,7 +4,7 @@ use etchd_consensus::raft::{Entry, Message, Start};
 
 /// Everything that can be observed of a member from outside.
 #[derive(Debug, Default)]
-pub struct Outcome {
+pub(crate) struct Outcome {
     /// The role, the term, the leader, the vote, the indexes and the members, in one line.
     pub state: String,
     /// The index of a snapshot that replaced the member's log.
@@ -22,12 +22,12 @@ pub struct Outcome {
 }
 
 impl Outcome {
-    pub fn leads(&self) -> bool {
+    pub(crate) fn leads(&self) -> bool {
         self.state.starts_with("StateLeader")
     }
 
     /// Adds what the member did after the next event.
-    pub fn then(&mut self, next: Outcome) {
+    pub(crate) fn then(&mut self, next: Outcome) {
         self.state = next.state;
         self.snapshot = next.snapshot.or(self.snapshot);
         self.appended.extend(next.appended);

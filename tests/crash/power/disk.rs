@@ -26,7 +26,7 @@ static ZEROS: LazyLock<Block> = LazyLock::new(|| Arc::new([0; BLOCK_BYTES]));
 
 /// The content of a disk. Copies share their blocks.
 #[derive(Clone, Default)]
-pub struct Medium {
+pub(crate) struct Medium {
     /// The blocks that are not all zero, by their numbers.
     blocks: HashMap<u64, Block>,
 }
@@ -51,7 +51,7 @@ impl Medium {
     }
 
     /// Writes the content into a file.
-    pub fn save(&self, path: &Path) -> io::Result<()> {
+    pub(crate) fn save(&self, path: &Path) -> io::Result<()> {
         let file = File::create(path)?;
         file.set_len(Recorder::BYTES)?;
         self.blocks
@@ -85,7 +85,7 @@ enum Op {
 }
 
 /// Everything that happened to a disk.
-pub struct Record {
+pub(crate) struct Record {
     first: Medium,
     last: Medium,
     ops: Vec<Op>,
@@ -93,14 +93,14 @@ pub struct Record {
 
 impl Record {
     /// The content of the disk if nothing is lost.
-    pub fn last(&self) -> &Medium {
+    pub(crate) fn last(&self) -> &Medium {
         &self.last
     }
 
     /// Draws a moment for a power cut. Each interval between two flushes is equally likely, however much was
     /// written in it. Half of the moments are in intervals with more than one block, because these may reach
     /// the disk in any order.
-    pub fn moment(&self, random: &mut Prng) -> u64 {
+    pub(crate) fn moment(&self, random: &mut Prng) -> u64 {
         let mut begin = 0;
         let mut windows = Vec::new();
         for (index, op) in (0..).zip(&self.ops) {
@@ -119,7 +119,7 @@ impl Record {
     /// What the disk may contain after a power cut at this moment. Everything that was flushed is there, and
     /// each sector that was written later may be there or not. Also returns the number of writes that may
     /// have been lost.
-    pub fn cut(&self, moment: u64, random: &mut Prng) -> (Medium, usize) {
+    pub(crate) fn cut(&self, moment: u64, random: &mut Prng) -> (Medium, usize) {
         let before = &self.ops[..moment as usize];
         let flushed = before.iter().rposition(|op| matches!(op, Op::Flush)).unwrap_or(0);
         let mut medium = self.first.clone();
@@ -152,14 +152,14 @@ fn is_whole(number: u64, block: &Block) -> bool {
 }
 
 #[derive(Default)]
-pub struct State {
+pub(crate) struct State {
     now: Medium,
     ops: Vec<Op>,
 }
 
 /// The record so far. All clones share one record.
 #[derive(Clone, Default)]
-pub struct Recorder(Arc<Mutex<State>>);
+pub(crate) struct Recorder(Arc<Mutex<State>>);
 
 impl Recorder {
     fn state(&self) -> MutexGuard<'_, State> {
@@ -168,7 +168,7 @@ impl Recorder {
 
     /// The present moment of the record. Everything that a client has heard until now depends on what was
     /// flushed before this moment.
-    pub fn now(&self) -> u64 {
+    pub(crate) fn now(&self) -> u64 {
         self.state().ops.len() as u64
     }
 }
@@ -198,7 +198,7 @@ impl Content for Recorder {
 }
 
 /// A disk that is in use.
-pub struct Disk {
+pub(crate) struct Disk {
     first: Medium,
     recorder: Recorder,
     file: OneFile,
@@ -209,7 +209,7 @@ impl Disk {
     ///
     /// # Errors
     /// The reason why this machine or user can't do it.
-    pub fn new(room: &Path, medium: Medium) -> io::Result<Disk> {
+    pub(crate) fn new(room: &Path, medium: Medium) -> io::Result<Disk> {
         let folder = room.join("disk");
         fs::create_dir_all(&folder)?;
         let recorder = Recorder::default();
@@ -219,17 +219,17 @@ impl Disk {
     }
 
     /// The path of the file.
-    pub fn image(&self) -> PathBuf {
+    pub(crate) fn image(&self) -> PathBuf {
         self.file.path()
     }
 
     /// The recorder of this disk.
-    pub fn recorder(&self) -> Recorder {
+    pub(crate) fn recorder(&self) -> Recorder {
         self.recorder.clone()
     }
 
     /// Removes the disk, which must no longer be in use, and returns its record.
-    pub fn take_away(self) -> Record {
+    pub(crate) fn take_away(self) -> Record {
         drop(self.file);
         let State { now, ops } = std::mem::take(&mut *self.recorder.state());
         Record { first: self.first, last: now, ops }

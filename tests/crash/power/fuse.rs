@@ -30,23 +30,23 @@ const VALID_SECONDS: u64 = 3_600;
 
 /// The numbers of the operations.
 mod operation {
-    pub const LOOKUP: u32 = 1;
-    pub const FORGET: u32 = 2;
-    pub const GETATTR: u32 = 3;
-    pub const OPEN: u32 = 14;
-    pub const READ: u32 = 15;
-    pub const WRITE: u32 = 16;
-    pub const RELEASE: u32 = 18;
-    pub const FSYNC: u32 = 20;
-    pub const FLUSH: u32 = 25;
-    pub const INIT: u32 = 26;
-    pub const INTERRUPT: u32 = 36;
-    pub const DESTROY: u32 = 38;
-    pub const BATCH_FORGET: u32 = 42;
+    pub(crate) const LOOKUP: u32 = 1;
+    pub(crate) const FORGET: u32 = 2;
+    pub(crate) const GETATTR: u32 = 3;
+    pub(crate) const OPEN: u32 = 14;
+    pub(crate) const READ: u32 = 15;
+    pub(crate) const WRITE: u32 = 16;
+    pub(crate) const RELEASE: u32 = 18;
+    pub(crate) const FSYNC: u32 = 20;
+    pub(crate) const FLUSH: u32 = 25;
+    pub(crate) const INIT: u32 = 26;
+    pub(crate) const INTERRUPT: u32 = 36;
+    pub(crate) const DESTROY: u32 = 38;
+    pub(crate) const BATCH_FORGET: u32 = 42;
 }
 
 /// The content of the file. The calls come one after the other, in the order of the kernel's requests.
-pub trait Content: Send + 'static {
+pub(crate) trait Content: Send + 'static {
     /// The size of the file in bytes, which never changes.
     const BYTES: u64;
     /// Reads a part of the content.
@@ -58,7 +58,7 @@ pub trait Content: Send + 'static {
 }
 
 /// The mounted file system. It is unmounted when this value is dropped.
-pub struct OneFile {
+pub(crate) struct OneFile {
     folder: PathBuf,
     server: Option<JoinHandle<io::Result<()>>>,
 }
@@ -68,7 +68,7 @@ impl OneFile {
     ///
     /// # Errors
     /// The reason why this machine or user can't do it.
-    pub fn new(folder: &Path, content: impl Content) -> io::Result<OneFile> {
+    pub(crate) fn new(folder: &Path, content: impl Content) -> io::Result<OneFile> {
         let device = OpenOptions::new().read(true).write(true).open("/dev/fuse")?;
         let target = CString::new(folder.as_os_str().as_bytes())?;
         let options = format!("fd={},rootmode=40000,user_id=0,group_id=0", device.as_raw_fd());
@@ -92,7 +92,7 @@ impl OneFile {
     }
 
     /// The path of the file.
-    pub fn path(&self) -> PathBuf {
+    pub(crate) fn path(&self) -> PathBuf {
         self.folder.join("image")
     }
 }

@@ -12,7 +12,7 @@ const OUT_OF_RANGE: u32 = 11;
 
 /// Something that an answer said, and the moment at which the answer had arrived.
 #[derive(Clone, Copy, Debug)]
-pub struct Heard {
+pub(crate) struct Heard {
     /// A revision, or the id of a lease.
     pub of: i64,
     /// The moment at which the answer had arrived.
@@ -21,7 +21,7 @@ pub struct Heard {
 
 /// A change of one revision that a client requested. It may not have happened.
 #[derive(Clone, Debug)]
-pub struct Change {
+pub(crate) struct Change {
     /// One key, or two that are put in one transaction.
     pub keys: Vec<Vec<u8>>,
     /// A value that no other change has; `None` for a delete.
@@ -34,7 +34,7 @@ pub struct Change {
 
 /// Everything that the clients did since the first state.
 #[derive(Default)]
-pub struct History {
+pub(crate) struct History {
     first: BTreeMap<Vec<u8>, KeyValue>,
     /// The revision of the first state; 0 for an empty store.
     first_revision: i64,
@@ -51,7 +51,7 @@ pub struct History {
 }
 
 /// The state that a server has shown.
-pub struct Shown {
+pub(crate) struct Shown {
     /// The newest revision.
     pub revision: i64,
     keys: BTreeMap<Vec<u8>, KeyValue>,
@@ -81,7 +81,7 @@ impl History {
     ///
     /// # Errors
     /// A description of the first difference.
-    pub fn check(&self, client: &mut Client, moment: u64, random: &mut Prng) -> Result<Shown, String> {
+    pub(crate) fn check(&self, client: &mut Client, moment: u64, random: &mut Prng) -> Result<Shown, String> {
         let answer = read(client, 0).map_err(|failure| format!("no read: {failure:?}"))?;
         let newest = revision(&answer);
         let least = self.least_revision(moment);
@@ -112,7 +112,7 @@ impl History {
 
     /// Continues with the state that a server has shown after a power cut. From then on the result of every
     /// earlier change is known.
-    pub fn go_on_from(&mut self, shown: Shown) {
+    pub(crate) fn go_on_from(&mut self, shown: Shown) {
         self.first = shown.keys;
         self.first_revision = shown.revision;
         self.changes.clear();

@@ -20,7 +20,9 @@ const PLACE: &CStr = c"/dev/shm";
 ///
 /// # Errors
 /// The reason why this machine or user can't do it.
-pub fn in_own_room<T: Send>(work: impl FnOnce(&Path) -> Result<T, String> + Send) -> Result<T, String> {
+pub(crate) fn in_own_room<T: Send>(
+    work: impl FnOnce(&Path) -> Result<T, String> + Send,
+) -> Result<T, String> {
     if !is_root() {
         return Err("only root can mount".to_owned());
     }
@@ -48,7 +50,7 @@ fn enter() -> io::Result<()> {
 /// A thread that serves a file system of the namespace has to leave it. When processes are killed, the last
 /// thread that ends also unmounts their file systems. If that thread held the device itself, it would wait
 /// for ever for answers from it.
-pub fn leave_with(descriptor: RawFd) -> io::Result<File> {
+pub(crate) fn leave_with(descriptor: RawFd) -> io::Result<File> {
     const FIRST: u32 = 3;
     let number = descriptor.cast_unsigned();
     for (first, last) in [(FIRST, number - 1), (number + 1, u32::MAX)] {
@@ -72,7 +74,7 @@ pub fn leave_with(descriptor: RawFd) -> io::Result<File> {
 }
 
 /// Mounts a file system of this kind with these options, or changes an existing mount.
-pub fn mount(
+pub(crate) fn mount(
     source: &CStr,
     target: &CStr,
     kind: Option<&CStr>,
@@ -91,7 +93,7 @@ fn check(result: i32) -> io::Result<()> {
 
 /// Makes the program of `command` end together with the thread that starts it. A server that continued would
 /// keep the namespace and its mounts.
-pub fn ends_with_us(command: &mut Command) -> &mut Command {
+pub(crate) fn ends_with_us(command: &mut Command) -> &mut Command {
     // SAFETY: the call takes only numbers and allocates nothing.
     let ask = || check(unsafe { libc::prctl(libc::PR_SET_PDEATHSIG, libc::SIGKILL, 0, 0, 0) });
     // SAFETY: the closure makes one system call and allocates nothing.

@@ -28,7 +28,7 @@ const LEASE_SECONDS: i64 = 3_600;
 
 /// What the clients of one server do.
 #[derive(Clone, Debug)]
-pub struct Plan {
+pub(crate) struct Plan {
     /// A text that makes their values different from all others.
     pub name: String,
     /// The upper bound for the length of values, in bytes.
@@ -36,7 +36,7 @@ pub struct Plan {
 }
 
 /// The running clients.
-pub struct Traffic {
+pub(crate) struct Traffic {
     writers: Vec<JoinHandle<Vec<Change>>>,
     reader: JoinHandle<History>,
     shared: Arc<Shared>,
@@ -54,7 +54,7 @@ struct Shared {
 
 impl Traffic {
     /// Starts the clients. `now` gives the moments that they record.
-    pub fn start(
+    pub(crate) fn start(
         endpoint: &Endpoint,
         plan: Plan,
         history: &mut History,
@@ -82,13 +82,13 @@ impl Traffic {
     }
 
     /// Waits until this many changes are acknowledged, or until the server is gone.
-    pub fn wait_for(&self, changes: u64) {
+    pub(crate) fn wait_for(&self, changes: u64) {
         self.shared.done.wait_for(changes, || self.writers.iter().all(JoinHandle::is_finished));
     }
 
     /// Lets the clients wait for the answers under way and send nothing more, and adds what they have
     /// recorded to `history`.
-    pub fn stop(self, history: &mut History) {
+    pub(crate) fn stop(self, history: &mut History) {
         self.shared.is_over.store(true, Ordering::Relaxed);
         for writer in self.writers {
             history.changes.extend(writer.join().expect("a writer"));

@@ -41,7 +41,7 @@ pub(super) enum Stage {
 }
 
 impl Stage {
-    pub fn name(self) -> &'static str {
+    pub(crate) fn name(self) -> &'static str {
         match self {
             Stage::NoShadow => "no-shadow",
             Stage::CatchingUp => "catching-up",
@@ -67,7 +67,7 @@ pub(super) struct Advice {
 }
 
 impl Advice {
-    pub fn new(facts: &Facts, wishes: &Wishes) -> Advice {
+    pub(crate) fn new(facts: &Facts, wishes: &Wishes) -> Advice {
         let steps = Steps::new(facts, &wishes.etcdctl_flags);
         let (mut advice, awaited) =
             if wishes.goes_back { back(facts, wishes, &steps) } else { forth(facts, wishes, &steps) };
@@ -103,7 +103,7 @@ impl Advice {
         Advice { stage, obstacles: Vec::new(), warnings: Vec::new(), wait, next }
     }
 
-    pub fn exit_code(&self) -> i32 {
+    pub(crate) fn exit_code(&self) -> i32 {
         match (self.obstacles.is_empty(), &self.wait) {
             (false, _) => 1,
             (true, Some(_)) => 3,

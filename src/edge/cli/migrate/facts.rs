@@ -53,74 +53,74 @@ pub(super) struct Answer {
 
 impl Member {
     /// Its name as safe text, or its id if it has never run.
-    pub fn name(&self) -> String {
+    pub(crate) fn name(&self) -> String {
         if self.has_run() { visible(&self.listed.name) } else { format!("{:x}", self.listed.id) }
     }
 
-    pub fn has_run(&self) -> bool {
+    pub(crate) fn has_run(&self) -> bool {
         !self.listed.name.is_empty()
     }
 
-    pub fn status(&self) -> Option<&StatusResponse> {
+    pub(crate) fn status(&self) -> Option<&StatusResponse> {
         self.answer.as_ref().ok().map(|answer| &answer.status)
     }
 
-    pub fn report(&self) -> Option<&ShadowReport> {
+    pub(crate) fn report(&self) -> Option<&ShadowReport> {
         self.answer.as_ref().ok()?.report.as_ref()
     }
 
-    pub fn is_etchd(&self) -> bool {
+    pub(crate) fn is_etchd(&self) -> bool {
         self.report().is_some()
     }
 
     /// The verdict, if it was started as a shadow.
-    pub fn verdict(&self) -> Option<Verdict> {
+    pub(crate) fn verdict(&self) -> Option<Verdict> {
         self.report()?.verdict
     }
 
-    pub fn is_shadow(&self) -> bool {
+    pub(crate) fn is_shadow(&self) -> bool {
         self.listed.is_learner && self.verdict().is_some()
     }
 
-    pub fn refusal(&self) -> Option<&str> {
+    pub(crate) fn refusal(&self) -> Option<&str> {
         self.answer.as_ref().ok()?.refusal.as_deref()
     }
 
-    pub fn is_behind(&self) -> bool {
+    pub(crate) fn is_behind(&self) -> bool {
         self.answer.as_ref().is_ok_and(|answer| answer.is_behind)
     }
 }
 
 impl Facts {
-    pub fn voters(&self) -> impl Iterator<Item = &Member> {
+    pub(crate) fn voters(&self) -> impl Iterator<Item = &Member> {
         self.members.iter().filter(|member| !member.listed.is_learner)
     }
 
     /// The learners that are not known to be shadows.
-    pub fn other_learners(&self) -> impl Iterator<Item = &Member> {
+    pub(crate) fn other_learners(&self) -> impl Iterator<Item = &Member> {
         self.members.iter().filter(|member| member.listed.is_learner && !member.is_shadow())
     }
 
     /// The shadow. Of several, this is one that has found a difference.
-    pub fn shadow(&self) -> Option<(&Member, Verdict)> {
+    pub(crate) fn shadow(&self) -> Option<(&Member, Verdict)> {
         let shadows = self.members.iter().filter(|member| member.is_shadow());
         shadows
             .filter_map(|member| Some((member, member.verdict()?)))
             .max_by_key(|(_, verdict)| verdict.different)
     }
 
-    pub fn leads(&self, member: &Member) -> bool {
+    pub(crate) fn leads(&self, member: &Member) -> bool {
         member.listed.id == self.leader
     }
 
     /// The bytes that the data of a voter takes without the unused room in its files.
-    pub fn data_bytes(&self) -> u64 {
+    pub(crate) fn data_bytes(&self) -> u64 {
         let sizes = self.voters().filter_map(Member::status).map(|status| status.db_size_in_use);
         sizes.max().unwrap_or(0).max(0).unsigned_abs()
     }
 
     /// The cluster's version, such as `3.5`. Only etchd tells it over gRPC.
-    pub fn cluster_version(&self) -> Option<(u64, u64)> {
+    pub(crate) fn cluster_version(&self) -> Option<(u64, u64)> {
         let mut reports = self.members.iter().filter_map(Member::report);
         reports.find_map(|report| etchd_consensus::cluster::major_minor(&report.cluster_version))
     }

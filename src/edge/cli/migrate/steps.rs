@@ -40,11 +40,11 @@ pub(super) struct Steps<'a> {
 }
 
 impl<'a> Steps<'a> {
-    pub fn new(facts: &'a Facts, etcdctl_flags: &'a [(&'static str, String)]) -> Steps<'a> {
+    pub(crate) fn new(facts: &'a Facts, etcdctl_flags: &'a [(&'static str, String)]) -> Steps<'a> {
         Steps { facts, etcdctl_flags }
     }
 
-    pub fn add_shadow(&self) -> Step {
+    pub(crate) fn add_shadow(&self) -> Step {
         let url = "\"$PEER_URL\"";
         let add = self.etcdctl(None, &format!("member add shadow --learner --peer-urls={url}"));
         Step {
@@ -56,7 +56,7 @@ impl<'a> Steps<'a> {
         }
     }
 
-    pub fn start_shadow(&self, learner: &Member) -> Step {
+    pub(crate) fn start_shadow(&self, learner: &Member) -> Step {
         Step {
             text: format!("If you have added it as the shadow and not started it, do so. {SHADOW_FLAGS}"),
             actions: vec![self.shadow_at(Some(learner), &peer_urls(learner))],
@@ -76,14 +76,14 @@ impl<'a> Steps<'a> {
         Action { machine: Some("shadow".to_owned()), what: What::Start(command) }
     }
 
-    pub fn remove_shadow(&self, shadow: &Member) -> Step {
+    pub(crate) fn remove_shadow(&self, shadow: &Member) -> Step {
         Step {
             text: "Remove the shadow. It then ends by itself.".to_owned(),
             actions: vec![self.etcdctl(None, &format!("member remove {:x}", shadow.listed.id))],
         }
     }
 
-    pub fn take_over(&self, voter: &Member) -> Step {
+    pub(crate) fn take_over(&self, voter: &Member) -> Step {
         let whats = [
             What::Stop,
             What::Run(words("etchd --check $FLAGS --keep-cluster-version")),
@@ -99,7 +99,7 @@ impl<'a> Steps<'a> {
         }
     }
 
-    pub fn replace_by_etcd(&self, voter: &Member) -> Step {
+    pub(crate) fn replace_by_etcd(&self, voter: &Member) -> Step {
         let (name, urls) = (quoted(&voter.listed.name), peer_urls(voter));
         let mut actions = on(voter, [What::Stop, What::Run(words(MOVE_DATA_AWAY))]);
         // A stop lets calls finish, and a removal breaks them off. But one of two voters can't remove the other alone.
@@ -123,7 +123,7 @@ impl<'a> Steps<'a> {
         }
     }
 
-    pub fn start_etcd(&self, learner: &Member) -> Step {
+    pub(crate) fn start_etcd(&self, learner: &Member) -> Step {
         let command =
             [words("etcd $FLAGS"), self.joining(Some(learner), "\"$NAME\"", &peer_urls(learner))].concat();
         Step {
@@ -136,7 +136,7 @@ impl<'a> Steps<'a> {
         }
     }
 
-    pub fn promote(&self, learner: &Member) -> Step {
+    pub(crate) fn promote(&self, learner: &Member) -> Step {
         let mut step = Step {
             text: format!(
                 "Give {} its vote. If etcdctl says that it is not in sync, repeat the command.",
@@ -152,7 +152,7 @@ impl<'a> Steps<'a> {
         step
     }
 
-    pub fn restart_etcd(&self, member: &Member) -> Step {
+    pub(crate) fn restart_etcd(&self, member: &Member) -> Step {
         Step {
             text: format!(
                 "Restart {}, because its release refuses users after it has got the data. FLAGS has its flags.",
@@ -162,7 +162,7 @@ impl<'a> Steps<'a> {
         }
     }
 
-    pub fn restore_etcd(&self, voter: &Member) -> Step {
+    pub(crate) fn restore_etcd(&self, voter: &Member) -> Step {
         let (name, urls) = (quoted(&voter.listed.name), peer_urls(voter));
         // If saving fails, no file of an earlier attempt must be restored.
         let file = format!("back-{}.db", voter.status().map_or(0, |status| status.raft_index));

@@ -193,7 +193,7 @@ pub(super) mod tests {
     use etchd_state::usage::messages::MemberState;
 
     /// Two members, one of them at two addresses, an etcd, and a server that fails.
-    pub fn cluster() -> Vec<Answer> {
+    pub(crate) fn cluster() -> Vec<Answer> {
         let member = |member_id: u64, seconds: u64, requests: [u64; 2]| TopResponse {
             member_id,
             member_name: format!("m{member_id}\x1b[2J"),

@@ -31,12 +31,12 @@ pub(super) struct Findings {
 
 impl Findings {
     /// Adds an error.
-    pub fn refuse(&mut self, text: impl Into<String>) {
+    pub(crate) fn refuse(&mut self, text: impl Into<String>) {
         self.errors.push(ConfigError(text.into()));
     }
 
     /// The value, or `None` after its error was added.
-    pub fn accept<T>(&mut self, result: Result<T, ConfigError>) -> Option<T> {
+    pub(crate) fn accept<T>(&mut self, result: Result<T, ConfigError>) -> Option<T> {
         result.map_err(|error| self.errors.push(error)).ok()
     }
 }

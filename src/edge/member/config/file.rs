@@ -5,11 +5,11 @@ use super::flags::{self, Class, Flag, Group, Kind};
 use super::yaml::{self, Map, NO, YES, Yaml};
 
 /// A flag, with its value in the form of an argument.
-pub type Setting = (&'static Flag, String);
+pub(crate) type Setting = (&'static Flag, String);
 
 /// The contents of a configuration file.
 #[derive(Debug, Default)]
-pub struct Contents {
+pub(crate) struct Contents {
     /// The settings. Each flag occurs once. Most empty texts are left out, like empty variables.
     pub settings: Vec<Setting>,
     /// Warnings about parts of the file that have no effect.
@@ -107,7 +107,7 @@ const GO_NAMES: &[&str] = &["clienttlsinfo", "peertlsinfo", "hostwhitelist"];
 ///
 /// # Errors
 /// Returns a text for the operator, which is that of etcd where possible.
-pub fn read(bytes: &[u8]) -> Result<Contents, String> {
+pub(crate) fn read(bytes: &[u8]) -> Result<Contents, String> {
     let document =
         yaml::parse(bytes).map_err(|error| format!("error converting YAML to JSON: yaml: {error}"))?;
     let mut contents = Contents::default();

@@ -23,7 +23,7 @@ fn size_of(text: &str) -> usize {
 
 /// A value.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Yaml {
+pub(crate) enum Yaml {
     /// No value.
     Null,
     /// `true` or `false`. Other words for them, such as `yes`, are strings here.
@@ -44,10 +44,10 @@ pub enum Yaml {
 }
 
 /// The entries of a mapping, by their names.
-pub type Map = BTreeMap<String, Yaml>;
+pub(crate) type Map = BTreeMap<String, Yaml>;
 
 /// The first document of a file.
-pub struct Document {
+pub(crate) struct Document {
     /// The root of the tree, or [`Yaml::Null`] if the file is empty.
     pub root: Yaml,
     /// True if another document follows. etcd ignores it, too.
@@ -58,7 +58,7 @@ pub struct Document {
 ///
 /// # Errors
 /// Returns a text for the operator. It is that of go-yaml for errors that go-yaml has, too.
-pub fn parse(bytes: &[u8]) -> Result<Document, String> {
+pub(crate) fn parse(bytes: &[u8]) -> Result<Document, String> {
     let mut text = without_tabs_in_empty_lines(&decoded(bytes)?);
     let length = text.len() as u64;
     if !text.ends_with('\n') {
@@ -342,9 +342,9 @@ fn scalar(text: String, is_plain: bool, tag: Option<&str>) -> Result<Yaml, Strin
 }
 
 /// Words that YAML 1.1, and therefore etcd, reads as booleans.
-pub const YES: &[&str] = &["y", "Y", "yes", "Yes", "YES", "on", "On", "ON"];
+pub(crate) const YES: &[&str] = &["y", "Y", "yes", "Yes", "YES", "on", "On", "ON"];
 /// The words for the other boolean.
-pub const NO: &[&str] = &["n", "N", "no", "No", "NO", "off", "Off", "OFF"];
+pub(crate) const NO: &[&str] = &["n", "N", "no", "No", "NO", "off", "Off", "OFF"];
 
 /// Finds out what a text without quotes stands for, as `resolve` of go-yaml 2 does.
 fn resolve(text: &str) -> Result<Yaml, String> {

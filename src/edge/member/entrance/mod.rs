@@ -51,7 +51,7 @@ const STARTING: &str = "the member is starting";
 
 impl Entrance {
     /// Binds the addresses and reads the files. From now on monitoring is answered, and clients wait.
-    pub fn open(config: &Config, connections_max: u64) -> Result<Entrance, StartError> {
+    pub(crate) fn open(config: &Config, connections_max: u64) -> Result<Entrance, StartError> {
         Entrance::open_with(config, connections_max, Vec::new(), None)
     }
 

@@ -37,7 +37,7 @@ pub(super) struct MemberFiles {
 
 impl Opened {
     /// Returns the size of the database in bytes.
-    pub fn bytes(&self) -> u64 {
+    pub(crate) fn bytes(&self) -> u64 {
         match self {
             Opened::Member(member) => member.database.len() as u64,
             Opened::Database(file) => file.len() as u64,
@@ -47,7 +47,7 @@ impl Opened {
 
 impl MemberFiles {
     /// Returns the files in the form in which `sequencer::etcd` takes them.
-    pub fn files(&self) -> Files<'_> {
+    pub(crate) fn files(&self) -> Files<'_> {
         Files {
             database: &self.database,
             received: self.received.iter().map(|(index, file)| (*index, &file[..])).collect(),

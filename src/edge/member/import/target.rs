@@ -68,7 +68,7 @@ pub(super) struct Origin<'a> {
 
 impl Target {
     /// Checks whether new data can be made in this directory.
-    pub fn prepare(path: &Path, wal_dir: Option<PathBuf>) -> Result<Target, Failure> {
+    pub(crate) fn prepare(path: &Path, wal_dir: Option<PathBuf>) -> Result<Target, Failure> {
         let unfinished = path.join(UNFINISHED_IMPORT);
         let existed = path.exists();
         if existed {
@@ -89,19 +89,19 @@ impl Target {
     }
 
     /// Returns the target for an import into the directory of the source itself.
-    pub fn in_place(path: &Path, wal_dir: Option<PathBuf>) -> Target {
+    pub(crate) fn in_place(path: &Path, wal_dir: Option<PathBuf>) -> Target {
         let unfinished = path.join(UNFINISHED_IMPORT);
         Target { path: path.to_owned(), unfinished, wal_dir, existed: true, replaces: false }
     }
 
     /// Returns the target for an import that replaces the data of etchd in this folder.
-    pub fn replacing(path: &Path, wal_dir: Option<PathBuf>) -> Target {
+    pub(crate) fn replacing(path: &Path, wal_dir: Option<PathBuf>) -> Target {
         let unfinished = path.join(UNFINISHED_IMPORT);
         Target { path: path.to_owned(), unfinished, wal_dir, existed: true, replaces: true }
     }
 
     /// Imports, and returns a description of what was done.
-    pub fn fill(&self, import: Import<'_>, origin: Origin<'_>) -> Result<String, Failure> {
+    pub(crate) fn fill(&self, import: Import<'_>, origin: Origin<'_>) -> Result<String, Failure> {
         let made = DirBuilder::new().recursive(true).mode(0o700).create(&self.path);
         made.map_err(failed("create", &self.path))?;
         let (data_dir, wal_dir) = (self.unfinished.clone(), self.wal_dir.clone());
@@ -131,7 +131,11 @@ impl Target {
 
     /// Does the long part of [`Target::fill`] in advance, while the former data is still in use. Returns the
     /// data that the start needs, or `None` if there is not enough memory for it beside the former data.
-    pub fn begin(&self, mut import: Import<'_>, origin: Origin<'_>) -> Result<Option<Loaded>, Failure> {
+    pub(crate) fn begin(
+        &self,
+        mut import: Import<'_>,
+        origin: Origin<'_>,
+    ) -> Result<Option<Loaded>, Failure> {
         // If the log's directory is elsewhere, it is still in use.
         let options = DiskOptions { data_dir: self.unfinished.clone(), wal_dir: None, syncs: Syncs::On };
         let data = DataDirectory::open_unfinished(&options).map_err(disk_failed)?;
@@ -223,7 +227,7 @@ impl Target {
     }
 
     /// Returns true if the new data is in its place and the replaced data still exists.
-    pub fn has_replaced(&self) -> bool {
+    pub(crate) fn has_replaced(&self) -> bool {
         is_there(&self.unfinished.join(REPLACED)) && self.path.join(OWN).exists()
     }
 
@@ -248,12 +252,12 @@ impl Target {
     }
 
     /// Returns the folder in which the data was made. Other files may still be there.
-    pub fn unfinished(&self) -> &Path {
+    pub(crate) fn unfinished(&self) -> &Path {
         &self.unfinished
     }
 
     /// Removes the files that are left beside the data.
-    pub fn clear(&self) -> Result<(), Failure> {
+    pub(crate) fn clear(&self) -> Result<(), Failure> {
         fs::remove_dir_all(&self.unfinished).map_err(failed("remove", &self.unfinished))
     }
 }

@@ -15,7 +15,7 @@ use etchd_platform::tls;
 use etchd_stdx::types::LogIndex;
 
 /// Logs what is being started. The disk and the network have not been used yet.
-pub fn start(config: &Config) {
+pub(crate) fn start(config: &Config) {
     tracing::info!(
         etcd_version = etchd_consensus::cluster::ETCD_VERSION,
         git_sha = super::program::build(),
@@ -42,7 +42,7 @@ fn urls<'a>(config: &'a Config, serves: &[Serves]) -> Vec<&'a str> {
 }
 
 /// Logs which interface to the kernel is used, and which of its fast paths.
-pub fn io(kind: Kind, fast_paths: &[(&'static str, bool)]) {
+pub(crate) fn io(kind: Kind, fast_paths: &[(&'static str, bool)]) {
     let named =
         |used| -> Vec<&str> { fast_paths.iter().filter(|path| path.1 == used).map(|path| path.0).collect() };
     tracing::info!(target: ROUTINE, io = kind.name(), in_use = ?named(true), not_in_use = ?named(false), "fast paths of the kernel");
@@ -50,7 +50,7 @@ pub fn io(kind: Kind, fast_paths: &[(&'static str, bool)]) {
 
 /// Logs that all addresses are bound. Monitoring is answered at the addresses in `monitoring`, and clients
 /// wait. Scripts wait for the last of these lines.
-pub fn listening(config: &Config, member_id: u64, monitoring: &[String]) {
+pub(crate) fn listening(config: &Config, member_id: u64, monitoring: &[String]) {
     monitoring.iter().for_each(|address| tracing::info!(%address, "serving metrics"));
     tracing::info!(
         local_member_id = %format_args!("{member_id:x}"),
@@ -62,7 +62,7 @@ pub fn listening(config: &Config, member_id: u64, monitoring: &[String]) {
 }
 
 /// Warns if the data seems to belong to another member. As with etcd, this member continues as that one.
-pub fn differences(config: &Config, own: &Member) {
+pub(crate) fn differences(config: &Config, own: &Member) {
     let (own, name, advertised) =
         (own.clone(), config.cluster.name.clone(), config.addresses.advertise_peer_urls.clone());
     // If the flag has its default, the operator has not said where other members reach this one.
@@ -114,7 +114,7 @@ fn lead_to_same_places(left: &[String], right: &[String]) -> bool {
 }
 
 /// Logs that the cluster knows the addresses of this member.
-pub fn published(config: &Config, identity: &Identity) {
+pub(crate) fn published(config: &Config, identity: &Identity) {
     tracing::info!(
         local_member_id = %format_args!("{:x}", identity.member_id),
         local_member_attributes =
@@ -126,7 +126,7 @@ pub fn published(config: &Config, identity: &Identity) {
 
 /// Logs that the member goes on with its log. With `is_forced` it leaves the other members
 /// (`--force-new-cluster`).
-pub fn restart(identity: &Identity, committed: LogIndex, is_forced: bool) {
+pub(crate) fn restart(identity: &Identity, committed: LogIndex, is_forced: bool) {
     tracing::info!(
         cluster_id = %format_args!("{:x}", identity.cluster_id),
         local_member_id = %format_args!("{:x}", identity.member_id),
@@ -140,7 +140,7 @@ pub fn restart(identity: &Identity, committed: LogIndex, is_forced: bool) {
 ///
 /// `addresses` are the client addresses that are bound, such as `127.0.0.1:2379` or the path of a socket
 /// file. A port of 0 is replaced by the port that the kernel has chosen.
-pub fn ready(config: &Config, addresses: &[String]) {
+pub(crate) fn ready(config: &Config, addresses: &[String]) {
     let listens = config.addresses.listen_client.iter().filter(|listen| listen.serves != Serves::Metrics);
     for (listen, address) in listens.clone().zip(addresses) {
         let traffic = match listen.serves {
@@ -170,14 +170,14 @@ fn data_dir(config: &Config) -> String {
 }
 
 /// Logs a command with which an operator can try a new cluster. `addresses` are those of [`ready`].
-pub fn first_command(config: &Config, addresses: &[String]) {
+pub(crate) fn first_command(config: &Config, addresses: &[String]) {
     if let Some(options) = any_client_options(config, addresses) {
         tracing::info!(target: ROUTINE, "try it: etcdctl {options} put hello world");
     }
 }
 
 /// The addresses that are bound, in the form that [`ready`] describes.
-pub struct Bound<'a> {
+pub(crate) struct Bound<'a> {
     pub clients: &'a [String],
     pub peers: &'a [String],
     pub monitoring: &'a [String],
@@ -185,7 +185,7 @@ pub struct Bound<'a> {
 
 /// Tells a person at a terminal where the server listens, where its data is, and what to try next. A write is suggested only
 /// for a new cluster.
-pub fn summary(config: &Config, bound: &Bound<'_>, is_new: bool) {
+pub(crate) fn summary(config: &Config, bound: &Bound<'_>, is_new: bool) {
     if !log::is_for_people() {
         return;
     }
@@ -244,7 +244,7 @@ fn client_options(config: &Config, listen: &Listen, address: &str) -> Option<Str
 }
 
 /// Logs that a signal ends the server, and that the graceful stop begins.
-pub fn stop(signal: Signal) {
+pub(crate) fn stop(signal: Signal) {
     tracing::info!(signal = signal.name(), "received signal; shutting down");
 }
 

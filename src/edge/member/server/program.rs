@@ -192,7 +192,7 @@ fn start(
 
 /// Tells the init daemon that the server is ready. For the server to call once, after
 /// [`announce::ready`].
-pub fn announce_to_init() {
+pub(crate) fn announce_to_init() {
     match systemd::notify_ready() {
         // etcd logs this line even if nothing listens for the notification. Scripts wait for it.
         Ok(()) => tracing::info!("successfully notified init daemon"),

@@ -16,7 +16,7 @@ use etchd_platform::reactor::host::{HostIo, HostOptions};
 use etchd_platform::reactor::pick::Kind;
 
 /// The threads of the other cores, waiting for their parts.
-pub struct CoreThreads {
+pub(crate) struct CoreThreads {
     others: Vec<Other>,
 }
 
@@ -53,7 +53,7 @@ impl CoreThreads {
     ///
     /// # Errors
     /// Why a thread could not be set up.
-    pub fn start<I: HostIo>(
+    pub(crate) fn start<I: HostIo>(
         kind: Kind,
         threads: &Threads,
         cpus: &[usize],
@@ -82,7 +82,11 @@ impl CoreThreads {
 
     /// Passes each core its parts. Returns the loop of the first core and the other threads, which end after
     /// that loop.
-    pub fn assign<I: HostIo>(self, io: I, parts: Vec<CoreParts<OwnedFd>>) -> (Loop<I>, Vec<JoinHandle<()>>) {
+    pub(crate) fn assign<I: HostIo>(
+        self,
+        io: I,
+        parts: Vec<CoreParts<OwnedFd>>,
+    ) -> (Loop<I>, Vec<JoinHandle<()>>) {
         let wakers = std::iter::once(io.waker()).chain(self.others.iter().map(|other| other.waker.clone()));
         let wakers: Vec<Waker> = wakers.collect();
         let mut parts = parts.into_iter();

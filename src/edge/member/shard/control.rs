@@ -14,7 +14,7 @@ use etchd_stdx::limits;
 use etchd_stdx::mesh::{Receiver, Sender, mailbox};
 
 /// A message from the first core to another one.
-pub enum ToOther<S> {
+pub(crate) enum ToOther<S> {
     /// Asks the core to serve this client.
     Connection {
         /// The socket, which the core adopts.
@@ -32,7 +32,7 @@ pub enum ToOther<S> {
 
 /// How the cores stop.
 #[derive(Clone, Copy, Default)]
-pub struct Stop {
+pub(crate) struct Stop {
     /// The connections that are left after this time are closed.
     pub within: Duration,
     /// True if the cluster has no other member.
@@ -40,7 +40,7 @@ pub struct Stop {
 }
 
 /// A message from another core to the first one.
-pub enum ToFirst {
+pub(crate) enum ToFirst {
     /// The counters that the first core has asked for.
     Counts(Box<ShardCounts>),
     /// A client of the core has requested metrics.
@@ -53,7 +53,7 @@ pub enum ToFirst {
 const RESERVED: usize = 4;
 
 /// Another core's end of its line to the first one.
-pub struct ControlChannel<S> {
+pub(crate) struct ControlChannel<S> {
     sender: Sender<ToFirst>,
     /// The messages from the first core.
     pub receiver: Receiver<ToOther<S>>,
@@ -61,13 +61,13 @@ pub struct ControlChannel<S> {
 
 impl<S> ControlChannel<S> {
     /// Sends a message to the first core.
-    pub fn send(&mut self, message: ToFirst) {
+    pub(crate) fn send(&mut self, message: ToFirst) {
         assert!(self.sender.send(message).is_ok(), "a line keeps room for what can be on its way at once");
     }
 }
 
 /// The first core's end of a line to another core.
-pub struct Line<S> {
+pub(crate) struct Line<S> {
     sender: Sender<ToOther<S>>,
     receiver: Receiver<ToFirst>,
     /// True if the other core was asked for its counters and has not sent them yet.
@@ -77,7 +77,7 @@ pub struct Line<S> {
 }
 
 /// Makes both ends of a line.
-pub fn line<S: Send>() -> (Line<S>, ControlChannel<S>) {
+pub(crate) fn line<S: Send>() -> (Line<S>, ControlChannel<S>) {
     let (to_other, from_first) = mailbox(limits::shard::CONNECTIONS_ON_THEIR_WAY_MAX + RESERVED);
     let (to_first, from_other) = mailbox(RESERVED);
     let line = Line { sender: to_other, receiver: from_other, owes: false, last: None };
@@ -86,12 +86,12 @@ pub fn line<S: Send>() -> (Line<S>, ControlChannel<S>) {
 
 impl<S> Line<S> {
     /// The next message from the other core.
-    pub fn receive(&mut self) -> Option<ToFirst> {
+    pub(crate) fn receive(&mut self) -> Option<ToFirst> {
         self.receiver.receive()
     }
 
     /// True once the clients of the other core are gone.
-    pub fn is_drained(&self) -> bool {
+    pub(crate) fn is_drained(&self) -> bool {
         self.last.is_some()
     }
 
@@ -105,14 +105,14 @@ impl<S> Line<S> {
     }
 
     /// Sends a message for which there is reserved room.
-    pub fn send(&mut self, message: ToOther<S>) {
+    pub(crate) fn send(&mut self, message: ToOther<S>) {
         assert!(self.sender.send(message).is_ok(), "a line keeps room for what is no connection");
     }
 
     /// Sends a connection if the line has room for it. Otherwise the connection is dropped, and the result is
     /// false.
     #[must_use]
-    pub fn send_connection(&mut self, socket: S, listener: usize) -> bool {
+    pub(crate) fn send_connection(&mut self, socket: S, listener: usize) -> bool {
         let has_room = self.sender.room() > RESERVED;
         has_room && self.sender.send(ToOther::Connection { socket, listener }).is_ok()
     }
@@ -120,7 +120,7 @@ impl<S> Line<S> {
 
 /// Collects the counters of all cores for one text of metrics.
 #[derive(Default)]
-pub struct Gathering {
+pub(crate) struct Gathering {
     /// The cores that wait for the text that is being made.
     waiting: Vec<usize>,
     /// The cores that have asked since then. What they did before may be missing in that text, so they wait
@@ -133,19 +133,19 @@ pub struct Gathering {
 
 impl Gathering {
     /// Notes that a core wants metrics.
-    pub fn want(&mut self, core: usize) {
+    pub(crate) fn want(&mut self, core: usize) {
         self.asked.push(core);
     }
 
     /// True if a new round has to begin. The first core's counters then have to be passed to
     /// [`Gathering::begin`].
-    pub fn is_due(&self) -> bool {
+    pub(crate) fn is_due(&self) -> bool {
         self.waiting.is_empty() && !self.asked.is_empty()
     }
 
     /// Begins a round, and asks all cores that still serve clients. Returns true for each line whose core has
     /// to be woken.
-    pub fn begin<S>(&mut self, own: ShardCounts, lines: &mut [Line<S>]) -> Vec<bool> {
+    pub(crate) fn begin<S>(&mut self, own: ShardCounts, lines: &mut [Line<S>]) -> Vec<bool> {
         assert!(self.is_due());
         self.waiting = std::mem::take(&mut self.asked);
         let mut sum = own;
@@ -157,14 +157,14 @@ impl Gathering {
     }
 
     /// Adds the counters that another core has sent.
-    pub fn add<S>(&mut self, line: &mut Line<S>, counts: &ShardCounts) {
+    pub(crate) fn add<S>(&mut self, line: &mut Line<S>, counts: &ShardCounts) {
         assert!(std::mem::take(&mut line.owes), "a report was asked for");
         self.sum.as_mut().expect("a round is under way").add(counts);
         self.missing -= 1;
     }
 
     /// Notes that another core has stopped. If it was asked for its counters, its last ones are the answer.
-    pub fn drained<S>(&mut self, line: &mut Line<S>, last: Box<ShardCounts>) {
+    pub(crate) fn drained<S>(&mut self, line: &mut Line<S>, last: Box<ShardCounts>) {
         if line.owes {
             self.add(line, &last);
         }
@@ -172,7 +172,7 @@ impl Gathering {
     }
 
     /// Returns the sum when it is complete, with the cores that wait for it.
-    pub fn finish(&mut self) -> Option<(ShardCounts, Vec<usize>)> {
+    pub(crate) fn finish(&mut self) -> Option<(ShardCounts, Vec<usize>)> {
         if self.missing > 0 {
             return None;
         }

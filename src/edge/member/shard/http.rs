@@ -20,7 +20,7 @@ use etchd_stdx::time::Monotonic;
 
 /// The HTTP requests of a core, and the results of its health checks.
 #[derive(Default)]
-pub struct Http {
+pub(crate) struct Http {
     health: HealthCounters,
     /// Requests for metrics or variables that have come since these were last asked for.
     wanting: Vec<(Asker, Form)>,

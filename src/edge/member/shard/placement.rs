@@ -14,17 +14,17 @@ const SERVING_FIRST_CORES_MAX: usize = 4;
 const TURNED_AWAY_WARNING_SECONDS: u64 = 60;
 
 /// The core that runs the sequencer, accepts connections and handles signals.
-pub const FIRST: usize = 0;
+pub(crate) const FIRST: usize = 0;
 
 /// True if this core serves clients. With many cores, the first one only runs the sequencer.
-pub fn serves(core: usize, cores: usize) -> bool {
+pub(crate) fn serves(core: usize, cores: usize) -> bool {
     core != FIRST || cores <= SERVING_FIRST_CORES_MAX
 }
 
 /// Chooses a shard for each new connection: the one with the fewest clients.
 ///
 /// Always true: no more than `connections_max` connections are open or on their way to a shard.
-pub struct Acceptor {
+pub(crate) struct Acceptor {
     /// The load of each core, `None` for a core that serves no clients.
     shards: Vec<Option<Load>>,
     connections_max: u64,
@@ -48,7 +48,7 @@ impl Load {
 
 impl Acceptor {
     /// Makes an acceptor for the cores with these slots.
-    pub fn new(slots: &[ShardSlot], connections_max: u64) -> Acceptor {
+    pub(crate) fn new(slots: &[ShardSlot], connections_max: u64) -> Acceptor {
         let load = |slot: &ShardSlot| Load { slot: slot.clone(), given: 0 };
         let cores = slots.len();
         let shards =
@@ -59,7 +59,7 @@ impl Acceptor {
     /// The core for one more connection. If several have the fewest clients, it is the first of them.
     /// Returns `None` if there are too many connections, and logs a warning from time to time.
     /// `links` of the first core's connections belong to other members. They count for the limit, but not for the choice.
-    pub fn choose(&mut self, links: u64, now: Monotonic) -> Option<usize> {
+    pub(crate) fn choose(&mut self, links: u64, now: Monotonic) -> Option<usize> {
         let loads = self.shards.iter().enumerate();
         let loads = loads.filter_map(|(core, load)| Some((load.as_ref()?.connections(), core)));
         let (mut total, mut least) = (0, None);
@@ -104,7 +104,7 @@ impl Acceptor {
     }
 
     /// Undoes [`Acceptor::choose`] for a connection that did not reach its shard.
-    pub fn take_back(&mut self, core: usize) {
+    pub(crate) fn take_back(&mut self, core: usize) {
         self.shards[core].as_mut().expect("it was chosen").given -= 1;
     }
 }

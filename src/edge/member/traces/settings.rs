@@ -170,7 +170,7 @@ fn url(target: &str, is_secure: bool) -> String {
 pub(super) mod tests {
     use super::*;
 
-    pub fn read(variables: &[(&str, &str)]) -> (Settings, Vec<String>) {
+    pub(crate) fn read(variables: &[(&str, &str)]) -> (Settings, Vec<String>) {
         let config = Traces {
             address: "c:1".into(),
             service_name: "etcd".into(),

@@ -46,7 +46,7 @@ pub(crate) enum Durability {
 impl Durability {
     /// Writes, and returns when the data is durable in this way. The write may be short; it is not durable
     /// then.
-    pub fn write(self, file: &File, bytes: &[u8], offset: u64) -> io::Result<usize> {
+    pub(crate) fn write(self, file: &File, bytes: &[u8], offset: u64) -> io::Result<usize> {
         loop {
             let result = system::write_at(file.as_fd(), bytes, offset, self.write_flags());
             // A short write has failed, whatever a sync would report.

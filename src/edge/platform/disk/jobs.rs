@@ -34,7 +34,7 @@ pub(crate) struct FileThreads {
 
 impl FileThreads {
     /// Starts the threads. They wake the loop after each result.
-    pub fn start(data: &DataDirectory, waker: &Waker) -> io::Result<FileThreads> {
+    pub(crate) fn start(data: &DataDirectory, waker: &Waker) -> io::Result<FileThreads> {
         let (jobs, asked) = sync_channel(JOBS_MAX);
         // This queue has space for the results of all jobs that can be queued or in progress, so no thread
         // waits for the loop.
@@ -70,7 +70,7 @@ impl FileThreads {
     }
 
     /// Returns a result, if there is one.
-    pub fn next(&self) -> Option<JobDone> {
+    pub(crate) fn next(&self) -> Option<JobDone> {
         self.results.as_ref()?.try_recv().ok()
     }
 }

@@ -108,7 +108,7 @@ enum WriteState {
 impl LogWrites {
     /// `nudger` wakes the loop when a thread for work on files has a result. At most `depth` writes are in
     /// progress at the same time.
-    pub fn new(data: DataDirectory, nudger: Waker, depth: usize) -> Result<LogWrites, SetupError> {
+    pub(crate) fn new(data: DataDirectory, nudger: Waker, depth: usize) -> Result<LogWrites, SetupError> {
         let files = FileThreads::start(&data, &nudger)
             .map_err(|error| SetupError::of_step("start the threads for file work", error))?;
         Ok(LogWrites {
@@ -141,7 +141,7 @@ impl LogWrites {
     }
 
     /// Returns an empty buffer of at least `capacity` bytes.
-    pub fn buffer(&mut self, capacity: usize) -> AlignedBuffer {
+    pub(crate) fn buffer(&mut self, capacity: usize) -> AlignedBuffer {
         let pool = if capacity <= REGISTERED_BUFFER_BYTES { &mut self.pool } else { &mut self.large };
         let pooled = if capacity <= LARGE_BUFFER_BYTES { pool.take() } else { None };
         pooled.unwrap_or_else(|| AlignedBuffer::new(capacity))
@@ -170,7 +170,7 @@ impl LogWrites {
     }
 
     /// Queues a write.
-    pub fn push(&mut self, token: u64, segment: u64, offset: u64, buffer: AlignedBuffer) {
+    pub(crate) fn push(&mut self, token: u64, segment: u64, offset: u64, buffer: AlignedBuffer) {
         assert!(offset.is_multiple_of(BLOCK_BYTES as u64) && buffer.len().is_multiple_of(BLOCK_BYTES));
         assert!(!buffer.is_empty(), "a write has bytes");
         self.part_size.note_log_write(buffer.len());
@@ -182,7 +182,7 @@ impl LogWrites {
     }
 
     /// Returns the next write that may start. It counts as in progress from here on.
-    pub fn submit(&mut self) -> Option<Submission<'_>> {
+    pub(crate) fn submit(&mut self) -> Option<Submission<'_>> {
         let durability = match self.data.log().syncs() {
             Syncs::Off => Durability::None,
             Syncs::On => self.flush.way(self.busy_turns >= DSYNC_BUSY_TURNS),
@@ -227,7 +227,7 @@ impl LogWrites {
 
     /// Returns true if the loop should make the only write itself, with [`LogWrites::write_alone`] (see
     /// `inline_writes`).
-    pub fn is_alone(&self) -> bool {
+    pub(crate) fn is_alone(&self) -> bool {
         let is_only = self.writes.len() == 1 && matches!(self.writes[0].state, WriteState::Waiting);
         is_only && !self.failed && self.inline_durability().is_some() && self.inline_writes.is_likely()
     }
@@ -259,7 +259,7 @@ impl LogWrites {
     }
 
     /// Returns how long the loop was in a write of its own in this turn, and so could not serve anybody.
-    pub fn blocked(&self) -> Duration {
+    pub(crate) fn blocked(&self) -> Duration {
         self.blocked
     }
 
@@ -307,7 +307,7 @@ impl LogWrites {
 
     /// Handles the end of a write: the number of bytes, which are durable in the way that its submission
     /// named, or an error.
-    pub fn completed(&mut self, number: u64, result: io::Result<usize>) {
+    pub(crate) fn completed(&mut self, number: u64, result: io::Result<usize>) {
         let index = usize::try_from(number - self.first).expect("still in the list");
         let write = &mut self.writes[index];
         let WriteState::UnderWay(durability, since) = write.state else {
@@ -362,7 +362,7 @@ impl LogWrites {
     }
 
     /// Passes a job to the threads for work on files.
-    pub fn file_job(&mut self, token: JobToken, job: FileJob) {
+    pub(crate) fn file_job(&mut self, token: JobToken, job: FileJob) {
         self.files.ask(token, job, self.part_size);
     }
 

@@ -49,7 +49,7 @@ enum Open {
 }
 
 /// All outputs of a log, which are open.
-pub struct Outputs(Vec<Open>);
+pub(crate) struct Outputs(Vec<Open>);
 
 impl LogOutput {
     /// Reads `--log-outputs`.
@@ -123,7 +123,7 @@ impl Outputs {
     ///
     /// # Errors
     /// Returns the first error, with etcd's text.
-    pub fn open(outputs: &[LogOutput], rotation: Option<Rotation>) -> Result<Outputs, String> {
+    pub(crate) fn open(outputs: &[LogOutput], rotation: Option<Rotation>) -> Result<Outputs, String> {
         let outputs = if outputs.is_empty() { &[LogOutput::Stderr][..] } else { outputs };
         outputs.iter().map(|output| output.open(rotation)).collect::<Result<Vec<Open>, _>>().map(Outputs)
     }

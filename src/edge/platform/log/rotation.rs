@@ -64,7 +64,7 @@ impl Rotation {
 }
 
 /// The file that is written now, and its rotation.
-pub struct RotatedFile {
+pub(crate) struct RotatedFile {
     path: PathBuf,
     file: File,
     bytes: u64,
@@ -76,7 +76,7 @@ impl RotatedFile {
     ///
     /// # Errors
     /// Returns the error of the kernel.
-    pub fn open(path: &Path, rotation: Rotation) -> io::Result<RotatedFile> {
+    pub(crate) fn open(path: &Path, rotation: Rotation) -> io::Result<RotatedFile> {
         let file = open(path)?;
         let bytes = file.metadata()?.len();
         Ok(RotatedFile { path: path.to_path_buf(), file, bytes, rotation })
@@ -87,7 +87,7 @@ impl RotatedFile {
     ///
     /// # Errors
     /// Returns the error of the kernel.
-    pub fn write(&mut self, line: &[u8], now: u64) -> io::Result<()> {
+    pub(crate) fn write(&mut self, line: &[u8], now: u64) -> io::Result<()> {
         let length = line.len() as u64;
         if self.bytes > 0 && self.bytes + length > self.rotation.bytes_max {
             drop(self.rotate(now));

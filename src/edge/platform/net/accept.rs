@@ -32,24 +32,24 @@ struct Acceptor {
 
 impl Acceptors {
     /// Adds a listener and returns its position.
-    pub fn add(&mut self, listener: Listener) -> usize {
+    pub(crate) fn add(&mut self, listener: Listener) -> usize {
         let listener = Some(listener);
         self.0.push(Acceptor { listener, busy: false, stopped: false, is_kept: false, paused_until: None });
         self.0.len() - 1
     }
 
     /// Returns the number of positions.
-    pub fn len(&self) -> usize {
+    pub(crate) fn len(&self) -> usize {
         self.0.len()
     }
 
     /// Returns a listener that is not closed.
-    pub fn listener(&self, index: usize) -> &Listener {
+    pub(crate) fn listener(&self, index: usize) -> &Listener {
         self.0[index].listener.as_ref().expect("is not closed")
     }
 
     /// Returns the socket to accept from, or `None` if it is closed.
-    pub fn socket(&self, index: usize) -> Option<BorrowedFd<'_>> {
+    pub(crate) fn socket(&self, index: usize) -> Option<BorrowedFd<'_>> {
         self.0[index].listener.as_ref().map(Listener::socket)
     }
 
@@ -59,7 +59,7 @@ impl Acceptors {
     }
 
     /// Returns the last value that was set with [`Acceptors::set_busy`].
-    pub fn is_busy(&self, index: usize) -> bool {
+    pub(crate) fn is_busy(&self, index: usize) -> bool {
         self.0[index].busy
     }
 
@@ -75,7 +75,7 @@ impl Acceptors {
 
     /// Handles a failed accept. Returns true if the next attempt may follow at once; otherwise the listener
     /// pauses.
-    pub fn failed(&mut self, index: usize, error: &io::Error, now: Monotonic) -> bool {
+    pub(crate) fn failed(&mut self, index: usize, error: &io::Error, now: Monotonic) -> bool {
         match error.raw_os_error() {
             _ if system::is_passing(error) => true,
             // These errors concern only the one connection.
@@ -92,7 +92,7 @@ impl Acceptors {
 
     /// Ends the pauses that are over and passes their positions to `resumed`. Returns the time until the next
     /// pause ends.
-    pub fn resume(&mut self, now: Monotonic, mut resumed: impl FnMut(usize)) -> Option<Duration> {
+    pub(crate) fn resume(&mut self, now: Monotonic, mut resumed: impl FnMut(usize)) -> Option<Duration> {
         let mut next: Option<Duration> = None;
         for (index, acceptor) in self.0.iter_mut().enumerate() {
             let Some(until) = acceptor.paused_until else { continue };
@@ -109,7 +109,7 @@ impl Acceptors {
 
     /// Stops accepting. New connections are refused from here on, although an accept of a ring may still keep
     /// the socket open. Returns false if the listener was stopped before.
-    pub fn stop(&mut self, index: usize) -> bool {
+    pub(crate) fn stop(&mut self, index: usize) -> bool {
         let acceptor = &mut self.0[index];
         acceptor.paused_until = None;
         if let Some(listener) = &acceptor.listener {
@@ -121,7 +121,7 @@ impl Acceptors {
 
     /// Stops accepting like [`Acceptors::stop`], but new connections wait until they are accepted from the
     /// listeners that [`Acceptors::take_kept`] returns.
-    pub fn keep(&mut self, index: usize) -> bool {
+    pub(crate) fn keep(&mut self, index: usize) -> bool {
         let acceptor = &mut self.0[index];
         acceptor.paused_until = None;
         acceptor.is_kept |= !acceptor.stopped;
@@ -135,7 +135,7 @@ impl Acceptors {
     }
 
     /// Closes the listener, which frees its address, unless it is kept.
-    pub fn close(&mut self, index: usize) {
+    pub(crate) fn close(&mut self, index: usize) {
         let acceptor = &mut self.0[index];
         acceptor.listener.take_if(|_| !acceptor.is_kept);
     }

@@ -65,14 +65,14 @@ pub(crate) struct Dialler {
 
 impl Dialler {
     /// Makes the handle without starting a thread.
-    pub fn new(nudger: Waker) -> Dialler {
+    pub(crate) fn new(nudger: Waker) -> Dialler {
         let (tell, done) = channel();
         let look_up = |name: &str| name.to_socket_addrs().map(Vec::from_iter).unwrap_or_default();
         Dialler { orders: None, tell, done, nudger, look_up }
     }
 
     /// Implements [`crate::io::SocketIo::dial`].
-    pub fn dial(&mut self, token: u64, url: &str) {
+    pub(crate) fn dial(&mut self, token: u64, url: &str) {
         match self.orders.take().map_or_else(|| self.start(), Ok) {
             Ok(orders) => self.orders.insert(orders).send(Order::Dial(token, url.to_owned())),
             Err(error) => {

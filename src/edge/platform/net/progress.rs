@@ -17,7 +17,7 @@ pub(crate) struct SendProgress {
 
 impl SendProgress {
     /// Starts with the content of `pieces`, which receives an empty value in exchange.
-    pub fn start(&mut self, pieces: &mut SendPieces) {
+    pub(crate) fn start(&mut self, pieces: &mut SendPieces) {
         assert!(self.remaining == 0 && !pieces.is_empty());
         self.pieces.clear();
         std::mem::swap(&mut self.pieces, pieces);
@@ -27,7 +27,7 @@ impl SendProgress {
     }
 
     /// Notes that bytes were sent. Returns true when everything is sent; the pieces are released then.
-    pub fn advance(&mut self, sent: usize) -> bool {
+    pub(crate) fn advance(&mut self, sent: usize) -> bool {
         assert!(sent <= self.remaining, "the kernel sent more than it was given");
         self.remaining -= sent;
         if self.remaining == 0 {
@@ -49,7 +49,7 @@ impl SendProgress {
     }
 
     /// Returns the rest of the first unfinished piece, and the pieces after it.
-    pub fn rest(&self) -> (&[u8], &[Bytes]) {
+    pub(crate) fn rest(&self) -> (&[u8], &[Bytes]) {
         let rest = &self.pieces.pieces()[self.piece..];
         (&rest[0][self.offset..], &rest[1..])
     }

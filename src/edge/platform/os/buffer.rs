@@ -33,7 +33,7 @@ unsafe impl Send for Block {}
 
 impl Block {
     /// Allocates `bytes`, rounded up to a positive multiple of [`BLOCK_BYTES`].
-    pub fn new(bytes: usize) -> Block {
+    pub(crate) fn new(bytes: usize) -> Block {
         Block::aligned(bytes, BLOCK_BYTES)
     }
 
@@ -60,13 +60,13 @@ impl Block {
     }
 
     /// Returns the size of the block in bytes.
-    pub fn bytes(&self) -> usize {
+    pub(crate) fn bytes(&self) -> usize {
         self.bytes
     }
 
     /// Returns the address of the first byte. A caller that lends the block to the kernel has to keep it
     /// unchanged until the completion.
-    pub fn address(&self) -> *mut u8 {
+    pub(crate) fn address(&self) -> *mut u8 {
         self.address.as_ptr()
     }
 
@@ -108,7 +108,7 @@ pub(crate) struct Home(Rc<RefCell<Vec<(u16, Block)>>>);
 
 impl Home {
     /// Returns a block that was returned, with its number in the pool.
-    pub fn take(&self) -> Option<(u16, Block)> {
+    pub(crate) fn take(&self) -> Option<(u16, Block)> {
         self.0.borrow_mut().pop()
     }
 
@@ -132,12 +132,12 @@ pub(crate) struct Pool {
 
 impl Pool {
     /// Makes a pool of at most `count` buffers of `bytes` bytes.
-    pub fn new(count: u16, bytes: usize) -> Pool {
+    pub(crate) fn new(count: u16, bytes: usize) -> Pool {
         Pool { home: Home::default(), made: 0, count, bytes }
     }
 
     /// Makes all buffers now, and returns their addresses and sizes in the order of their numbers.
-    pub fn fill(&mut self) -> Vec<(*mut u8, usize)> {
+    pub(crate) fn fill(&mut self) -> Vec<(*mut u8, usize)> {
         assert_eq!(self.made, 0, "none is out yet");
         self.made = self.count;
         let blocks: Vec<_> = (0..self.count).map(|_| Block::new(self.bytes)).collect();
@@ -148,7 +148,7 @@ impl Pool {
 
     /// Returns an empty buffer, which returns to the pool when it is dropped. Returns `None` if all are in
     /// use.
-    pub fn take(&mut self) -> Option<AlignedBuffer> {
+    pub(crate) fn take(&mut self) -> Option<AlignedBuffer> {
         let (number, block) = match self.home.take() {
             Some(returned) => returned,
             None if self.made < self.count => {
@@ -161,7 +161,7 @@ impl Pool {
     }
 
     /// Returns true if all buffers are in use.
-    pub fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.made == self.count && self.home.is_empty()
     }
 }

@@ -77,7 +77,7 @@ impl Pages {
             let step = left.min(HUGE_PAGE_BYTES - start.addr().get() % HUGE_PAGE_BYTES);
             system::unmap_pages(start, step);
             start = start.map_addr(|address| address.saturating_add(step));
-            left = left - step;
+            left -= step;
         }
     }
 }

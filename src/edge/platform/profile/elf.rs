@@ -35,7 +35,7 @@ struct Table {
 
 impl Elf {
     /// Reads the tables of a file; `None` if it has another form.
-    pub fn open(path: &Path) -> Option<Elf> {
+    pub(crate) fn open(path: &Path) -> Option<Elf> {
         let file = File::open(path).ok()?;
         let head = read(&file, 0, 64)?;
         // 64 bits, and the lowest byte first.
@@ -84,7 +84,7 @@ impl Elf {
 
     /// The distance between the addresses in the file and those in memory, if the part at this position in the file begins
     /// at `start`.
-    pub fn bias(&self, position: u64, start: u64) -> Option<u64> {
+    pub(crate) fn bias(&self, position: u64, start: u64) -> Option<u64> {
         let holds = |(offset, size, _): &&(u64, u64, u64)| {
             // Parts are mapped in whole pages, so the mapping may begin in front of its part.
             position < offset + size && position + (64 << 10) > *offset
@@ -94,7 +94,7 @@ impl Elf {
     }
 
     /// A section and its content.
-    pub fn section(&self, name: &str) -> Option<(&Section, Vec<u8>)> {
+    pub(crate) fn section(&self, name: &str) -> Option<(&Section, Vec<u8>)> {
         let section = self.sections.iter().find(|section| section.name == name.as_bytes())?;
         Some((section, self.content(section)?))
     }
@@ -104,7 +104,7 @@ impl Elf {
     }
 
     /// The functions. A file without its own names still has those that other files use.
-    pub fn functions(&self) -> Functions {
+    pub(crate) fn functions(&self) -> Functions {
         const ALL: u32 = 2;
         const SHARED: u32 = 11;
         let found = [ALL, SHARED].into_iter().find_map(|kind| {
@@ -125,7 +125,7 @@ impl Elf {
 
 impl Section {
     /// The addresses of the section.
-    pub fn addresses(&self) -> std::ops::Range<u64> {
+    pub(crate) fn addresses(&self) -> std::ops::Range<u64> {
         self.address..self.address.saturating_add(self.size)
     }
 }
@@ -139,7 +139,7 @@ pub(super) struct Functions {
 
 impl Functions {
     /// The name of the function with the instruction at this address, as the compiler has written it.
-    pub fn name(&self, address: u64) -> Option<&[u8]> {
+    pub(crate) fn name(&self, address: u64) -> Option<&[u8]> {
         let next = self.all.partition_point(|(begin, _, _)| *begin <= address);
         let (begin, size, name) = self.all.get(next.checked_sub(1)?)?;
         // Functions in assembly may have no size.

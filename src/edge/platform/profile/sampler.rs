@@ -67,7 +67,7 @@ pub(super) struct Sampler {
 
 impl Sampler {
     /// Begins to sample all other threads.
-    pub fn start(period: Duration) -> Result<Sampler, String> {
+    pub(crate) fn start(period: Duration) -> Result<Sampler, String> {
         if IS_RECORDING.swap(true, Ordering::SeqCst) {
             return Err("cpu profiling already in use".to_owned());
         }
@@ -109,7 +109,7 @@ impl Sampler {
     }
 
     /// Begins to sample threads that were started meanwhile.
-    pub fn follow_threads(&mut self) {
+    pub(crate) fn follow_threads(&mut self) {
         let names =
             fs::read_dir("/proc/self/task").into_iter().flatten().flatten().map(|entry| entry.file_name());
         for thread in names.filter_map(|name| name.to_str()?.parse::<i32>().ok()) {
@@ -123,7 +123,7 @@ impl Sampler {
     }
 
     /// Collects the next sample, if there is one.
-    pub fn take(&mut self, sample: &mut TakenSample) -> bool {
+    pub(crate) fn take(&mut self, sample: &mut TakenSample) -> bool {
         let number = COLLECTED.load(Ordering::Relaxed);
         if number == BEGUN.load(Ordering::Acquire) {
             return false;
@@ -148,7 +148,7 @@ impl Sampler {
     }
 
     /// Ends the profile. Returns the number of samples that found no room.
-    pub fn stop(self) -> u64 {
+    pub(crate) fn stop(self) -> u64 {
         MISSED.load(Ordering::Relaxed)
     }
 }

@@ -29,7 +29,7 @@ pub(super) struct Code {
 
 impl Code {
     /// The symbol of the function with the instruction at this address, as it is in the file.
-    pub fn symbol(&self, address: u64) -> Option<&[u8]> {
+    pub(crate) fn symbol(&self, address: u64) -> Option<&[u8]> {
         self.functions.name(address.wrapping_sub(self.bias))
     }
 }
@@ -47,7 +47,7 @@ pub(super) struct Stacks {
 
 impl Stacks {
     /// Reads the program and its libraries.
-    pub fn new() -> Stacks {
+    pub(crate) fn new() -> Stacks {
         let mut stacks = Stacks {
             code: Vec::new(),
             unwinder: UnwinderNative::new(),
@@ -94,7 +94,7 @@ impl Stacks {
     }
 
     /// Counts a sample.
-    pub fn add(&mut self, sample: &TakenSample) {
+    pub(crate) fn add(&mut self, sample: &TakenSample) {
         self.threads.entry(sample.thread).or_insert_with(|| {
             let name =
                 fs::read_to_string(format!("/proc/self/task/{}/comm", sample.thread)).unwrap_or_default();

@@ -65,13 +65,13 @@ static STARTING: Mutex<()> = Mutex::new(());
 impl CredentialJobs {
     /// Makes the access for the calling thread, before the thread is bound to a processor. Does not start any
     /// threads.
-    pub fn new(nudger: Waker) -> CredentialJobs {
+    pub(crate) fn new(nudger: Waker) -> CredentialJobs {
         let (answer, answers) = channel();
         CredentialJobs { processors: system::allowed_cpus(), answer, answers, nudger }
     }
 
     /// Queues a job.
-    pub fn ask(&self, token: u64, job: CredentialJob) {
+    pub(crate) fn ask(&self, token: u64, job: CredentialJob) {
         let asker = Asker { token, answer: self.answer.clone(), nudger: self.nudger.clone() };
         let asked = Asked { job, asker };
         match queue(&self.processors) {

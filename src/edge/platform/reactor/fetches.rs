@@ -53,12 +53,12 @@ pub(crate) struct Fetches {
 
 impl Fetches {
     /// Makes the access for the calling thread, before the thread is bound to a processor.
-    pub fn new(waker: Waker) -> Fetches {
+    pub(crate) fn new(waker: Waker) -> Fetches {
         Fetches { processors: system::allowed_cpus(), waker }
     }
 
     /// Queues a fetch. If there is no thread and none can be started, the loop reads the records itself.
-    pub fn ask(&self, fetch: Fetch) {
+    pub(crate) fn ask(&self, fetch: Fetch) {
         let mut queue = queue();
         if queue.waiting.len() >= queue.idle && queue.threads < THREADS {
             let processors = self.processors.clone();

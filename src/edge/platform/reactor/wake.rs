@@ -30,7 +30,7 @@ pub(crate) struct LoopWake {
 
 /// Why the loop was woken.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Woken {
+pub(crate) struct Woken {
     /// True if a [`Waker`] that the loop has given away was used.
     pub(crate) called: bool,
     /// True if a thread of the reactor itself has results.
@@ -42,14 +42,14 @@ struct Nudge(Arc<LoopWake>);
 
 impl LoopWake {
     /// `ring` is the descriptor of the loop's ring, if it takes messages from other rings.
-    pub fn new(ring: Option<RawFd>) -> io::Result<Arc<LoopWake>> {
+    pub(crate) fn new(ring: Option<RawFd>) -> io::Result<Arc<LoopWake>> {
         let event = File::from(system::event()?);
         let ring = AtomicI32::new(ring.unwrap_or(NO_RING));
         Ok(Arc::new(LoopWake { sleep: Sleep::new(), event, ring }))
     }
 
     /// Returns the waker for threads outside of the reactor.
-    pub fn waker(self: &Arc<Self>) -> Waker {
+    pub(crate) fn waker(self: &Arc<Self>) -> Waker {
         Waker::new(self.clone())
     }
 
@@ -59,7 +59,7 @@ impl LoopWake {
     }
 
     /// Returns the eventfd. Its count need not be read if readiness is reported for each edge.
-    pub fn event(&self) -> BorrowedFd<'_> {
+    pub(crate) fn event(&self) -> BorrowedFd<'_> {
         self.event.as_fd()
     }
 

@@ -49,7 +49,7 @@ pub(super) struct Bases {
 }
 
 impl Bases {
-    pub fn new() -> Bases {
+    pub(crate) fn new() -> Bases {
         let (storing, taking) = (Retry::default(), Retry::default());
         Bases {
             step: Step::None,
@@ -65,28 +65,28 @@ impl Bases {
     }
 
     /// The shortest time between two bases.
-    pub fn gap(config: &Config) -> Duration {
+    pub(crate) fn gap(config: &Config) -> Duration {
         GAP.min(config.base_interval)
     }
 
     /// The last base that was stored, if it is of this chain.
-    pub fn of(&self, chain: ChainId) -> Option<(Base, Monotonic)> {
+    pub(crate) fn of(&self, chain: ChainId) -> Option<(Base, Monotonic)> {
         self.last.filter(|(base, _)| base.object.chain == chain)
     }
 
     /// Goes back to a step after an attempt has failed.
-    pub fn fail(&mut self, step: Step, now: Monotonic) {
+    pub(crate) fn fail(&mut self, step: Step, now: Monotonic) {
         self.step = step;
         self.failing_since.get_or_insert(now);
     }
 
     /// True if bases have failed for so long that the alert has to fire. The users get old meanwhile, and nothing expires.
-    pub fn is_overdue(&self, config: &Config, now: Monotonic) -> bool {
+    pub(crate) fn is_overdue(&self, config: &Config, now: Monotonic) -> bool {
         self.failing_since.is_some_and(|since| now.since(since) > Bases::gap(config))
     }
 
     /// Begins a base if one is due, and returns whether it has.
-    pub fn begin(&mut self, config: &Config, chain: ChainId, watch: u64, now: Monotonic) -> bool {
+    pub(crate) fn begin(&mut self, config: &Config, chain: ChainId, watch: u64, now: Monotonic) -> bool {
         let gap = Bases::gap(config);
         let is_due = self.of(chain).is_none_or(|(base, at)| {
             let has_grown = self.changed_bytes >= base.bytes.saturating_mul(GROWTH.0).max(GROWTH.1);

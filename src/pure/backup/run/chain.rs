@@ -54,7 +54,7 @@ enum Check {
 
 impl Chain {
     /// Begins a chain at a revision that a probe has shown.
-    pub fn new(id: ChainId, revision: Revision) -> Chain {
+    pub(crate) fn new(id: ChainId, revision: Revision) -> Chain {
         Chain {
             id,
             received: revision,
@@ -72,18 +72,18 @@ impl Chain {
     }
 
     /// Forgets what the watch has proven, and what it has left incomplete.
-    pub fn watch_ended(&mut self) {
+    pub(crate) fn watch_ended(&mut self) {
         self.check = Check::Comparing(self.oldest());
         self.open = Commit::default();
     }
 
     /// Notes that the cluster has failed to answer, as it does while it is restored.
-    pub fn note_absence(&mut self) {
+    pub(crate) fn note_absence(&mut self) {
         self.was_away = true;
     }
 
     /// The revision at which a new watch begins, in a cluster that is at the revision `present`.
-    pub fn watch_from(&mut self, present: Revision) -> Result<Revision, Break> {
+    pub(crate) fn watch_from(&mut self, present: Revision) -> Result<Revision, Break> {
         let was_away = std::mem::take(&mut self.was_away);
         if self.recent.digests.is_empty() {
             // Every history begins with the empty revision 1.
@@ -103,7 +103,7 @@ impl Chain {
     }
 
     /// Lets the next watch begin after a compaction, if enough is left to compare.
-    pub fn compacted(&mut self, revision: Revision) -> Result<(), Break> {
+    pub(crate) fn compacted(&mut self, revision: Revision) -> Result<(), Break> {
         let is_news = self.oldest() < revision;
         // Older releases of etcd lose the deletes of the compact revision, so that one is spared if it can be.
         while self.oldest() <= revision && self.recent.forget_oldest() {}
@@ -111,32 +111,32 @@ impl Chain {
     }
 
     /// True while the watch has not shown that it continues this chain.
-    pub fn is_comparing(&self) -> bool {
+    pub(crate) fn is_comparing(&self) -> bool {
         matches!(self.check, Check::Comparing(..))
     }
 
     /// True while the events of the first revision may still come.
-    pub fn is_learning(&self) -> bool {
+    pub(crate) fn is_learning(&self) -> bool {
         self.check == Check::Learning && self.received > 1
     }
 
     /// True if the cluster is known to have revisions that have not come.
-    pub fn is_behind(&self) -> bool {
+    pub(crate) fn is_behind(&self) -> bool {
         !self.probes.is_empty()
     }
 
     /// True if those include revisions that the chain does not have.
-    pub fn lacks_revisions(&self) -> bool {
+    pub(crate) fn lacks_revisions(&self) -> bool {
         self.probes.back().is_some_and(|(revision, ..)| *revision > self.received)
     }
 
     /// Bytes of the events that a new watch has to deliver again.
-    pub fn repeated_bytes(&self) -> usize {
+    pub(crate) fn repeated_bytes(&self) -> usize {
         self.recent.bytes
     }
 
     /// Notes that the cluster was at a revision between two times.
-    pub fn probed(&mut self, revision: Revision, asked: Time, answered: Time) {
+    pub(crate) fn probed(&mut self, revision: Revision, asked: Time, answered: Time) {
         // The cluster was restored to a revision that has not come yet. The chain may go on, but not with the times of the old history.
         if self.probes.back().is_some_and(|(earlier, ..)| *earlier > revision) {
             self.probes.clear();
@@ -158,7 +158,7 @@ impl Chain {
     }
 
     /// Takes a message of the watch, and gives the leases of its new events to `on_lease`.
-    pub fn watched(
+    pub(crate) fn watched(
         &mut self,
         response: WatchResponse,
         now: Time,
@@ -215,7 +215,7 @@ impl Chain {
     }
 
     /// Adds TTLs to the next object.
-    pub fn add_leases(&mut self, leases: Vec<Lease>) {
+    pub(crate) fn add_leases(&mut self, leases: Vec<Lease>) {
         self.append(&Changes { leases, ..Changes::default() });
     }
 
@@ -224,17 +224,17 @@ impl Chain {
     }
 
     /// The bytes of the next object so far.
-    pub fn bytes(&self) -> usize {
+    pub(crate) fn bytes(&self) -> usize {
         self.contents.len()
     }
 
     /// True if an object without contents would have a later time than all before it, and so a name of its own.
-    pub fn has_later_time(&self) -> bool {
+    pub(crate) fn has_later_time(&self) -> bool {
         self.complete_until > self.time
     }
 
     /// Ends the next object.
-    pub fn seal(&mut self, is_encrypted: bool) -> (Object, Bytes) {
+    pub(crate) fn seal(&mut self, is_encrypted: bool) -> (Object, Bytes) {
         let is_empty = self.sealed == self.received;
         self.time = self.complete_until.max(self.time + u64::from(is_empty));
         let after = std::mem::replace(&mut self.sealed, self.received);
@@ -255,7 +255,7 @@ impl Chain {
 
     /// Applies the injected bug that trusts every new watch.
     #[cfg(feature = "testing")]
-    pub fn trust_by_bug(&mut self) -> Revision {
+    pub(crate) fn trust_by_bug(&mut self) -> Revision {
         self.check = Check::Passed;
         self.received + 1
     }

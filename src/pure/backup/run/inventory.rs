@@ -37,7 +37,7 @@ pub(super) struct Inventory {
 
 impl Inventory {
     /// Notes an object that was stored.
-    pub fn add(&mut self, object: Object, bytes: u64) {
+    pub(crate) fn add(&mut self, object: Object, bytes: u64) {
         match object.kind {
             Kind::Base => self.base = Some((object, bytes)),
             Kind::Changes => self.changes.push_back((object, bytes)),
@@ -51,7 +51,7 @@ impl Inventory {
     }
 
     /// Begins a check if one is due. The last base has to be one of the present chain.
-    pub fn check(&mut self, config: &Config, now: Monotonic) -> Option<Effect> {
+    pub(crate) fn check(&mut self, config: &Config, now: Monotonic) -> Option<Effect> {
         let busy_pause = config.interval.saturating_mul(INTERVALS).clamp(PAUSE.0, PAUSE.1);
         let is_due = now.since(self.checked_at) >= if self.has_news { busy_pause } else { PAUSE.1 };
         let base = self.base.filter(|_| is_due && self.asked.is_empty() && self.retry.is_due(now))?;
@@ -68,7 +68,7 @@ impl Inventory {
     }
 
     /// Takes the answer of the place if there is one, and returns an object that is lost.
-    pub fn checked(&mut self, lengths: Option<&[Option<u64>]>, now: Monotonic) -> Option<Object> {
+    pub(crate) fn checked(&mut self, lengths: Option<&[Option<u64>]>, now: Monotonic) -> Option<Object> {
         let asked = std::mem::take(&mut self.asked);
         self.checked_at = now;
         match lengths {

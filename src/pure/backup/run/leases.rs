@@ -22,7 +22,7 @@ pub(super) struct Leases {
 }
 
 impl Leases {
-    pub fn see(&mut self, id: LeaseId) {
+    pub(crate) fn see(&mut self, id: LeaseId) {
         if self.seen.len() == LEASES_MAX {
             self.forget();
         }
@@ -32,12 +32,12 @@ impl Leases {
     }
 
     /// Asks anew for each lease that is seen from now on, since its id may have got another TTL.
-    pub fn forget(&mut self) {
+    pub(crate) fn forget(&mut self) {
         self.seen.clear();
     }
 
     /// The leases to ask for now.
-    pub fn ask(&mut self, now: Monotonic) -> Option<Vec<LeaseId>> {
+    pub(crate) fn ask(&mut self, now: Monotonic) -> Option<Vec<LeaseId>> {
         if self.asked > 0 || self.waiting.is_empty() || !self.retry.is_due(now) {
             return None;
         }
@@ -45,7 +45,7 @@ impl Leases {
         Some(self.waiting.range(..self.asked).copied().collect())
     }
 
-    pub fn answered(&mut self, has_failed: bool, now: Monotonic) {
+    pub(crate) fn answered(&mut self, has_failed: bool, now: Monotonic) {
         let asked = std::mem::take(&mut self.asked);
         if has_failed {
             self.retry.delay(now, PAUSE_MAX);

@@ -28,45 +28,45 @@ pub(super) struct Outbox {
 }
 
 impl Outbox {
-    pub fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.objects.is_empty()
     }
 
-    pub fn has_notes(&self) -> bool {
+    pub(crate) fn has_notes(&self) -> bool {
         self.objects.iter().any(|(object, ..)| object.kind != Kind::Changes)
     }
 
-    pub fn push(&mut self, object: Object, contents: Bytes, complete_until: Time, now: Monotonic) {
+    pub(crate) fn push(&mut self, object: Object, contents: Bytes, complete_until: Time, now: Monotonic) {
         self.bytes += contents.len();
         self.objects.push_back((object, contents, complete_until));
         self.empty_at = now;
         self.sealed_at = now;
     }
 
-    pub fn push_note(&mut self, note: Object) {
+    pub(crate) fn push_note(&mut self, note: Object) {
         self.objects.push_back((note, Bytes::new(), 0));
     }
 
     /// True once each time that it becomes full.
-    pub fn has_filled(&mut self, config: &Config) -> bool {
+    pub(crate) fn has_filled(&mut self, config: &Config) -> bool {
         self.bytes >= config.waiting_bytes_max && !std::mem::replace(&mut self.is_full, true)
     }
 
     /// Begins to store the next object, if that is due.
-    pub fn store(&mut self, now: Monotonic) -> Option<Effect> {
+    pub(crate) fn store(&mut self, now: Monotonic) -> Option<Effect> {
         let (object, contents, _) =
             self.objects.front().filter(|_| !self.is_storing && self.retry.is_due(now))?;
         self.is_storing = true;
         Some(Effect::Store(*object, contents.clone()))
     }
 
-    pub fn failed(&mut self, now: Monotonic) {
+    pub(crate) fn failed(&mut self, now: Monotonic) {
         self.is_storing = false;
         self.retry.delay(now, PAUSE_MAX);
     }
 
     /// Takes out the object that the place has now.
-    pub fn stored(&mut self, config: &Config) -> Object {
+    pub(crate) fn stored(&mut self, config: &Config) -> Object {
         let (object, contents, complete_until) = self.objects.pop_front().expect("it was being stored");
         if object.kind == Kind::Changes {
             self.stored = Some((object, complete_until));
@@ -79,7 +79,7 @@ impl Outbox {
     }
 
     /// The last revision of a chain that the place has, and the time until which it has all.
-    pub fn reached(&self, chain: ChainId) -> Option<(Revision, Time)> {
+    pub(crate) fn reached(&self, chain: ChainId) -> Option<(Revision, Time)> {
         self.stored.filter(|(object, _)| object.chain == chain).map(|(object, time)| (object.last, time))
     }
 }

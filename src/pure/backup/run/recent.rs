@@ -20,25 +20,25 @@ pub(super) struct Recent {
 }
 
 impl Recent {
-    pub fn push(&mut self, digest: Digest) {
-        self.bytes = self.bytes + digest.bytes;
-        self.puts = self.puts + usize::from(digest.has_put);
+    pub(crate) fn push(&mut self, digest: Digest) {
+        self.bytes += digest.bytes;
+        self.puts += usize::from(digest.has_put);
         self.digests.push_back(digest);
         while (self.digests.len() > ENOUGH.0 || self.bytes > ENOUGH.1) && self.forget_oldest() {}
     }
 
     /// True if a cluster with these revisions is taken to have the same history.
-    pub fn is_enough(&self) -> bool {
+    pub(crate) fn is_enough(&self) -> bool {
         self.puts > 0 || self.digests.len() >= ENOUGH.0
     }
 
     /// Forgets the oldest revision, unless the rest would prove too little. Returns whether it has.
-    pub fn forget_oldest(&mut self) -> bool {
+    pub(crate) fn forget_oldest(&mut self) -> bool {
         let may_go =
             |oldest: &Digest| self.puts > usize::from(oldest.has_put) || self.digests.len() > REVISIONS_MAX;
         let Some(oldest) = self.digests.front().copied().filter(may_go) else { return false };
-        self.bytes = self.bytes - oldest.bytes;
-        self.puts = self.puts - usize::from(oldest.has_put);
+        self.bytes -= oldest.bytes;
+        self.puts -= usize::from(oldest.has_put);
         self.digests.pop_front().is_some()
     }
 }

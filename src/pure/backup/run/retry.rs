@@ -17,12 +17,12 @@ pub(super) struct Retry {
 }
 
 impl Retry {
-    pub fn is_due(&self, now: Monotonic) -> bool {
+    pub(crate) fn is_due(&self, now: Monotonic) -> bool {
         self.at <= now
     }
 
     /// Waits twice as long as the last time, but at most for `longest`.
-    pub fn delay(&mut self, now: Monotonic, longest: Duration) {
+    pub(crate) fn delay(&mut self, now: Monotonic, longest: Duration) {
         self.pause = (2 * self.pause).max(FIRST).min(longest);
         self.at = now + self.pause;
     }

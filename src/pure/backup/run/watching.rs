@@ -41,33 +41,33 @@ pub(super) struct Watching {
 
 impl Watching {
     /// The number of the watch that runs.
-    pub fn number(&self) -> Option<u64> {
+    pub(crate) fn number(&self) -> Option<u64> {
         self.began.map(|_| self.count)
     }
 
     /// For how long it has run.
-    pub fn age(&self, now: Monotonic) -> Option<Duration> {
+    pub(crate) fn age(&self, now: Monotonic) -> Option<Duration> {
         self.began.map(|began| now.since(began))
     }
 
-    pub fn begin(&mut self, from: Revision, now: Monotonic) -> Watch {
-        self.count = self.count + 1;
+    pub(crate) fn begin(&mut self, from: Revision, now: Monotonic) -> Watch {
+        self.count += 1;
         self.began = Some(now);
         self.heard = now;
         Watch { number: self.count, from, is_fragmented: self.wants_fragments }
     }
 
     /// Returns whether one was running.
-    pub fn end(&mut self) -> bool {
+    pub(crate) fn end(&mut self) -> bool {
         self.began.take().is_some()
     }
 
-    pub fn hear(&mut self, now: Monotonic) {
+    pub(crate) fn hear(&mut self, now: Monotonic) {
         self.heard = now;
     }
 
     /// Says why the watch has to end now, if it has to.
-    pub fn judge(&mut self, chain: &Chain, config: &Config, now: Monotonic) -> Option<Verdict> {
+    pub(crate) fn judge(&mut self, chain: &Chain, config: &Config, now: Monotonic) -> Option<Verdict> {
         self.began?;
         let repeats_little = chain.repeated_bytes() <= config.message_bytes_max / SHORT_PART;
         if !chain.is_behind() {

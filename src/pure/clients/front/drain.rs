@@ -23,7 +23,7 @@ pub(super) struct Drain {
 }
 
 impl Drain {
-    pub fn new(is_alone: bool, now: Monotonic) -> Drain {
+    pub(crate) fn new(is_alone: bool, now: Monotonic) -> Drain {
         let patience = if is_alone {
             Duration::from_millis(PARTING_MILLISECONDS)
         } else {
@@ -33,7 +33,7 @@ impl Drain {
     }
 
     /// True if it is time to look for frozen clients. The next time is set then.
-    pub fn is_due(&mut self, now: Monotonic) -> bool {
+    pub(crate) fn is_due(&mut self, now: Monotonic) -> bool {
         let due = self.check_at.as_mut().filter(|at| **at <= now);
         due.map(|at| *at = now + CHECK_INTERVAL).is_some()
     }

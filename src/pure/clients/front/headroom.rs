@@ -24,7 +24,7 @@ pub(super) struct Headroom {
 impl Headroom {
     /// The calls that have to end. `measure` gives the bytes that answers may still take.
     #[inline]
-    pub fn calls_to_end(
+    pub(crate) fn calls_to_end(
         &mut self,
         calls: &Calls,
         hub: &Hub,

@@ -25,13 +25,13 @@ pub(super) struct Outstanding {
 
 impl Outstanding {
     pub(super) fn add(&mut self, bytes: usize) {
-        self.requests = self.requests + 1;
-        self.bytes = self.bytes + bytes;
+        self.requests += 1;
+        self.bytes += bytes;
     }
 
     pub(super) fn remove(&mut self, bytes: usize) {
-        self.requests = self.requests - 1;
-        self.bytes = self.bytes - bytes;
+        self.requests -= 1;
+        self.bytes -= bytes;
     }
 }
 

@@ -545,8 +545,8 @@ fn keepalives_wait_until_answers_are_taken() {
     for _ in 0..200 {
         if window >= messages.len() {
             world.send(client, &data(1, false, &messages));
-            window = window - messages.len();
-            asked = asked + MESSAGES;
+            window -= messages.len();
+            asked += MESSAGES;
         }
         world.answer_requests();
         window += world.take_windows(client, 1);

@@ -239,7 +239,7 @@ impl Input {
             let length = bytes.len().min(out.len() - filled);
             out[filled..filled + length].copy_from_slice(&bytes[..length]);
             skipped = 0;
-            filled = filled + length;
+            filled += length;
             if filled == out.len() {
                 break;
             }
@@ -251,8 +251,8 @@ impl Input {
         self.unread -= bytes;
         while bytes > 0 {
             let length = self.first().len().min(bytes);
-            self.read = self.read + length;
-            bytes = bytes - length;
+            self.read += length;
+            bytes -= length;
             if self.first().is_empty() {
                 self.pieces.pop_front();
                 self.read = 0;

@@ -64,13 +64,13 @@ impl Asker {
 
 impl EagerProgress {
     /// Notes a progress request, whose answer will have at least this revision.
-    pub fn asked(&mut self, key: StreamKey, revision: Revision, now: Monotonic) {
+    pub(crate) fn asked(&mut self, key: StreamKey, revision: Revision, now: Monotonic) {
         let has_repeated = self.streams.contains_key(&key);
         self.set(key, Asker { asked_at: now, has_repeated, told: revision, told_at: now, read: revision });
     }
 
     /// Notes that the stream's connection has read this revision. False if it has not asked lately.
-    pub fn has_read(&mut self, key: StreamKey, read: Revision) -> bool {
+    pub(crate) fn has_read(&mut self, key: StreamKey, read: Revision) -> bool {
         let Some(&asker) = self.streams.get(&key) else { return false };
         if read > asker.read {
             self.set(key, Asker { read, ..asker });
@@ -78,12 +78,12 @@ impl EagerProgress {
         true
     }
 
-    pub fn next_timeout(&self) -> Option<Monotonic> {
+    pub(crate) fn next_timeout(&self) -> Option<Monotonic> {
         self.timers.first().map(|&(due, _)| due)
     }
 
     /// Queues the notifications that are due. Synced watchers have all events up to `delivered`.
-    pub fn handle_timeout(
+    pub(crate) fn handle_timeout(
         &mut self,
         registry: &mut Registry,
         delivered: Revision,

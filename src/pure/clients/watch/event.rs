@@ -78,7 +78,7 @@ impl Default for Events {
 
 impl Events {
     /// Encodes an event and returns its number.
-    pub fn encode(&mut self, record: &RecordRef, previous: Option<&RecordRef>) -> u32 {
+    pub(crate) fn encode(&mut self, record: &RecordRef, previous: Option<&RecordRef>) -> u32 {
         let first_part = self.parts.len();
         let kv_bytes = record.kv_len();
         let prev_field_bytes = previous.map_or(0, |previous| field_bytes(previous.kv_len()));
@@ -115,7 +115,7 @@ impl Events {
     }
 
     /// Returns the list `base` with `event` appended.
-    pub fn extend(&mut self, base: List, event: u32) -> List {
+    pub(crate) fn extend(&mut self, base: List, event: u32) -> List {
         let of_event = &mut self.events[event as usize];
         if of_event.extended.0 == base {
             return of_event.extended.1;
@@ -138,28 +138,28 @@ impl Events {
     }
 
     /// The length of a list's encoded events in bytes.
-    pub fn bytes(&self, list: List) -> usize {
+    pub(crate) fn bytes(&self, list: List) -> usize {
         self.lists[list as usize].bytes
     }
 
     /// The number of different revisions in a list.
-    pub fn revisions(&self, list: List) -> usize {
+    pub(crate) fn revisions(&self, list: List) -> usize {
         self.lists[list as usize].revisions as usize
     }
 
     /// The number of events in a list.
-    pub fn count(&self, list: List) -> usize {
+    pub(crate) fn count(&self, list: List) -> usize {
         self.lists[list as usize].events as usize
     }
 
     /// About the bytes of further memory that it takes to send all events once: a copy of the text, and pieces for the large records.
-    pub fn bytes_to_send(&self) -> usize {
+    pub(crate) fn bytes_to_send(&self) -> usize {
         const PIECES_BYTES: usize = 200;
         self.text.len() + (self.parts.len() - self.events.len()) * PIECES_BYTES
     }
 
     /// The list as one batch.
-    pub fn batch(&mut self, list: List) -> Arc<Batch> {
+    pub(crate) fn batch(&mut self, list: List) -> Arc<Batch> {
         if let Some(batch) = &self.lists[list as usize].batch {
             return batch.clone();
         }
@@ -171,7 +171,7 @@ impl Events {
     }
 
     /// The list as several batches below `bytes_max`, cut between events. A single event may be larger.
-    pub fn fragments(&mut self, list: List, bytes_max: usize) -> &[Arc<Batch>] {
+    pub(crate) fn fragments(&mut self, list: List, bytes_max: usize) -> &[Arc<Batch>] {
         if let Some(at) = self.fragments.iter().position(|(of, _)| *of == list) {
             return &self.fragments[at].1;
         }
@@ -193,7 +193,7 @@ impl Events {
     }
 
     /// Removes everything, and keeps as much memory as one slice usually needs.
-    pub fn clear(&mut self) {
+    pub(crate) fn clear(&mut self) {
         self.text.clear();
         self.parts.clear();
         self.events.clear();

@@ -76,17 +76,17 @@ struct Entry {
 
 impl Flow {
     /// The flow at the newest revision. It starts after `delivered`.
-    pub fn head(delivered: Revision) -> Flow {
+    pub(crate) fn head(delivered: Revision) -> Flow {
         Flow::new(Class::Synced, Place::Synced, delivered + 1)
     }
 
     /// The sweep for watchers that are close to the newest revision.
-    pub fn near() -> Flow {
+    pub(crate) fn near() -> Flow {
         Flow::new(Class::Near, Place::Near, 0)
     }
 
     /// The sweep for all other watchers that are behind.
-    pub fn far() -> Flow {
+    pub(crate) fn far() -> Flow {
         Flow::new(Class::Far, Place::Far, 0)
     }
 
@@ -110,27 +110,27 @@ impl Flow {
     }
 
     /// The last revision that was delivered completely.
-    pub fn delivered(&self) -> Revision {
+    pub(crate) fn delivered(&self) -> Revision {
         self.next - 1
     }
 
     /// The first revision of which a watcher that joins now gets all events.
-    pub fn next_for_joiners(&self) -> Revision {
+    pub(crate) fn next_for_joiners(&self) -> Revision {
         self.next + i64::from(self.is_inside())
     }
 
     /// True in the middle of a revision, when some watchers may have its events and others may not.
-    pub fn is_inside(&self) -> bool {
+    pub(crate) fn is_inside(&self) -> bool {
         self.phase != Phase::Reading
     }
 
     /// About the bytes of further memory that the events need which were found so far for the revision under way.
-    pub fn bytes_to_finish(&self) -> usize {
+    pub(crate) fn bytes_to_finish(&self) -> usize {
         if matches!(self.phase, Phase::Matching { .. }) { self.events.bytes_to_send() } else { 0 }
     }
 
     /// The watchers that get at least `bytes_min` bytes of these events.
-    pub fn watchers_awaiting(&self, bytes_min: usize) -> impl Iterator<Item = u32> {
+    pub(crate) fn watchers_awaiting(&self, bytes_min: usize) -> impl Iterator<Item = u32> {
         let entries = self.touched.iter().map(|at| &self.entries[*at as usize]);
         let entries =
             entries.filter(move |entry| entry.is_touched && self.events.bytes(entry.list) >= bytes_min);
@@ -138,12 +138,12 @@ impl Flow {
     }
 
     /// True if a sweep has no watchers.
-    pub fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.members.is_empty()
     }
 
     /// Continues at the revision `next`. The flow must not be in the middle of a revision.
-    pub fn seek(&mut self, next: Revision) {
+    pub(crate) fn seek(&mut self, next: Revision) {
         assert!(!self.is_inside(), "a revision is delivered whole");
         self.next = next;
         self.cursor.seek(next);
@@ -152,7 +152,7 @@ impl Flow {
     }
 
     /// Delivers revisions as the head, up to that of the view.
-    pub fn run_head(&mut self, registry: &mut Registry, view: &KvView, work: &mut Work) -> Step<()> {
+    pub(crate) fn run_head(&mut self, registry: &mut Registry, view: &KvView, work: &mut Work) -> Step<()> {
         while self.next <= view.revision() {
             if work.is_spent() {
                 return Step::More;
@@ -175,7 +175,7 @@ impl Flow {
     /// Delivers revisions as a sweep, at most up to the head. An empty sweep starts at the first waiting
     /// watcher at or above `zone`. When the sweep has arrived at the head, its watchers join it, unless the
     /// head is in the middle of a revision.
-    pub fn run_sweep(
+    pub(crate) fn run_sweep(
         &mut self,
         registry: &mut Registry,
         view: &KvView,
@@ -520,7 +520,7 @@ impl Flow {
 
     /// Queues everything that was gathered, and removes the events of the slice. In the middle of a revision,
     /// everything stays for the next slice.
-    pub fn end_slice(&mut self, registry: &mut Registry, view_revision: Revision) {
+    pub(crate) fn end_slice(&mut self, registry: &mut Registry, view_revision: Revision) {
         if self.is_inside() {
             return;
         }
@@ -541,7 +541,7 @@ impl Flow {
     }
 
     /// Removes a watcher from this flow, together with the events that were gathered for it.
-    pub fn leave(&mut self, registry: &mut Registry, number: u32) {
+    pub(crate) fn leave(&mut self, registry: &mut Registry, number: u32) {
         let watcher = &mut registry.watchers[number];
         let (key, entry, member) = (watcher.stream, watcher.entry, watcher.member);
         watcher.entry = NONE;

@@ -23,7 +23,7 @@ impl<T> Default for Pages<T> {
 
 impl<T> Pages<T> {
     /// Appends a value and returns its number.
-    pub fn push(&mut self, value: T) -> u32 {
+    pub(crate) fn push(&mut self, value: T) -> u32 {
         let number = self.len();
         assert!(number < u32::MAX - PAGE_SLOTS as u32, "fewer than 2^32 values");
         if self.pages.last().is_none_or(|page| page.len() == PAGE_SLOTS) {
@@ -34,13 +34,13 @@ impl<T> Pages<T> {
     }
 
     /// The number of values.
-    pub fn len(&self) -> u32 {
+    pub(crate) fn len(&self) -> u32 {
         let last = self.pages.last().map_or(PAGE_SLOTS, Vec::len);
         (self.pages.len() * PAGE_SLOTS + last - PAGE_SLOTS) as u32
     }
 
     /// The value with this number.
-    pub fn get(&self, number: u32) -> Option<&T> {
+    pub(crate) fn get(&self, number: u32) -> Option<&T> {
         self.pages.get((number >> PAGE_BITS) as usize)?.get(number as usize % PAGE_SLOTS)
     }
 }

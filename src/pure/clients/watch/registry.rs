@@ -84,22 +84,22 @@ pub(super) struct Watcher {
 pub(super) struct Flags(pub u8);
 
 impl Flags {
-    pub const NO_PUT: Flags = Flags(1);
-    pub const NO_DELETE: Flags = Flags(2);
-    pub const PREV_KV: Flags = Flags(4);
-    pub const NOTIFY: Flags = Flags(8);
-    pub const FRAGMENT: Flags = Flags(16);
+    pub(crate) const NO_PUT: Flags = Flags(1);
+    pub(crate) const NO_DELETE: Flags = Flags(2);
+    pub(crate) const PREV_KV: Flags = Flags(4);
+    pub(crate) const NOTIFY: Flags = Flags(8);
+    pub(crate) const FRAGMENT: Flags = Flags(16);
     /// The watcher is in `future` of its stream.
-    pub const FUTURE: Flags = Flags(32);
+    pub(crate) const FUTURE: Flags = Flags(32);
     /// The watcher got events since the last tick.
-    pub const SENT: Flags = Flags(64);
-    pub const OF_USER: Flags = Flags(128);
+    pub(crate) const SENT: Flags = Flags(64);
+    pub(crate) const OF_USER: Flags = Flags(128);
 
-    pub fn has(self, flag: Flags) -> bool {
+    pub(crate) fn has(self, flag: Flags) -> bool {
         self.0 & flag.0 != 0
     }
 
-    pub fn set(&mut self, flag: Flags, on: bool) {
+    pub(crate) fn set(&mut self, flag: Flags, on: bool) {
         self.0 = if on { self.0 | flag.0 } else { self.0 & !flag.0 };
     }
 }
@@ -144,7 +144,7 @@ pub(super) struct Registry {
 }
 
 impl Registry {
-    pub fn new(config: HubConfig) -> Registry {
+    pub(crate) fn new(config: HubConfig) -> Registry {
         Registry {
             index: Index::new(config.seed),
             watchers: Pages::default(),
@@ -169,13 +169,13 @@ impl Registry {
     }
 
     /// The number of watchers.
-    pub fn count(&self) -> usize {
+    pub(crate) fn count(&self) -> usize {
         self.synced_count + self.behind_count
     }
 
     /// True if a test has injected this bug.
     #[cfg(any(test, feature = "testing"))]
-    pub fn has_bug(&self, injected_bug: WatchBug) -> bool {
+    pub(crate) fn has_bug(&self, injected_bug: WatchBug) -> bool {
         self.config.injected_bug == Some(injected_bug)
     }
 
@@ -186,7 +186,7 @@ impl Registry {
     }
 
     /// How much the streams may queue at the moment.
-    pub fn room(&self) -> Room {
+    pub(crate) fn room(&self) -> Room {
         Room {
             open_bytes: self.config.queue_bytes_max,
             stalled_bytes: self.config.stalled_queue_bytes,
@@ -197,13 +197,13 @@ impl Registry {
     }
 
     /// Finds the watcher with this id on a stream.
-    pub fn find(&self, stream: &Stream, id: i64) -> Option<u32> {
+    pub(crate) fn find(&self, stream: &Stream, id: i64) -> Option<u32> {
         let hash = self.hasher.hash_one(id);
         stream.ids.find(hash, |&watcher| self.watchers[watcher].id == id).copied()
     }
 
     /// Adds a watcher that is synced or waiting. The stream has to exist, and the id has to be free on it.
-    pub fn add(&mut self, mut watcher: Watcher, interval: Interval<'_>) -> u32 {
+    pub(crate) fn add(&mut self, mut watcher: Watcher, interval: Interval<'_>) -> u32 {
         let (key, id, place, next_revision) =
             (watcher.stream, watcher.id, watcher.place, watcher.next_revision);
         self.serial = self.serial.wrapping_add(1);
@@ -251,7 +251,7 @@ impl Registry {
     }
 
     /// Removes a watcher that has already left its sweep. The stream may be closed.
-    pub fn remove(&mut self, number: u32) {
+    pub(crate) fn remove(&mut self, number: u32) {
         let Watcher { stream: key, id, next_revision, member, flags, place, .. } = self.watchers[number];
         self.index.remove(number);
         let mut moved = None;
@@ -292,7 +292,7 @@ impl Registry {
 
     /// Stops a watcher that found no room for the events of `revision`, until its stream has room. The
     /// watcher has already left its sweep.
-    pub fn block(&mut self, number: u32, revision: Revision) {
+    pub(crate) fn block(&mut self, number: u32, revision: Revision) {
         let watcher = &mut self.watchers[number];
         let was_synced = watcher.place == Place::Synced;
         let before = std::mem::replace(&mut watcher.next_revision, revision);
@@ -323,7 +323,7 @@ impl Registry {
     }
 
     /// Lets the last blocked watcher of a stream continue. True if there are more.
-    pub fn release_one(&mut self, key: StreamKey) -> bool {
+    pub(crate) fn release_one(&mut self, key: StreamKey) -> bool {
         let Some(stream) = self.streams.get_mut(key.0) else { return false };
         let Some(number) = stream.blocked.pop() else { return false };
         let more = !stream.blocked.is_empty();
@@ -337,7 +337,7 @@ impl Registry {
     }
 
     /// Moves a waiting watcher into a sweep.
-    pub fn enter(&mut self, number: u32, place: Place, member: u32) {
+    pub(crate) fn enter(&mut self, number: u32, place: Place, member: u32) {
         let watcher = &mut self.watchers[number];
         let was_waiting = self.waiting.remove(&(watcher.next_revision, number));
         assert!(was_waiting, "only a waiting watcher enters a sweep");
@@ -347,7 +347,7 @@ impl Registry {
     }
 
     /// Moves a watcher that has left its sweep to the flow at the newest revision.
-    pub fn join(&mut self, number: u32, next_revision: Revision) {
+    pub(crate) fn join(&mut self, number: u32, next_revision: Revision) {
         let watcher = &mut self.watchers[number];
         assert!(watcher.next_revision <= next_revision, "the next revision only grows");
         watcher.next_revision = next_revision;
@@ -364,14 +364,14 @@ impl Registry {
     }
 
     /// Queues a message on a stream, unless the stream is closed.
-    pub fn push(&mut self, key: StreamKey, message: Queued) {
+    pub(crate) fn push(&mut self, key: StreamKey, message: Queued) {
         self.push_among(key, message, 1);
     }
 
     /// Queues a message that is one of `count` for the same events. One of many may wait for later ones, but
     /// only while the queues are so short that no watcher falls behind because of that.
     #[inline]
-    pub fn push_among(&mut self, key: StreamKey, message: Queued, count: usize) {
+    pub(crate) fn push_among(&mut self, key: StreamKey, message: Queued, count: usize) {
         let Some(stream) = self.streams.get_mut(key.0) else { return };
         self.events_pending += message.events();
         self.queued_bytes += message.cost();
@@ -386,7 +386,7 @@ impl Registry {
     }
 
     /// Queues a progress notification for a watcher, if it is synced, has begun, and its stream has room.
-    pub fn notify(&mut self, number: u32, delivered: Revision) {
+    pub(crate) fn notify(&mut self, number: u32, delivered: Revision) {
         let Watcher { stream: key, id, next_revision, flags, place, .. } = self.watchers[number];
         let first_told = if flags.has(Flags::FUTURE) { next_revision } else { next_revision - 1 };
         if place == Place::Synced
@@ -399,7 +399,7 @@ impl Registry {
     }
 
     /// Lets the stream's blocked watchers continue if its queue has drained enough.
-    pub fn relieve(&mut self, key: StreamKey) {
+    pub(crate) fn relieve(&mut self, key: StreamKey) {
         if let Some(stream) = self.streams.get_mut(key.0)
             && stream.relieve()
             && !stream.blocked.is_empty()
@@ -409,7 +409,7 @@ impl Registry {
     }
 
     /// Cancels a watcher whose next revision is compacted. The watcher has already left its sweep.
-    pub fn cancel_compacted(&mut self, number: u32, compact_revision: Revision) {
+    pub(crate) fn cancel_compacted(&mut self, number: u32, compact_revision: Revision) {
         let Watcher { stream, id, .. } = self.watchers[number];
         self.push(stream, Queued::Compacted { watch_id: id, compact_revision });
         self.remove(number);
@@ -419,7 +419,7 @@ impl Registry {
     }
 
     /// Marks the stream's progress request, if it has one, as possibly answerable.
-    pub fn mark_answerable(&mut self, key: StreamKey) {
+    pub(crate) fn mark_answerable(&mut self, key: StreamKey) {
         if let Some(stream) = self.streams.get_mut(key.0)
             && stream.progress.is_some()
             && stream.behind == 0
@@ -431,7 +431,7 @@ impl Registry {
     }
 
     /// Answers the stream's progress request if everything up to `delivered` has been queued.
-    pub fn try_progress(&mut self, key: StreamKey, delivered: Revision) {
+    pub(crate) fn try_progress(&mut self, key: StreamKey, delivered: Revision) {
         let room = self.room();
         let Some(stream) = self.streams.get_mut(key.0) else { return };
         let Some(asked) = stream.progress else { return };
@@ -457,7 +457,7 @@ impl Registry {
 
     /// Checks that all counts agree. The time grows with the number of watchers and streams.
     #[cfg(test)]
-    pub fn verify(&self) {
+    pub(crate) fn verify(&self) {
         let live = (0..self.watchers.len()).map(|number| (number, &self.watchers[number]));
         let live = live.filter(|(_, watcher)| watcher.place != Place::Free);
         let (mut synced, mut behind, mut waiting) = (0, 0, 0);
@@ -494,7 +494,7 @@ impl Registry {
 impl Stream {
     /// True if a watcher of the stream starts above `delivered`. Also forgets watchers for which this is no
     /// longer the case.
-    pub fn starts_in_future(&mut self, delivered: Revision, watchers: &mut Pages<Watcher>) -> bool {
+    pub(crate) fn starts_in_future(&mut self, delivered: Revision, watchers: &mut Pages<Watcher>) -> bool {
         while let Some(&(start, number)) = self.future.first() {
             if start > delivered {
                 return true;

@@ -97,18 +97,18 @@ pub(super) struct Room {
 impl Room {
     /// The bytes that a stream may hold if its client does not read. A watcher that is behind also gets this
     /// much at a time.
-    pub fn share(&self, stream: &Stream) -> usize {
+    pub(crate) fn share(&self, stream: &Stream) -> usize {
         let more = stream.ids.len().saturating_mul(STALLED_QUEUE_BYTES_PER_WATCH);
         self.stalled_bytes.saturating_add(more).min(self.open_bytes)
     }
 
     /// The bytes that may wait for a stream's client as copies; at least one.
-    pub fn copied(&self, stream: &Stream) -> usize {
+    pub(crate) fn copied(&self, stream: &Stream) -> usize {
         (self.share(stream) / 2).max(1)
     }
 
     /// The bytes that the head may have queued on a stream.
-    pub fn of(&self, stream: &Stream) -> usize {
+    pub(crate) fn of(&self, stream: &Stream) -> usize {
         if !stream.is_stalled {
             return self.open_bytes;
         }
@@ -119,13 +119,13 @@ impl Room {
 
     /// The bytes that a sweep may have queued on a stream. This is no more than the client may leave unread,
     /// because it was slow before.
-    pub fn of_sweep(&self, stream: &Stream) -> usize {
+    pub(crate) fn of_sweep(&self, stream: &Stream) -> usize {
         self.share(stream).min(self.of(stream))
     }
 }
 
 impl Stream {
-    pub fn new(tick_time: Monotonic, tick_period: Duration) -> Stream {
+    pub(crate) fn new(tick_time: Monotonic, tick_period: Duration) -> Stream {
         Stream {
             ids: HashTable::new(),
             lost: BTreeSet::new(),
@@ -153,37 +153,37 @@ impl Stream {
     }
 
     /// True if events of this size may be added, because the queue is empty or has room.
-    pub fn admits(&self, bytes: usize, bytes_max: usize) -> bool {
+    pub(crate) fn admits(&self, bytes: usize, bytes_max: usize) -> bool {
         !self.congested && (self.queued_bytes == 0 || self.queued_bytes + bytes <= bytes_max)
     }
 
     /// Records that events of this size were refused. No more events are accepted until most of the queue has
     /// drained and these events fit. Watchers that fell behind then catch up with many events at once.
-    pub fn congest(&mut self, bytes: usize, bytes_max: usize) {
+    pub(crate) fn congest(&mut self, bytes: usize, bytes_max: usize) {
         let resume_bytes = (bytes_max / 8).min(bytes_max.saturating_sub(bytes));
         self.resume_bytes = if self.congested { self.resume_bytes.min(resume_bytes) } else { resume_bytes };
         self.congested = true;
     }
 
     /// True while events are refused until the queue has drained.
-    pub fn is_congested(&self) -> bool {
+    pub(crate) fn is_congested(&self) -> bool {
         self.congested
     }
 
     /// Counts bytes that a sweep has gathered and will queue.
-    pub fn reserve(&mut self, bytes: usize) {
+    pub(crate) fn reserve(&mut self, bytes: usize) {
         self.queued_bytes += bytes;
     }
 
     /// Takes back bytes that [`Stream::reserve`] has counted.
-    pub fn unreserve(&mut self, bytes: usize) {
+    pub(crate) fn unreserve(&mut self, bytes: usize) {
         self.queued_bytes -= bytes;
     }
 
     /// Appends a message. True if this makes the stream ready, because the queue was empty before, or because
     /// its messages may wait no longer.
     #[inline]
-    pub fn push(&mut self, message: Queued, may_wait: bool) -> bool {
+    pub(crate) fn push(&mut self, message: Queued, may_wait: bool) -> bool {
         self.queued_bytes += message.cost();
         self.queue.push_back(message);
         if self.queue.len() > 1 && (may_wait || !self.may_wait) {
@@ -195,7 +195,7 @@ impl Stream {
 
     /// Puts a message before all others, which only an injected bug does.
     #[cfg(any(test, feature = "testing"))]
-    pub fn push_first(&mut self, message: Queued) -> bool {
+    pub(crate) fn push_first(&mut self, message: Queued) -> bool {
         self.queued_bytes += message.cost();
         self.queue.push_front(message);
         self.queue.len() == 1 && !std::mem::replace(&mut self.is_ready, true)
@@ -203,18 +203,18 @@ impl Stream {
 
     /// True if the first message can't be sent without waiting for the disk.
     #[inline]
-    pub fn begins_unread(&self) -> bool {
+    pub(crate) fn begins_unread(&self) -> bool {
         self.queue.front().is_some_and(|message| message.unread_pieces().len() > self.read_pieces)
     }
 
     /// The next pieces that may have to be read from the disk, of the first messages.
-    pub fn unread_pieces(&self) -> impl Iterator<Item = &Piece> {
+    pub(crate) fn unread_pieces(&self) -> impl Iterator<Item = &Piece> {
         self.queue.iter().take(RECORDS_MAX).flat_map(Queued::unread_pieces).skip(self.read_pieces)
     }
 
     /// Takes the first message, which must not be unread.
     #[inline]
-    pub fn pop(&mut self) -> Option<Queued> {
+    pub(crate) fn pop(&mut self) -> Option<Queued> {
         let message = self.queue.pop_front()?;
         self.read_pieces -= message.unread_pieces().len();
         self.queued_bytes -= message.cost();
@@ -226,31 +226,31 @@ impl Stream {
     }
 
     /// Ends the congestion if the queue has drained enough. True if it has ended just now.
-    pub fn relieve(&mut self) -> bool {
+    pub(crate) fn relieve(&mut self) -> bool {
         let ends = self.congested && self.queued_bytes <= self.resume_bytes;
         self.congested &= !ends;
         ends
     }
 
     /// The number of bytes that the stream holds.
-    pub fn queued_bytes(&self) -> usize {
+    pub(crate) fn queued_bytes(&self) -> usize {
         self.queued_bytes
     }
 
     /// The number of bytes that the stream holds, without the answers to the client's own requests.
     #[cfg(any(test, feature = "testing"))]
-    pub fn event_bytes(&self) -> usize {
+    pub(crate) fn event_bytes(&self) -> usize {
         let answers = self.queue.iter().filter(|queued| queued.events() == 0).map(Queued::cost);
         self.queued_bytes - answers.sum::<usize>()
     }
 
     /// The number of events in the queue.
-    pub fn queued_events(&self) -> u64 {
+    pub(crate) fn queued_events(&self) -> u64 {
         self.queue.iter().map(Queued::events).sum()
     }
 
     /// True if the queue is empty.
-    pub fn is_drained(&self) -> bool {
+    pub(crate) fn is_drained(&self) -> bool {
         self.queue.is_empty()
     }
 }
@@ -266,7 +266,7 @@ impl Queued {
     }
 
     /// The number of events in the message.
-    pub fn events(&self) -> u64 {
+    pub(crate) fn events(&self) -> u64 {
         match self {
             Queued::Events { batch, .. } => u64::from(batch.events),
             Queued::Progress { .. }
@@ -279,7 +279,7 @@ impl Queued {
     }
 
     /// The size that the message counts for, in bytes.
-    pub fn cost(&self) -> usize {
+    pub(crate) fn cost(&self) -> usize {
         MESSAGE_OVERHEAD_BYTES
             + match self {
                 Queued::Events { batch, .. } => batch.bytes,
@@ -293,7 +293,7 @@ impl Queued {
     }
 
     /// The complete message.
-    pub fn into_message(self) -> WatchMessage {
+    pub(crate) fn into_message(self) -> WatchMessage {
         let empty = WatchMessage {
             watch_id: -1,
             revision: 0,

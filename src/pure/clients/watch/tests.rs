@@ -16,7 +16,7 @@ use etchd_store::mvcc::{KvView, Store};
 /// The messages of the wire, decoded with another library, so that our encoder is checked too.
 mod wire {
     #[derive(Clone, PartialEq, prost::Message)]
-    pub struct Header {
+    pub(crate) struct Header {
         #[prost(uint64, tag = "1")]
         pub cluster_id: u64,
         #[prost(uint64, tag = "2")]
@@ -28,7 +28,7 @@ mod wire {
     }
 
     #[derive(Clone, PartialEq, prost::Message)]
-    pub struct KeyValue {
+    pub(crate) struct KeyValue {
         #[prost(bytes = "vec", tag = "1")]
         pub key: Vec<u8>,
         #[prost(int64, tag = "2")]
@@ -44,7 +44,7 @@ mod wire {
     }
 
     #[derive(Clone, PartialEq, prost::Message)]
-    pub struct Event {
+    pub(crate) struct Event {
         #[prost(int32, tag = "1")]
         pub kind: i32,
         #[prost(message, optional, tag = "2")]
@@ -54,7 +54,7 @@ mod wire {
     }
 
     #[derive(Clone, PartialEq, prost::Message)]
-    pub struct WatchResponse {
+    pub(crate) struct WatchResponse {
         #[prost(message, optional, tag = "1")]
         pub header: Option<Header>,
         #[prost(int64, tag = "2")]

@@ -25,19 +25,19 @@ pub(super) struct Unread {
 
 impl Unread {
     /// Adds a stream, unless it is here.
-    pub fn add(&mut self, key: StreamKey, stream: &mut Stream) {
+    pub(crate) fn add(&mut self, key: StreamKey, stream: &mut Stream) {
         if !std::mem::replace(&mut stream.is_being_read, true) {
             self.streams.push_back(key);
         }
     }
 
     /// True if no stream is here.
-    pub fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.streams.is_empty()
     }
 
     /// Reads for a slice. A stream becomes ready when its first message was read.
-    pub fn run(&mut self, registry: &mut Registry, work: &mut Work) -> Step<()> {
+    pub(crate) fn run(&mut self, registry: &mut Registry, work: &mut Work) -> Step<()> {
         while let Some(&key) = self.streams.front() {
             if work.is_spent() {
                 return Step::More;

@@ -11,11 +11,12 @@ use super::types::{Entry, EntryKind, HardState, MemberId};
 use etchd_stdx::types::{LogIndex, Term};
 
 pub(super) fn hard_state(state: &HardState) -> eraftpb::HardState {
-    let mut out = eraftpb::HardState::default();
-    out.term = state.term.0;
-    out.vote = state.vote.0;
-    out.commit = state.commit.0;
-    out
+    eraftpb::HardState {
+        term: state.term.0,
+        vote: state.vote.0,
+        commit: state.commit.0,
+        ..Default::default()
+    }
 }
 
 pub(super) fn conf_state(conf: &ConfState) -> eraftpb::ConfState {
@@ -33,9 +34,7 @@ pub(super) fn conf_state_back(conf: &eraftpb::ConfState) -> ConfState {
 }
 
 pub(super) fn snapshot(term: Term, index: LogIndex, conf: &ConfState) -> eraftpb::Snapshot {
-    let mut meta = SnapshotMetadata::default();
-    meta.term = term.0;
-    meta.index = index.0;
+    let mut meta = SnapshotMetadata { term: term.0, index: index.0, ..Default::default() };
     meta.set_conf_state(conf_state(conf));
     let mut out = eraftpb::Snapshot::default();
     out.set_metadata(meta);
@@ -52,16 +51,17 @@ pub(super) fn snapshot_back(snapshot: &eraftpb::Snapshot) -> SnapshotMeta {
 }
 
 pub(super) fn entry(entry: Entry) -> eraftpb::Entry {
-    let mut out = eraftpb::Entry::default();
-    out.term = entry.term.0;
-    out.index = entry.index.0;
-    out.data = entry.payload;
-    out.entry_type = match entry.kind {
-        EntryKind::Normal => EntryType::EntryNormal,
-        EntryKind::ConfChange => EntryType::EntryConfChange,
-        EntryKind::ConfChangeV2 => EntryType::EntryConfChangeV2,
-    };
-    out
+    eraftpb::Entry {
+        term: entry.term.0,
+        index: entry.index.0,
+        data: entry.payload,
+        entry_type: match entry.kind {
+            EntryKind::Normal => EntryType::EntryNormal,
+            EntryKind::ConfChange => EntryType::EntryConfChange,
+            EntryKind::ConfChangeV2 => EntryType::EntryConfChangeV2,
+        },
+        ..Default::default()
+    }
 }
 
 pub(super) fn entry_back(entry: eraftpb::Entry) -> Entry {
@@ -82,9 +82,7 @@ pub(super) fn conf_change(change: &ConfChange) -> Option<ConfChangeV2> {
         ConfChangeKind::AddLearnerNode => ConfChangeType::AddLearnerNode,
         ConfChangeKind::UpdateNode => return None,
     };
-    let mut single = ConfChangeSingle::default();
-    single.change_type = kind;
-    single.node_id = change.member.0;
+    let single = ConfChangeSingle { change_type: kind, node_id: change.member.0, ..Default::default() };
     let mut out = ConfChangeV2::default();
     out.mut_changes().push(single);
     Some(out)

@@ -414,10 +414,7 @@ impl Raft {
 
     /// Passes to the engine what it expects as a message from a member to itself.
     pub(super) fn tell_engine(&mut self, kind: MessageType, about: MemberId, reject: bool) {
-        let mut message = eraftpb::Message::default();
-        message.msg_type = kind;
-        message.from = about.0;
-        message.reject = reject;
+        let message = eraftpb::Message { msg_type: kind, from: about.0, reject, ..Default::default() };
         self.step(message);
         self.settle();
     }

@@ -240,9 +240,8 @@ impl Raft {
         }
         self.engine.election_elapsed = 0;
         self.elections.led_at = self.elections.now;
-        let mut message = eraftpb::Message::default();
-        message.msg_type = MessageType::MsgHup;
-        message.from = self.config.id.0;
+        let message =
+            eraftpb::Message { msg_type: MessageType::MsgHup, from: self.config.id.0, ..Default::default() };
         self.step(message);
         self.elections.draw();
     }

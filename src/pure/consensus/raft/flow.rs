@@ -159,14 +159,16 @@ impl Raft {
             // The entry has left the log, so that the member needs a snapshot.
             return self.handle_unreachable(MemberId(to));
         };
-        let mut message = eraftpb::Message::default();
-        message.msg_type = MessageType::MsgAppend;
-        message.from = self.config.id.0;
-        message.to = to;
-        message.term = self.engine.term;
-        message.commit = log.committed;
-        message.index = index;
-        message.log_term = log_term;
+        let message = eraftpb::Message {
+            msg_type: MessageType::MsgAppend,
+            from: self.config.id.0,
+            to,
+            term: self.engine.term,
+            commit: log.committed,
+            index,
+            log_term,
+            ..Default::default()
+        };
         self.engine.msgs.push(message);
     }
 

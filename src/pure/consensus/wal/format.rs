@@ -36,13 +36,13 @@ pub const FORMAT_VERSION: u32 = 1;
 /// Bytes of the header's block at the start of a segment. The batches follow it.
 pub const SEGMENT_HEADER_BYTES: usize = BLOCK_BYTES;
 /// Bytes of a batch's header.
-pub const BATCH_HEADER_BYTES: usize = 64;
+pub(crate) const BATCH_HEADER_BYTES: usize = 64;
 /// Bytes of a frame's header.
-pub const FRAME_HEADER_BYTES: usize = 32;
+pub(crate) const FRAME_HEADER_BYTES: usize = 32;
 /// Bytes of the frame of a hard state.
-pub const HARD_STATE_FRAME_BYTES: usize = FRAME_HEADER_BYTES + 8;
+pub(crate) const HARD_STATE_FRAME_BYTES: usize = FRAME_HEADER_BYTES + 8;
 /// Bytes of the frame of an identity.
-pub const IDENTITY_FRAME_BYTES: usize = FRAME_HEADER_BYTES + 16;
+pub(crate) const IDENTITY_FRAME_BYTES: usize = FRAME_HEADER_BYTES + 16;
 
 const SEGMENT_MAGIC: [u8; 8] = *b"etchdWAL";
 const BATCH_MAGIC: u32 = u32::from_le_bytes(*b"eBat");
@@ -54,12 +54,12 @@ const FRAME_ALIGN: usize = 8;
 const SECTOR_BYTES: usize = 512;
 
 /// Rounds `bytes` up to whole blocks.
-pub fn block_aligned(bytes: usize) -> usize {
+pub(crate) fn block_aligned(bytes: usize) -> usize {
     bytes.next_multiple_of(BLOCK_BYTES)
 }
 
 /// Returns the bytes that the frame of a payload takes, its padding included.
-pub fn frame_bytes(payload_bytes: usize) -> usize {
+pub(crate) fn frame_bytes(payload_bytes: usize) -> usize {
     (FRAME_HEADER_BYTES + payload_bytes).next_multiple_of(FRAME_ALIGN)
 }
 
@@ -92,7 +92,7 @@ pub(super) fn is_zero(bytes: &[u8]) -> bool {
 /// The header of a segment. A readable header is itself a claim: everything below `durable_to` was synced
 /// before the header was written.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct SegmentHeader {
+pub(crate) struct SegmentHeader {
     /// The segment's number, which is also in its file's name.
     pub number: u64,
     /// A random number that each data directory has of its own. It keeps payloads made by clients from
@@ -110,7 +110,7 @@ pub struct SegmentHeader {
 
 /// The result of reading the first block of a segment.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum SegmentHead {
+pub(crate) enum SegmentHead {
     /// A header of this format.
     Header(SegmentHeader),
     /// An intact header of another format version.
@@ -122,7 +122,7 @@ pub enum SegmentHead {
 impl SegmentHeader {
     /// Writes the header's block. The magic, the version and the checksum (over the whole block except
     /// itself) keep their places in every future version.
-    pub fn encode(&self, block: &mut [u8]) {
+    pub(crate) fn encode(&self, block: &mut [u8]) {
         assert_eq!(block.len(), SEGMENT_HEADER_BYTES, "the header fills one block");
         assert!(self.first_lsn <= self.durable_to, "a claim covers at least what is before the segment");
         block.fill(0);
@@ -138,7 +138,7 @@ impl SegmentHeader {
     }
 
     /// Reads the first block of a segment.
-    pub fn decode(block: &[u8]) -> SegmentHead {
+    pub(crate) fn decode(block: &[u8]) -> SegmentHead {
         let Some(block) = block.get(..SEGMENT_HEADER_BYTES) else { return SegmentHead::None };
         if block[..8] != SEGMENT_MAGIC || u32_at(block, 12) != segment_header_crc(block) {
             return SegmentHead::None;
@@ -167,11 +167,11 @@ fn segment_header_crc(block: &[u8]) -> u32 {
 
 /// Marks a batch that recovery wrote before its segment's header. Such a batch does not count unless the
 /// segment has a header. A batch without this flag proves that there was a header.
-pub const BATCH_EARLY: u32 = 1;
+pub(crate) const BATCH_EARLY: u32 = 1;
 
 /// The header of a batch. A batch is written at once, and is valid as a whole or not at all.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct BatchHeader {
+pub(crate) struct BatchHeader {
     /// Bytes of the batch on disk, with its header and padding: a multiple of the block size.
     pub bytes: u32,
     /// Bytes of the batch that hold the header and the frames. Zeros follow them.
@@ -194,7 +194,7 @@ pub struct BatchHeader {
 
 impl BatchHeader {
     /// Writes the header over the first bytes of a batch.
-    pub fn encode(&self, batch: &mut [u8]) {
+    pub(crate) fn encode(&self, batch: &mut [u8]) {
         put_u32(batch, 4, BATCH_MAGIC);
         put_u32(batch, 8, self.bytes);
         put_u32(batch, 12, self.used_bytes);
@@ -211,7 +211,7 @@ impl BatchHeader {
 
     /// Reads a header. Returns `None` if the bytes are not a header, or if its fields can't be right at any
     /// position. The caller compares segment, salt and position with the place where the header was found.
-    pub fn decode(bytes: &[u8]) -> Option<BatchHeader> {
+    pub(crate) fn decode(bytes: &[u8]) -> Option<BatchHeader> {
         let head = bytes.get(..BATCH_HEADER_BYTES)?;
         if u32_at(head, 4) != BATCH_MAGIC || u32_at(head, 0) != crc32c::crc32c(&head[4..]) {
             return None;
@@ -237,7 +237,7 @@ impl BatchHeader {
 /// The kind of a frame, as it is stored.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u8)]
-pub enum FrameKind {
+pub(crate) enum FrameKind {
     /// A Raft entry with its term, index, kind and payload.
     Entry = 1,
     /// A hard state: the term, the commit index (stored as the frame's index) and the vote (8 bytes of
@@ -266,7 +266,7 @@ impl FrameKind {
 
 /// A frame that borrows its payload.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Frame<'a> {
+pub(crate) struct Frame<'a> {
     /// The frame's kind.
     pub kind: FrameKind,
     /// The raftpb.EntryType of an entry, and 0 for other frames.
@@ -281,7 +281,7 @@ pub struct Frame<'a> {
 
 impl<'a> Frame<'a> {
     /// Makes the frame of an entry.
-    pub fn of_entry(entry: &'a Entry) -> Frame<'a> {
+    pub(crate) fn of_entry(entry: &'a Entry) -> Frame<'a> {
         Frame {
             kind: FrameKind::Entry,
             entry_kind: entry.kind,
@@ -292,18 +292,18 @@ impl<'a> Frame<'a> {
     }
 
     /// Makes a frame of a kind other than an entry.
-    pub fn other(kind: FrameKind, term: Term, index: LogIndex, payload: &'a [u8]) -> Frame<'a> {
+    pub(crate) fn other(kind: FrameKind, term: Term, index: LogIndex, payload: &'a [u8]) -> Frame<'a> {
         Frame { kind, entry_kind: EntryKind::Normal, term, index, payload }
     }
 
     /// Reads the hard state from a frame of that kind. Returns `None` if the payload has another length.
-    pub fn hard_state(&self) -> Option<HardState> {
+    pub(crate) fn hard_state(&self) -> Option<HardState> {
         let vote = MemberId(u64::from_le_bytes(self.payload.try_into().ok()?));
         Some(HardState { term: self.term, vote, commit: self.index })
     }
 
     /// Reads the identity from a frame of that kind. Returns `None` if the payload has another length.
-    pub fn identity(&self) -> Option<Identity> {
+    pub(crate) fn identity(&self) -> Option<Identity> {
         (self.payload.len() == 16)
             .then(|| Identity { cluster_id: u64_at(self.payload, 0), member_id: u64_at(self.payload, 8) })
     }
@@ -311,12 +311,12 @@ impl<'a> Frame<'a> {
 
 /// Returns the start value of the checksums of a segment's frames. It binds them to the data directory and
 /// the segment.
-pub fn frame_seed(salt: u64, segment: u64) -> u32 {
+pub(crate) fn frame_seed(salt: u64, segment: u64) -> u32 {
     crc32c::crc32c_append(crc32c::crc32c(&salt.to_le_bytes()), &segment.to_le_bytes())
 }
 
 /// Fills a batch in a buffer that the caller lends.
-pub struct BatchEncoder<'a> {
+pub(crate) struct BatchEncoder<'a> {
     out: &'a mut [u8],
     header: BatchHeader,
     seed: u32,
@@ -326,14 +326,14 @@ pub struct BatchEncoder<'a> {
 impl<'a> BatchEncoder<'a> {
     /// Begins a batch in `out`, which has exactly the batch's size. The sizes and the number of frames in
     /// `header` are filled in by [`BatchEncoder::finish`].
-    pub fn new(out: &'a mut [u8], header: BatchHeader) -> BatchEncoder<'a> {
+    pub(crate) fn new(out: &'a mut [u8], header: BatchHeader) -> BatchEncoder<'a> {
         assert!(!out.is_empty() && out.len().is_multiple_of(BLOCK_BYTES), "a batch is whole blocks");
         let seed = frame_seed(header.salt, header.segment);
         BatchEncoder { out, header, seed, at: BATCH_HEADER_BYTES }
     }
 
     /// Appends a frame. The caller has made sure that it fits.
-    pub fn push(&mut self, frame: &Frame<'_>) {
+    pub(crate) fn push(&mut self, frame: &Frame<'_>) {
         assert!(frame.payload.len() <= ENTRY_BYTES_MAX, "the payload fits the format");
         let end = FRAME_HEADER_BYTES + frame.payload.len();
         let padded = frame_bytes(frame.payload.len());
@@ -353,7 +353,7 @@ impl<'a> BatchEncoder<'a> {
     }
 
     /// Ends the batch: fills the rest with zeros and writes the header in front.
-    pub fn finish(mut self) -> BatchHeader {
+    pub(crate) fn finish(mut self) -> BatchHeader {
         self.out[self.at..].fill(0);
         self.header.bytes = length_u32(self.out.len());
         self.header.used_bytes = length_u32(self.at);
@@ -377,7 +377,7 @@ pub(super) fn frame_crc(seed: u32, lsn: Lsn, rest_of_frame: &[u8]) -> u32 {
 
 /// The place at which a batch with a valid header is broken, in bytes from the batch's start.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct BrokenAt(pub u64);
+pub(crate) struct BrokenAt(pub u64);
 
 /// Passes each frame of a batch to `each`, with the offset of the frame's payload. The header was accepted
 /// before, and `batch` holds all bytes of the batch. The caller must not act on any frame before this
@@ -385,7 +385,7 @@ pub struct BrokenAt(pub u64);
 ///
 /// # Errors
 /// The first place at which the batch is broken.
-pub fn decode_frames<'a>(
+pub(crate) fn decode_frames<'a>(
     header: &BatchHeader,
     batch: &'a [u8],
     each: impl FnMut(Frame<'a>, usize),

@@ -30,14 +30,14 @@ pub(super) struct DataAge {
 
 impl DataAge {
     /// The next question, if questions may be `asked`, or the moment at which the data gets too old.
-    pub fn next_timeout(&self, core: &Core, asks: bool) -> Option<Monotonic> {
+    pub(crate) fn next_timeout(&self, core: &Core, asks: bool) -> Option<Monotonic> {
         let too_old_at = (self.fresh_at? + core.policy.learner_age_max?, !self.is_too_old);
         let times = [too_old_at, (self.ask_at, asks && self.open < OPEN_MAX)];
         times.into_iter().filter(|(at, counts)| *counts && *at < Monotonic(u64::MAX)).map(|(at, _)| at).min()
     }
 
     /// Asks if that is due, and judges the age. Nothing can be asked while a snapshot is installed.
-    pub fn turn(&mut self, core: &mut Core, read_index: Option<&mut ReadIndex>) {
+    pub(crate) fn turn(&mut self, core: &mut Core, read_index: Option<&mut ReadIndex>) {
         let Some(limit) = core.policy.learner_age_max else { return };
         let began = *self.began.get_or_insert(core.now);
         let fresh_at = (core.is_serving_learner() && core.is_ready()).then(|| self.fresh_at.unwrap_or(began));
@@ -48,7 +48,7 @@ impl DataAge {
         {
             read_index.add(core, Reader::Age(core.now));
             self.ask_at = core.now + INTERVAL.min(limit / 4);
-            self.open = self.open + 1;
+            self.open += 1;
         }
         let is_too_old = fresh_at.is_some_and(|at| core.now.since(at) >= limit);
         core.is_view_outdated |= (fresh_at, is_too_old) != (self.fresh_at, self.is_too_old);
@@ -59,7 +59,7 @@ impl DataAge {
     }
 
     /// Handles the end of a question. `asked` is its time, if its index is applied now.
-    pub fn answered(&mut self, core: &mut Core, asked: Option<Monotonic>) {
+    pub(crate) fn answered(&mut self, core: &mut Core, asked: Option<Monotonic>) {
         self.open -= 1;
         let asked = asked.map(|asked| if core.bugs().ages_from_answer { core.now } else { asked });
         self.fresh_at = self.fresh_at.map(|at| asked.map_or(at, |asked| asked.max(at)));

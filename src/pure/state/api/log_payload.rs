@@ -33,42 +33,42 @@ pub struct Header<'a> {
 
 /// Field numbers of InternalRaftRequest.
 mod field {
-    pub const OLD_ID: u32 = 1;
-    pub const RANGE: u32 = 3;
-    pub const PUT: u32 = 4;
-    pub const DELETE_RANGE: u32 = 5;
-    pub const TXN: u32 = 6;
-    pub const COMPACTION: u32 = 7;
-    pub const LEASE_GRANT: u32 = 8;
-    pub const LEASE_REVOKE: u32 = 9;
-    pub const ALARM: u32 = 10;
-    pub const LEASE_CHECKPOINT: u32 = 11;
-    pub const HEADER: u32 = 100;
-    pub const AUTH_ENABLE: u32 = 1000;
-    pub const AUTH_DISABLE: u32 = 1011;
-    pub const AUTHENTICATE: u32 = 1012;
-    pub const AUTH_STATUS: u32 = 1013;
-    pub const AUTH_USER_ADD: u32 = 1100;
-    pub const AUTH_USER_DELETE: u32 = 1101;
-    pub const AUTH_USER_GET: u32 = 1102;
-    pub const AUTH_USER_CHANGE_PASSWORD: u32 = 1103;
-    pub const AUTH_USER_GRANT_ROLE: u32 = 1104;
-    pub const AUTH_USER_REVOKE_ROLE: u32 = 1105;
-    pub const AUTH_USER_LIST: u32 = 1106;
-    pub const AUTH_ROLE_LIST: u32 = 1107;
-    pub const AUTH_ROLE_ADD: u32 = 1200;
-    pub const AUTH_ROLE_DELETE: u32 = 1201;
-    pub const AUTH_ROLE_GET: u32 = 1202;
-    pub const AUTH_ROLE_GRANT_PERMISSION: u32 = 1203;
-    pub const AUTH_ROLE_REVOKE_PERMISSION: u32 = 1204;
-    pub const CLUSTER_VERSION_SET: u32 = 1300;
-    pub const CLUSTER_MEMBER_ATTR_SET: u32 = 1301;
-    pub const DOWNGRADE_INFO_SET: u32 = 1302;
-    pub const DOWNGRADE_VERSION_TEST: u32 = 9900;
+    pub(crate) const OLD_ID: u32 = 1;
+    pub(crate) const RANGE: u32 = 3;
+    pub(crate) const PUT: u32 = 4;
+    pub(crate) const DELETE_RANGE: u32 = 5;
+    pub(crate) const TXN: u32 = 6;
+    pub(crate) const COMPACTION: u32 = 7;
+    pub(crate) const LEASE_GRANT: u32 = 8;
+    pub(crate) const LEASE_REVOKE: u32 = 9;
+    pub(crate) const ALARM: u32 = 10;
+    pub(crate) const LEASE_CHECKPOINT: u32 = 11;
+    pub(crate) const HEADER: u32 = 100;
+    pub(crate) const AUTH_ENABLE: u32 = 1000;
+    pub(crate) const AUTH_DISABLE: u32 = 1011;
+    pub(crate) const AUTHENTICATE: u32 = 1012;
+    pub(crate) const AUTH_STATUS: u32 = 1013;
+    pub(crate) const AUTH_USER_ADD: u32 = 1100;
+    pub(crate) const AUTH_USER_DELETE: u32 = 1101;
+    pub(crate) const AUTH_USER_GET: u32 = 1102;
+    pub(crate) const AUTH_USER_CHANGE_PASSWORD: u32 = 1103;
+    pub(crate) const AUTH_USER_GRANT_ROLE: u32 = 1104;
+    pub(crate) const AUTH_USER_REVOKE_ROLE: u32 = 1105;
+    pub(crate) const AUTH_USER_LIST: u32 = 1106;
+    pub(crate) const AUTH_ROLE_LIST: u32 = 1107;
+    pub(crate) const AUTH_ROLE_ADD: u32 = 1200;
+    pub(crate) const AUTH_ROLE_DELETE: u32 = 1201;
+    pub(crate) const AUTH_ROLE_GET: u32 = 1202;
+    pub(crate) const AUTH_ROLE_GRANT_PERMISSION: u32 = 1203;
+    pub(crate) const AUTH_ROLE_REVOKE_PERMISSION: u32 = 1204;
+    pub(crate) const CLUSTER_VERSION_SET: u32 = 1300;
+    pub(crate) const CLUSTER_MEMBER_ATTR_SET: u32 = 1301;
+    pub(crate) const DOWNGRADE_INFO_SET: u32 = 1302;
+    pub(crate) const DOWNGRADE_VERSION_TEST: u32 = 9900;
 
     /// All fields with their names in the schema.
     #[cfg(test)]
-    pub const ALL: &[(u32, &str)] = &[
+    pub(crate) const ALL: &[(u32, &str)] = &[
         (OLD_ID, "ID"),
         (RANGE, "range"),
         (PUT, "put"),

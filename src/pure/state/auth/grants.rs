@@ -29,14 +29,14 @@ struct Intervals(Vec<(Bytes, End)>);
 
 /// The intervals that may be read, and those that may be written.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Grants {
+pub(crate) struct Grants {
     read: Intervals,
     write: Intervals,
 }
 
 impl Grants {
     /// The permissions of all these roles together.
-    pub fn of<'a>(roles: impl Iterator<Item = &'a Role>) -> Grants {
+    pub(crate) fn of<'a>(roles: impl Iterator<Item = &'a Role>) -> Grants {
         let (mut read, mut write) = (Vec::new(), Vec::new());
         for permission in roles.flat_map(|role| &role.permissions) {
             let Some(interval) = interval(permission) else { continue };
@@ -52,7 +52,7 @@ impl Grants {
 
     /// True if all keys that a request names may be read or written.
     #[inline]
-    pub fn allow(&self, access: AccessKind, key: &[u8], range_end: &[u8]) -> bool {
+    pub(crate) fn allow(&self, access: AccessKind, key: &[u8], range_end: &[u8]) -> bool {
         match access {
             AccessKind::Read => self.read.cover(key, range_end),
             AccessKind::Write => self.write.cover(key, range_end),
@@ -63,7 +63,7 @@ impl Grants {
 impl Grants {
     /// True if each of these keys may be read or written. The work grows with the number of intervals, not of
     /// keys.
-    pub fn allow_all(&self, access: AccessKind, keys: &Map<Bytes, Attached>) -> bool {
+    pub(crate) fn allow_all(&self, access: AccessKind, keys: &Map<Bytes, Attached>) -> bool {
         let intervals = match access {
             AccessKind::Read => &self.read,
             AccessKind::Write => &self.write,

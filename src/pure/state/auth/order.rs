@@ -197,8 +197,8 @@ impl<T, F: Fn(&T, &T) -> bool> Sorter<'_, T, F> {
                 return left;
             }
             self.items.swap(left, right);
-            left = left + 1;
-            right = right - 1;
+            left += 1;
+            right -= 1;
         }
     }
 
@@ -219,8 +219,8 @@ impl<T, F: Fn(&T, &T) -> bool> Sorter<'_, T, F> {
                 return (right, was_partitioned);
             }
             self.items.swap(left, right);
-            left = left + 1;
-            right = right - 1;
+            left += 1;
+            right -= 1;
             was_partitioned = false;
         }
     }

@@ -16,6 +16,7 @@ mod format;
     clippy::all,
     clippy::undocumented_unsafe_blocks,
     missing_docs,
+    unreachable_pub,
     unsafe_code,
     unused_imports,
     reason = "made by the compiler of flatbuffers"

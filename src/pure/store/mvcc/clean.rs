@@ -98,7 +98,7 @@ struct Rewrite {
 
 impl Cleaner {
     /// Continues at the floor up to which a checkpoint was cleaned.
-    pub fn resume(&mut self, cleaned: Revision, compact_revision: Revision) {
+    pub(crate) fn resume(&mut self, cleaned: Revision, compact_revision: Revision) {
         self.cleaned = cleaned;
         // A checkpoint does not say whether the scan after the pass had ended. A pass that is still due brings its own scan.
         self.scan =
@@ -106,16 +106,16 @@ impl Cleaner {
     }
 
     /// The floor of the last pass that was completed.
-    pub fn cleaned(&self) -> Revision {
+    pub(crate) fn cleaned(&self) -> Revision {
         self.cleaned
     }
 
     /// Makes sure that no file stands in for the segment that is being written.
-    pub fn distrust_originals(&mut self) {
+    pub(crate) fn distrust_originals(&mut self) {
         self.rewrite.iter_mut().for_each(|rewrite| rewrite.origin = None);
     }
 
-    pub fn take_detached(&mut self) -> Vec<Chain> {
+    pub(crate) fn take_detached(&mut self) -> Vec<Chain> {
         std::mem::take(&mut self.detached)
     }
 }
@@ -303,7 +303,7 @@ impl Store {
             return;
         };
         if rewrite.offset == segment.buffer.len() || self.log.dead(segment) == segment.record_bytes() {
-            rewrite.input = rewrite.input + 1;
+            rewrite.input += 1;
             rewrite.offset = HEADER_BYTES;
             rewrite.required = Required::default();
             return;

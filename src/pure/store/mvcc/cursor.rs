@@ -161,7 +161,7 @@ pub(super) struct Required(usize);
 impl Required {
     /// Reads the record at `offset`, unless it has to be fetched first.
     #[inline]
-    pub fn read(&mut self, buffer: Arc<AppendBuf>, offset: usize, work: &mut Work) -> Step<RecordRef> {
+    pub(crate) fn read(&mut self, buffer: Arc<AppendBuf>, offset: usize, work: &mut Work) -> Step<RecordRef> {
         if buffer.is_in_file() && !self.covers(&buffer, offset, work) {
             return Step::More;
         }

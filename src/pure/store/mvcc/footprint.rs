@@ -36,28 +36,28 @@ pub(super) struct Footprint {
 }
 
 impl Footprint {
-    pub fn add_key_bytes(&mut self, bytes: u64) {
+    pub(crate) fn add_key_bytes(&mut self, bytes: u64) {
         self.key_bytes += bytes;
         self.grown_bytes += bytes;
     }
 
-    pub fn add_key(&mut self, key: &[u8]) {
+    pub(crate) fn add_key(&mut self, key: &[u8]) {
         self.add_key_bytes(bytes_of_key(key.len()));
         self.key_length_max = self.key_length_max.max(key.len());
     }
 
-    pub fn add_record(&mut self, key: &[u8], value: &[u8]) {
+    pub(crate) fn add_record(&mut self, key: &[u8], value: &[u8]) {
         self.grown_bytes += RECORD_BYTES + (key.len() + value.len()) as u64;
     }
 
     /// Counts a key that was loaded.
-    pub fn add_entry(&mut self, entry: Entry<'_>) {
+    pub(crate) fn add_entry(&mut self, entry: Entry<'_>) {
         self.key_bytes += entry.bytes();
         self.key_length_max = self.key_length_max.max(entry.key().len());
     }
 
     /// Adds the keys that another thread has loaded.
-    pub fn merge(&mut self, other: Footprint) {
+    pub(crate) fn merge(&mut self, other: Footprint) {
         self.key_bytes += other.key_bytes;
         self.key_length_max = self.key_length_max.max(other.key_length_max);
     }

@@ -42,7 +42,7 @@ pub(super) struct Holds {
 }
 
 impl Holds {
-    pub fn new() -> Holds {
+    pub(crate) fn new() -> Holds {
         let heap = Arc::new(Heap::default());
         let mut holds = Holds {
             heap,
@@ -66,7 +66,7 @@ impl Holds {
     }
 
     /// A hold for a view of the current state.
-    pub fn hold(&mut self) -> Arc<Hold> {
+    pub(crate) fn hold(&mut self) -> Arc<Hold> {
         // A new view must not keep memory that was cut off before it.
         let current = self.current();
         if !current.garbage.is_empty() || !current.nodes.is_empty() {
@@ -77,23 +77,23 @@ impl Holds {
     }
 
     /// Takes garbage that can no longer be reached from the newest state.
-    pub fn discard(&mut self, garbage: Garbage) {
+    pub(crate) fn discard(&mut self, garbage: Garbage) {
         self.current().garbage.push(garbage);
     }
 
     /// The list for the nodes that are replaced before the next view is taken. It is empty after
     /// [`Holds::hold`].
-    pub fn old_nodes(&mut self) -> &mut OldNodes {
+    pub(crate) fn old_nodes(&mut self) -> &mut OldNodes {
         &mut self.current().nodes
     }
 
     /// The nodes that no view can reach.
-    pub fn unreachable_nodes(&mut self) -> &mut OldNodes {
+    pub(crate) fn unreachable_nodes(&mut self) -> &mut OldNodes {
         &mut self.unreachable_nodes
     }
 
     /// Takes the garbage that no view can reach. Dropping it frees it.
-    pub fn take_unreachable(&mut self) -> Vec<Garbage> {
+    pub(crate) fn take_unreachable(&mut self) -> Vec<Garbage> {
         self.collect();
         std::mem::take(&mut self.unreachable)
     }
@@ -116,7 +116,7 @@ impl Holds {
     }
 
     /// Hands everything over to the last view, which frees it.
-    pub fn leave(&mut self, mut garbage: Vec<Garbage>, chains: Vec<Chain>) {
+    pub(crate) fn leave(&mut self, mut garbage: Vec<Garbage>, chains: Vec<Chain>) {
         self.generations.iter_mut().for_each(|g| garbage.append(&mut g.garbage));
         let set = self.heap.leftovers.set((garbage, chains));
         assert!(set.is_ok(), "a store goes once");

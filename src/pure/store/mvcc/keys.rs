@@ -42,7 +42,7 @@ impl KeyHash {
     /// The index of the key's table. A table that is full doubles its memory, so the tables get unequal
     /// shares of the keys, and the last gets nearly twice as many as the first. They then grow one after the
     /// other, and the memory of all together is proportional to the number of keys.
-    pub fn table(self) -> usize {
+    pub(crate) fn table(self) -> usize {
         // For x evenly distributed in 0..1 and shares that grow linearly from 1 to 2, the table's place is y
         // = sqrt(1 + 3x) - 1.
         let x = (self.0 >> 40) as f32 / (1 << 24) as f32;
@@ -50,7 +50,7 @@ impl KeyHash {
     }
 
     /// The part of the hash that the table keeps.
-    pub fn kept(self) -> u32 {
+    pub(crate) fn kept(self) -> u32 {
         self.0 as u32
     }
 }
@@ -67,32 +67,32 @@ fn rehash(item: &Item) -> u64 {
 
 impl Keys {
     /// An empty map. `seed` is the seed of the hash function.
-    pub fn new(seed: u64, pages: PageSource) -> Keys {
+    pub(crate) fn new(seed: u64, pages: PageSource) -> Keys {
         let tables = (0..TABLES).map(|_| HashTable::new()).collect();
         Keys { state: FixedState::with_seed(seed), tables, pool: Pool::new(pages) }
     }
 
     /// The memory for the versions of keys.
-    pub fn pool(&self) -> &Pool {
+    pub(crate) fn pool(&self) -> &Pool {
         &self.pool
     }
 
     /// Makes an entry. The caller has to add it or to free it.
-    pub fn make(&self, key: &[u8], version: Version) -> EntryRef {
+    pub(crate) fn make(&self, key: &[u8], version: Version) -> EntryRef {
         EntryRef::alloc(key, version, &self.pool)
     }
 
-    pub fn hash(&self, key: &[u8]) -> KeyHash {
+    pub(crate) fn hash(&self, key: &[u8]) -> KeyHash {
         let mut hasher = self.state.build_hasher();
         hasher.write(key);
         KeyHash(hasher.finish())
     }
 
-    pub fn find(&self, key: &[u8]) -> Option<EntryRef> {
+    pub(crate) fn find(&self, key: &[u8]) -> Option<EntryRef> {
         self.find_hashed(self.hash(key), key)
     }
 
-    pub fn find_hashed(&self, hash: KeyHash, key: &[u8]) -> Option<EntryRef> {
+    pub(crate) fn find_hashed(&self, hash: KeyHash, key: &[u8]) -> Option<EntryRef> {
         let kept = hash.kept();
         let same = |item: &Item| item.hash == kept && { item.entry }.entry().key() == key;
         self.tables[hash.table()].find(spread(kept), same).map(|item| item.entry)
@@ -101,36 +101,36 @@ impl Keys {
     /// Begins to load the place of a hash in its table into the processor's cache. The table's tag for that place is read at
     /// once, but nothing depends on it, so that the processor waits for those of many hashes together.
     #[inline]
-    pub fn prefetch(&self, hash: KeyHash) {
+    pub(crate) fn prefetch(&self, hash: KeyHash) {
         let table = &self.tables[hash.table()];
         let item = table.get_bucket(hash.kept() as usize & (table.num_buckets() - 1));
         prefetch::lines(item.map_or(std::ptr::null(), std::ptr::from_ref), 1);
     }
 
     /// The entry that a hash probably belongs to. The key is not compared.
-    pub fn guess(&self, hash: KeyHash) -> Option<EntryRef> {
+    pub(crate) fn guess(&self, hash: KeyHash) -> Option<EntryRef> {
         let kept = hash.kept();
         self.tables[hash.table()].find(spread(kept), |item| item.hash == kept).map(|item| item.entry)
     }
 
     /// Adds the entry of a key that is not in the map yet.
-    pub fn insert(&mut self, hash: KeyHash, entry: EntryRef) {
+    pub(crate) fn insert(&mut self, hash: KeyHash, entry: EntryRef) {
         let item = Item { hash: hash.kept(), entry };
         self.tables[hash.table()].insert_unique(rehash(&item), item, rehash);
     }
 
     /// The tables in the order of their indexes, so that each can be filled on another thread, and the memory for
     /// their entries.
-    pub fn tables(&mut self) -> (impl Iterator<Item = KeyTable<'_>>, &Pool) {
+    pub(crate) fn tables(&mut self) -> (impl Iterator<Item = KeyTable<'_>>, &Pool) {
         (self.tables.iter_mut().map(KeyTable), &self.pool)
     }
 
     /// The number of entries.
-    pub fn len(&self) -> usize {
+    pub(crate) fn len(&self) -> usize {
         self.tables.iter().map(HashTable::len).sum()
     }
 
-    pub fn remove(&mut self, key: &[u8]) {
+    pub(crate) fn remove(&mut self, key: &[u8]) {
         let hash = self.hash(key);
         let same = |item: &Item| item.hash == hash.kept() && { item.entry }.entry().key() == key;
         let table = &mut self.tables[hash.table()];
@@ -142,12 +142,12 @@ impl Keys {
     }
 
     /// All entries, in no particular order.
-    pub fn iter(&self) -> impl Iterator<Item = EntryRef> {
+    pub(crate) fn iter(&self) -> impl Iterator<Item = EntryRef> {
         self.tables.iter().flatten().map(|item| item.entry)
     }
 
     /// Takes out all entries, in no particular order.
-    pub fn drain(&mut self) -> impl Iterator<Item = EntryRef> {
+    pub(crate) fn drain(&mut self) -> impl Iterator<Item = EntryRef> {
         self.tables.iter_mut().flat_map(|table| table.drain()).map(|item| item.entry)
     }
 }
@@ -157,23 +157,23 @@ pub(super) struct KeyTable<'a>(&'a mut HashTable<Item>);
 
 impl KeyTable<'_> {
     /// Makes room for so many further entries.
-    pub fn reserve(&mut self, entries: usize) {
+    pub(crate) fn reserve(&mut self, entries: usize) {
         self.0.reserve(entries, rehash);
     }
 
     /// Gives back room that was reserved and is not needed.
-    pub fn shrink(&mut self) {
+    pub(crate) fn shrink(&mut self) {
         self.0.shrink_to_fit(rehash);
     }
 
     /// Finds an entry. `is_wanted` is asked about the keys of those with this hash.
-    pub fn find(&self, hash: u32, is_wanted: impl Fn(&[u8]) -> bool) -> Option<EntryRef> {
+    pub(crate) fn find(&self, hash: u32, is_wanted: impl Fn(&[u8]) -> bool) -> Option<EntryRef> {
         let same = |item: &Item| item.hash == hash && is_wanted({ item.entry }.entry().key());
         self.0.find(spread(hash), same).map(|item| item.entry)
     }
 
     /// Adds the entry of a key that is not in the table yet.
-    pub fn insert(&mut self, hash: u32, entry: EntryRef) {
+    pub(crate) fn insert(&mut self, hash: u32, entry: EntryRef) {
         self.0.insert_unique(spread(hash), Item { hash, entry }, rehash);
     }
 }

@@ -40,7 +40,7 @@ pub(super) struct Origin {
 
 impl Origin {
     /// Notes the next record of the copy.
-    pub fn add(&mut self, in_copy: usize, original: &Original, in_original: usize) {
+    pub(crate) fn add(&mut self, in_copy: usize, original: &Original, in_original: usize) {
         if self.originals.last().is_none_or(|last| last.file != original.file) {
             self.originals.push(original.clone());
         }
@@ -56,12 +56,12 @@ impl Origin {
     }
 
     /// The original of the record at this offset of the copy, and the record's offset there.
-    pub fn find(&self, in_copy: usize) -> Option<(&Original, usize)> {
+    pub(crate) fn find(&self, in_copy: usize) -> Option<(&Original, usize)> {
         self.locate(in_copy).map(|(place, offset)| (&self.originals[place], offset))
     }
 
     /// Marks the original of the record at this offset of the copy as dead.
-    pub fn kill(&mut self, in_copy: usize) {
+    pub(crate) fn kill(&mut self, in_copy: usize) {
         if let Some((place, offset)) = self.locate(in_copy) {
             Arc::make_mut(self.originals[place].dead.get_or_insert_default()).mark(offset);
         }

@@ -32,13 +32,13 @@ struct Page {
 impl Pages {
     /// The number of live keys in an interval at a revision, if the interval follows a page that was read
     /// recently.
-    pub fn count(&self, revision: Revision, keys: &KeyRange) -> Option<i64> {
+    pub(crate) fn count(&self, revision: Revision, keys: &KeyRange) -> Option<i64> {
         let pages = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         pages.iter().find(|page| page.revision == revision && page.keys == *keys).map(|page| page.count)
     }
 
     /// Notes that a page of the interval `keys` ended with the key `last`, and that `count` keys follow it.
-    pub fn remember(&self, revision: Revision, keys: &KeyRange, last: &[u8], count: i64) {
+    pub(crate) fn remember(&self, revision: Revision, keys: &KeyRange, last: &[u8], count: i64) {
         let next = [last, &[0]].concat().into();
         let keys = match keys {
             KeyRange::Between(_, end) if end.len() <= PAGE_KEY_BYTES_MAX => {

@@ -70,7 +70,7 @@ impl Small {
                 return;
             }
             *byte = value as u8 | 0x80;
-            value = value >> 7;
+            value >>= 7;
         }
     }
 
@@ -89,12 +89,12 @@ impl Small {
 
 impl Change<'_> {
     /// An upper bound of the record's length in bytes.
-    pub fn bytes_max(&self) -> usize {
+    pub(crate) fn bytes_max(&self) -> usize {
         HEADER_BYTES + self.key.len() + self.value.len() + 3 * Small::MAX
     }
 
     /// Appends the record, which must fit, and returns its offset and length.
-    pub fn append(&self, target: &mut Appender) -> (usize, usize) {
+    pub(crate) fn append(&self, target: &mut Appender) -> (usize, usize) {
         let Version { main, create, version, lease, .. } = self.version;
         let (mut head, mut middle, mut tail) = (Small::new(), Small::new(), Small::new());
         // The header is filled in below.
@@ -333,8 +333,8 @@ pub fn require_some(records: impl Iterator<Item = impl Borrow<RecordRef>>, work:
     let (mut count, mut bytes) = (0, 0);
     for record in records.take(RECORDS_MAX) {
         record.borrow().require(work);
-        count = count + 1;
-        bytes = bytes + record.borrow().stored_bytes();
+        count += 1;
+        bytes += record.borrow().stored_bytes();
         if bytes >= BYTES_MAX {
             break;
         }
@@ -351,10 +351,10 @@ pub(super) struct Stubs {
 }
 
 impl Stubs {
-    pub const BLOCK_BYTES_MAX: usize = 64 * 1024;
+    pub(crate) const BLOCK_BYTES_MAX: usize = 64 * 1024;
 
     /// Makes a record with all that the index knows of a version.
-    pub fn make(&mut self, key: &[u8], version: Version) -> RecordRef {
+    pub(crate) fn make(&mut self, key: &[u8], version: Version) -> RecordRef {
         let change = Change { sub: 0, version, key, value: &[] };
         self.block.take_if(|block| block.room() < change.bytes_max());
         let block = self.block.get_or_insert_with(|| {
@@ -382,12 +382,12 @@ pub(super) struct Fields<'a> {
 
 impl<'a> Fields<'a> {
     /// Reads the fields of a complete record that was checked before.
-    pub fn of_record(record: &'a [u8]) -> Fields<'a> {
+    pub(crate) fn of_record(record: &'a [u8]) -> Fields<'a> {
         Fields::read(&record[HEADER_BYTES..]).expect(WHOLE)
     }
 
     /// The version that a record with these fields stands for.
-    pub fn version(&self, main: Revision, addr: Addr) -> Version {
+    pub(crate) fn version(&self, main: Revision, addr: Addr) -> Version {
         Version { main, create: self.create, version: self.version, lease: self.lease, addr }
     }
 

@@ -37,7 +37,7 @@ pub(super) struct Segment {
 
 impl Segment {
     /// Bytes of its records, without the file's header.
-    pub fn record_bytes(&self) -> u64 {
+    pub(crate) fn record_bytes(&self) -> u64 {
         (self.buffer.len() - HEADER_BYTES) as u64
     }
 }
@@ -157,7 +157,7 @@ pub(super) struct Log {
 }
 
 impl Log {
-    pub fn new(segment_bytes: usize, pages: PageSource) -> Log {
+    pub(crate) fn new(segment_bytes: usize, pages: PageSource) -> Log {
         Log {
             segment_bytes,
             next_file: 1,
@@ -173,16 +173,16 @@ impl Log {
         }
     }
 
-    pub fn bytes(&self) -> Bytes {
+    pub(crate) fn bytes(&self) -> Bytes {
         Bytes { retained: self.bytes_total - self.bytes_dead, total: self.bytes_total }
     }
 
-    pub fn record(&self, addr: Addr) -> RecordRef {
+    pub(crate) fn record(&self, addr: Addr) -> RecordRef {
         record_at(&self.directory, addr)
     }
 
     /// Appends a change, and returns the address of its record.
-    pub fn append(&mut self, change: Change<'_>) -> Addr {
+    pub(crate) fn append(&mut self, change: Change<'_>) -> Addr {
         let position = Position { main: change.version.main, sub: change.sub };
         assert!(position > self.end, "positions ascend along the log");
         let is_update = change.version.version > 1;
@@ -204,19 +204,19 @@ impl Log {
     }
 
     /// True if there is a growing segment and the change does not fit into it.
-    pub fn is_full(&self, change: &Change<'_>) -> bool {
+    pub(crate) fn is_full(&self, change: &Change<'_>) -> bool {
         self.active.as_ref().is_some_and(|active| active.appender.room() < change.bytes_max())
     }
 
     /// The size of the next segment in bytes. Segments become larger with the store, so that there are at
     /// most some hundred until they reach their largest size, and none takes long to free.
-    pub fn segment_size(&self) -> usize {
+    pub(crate) fn segment_size(&self) -> usize {
         let part = usize::try_from(self.bytes_total / SEGMENTS_WANTED).expect("records are in memory");
         part.next_power_of_two().clamp(self.segment_bytes, self.segment_bytes * SEGMENT_GROWTH_MAX)
     }
 
     /// Allocates a segment for `record_bytes` bytes of records, and chooses the number of its file.
-    pub fn begin_segment(&mut self, record_bytes: usize, is_short_lived: bool) -> (Appender, u64) {
+    pub(crate) fn begin_segment(&mut self, record_bytes: usize, is_short_lived: bool) -> (Appender, u64) {
         let file = self.next_file;
         self.next_file += 1;
         let new = if is_short_lived { Appender::short_lived } else { Appender::new };
@@ -226,7 +226,7 @@ impl Log {
     }
 
     /// Gives a buffer the number under which addresses find it.
-    pub fn place(&mut self, buffer: &Arc<AppendBuf>) -> u32 {
+    pub(crate) fn place(&mut self, buffer: &Arc<AppendBuf>) -> u32 {
         let number = match self.retiring.front() {
             Some(number) if !self.directory.is_taken(*number) => {
                 self.retiring.pop_front().expect("it has a front")
@@ -241,7 +241,7 @@ impl Log {
     }
 
     /// Counts a record as dead. The caller does this once for each record.
-    pub fn kill(&mut self, addr: Addr, length: usize) {
+    pub(crate) fn kill(&mut self, addr: Addr, length: usize) {
         let dead = &mut self.dead[addr.number() as usize];
         dead.bytes += length as u64;
         Arc::make_mut(dead.records.get_or_insert_default()).mark(addr.offset());
@@ -251,28 +251,28 @@ impl Log {
     }
 
     /// True if the record at an address is dead.
-    pub fn is_dead(&self, addr: Addr) -> bool {
+    pub(crate) fn is_dead(&self, addr: Addr) -> bool {
         let records = &self.dead[addr.number() as usize].records;
         records.as_ref().is_some_and(|records| records.is_marked(addr.offset()))
     }
 
     /// The number of dead bytes in a segment.
-    pub fn dead(&self, segment: &Segment) -> u64 {
+    pub(crate) fn dead(&self, segment: &Segment) -> u64 {
         self.dead[segment.number as usize].bytes
     }
 
     /// True if the segment may still grow.
-    pub fn is_active(&self, segment: &Segment) -> bool {
+    pub(crate) fn is_active(&self, segment: &Segment) -> bool {
         self.active.as_ref().is_some_and(|active| active.number == segment.number)
     }
 
     /// Ends the growing segment if it contains dead bytes.
-    pub fn seal_if_dead(&mut self) {
+    pub(crate) fn seal_if_dead(&mut self) {
         self.active.take_if(|active| self.dead[active.number as usize].bytes > 0);
     }
 
     /// Ends the growing segment, so that the next record begins a new one. Returns all segments in order.
-    pub fn seal(&mut self) -> Vec<SealedSegment> {
+    pub(crate) fn seal(&mut self) -> Vec<SealedSegment> {
         self.active = None;
         let ends = self.table.iter().skip(1).map(|(next, _)| (next.main, next.sub)).chain([self.after_end()]);
         for ((first, segment), end) in self.table.iter().zip(ends) {
@@ -293,7 +293,7 @@ impl Log {
     }
 
     /// Adds a segment of a checkpoint, under the number that [`Log::place`] gave it. The log has to end with it.
-    pub fn add_sealed(
+    pub(crate) fn add_sealed(
         &mut self,
         first: Position,
         buffer: &Arc<AppendBuf>,
@@ -311,7 +311,7 @@ impl Log {
     }
 
     /// Continues after a checkpoint. `next_file` is the number of the next segment's file.
-    pub fn resume(&mut self, next_file: u64) {
+    pub(crate) fn resume(&mut self, next_file: u64) {
         assert!(
             self.table.iter().all(|(_, segment)| segment.file < next_file),
             "file numbers are not used again"
@@ -321,7 +321,7 @@ impl Log {
 
     /// Ends the growing segment, and hands all segments over to the caller. The log is empty then, and
     /// continues at its former end.
-    pub fn hand_over(&mut self) -> Vec<SealedSegment> {
+    pub(crate) fn hand_over(&mut self) -> Vec<SealedSegment> {
         let segments = self.seal();
         let next =
             Log::new(self.segment_bytes, self.pages).behind(self.end, self.next_file, self.bytes_total);
@@ -330,12 +330,12 @@ impl Log {
     }
 
     /// Makes an empty log continue after `end`, where `bytes_total` bytes of records are held elsewhere.
-    pub fn behind(self, end: Position, next_file: u64, bytes_total: u64) -> Log {
+    pub(crate) fn behind(self, end: Position, next_file: u64, bytes_total: u64) -> Log {
         Log { end, next_file, bytes_total, ..self }
     }
 
     /// Notes in `origin` that the record at `offset` of a segment was copied to `in_copy`.
-    pub fn note_copy(&self, segment: &Segment, offset: usize, in_copy: usize, origin: &mut Origin) {
+    pub(crate) fn note_copy(&self, segment: &Segment, offset: usize, in_copy: usize, origin: &mut Origin) {
         let dead = &self.dead[segment.number as usize];
         match dead.origin.find(offset) {
             Some((original, offset)) => origin.add(in_copy, original, offset),
@@ -347,14 +347,14 @@ impl Log {
     }
 
     /// Forgets the originals of each segment for which the file of one of them can't be used.
-    pub fn keep_originals(&mut self, is_usable: impl Fn(u64) -> bool) {
+    pub(crate) fn keep_originals(&mut self, is_usable: impl Fn(u64) -> bool) {
         let is_lost =
             |dead: &&mut Dead| !dead.origin.originals.iter().all(|original| is_usable(original.file));
         self.dead.iter_mut().filter(is_lost).for_each(|dead| dead.origin = Origin::default());
     }
 
     /// The bytes of the segments that have no file, and no originals with files.
-    pub fn unwritten_bytes(&self, has_file: impl Fn(u64) -> bool) -> u64 {
+    pub(crate) fn unwritten_bytes(&self, has_file: impl Fn(u64) -> bool) -> u64 {
         let is_written = |segment: &Segment| {
             let originals = &self.dead[segment.number as usize].origin.originals;
             segment.buffer.is_in_file()
@@ -366,7 +366,7 @@ impl Log {
     }
 
     /// Assigns a new file to the segment with this file, if the segment still exists.
-    pub fn replace_file(&mut self, file: u64) {
+    pub(crate) fn replace_file(&mut self, file: u64) {
         self.keep_originals(|original| original != file);
         let Some((first, segment)) = self.table.iter().find(|(_, segment)| segment.file == file) else {
             return;
@@ -377,12 +377,12 @@ impl Log {
     }
 
     /// The number of the next segment's file.
-    pub fn next_file(&self) -> u64 {
+    pub(crate) fn next_file(&self) -> u64 {
         self.next_file
     }
 
     /// Replaces neighbouring segments by `output`, which holds their retained records.
-    pub fn replace(
+    pub(crate) fn replace(
         &mut self,
         inputs: &[(Position, Segment)],
         output: Option<(Position, Segment, Origin)>,
@@ -408,7 +408,7 @@ impl Log {
 
     /// How many different numbers segments have had.
     #[cfg(test)]
-    pub fn numbers(&self) -> usize {
+    pub(crate) fn numbers(&self) -> usize {
         self.dead.len()
     }
 }

@@ -516,7 +516,7 @@ impl World {
                     assert_eq!(known.map(|k| k.main), record.as_ref().map(RecordRef::main));
                     let (Some(known), Some(record)) = (known, record) else { break };
                     assert!(known.same(&record));
-                    *next = *next + 1;
+                    *next += 1;
                     *floor = known.main;
                 }
                 prng.chance(1, 30)

@@ -308,11 +308,11 @@ pub(super) struct Cut {
 }
 
 impl<'a> Entry<'a> {
-    pub fn reference(self) -> EntryRef {
+    pub(crate) fn reference(self) -> EntryRef {
         EntryRef(self.whole)
     }
 
-    pub fn key(self) -> &'a [u8] {
+    pub(crate) fn key(self) -> &'a [u8] {
         let length = self.front.key_length as usize;
         // SAFETY: `whole` has the provenance of the whole allocation. This many bytes of the key were written
         // behind the front before anybody else could see them. They never change, and live as long as the
@@ -340,7 +340,7 @@ impl<'a> Entry<'a> {
     }
 
     /// The version that a read at `revision` sees. It may be a tombstone.
-    pub fn at(self, revision: Revision) -> Option<Version> {
+    pub(crate) fn at(self, revision: Revision) -> Option<Version> {
         let mut chunk = self.head();
         while let Some(here) = chunk {
             if let Some(at) = here.newest_at(revision) {
@@ -357,12 +357,12 @@ impl<'a> Entry<'a> {
     }
 
     /// The newest version, which may be a tombstone or not published yet. Only for the writer.
-    pub fn newest(self) -> Version {
+    pub(crate) fn newest(self) -> Version {
         self.newest_slot().read()
     }
 
     /// The oldest version that is left. Only for the writer.
-    pub fn oldest(self) -> Version {
+    pub(crate) fn oldest(self) -> Version {
         let first = &self.front.first;
         match self.tail() {
             Some(tail) if first.main() == CUT => tail.slot(tail.first()).read(),
@@ -371,12 +371,12 @@ impl<'a> Entry<'a> {
     }
 
     /// About the bytes of memory that the key takes with all its versions. Only for the writer.
-    pub fn bytes(self) -> u64 {
+    pub(crate) fn bytes(self) -> u64 {
         bytes_of_key(self.front.key_length as usize) + self.head().map_or(0, ChunkRef::bytes_with_older)
     }
 
     /// The bytes of the next chunk if one of the next `versions` needs it, or 0. Only for the writer.
-    pub fn growth(self, versions: usize) -> u64 {
+    pub(crate) fn growth(self, versions: usize) -> u64 {
         let head = self.head();
         if head.is_some_and(|head| head.free_slots() >= versions) {
             0
@@ -386,7 +386,7 @@ impl<'a> Entry<'a> {
     }
 
     /// Adds a version that is newer than all others. Returns the bytes that were allocated for it from `pool`. Only for the writer.
-    pub fn append(self, version: Version, pool: &impl Allocate) -> u64 {
+    pub(crate) fn append(self, version: Version, pool: &impl Allocate) -> u64 {
         let head = self.head();
         assert!(version.main > self.newest_slot().main(), "mains of a list strictly ascend");
         if let Some(head) = head.filter(|head| head.free_slots() > 0) {
@@ -412,7 +412,7 @@ impl<'a> Entry<'a> {
 
     /// Replaces the newest version by one with the same main revision, which must not be published yet.
     /// Returns the replaced version. Only for the writer.
-    pub fn replace_newest(self, version: Version) -> Version {
+    pub(crate) fn replace_newest(self, version: Version) -> Version {
         let slot = self.newest_slot();
         let former = slot.read();
         assert_eq!(former.main, version.main, "only the open transaction's slot is replaced");
@@ -426,7 +426,7 @@ impl<'a> Entry<'a> {
     /// newest one at the floor, and that one, too, if it is a tombstone (its record may stay). A second cut
     /// at the same floor changes nothing. `former` is the floor of the store's previous cut. Only for the
     /// writer.
-    pub fn cut(self, floor: Revision, former: Revision, garbage: &mut Vec<Chain>, pool: &Pool) -> Cut {
+    pub(crate) fn cut(self, floor: Revision, former: Revision, garbage: &mut Vec<Chain>, pool: &Pool) -> Cut {
         let (mut newer, mut next, mut chunks) = (None, self.head(), 1);
         let (here, at) = loop {
             let Some(here) = next else {
@@ -442,7 +442,7 @@ impl<'a> Entry<'a> {
             }
             newer = Some(here);
             next = here.older();
-            chunks = chunks + 1;
+            chunks += 1;
         };
         let kept = here.slot(at).read();
         let oldest = self.oldest();
@@ -512,7 +512,7 @@ impl<'a> Entry<'a> {
 
     /// Changes the address of the version of `main` to `to` if it is `from`. Returns true if it was, and the
     /// number of chunks that were looked through. Only for the writer.
-    pub fn swing(self, main: Revision, from: Addr, to: Addr) -> (bool, u32) {
+    pub(crate) fn swing(self, main: Revision, from: Addr, to: Addr) -> (bool, u32) {
         let swing = |slot: &Slot| {
             let found = slot.main() == main && slot.addr.load(Ordering::Relaxed) == from.0;
             if found {
@@ -531,7 +531,7 @@ impl<'a> Entry<'a> {
                 return (find(here), chunks);
             }
             chunk = here.older();
-            chunks = chunks + 1;
+            chunks += 1;
         }
         (false, chunks)
     }
@@ -540,12 +540,12 @@ impl<'a> Entry<'a> {
 #[cfg(test)]
 impl Entry<'_> {
     /// The number of chunks that a read at the oldest revision looks at.
-    pub fn chunks(self) -> usize {
+    pub(crate) fn chunks(self) -> usize {
         std::iter::successors(self.head(), |chunk| chunk.older()).count()
     }
 
     /// The number of slots that the list occupies in memory, without the one in the entry.
-    pub fn slots(self) -> usize {
+    pub(crate) fn slots(self) -> usize {
         let chunks = std::iter::successors(self.head(), |chunk| chunk.older());
         chunks.map(|chunk| usize::from(chunk.header.capacity)).sum()
     }
@@ -561,13 +561,13 @@ unsafe impl Sync for Chain {}
 
 impl Chain {
     /// The bytes of all its chunks.
-    pub fn bytes(&self) -> u64 {
+    pub(crate) fn bytes(&self) -> u64 {
         // SAFETY: the chain owns its chunks.
         unsafe { ChunkRef::new(self.0) }.map_or(0, ChunkRef::bytes_with_older)
     }
 
     /// Takes off a piece at the front that is small enough to be freed at once.
-    pub fn peel(&mut self) -> Option<Chain> {
+    pub(crate) fn peel(&mut self) -> Option<Chain> {
         let piece = self.0;
         // SAFETY: the chain owns its chunks.
         let mut last = unsafe { ChunkRef::new(piece) }?;
@@ -605,7 +605,7 @@ unsafe impl Sync for EntryRef {}
 
 impl EntryRef {
     /// Makes an entry with its first version. The store owns it until it becomes garbage.
-    pub fn alloc(key: &[u8], version: Version, pool: &impl Allocate) -> EntryRef {
+    pub(crate) fn alloc(key: &[u8], version: Version, pool: &impl Allocate) -> EntryRef {
         let (whole, place) = pool.alloc(Front::layout(key.len()));
         let whole = whole.cast::<Front>();
         let memory = whole.as_ptr();
@@ -628,13 +628,13 @@ impl EntryRef {
     /// Begins to load the key into the processor's cache. Its length is not known yet, so the end of a long one is
     /// left out.
     #[inline]
-    pub fn prefetch_key(self) {
+    pub(crate) fn prefetch_key(self) {
         prefetch::lines(self.0.as_ptr().wrapping_byte_add(offset_of!(Front, key_length)), 128);
     }
 
     /// Begins to load the key and the first version into the processor's cache.
     #[inline]
-    pub fn prefetch_whole(self) {
+    pub(crate) fn prefetch_whole(self) {
         prefetch::lines(self.0.as_ptr(), 1);
         self.prefetch_key();
     }
@@ -642,7 +642,7 @@ impl EntryRef {
     /// Begins to load the bytes of a usual key, with `is_whole` also the first version, for a pass over very many entries. It
     /// is limited by the number of lines that the processor can wait for.
     #[inline]
-    pub fn prefetch_for_pass(self, is_whole: bool) {
+    pub(crate) fn prefetch_for_pass(self, is_whole: bool) {
         const KEY_BYTES_USUAL: usize = 40;
         let (start, end) = (self.0.as_ptr(), offset_of!(Front, key) + KEY_BYTES_USUAL);
         let first = if is_whole { 0 } else { offset_of!(Front, key_length) };
@@ -651,7 +651,7 @@ impl EntryRef {
     }
 
     /// The entry itself. Its lifetime is that of the index or map in which the reference was found.
-    pub fn entry(&self) -> Entry<'_> {
+    pub(crate) fn entry(&self) -> Entry<'_> {
         // SAFETY: an entry is freed only as garbage (fact 2), after all views are gone whose index contains
         // it.
         let front = unsafe { self.0.as_ref() };
@@ -681,18 +681,18 @@ pub(super) struct EntryCell(AtomicPtr<Front>);
 
 impl EntryCell {
     #[inline]
-    pub fn get(&self) -> Option<EntryRef> {
+    pub(crate) fn get(&self) -> Option<EntryRef> {
         NonNull::new(self.0.load(Ordering::Relaxed)).map(EntryRef)
     }
 
     #[inline]
-    pub fn set(&self, entry: Option<EntryRef>) {
+    pub(crate) fn set(&self, entry: Option<EntryRef>) {
         self.0.store(entry.map_or(ptr::null_mut(), |entry| entry.0.as_ptr()), Ordering::Relaxed);
     }
 
     /// The entry itself. Its lifetime is that of the view in which the place was found.
     #[inline]
-    pub fn entry(&self) -> Option<Entry<'_>> {
+    pub(crate) fn entry(&self) -> Option<Entry<'_>> {
         let whole = NonNull::new(self.0.load(Ordering::Relaxed))?;
         // SAFETY: an entry is freed only as garbage (fact 2), after all views are gone that can reach it. What
         // publishes a view also publishes the entries that it can reach.

@@ -119,7 +119,7 @@ impl DeadRecords {
             shift += 7;
             if byte & 0x80 == 0 {
                 dead.mark(offset);
-                offset = offset + RECORD_BYTES_MIN;
+                offset += RECORD_BYTES_MIN;
                 shift = 0;
             }
         }

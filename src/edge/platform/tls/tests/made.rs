@@ -10,20 +10,20 @@ use rcgen::{
 
 /// A certificate and its key in PEM.
 #[derive(Clone)]
-pub struct Made {
+pub(crate) struct Made {
     pub certificate: Vec<u8>,
     pub key: Vec<u8>,
 }
 
 /// An authority that signs certificates.
-pub struct Authority {
+pub(crate) struct Authority {
     pub made: Made,
     issuer: CertifiedIssuer<'static, KeyPair>,
 }
 
 /// The kind of a certificate.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Form {
+pub(crate) enum Form {
     /// A certificate for the server `localhost`.
     Server,
     /// A certificate for a client.
@@ -41,7 +41,7 @@ pub enum Form {
 /// The certificate of an authority, and a certificate of X.509 version 1 that it has signed for the client
 /// `old`. No library makes such certificates any more. This one was made with
 /// `openssl x509 -req -CA ca.pem -CAkey ca.key -days 36500`, without a file of extensions.
-pub fn old() -> (Vec<u8>, Made) {
+pub(crate) fn old() -> (Vec<u8>, Made) {
     let certificate = include_bytes!("old/client.pem").to_vec();
     (
         include_bytes!("old/ca.pem").to_vec(),
@@ -50,11 +50,11 @@ pub fn old() -> (Vec<u8>, Made) {
 }
 
 impl Authority {
-    pub fn new(name: &str) -> Authority {
+    pub(crate) fn new(name: &str) -> Authority {
         Authority::of(name, Form::Authority)
     }
 
-    pub fn of(name: &str, form: Form) -> Authority {
+    pub(crate) fn of(name: &str, form: Form) -> Authority {
         let key = KeyPair::generate().expect("randomness");
         let key_pem = key.serialize_pem().into_bytes();
         let issuer = CertifiedIssuer::self_signed(params(name, form, 1), key).expect("signs");
@@ -62,18 +62,18 @@ impl Authority {
         Authority { made, issuer }
     }
 
-    pub fn issue(&self, name: &str, form: Form) -> Made {
+    pub(crate) fn issue(&self, name: &str, form: Form) -> Made {
         self.issue_as(name, form, 0x0a01)
     }
 
-    pub fn issue_as(&self, name: &str, form: Form, serial: u32) -> Made {
+    pub(crate) fn issue_as(&self, name: &str, form: Form, serial: u32) -> Made {
         let key = KeyPair::generate().expect("randomness");
         let certificate = params(name, form, serial).signed_by(&key, &self.issuer).expect("signs");
         Made { certificate: certificate.pem().into_bytes(), key: key.serialize_pem().into_bytes() }
     }
 
     /// Returns a revocation list (DER) with these serial numbers.
-    pub fn revoke(&self, serials: &[u32]) -> Vec<u8> {
+    pub(crate) fn revoke(&self, serials: &[u32]) -> Vec<u8> {
         let now = UNIX_EPOCH + super::now();
         let tomorrow = (now + Duration::from_secs(86_400)).into();
         let now = now.into();

@@ -12,7 +12,7 @@ use etchd_stdx::turns::Turns;
 
 /// The fetches of a shard's calls. Some of the calls may have ended.
 #[derive(Default)]
-pub struct Fetches {
+pub(crate) struct Fetches {
     waiting: Turns<ClientKey, VecDeque<(ClientKey, Key, Fetch)>>,
     under_way: Vec<(ClientKey, Key, Wait)>,
     /// Those of the calls that have a floor, which are few.
@@ -20,14 +20,14 @@ pub struct Fetches {
 }
 
 impl Fetches {
-    pub fn add(&mut self, client: ClientKey, call: Key, has_floor: bool, fetch: Fetch) {
+    pub(crate) fn add(&mut self, client: ClientKey, call: Key, has_floor: bool, fetch: Fetch) {
         self.waiting.of(client).push_back((client, call, fetch));
         self.with_floor.extend(has_floor.then_some(call));
     }
 
     /// The next fetch that may begin. Those of calls that have ended are dropped.
     #[inline]
-    pub fn poll(&mut self, is_alive: impl Fn(Key) -> bool) -> Option<Fetch> {
+    pub(crate) fn poll(&mut self, is_alive: impl Fn(Key) -> bool) -> Option<Fetch> {
         while self.under_way.len() < UNDER_WAY_MAX {
             let has_room = |client| {
                 self.under_way.iter().filter(|(of, ..)| *of == client).count() < UNDER_WAY_PER_CLIENT_MAX
@@ -44,14 +44,14 @@ impl Fetches {
 
     /// The next call whose fetch has ended.
     #[inline]
-    pub fn take_done(&mut self) -> Option<Key> {
+    pub(crate) fn take_done(&mut self) -> Option<Key> {
         let (_, call, _) =
             self.under_way.remove(self.under_way.iter().position(|(.., wait)| wait.is_over())?);
         self.with_floor.retain(|other| *other != call);
         Some(call)
     }
 
-    pub fn with_floor(&self) -> impl Iterator<Item = &Key> {
+    pub(crate) fn with_floor(&self) -> impl Iterator<Item = &Key> {
         self.with_floor.iter()
     }
 }

@@ -5,7 +5,7 @@ use etchd_state::api::requests::{AuthOperation, AuthenticateRequest};
 use etchd_stdx::types::Revision;
 
 /// A login that has not ended.
-pub struct Login {
+pub(crate) struct Login {
     pub admission: Admission,
     pub request: AuthenticateRequest,
     /// The revision of users and roles at which the password was looked up. The password may have changed since.
@@ -15,7 +15,7 @@ pub struct Login {
 
 /// The current step of a login.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Phase {
+pub(crate) enum Phase {
     /// A thread compares the password.
     Checking,
     /// The token is being replicated to all members.
@@ -25,7 +25,7 @@ pub enum Phase {
 }
 
 /// A user's new password, which is being hashed.
-pub struct NewPassword {
+pub(crate) struct NewPassword {
     pub admission: Admission,
     /// The operation that sets the password, still without the hash.
     pub operation: AuthOperation,
@@ -33,12 +33,12 @@ pub struct NewPassword {
 
 impl Login {
     /// True if the sequencer will still answer.
-    pub fn is_asked(&self) -> bool {
+    pub(crate) fn is_asked(&self) -> bool {
         self.phase == Phase::Asked
     }
 
     /// Bytes of the name and the password.
-    pub fn kept_bytes(&self) -> usize {
+    pub(crate) fn kept_bytes(&self) -> usize {
         self.request.name.len() + self.request.password.0.len()
     }
 }

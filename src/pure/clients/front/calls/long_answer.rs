@@ -7,7 +7,7 @@ use etchd_store::mvcc::RecordRef;
 
 /// A long answer. It is measured first, because a message begins with its length. Then it is made part by part, as the
 /// client takes it, and holds the records that are still to be sent.
-pub struct LongAnswer {
+pub(crate) struct LongAnswer {
     message: Message,
     /// The bytes of the whole message, or `None` until it was measured.
     length: Option<usize>,
@@ -27,19 +27,19 @@ enum Message {
 }
 
 impl LongAnswer {
-    pub fn of_range(response: RangeResponse) -> LongAnswer {
+    pub(crate) fn of_range(response: RangeResponse) -> LongAnswer {
         let kept_bytes = response.records.capacity() * size_of::<RecordRef>();
         LongAnswer::new(Message::Range(LongRange::new(response)), kept_bytes)
     }
 
-    pub fn of_txn(response: TxnResponse) -> LongAnswer {
+    pub(crate) fn of_txn(response: TxnResponse) -> LongAnswer {
         let txn = LongTxn::new(response);
         let kept_bytes = txn.records() * size_of::<RecordRef>();
         LongAnswer::new(Message::Txn(txn), kept_bytes)
     }
 
     /// An answer that is encoded, but for the records that it refers to.
-    pub fn of_body(body: Body) -> LongAnswer {
+    pub(crate) fn of_body(body: Body) -> LongAnswer {
         let (length, unsent) = (Some(body.message_len()), Unsent::new(body));
         let kept_bytes = unsent.kept_bytes();
         LongAnswer { length, ..LongAnswer::new(Message::Encoded(unsent), kept_bytes) }
@@ -57,18 +57,18 @@ impl LongAnswer {
     }
 
     /// True if the answer is a single part, and is here only for records in files.
-    pub fn is_short(&self) -> bool {
+    pub(crate) fn is_short(&self) -> bool {
         matches!(self.message, Message::Encoded(_)) && self.length.is_some_and(|length| length <= PART_BYTES)
     }
 
     /// Has the next records required again, because the kernel may take them back while the answer waits for its client.
-    pub fn pause(&mut self) {
+    pub(crate) fn pause(&mut self) {
         self.required = Required::default();
     }
 
     /// Measures the message. This has to be done before its first part is made. Returns the number of bytes,
     /// or `None` if the work was used up before the end.
-    pub fn measure(&mut self, work: &mut Work) -> Option<usize> {
+    pub(crate) fn measure(&mut self, work: &mut Work) -> Option<usize> {
         if self.length.is_none() {
             self.length = match &mut self.message {
                 Message::Range(range) => range.measure(work),
@@ -79,12 +79,12 @@ impl LongAnswer {
         self.length
     }
 
-    pub fn kept_bytes(&self) -> usize {
+    pub(crate) fn kept_bytes(&self) -> usize {
         self.kept_bytes
     }
 
     /// Appends about `bytes_max` bytes of the message to `body`. Returns true if they are the last ones.
-    pub fn fill(&mut self, body: &mut Body, bytes_max: usize, work: &mut Work) -> bool {
+    pub(crate) fn fill(&mut self, body: &mut Body, bytes_max: usize, work: &mut Work) -> bool {
         match &mut self.message {
             Message::Range(range) => range.fill(body, bytes_max, &mut self.required, work),
             Message::Txn(txn) => txn.fill(body, bytes_max, &mut self.required, work),
@@ -93,12 +93,12 @@ impl LongAnswer {
     }
 
     /// True once [`LongAnswer::gather`] was called.
-    pub fn is_gathering(&self) -> bool {
+    pub(crate) fn is_gathering(&self) -> bool {
         self.gathered.is_some()
     }
 
     /// Makes a further part of a message that was measured, and returns the message when it is whole.
-    pub fn gather(&mut self, work: &mut Work) -> Option<Body> {
+    pub(crate) fn gather(&mut self, work: &mut Work) -> Option<Body> {
         let mut body = self.gathered.take().unwrap_or_else(|| Body::new(0));
         let is_whole = self.fill(&mut body, usize::MAX, work);
         self.gathered = Some(body);

@@ -6,12 +6,12 @@
 //! Always true: a call that the sequencer has to answer stays here until then, whatever its client does.
 //! Not here: what a call does (`services`), and when it goes on (`run`, `reads`).
 
-pub mod early_reads;
+pub(crate) mod early_reads;
 mod fetches;
-pub mod login;
-pub mod long_answer;
-pub mod range_stream;
-pub mod snapshot;
+pub(crate) mod login;
+pub(crate) mod long_answer;
+pub(crate) mod range_stream;
+pub(crate) mod snapshot;
 
 use std::collections::VecDeque;
 
@@ -60,7 +60,7 @@ pub enum FetchBug {
 
 /// The calls of all clients of the shard.
 #[derive(Default)]
-pub struct Calls {
+pub(crate) struct Calls {
     all: Slab<Call>,
     /// Long reads that wait for a slice. Clients take turns. Each has one turn for its lists of keys, and one for the rest.
     reading: Turns<(ClientKey, bool), VecDeque<Key>>,
@@ -74,40 +74,40 @@ pub struct Calls {
 
 impl Calls {
     #[inline]
-    pub fn insert(&mut self, call: Call) -> Key {
+    pub(crate) fn insert(&mut self, call: Call) -> Key {
         self.all.insert(call)
     }
 
-    pub fn get(&self, key: Key) -> Option<&Call> {
+    pub(crate) fn get(&self, key: Key) -> Option<&Call> {
         self.all.get(key)
     }
 
-    pub fn get_mut(&mut self, key: Key) -> Option<&mut Call> {
+    pub(crate) fn get_mut(&mut self, key: Key) -> Option<&mut Call> {
         self.all.get_mut(key)
     }
 
-    pub fn remove(&mut self, key: Key) -> Option<Call> {
+    pub(crate) fn remove(&mut self, key: Key) -> Option<Call> {
         self.all.remove(key)
     }
 
-    pub fn iter(&self) -> impl Iterator<Item = (Key, &Call)> {
+    pub(crate) fn iter(&self) -> impl Iterator<Item = (Key, &Call)> {
         self.all.iter()
     }
 
     #[cfg(test)]
-    pub fn len(&self) -> usize {
+    pub(crate) fn len(&self) -> usize {
         self.all.len()
     }
 
     /// Puts a read at the end of the queue for slices.
-    pub fn read_in_turn(&mut self, key: Key) {
+    pub(crate) fn read_in_turn(&mut self, key: Key) {
         if let Some(Call { origin, .. }) = self.all.get(key) {
             self.reading.of((origin.client, origin.rpc.row().class.lists_keys())).push_back(key);
         }
     }
 
     /// Puts a read aside until its records were fetched.
-    pub fn fetch_for(&mut self, key: Key, fetch: Fetch) {
+    pub(crate) fn fetch_for(&mut self, key: Key, fetch: Fetch) {
         let call = self.all.get(key).expect("the call was just kept");
         let has_floor = call.floor().is_some();
         #[cfg(any(test, feature = "testing"))]
@@ -117,13 +117,13 @@ impl Calls {
 
     /// The next fetch that may begin.
     #[inline]
-    pub fn poll_fetch(&mut self) -> Option<Fetch> {
+    pub(crate) fn poll_fetch(&mut self) -> Option<Fetch> {
         self.fetches.poll(|key| self.all.get(key).is_some())
     }
 
     /// Takes the next short answer whose records were fetched. Other reads go back into the queue for slices.
     #[inline]
-    pub fn take_fetched(&mut self) -> Option<Call> {
+    pub(crate) fn take_fetched(&mut self) -> Option<Call> {
         while let Some(key) = self.fetches.take_done() {
             match self.all.get(key).map(|call| &call.state) {
                 #[cfg(any(test, feature = "testing"))]
@@ -137,22 +137,22 @@ impl Calls {
 
     /// The read that gets the next slice, of those that `may_read`. That gets the client, and whether the read lists keys. The
     /// call may have ended.
-    pub fn next_to_read(&mut self, may_read: impl Fn((ClientKey, bool)) -> bool) -> Option<Key> {
+    pub(crate) fn next_to_read(&mut self, may_read: impl Fn((ClientKey, bool)) -> bool) -> Option<Key> {
         self.reading.pop_of(may_read)
     }
 
     /// True if [`Calls::next_to_read`] has a read.
-    pub fn is_reading(&self, may_read: impl Fn((ClientKey, bool)) -> bool) -> bool {
+    pub(crate) fn is_reading(&self, may_read: impl Fn((ClientKey, bool)) -> bool) -> bool {
         self.reading.owners().any(may_read)
     }
 
     /// The clients whose lists wait for a slice.
-    pub fn listing_clients(&self) -> impl Iterator<Item = ClientKey> {
+    pub(crate) fn listing_clients(&self) -> impl Iterator<Item = ClientKey> {
         self.reading.owners().filter_map(|(client, is_list)| is_list.then_some(client))
     }
 
     /// The list that holds most memory, of those that still collect their keys, if these hold at least `bytes_min` together.
-    pub fn largest_list(&self, bytes_min: usize) -> Option<Key> {
+    pub(crate) fn largest_list(&self, bytes_min: usize) -> Option<Key> {
         let lists = || {
             let reads = self.reading.values().chain(self.fetches.with_floor());
             let reads = reads.filter_map(|key| Some((*key, self.get(*key)?)));
@@ -165,7 +165,7 @@ impl Calls {
     }
 
     /// The lowest revision that reads need.
-    pub fn floor(&self) -> Option<Revision> {
+    pub(crate) fn floor(&self) -> Option<Revision> {
         let reads = self.reading.values().chain(self.fetches.with_floor());
         let reads = reads.filter_map(|key| self.get(*key)).filter_map(Call::floor);
         reads.chain(self.snapshot_floors.least()).min()
@@ -174,7 +174,7 @@ impl Calls {
 
 /// The request that a call answers.
 #[derive(Clone, Copy, Debug)]
-pub struct Origin {
+pub(crate) struct Origin {
     pub connection: Key,
     pub client: ClientKey,
     pub stream: StreamId,
@@ -184,7 +184,7 @@ pub struct Origin {
 }
 
 /// A request that was not answered yet, with the destination of its answer and its current state.
-pub struct Call {
+pub(crate) struct Call {
     pub origin: Origin,
     pub state: State,
     /// For a stream of requests, the number of messages that wait (see [`State::Message`]). Later messages
@@ -214,7 +214,7 @@ pub struct Call {
 /// ```
 ///
 /// Contenders and observers have stages of their own.
-pub enum State {
+pub(crate) enum State {
     /// The request waits for its turn among the long answers of its connection, and begins anew then.
     Waiting { message: Bytes, meta: Meta },
     /// The request is a linearizable read that waits for ReadIndex. It begins when the view shows everything
@@ -276,7 +276,7 @@ pub enum State {
 }
 
 /// The result of a read's slice.
-pub enum Slice {
+pub(crate) enum Slice {
     /// The read goes on with another slice.
     More,
     /// The client has to read what it was sent before the read can go on.
@@ -290,7 +290,7 @@ pub enum Slice {
 impl Slice {
     /// Takes the fetch that the slice has ended with, if there is one.
     #[inline]
-    pub fn or_fetch(self, work: &mut Work) -> Slice {
+    pub(crate) fn or_fetch(self, work: &mut Work) -> Slice {
         match self {
             Slice::More => work.take_fetch().map_or(Slice::More, Slice::Fetch),
             other => other,
@@ -301,7 +301,7 @@ impl Slice {
 impl State {
     /// True for reads that have passed nothing of their answer to the session yet, so that they may begin
     /// anew.
-    pub fn is_unsent(&self) -> bool {
+    pub(crate) fn is_unsent(&self) -> bool {
         match self {
             State::Range { .. } | State::Txn { .. } | State::Hash { .. } | State::Size(_) => true,
             State::Answering(answer) => !answer.announced,
@@ -311,7 +311,7 @@ impl State {
 
     /// The bytes that the call keeps for its client. `request` is the number of bytes of its message, which
     /// some states use until their end.
-    pub fn kept_bytes(&self, request: usize) -> usize {
+    pub(crate) fn kept_bytes(&self, request: usize) -> usize {
         CALL_BYTES
             + match self {
                 State::Range { walk, .. } => request + walk.kept_bytes(),
@@ -345,7 +345,7 @@ impl State {
     }
 
     /// The purpose for which the connection's account is charged with those bytes.
-    pub fn held_for(&self) -> MemoryPurpose {
+    pub(crate) fn held_for(&self) -> MemoryPurpose {
         match self {
             State::Waiting { .. }
             | State::ReadIndex { .. }
@@ -360,7 +360,7 @@ impl State {
     }
 
     /// The weight of the call among the long answers that a connection may be sent at the same time.
-    pub fn weight(&self) -> u32 {
+    pub(crate) fn weight(&self) -> u32 {
         match self {
             State::Range { .. } | State::Hash { .. } | State::Size(_) => 1,
             State::Txn { .. } => LONG_ANSWERS_MAX,
@@ -373,7 +373,7 @@ impl State {
 }
 
 impl Call {
-    pub fn new(origin: Origin, state: State) -> Call {
+    pub(crate) fn new(origin: Origin, state: State) -> Call {
         Call {
             origin,
             state,
@@ -388,7 +388,7 @@ impl Call {
     }
 
     /// True while the sequencer will still send a reply for this call.
-    pub fn waits_for_sequencer(&self) -> bool {
+    pub(crate) fn waits_for_sequencer(&self) -> bool {
         match &self.state {
             State::Asked
             | State::Settings
@@ -407,7 +407,7 @@ impl Call {
     }
 
     /// True for calls that end only if their client or another one does something.
-    pub fn is_endless(&self) -> bool {
+    pub(crate) fn is_endless(&self) -> bool {
         match &self.state {
             State::Watch { .. } | State::KeepAlive { .. } | State::Health => true,
             State::Contender(_) | State::Observer(_) => self.hub_stream().is_some(),
@@ -416,7 +416,7 @@ impl Call {
     }
 
     /// The stream of the watch hub that the call gets events from.
-    pub fn hub_stream(&self) -> Option<StreamKey> {
+    pub(crate) fn hub_stream(&self) -> Option<StreamKey> {
         match &self.state {
             State::Watch { hub_stream, .. } => Some(*hub_stream),
             State::Contender(contender) => match contender.stage {
@@ -432,7 +432,7 @@ impl Call {
     }
 
     /// The lowest revision whose history the cleaner has to keep for this call.
-    pub fn floor(&self) -> Option<Revision> {
+    pub(crate) fn floor(&self) -> Option<Revision> {
         match &self.state {
             State::Range { walk, .. } => Some(walk.revision()),
             State::Txn { revision, .. } => Some(*revision),

@@ -11,7 +11,7 @@ use etchd_store::mvcc::{KvView, RangeResult, RangeWalk, RecordRef, SortTarget, r
 const FIRST_CHUNK_RECORDS: i64 = 10;
 
 /// A RangeStream that has begun.
-pub struct StreamRead {
+pub(crate) struct StreamRead {
     /// The client's request. Its key advances with each chunk.
     request: RangeRequest,
     revision: Revision,
@@ -33,7 +33,7 @@ pub struct StreamRead {
 }
 
 /// One message of a RangeStream.
-pub struct Chunk {
+pub(crate) struct Chunk {
     pub response: RangeResponse,
     pub is_last: bool,
 }
@@ -41,7 +41,7 @@ pub struct Chunk {
 impl StreamRead {
     /// `revision` is the revision to read, and `header_revision` is that of the key space. The size of
     /// messages approaches `request_bytes_max`.
-    pub fn new(
+    pub(crate) fn new(
         request: RangeRequest,
         revision: Revision,
         header_revision: Revision,
@@ -62,27 +62,27 @@ impl StreamRead {
     }
 
     /// The revision that the current chunk needs, or `None` between chunks.
-    pub fn floor(&self) -> Option<Revision> {
+    pub(crate) fn floor(&self) -> Option<Revision> {
         self.walk.as_ref().map(|walk| walk.revision())
     }
 
-    pub fn revision(&self) -> Revision {
+    pub(crate) fn revision(&self) -> Revision {
         self.revision
     }
 
     /// The revision for the headers of responses.
-    pub fn header_revision(&self) -> Revision {
+    pub(crate) fn header_revision(&self) -> Revision {
         self.header_revision
     }
 
     /// The bytes of the records in the current chunk.
-    pub fn kept_bytes(&self) -> usize {
+    pub(crate) fn kept_bytes(&self) -> usize {
         let found = self.found.as_ref().map_or(0, |(found, _)| size_of_val(&found.records[..]));
         found + self.walk.as_ref().map_or(0, |walk| walk.kept_bytes())
     }
 
     #[cfg(test)]
-    pub fn sent(&self) -> i64 {
+    pub(crate) fn sent(&self) -> i64 {
         self.sent
     }
 
@@ -93,7 +93,7 @@ impl StreamRead {
 
     /// Continues until a chunk is complete. After the chunk was encoded, [`StreamRead::adapt`] has to be
     /// called with its size.
-    pub fn step(&mut self, view: &KvView, header: ResponseHeader, work: &mut Work) -> Step<Chunk> {
+    pub(crate) fn step(&mut self, view: &KvView, header: ResponseHeader, work: &mut Work) -> Step<Chunk> {
         let (found, mut required) = match self.found.take() {
             Some(found) => found,
             None => match self.walk(view).step(view, work) {
@@ -173,7 +173,7 @@ impl StreamRead {
     }
 
     /// Doubles or halves the number of records of the next chunk, so that messages approach the request limit.
-    pub fn adapt(&mut self, message_bytes: usize) {
+    pub(crate) fn adapt(&mut self, message_bytes: usize) {
         if message_bytes < self.request_bytes_max / 2 {
             self.chunk_max = self.chunk_max.saturating_mul(2);
         } else if message_bytes > self.request_bytes_max * 2 {

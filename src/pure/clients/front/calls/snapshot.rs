@@ -20,7 +20,7 @@ use etchd_store::mvcc::KvView;
 const BYTES_HASHED_PER_UNIT: usize = 128;
 
 /// A snapshot that is being sent to a client.
-pub struct SnapshotRead {
+pub(crate) struct SnapshotRead {
     parts: Parts,
     /// The release whose tools and members take the snapshot.
     pub version: String,
@@ -33,7 +33,7 @@ pub struct SnapshotRead {
 }
 
 /// The result of a snapshot's step.
-pub enum Part {
+pub(crate) enum Part {
     /// The slice ended before a message was complete.
     More,
     /// The blob of a message, and the number of bytes in the file that follow it.
@@ -45,10 +45,10 @@ pub enum Part {
 impl SnapshotRead {
     /// The approximate number of bytes that a snapshot keeps: a part of a message, and the pages that are not
     /// complete.
-    pub const KEPT_BYTES: usize = 2 * SNAPSHOT_BLOB_BYTES;
+    pub(crate) const KEPT_BYTES: usize = 2 * SNAPSHOT_BLOB_BYTES;
 
     /// Begins a snapshot of this view; `version` is what each message tells the client about its storage.
-    pub fn new(view: &View, version: String, floors: &mut Floors) -> SnapshotRead {
+    pub(crate) fn new(view: &View, version: String, floors: &mut Floors) -> SnapshotRead {
         let snapshot = Snapshot::new(view);
         SnapshotRead {
             _floor: floors.add(snapshot.floor()),
@@ -60,7 +60,7 @@ impl SnapshotRead {
     }
 
     /// Continues until a message is complete.
-    pub fn step(&mut self, view: &KvView, work: &mut Work) -> Part {
+    pub(crate) fn step(&mut self, view: &KvView, work: &mut Work) -> Part {
         let hash = &mut self.hash;
         let note = |new: &[u8], work: &mut Work| {
             hash.update(new);
@@ -78,7 +78,7 @@ impl SnapshotRead {
 
 /// The floors of a shard's snapshots. Each one stays as long as its snapshot, however that ends.
 #[derive(Default)]
-pub struct Floors(Vec<Weak<Revision>>);
+pub(crate) struct Floors(Vec<Weak<Revision>>);
 
 impl Floors {
     fn add(&mut self, floor: Revision) -> Arc<Revision> {
@@ -89,7 +89,7 @@ impl Floors {
     }
 
     /// The lowest floor.
-    pub fn least(&self) -> Option<Revision> {
+    pub(crate) fn least(&self) -> Option<Revision> {
         self.0.iter().filter_map(|floor| floor.upgrade()).map(|floor| *floor).min()
     }
 }

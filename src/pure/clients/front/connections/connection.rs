@@ -21,7 +21,7 @@ use etchd_stdx::slab::Key;
 use etchd_stdx::time::Monotonic;
 
 /// A connection: its session, its calls, and its places in the shard's queues.
-pub struct Connection {
+pub(crate) struct Connection {
     pub key: Key,
     pub session: Session,
     /// What the connection's listener serves.
@@ -96,7 +96,7 @@ pub struct Connection {
 
 impl Connection {
     /// A connection that was just accepted.
-    pub fn new(
+    pub(crate) fn new(
         key: Key,
         serves: Serves,
         peer: Peer,
@@ -151,13 +151,13 @@ impl Connection {
     }
 
     /// Returns true, once, if the client has given up this request while the sequencer had to answer it.
-    pub fn take_given_up(&mut self, stream: StreamId) -> bool {
+    pub(crate) fn take_given_up(&mut self, stream: StreamId) -> bool {
         let place = self.given_up.iter().position(|given_up| *given_up == stream);
         place.map(|place| self.given_up.swap_remove(place)).is_some()
     }
 
     /// Updates the connection's account after a call has gone on.
-    pub fn charge(&mut self, call: &mut Call) {
+    pub(crate) fn charge(&mut self, call: &mut Call) {
         self.release(call);
         call.charged_bytes = call.state.kept_bytes(call.request_bytes);
         call.weight = call.state.weight();
@@ -167,7 +167,7 @@ impl Connection {
 
     /// Returns the bytes for which a call was charged, because it has ended or continues outside of the
     /// account.
-    pub fn release(&mut self, call: &mut Call) {
+    pub(crate) fn release(&mut self, call: &mut Call) {
         self.long_answers.weight -= call.weight;
         self.account().release(call.state.held_for(), call.charged_bytes);
         call.charged_bytes = 0;
@@ -175,13 +175,13 @@ impl Connection {
     }
 
     /// Forgets a call that has waited, because its handler goes on with it now.
-    pub fn take_up(&mut self, call: &mut Call) {
+    pub(crate) fn take_up(&mut self, call: &mut Call) {
         self.release(call);
         self.calls.remove(&call.origin.stream);
     }
 
     /// True if a long answer of this weight may begin now.
-    pub fn may_make(&mut self, weight: u32) -> bool {
+    pub(crate) fn may_make(&mut self, weight: u32) -> bool {
         let sent_lately = self.sent_bytes - self.sent_seen;
         let account = self.session.account().expect("only sessions with an account have calls");
         self.long_answers.has_room(weight, account, sent_lately) && !self.session.is_backlogged()
@@ -194,7 +194,7 @@ impl Connection {
     /// Holds back a stream's requests while more than a bound of bytes of its answers wait, and releases them
     /// when at most half of that is left. Returns true if requests were released. etcd has the same effect,
     /// because it does not read a stream whose answers wait.
-    pub fn pace(&mut self, stream: StreamId, waiting_bytes: usize) -> bool {
+    pub(crate) fn pace(&mut self, stream: StreamId, waiting_bytes: usize) -> bool {
         if waiting_bytes > UNREAD_ANSWERS_BYTES_MAX {
             self.session.hold_messages(stream);
         }
@@ -205,7 +205,7 @@ impl Connection {
     ///
     /// A client of HTTP/2 sends window updates while it reads. A closed socket would answer them with a reset, and drop what the kernel
     /// has not sent yet. So at a stop, a client that has just got a large answer keeps its socket for as long as it is heard.
-    pub fn linger(&mut self, is_stopping: bool, now: Monotonic) {
+    pub(crate) fn linger(&mut self, is_stopping: bool, now: Monotonic) {
         let is_sent =
             is_stopping && self.session.is_http2() && self.session.wants_close() && !self.is_sending;
         match self
@@ -221,7 +221,7 @@ impl Connection {
     }
 
     /// True if nothing was sent or received for [`FROZEN_SECONDS`] of a stop, and the client does not just wait for the server.
-    pub fn is_frozen(&mut self, now: Monotonic) -> bool {
+    pub(crate) fn is_frozen(&mut self, now: Monotonic) -> bool {
         let traffic = self.sent_bytes + self.received_bytes;
         let takes_nothing = self.is_sending || self.session.unsent_bytes() > 0;
         if self.traffic_seen.0 != traffic {
@@ -233,7 +233,7 @@ impl Connection {
 
     /// Checks whether the client makes progress. Returns true if it has made none for too long and memory is short.
     /// `share` is what a connection may hold when memory is short, and `None` otherwise.
-    pub fn is_stalled(&mut self, share: Option<usize>, now: Monotonic) -> bool {
+    pub(crate) fn is_stalled(&mut self, share: Option<usize>, now: Monotonic) -> bool {
         let (sent, received) = (self.sent_bytes, self.received_bytes);
         let takes_nothing = self.is_sending || self.session.unsent_bytes() > 0;
         // The client has begun requests that fill the memory, and sends nothing to complete them.

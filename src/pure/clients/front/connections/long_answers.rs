@@ -27,7 +27,7 @@ const SOCKET_BYTES: u64 = 8 << 20;
 
 /// The long answers of one connection.
 #[derive(Default)]
-pub struct LongAnswers {
+pub(crate) struct LongAnswers {
     /// The sum of the weights of the answers that are being made.
     pub weight: u32,
     /// The last call whose answer the sequencer makes in one piece. The other requests wait for it until this time.
@@ -38,18 +38,18 @@ pub struct LongAnswers {
 
 impl LongAnswers {
     /// True while answers are being made. If nothing is sent then, this is not the client's fault.
-    pub fn is_making(&self) -> bool {
+    pub(crate) fn is_making(&self) -> bool {
         self.weight > 0
     }
 
     /// The time at which the other requests have waited long enough for such an answer.
-    pub fn next_timeout(&self) -> Option<Monotonic> {
+    pub(crate) fn next_timeout(&self) -> Option<Monotonic> {
         self.alone.filter(|_| !self.waiting.is_empty()).map(|(_, until)| until)
     }
 
     /// True if another answer of this weight may be made for a client that was recently sent this many bytes.
     /// A client that reads may have more answers at once.
-    pub fn has_room(&self, weight: u32, account: &Account, sent: u64) -> bool {
+    pub(crate) fn has_room(&self, weight: u32, account: &Account, sent: u64) -> bool {
         self.weight + weight <= LONG_ANSWERS_MAX && has_room(account, sent)
     }
 }

@@ -7,8 +7,8 @@
 //! Not here: whose events are next (`schedule`), what requests do (`services`),
 //! and the bytes of HTTP (`pure/protocol/session`).
 
-pub mod connection;
-pub mod long_answers;
-pub mod output;
-pub mod registry;
-pub mod watch_holding;
+pub(crate) mod connection;
+pub(crate) mod long_answers;
+pub(crate) mod output;
+pub(crate) mod registry;
+pub(crate) mod watch_holding;

@@ -30,7 +30,7 @@ pub enum Outgoing {
 
 /// The output of all connections.
 #[derive(Default)]
-pub struct Output {
+pub(crate) struct Output {
     /// Connections that may have something to send.
     small: Turns<ClientKey, VecDeque<Key>>,
     /// Connections that were found to have much to send.
@@ -41,7 +41,7 @@ pub struct Output {
 
 impl Output {
     /// Notes that the connection may have something to send.
-    pub fn add(&mut self, connection: &mut Connection) {
+    pub(crate) fn add(&mut self, connection: &mut Connection) {
         if !connection.is_in_output && !connection.is_sending {
             connection.is_in_output = true;
             self.small.of(connection.client).push_back(connection.key);
@@ -49,12 +49,12 @@ impl Output {
     }
 
     /// Tells the loop to close a connection that was given up.
-    pub fn close(&mut self, key: Key) {
+    pub(crate) fn close(&mut self, key: Key) {
         self.commands.push_back(Outgoing::Close(key));
     }
 
     /// Notes whether the connection has something to send, and whether the loop should read from it.
-    pub fn note(&mut self, connection: &mut Connection) {
+    pub(crate) fn note(&mut self, connection: &mut Connection) {
         if connection.session.wants_transmit() || connection.session.wants_close() {
             self.add(connection);
         }
@@ -75,12 +75,12 @@ impl Output {
     }
 
     /// True if connections have much to send.
-    pub fn has_bulk(&self) -> bool {
+    pub(crate) fn has_bulk(&self) -> bool {
         !self.large.is_empty()
     }
 
     /// The next thing to do for a connection (see `Front::poll_outgoing`).
-    pub fn poll(
+    pub(crate) fn poll(
         &mut self,
         connections: &mut Connections,
         scheduler: &mut Scheduler,

@@ -21,7 +21,7 @@ const STALLED_LOOKS_PER_TURN: usize = 1_024;
 const GRACE: Duration = Duration::from_millis(HANDSHAKE_GRACE_MILLISECONDS);
 
 /// The connections of the shard.
-pub struct Connections {
+pub(crate) struct Connections {
     slots: Vec<Option<Box<Connection>>>,
     live: usize,
     /// The shard's part of the descriptors for clients, and the number of connections above which they run low.
@@ -61,7 +61,7 @@ impl Default for Connections {
 
 impl Connections {
     /// Adds the connection of a new client.
-    pub fn insert(&mut self, mut connection: Box<Connection>) {
+    pub(crate) fn insert(&mut self, mut connection: Box<Connection>) {
         self.note(&mut connection);
         let key = connection.key;
         if self.slots.len() <= key.slot() {
@@ -73,29 +73,29 @@ impl Connections {
     }
 
     /// Sets the number of connections for which the shard has descriptors.
-    pub fn set_live_max(&mut self, most: usize) {
+    pub(crate) fn set_live_max(&mut self, most: usize) {
         self.live_max = most;
         self.live_plenty = most - most.div_ceil(SPARE_DESCRIPTORS_DIVISOR);
     }
 
-    pub fn get_mut(&mut self, key: Key) -> Option<&mut Connection> {
+    pub(crate) fn get_mut(&mut self, key: Key) -> Option<&mut Connection> {
         let slot = self.slots.get_mut(key.slot())?.as_deref_mut();
         slot.filter(|connection| connection.key == key)
     }
 
     /// Takes a connection out of its slot, to be put back or removed.
-    pub fn take(&mut self, key: Key) -> Option<Box<Connection>> {
+    pub(crate) fn take(&mut self, key: Key) -> Option<Box<Connection>> {
         self.slots.get_mut(key.slot())?.take_if(|connection| connection.key == key)
     }
 
     /// Puts a connection back that [`Connections::take`] gave.
-    pub fn put_back(&mut self, connection: Box<Connection>) {
+    pub(crate) fn put_back(&mut self, connection: Box<Connection>) {
         let slot = connection.key.slot();
         self.slots[slot] = Some(connection);
     }
 
     /// Removes a connection.
-    pub fn remove(&mut self, key: Key) -> Option<Box<Connection>> {
+    pub(crate) fn remove(&mut self, key: Key) -> Option<Box<Connection>> {
         let connection = self.take(key)?;
         self.live -= 1;
         self.handshakes_live -= usize::from(connection.is_in_handshake);
@@ -110,7 +110,7 @@ impl Connections {
     }
 
     /// Notes what has changed about a connection.
-    pub fn note(&mut self, connection: &mut Connection) {
+    pub(crate) fn note(&mut self, connection: &mut Connection) {
         let is_silent = connection.session.is_silent() && !connection.is_sending;
         let is_in_handshake = connection.session.is_in_handshake();
         if is_silent || connection.silent_since.is_some() || is_in_handshake != connection.is_in_handshake {
@@ -142,36 +142,36 @@ impl Connections {
     }
 
     /// Number of connections.
-    pub fn len(&self) -> usize {
+    pub(crate) fn len(&self) -> usize {
         self.live
     }
 
-    pub fn iter(&self) -> impl Iterator<Item = &Connection> {
+    pub(crate) fn iter(&self) -> impl Iterator<Item = &Connection> {
         self.slots.iter().filter_map(|slot| slot.as_deref())
     }
 
-    pub fn iter_mut(&mut self) -> impl Iterator<Item = &mut Connection> {
+    pub(crate) fn iter_mut(&mut self) -> impl Iterator<Item = &mut Connection> {
         self.slots.iter_mut().filter_map(|slot| slot.as_deref_mut())
     }
 
     /// Bytes that all connections hold for their clients.
-    pub fn held_bytes(&self) -> usize {
+    pub(crate) fn held_bytes(&self) -> usize {
         self.held_bytes
     }
 
     /// Sets the bytes that all connections may hold before memory counts as short.
-    pub fn set_held_bytes_max(&mut self, bytes: usize) {
+    pub(crate) fn set_held_bytes_max(&mut self, bytes: usize) {
         self.held_bytes_max = bytes;
     }
 
     /// The bytes that all connections may hold together when memory is short, and `None` otherwise. Clients get equal parts of
     /// them. Connections that hold less than their parts are still served, and together they hold at most that much again.
-    pub fn shared_bytes(&self) -> Option<usize> {
+    pub(crate) fn shared_bytes(&self) -> Option<usize> {
         (self.held_bytes > self.held_bytes_max).then_some(self.held_bytes_max / 2)
     }
 
     /// When the next connection has to be woken or looked at.
-    pub fn next_timeout(&self) -> Option<Monotonic> {
+    pub(crate) fn next_timeout(&self) -> Option<Monotonic> {
         let timer = self.timers.first().map(|(at, _)| *at);
         let timer = timer.into_iter().chain((self.live > 0).then_some(self.stalled_look_at)).min();
         match self.next_to_make_room() {
@@ -188,7 +188,7 @@ impl Connections {
     /// Returns a silent connection that has to be closed because descriptors run low. After a restart all clients
     /// connect at once, so a young one goes only if the next client would be turned away, and the only one never.
     #[inline]
-    pub fn poll_silent(&self, now: Monotonic) -> Option<Key> {
+    pub(crate) fn poll_silent(&self, now: Monotonic) -> Option<Key> {
         let (since, key) = self.next_to_make_room()?;
         (since + GRACE <= now || self.live >= self.live_max && self.silent.len() > 1).then_some(key)
     }
@@ -213,7 +213,7 @@ impl Connections {
 
     /// The connections whose time has come, each of them once. A session that wants to be woken in the past
     /// must not block all others.
-    pub fn take_due(&mut self, now: Monotonic) -> Vec<Key> {
+    pub(crate) fn take_due(&mut self, now: Monotonic) -> Vec<Key> {
         let mut due = Vec::new();
         while let Some((_, key)) = self.timers.first().copied().filter(|(at, _)| *at <= now) {
             self.timers.pop_first();
@@ -225,7 +225,7 @@ impl Connections {
 
     /// If too many connections have not finished their handshake, returns the oldest of them, but only after
     /// it had its time.
-    pub fn poll_late_handshake(&mut self, now: Monotonic) -> Option<Key> {
+    pub(crate) fn poll_late_handshake(&mut self, now: Monotonic) -> Option<Key> {
         // Most connections in the queue finished their handshake long ago.
         if self.handshakes.len() > 2 * self.handshakes_live + HANDSHAKES_MAX {
             let mut handshakes = std::mem::take(&mut self.handshakes);
@@ -251,7 +251,7 @@ impl Connections {
     }
 
     /// Checks at intervals for stalled connections, a part of them in each turn.
-    pub fn take_stalled(&mut self, shares: &Shares, now: Monotonic) -> Vec<Key> {
+    pub(crate) fn take_stalled(&mut self, shares: &Shares, now: Monotonic) -> Vec<Key> {
         let mut stalled = Vec::new();
         if self.stalled_look_at > now {
             return stalled;

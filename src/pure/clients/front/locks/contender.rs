@@ -17,18 +17,18 @@ use etchd_stdx::work::{Step, Work};
 use etchd_store::mvcc::{KeyRange, KvView, RangeQuery, RangeWalk, Reads, SortOrder, SortTarget};
 
 /// The numbers on the wire for what a compare looks at.
-pub mod target {
-    pub const VERSION: i32 = 0;
-    pub const CREATE: i32 = 1;
-    pub const MOD: i32 = 2;
-    pub const VALUE: i32 = 3;
+pub(crate) mod target {
+    pub(crate) const VERSION: i32 = 0;
+    pub(crate) const CREATE: i32 = 1;
+    pub(crate) const MOD: i32 = 2;
+    pub(crate) const VALUE: i32 = 3;
 }
 
 /// The number on the wire for a compare that holds if its sides differ.
 const NOT_EQUAL: i32 = 3;
 
 /// A client that competes with a key.
-pub struct Contender {
+pub(crate) struct Contender {
     /// The metadata of the request, with which each step is authorized anew.
     pub meta: Meta,
     /// What the last step was admitted as.
@@ -53,7 +53,7 @@ pub struct Contender {
 }
 
 /// The current step of a contender.
-pub enum Stage {
+pub(crate) enum Stage {
     /// The sequencer grants a lease or adds the key.
     Entering,
     /// The clean-up of another call has deleted the key, which has to be added again.
@@ -69,7 +69,7 @@ pub enum Stage {
 }
 
 impl Contender {
-    pub fn new(meta: Meta, name: Bytes, lease: LeaseId, value: Bytes) -> Contender {
+    pub(crate) fn new(meta: Meta, name: Bytes, lease: LeaseId, value: Bytes) -> Contender {
         Contender {
             meta,
             admission: None,
@@ -86,7 +86,7 @@ impl Contender {
     }
 
     /// Notes the result of the transaction that adds the key. Returns true if the lock has other keys.
-    pub fn note_entry(&mut self, txn: &TxnResponse) -> bool {
+    pub(crate) fn note_entry(&mut self, txn: &TxnResponse) -> bool {
         let revision = txn.header.revision;
         let Some((ResponseOp::Range(all), before)) = txn.responses.split_last() else {
             unreachable!("the transaction ends with a count")
@@ -106,30 +106,30 @@ impl Contender {
     }
 
     /// The contender's key: the name, `/`, and the lease in hexadecimal digits.
-    pub fn key(&self) -> Bytes {
+    pub(crate) fn key(&self) -> Bytes {
         let sign = if self.lease < 0 { "-" } else { "" };
         let lease = format!("{sign}{:x}", self.lease.unsigned_abs());
         [&prefix(&self.name), lease.as_bytes()].concat().into()
     }
 
     /// True while the sequencer has to answer.
-    pub fn is_asked(&self) -> bool {
+    pub(crate) fn is_asked(&self) -> bool {
         matches!(self.stage, Stage::Entering | Stage::Confirming)
     }
 
     /// The bytes that the contender keeps.
-    pub fn kept_bytes(&self) -> usize {
+    pub(crate) fn kept_bytes(&self) -> usize {
         let walk = if let Stage::Searching(Some(walk)) = &self.stage { walk.kept_bytes() } else { 0 };
         size_of::<Contender>() + self.name.len() + self.value.len() + walk
     }
 
     /// True if the contender's key still exists in this view.
-    pub fn has_key(&self, view: &KvView) -> bool {
+    pub(crate) fn has_key(&self, view: &KvView) -> bool {
         view.get(&self.key(), view.revision()).is_some_and(|version| version.create == self.created)
     }
 
     /// Looks for the newest key that is older than the contender's. Returns true at the end of the search.
-    pub fn search(&mut self, lines: &mut WaitingLines, view: &KvView, work: &mut Work) -> bool {
+    pub(crate) fn search(&mut self, lines: &mut WaitingLines, view: &KvView, work: &mut Work) -> bool {
         let Stage::Searching(walk) = &mut self.stage else { unreachable!("only a search has slices") };
         match lines.key_ahead(&self.name, self.created, view, work) {
             Ok(Step::More) => return false,
@@ -158,23 +158,23 @@ impl Contender {
 }
 
 /// A compare that holds if a key's `target` has this value.
-pub fn equals(key: &Bytes, target: i32, operand: CompareOperand) -> Compare {
+pub(crate) fn equals(key: &Bytes, target: i32, operand: CompareOperand) -> Compare {
     Compare { target, key: key.clone(), operand, ..Compare::default() }
 }
 
 /// A compare that holds if a key's `target` has another value.
-pub fn differs(key: &Bytes, target: i32, operand: CompareOperand) -> Compare {
+pub(crate) fn differs(key: &Bytes, target: i32, operand: CompareOperand) -> Compare {
     Compare { result: NOT_EQUAL, ..equals(key, target, operand) }
 }
 
 /// A transaction with one operation, which is done if the key was created at this revision and still exists. With revision 0
 /// it is done if the key does not exist.
-pub fn if_created(key: &Bytes, created: Revision, operation: RequestOp) -> TxnRequest {
+pub(crate) fn if_created(key: &Bytes, created: Revision, operation: RequestOp) -> TxnRequest {
     let compare = equals(key, target::CREATE, CompareOperand::CreateRevision(created));
     TxnRequest { compare: vec![compare], success: vec![operation], failure: Vec::new() }
 }
 
 /// All keys of a lock or an election.
-pub fn keys_of(name: &[u8]) -> KeyRange {
+pub(crate) fn keys_of(name: &[u8]) -> KeyRange {
     KeyRange::Between(prefix(name).into(), prefix_end(name).into())
 }

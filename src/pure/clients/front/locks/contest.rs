@@ -23,19 +23,19 @@ use etchd_stdx::types::Revision;
 const LEASE_SECONDS: i64 = 60;
 
 /// The status with which etcd passes on the error of a step: the text stays, and the code is lost.
-pub fn without_code(status: Status) -> Status {
+pub(crate) fn without_code(status: Status) -> Status {
     if status.message.starts_with("etcdserver: ") { Status { code: Code::Unknown, ..status } } else { status }
 }
 
 /// Proposes a transaction whose answer is a header.
-pub fn change(request: &mut Request<'_>, txn: &TxnRequest) -> HandlerResult {
+pub(crate) fn change(request: &mut Request<'_>, txn: &TxnRequest) -> HandlerResult {
     let mut admitted = request.admit(Wanted::Entry)?;
     let proposal = admitted.proposal(cost::of_txn(txn), |header| log_payload::encode_typed(header, txn))?;
     Ok(admitted.ask(Ask::Propose(proposal), State::InnerTxn))
 }
 
 /// Answers a request that consists of one transaction.
-pub fn answer_change(to: &mut Responder<'_>, reply: Reply) {
+pub(crate) fn answer_change(to: &mut Responder<'_>, reply: Reply) {
     match outcome_of(reply) {
         Ok(Outcome::Txn(txn)) if to.origin.rpc == Rpc::Proclaim && !txn.succeeded => {
             to.end(&status::ELECTION_NOT_LEADER);
@@ -47,7 +47,7 @@ pub fn answer_change(to: &mut Responder<'_>, reply: Reply) {
 }
 
 /// The outcome of an entry, or why there is none.
-pub fn outcome_of(reply: Reply) -> Result<Outcome, Status> {
+pub(crate) fn outcome_of(reply: Reply) -> Result<Outcome, Status> {
     match reply {
         Reply::Refused(refusal) => Err(refusal.status()),
         Reply::Applied(Outcome::Failed(error)) => Err(status_of(error)),
@@ -57,7 +57,7 @@ pub fn outcome_of(reply: Reply) -> Result<Outcome, Status> {
 }
 
 /// Proposes the next entry for a client that competes: its lease if it has none, and then its key.
-pub fn enter(request: &mut Request<'_>, mut contender: Box<Contender>) -> HandlerResult {
+pub(crate) fn enter(request: &mut Request<'_>, mut contender: Box<Contender>) -> HandlerResult {
     // The request may have waited for its turn, or for the check of its token.
     if request.has_client_gone() {
         return Err(status::CONTEXT_CANCELED);

@@ -23,20 +23,20 @@ use etchd_stdx::slab::Key;
 use etchd_stdx::types::Revision;
 use etchd_stdx::work::{Step, Work};
 
-pub fn campaign(request: &mut Request<'_>) -> HandlerResult {
+pub(crate) fn campaign(request: &mut Request<'_>) -> HandlerResult {
     let CampaignRequest { name, lease, value } = decode_request(request.message)?;
     let contender = Contender::new(request.meta.clone(), name, lease, value);
     contest::enter(request, Box::new(contender))
 }
 
 /// Tells a client that it leads through this key.
-pub fn answer(to: &mut Responder<'_>, contender: &Contender, key: Bytes) {
+pub(crate) fn answer(to: &mut Responder<'_>, contender: &Contender, key: Bytes) {
     let header = to.header(contender.entered);
     let (name, rev, lease) = (contender.name.clone(), contender.created, contender.lease);
     to.answer(&CampaignResponse { header, leader: Some(LeaderKey { name, key, rev, lease }) });
 }
 
-pub fn proclaim(request: &mut Request<'_>) -> HandlerResult {
+pub(crate) fn proclaim(request: &mut Request<'_>) -> HandlerResult {
     let ProclaimRequest { leader, value } = decode_request(request.message)?;
     let LeaderKey { key, rev, lease, .. } = leader.ok_or(status::NO_LEADER_KEY)?;
     // Without a lease in the request, the key keeps its own.
@@ -45,7 +45,7 @@ pub fn proclaim(request: &mut Request<'_>) -> HandlerResult {
     change(request, &key, rev, RequestOp::Put(put))
 }
 
-pub fn resign(request: &mut Request<'_>) -> HandlerResult {
+pub(crate) fn resign(request: &mut Request<'_>) -> HandlerResult {
     let ResignRequest { leader } = decode_request(request.message)?;
     let LeaderKey { key, rev, .. } = leader.ok_or(status::NO_LEADER_KEY)?;
     let delete = DeleteRangeRequest { key: key.clone(), ..DeleteRangeRequest::default() };
@@ -59,12 +59,12 @@ fn change(request: &mut Request<'_>, key: &Bytes, created: Revision, operation: 
     contest::change(request, &txn)
 }
 
-pub fn leader(request: &mut Request<'_>) -> HandlerResult {
+pub(crate) fn leader(request: &mut Request<'_>) -> HandlerResult {
     let leader = decode_request(request.message)?;
     search(request, leader)
 }
 
-pub fn observe(request: &mut Request<'_>) -> HandlerResult {
+pub(crate) fn observe(request: &mut Request<'_>) -> HandlerResult {
     let leader = decode(request.message).map_err(Status::undecodable_message)?;
     search(request, leader)
 }
@@ -79,7 +79,7 @@ fn search(request: &mut Request<'_>, LeaderRequest { name }: LeaderRequest) -> H
 
 /// Runs a slice of the search for the leader. A client that observes the election is told of the leader here, and the watch for
 /// what follows begins in the next turn.
-pub fn read(to: &mut Responder<'_>, call: &mut Call, work: &mut Work) -> Slice {
+pub(crate) fn read(to: &mut Responder<'_>, call: &mut Call, work: &mut Work) -> Slice {
     let State::Observer(observer) = &mut call.state else { unreachable!("the caller has found it") };
     let is_begun = !matches!(observer.stage, Stage::Searching(None));
     if !is_begun && to.connection.session.stream_room(to.origin.stream) == 0 {
@@ -111,7 +111,7 @@ pub fn read(to: &mut Responder<'_>, call: &mut Call, work: &mut Work) -> Slice {
 }
 
 /// Begins to watch what follows after the revision of a search.
-pub fn watch(to: &mut Responder<'_>, mut observer: Box<Observer>) {
+pub(crate) fn watch(to: &mut Responder<'_>, mut observer: Box<Observer>) {
     let Stage::Found(leader, revision) = std::mem::replace(&mut observer.stage, Stage::Searching(None))
     else {
         unreachable!("its search is over")
@@ -138,7 +138,7 @@ pub fn watch(to: &mut Responder<'_>, mut observer: Box<Observer>) {
 }
 
 /// Continues an observer whose client has room again.
-pub fn handle_room(scope: &mut ConnectionScope<'_>, key: Key) {
+pub(crate) fn handle_room(scope: &mut ConnectionScope<'_>, key: Key) {
     let Some(Call { state: State::Observer(observer), .. }) = scope.context.calls.get(key) else { return };
     match observer.stage {
         Stage::Searching(_) => scope.context.calls.read_in_turn(key),
@@ -148,7 +148,7 @@ pub fn handle_room(scope: &mut ConnectionScope<'_>, key: Key) {
 }
 
 /// Tells an observer what its watch has seen, for as long as the client has room.
-pub fn deliver(scope: &mut ConnectionScope<'_>, key: Key) {
+pub(crate) fn deliver(scope: &mut ConnectionScope<'_>, key: Key) {
     loop {
         let Some(Call { origin, state: State::Observer(observer), .. }) = scope.context.calls.get_mut(key)
         else {

@@ -10,7 +10,7 @@ use etchd_state::api::requests::{DeleteRangeRequest, LockRequest, RequestOp, Txn
 use etchd_state::api::responses::LockResponse;
 use etchd_state::api::validate;
 
-pub fn lock(request: &mut Request<'_>) -> HandlerResult {
+pub(crate) fn lock(request: &mut Request<'_>) -> HandlerResult {
     let LockRequest { name, lease } = decode_request(request.message)?;
     let contender = Contender::new(request.meta.clone(), name, lease, Default::default());
     contest::enter(request, Box::new(contender))
@@ -18,7 +18,7 @@ pub fn lock(request: &mut Request<'_>) -> HandlerResult {
 
 /// Tells a client that it holds the lock through this key. The revision of the answer is one at which the key was the oldest,
 /// so it is higher than all that earlier holders were told.
-pub fn answer(to: &mut Responder<'_>, contender: &Contender, key: &[u8]) {
+pub(crate) fn answer(to: &mut Responder<'_>, contender: &Contender, key: &[u8]) {
     let was_alone = !contender.has_rivals;
     #[cfg(any(test, feature = "testing"))]
     let was_alone = was_alone || to.context.lock_bug == Some(LockBug::TellsOldRevision);
@@ -26,7 +26,7 @@ pub fn answer(to: &mut Responder<'_>, contender: &Contender, key: &[u8]) {
     to.answer(&LockResponse { header, key });
 }
 
-pub fn unlock(request: &mut Request<'_>) -> HandlerResult {
+pub(crate) fn unlock(request: &mut Request<'_>) -> HandlerResult {
     let UnlockRequest { key } = decode_request(request.message)?;
     let delete = DeleteRangeRequest { key, ..DeleteRangeRequest::default() };
     validate::validate_delete_range(&delete)?;

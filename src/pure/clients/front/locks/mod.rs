@@ -13,11 +13,11 @@
 //! | `waiting_lines` | the key ahead of each waiter |
 //! | `withdrawal` | what becomes of a key whose client has gone |
 
-pub mod contender;
-pub mod contest;
-pub mod election;
-pub mod lock;
-pub mod observer;
-pub mod steps;
-pub mod waiting_lines;
-pub mod withdrawal;
+pub(crate) mod contender;
+pub(crate) mod contest;
+pub(crate) mod election;
+pub(crate) mod lock;
+pub(crate) mod observer;
+pub(crate) mod steps;
+pub(crate) mod waiting_lines;
+pub(crate) mod withdrawal;

@@ -13,7 +13,7 @@ use etchd_stdx::work::{Step, Work};
 use etchd_store::mvcc::{KvView, RangeQuery, RangeWalk, Reads, RecordRef, SortOrder, SortTarget};
 
 /// A client that wants to know who leads, now or from now on.
-pub struct Observer {
+pub(crate) struct Observer {
     /// The name of the election.
     pub name: Bytes,
     /// True if the stream has to end when no leader of the cluster is known.
@@ -24,7 +24,7 @@ pub struct Observer {
 }
 
 /// The current step of an observer.
-pub enum Stage {
+pub(crate) enum Stage {
     /// Looks for the oldest key. The walk begins with the view of its first slice.
     Searching(Option<Box<RangeWalk>>),
     /// The client was told of this leader's key at this revision, or there was none. What follows has to be watched.
@@ -34,19 +34,19 @@ pub enum Stage {
 }
 
 impl Observer {
-    pub fn new(name: Bytes, requires_leader: bool, user: Option<Arc<str>>) -> Observer {
+    pub(crate) fn new(name: Bytes, requires_leader: bool, user: Option<Arc<str>>) -> Observer {
         Observer { name, requires_leader, user, stage: Stage::Searching(None) }
     }
 
     /// True if the user may no longer read the keys of the election.
-    pub fn is_denied(&self, auth: &Auth) -> bool {
+    pub(crate) fn is_denied(&self, auth: &Auth) -> bool {
         self.user
             .as_ref()
             .is_some_and(|user| !auth.may_read(user, &prefix(&self.name), &prefix_end(&self.name)))
     }
 
     /// Looks for the oldest key, which leads. The result has the revision of the search.
-    pub fn search(&mut self, view: &KvView, work: &mut Work) -> Step<(Option<RecordRef>, Revision)> {
+    pub(crate) fn search(&mut self, view: &KvView, work: &mut Work) -> Step<(Option<RecordRef>, Revision)> {
         let Stage::Searching(walk) = &mut self.stage else { unreachable!("only a search has slices") };
         let walk = walk.get_or_insert_with(|| {
             Box::new(RangeWalk::new(RangeQuery {
@@ -62,7 +62,7 @@ impl Observer {
     }
 
     /// The bytes that the observer keeps.
-    pub fn kept_bytes(&self) -> usize {
+    pub(crate) fn kept_bytes(&self) -> usize {
         let walk = if let Stage::Searching(Some(walk)) = &self.stage { walk.kept_bytes() } else { 0 };
         size_of::<Observer>() + self.name.len() + walk
     }

@@ -20,7 +20,7 @@ use etchd_stdx::types::Revision;
 use etchd_stdx::work::Work;
 
 /// Continues a contender that has the sequencer's reply. Returns its call if it has to read now.
-pub fn handle_reply(
+pub(crate) fn handle_reply(
     scope: &mut ConnectionScope<'_>,
     origin: Origin,
     mut contender: Box<Contender>,
@@ -61,7 +61,7 @@ fn add_key(to: Responder<'_>, contender: Box<Contender>) {
 }
 
 /// Runs a slice of the search for older keys. What follows has to wait for the next turn if it needs the sequencer or a watch.
-pub fn search(to: &mut Responder<'_>, call: &mut Call, work: &mut Work) -> Slice {
+pub(crate) fn search(to: &mut Responder<'_>, call: &mut Call, work: &mut Work) -> Slice {
     let State::Contender(contender) = &mut call.state else { unreachable!("the caller has found it") };
     if !contender.search(&mut to.context.waiting_lines, &to.view.kv, work) {
         return Slice::More;
@@ -89,7 +89,7 @@ pub fn search(to: &mut Responder<'_>, call: &mut Call, work: &mut Work) -> Slice
 }
 
 /// Continues a contender whose search is over.
-pub fn resume(to: &mut Responder<'_>, mut contender: Box<Contender>) {
+pub(crate) fn resume(to: &mut Responder<'_>, mut contender: Box<Contender>) {
     match std::mem::replace(&mut contender.stage, Stage::Confirming) {
         Stage::Found(Some(key), revision) => wait(to, contender, key, revision),
         Stage::Found(None, _) => {
@@ -120,7 +120,7 @@ fn wait(to: &mut Responder<'_>, mut contender: Box<Contender>, key: Bytes, revis
 }
 
 /// Lets a contender look again if one of the keys that it watches was deleted.
-pub fn wake(scope: &mut ConnectionScope<'_>, key: Key) {
+pub(crate) fn wake(scope: &mut ConnectionScope<'_>, key: Key) {
     let ConnectionScope { context, connection, .. } = scope;
     let Some(Call { state: State::Contender(contender), .. }) = context.calls.get_mut(key) else { return };
     let Stage::Waiting(hub_stream) = contender.stage else { return };

@@ -25,18 +25,18 @@ const LISTED_KEYS_MAX: usize = 64;
 const ENTRY_BYTES: usize = 96;
 
 /// What all keys of a lock or an election begin with.
-pub fn prefix(name: &[u8]) -> Vec<u8> {
+pub(crate) fn prefix(name: &[u8]) -> Vec<u8> {
     [name, b"/"].concat()
 }
 
 /// The first key after those of a lock or an election.
-pub fn prefix_end(name: &[u8]) -> Vec<u8> {
+pub(crate) fn prefix_end(name: &[u8]) -> Vec<u8> {
     // The character that follows the slash.
     [name, b"0"].concat()
 }
 
 /// The lines of all locks and elections that have waiters on this shard.
-pub struct WaitingLines {
+pub(crate) struct WaitingLines {
     by_name: BTreeMap<Bytes, Line>,
     /// The bytes that all lines together may still take.
     room: usize,
@@ -44,7 +44,7 @@ pub struct WaitingLines {
 
 /// The keys of a lock do not fit into the memory for lines. Its waiters have to walk them.
 #[derive(Debug, PartialEq, Eq)]
-pub struct TooLong;
+pub(crate) struct TooLong;
 
 #[derive(Default)]
 struct Line {
@@ -82,17 +82,17 @@ impl Default for WaitingLines {
 
 impl WaitingLines {
     /// Lines that may take so many bytes together.
-    pub fn with_room(room: usize) -> WaitingLines {
+    pub(crate) fn with_room(room: usize) -> WaitingLines {
         WaitingLines { by_name: BTreeMap::new(), room }
     }
 
     /// Adds a waiter, which has to [leave](WaitingLines::leave) again.
-    pub fn join(&mut self, name: &[u8]) {
+    pub(crate) fn join(&mut self, name: &[u8]) {
         self.by_name.entry(Bytes::copy_from_slice(name)).or_default().waiters += 1;
     }
 
     /// Removes a waiter. The line goes with its last one.
-    pub fn leave(&mut self, name: &[u8]) {
+    pub(crate) fn leave(&mut self, name: &[u8]) {
         let line = self.by_name.get_mut(name).expect("a waiter has joined its line");
         line.waiters -= 1;
         if line.waiters == 0 {
@@ -102,7 +102,7 @@ impl WaitingLines {
     }
 
     /// Looks for the newest key in the view that is older than `created`, for a slice.
-    pub fn key_ahead(
+    pub(crate) fn key_ahead(
         &mut self,
         name: &[u8],
         created: Revision,
@@ -120,7 +120,7 @@ impl WaitingLines {
 
     /// The bytes that lines may still take, and the number of lines.
     #[cfg(test)]
-    pub fn room_and_count(&self) -> (usize, usize) {
+    pub(crate) fn room_and_count(&self) -> (usize, usize) {
         (self.room, self.by_name.len())
     }
 }
@@ -231,7 +231,7 @@ impl Keys {
         let bytes = ENTRY_BYTES + record.key().len();
         let left = room.checked_sub(bytes).ok_or(TooLong)?;
         if self.sorted.insert((record.create(), Bytes::copy_from_slice(record.key()))) {
-            self.bytes = self.bytes + bytes;
+            self.bytes += bytes;
             *room = left;
         }
         Ok(())
@@ -240,7 +240,7 @@ impl Keys {
     fn remove(&mut self, created: Revision, key: Bytes, room: &mut usize) {
         let bytes = ENTRY_BYTES + key.len();
         self.sorted.remove(&(created, key));
-        self.bytes = self.bytes - bytes;
-        *room = *room + bytes;
+        self.bytes -= bytes;
+        *room += bytes;
     }
 }

@@ -28,7 +28,7 @@ const TOLD_KEYS_MAX: usize = 4_096;
 const GREATER: i32 = 1;
 
 /// A key that a client has left behind, and that has to be deleted.
-pub struct Withdrawal {
+pub(crate) struct Withdrawal {
     /// The client's user, in whose name the key is deleted.
     pub admission: Admission,
     /// The name of the lock or election.
@@ -46,7 +46,7 @@ pub struct Withdrawal {
 
 impl Withdrawal {
     /// The transaction that deletes the key, or `None` if the rules of some member allow none.
-    pub fn txn(&self, rules: LockRules) -> Option<TxnRequest> {
+    pub(crate) fn txn(&self, rules: LockRules) -> Option<TxnRequest> {
         let if_waiting = (rules >= LockRules::EntersAgain).then(|| self.if_waiting());
         if !self.is_creator || rules == LockRules::OfEtcd && !self.is_as_in_etcd {
             return if_waiting;
@@ -85,17 +85,17 @@ impl Withdrawal {
 /// The newest keys whose creating calls this shard has told yes, by their create revisions. No clean-up can come for these, so
 /// that a holder that asks again on its connection needs no mark and makes no revision, as with etcd.
 #[derive(Default)]
-pub struct ToldKeys(BTreeSet<Revision>);
+pub(crate) struct ToldKeys(BTreeSet<Revision>);
 
 impl ToldKeys {
-    pub fn add(&mut self, created: Revision) {
+    pub(crate) fn add(&mut self, created: Revision) {
         self.0.insert(created);
         if self.0.len() > TOLD_KEYS_MAX {
             self.0.pop_first();
         }
     }
 
-    pub fn contains(&self, created: Revision) -> bool {
+    pub(crate) fn contains(&self, created: Revision) -> bool {
         self.0.contains(&created)
     }
 }

@@ -51,7 +51,7 @@ pub struct AccessLine {
 }
 
 /// A request whose line is not complete.
-pub struct Open {
+pub(crate) struct Open {
     line: AccessLine,
     has_whole_key: bool,
     /// The time up to which the line's times account for the request.
@@ -66,7 +66,7 @@ fn advance(until: &mut Monotonic, time: Monotonic) -> Duration {
 
 impl Open {
     /// Notes that the request runs, or a message of its stream.
-    pub fn runs(&mut self, key: Option<&[u8]>, revision: Revision, now: Monotonic) {
+    pub(crate) fn runs(&mut self, key: Option<&[u8]>, revision: Revision, now: Monotonic) {
         if let Some(key) = key
             && self.line.key.is_none()
         {
@@ -81,12 +81,12 @@ impl Open {
     }
 
     /// Notes the end of ReadIndex.
-    pub fn confirmed(&mut self, now: Monotonic) {
+    pub(crate) fn confirmed(&mut self, now: Monotonic) {
         self.line.quorum += advance(&mut self.until, now);
     }
 
     /// Notes that an entry of the request was applied, and the revision if it has made one.
-    pub fn applied(&mut self, stages: &Stages, revision: Option<Revision>) {
+    pub(crate) fn applied(&mut self, stages: &Stages, revision: Option<Revision>) {
         self.line.waiting += advance(&mut self.until, stages.write_began);
         self.line.disk += advance(&mut self.until, stages.durable);
         self.line.quorum += advance(&mut self.until, stages.committed);
@@ -94,17 +94,17 @@ impl Open {
     }
 
     /// Counts a message from the client.
-    pub fn received(&mut self, bytes: usize) {
+    pub(crate) fn received(&mut self, bytes: usize) {
         self.line.request_bytes += bytes as u64;
     }
 
     /// Counts a message to the client, or a part of one.
-    pub fn answered(&mut self, bytes: usize) {
+    pub(crate) fn answered(&mut self, bytes: usize) {
         self.line.response_bytes += bytes as u64;
     }
 
     /// Notes that the whole answer was given to the session.
-    pub fn ended(&mut self, code: Code, now: Monotonic) {
+    pub(crate) fn ended(&mut self, code: Code, now: Monotonic) {
         if !std::mem::replace(&mut self.has_ended, true) {
             self.line.code = code;
             self.line.applying = advance(&mut self.until, now);
@@ -113,7 +113,7 @@ impl Open {
 }
 
 /// The requests of a shard that are logged.
-pub struct AccessLog {
+pub(crate) struct AccessLog {
     open: BTreeMap<(Key, StreamId), Open>,
     prng: Prng,
     /// The lines that the loop has not taken yet.
@@ -121,12 +121,12 @@ pub struct AccessLog {
 }
 
 impl AccessLog {
-    pub fn new(seed: u64) -> AccessLog {
+    pub(crate) fn new(seed: u64) -> AccessLog {
         AccessLog { open: BTreeMap::new(), prng: Prng::new(seed), lines: Vec::new() }
     }
 
     /// Begins the line of a request with a message of so many bytes, if it is among the sample.
-    pub fn begin(
+    pub(crate) fn begin(
         &mut self,
         settings: AccessLogSettings,
         origin: &Origin,
@@ -160,13 +160,13 @@ impl AccessLog {
 
     /// The line of a request, if it is logged.
     #[inline]
-    pub fn of(&mut self, origin: &Origin) -> Option<&mut Open> {
+    pub(crate) fn of(&mut self, origin: &Origin) -> Option<&mut Open> {
         if self.open.is_empty() { None } else { self.open.get_mut(&(origin.connection, origin.stream)) }
     }
 
     /// Completes the lines whose answers have left the connection, or all of its lines if it `is_gone`.
     #[inline]
-    pub fn complete(&mut self, connection: &mut Connection, is_gone: bool, now: Monotonic) {
+    pub(crate) fn complete(&mut self, connection: &mut Connection, is_gone: bool, now: Monotonic) {
         if self.open.is_empty() {
             return;
         }

@@ -25,17 +25,17 @@ const SAMPLES_PER_REPORT: u64 = 64;
 pub const REPORT_INTERVAL: Duration = Duration::from_millis(REPORT_MILLISECONDS);
 
 /// Units of work for an event that is sent to a watcher.
-pub const WATCH_EVENT_UNITS: u64 = 3;
+pub(crate) const WATCH_EVENT_UNITS: u64 = 3;
 
 /// Units of work for writing and applying a proposal of so many bytes.
 #[inline]
-pub fn write_units(bytes: usize) -> u64 {
+pub(crate) fn write_units(bytes: usize) -> u64 {
     u64::from(PROPOSAL_UNITS) + bytes as u64 / 32
 }
 
 /// What is sampled. Each kind has its own rate, so that a flood of one does not hide the others.
 #[derive(Clone, Copy)]
-pub enum Occasion {
+pub(crate) enum Occasion {
     /// A request runs.
     Request,
     /// A long read gets a slice.
@@ -50,7 +50,7 @@ pub enum Occasion {
 
 /// What one occasion has cost, in the terms of [`Measure`].
 #[derive(Clone, Copy, Default)]
-pub struct Sample {
+pub(crate) struct Sample {
     pub requests: u64,
     pub bytes: usize,
     pub units: u64,
@@ -77,7 +77,7 @@ impl Sampler {
 }
 
 /// What a shard has counted since its last report.
-pub struct Meter {
+pub(crate) struct Meter {
     period: Box<Period>,
     /// The connections that may have counted something. Some may be gone.
     counting: Vec<Key>,
@@ -87,7 +87,7 @@ pub struct Meter {
 }
 
 impl Meter {
-    pub fn new(seed: u64) -> Meter {
+    pub(crate) fn new(seed: u64) -> Meter {
         let samplers = [Sampler { weight: 1, left: 1, samples: 0, occasions: 0 }; 5];
         Meter {
             period: Box::default(),
@@ -100,7 +100,7 @@ impl Meter {
 
     /// Notes that a connection may have counted something.
     #[inline]
-    pub fn note(&mut self, connection: &mut Connection) {
+    pub(crate) fn note(&mut self, connection: &mut Connection) {
         if !connection.is_counting {
             connection.is_counting = true;
             self.counting.push(connection.key);
@@ -108,12 +108,12 @@ impl Meter {
     }
 
     /// Takes the connections that were noted. Each has to be passed to [`Meter::collect`].
-    pub fn take_counting(&mut self) -> Vec<Key> {
+    pub(crate) fn take_counting(&mut self) -> Vec<Key> {
         std::mem::take(&mut self.counting)
     }
 
     /// Takes what a connection has counted for its present client.
-    pub fn collect(&mut self, connection: &mut Connection) {
+    pub(crate) fn collect(&mut self, connection: &mut Connection) {
         let mut usage = std::mem::take(&mut connection.usage);
         let bytes = connection.received_bytes + connection.sent_bytes;
         usage[Measure::Bytes as usize] = bytes - std::mem::replace(&mut connection.collected_bytes, bytes);
@@ -125,7 +125,7 @@ impl Meter {
 
     /// Counts the duration of a request, and whether it has failed. A client that gives up is no failure.
     #[inline]
-    pub fn ended(&mut self, rpc: Rpc, code: Code, nanoseconds: u64) {
+    pub(crate) fn ended(&mut self, rpc: Rpc, code: Code, nanoseconds: u64) {
         self.period.errors += u64::from(!matches!(code, Code::Ok | Code::Canceled));
         match rpc {
             Rpc::Range => self.period.reads.observe(nanoseconds),
@@ -136,7 +136,7 @@ impl Meter {
 
     /// True if this occasion is a sample. [`Meter::count_sample`] has to follow then.
     #[inline]
-    pub fn is_sample(&mut self, occasion: Occasion) -> bool {
+    pub(crate) fn is_sample(&mut self, occasion: Occasion) -> bool {
         let left = &mut self.samplers[occasion as usize].left;
         *left = left.saturating_sub(1);
         *left == 0
@@ -144,7 +144,7 @@ impl Meter {
 
     /// Counts a sample for the prefixes of its key, if it has one.
     #[cold]
-    pub fn count_sample(&mut self, occasion: Occasion, key: Option<&[u8]>, sample: Sample) {
+    pub(crate) fn count_sample(&mut self, occasion: Occasion, key: Option<&[u8]>, sample: Sample) {
         let sampler = &mut self.samplers[occasion as usize];
         let Sample { requests, bytes, units, watches, events } = sample;
         let usage: Usage =
@@ -162,13 +162,13 @@ impl Meter {
     }
 
     /// The time of the next report, if there is something to report or a rate of samples to adapt.
-    pub fn next_timeout(&self) -> Option<Monotonic> {
+    pub(crate) fn next_timeout(&self) -> Option<Monotonic> {
         let is_idle = self.counting.is_empty() && self.samplers.iter().all(|sampler| sampler.weight == 1);
         (!is_idle).then(|| self.reported_at + REPORT_INTERVAL)
     }
 
     /// Takes all that was collected, for a report.
-    pub fn take_period(&mut self, now: Monotonic) -> Period {
+    pub(crate) fn take_period(&mut self, now: Monotonic) -> Period {
         self.reported_at = now;
         for sampler in &mut self.samplers {
             *sampler = Sampler {
@@ -185,7 +185,7 @@ impl Meter {
 
 /// The key that a request is counted under, without decoding it. For a transaction that is the key of its first compare, or else
 /// of its first operation.
-pub fn key_of(rpc: Rpc, message: &[u8]) -> Option<&[u8]> {
+pub(crate) fn key_of(rpc: Rpc, message: &[u8]) -> Option<&[u8]> {
     match rpc {
         Rpc::Range | Rpc::RangeStream | Rpc::Put | Rpc::DeleteRange => first_bytes(message, 1),
         Rpc::Lock | Rpc::Unlock | Rpc::Campaign | Rpc::ElectionLeader | Rpc::Observe => {
@@ -203,7 +203,7 @@ pub fn key_of(rpc: Rpc, message: &[u8]) -> Option<&[u8]> {
 }
 
 /// The longest prefix that a request is counted under, for work that follows when its message is gone.
-pub fn prefix_of(rpc: Rpc, message: &[u8]) -> Option<Box<[u8]>> {
+pub(crate) fn prefix_of(rpc: Rpc, message: &[u8]) -> Option<Box<[u8]>> {
     key_of(rpc, message).map(|key| prefixes::longest(key, LEVELS_MAX).into())
 }
 

@@ -7,9 +7,9 @@
 //! Always true: nothing here changes what a request does, or when it runs.
 //! Not here: the texts of metrics and of log lines (`member::status`, `member::shard`).
 
-pub mod access_log;
-pub mod counters;
-pub mod meter;
+pub(crate) mod access_log;
+pub(crate) mod counters;
+pub(crate) mod meter;
 mod traces;
 
 use std::sync::Arc;
@@ -46,7 +46,7 @@ pub struct Records {
 }
 
 /// Readings from which the cost of a request follows, if they are taken before and after its handler.
-pub struct Readings {
+pub(crate) struct Readings {
     /// The bytes that wait to be sent on its connection.
     pub unsent_bytes: usize,
     /// The units of work that the connection has used in its part of the turn.
@@ -56,7 +56,7 @@ pub struct Readings {
 }
 
 /// The recorder of one shard.
-pub struct Recorder {
+pub(crate) struct Recorder {
     pub counters: Counters,
     pub meter: Meter,
     access_log: AccessLog,
@@ -65,7 +65,7 @@ pub struct Recorder {
 }
 
 impl Recorder {
-    pub fn new(config: &Config) -> Recorder {
+    pub(crate) fn new(config: &Config) -> Recorder {
         Recorder {
             counters: Counters::new(config.is_timed),
             meter: Meter::new(config.seed),
@@ -76,7 +76,7 @@ impl Recorder {
 
     /// A request has come with a message of so many bytes. `user` is the one that it has named.
     #[inline]
-    pub fn began(
+    pub(crate) fn began(
         &mut self,
         origin: &Origin,
         from: &Connection,
@@ -99,7 +99,7 @@ impl Recorder {
 
     /// A message of so many bytes has come on a stream of requests.
     #[inline]
-    pub fn received(&mut self, origin: &Origin, from: &mut Connection, bytes: usize) {
+    pub(crate) fn received(&mut self, origin: &Origin, from: &mut Connection, bytes: usize) {
         self.counters.of(origin.rpc).received += 1;
         from.usage[Measure::Requests as usize] += 1;
         if let Some(line) = self.access_log.of(origin) {
@@ -109,7 +109,7 @@ impl Recorder {
 
     /// The handler of a request is about to run. Returns true if the request is a sample, so that [`Recorder::ran`] has to follow.
     #[inline]
-    pub fn runs(&mut self, origin: &Origin, message: &[u8], view: &View, now: Monotonic) -> bool {
+    pub(crate) fn runs(&mut self, origin: &Origin, message: &[u8], view: &View, now: Monotonic) -> bool {
         if let Some(line) = self.access_log.of(origin) {
             line.runs(meter::key_of(origin.rpc, message), view.kv.revision(), now);
         }
@@ -117,7 +117,7 @@ impl Recorder {
     }
 
     /// The handler of a sample has run.
-    pub fn ran(&mut self, rpc: Rpc, message: &[u8], before: &Readings, after: &Readings) {
+    pub(crate) fn ran(&mut self, rpc: Rpc, message: &[u8], before: &Readings, after: &Readings) {
         let bytes = message.len() + after.unsent_bytes.saturating_sub(before.unsent_bytes);
         let written =
             if after.proposed_bytes > before.proposed_bytes { write_units(message.len()) } else { 0 };
@@ -127,7 +127,7 @@ impl Recorder {
     }
 
     /// A long read has had a slice of so many units. The connection had `unsent_bytes` before it.
-    pub fn has_read(&mut self, call: &Call, on: &mut Connection, unsent_bytes: usize, units: u32) {
+    pub(crate) fn has_read(&mut self, call: &Call, on: &mut Connection, unsent_bytes: usize, units: u32) {
         on.usage[Measure::Time as usize] += u64::from(units);
         if self.meter.is_sample(Occasion::Slice) {
             let bytes = on.session.unsent_bytes().saturating_sub(unsent_bytes);
@@ -138,7 +138,7 @@ impl Recorder {
 
     /// A call asks the sequencer. A write that may take long to apply keeps its prefix, because its message is gone by then.
     #[inline]
-    pub fn asks(call: &mut Call, ask: &Ask) {
+    pub(crate) fn asks(call: &mut Call, ask: &Ask) {
         if let (Rpc::Txn | Rpc::DeleteRange, Ask::Propose(proposal)) = (call.origin.rpc, ask) {
             let message = log_payload::peek_txn_or_delete(&proposal.payload);
             call.prefix = message.and_then(|message| meter::prefix_of(call.origin.rpc, message));
@@ -147,7 +147,7 @@ impl Recorder {
 
     /// The sequencer has replied to a call, whose connection may be gone.
     #[inline]
-    pub fn replied(
+    pub(crate) fn replied(
         &mut self,
         call: &Call,
         on: Option<&mut Connection>,
@@ -175,7 +175,7 @@ impl Recorder {
     }
 
     /// A client asks for a watch of this key, which a limit for clients may refuse.
-    pub fn watches(
+    pub(crate) fn watches(
         &mut self,
         origin: &Origin,
         on: &mut Connection,
@@ -198,7 +198,7 @@ impl Recorder {
 
     /// A message is sent to a watcher. `head_bytes` gives its length without the events.
     #[inline]
-    pub fn notified(
+    pub(crate) fn notified(
         &mut self,
         origin: &Origin,
         on: &mut Connection,
@@ -221,7 +221,7 @@ impl Recorder {
 
     /// So many bytes of an answer were given to the session. They begin so many `messages`.
     #[inline]
-    pub fn answered(&mut self, origin: &Origin, messages: u64, bytes: usize) {
+    pub(crate) fn answered(&mut self, origin: &Origin, messages: u64, bytes: usize) {
         self.counters.of(origin.rpc).sent += messages;
         if let Some(line) = self.access_log.of(origin) {
             line.answered(bytes);
@@ -229,7 +229,7 @@ impl Recorder {
     }
 
     /// A request has ended.
-    pub fn ended(&mut self, origin: &Origin, status: &Status, now: Monotonic) {
+    pub(crate) fn ended(&mut self, origin: &Origin, status: &Status, now: Monotonic) {
         self.counters.ended(origin.rpc, status.code, now.since(origin.begun));
         self.meter.ended(origin.rpc, status.code, now.0.saturating_sub(origin.begun.0));
         self.left(origin, status, now);
@@ -237,7 +237,7 @@ impl Recorder {
 
     /// A client no longer waits for its request. The metrics count it when it has [`ended`](Recorder::ended).
     #[inline]
-    pub fn left(&mut self, origin: &Origin, status: &Status, now: Monotonic) {
+    pub(crate) fn left(&mut self, origin: &Origin, status: &Status, now: Monotonic) {
         if let Some(line) = self.access_log.of(origin) {
             line.ended(status.code, now);
         }
@@ -248,12 +248,12 @@ impl Recorder {
 
     /// A send of a connection has ended.
     #[inline]
-    pub fn sent(&mut self, connection: &mut Connection, now: Monotonic) {
+    pub(crate) fn sent(&mut self, connection: &mut Connection, now: Monotonic) {
         self.access_log.complete(connection, false, now);
     }
 
     /// A connection is gone.
-    pub fn closed(&mut self, connection: &mut Connection, now: Monotonic) {
+    pub(crate) fn closed(&mut self, connection: &mut Connection, now: Monotonic) {
         if let Some(tracer) = &mut self.tracer {
             tracer.end_all(connection.key, &status::CONTEXT_CANCELED, now);
         }
@@ -262,7 +262,7 @@ impl Recorder {
     }
 
     /// What has to be logged or exported about the requests that have ended since the last call.
-    pub fn take_records(&mut self, now: Monotonic) -> Records {
+    pub(crate) fn take_records(&mut self, now: Monotonic) -> Records {
         Records {
             spans: self.tracer.as_mut().map(|tracer| std::mem::take(&mut tracer.ended)).unwrap_or_default(),
             lines: std::mem::take(&mut self.access_log.lines),

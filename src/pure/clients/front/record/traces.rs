@@ -34,7 +34,7 @@ const NUMBERS: u64 = 1 << 63;
 
 impl Tracer {
     /// Records so many of a million requests whose clients are not traced themselves.
-    pub fn new(per_million: u32, seed: u64) -> Tracer {
+    pub(crate) fn new(per_million: u32, seed: u64) -> Tracer {
         let recorded_below = u128::from(NUMBERS) * u128::from(per_million) / 1_000_000;
         Tracer {
             recorded_below: u64::try_from(recorded_below).unwrap_or(NUMBERS).min(NUMBERS),
@@ -46,7 +46,7 @@ impl Tracer {
     }
 
     /// Begins the span of a request, if it is recorded.
-    pub fn begin(&mut self, origin: &Origin, peer: &Peer, client: Option<Box<TraceContext>>) {
+    pub(crate) fn begin(&mut self, origin: &Origin, peer: &Peer, client: Option<Box<TraceContext>>) {
         let (trace_id, parent, flags, state) = match client {
             Some(client) if client.flags & SAMPLED == 0 => return,
             Some(client) => (client.trace_id, Some(client.span_id), client.flags, client.state),
@@ -84,14 +84,14 @@ impl Tracer {
     }
 
     /// Ends the span of a request, if it has one.
-    pub fn end(&mut self, origin: &Origin, status: &Status, now: Monotonic) {
+    pub(crate) fn end(&mut self, origin: &Origin, status: &Status, now: Monotonic) {
         if let Some(span) = self.open.remove(&(origin.connection, origin.stream)) {
             self.finish(span, status, now);
         }
     }
 
     /// Ends the spans of a connection that is gone. The sequencer may still work on its requests.
-    pub fn end_all(&mut self, connection: Key, status: &Status, now: Monotonic) {
+    pub(crate) fn end_all(&mut self, connection: Key, status: &Status, now: Monotonic) {
         let all = (connection, StreamId(0))..=(connection, StreamId(u32::MAX));
         while let Some((&key, _)) = self.open.range(all.clone()).next() {
             let span = self.open.remove(&key).expect("it was just found");

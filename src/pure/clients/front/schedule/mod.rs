@@ -24,7 +24,7 @@
 //! the reasons.
 
 mod pace;
-pub mod shares;
+pub(crate) mod shares;
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -50,7 +50,7 @@ const REQUEST_UNITS_FOR_EACH_READ_UNIT: u32 = 8;
 
 /// The scheduler of one shard.
 #[derive(Default)]
-pub struct Scheduler {
+pub(crate) struct Scheduler {
     pub shares: Shares,
     /// The part of the turn's work for the current connection. Handlers charge it with what they do.
     pub work: Work,
@@ -72,7 +72,7 @@ pub struct Scheduler {
 impl Scheduler {
     /// Lets the pace read the CPU time and the waits of the shard's thread.
     #[inline]
-    pub fn read_clocks(
+    pub(crate) fn read_clocks(
         &mut self,
         cpu_time: impl FnOnce() -> Duration,
         waits: impl FnOnce() -> ProcessorWaits,
@@ -84,11 +84,11 @@ impl Scheduler {
     }
 
     #[inline]
-    pub fn set_time(&mut self, now: Monotonic) {
+    pub(crate) fn set_time(&mut self, now: Monotonic) {
         self.pace.iter_mut().for_each(|pace| pace.set_time(now));
     }
 
-    pub fn begin_turn(&mut self, view: &View, board: &Board, now: Monotonic) {
+    pub(crate) fn begin_turn(&mut self, view: &View, board: &Board, now: Monotonic) {
         self.units_of_turn = 0;
         self.has_users = view.auth.is_enabled();
         self.shares.begin_turn();
@@ -100,14 +100,14 @@ impl Scheduler {
 
     /// Begins the part of the turn for a connection of this client.
     #[inline]
-    pub fn begin_part(&mut self, client: ClientKey) {
+    pub(crate) fn begin_part(&mut self, client: ClientKey) {
         let left = EVENTS_UNITS_PER_TURN - self.units_of_turn;
         self.work = Work::new(left.min(EVENTS_UNITS).min(self.units_left(client)));
     }
 
     /// Ends that part, and returns the units that it has used. A request may have given the connection to another client.
     #[inline]
-    pub fn end_part(&mut self, at_beginning: ClientKey, at_end: ClientKey) -> u32 {
+    pub(crate) fn end_part(&mut self, at_beginning: ClientKey, at_end: ClientKey) -> u32 {
         let units = self.work.used();
         self.units_of_turn += units;
         self.units_since_reads = self.units_since_reads.saturating_add(units);
@@ -118,25 +118,25 @@ impl Scheduler {
 
     /// Notes a request to the sequencer. Only proposals have `bytes`.
     #[inline]
-    pub fn asked(&mut self, client: ClientKey, bytes: usize) {
+    pub(crate) fn asked(&mut self, client: ClientKey, bytes: usize) {
         self.charge_pace(client, if bytes > 0 { PROPOSAL_UNITS } else { 0 });
         self.shares.asked(client, bytes);
     }
 
     /// Notes the reply to such a request, which came after so many nanoseconds. The sequencer has done `units` of work for it.
     #[inline]
-    pub fn answered(&mut self, client: ClientKey, bytes: usize, nanoseconds: u64, units: u32) {
+    pub(crate) fn answered(&mut self, client: ClientKey, bytes: usize, nanoseconds: u64, units: u32) {
         self.charge_pace(client, units.saturating_sub(PROPOSAL_UNITS));
         self.shares.answered(client, bytes, nanoseconds, units);
     }
 
     /// Notes a slice of a long read.
-    pub fn has_read(&mut self, client: ClientKey, class: Class, units: u32) {
+    pub(crate) fn has_read(&mut self, client: ClientKey, class: Class, units: u32) {
         self.charge_pace(client, if class.lists_keys() { units } else { 0 });
     }
 
     /// Puts a connection into the queue, so that the next turn with credits handles its events.
-    pub fn wait(&mut self, connection: &mut Connection) {
+    pub(crate) fn wait(&mut self, connection: &mut Connection) {
         if !connection.is_in_input {
             connection.is_in_input = true;
             self.waiting.of(connection.client).push_back(connection.key);
@@ -161,13 +161,13 @@ impl Scheduler {
 impl Scheduler {
     /// True while the current connection may begin any request: its part has work left, and its client has credits.
     #[inline]
-    pub fn may_work(&self, client: ClientKey, link: &SequencerLink) -> bool {
+    pub(crate) fn may_work(&self, client: ClientKey, link: &SequencerLink) -> bool {
         !self.work.is_spent() && self.shares.has_room(client, link)
     }
 
     /// True if the connection's next event does not have to wait for its client's share. That is also true if it has none,
     /// because a connection that waits is not read, and its next keepalive would wait, too.
-    pub fn may_go_first(&self, connection: &Connection, view: &View, link: &SequencerLink) -> bool {
+    pub(crate) fn may_go_first(&self, connection: &Connection, view: &View, link: &SequencerLink) -> bool {
         let is_urgent = match connection.session.upcoming() {
             Upcoming::NoRpc => !connection.session.has_unread() && connection.waiting_for_leader.is_empty(),
             Upcoming::Rpc { route, bytes: ..=URGENT_BYTES_MAX } => {
@@ -183,29 +183,29 @@ impl Scheduler {
     }
 
     /// The units of work that requests have used since [`Scheduler::begin_turn`].
-    pub fn units_of_turn(&self) -> u32 {
+    pub(crate) fn units_of_turn(&self) -> u32 {
         self.units_of_turn
     }
 
     /// The number of connections in the queue.
-    pub fn waiting(&self) -> usize {
+    pub(crate) fn waiting(&self) -> usize {
         self.waiting_count
     }
 
     /// Takes the next connection out of the queue whose client may work, if the turn has work left.
-    pub fn poll(&mut self, link: &SequencerLink) -> Option<Key> {
+    pub(crate) fn poll(&mut self, link: &SequencerLink) -> Option<Key> {
         if self.units_of_turn == EVENTS_UNITS_PER_TURN {
             return None;
         }
         let mut waiting = std::mem::take(&mut self.waiting);
         let key = waiting.pop_of(|client| self.shares.has_room(client, link) && self.units_left(client) > 0);
         self.waiting = waiting;
-        self.waiting_count = self.waiting_count - usize::from(key.is_some());
+        self.waiting_count -= usize::from(key.is_some());
         key
     }
 
     /// True if the next turn would take a connection out of the queue.
-    pub fn has_input(&self, link: &SequencerLink) -> bool {
+    pub(crate) fn has_input(&self, link: &SequencerLink) -> bool {
         self.waiting
             .owners()
             .any(|client| self.shares.has_room(client, link) && self.pause_end(client).is_none())
@@ -213,7 +213,7 @@ impl Scheduler {
 
     /// Decides whether long reads give way in this turn to long sends and to requests that wait (`has_bulk`). A turn does not
     /// do both, so that new requests do not wait for both. The reads have their turn at least now and then.
-    pub fn gives_way_to_bulk(&mut self, is_reading: bool, has_bulk: bool) -> bool {
+    pub(crate) fn gives_way_to_bulk(&mut self, is_reading: bool, has_bulk: bool) -> bool {
         if !is_reading {
             self.units_since_reads = 0;
             return has_bulk;
@@ -225,7 +225,7 @@ impl Scheduler {
 
     /// The units of work for this turn of the long reads. They grow with the work for requests since the last such turn, so
     /// that reads keep their least share.
-    pub fn take_read_units(&mut self) -> u32 {
+    pub(crate) fn take_read_units(&mut self) -> u32 {
         let requests = std::mem::take(&mut self.units_since_reads).min(EVENTS_UNITS_PER_TURN);
         let units = RANGE_UNITS.max(requests / REQUEST_UNITS_FOR_EACH_READ_UNIT);
         self.active_pace().map_or(units, |pace| units.min(pace.slice_units()))
@@ -233,18 +233,18 @@ impl Scheduler {
 
     /// True if a long read of this client may get a slice. Only lists of keys pause. Operators ask for the other reads, such
     /// as a backup, which should take no longer beside modest clients.
-    pub fn may_read(&self, (client, lists_keys): (ClientKey, bool)) -> bool {
+    pub(crate) fn may_read(&self, (client, lists_keys): (ClientKey, bool)) -> bool {
         !lists_keys || self.pause_end(client).is_none()
     }
 
     /// The earliest end of a pause among the clients in the queue, and those whose lists wait for a slice.
-    pub fn next_timeout(&self, listing: impl Iterator<Item = ClientKey>) -> Option<Monotonic> {
+    pub(crate) fn next_timeout(&self, listing: impl Iterator<Item = ClientKey>) -> Option<Monotonic> {
         self.active_pace()?;
         self.waiting.owners().chain(listing).filter_map(|client| self.pause_end(client)).min()
     }
 
     /// The sum of the pauses of all clients since the start.
-    pub fn paused(&self) -> Duration {
+    pub(crate) fn paused(&self) -> Duration {
         self.pace.as_ref().map_or(Duration::ZERO, |pace| pace.paused)
     }
 

@@ -25,10 +25,10 @@ const GREEDY_MILLISECONDS: u64 = 1_000;
 
 /// The bucket of one client: the value of `Pace::drained` at which it is empty.
 #[derive(Default)]
-pub struct Bucket(u64);
+pub(crate) struct Bucket(u64);
 
 /// The pace of one shard.
-pub struct Pace {
+pub(crate) struct Pace {
     crowding: Arc<Crowding>,
     waits: WaitJudge,
     /// The part of the core that a greedy client gets. `None` if nobody is to be paced.
@@ -49,7 +49,7 @@ pub struct Pace {
 }
 
 impl Pace {
-    pub fn new(crowding: Arc<Crowding>, now: Monotonic) -> Pace {
+    pub(crate) fn new(crowding: Arc<Crowding>, now: Monotonic) -> Pace {
         Pace {
             crowding,
             waits: WaitJudge::default(),
@@ -67,7 +67,7 @@ impl Pace {
 
     /// Reads the CPU time and the waits of the shard's thread, each only if it is needed.
     #[inline]
-    pub fn measure(
+    pub(crate) fn measure(
         &mut self,
         cpu_time: impl FnOnce() -> Duration,
         waits: impl FnOnce() -> ProcessorWaits,
@@ -86,7 +86,7 @@ impl Pace {
 
     /// Drains the buckets until this time.
     #[inline]
-    pub fn set_time(&mut self, now: Monotonic) {
+    pub(crate) fn set_time(&mut self, now: Monotonic) {
         if std::mem::replace(&mut self.now, now) != now {
             let drain = self.drain_nanoseconds();
             let units = now.0.saturating_sub(self.drained_at.0) / drain;
@@ -96,7 +96,7 @@ impl Pace {
     }
 
     /// Decides whether greedy clients pause in the turn that begins. `percent` is the part of the core that each gets then.
-    pub fn begin_turn(&mut self, percent: Option<u64>) {
+    pub(crate) fn begin_turn(&mut self, percent: Option<u64>) {
         self.percent = percent.filter(|percent| (1..100).contains(percent));
         self.is_on = self.percent.is_some()
             && self.crowding.has_both(self.now)
@@ -110,13 +110,13 @@ impl Pace {
 
     /// The units that a client may use at a time while greedy clients pause.
     #[inline]
-    pub fn slice_units(&self) -> u32 {
+    pub(crate) fn slice_units(&self) -> u32 {
         (SLICE_NANOSECONDS / self.unit_nanoseconds) as u32
     }
 
     /// Adds work to a client's bucket, and tells the other shards what kind of client it is.
     #[inline]
-    pub fn charge(&mut self, bucket: &mut Bucket, client: &ClientTotals, units: u32) {
+    pub(crate) fn charge(&mut self, bucket: &mut Bucket, client: &ClientTotals, units: u32) {
         let now = self.now;
         if self.percent.is_none() {
             return;
@@ -150,7 +150,7 @@ impl Pace {
 
     /// The end of a client's pause, if it has to make one while greedy clients pause.
     #[inline]
-    pub fn pause_end(&self, bucket: &Bucket) -> Option<Monotonic> {
+    pub(crate) fn pause_end(&self, bucket: &Bucket) -> Option<Monotonic> {
         let overflow = self.overflow(bucket);
         (overflow > 0).then(|| Monotonic(self.drained_at.0 + overflow * self.drain_nanoseconds()))
     }

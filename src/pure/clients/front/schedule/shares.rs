@@ -36,7 +36,7 @@ const CREDITS_FOR_EACH_FREE_ONE: usize = 7;
 const URGENT_CREDITS_FOR_EACH_FREE_ONE: usize = 15;
 
 /// A client of this shard. It is valid while the client has a connection here, or waits for the sequencer.
-pub type ClientKey = Key;
+pub(crate) type ClientKey = Key;
 
 /// The name of the client that a connection belongs to.
 fn name_of(user: Option<&str>, peer: &Peer) -> Vec<u8> {
@@ -65,7 +65,7 @@ pub(super) struct Share {
 
 /// The shares of all clients.
 #[derive(Default)]
-pub struct Shares {
+pub(crate) struct Shares {
     clients: Slab<Share>,
     by_name: BTreeMap<Arc<[u8]>, ClientKey>,
     turn: u64,
@@ -94,7 +94,7 @@ impl Shares {
     }
 
     /// Adds a connection to its client, which is `user` if there is one.
-    pub fn join(
+    pub(crate) fn join(
         &mut self,
         user: Option<&str>,
         peer: &Peer,
@@ -125,7 +125,7 @@ impl Shares {
     }
 
     /// Takes a connection away from its client.
-    pub fn leave(&mut self, client: ClientKey) {
+    pub(crate) fn leave(&mut self, client: ClientKey) {
         self.clients.get_mut(client).expect("a client with a connection is there").connections -= 1;
         self.forget_if_gone(client);
     }
@@ -186,7 +186,7 @@ impl Shares {
     }
 
     /// True if the client may send an urgent request, for which it has more credits and no window.
-    pub fn has_room_for_urgent(&self, client: ClientKey, link: &SequencerLink) -> bool {
+    pub(crate) fn has_room_for_urgent(&self, client: ClientKey, link: &SequencerLink) -> bool {
         self.clients
             .get(client)
             .is_some_and(|share| self.has_credit(share, link, URGENT_CREDITS_FOR_EACH_FREE_ONE))
@@ -219,17 +219,17 @@ impl Shares {
     }
 
     /// Into how many parts memory is divided so that a connection of this client gets one of them.
-    pub fn parts_of_memory(&self, client: ClientKey) -> usize {
+    pub(crate) fn parts_of_memory(&self, client: ClientKey) -> usize {
         (self.clients.len() * self.clients.get(client).map_or(1, |share| share.connections)).max(1)
     }
 
     /// Takes some of the clients that have proposed since the last call, and two if there were several.
-    pub fn take_writers(&mut self) -> Vec<Arc<[u8]>> {
+    pub(crate) fn take_writers(&mut self) -> Vec<Arc<[u8]>> {
         std::mem::take(&mut self.writers)
     }
 
     /// Decides what is shared until the next call.
-    pub fn adapt(&mut self, is_core_shared: bool, is_log_shared: bool) {
+    pub(crate) fn adapt(&mut self, is_core_shared: bool, is_log_shared: bool) {
         self.is_core_shared = is_core_shared;
         let window = self.quickest.take().map(|quickest| Outstanding {
             requests: WINDOW_PROPOSALS_MIN.max((quickest / PROPOSAL_NANOSECONDS) as usize),

@@ -22,7 +22,7 @@ use etchd_state::credentials::{CredentialJob, CredentialResult};
 use etchd_stdx::types::Revision;
 
 /// Handles an operation that only has to be applied.
-pub fn operate<T: Decode + Default>(
+pub(crate) fn operate<T: Decode + Default>(
     request: &mut Request<'_>,
     operation: impl FnOnce(T) -> AuthOperation,
 ) -> HandlerResult {
@@ -36,11 +36,11 @@ fn propose(mut admitted: Admitted<'_, '_>, operation: AuthOperation) -> HandlerR
     Ok(admitted.propose(entry))
 }
 
-pub fn answer(to: &mut Responder<'_>, revision: Revision, answer: &AuthAnswer) {
+pub(crate) fn answer(to: &mut Responder<'_>, revision: Revision, answer: &AuthAnswer) {
     to.answer(&AuthResponse { header: to.header(revision), answer });
 }
 
-pub fn user_add(request: &mut Request<'_>) -> HandlerResult {
+pub(crate) fn user_add(request: &mut Request<'_>) -> HandlerResult {
     let user: AuthUserAddRequest = decode_request(request.message)?;
     let admitted = request.admit(Wanted::Entry)?;
     if user.options.is_some_and(|options| options.no_password) {
@@ -50,7 +50,7 @@ pub fn user_add(request: &mut Request<'_>) -> HandlerResult {
     Ok(hash_password(admitted, password, AuthOperation::UserAdd(user)))
 }
 
-pub fn change_password(request: &mut Request<'_>) -> HandlerResult {
+pub(crate) fn change_password(request: &mut Request<'_>) -> HandlerResult {
     let change: AuthUserChangePasswordRequest = decode_request(request.message)?;
     let admitted = request.admit(Wanted::Entry)?;
     let password = change.password.clone();
@@ -63,7 +63,7 @@ fn hash_password(admitted: Admitted<'_, '_>, password: Secret, operation: AuthOp
     admitted.compute(CredentialJob::HashPassword { password, cost }, state)
 }
 
-pub fn authenticate(request: &mut Request<'_>) -> HandlerResult {
+pub(crate) fn authenticate(request: &mut Request<'_>) -> HandlerResult {
     let login: AuthenticateRequest = decode_request(request.message)?;
     check_password(request.admit(Wanted::Entry)?, login)
 }
@@ -90,7 +90,11 @@ fn check_password(admitted: Admitted<'_, '_>, request: AuthenticateRequest) -> H
 ///
 /// # Errors
 /// Returns the status that ends the request.
-pub fn handle_job_done(to: &mut Responder<'_>, state: State, result: CredentialResult) -> Result<(), Status> {
+pub(crate) fn handle_job_done(
+    to: &mut Responder<'_>,
+    state: State,
+    result: CredentialResult,
+) -> Result<(), Status> {
     match (state, result) {
         (State::Password(password), CredentialResult::Hashed(hash)) => {
             let NewPassword { admission, mut operation } = *password;
@@ -146,7 +150,7 @@ fn tell_members(to: &mut Responder<'_>, login: Login, token: Secret) -> Result<(
 
 /// Answers a login that all members know of. If users or roles have changed since the password was looked up,
 /// the password is compared again, as in etcd.
-pub fn answer_login(to: &mut Responder<'_>, state: State, revision: Revision, answer: &AuthAnswer) {
+pub(crate) fn answer_login(to: &mut Responder<'_>, state: State, revision: Revision, answer: &AuthAnswer) {
     let State::Login(login) = state else { unreachable!("only logins give tokens") };
     if login.revision != to.view.auth.revision() {
         let Login { admission, request, .. } = *login;

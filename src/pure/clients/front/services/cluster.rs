@@ -16,7 +16,7 @@ use etchd_state::api::responses::{MemberAddResponse, MemberListResponse};
 use etchd_state::api::rpcs::Rpc;
 use etchd_state::api::status;
 
-pub fn member_add(request: &mut Request<'_>) -> HandlerResult {
+pub(crate) fn member_add(request: &mut Request<'_>) -> HandlerResult {
     let MemberAddRequest { mut peer_urls, is_learner } = decode_request(request.message)?;
     if peer_urls.is_empty() || peer_urls.iter().any(|url| urls::parse(url).is_err()) {
         return Err(status::MEMBER_BAD_URLS);
@@ -29,19 +29,19 @@ pub fn member_add(request: &mut Request<'_>) -> HandlerResult {
     change_members(request, kind, id, context::encode(&member))
 }
 
-pub fn member_remove(request: &mut Request<'_>) -> HandlerResult {
+pub(crate) fn member_remove(request: &mut Request<'_>) -> HandlerResult {
     let MemberRemoveRequest { id } = decode_request(request.message)?;
     change_members(request, ConfChangeKind::RemoveNode, id, Vec::new())
 }
 
 /// Like etcd, this takes any text as a URL.
-pub fn member_update(request: &mut Request<'_>) -> HandlerResult {
+pub(crate) fn member_update(request: &mut Request<'_>) -> HandlerResult {
     let MemberUpdateRequest { id, peer_urls } = decode_request(request.message)?;
     let context = context::encode(&Member { id, peer_urls, ..Member::default() });
     change_members(request, ConfChangeKind::UpdateNode, id, context)
 }
 
-pub fn member_promote(request: &mut Request<'_>) -> HandlerResult {
+pub(crate) fn member_promote(request: &mut Request<'_>) -> HandlerResult {
     let MemberPromoteRequest { id } = decode_request(request.message)?;
     // The leader decides about the promotion, and may need the client's token for that.
     let token = request.meta.token().map(|token| String::from_utf8_lossy(token).into_owned());
@@ -62,7 +62,7 @@ fn change_members(
 }
 
 /// Answers a change with the resulting list of members.
-pub fn answer_change(to: &mut Responder<'_>, changed: u64) {
+pub(crate) fn answer_change(to: &mut Responder<'_>, changed: u64) {
     let (header, members) = (to.header(0), &to.view.members[..]);
     let added = members.iter().find(|member| member.id == changed && to.origin.rpc == Rpc::MemberAdd);
     match added.cloned() {
@@ -71,7 +71,7 @@ pub fn answer_change(to: &mut Responder<'_>, changed: u64) {
     }
 }
 
-pub fn member_list(request: &mut Request<'_>) -> HandlerResult {
+pub(crate) fn member_list(request: &mut Request<'_>) -> HandlerResult {
     let MemberListRequest { .. } = decode_request(request.message)?;
     let admitted = request.admit(Wanted::Nothing)?;
     let response = MemberListResponse { header: admitted.header(0), members: &admitted.view.members };
@@ -79,7 +79,7 @@ pub fn member_list(request: &mut Request<'_>) -> HandlerResult {
 }
 
 /// The view that a list of the members needs.
-pub fn freshness_of_list(message: &Bytes, _: usize) -> Freshness {
+pub(crate) fn freshness_of_list(message: &Bytes, _: usize) -> Freshness {
     let is_linearizable = decode::<MemberListRequest>(message).is_ok_and(|request| request.linearizable);
     if is_linearizable { Freshness::Linearizable } else { Freshness::ANY }
 }

@@ -11,12 +11,12 @@ use etchd_state::api::status::{self, Status};
 
 /// The numbers of `etcdserverpb.DowngradeRequest.DowngradeAction`.
 mod action {
-    pub const VALIDATE: i32 = 0;
-    pub const ENABLE: i32 = 1;
-    pub const CANCEL: i32 = 2;
+    pub(crate) const VALIDATE: i32 = 0;
+    pub(crate) const ENABLE: i32 = 1;
+    pub(crate) const CANCEL: i32 = 2;
 }
 
-pub fn downgrade(request: &mut Request<'_>) -> HandlerResult {
+pub(crate) fn downgrade(request: &mut Request<'_>) -> HandlerResult {
     let downgrade: DowngradeRequest = decode_request(request.message)?;
     let wanted = if downgrade.action == action::VALIDATE { Wanted::Nothing } else { Wanted::Entry };
     let mut admitted = request.admit(wanted)?;
@@ -40,7 +40,7 @@ pub fn downgrade(request: &mut Request<'_>) -> HandlerResult {
 }
 
 /// Answers a downgrade that was applied.
-pub fn answer_downgrade(to: &mut Responder<'_>) {
+pub(crate) fn answer_downgrade(to: &mut Responder<'_>) {
     let response = response(to);
     to.answer(&response);
 }
@@ -55,13 +55,13 @@ fn response(to: &Responder<'_>) -> DowngradeResponse {
 
 /// The storage's version in the messages of a snapshot. It goes down with the cluster's, as far as
 /// releases have one.
-pub fn storage_version(to: &Responder<'_>) -> String {
+pub(crate) fn storage_version(to: &Responder<'_>) -> String {
     let cluster = to.view.cluster_version.as_deref().filter(|version| major_minor(version) >= Some((3, 6)));
     cluster.unwrap_or(to.context.config.storage_version).to_owned()
 }
 
 /// The storage's version in the answer to Status. Up to 3.5 the storage had none, and etcd then says 3.5.0.
-pub fn shown_storage_version(to: &Responder<'_>) -> String {
+pub(crate) fn shown_storage_version(to: &Responder<'_>) -> String {
     let is_old =
         to.view.cluster_version.as_deref().and_then(major_minor).is_some_and(|version| version < (3, 6));
     if is_old { "3.5.0".to_owned() } else { storage_version(to) }

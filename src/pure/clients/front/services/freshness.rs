@@ -4,7 +4,7 @@ use etchd_stdx::types::Revision;
 
 /// How new the view has to be on which a request runs.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub enum Freshness {
+pub(crate) enum Freshness {
     /// It has to show everything that any client was told before the request.
     Linearizable,
     /// It should have this revision. With 0 any view will do.
@@ -12,5 +12,5 @@ pub enum Freshness {
 }
 
 impl Freshness {
-    pub const ANY: Freshness = Freshness::Revision(0);
+    pub(crate) const ANY: Freshness = Freshness::Revision(0);
 }

@@ -8,7 +8,7 @@ use etchd_state::api::requests::{EmptyRequest, HealthCheckRequest};
 use etchd_state::api::responses::{HealthCheckResponse, HealthListResponse, ServingStatus};
 use etchd_state::api::status::{self, Status};
 
-pub fn check(request: &mut Request<'_>) -> HandlerResult {
+pub(crate) fn check(request: &mut Request<'_>) -> HandlerResult {
     let check: HealthCheckRequest = decode_request(request.message)?;
     let admitted = request.admit(Wanted::Nothing)?;
     if !check.service.is_empty() {
@@ -17,13 +17,13 @@ pub fn check(request: &mut Request<'_>) -> HandlerResult {
     Ok(admitted.answer(&HealthCheckResponse { status: ServingStatus::Serving }))
 }
 
-pub fn list(request: &mut Request<'_>) -> HandlerResult {
+pub(crate) fn list(request: &mut Request<'_>) -> HandlerResult {
     let EmptyRequest = decode_request(request.message)?;
     Ok(request.admit(Wanted::Nothing)?.answer(&HealthListResponse { server: ServingStatus::Serving }))
 }
 
 /// Sends the state once and leaves the stream open: the state never changes while the server serves.
-pub fn watch(request: &mut Request<'_>) -> HandlerResult {
+pub(crate) fn watch(request: &mut Request<'_>) -> HandlerResult {
     let message = request.message;
     let mut admitted = request.admit(Wanted::Nothing)?;
     let watch: HealthCheckRequest = decode(message).map_err(Status::undecodable_message)?;

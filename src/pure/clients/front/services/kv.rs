@@ -33,7 +33,7 @@ use etchd_stdx::types::Revision;
 use etchd_stdx::work::{Step, Work};
 use etchd_store::mvcc::{KvView, OutOfReach, RangeWalk, RecordRef, Version};
 
-pub fn range(request: &mut Request<'_>) -> HandlerResult {
+pub(crate) fn range(request: &mut Request<'_>) -> HandlerResult {
     super::watch::note_read(&mut request.scope());
     if let Some(get) = GetView::decode(request.message) {
         return get_key(request, get.key);
@@ -78,14 +78,14 @@ fn walk_range(admitted: Admitted<'_, '_>, range: &RangeRequest) -> HandlerResult
 }
 
 /// Looks up the keys of the gets that a client has sent together, so that each does not wait for memory by itself.
-pub fn get_ahead(session: &Session, kv: &KvView, found: &mut VecDeque<(StreamId, Version)>) {
+pub(crate) fn get_ahead(session: &Session, kv: &KvView, found: &mut VecDeque<(StreamId, Version)>) {
     let calls = session.waiting_calls(Rpc::Range as u16);
     let keys = calls.filter_map(|(stream, message)| Some((stream, GetView::decode(message)?.key)));
     kv.get_ahead(keys, |stream, version| found.push_back((stream, version)));
 }
 
 /// The view that a range needs. Undecodable requests are refused by their handlers.
-pub fn freshness_of_range(message: &Bytes, _: usize) -> Freshness {
+pub(crate) fn freshness_of_range(message: &Bytes, _: usize) -> Freshness {
     let of = |serializable, revision| {
         if serializable { Freshness::Revision(revision) } else { Freshness::Linearizable }
     };
@@ -102,7 +102,7 @@ fn resolve_revision(asked: Revision, kv: &KvView) -> Result<Revision, Status> {
 }
 
 /// The status for a revision that can't be read.
-pub fn status_out_of_reach(why: OutOfReach) -> Status {
+pub(crate) fn status_out_of_reach(why: OutOfReach) -> Status {
     match why {
         OutOfReach::Compacted => status::COMPACTED,
         OutOfReach::Future => status::FUTURE_REV,
@@ -110,7 +110,7 @@ pub fn status_out_of_reach(why: OutOfReach) -> Status {
 }
 
 /// Runs a slice of a range. When the range was walked, it is answered at once or part by part.
-pub fn read_range(to: &mut Responder<'_>, call: &mut Call, work: &mut Work) -> Slice {
+pub(crate) fn read_range(to: &mut Responder<'_>, call: &mut Call, work: &mut Work) -> Slice {
     if let State::Range { walk, values, revision } = &mut call.state {
         let Step::Done(found) = walk.step(&to.view.kv, work) else { return Slice::More };
         let response = RangeResponse {
@@ -131,7 +131,7 @@ pub fn read_range(to: &mut Responder<'_>, call: &mut Call, work: &mut Work) -> S
 
 /// Runs a slice of a long answer. The answer begins only when the call has its turn among the connection's
 /// long answers.
-pub fn read_answer(to: &mut Responder<'_>, call: &mut Call, work: &mut Work) -> Slice {
+pub(crate) fn read_answer(to: &mut Responder<'_>, call: &mut Call, work: &mut Work) -> Slice {
     let State::Answering(answer) = &mut call.state else { unreachable!("the call has its answer") };
     if call.has_no_turn && !answer.announced { Slice::More } else { send_answer(to, answer, work) }
 }
@@ -201,7 +201,7 @@ fn capacity_for(records: &[RecordRef]) -> usize {
     SMALL_BYTES + records.iter().map(|record| 8 + copied(record.kv_len())).sum::<usize>()
 }
 
-pub fn range_stream(request: &mut Request<'_>) -> HandlerResult {
+pub(crate) fn range_stream(request: &mut Request<'_>) -> HandlerResult {
     let range: RangeRequest = decode(request.message).map_err(Status::undecodable_message)?;
     validate::validate_range(&range)?;
     validate::validate_range_stream(&range)?;
@@ -213,7 +213,7 @@ pub fn range_stream(request: &mut Request<'_>) -> HandlerResult {
 }
 
 /// Runs a slice of a RangeStream.
-pub fn read_range_stream(to: &mut Responder<'_>, read: &mut StreamRead, work: &mut Work) -> Slice {
+pub(crate) fn read_range_stream(to: &mut Responder<'_>, read: &mut StreamRead, work: &mut Work) -> Slice {
     // A chunk that has begun continues even if the client has no room. If it waited for room, it would have
     // no floor.
     if read.floor().is_none() {
@@ -242,7 +242,7 @@ pub fn read_range_stream(to: &mut Responder<'_>, read: &mut StreamRead, work: &m
     Slice::Done
 }
 
-pub fn put(request: &mut Request<'_>) -> HandlerResult {
+pub(crate) fn put(request: &mut Request<'_>) -> HandlerResult {
     let put = PutView::decode(request.message).map_err(Status::undecodable_request)?;
     validate::validate_put(&put)?;
     let mut admitted = request.admit(Wanted::Entry)?;
@@ -250,7 +250,7 @@ pub fn put(request: &mut Request<'_>) -> HandlerResult {
     Ok(admitted.propose(proposal))
 }
 
-pub fn answer_put(to: &mut Responder<'_>, revision: Revision, previous: Option<RecordRef>) {
+pub(crate) fn answer_put(to: &mut Responder<'_>, revision: Revision, previous: Option<RecordRef>) {
     let header = to.header(revision);
     if previous.is_none() {
         to.answer(&HeaderOnly { header });
@@ -261,7 +261,7 @@ pub fn answer_put(to: &mut Responder<'_>, revision: Revision, previous: Option<R
     answer_records(to, body);
 }
 
-pub fn delete_range(request: &mut Request<'_>) -> HandlerResult {
+pub(crate) fn delete_range(request: &mut Request<'_>) -> HandlerResult {
     let (message, delete): (_, DeleteRangeRequest) = (request.message, decode_request(request.message)?);
     validate::validate_delete_range(&delete)?;
     let mut admitted = request.admit(Wanted::Entry)?;
@@ -269,7 +269,7 @@ pub fn delete_range(request: &mut Request<'_>) -> HandlerResult {
     Ok(admitted.propose(proposal))
 }
 
-pub fn answer_delete_range(
+pub(crate) fn answer_delete_range(
     to: &mut Responder<'_>,
     revision: Revision,
     deleted: i64,
@@ -280,7 +280,7 @@ pub fn answer_delete_range(
     answer_records(to, body);
 }
 
-pub fn txn(request: &mut Request<'_>) -> HandlerResult {
+pub(crate) fn txn(request: &mut Request<'_>) -> HandlerResult {
     let (message, ops_max) = (request.message, request.config().txn_ops_max);
     let txn = decode_txn(message, ops_max)?;
     validate::validate_txn(&txn, ops_max)?;
@@ -303,7 +303,7 @@ pub fn txn(request: &mut Request<'_>) -> HandlerResult {
 }
 
 /// The view that a transaction needs. One that writes runs when it is applied.
-pub fn freshness_of_txn(message: &Bytes, ops_max: usize) -> Freshness {
+pub(crate) fn freshness_of_txn(message: &Bytes, ops_max: usize) -> Freshness {
     let Some(txn) = decode_txn(message, ops_max).ok().filter(validate::is_read_only) else {
         return Freshness::ANY;
     };
@@ -318,7 +318,7 @@ pub fn freshness_of_txn(message: &Bytes, ops_max: usize) -> Freshness {
 }
 
 /// True for a transaction that only reads, and may do so in any view.
-pub fn is_serializable_read(message: &Bytes, ops_max: usize) -> bool {
+pub(crate) fn is_serializable_read(message: &Bytes, ops_max: usize) -> bool {
     decode_txn(message, ops_max)
         .is_ok_and(|txn| validate::is_read_only(&txn) && validate::is_serializable(&txn))
 }
@@ -336,7 +336,7 @@ fn lists_keys(txn: &TxnRequest) -> bool {
 }
 
 /// Runs a slice of a transaction that only reads.
-pub fn read_txn(to: &mut Responder<'_>, call: &mut Call, work: &mut Work) -> Slice {
+pub(crate) fn read_txn(to: &mut Responder<'_>, call: &mut Call, work: &mut Work) -> Slice {
     let State::Txn { run, revision, compact_revision } = &mut call.state else {
         unreachable!("a transaction runs, or has its answer")
     };
@@ -358,7 +358,7 @@ pub fn read_txn(to: &mut Responder<'_>, call: &mut Call, work: &mut Work) -> Sli
 
 /// Answers a transaction that was applied. A long answer is made in the turns of the long reads, so that
 /// other requests do not have to wait for it.
-pub fn answer_txn(to: &mut Responder<'_>, mut response: TxnResponse) {
+pub(crate) fn answer_txn(to: &mut Responder<'_>, mut response: TxnResponse) {
     response.header = to.header(response.header.revision);
     if is_long(&response) {
         let state = State::Answering(Box::new(LongAnswer::of_txn(response)));
@@ -391,7 +391,7 @@ fn answer_short_txn(to: &mut Responder<'_>, response: &TxnResponse) {
     answer_records(to, body);
 }
 
-pub fn compact(request: &mut Request<'_>) -> HandlerResult {
+pub(crate) fn compact(request: &mut Request<'_>) -> HandlerResult {
     let (message, compaction): (_, CompactionRequest) = (request.message, decode_request(request.message)?);
     let mut admitted = request.admit(Wanted::Entry)?;
     let mut proposal =

@@ -23,7 +23,7 @@ use etchd_stdx::types::{LeaseId, Revision};
 /// The approximate number of bytes that the answer to a keepalive takes while it is made.
 const KEEPALIVE_ANSWER_BYTES: usize = 64;
 
-pub fn grant(request: &mut Request<'_>) -> HandlerResult {
+pub(crate) fn grant(request: &mut Request<'_>) -> HandlerResult {
     let mut grant: LeaseGrantRequest = decode_request(request.message)?;
     if grant.id == 0 {
         grant.id = new_id(request);
@@ -34,22 +34,22 @@ pub fn grant(request: &mut Request<'_>) -> HandlerResult {
 }
 
 /// An id for a new lease. It is positive, as in etcd.
-pub fn new_id(request: &mut Request<'_>) -> LeaseId {
+pub(crate) fn new_id(request: &mut Request<'_>) -> LeaseId {
     i64::try_from(request.next_id() & (u64::MAX >> 1)).expect("without the sign bit").max(1)
 }
 
-pub fn answer_grant(to: &mut Responder<'_>, revision: Revision, id: LeaseId, ttl: i64) {
+pub(crate) fn answer_grant(to: &mut Responder<'_>, revision: Revision, id: LeaseId, ttl: i64) {
     to.answer(&LeaseGrantResponse { header: to.header(revision), id, ttl });
 }
 
-pub fn revoke(request: &mut Request<'_>) -> HandlerResult {
+pub(crate) fn revoke(request: &mut Request<'_>) -> HandlerResult {
     let (message, revoke): (_, LeaseRevokeRequest) = (request.message, decode_request(request.message)?);
     let mut admitted = request.admit(Wanted::Entry)?;
     let proposal = admitted.proposal(0, |header| log_payload::encode_raw(header, message, &revoke))?;
     Ok(admitted.propose(proposal))
 }
 
-pub fn time_to_live(request: &mut Request<'_>) -> HandlerResult {
+pub(crate) fn time_to_live(request: &mut Request<'_>) -> HandlerResult {
     let LeaseTimeToLiveRequest { id: lease, keys } = decode_request(request.message)?;
     let wanted = if keys { Wanted::LeaseKeys(lease) } else { Wanted::Nothing };
     let ask = Ask::TimeToLive { lease, with_keys: keys };
@@ -57,7 +57,7 @@ pub fn time_to_live(request: &mut Request<'_>) -> HandlerResult {
     Ok(if keys { admitted.ask_alone(ask, state) } else { admitted.ask_for(ask, state) })
 }
 
-pub fn answer_time_to_live(to: &mut Responder<'_>, state: &State, left: Option<LeaseLeft>) {
+pub(crate) fn answer_time_to_live(to: &mut Responder<'_>, state: &State, left: Option<LeaseLeft>) {
     let State::TimeToLive { lease: id, admission } = state else {
         unreachable!("only LeaseTimeToLive asks what is left of a lease")
     };
@@ -71,23 +71,23 @@ pub fn answer_time_to_live(to: &mut Responder<'_>, state: &State, left: Option<L
     to.answer(&LeaseTimeToLiveResponse { header: to.newest_header(), id: *id, ttl, granted_ttl, keys });
 }
 
-pub fn leases(request: &mut Request<'_>) -> HandlerResult {
+pub(crate) fn leases(request: &mut Request<'_>) -> HandlerResult {
     let EmptyRequest = decode_request(request.message)?;
     Ok(request.admit(Wanted::AllLeases)?.ask_alone(Ask::Leases, |_| State::Asked))
 }
 
-pub fn answer_leases(to: &mut Responder<'_>, ids: &[LeaseId]) {
+pub(crate) fn answer_leases(to: &mut Responder<'_>, ids: &[LeaseId]) {
     to.answer(&LeaseLeasesResponse { header: to.newest_header(), leases: LeaseIds(ids) });
 }
 
 /// Begins a stream of keepalives.
-pub fn open_keepalives(to: &mut Responder<'_>, meta: Meta) -> Key {
+pub(crate) fn open_keepalives(to: &mut Responder<'_>, meta: Meta) -> Key {
     to.connection.renews_leases = true;
     to.open_call(State::KeepAlive { unanswered: 0, half_closed: false, meta })
 }
 
 /// Asks for a renewal; `stream` is the call of the keepalive stream.
-pub fn keep_alive(request: &mut Request<'_>, stream: Key) -> Result<(), Status> {
+pub(crate) fn keep_alive(request: &mut Request<'_>, stream: Key) -> Result<(), Status> {
     let LeaseKeepAliveRequest { id: lease } = decode(request.message).map_err(Status::undecodable_message)?;
     let mut admitted = request.admit(Wanted::Renewal(lease))?;
     if let Some(Call { state: State::KeepAlive { unanswered, .. }, .. }) =
@@ -104,7 +104,7 @@ pub fn keep_alive(request: &mut Request<'_>, stream: Key) -> Result<(), Status> 
 }
 
 /// Answers one keepalive of the stream with this call.
-pub fn answer_keepalive(
+pub(crate) fn answer_keepalive(
     scope: &mut ConnectionScope<'_>,
     stream: Key,
     lease: LeaseId,
@@ -135,7 +135,7 @@ pub fn answer_keepalive(
 
 /// Holds back a stream of keepalives while too many of its answers wait. Returns true if held requests have
 /// to be taken now.
-pub fn pace(scope: &mut ConnectionScope<'_>, stream: Key) -> bool {
+pub(crate) fn pace(scope: &mut ConnectionScope<'_>, stream: Key) -> bool {
     let Some(call) = scope.context.calls.get(stream) else { return false };
     let (stream, State::KeepAlive { unanswered, .. }) = (call.origin.stream, &call.state) else {
         return false;
@@ -148,7 +148,7 @@ pub fn pace(scope: &mut ConnectionScope<'_>, stream: Key) -> bool {
 }
 
 /// Handles the end of a client's keepalives. The stream ends when all of them are answered.
-pub fn half_closed(scope: &mut ConnectionScope<'_>, stream: Key) {
+pub(crate) fn half_closed(scope: &mut ConnectionScope<'_>, stream: Key) {
     let Some(call) = scope.context.calls.get_mut(stream) else { return };
     if let State::KeepAlive { unanswered, half_closed, .. } = &mut call.state {
         *half_closed = true;

@@ -26,7 +26,7 @@ use etchd_store::mvcc::{HashKv, HashWalk, HistoryHash};
 /// The size of an empty database in the answer to Status, which is one page: etcdctl divides by it.
 const EMPTY_BYTES: u64 = 4_096;
 
-pub fn status(request: &mut Request<'_>) -> HandlerResult {
+pub(crate) fn status(request: &mut Request<'_>) -> HandlerResult {
     let EmptyRequest = decode_request(request.message)?;
     let admitted = request.admit(Wanted::Nothing)?;
     let (view, config) = (admitted.view, &admitted.context.config);
@@ -77,7 +77,7 @@ fn signed(bytes: u64) -> i64 {
 }
 
 /// A member that is alone lists its alarms at once. Everything else goes through the log, as in etcd.
-pub fn alarm(request: &mut Request<'_>) -> HandlerResult {
+pub(crate) fn alarm(request: &mut Request<'_>) -> HandlerResult {
     let (message, alarm): (_, AlarmRequest) = (request.message, decode_request(request.message)?);
     let wanted = if alarm.action == action::GET { Wanted::Nothing } else { Wanted::Entry };
     let mut admitted = request.admit(wanted)?;
@@ -98,11 +98,11 @@ pub fn alarm(request: &mut Request<'_>) -> HandlerResult {
     }
 }
 
-pub fn answer_alarms(to: &mut Responder<'_>, alarms: &[AlarmMember]) {
+pub(crate) fn answer_alarms(to: &mut Responder<'_>, alarms: &[AlarmMember]) {
     to.answer(&AlarmResponse { header: to.newest_header(), alarms });
 }
 
-pub fn hash(request: &mut Request<'_>) -> HandlerResult {
+pub(crate) fn hash(request: &mut Request<'_>) -> HandlerResult {
     let EmptyRequest = decode_request(request.message)?;
     let admitted = request.admit(Wanted::Nothing)?;
     let kv = &admitted.view.kv;
@@ -110,7 +110,7 @@ pub fn hash(request: &mut Request<'_>) -> HandlerResult {
     Ok(admitted.read(State::Hash { walk: Box::new(HashWalk::new(kv, revision)), revision }))
 }
 
-pub fn hash_kv(request: &mut Request<'_>) -> HandlerResult {
+pub(crate) fn hash_kv(request: &mut Request<'_>) -> HandlerResult {
     let HashKvRequest { revision } = decode_request(request.message)?;
     let admitted = request.admit(Wanted::Nothing)?;
     let view = admitted.view;
@@ -126,7 +126,12 @@ pub fn hash_kv(request: &mut Request<'_>) -> HandlerResult {
 }
 
 /// Runs a slice of Hash or HashKV.
-pub fn read_hash(to: &mut Responder<'_>, walk: &mut HashWalk, revision: Revision, work: &mut Work) -> Slice {
+pub(crate) fn read_hash(
+    to: &mut Responder<'_>,
+    walk: &mut HashWalk,
+    revision: Revision,
+    work: &mut Work,
+) -> Slice {
     let Step::Done(hash) = walk.step(&to.view.kv, work) else { return Slice::More };
     let header = to.header(revision);
     if to.origin.rpc == Rpc::Hash {
@@ -153,7 +158,7 @@ fn digest(hash_kv: u32, view: &View) -> u32 {
 }
 
 /// Begins a snapshot, whose parts are made when the short answers are on their way.
-pub fn snapshot(request: &mut Request<'_>) -> HandlerResult {
+pub(crate) fn snapshot(request: &mut Request<'_>) -> HandlerResult {
     let EmptyRequest = decode(request.message).map_err(Status::undecodable_message)?;
     let mut admitted = request.admit(Wanted::Nothing)?;
     if !admitted.connection.may_make(1) {
@@ -167,7 +172,7 @@ pub fn snapshot(request: &mut Request<'_>) -> HandlerResult {
 }
 
 /// Runs a slice of a snapshot.
-pub fn read_snapshot(to: &mut Responder<'_>, read: &mut SnapshotRead, work: &mut Work) -> Slice {
+pub(crate) fn read_snapshot(to: &mut Responder<'_>, read: &mut SnapshotRead, work: &mut Work) -> Slice {
     read.is_waiting = to.connection.session.stream_room(to.origin.stream) == 0;
     if read.is_waiting {
         return to.wait_for_room();
@@ -191,12 +196,12 @@ fn send_blob(to: &mut Responder<'_>, version: &str, blob: Vec<u8>, remaining_byt
     to.connection.session.send_message_pieces(to.origin.stream, pieces);
 }
 
-pub fn defragment(request: &mut Request<'_>) -> HandlerResult {
+pub(crate) fn defragment(request: &mut Request<'_>) -> HandlerResult {
     let EmptyRequest = decode_request(request.message)?;
     Ok(request.admit(Wanted::Nothing)?.ask(Ask::Defragment, State::Asked))
 }
 
-pub fn move_leader(request: &mut Request<'_>) -> HandlerResult {
+pub(crate) fn move_leader(request: &mut Request<'_>) -> HandlerResult {
     let MoveLeaderRequest { target_id } = decode_request(request.message)?;
     Ok(request.admit(Wanted::Entry)?.ask(Ask::MoveLeader(MemberId(target_id)), State::Asked))
 }

@@ -6,22 +6,22 @@
 //! Always true: each table names every case, so that the compiler reports a new one that is missing.
 //! Not here: Lock and Election (`locks`), when a request runs (`run`), and when a read gets its slice (`reads`).
 
-pub mod auth;
-pub mod cluster;
+pub(crate) mod auth;
+pub(crate) mod cluster;
 mod downgrade;
 mod freshness;
-pub mod health;
-pub mod kv;
-pub mod lease;
-pub mod maintenance;
-pub mod settings;
+pub(crate) mod health;
+pub(crate) mod kv;
+pub(crate) mod lease;
+pub(crate) mod maintenance;
+pub(crate) mod settings;
 mod shadow;
 mod usage;
-pub mod watch;
+pub(crate) mod watch;
 
 use bytes::Bytes;
 
-pub use freshness::Freshness;
+pub(crate) use freshness::Freshness;
 
 use super::calls::{Call, Slice, State};
 use super::locks::contest::{self, without_code};
@@ -39,7 +39,7 @@ use etchd_stdx::slab::Key;
 use etchd_stdx::work::Work;
 
 /// The handler of an RPC.
-pub enum Handler {
+pub(crate) enum Handler {
     /// The RPC has one request message.
     Call(fn(&mut Request<'_>) -> HandlerResult),
     /// The RPC has one request message, and may be a read that needs a newer view. The second function decides this
@@ -51,7 +51,7 @@ pub enum Handler {
 }
 
 /// The table of handlers.
-pub fn handler(rpc: Rpc) -> Handler {
+pub(crate) fn handler(rpc: Rpc) -> Handler {
     use Handler::{Call, Read, Stream};
     match rpc {
         Rpc::Range => Read(kv::range, kv::freshness_of_range),
@@ -123,7 +123,7 @@ pub fn handler(rpc: Rpc) -> Handler {
 }
 
 /// Answers a call with the reply of the sequencer.
-pub fn answer(to: &mut Responder<'_>, state: &mut State, reply: Reply) {
+pub(crate) fn answer(to: &mut Responder<'_>, state: &mut State, reply: Reply) {
     match (state, reply) {
         (State::InnerTxn, reply) => contest::answer_change(to, reply),
         (_, Reply::Refused(refusal)) => to.end(&refusal.status()),
@@ -170,7 +170,7 @@ fn answer_outcome(to: &mut Responder<'_>, outcome: Outcome) {
 }
 
 /// Runs a slice of a call that reads. The last slice answers the call.
-pub fn read(to: &mut Responder<'_>, call: &mut Call, work: &mut Work) -> Slice {
+pub(crate) fn read(to: &mut Responder<'_>, call: &mut Call, work: &mut Work) -> Slice {
     let slice = match &mut call.state {
         State::Range { .. } => kv::read_range(to, call, work),
         State::Txn { .. } => kv::read_txn(to, call, work),
@@ -204,7 +204,7 @@ pub fn read(to: &mut Responder<'_>, call: &mut Call, work: &mut Work) -> Slice {
 }
 
 /// Continues a contender or an observer that has waited for a turn in which the sequencer takes requests.
-pub fn resume(to: &mut Responder<'_>, state: State) {
+pub(crate) fn resume(to: &mut Responder<'_>, state: State) {
     match state {
         State::Contender(call) => steps::resume(to, call),
         State::Observer(observer) => election::watch(to, observer),
@@ -213,7 +213,7 @@ pub fn resume(to: &mut Responder<'_>, state: State) {
 }
 
 /// Handles messages of the watch hub for a call.
-pub fn deliver(scope: &mut ConnectionScope<'_>, call: Key) {
+pub(crate) fn deliver(scope: &mut ConnectionScope<'_>, call: Key) {
     match scope.context.calls.get(call).map(|call| &call.state) {
         Some(State::Contender(_)) => steps::wake(scope, call),
         Some(State::Observer(_)) => election::deliver(scope, call),

@@ -8,7 +8,7 @@ use etchd_state::api::codec::{Encode, decode_request};
 use etchd_state::api::requests::SettingsMessage;
 use etchd_state::api::responses::HeaderOnly;
 
-pub fn change(request: &mut Request<'_>) -> HandlerResult {
+pub(crate) fn change(request: &mut Request<'_>) -> HandlerResult {
     let message: SettingsMessage = decode_request(request.message)?;
     let admitted = request.admit(Wanted::Nothing)?;
     let connection = &admitted.connection;
@@ -20,7 +20,7 @@ pub fn change(request: &mut Request<'_>) -> HandlerResult {
 }
 
 /// Answers with all settings that apply now.
-pub fn answer(to: &mut Responder<'_>) {
+pub(crate) fn answer(to: &mut Responder<'_>) {
     let header = HeaderOnly { header: to.newest_header() };
     to.answer(&Answer(header, SettingsMessage::from(&to.view.settings)));
 }

@@ -10,7 +10,7 @@ use etchd_state::api::requests::EmptyRequest;
 use etchd_state::api::responses::Body;
 use etchd_state::shadow::ShadowReport;
 
-pub fn report(request: &mut Request<'_>) -> HandlerResult {
+pub(crate) fn report(request: &mut Request<'_>) -> HandlerResult {
     let EmptyRequest = decode_request(request.message)?;
     let mut admitted = request.admit(Wanted::Nothing)?;
     let view = admitted.view;

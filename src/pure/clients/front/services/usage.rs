@@ -17,7 +17,7 @@ use etchd_stdx::work::{Step, Work};
 /// Units of work for adding up the periods of a report.
 const REPORT_UNITS: u32 = 2_000;
 
-pub fn top(request: &mut Request<'_>) -> HandlerResult {
+pub(crate) fn top(request: &mut Request<'_>) -> HandlerResult {
     let TopRequest { window } = decode(request.message)?;
     let mut admitted = request.admit(Wanted::Nothing)?;
     let (window, _) =
@@ -61,7 +61,7 @@ pub(super) fn members(view: &View) -> Vec<ListedMember> {
     listed.collect()
 }
 
-pub fn size(request: &mut Request<'_>) -> HandlerResult {
+pub(crate) fn size(request: &mut Request<'_>) -> HandlerResult {
     let size = decode(request.message)?;
     let admitted = request.admit(Wanted::Nothing)?;
     let walk = SizeWalk::new(size, admitted.view.kv.revision());
@@ -69,7 +69,7 @@ pub fn size(request: &mut Request<'_>) -> HandlerResult {
 }
 
 /// Runs a slice of Size.
-pub fn read_size(to: &mut Responder<'_>, walk: &mut SizeWalk, work: &mut Work) -> Slice {
+pub(crate) fn read_size(to: &mut Responder<'_>, walk: &mut SizeWalk, work: &mut Work) -> Slice {
     let Step::Done(response) = walk.step(&to.view.kv, work) else { return Slice::More };
     answer(to, &response);
     Slice::Done

@@ -20,10 +20,10 @@ const COPIED_BYTES_MAX: usize = 64 * 1024;
 /// A watch stream gets more messages when its session holds less than this part of the stream's bound. A
 /// stalled stream then holds few copies, and a stream that is read still has some messages while others are
 /// sent.
-pub const REFILL_PARTS: usize = 8;
+pub(crate) const REFILL_PARTS: usize = 8;
 
 /// Begins a stream of watches.
-pub fn open(to: &mut Responder<'_>, meta: Meta) -> Key {
+pub(crate) fn open(to: &mut Responder<'_>, meta: Meta) -> Key {
     let hub_stream = to.context.watches.open(to.context.now);
     let watches = Box::new(WatchHolding::new(to.connection.memory.client()));
     let call = to.open_call(State::Watch { hub_stream, meta, watches });
@@ -32,7 +32,7 @@ pub fn open(to: &mut Responder<'_>, meta: Meta) -> Key {
 }
 
 /// Handles a message of the watch stream with this call.
-pub fn handle_message(request: &mut Request<'_>, call: Key) -> Result<(), Status> {
+pub(crate) fn handle_message(request: &mut Request<'_>, call: Key) -> Result<(), Status> {
     let message: WatchRequest = decode(request.message).map_err(Status::undecodable_message)?;
     let Some(hub_stream) = stream_of(&request.scope(), call) else { return Ok(()) };
     // Clients may always cancel their own watches, and request their progress.
@@ -66,7 +66,7 @@ pub fn handle_message(request: &mut Request<'_>, call: Key) -> Result<(), Status
 
 /// Tells the hub of a read, if the connection has lately requested progress.
 #[inline]
-pub fn note_read(scope: &mut ConnectionScope<'_>) {
+pub(crate) fn note_read(scope: &mut ConnectionScope<'_>) {
     if let Some(stream) = scope.connection.progress_asker
         && !scope.context.watches.hub.note_read(stream, &scope.view.kv)
     {
@@ -119,7 +119,7 @@ fn count_watch(request: &mut Request<'_>, key: &[u8]) -> Result<(), String> {
 
 /// Sends the messages of a watch stream, and then holds back its requests while answers to them wait. Events
 /// have a bound of their own.
-pub fn deliver_and_pace(scope: &mut ConnectionScope<'_>, call: Key) {
+pub(crate) fn deliver_and_pace(scope: &mut ConnectionScope<'_>, call: Key) {
     let has_room = deliver(scope, call);
     let Some(hub_stream) = stream_of(scope, call) else { return };
     let Some(call) = scope.context.calls.get(call) else { return };
@@ -130,7 +130,7 @@ pub fn deliver_and_pace(scope: &mut ConnectionScope<'_>, call: Key) {
 
 /// Sends the messages of a watch stream for as long as its client has room. Returns false if there is no room
 /// left. The session then reports when there is some.
-pub fn deliver(scope: &mut ConnectionScope<'_>, call: Key) -> bool {
+pub(crate) fn deliver(scope: &mut ConnectionScope<'_>, call: Key) -> bool {
     let ConnectionScope { context, connection, view } = scope;
     let Some(Call { origin, state: State::Watch { hub_stream, .. }, .. }) = context.calls.get(call) else {
         return true;

@@ -47,8 +47,8 @@ impl Scene {
     fn tick(&mut self, is_crowded: bool) {
         let (world, waits) = (&mut self.world, &mut self.waits);
         world.now = world.now + MILLISECOND;
-        waits.nanoseconds = waits.nanoseconds + u64::from(is_crowded) * 500_000;
-        waits.count = waits.count + 1;
+        waits.nanoseconds += u64::from(is_crowded) * 500_000;
+        waits.count += 1;
         world.front.read_machine(
             || 0,
             || Duration::from_nanos(world.now.0 * 1_000),

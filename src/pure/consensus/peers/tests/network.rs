@@ -23,7 +23,7 @@ enum Event {
 /// One end of a connection: the index of the member, and the connection's id there.
 type End = (usize, ConnectionId);
 
-pub struct Network {
+pub(crate) struct Network {
     pub now: Monotonic,
     pub members: Vec<Peers>,
     /// The effects of each member, except for those that concern connections.
@@ -59,21 +59,21 @@ pub struct Network {
     prng: Prng,
 }
 
-pub const LATENCY: Duration = Duration::from_micros(300);
+pub(crate) const LATENCY: Duration = Duration::from_micros(300);
 
-pub fn url(member: usize) -> String {
+pub(crate) fn url(member: usize) -> String {
     format!("http://m{member}:2380")
 }
 
-pub fn id(member: usize) -> MemberId {
+pub(crate) fn id(member: usize) -> MemberId {
     MemberId(0xa0 + member as u64)
 }
 
-pub fn contact(member: usize) -> Contact {
+pub(crate) fn contact(member: usize) -> Contact {
     Contact { id: id(member), urls: vec![url(member)] }
 }
 
-pub fn config(member: usize) -> Config {
+pub(crate) fn config(member: usize) -> Config {
     Config {
         member: id(member),
         cluster: 0xc1,
@@ -87,7 +87,7 @@ pub fn config(member: usize) -> Config {
 
 impl Network {
     /// Makes members that know each other.
-    pub fn new(members: usize, seed: u64) -> Network {
+    pub(crate) fn new(members: usize, seed: u64) -> Network {
         let mut network = Network {
             now: Monotonic(1),
             members: (0..members).map(|member| Peers::new(config(member))).collect(),
@@ -118,7 +118,7 @@ impl Network {
     }
 
     /// Lets time pass.
-    pub fn run(&mut self, duration: Duration) {
+    pub(crate) fn run(&mut self, duration: Duration) {
         let end = self.now + duration;
         loop {
             for member in 0..self.members.len() {
@@ -145,7 +145,7 @@ impl Network {
     }
 
     /// Ends a member's process. The kernel closes its connections.
-    pub fn stop(&mut self, member: usize) {
+    pub(crate) fn stop(&mut self, member: usize) {
         self.stopped.insert(member);
         let theirs: Vec<End> = self.other_end.keys().copied().filter(|end| end.0 == member).collect();
         for end in theirs {
@@ -157,13 +157,13 @@ impl Network {
         self.members[member].core.connections.last_id = old.core.connections.last_id;
     }
 
-    pub fn start(&mut self, member: usize, members: &[Contact]) {
+    pub(crate) fn start(&mut self, member: usize, members: &[Contact]) {
         self.stopped.remove(&member);
         self.members[member].set_members(self.now, members, &[]);
     }
 
     /// Returns the messages that a member received.
-    pub fn delivered(&self, member: usize) -> Vec<Message> {
+    pub(crate) fn delivered(&self, member: usize) -> Vec<Message> {
         let delivered = self.told[member].iter().filter_map(|(_, effect)| match effect {
             Effect::Deliver(message) => Some(message.clone()),
             _ => None,
@@ -171,7 +171,7 @@ impl Network {
         delivered.collect()
     }
 
-    pub fn was_told(&self, member: usize, effect: &Effect) -> bool {
+    pub(crate) fn was_told(&self, member: usize, effect: &Effect) -> bool {
         self.told[member].iter().any(|(_, told)| told == effect)
     }
 
@@ -216,13 +216,13 @@ impl Network {
     }
 
     /// Reports that the disk has written everything that was received of a snapshot.
-    pub fn keep(&mut self, member: usize) {
+    pub(crate) fn keep(&mut self, member: usize) {
         for (connection, bytes) in std::mem::take(&mut self.unkept) {
             self.members[member].handle_snapshot_kept(self.now, connection, bytes);
         }
     }
 
-    pub fn answer(&mut self, member: usize, request: PeerRequest, question: &Question) {
+    pub(crate) fn answer(&mut self, member: usize, request: PeerRequest, question: &Question) {
         let answer = self.reply(member, question);
         self.members[member].answer(self.now, request, &answer);
     }

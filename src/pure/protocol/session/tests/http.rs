@@ -86,8 +86,8 @@ fn a_long_body_is_admitted_up_to_the_bound() {
             let part = FRAME_BYTES_MAX.min(announced - sent);
             assert!(part <= window, "the window stays closed after {sent} bytes");
             client.send(&data(stream, sent + part == announced, &vec![b'x'; part]));
-            sent = sent + part;
-            window = window - part;
+            sent += part;
+            window -= part;
             let updates = client.received();
             let updates = updates.iter().filter(|f| f.kind == kind::WINDOW_UPDATE && f.stream == stream);
             window += updates

@@ -152,32 +152,32 @@ pub struct Refused {
 /// The meaning of a field for gRPC. Together with data from the field's value it forms the application's tag
 /// of 24 bits.
 mod mark {
-    pub const NONE: u32 = 0;
-    pub const PATH: u32 = 1;
-    pub const PATH_UNKNOWN_METHOD: u32 = 2;
-    pub const PATH_UNKNOWN_SERVICE: u32 = 3;
-    pub const PATH_MALFORMED: u32 = 4;
-    pub const METHOD: u32 = 5;
-    pub const METHOD_POST: u32 = 6;
-    pub const CONTENT_TYPE: u32 = 7;
-    pub const CONTENT_TYPE_SUBTYPE: u32 = 8;
-    pub const CONTENT_TYPE_INVALID: u32 = 9;
-    pub const ENCODING_IDENTITY: u32 = 10;
-    pub const ENCODING_GZIP: u32 = 11;
-    pub const ENCODING_OTHER: u32 = 12;
-    pub const TIMEOUT: u32 = 13;
-    pub const REQUIRE_LEADER: u32 = 14;
-    pub const REQUIRE_LEADER_OTHER: u32 = 15;
-    pub const CLIENT_VERSION: u32 = 16;
-    pub const TOKEN: u32 = 17;
-    pub const AUTHORIZATION: u32 = 18;
-    pub const VIA_GATEWAY: u32 = 19;
-    pub const AUTHORITY: u32 = 20;
-    pub const HOST: u32 = 21;
-    pub const BINARY_INVALID: u32 = 22;
-    pub const TRACE_PARENT: u32 = 23;
-    pub const TRACE_STATE: u32 = 24;
-    pub const FORWARDED: u32 = 25;
+    pub(crate) const NONE: u32 = 0;
+    pub(crate) const PATH: u32 = 1;
+    pub(crate) const PATH_UNKNOWN_METHOD: u32 = 2;
+    pub(crate) const PATH_UNKNOWN_SERVICE: u32 = 3;
+    pub(crate) const PATH_MALFORMED: u32 = 4;
+    pub(crate) const METHOD: u32 = 5;
+    pub(crate) const METHOD_POST: u32 = 6;
+    pub(crate) const CONTENT_TYPE: u32 = 7;
+    pub(crate) const CONTENT_TYPE_SUBTYPE: u32 = 8;
+    pub(crate) const CONTENT_TYPE_INVALID: u32 = 9;
+    pub(crate) const ENCODING_IDENTITY: u32 = 10;
+    pub(crate) const ENCODING_GZIP: u32 = 11;
+    pub(crate) const ENCODING_OTHER: u32 = 12;
+    pub(crate) const TIMEOUT: u32 = 13;
+    pub(crate) const REQUIRE_LEADER: u32 = 14;
+    pub(crate) const REQUIRE_LEADER_OTHER: u32 = 15;
+    pub(crate) const CLIENT_VERSION: u32 = 16;
+    pub(crate) const TOKEN: u32 = 17;
+    pub(crate) const AUTHORIZATION: u32 = 18;
+    pub(crate) const VIA_GATEWAY: u32 = 19;
+    pub(crate) const AUTHORITY: u32 = 20;
+    pub(crate) const HOST: u32 = 21;
+    pub(crate) const BINARY_INVALID: u32 = 22;
+    pub(crate) const TRACE_PARENT: u32 = 23;
+    pub(crate) const TRACE_STATE: u32 = 24;
+    pub(crate) const FORWARDED: u32 = 25;
 }
 /// The number of bits below the mark. They contain the number of the RPC and its kind.
 const DATA_BITS: u32 = 18;

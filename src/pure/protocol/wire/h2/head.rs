@@ -11,15 +11,15 @@ pub const APP_TAG_MAX: u32 = 0x00ff_ffff;
 
 /// The rules of HTTP/2 for a single field.
 mod rule {
-    pub const REGULAR: u8 = 0;
-    pub const METHOD: u8 = 1;
-    pub const METHOD_CONNECT: u8 = 2;
-    pub const SCHEME: u8 = 3;
-    pub const PATH: u8 = 4;
-    pub const AUTHORITY: u8 = 5;
-    pub const CONTENT_LENGTH: u8 = 6;
+    pub(crate) const REGULAR: u8 = 0;
+    pub(crate) const METHOD: u8 = 1;
+    pub(crate) const METHOD_CONNECT: u8 = 2;
+    pub(crate) const SCHEME: u8 = 3;
+    pub(crate) const PATH: u8 = 4;
+    pub(crate) const AUTHORITY: u8 = 5;
+    pub(crate) const CONTENT_LENGTH: u8 = 6;
     /// The field makes the request malformed, wherever it is.
-    pub const FORBIDDEN: u8 = 7;
+    pub(crate) const FORBIDDEN: u8 = 7;
 }
 
 /// Checks the fields of one block and passes them on to `sink`.

@@ -348,8 +348,8 @@ impl<T: Default> Connection<T> {
         while left > 0 && (frames == 0 || out.message_bytes() <= left) {
             let bytes = out.message_bytes().min(left);
             freed += out.send_frame(stream.id, bytes, ends_with_data && bytes == out.bytes, transmit);
-            left = left - bytes;
-            frames = frames + 1;
+            left -= bytes;
+            frames += 1;
         }
         let (length, finished) = (length - left, out.bytes == 0);
         let end = finished && ends_with_data;

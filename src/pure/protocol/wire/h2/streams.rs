@@ -108,8 +108,8 @@ impl Outbound {
         is_last: bool,
         transmit: &mut Transmit,
     ) -> usize {
-        self.sent = self.sent + length;
-        self.bytes = self.bytes - length;
+        self.sent += length;
+        self.bytes -= length;
         if self.message_starts.front() == Some(&self.sent) {
             self.message_starts.pop_front();
         }
@@ -130,12 +130,12 @@ impl Outbound {
             if let Some(piece) = referenced {
                 transmit.reference(piece.slice(start..end));
             }
-            left = left - (end - start);
+            left -= end - start;
             self.front_sent = end;
             if end == piece_end
                 && let Some(piece) = self.queue.pop_front()
             {
-                freed = freed + memory_of(&piece);
+                freed += memory_of(&piece);
                 self.front_sent = 0;
             }
         }

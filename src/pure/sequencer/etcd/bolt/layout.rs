@@ -66,7 +66,7 @@ pub(super) enum Root {
 
 impl Root {
     /// Bytes of the value that the bucket of buckets has for this bucket.
-    pub fn value_bytes(self) -> usize {
+    pub(crate) fn value_bytes(self) -> usize {
         match self {
             Root::Page(_) => BUCKET_HEADER_BYTES,
             Root::Inline(leaf) => BUCKET_HEADER_BYTES + leaf,
@@ -92,17 +92,22 @@ struct Branch<K> {
 }
 
 impl<K: Key> Packer<K> {
-    pub fn new() -> Packer<K> {
+    pub(crate) fn new() -> Packer<K> {
         Packer { next_page: META_PAGES, first: None, leaf_bytes: PAGE_HEADER_BYTES, branches: Vec::new() }
     }
 
     /// The number of pages so far.
-    pub fn pages(&self) -> u64 {
+    pub(crate) fn pages(&self) -> u64 {
         self.next_page
     }
 
     /// Adds the next pair. Gives the pages that are complete without it, in the order of their numbers.
-    pub fn add(&mut self, key: impl FnOnce() -> K, key_bytes: usize, value_bytes: usize) -> Vec<Page<K>> {
+    pub(crate) fn add(
+        &mut self,
+        key: impl FnOnce() -> K,
+        key_bytes: usize,
+        value_bytes: usize,
+    ) -> Vec<Page<K>> {
         let mut complete = Vec::new();
         let bytes = ELEMENT_BYTES + key_bytes + value_bytes;
         // A leaf continues on a further page if its last page would otherwise stay largely empty.
@@ -120,7 +125,7 @@ impl<K: Key> Packer<K> {
     }
 
     /// Ends the current bucket. If its pairs are few, they need no page.
-    pub fn end(&mut self) -> (Root, Vec<Page<K>>) {
+    pub(crate) fn end(&mut self) -> (Root, Vec<Page<K>>) {
         if self.branches.is_empty() && self.leaf_bytes <= PAGE_BYTES / 4 {
             self.first = None;
             return (Root::Inline(std::mem::replace(&mut self.leaf_bytes, PAGE_HEADER_BYTES)), Vec::new());
@@ -131,7 +136,7 @@ impl<K: Key> Packer<K> {
 
     /// Ends the current bucket. Gives the page that leads to all its pairs, and the last pages that are
     /// now complete.
-    pub fn end_in_pages(&mut self) -> (u64, Vec<Page<K>>) {
+    pub(crate) fn end_in_pages(&mut self) -> (u64, Vec<Page<K>>) {
         let mut complete = Vec::new();
         let first = self.first.take();
         let mut root = self.end_leaf(&mut complete);

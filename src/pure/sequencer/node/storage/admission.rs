@@ -70,7 +70,7 @@ pub(super) struct Prospects {
 /// The reservations for other members, and the requests that wait. [`Requests`](crate::node::requests::Requests) has this member's
 /// own reservations.
 #[derive(Default)]
-pub struct Admission {
+pub(crate) struct Admission {
     /// The index of the last entry of each forwarded message, with its bytes, and the sum of those.
     forwarded: VecDeque<(LogIndex, u64)>,
     forwarded_bytes: u64,

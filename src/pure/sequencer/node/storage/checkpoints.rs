@@ -25,7 +25,7 @@ const PART_IN_PAUSE: u64 = 8;
 /// The checkpoints of a member. They are made one after the other. Each begins when the log has grown enough
 /// since the last one began, when a burst of writes has ended, or when files have become useless. Without requests there
 /// are none, so that an idle member does not use its disk.
-pub struct Checkpoints {
+pub(crate) struct Checkpoints {
     writer: Checkpointer,
     /// The state of the checkpoint that has begun, until the log has its last entry. A start needs the log to reach that far.
     taken: Option<Snapshot>,
@@ -86,7 +86,7 @@ impl Checkpoints {
     }
 
     /// Requests a checkpoint soon.
-    pub fn want(&mut self) {
+    pub(crate) fn want(&mut self) {
         self.is_wanted = true;
     }
 

@@ -9,7 +9,7 @@ use etchd_store::mvcc::Store;
 /// The cleaning of the key space.
 ///
 /// Always true: `cleaned_to` never decreases and is at most the compact revision.
-pub struct Cleaner {
+pub(crate) struct Cleaner {
     /// Everything that no reader from this revision on needs was removed.
     cleaned_to: Revision,
     /// The pass that has begun.
@@ -60,7 +60,7 @@ impl Cleaner {
     }
 
     /// Lets the client wait until all dead records are removed.
-    pub fn defragment(&mut self, ticket: Ticket) {
+    pub(crate) fn defragment(&mut self, ticket: Ticket) {
         self.defragments.push(ticket);
     }
 
@@ -90,12 +90,12 @@ impl Cleaner {
     }
 
     /// True if everything dead has to be removed because a client or the quota waits for it.
-    pub fn is_forced(&self) -> bool {
+    pub(crate) fn is_forced(&self) -> bool {
         self.room_demanded || !self.defragments.is_empty()
     }
 
     /// True if a pass has begun and has not ended.
-    pub fn is_in_pass(&self) -> bool {
+    pub(crate) fn is_in_pass(&self) -> bool {
         self.pass.is_some()
     }
 

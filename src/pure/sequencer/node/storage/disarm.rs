@@ -35,7 +35,7 @@ impl Disarm {
         ids.find(|id| *id == core.config.member_id || is_orphan(id))
     }
 
-    pub fn turn(&mut self, core: &mut Core, cleaner: &mut Cleaner) {
+    pub(crate) fn turn(&mut self, core: &mut Core, cleaner: &mut Cleaner) {
         let Some(member_id) = Disarm::alarm(core) else {
             *self = Disarm::default();
             return;

@@ -16,7 +16,7 @@ pub(super) const IDLE_BATCH_AFTER: Duration = Duration::from_secs(1);
 const SEGMENT_RETRY: Duration = Duration::from_secs(1);
 
 /// The writer of the log, with its timers.
-pub struct Log {
+pub(crate) struct Log {
     pub(super) writer: Writer,
     /// The time at which the write began that is under way.
     writing_since: Option<Monotonic>,
@@ -34,7 +34,7 @@ impl Log {
     }
 
     /// Does what is due.
-    pub fn turn(&mut self, core: &Core) {
+    pub(crate) fn turn(&mut self, core: &Core) {
         if self.retry_segment_at.take_if(|at| *at <= core.now).is_some() {
             self.writer.retry_segment();
         }
@@ -50,7 +50,7 @@ impl Log {
     }
 
     /// Adds what Raft wants to have on the disk. While the disk is not far behind, a slow write holds up no client.
-    pub fn append(&mut self, core: &mut Core, persist: Persist) {
+    pub(crate) fn append(&mut self, core: &mut Core, persist: Persist) {
         self.writer.append(persist.ticket, Some(persist.hard_state), persist.entries);
         // A checkpoint waits for the entries that were applied, so these must not wait for the room that a checkpoint makes.
         if self.writer.has_place_for_pending(APPLY_LEAD_BYTES_MAX) {
@@ -94,14 +94,14 @@ impl Log {
     }
 
     /// The next write. Returns `None` if there is nothing to write, or if another write has not ended.
-    pub fn poll_write(&mut self, buffer: &mut impl BatchBuffer, now: Monotonic) -> Option<WriteBatch> {
+    pub(crate) fn poll_write(&mut self, buffer: &mut impl BatchBuffer, now: Monotonic) -> Option<WriteBatch> {
         let write = self.writer.poll_write(buffer)?;
         self.writing_since = Some(now);
         Some(write)
     }
 
     /// The time at which the write began that is under way.
-    pub fn writing_since(&self) -> Option<Monotonic> {
+    pub(crate) fn writing_since(&self) -> Option<Monotonic> {
         self.writing_since
     }
 
@@ -114,7 +114,7 @@ impl Log {
     ///
     /// # Panics
     /// Panics if the write was short. That has to be reported as a failure.
-    pub fn written(&mut self, token: u64, bytes: usize, now: Monotonic) -> Persisted {
+    pub(crate) fn written(&mut self, token: u64, bytes: usize, now: Monotonic) -> Persisted {
         self.writing_since = None;
         self.written_at = Some(now);
         self.idle_since = Some(now);
@@ -125,13 +125,13 @@ impl Log {
     ///
     /// # Errors
     /// Always returns an error, unless a test has injected a bug.
-    pub fn write_failed(&mut self, token: u64) -> Result<Persisted, Poisoned> {
+    pub(crate) fn write_failed(&mut self, token: u64) -> Result<Persisted, Poisoned> {
         self.writer.handle_write_failed(token)
     }
 
     /// Makes the next write prove that all writes before it were durable, if none does yet. Returns true
     /// until this write is on disk.
-    pub fn prove_end(&mut self) -> bool {
+    pub(crate) fn prove_end(&mut self) -> bool {
         let is_due = self.writer.needs_idle_batch();
         self.writer.idle_batch();
         is_due || self.writer.write_token().is_some()

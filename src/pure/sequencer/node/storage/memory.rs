@@ -182,14 +182,14 @@ impl Room {
     }
 
     /// What applying an entry may take. An eighth of the margin stays free.
-    pub fn for_entry(&self, is_lasting: bool) -> u64 {
+    pub(crate) fn for_entry(&self, is_lasting: bool) -> u64 {
         let most = if is_lasting { self.before_start_fails } else { u64::MAX };
         self.free.min(most).saturating_sub(self.margin / 8)
     }
 
     /// What requests may take that are admitted now. Deletes may take more of the margin than those that add data, because they
     /// are the way out. The requests of other members may take more than its own, because no two members use exactly the same.
-    pub fn for_writes(&self, core: &Core, adds: bool, are_own: bool) -> u64 {
+    pub(crate) fn for_writes(&self, core: &Core, adds: bool, are_own: bool) -> u64 {
         let (store, left) = (core.applier.store(), self.left.saturating_sub(self.spent(core)));
         let beyond = |eighths: u64| left.saturating_sub(self.margin / 8 * eighths);
         let usual = beyond(if adds { 5 } else { 3 } + u64::from(are_own));
@@ -199,7 +199,7 @@ impl Room {
     }
 
     /// What all requests may hold that are under way. A start has to read them from the log.
-    pub fn for_requests(&self) -> u64 {
+    pub(crate) fn for_requests(&self) -> u64 {
         self.reach.max(self.margin / 2) / 4
     }
 
@@ -219,7 +219,7 @@ impl Room {
 
 /// The decision about an entry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum MayApply {
+pub(crate) enum MayApply {
     Yes,
     /// Its effect fits, and the lists of its answer do not.
     WithoutAnswer,
@@ -248,7 +248,7 @@ struct Marks {
 
 /// The memory of a member.
 #[derive(Default)]
-pub struct Memory {
+pub(crate) struct Memory {
     state: State,
     room: Option<Room>,
     blocked: Option<Blocked>,
@@ -284,18 +284,18 @@ impl Memory {
     }
 
     /// True if this member has stopped applying entries.
-    pub fn is_exhausted(&self) -> bool {
+    pub(crate) fn is_exhausted(&self) -> bool {
         self.state == State::Exhausted
     }
 
     /// True while the next entry waits for room.
-    pub fn is_blocking(&self) -> bool {
+    pub(crate) fn is_blocking(&self) -> bool {
         self.blocked.is_some()
     }
 
     /// Lets the next measurement count as if all that it finds had been there for long.
     #[cfg(test)]
-    pub fn forget_measurement(&mut self) {
+    pub(crate) fn forget_measurement(&mut self) {
         self.room = None;
     }
 
@@ -408,13 +408,13 @@ impl Memory {
 
     /// Decides about a put of so many bytes in the log. The chunk of versions that it may need fits into what is kept free.
     #[inline]
-    pub fn may_put(&mut self, core: &Core, put: &PutView<'_>, bytes: usize) -> bool {
+    pub(crate) fn may_put(&mut self, core: &Core, put: &PutView<'_>, bytes: usize) -> bool {
         let bytes = if put.ignore_value { core.applier.need_of_put(put, 0).data } else { bytes as u64 };
         self.fits(core, bytes, true)
     }
 
     /// Decides about any other entry, which has this operation. `is_answered` tells whether a client of this member waits for it.
-    pub fn may_apply(
+    pub(crate) fn may_apply(
         &mut self,
         core: &Core,
         entry: &Entry,

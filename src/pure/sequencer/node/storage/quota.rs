@@ -16,7 +16,7 @@ use etchd_state::apply::alarms::{action, kind};
 
 /// The requests that wait for room. Each uses one of a shard's credits, which limits their number.
 #[derive(Default)]
-pub struct Quota {
+pub(crate) struct Quota {
     /// Requests that wait for the cleaner.
     pub(super) waiting: Vec<(Ticket, Proposal)>,
     /// Clients that are refused when the alarm was raised.
@@ -118,7 +118,7 @@ impl Quota {
     }
 
     /// Refuses the clients that wait for the alarm. It was raised, or no leader has accepted it in time.
-    pub fn alarm_raised(&mut self, core: &mut Core) {
+    pub(crate) fn alarm_raised(&mut self, core: &mut Core) {
         self.is_raising = false;
         self.refused.drain(..).for_each(|ticket| core.refuse(ticket, Refusal::NoSpace));
     }

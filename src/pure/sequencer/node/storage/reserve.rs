@@ -21,7 +21,7 @@ const RETRY: Duration = Duration::from_secs(2);
 
 /// The state of the reserve.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Reserve {
+pub(crate) enum Reserve {
     /// The reserve has to be made, and nothing has needed it yet.
     Wanted,
     /// The reserve is being made. The value is true if it was spent before.
@@ -68,7 +68,7 @@ impl Reserve {
     /// Gives up the reserve because something had no room. A member that has just started does not know
     /// whether there is a reserve, but an earlier process may have left one with the room that this start
     /// needs.
-    pub fn spend(&mut self, core: &mut Core) {
+    pub(crate) fn spend(&mut self, core: &mut Core) {
         if matches!(self, Reserve::Held | Reserve::Wanted) {
             *self = Reserve::Freeing;
             core.start_job(JobToken::Reserve, FileJob::FreeReserve);

@@ -40,7 +40,7 @@ fn fill(leaf: &Leaf, sorted: &[EntryRef], nth: usize, mut each: impl FnMut(Entry
 impl Index {
     /// Makes an index of entries whose keys ascend. Reading all entries is slow, so `visit` can use the occasion: it gets each with its
     /// newest version, and with what it has noted about that part of the keys. These notes are returned in key order.
-    pub fn from_sorted<T: Default + Send>(
+    pub(crate) fn from_sorted<T: Default + Send>(
         sorted: &[EntryRef],
         workers: Workers,
         visit: impl Fn(&mut T, EntryRef, &Version) + Sync,

@@ -24,14 +24,14 @@ pub(super) struct Fences {
 
 impl Fences {
     /// The fences of a subtree, where `self` are those of its node.
-    pub fn of(self, inner: &Inner, at: usize) -> Fences {
+    pub(crate) fn of(self, inner: &Inner, at: usize) -> Fences {
         let high = if at + 1 < inner.len() { inner.first(at + 1) } else { self.high };
         Fences { low: inner.first(at).or(self.low), high }
     }
 
     /// The number of bytes that all keys between the fences have in common at the front. `None` if there is no
     /// fence on one side, because any key can be there.
-    pub fn shared(self) -> Option<usize> {
+    pub(crate) fn shared(self) -> Option<usize> {
         Some(shared_length(self.low?.entry().key(), self.high?.entry().key()))
     }
 }
@@ -82,7 +82,7 @@ impl Index {
     }
 
     /// Adds a live key that is not in the index yet, and was created at a revision.
-    pub fn insert(&mut self, entry: EntryRef, revision: Revision) {
+    pub(crate) fn insert(&mut self, entry: EntryRef, revision: Revision) {
         let key = entry.entry().key();
         let mut node = self.own_root();
         if self.is_full(node, self.root.height) {
@@ -169,7 +169,7 @@ impl Index {
     /// Marks keys as live or dead since a revision. They must have been the opposite, and successive: no other
     /// key that was like them may lie between them. The index is searched once for each leaf, not once for
     /// each key.
-    pub fn mark(&mut self, mut entries: &[EntryRef], is_live: bool, revision: Revision) {
+    pub(crate) fn mark(&mut self, mut entries: &[EntryRef], is_live: bool, revision: Revision) {
         while let Some(first) = entries.first() {
             let path = self.own_path(first.entry().key());
             let done = self.leaf(path.leaf).mark(entries, is_live);
@@ -185,7 +185,7 @@ impl Index {
 
     /// Removes a dead key. Calls `unused` with each entry that the index does not need any more. It may still
     /// need the removed one, whose key can separate two subtrees.
-    pub fn remove(&mut self, entry: EntryRef, mut unused: impl FnMut(EntryRef)) {
+    pub(crate) fn remove(&mut self, entry: EntryRef, mut unused: impl FnMut(EntryRef)) {
         let key = entry.entry().key();
         let mut node = self.own_root();
         let (mut fences, mut height, mut is_separating) = (Fences::default(), self.root.height, false);

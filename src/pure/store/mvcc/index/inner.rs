@@ -29,12 +29,12 @@ pub(super) struct Totals {
 }
 
 impl Totals {
-    pub fn and(self, other: Totals) -> Totals {
+    pub(crate) fn and(self, other: Totals) -> Totals {
         Totals { live: self.live + other.live, changed: self.changed.max(other.changed) }
     }
 
     /// Counts keys that were created (positive) or deleted (negative) at a revision.
-    pub fn count(self, keys: i32, revision: Revision) -> Totals {
+    pub(crate) fn count(self, keys: i32, revision: Revision) -> Totals {
         let live = self.live.checked_add_signed(keys).expect("fewer than 2^32 keys, and no fewer than none");
         Totals { live, changed: self.changed.max(revision) }
     }
@@ -101,18 +101,18 @@ impl Node for Inner {
 
 impl Inner {
     #[inline]
-    pub fn len(&self) -> usize {
+    pub(crate) fn len(&self) -> usize {
         self.len.get() as usize
     }
 
     #[inline]
-    pub fn is_full(&self) -> bool {
+    pub(crate) fn is_full(&self) -> bool {
         self.len() == CHILDREN_MAX
     }
 
     /// The place of the subtree that contains the key or would contain it.
     #[inline]
-    pub fn search(&self, key: &[u8]) -> usize {
+    pub(crate) fn search(&self, key: &[u8]) -> usize {
         let skipped = self.skipped.get() as usize;
         if self.is_open.get() == 1 && skipped > 0 {
             let front = &self.first_key(1)[..skipped];
@@ -129,7 +129,7 @@ impl Inner {
 
     /// Begins to load what [`Inner::search`] and [`Inner::node`] usually read into the processor's cache.
     #[inline]
-    pub fn prefetch_for_search(&self) {
+    pub(crate) fn prefetch_for_search(&self) {
         prefetch::lines(self, offset_of!(Inner, firsts));
         prefetch::lines(&self.nodes, size_of_val(&self.nodes) + 8);
     }
@@ -139,21 +139,21 @@ impl Inner {
     }
 
     #[inline]
-    pub fn node(&self, at: usize) -> Id {
+    pub(crate) fn node(&self, at: usize) -> Id {
         self.nodes[at].get()
     }
 
-    pub fn set_node(&self, at: usize, node: Id) {
+    pub(crate) fn set_node(&self, at: usize, node: Id) {
         self.nodes[at].set(node);
     }
 
     /// The key that separates a subtree from the one before it.
-    pub fn first(&self, at: usize) -> Option<EntryRef> {
+    pub(crate) fn first(&self, at: usize) -> Option<EntryRef> {
         self.firsts[at].get()
     }
 
     /// Replaces the key that separates a subtree from the one before it.
-    pub fn separate(&self, at: usize, first: EntryRef) {
+    pub(crate) fn separate(&self, at: usize, first: EntryRef) {
         self.set_first(at, Some(first));
         self.skip_if_open();
     }
@@ -167,17 +167,17 @@ impl Inner {
     }
 
     #[inline]
-    pub fn totals(&self, at: usize) -> Totals {
+    pub(crate) fn totals(&self, at: usize) -> Totals {
         Totals { live: self.live[at].get(), changed: self.changed[at].get().cast_signed() }
     }
 
-    pub fn set_totals(&self, at: usize, totals: Totals) {
+    pub(crate) fn set_totals(&self, at: usize, totals: Totals) {
         self.live[at].set(totals.live);
         self.changed[at].set(totals.changed.cast_unsigned());
     }
 
     /// The totals of all subtrees together.
-    pub fn sum(&self) -> Totals {
+    pub(crate) fn sum(&self) -> Totals {
         (0..self.len()).fold(Totals::default(), |sum, at| sum.and(self.totals(at)))
     }
 
@@ -187,7 +187,7 @@ impl Inner {
         self.set_totals(at, child.totals);
     }
 
-    pub fn children(&self) -> impl Iterator<Item = Child> {
+    pub(crate) fn children(&self) -> impl Iterator<Item = Child> {
         (0..self.len()).map(|at| Child {
             first: self.first(at),
             node: self.node(at),
@@ -196,7 +196,7 @@ impl Inner {
     }
 
     /// Replaces all subtrees.
-    pub fn fill(&self, fences: Fences, children: &[Child]) {
+    pub(crate) fn fill(&self, fences: Fences, children: &[Child]) {
         self.skipped.set(fences.shared().unwrap_or(0) as u32);
         self.is_open.set(u32::from(fences.shared().is_none()));
         self.len.set(children.len() as u32);
@@ -207,7 +207,7 @@ impl Inner {
     }
 
     /// Inserts a subtree after the first one. The node must not be full.
-    pub fn insert(&self, at: usize, child: Child) {
+    pub(crate) fn insert(&self, at: usize, child: Child) {
         let len = self.len();
         move_up(&self.starts[at..=len]);
         move_up(&self.rests[at..=len]);
@@ -235,7 +235,7 @@ impl Inner {
         }
     }
 
-    pub fn remove(&self, at: usize) {
+    pub(crate) fn remove(&self, at: usize) {
         let len = self.len();
         move_down(&self.starts[at..len]);
         move_down(&self.rests[at..len]);

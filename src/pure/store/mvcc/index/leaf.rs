@@ -78,49 +78,49 @@ impl Node for Leaf {
 
 impl Leaf {
     #[inline]
-    pub fn len(&self) -> usize {
+    pub(crate) fn len(&self) -> usize {
         self.len.get() as usize
     }
 
     #[inline]
-    pub fn is_full(&self) -> bool {
+    pub(crate) fn is_full(&self) -> bool {
         self.len() == KEYS_MAX
     }
 
-    pub fn skipped(&self) -> usize {
+    pub(crate) fn skipped(&self) -> usize {
         self.skipped.get() as usize
     }
 
     /// One bit for each key: set if it is live.
-    pub fn live(&self) -> u32 {
+    pub(crate) fn live(&self) -> u32 {
         self.live.get()
     }
 
     /// The entry at a place below [`Leaf::len`].
     #[inline]
-    pub fn entry(&self, at: usize) -> Entry<'_> {
+    pub(crate) fn entry(&self, at: usize) -> Entry<'_> {
         self.entries[at].entry().expect("each key has an entry")
     }
 
     /// The place of the key, or the place where it would be inserted.
     #[inline]
-    pub fn search(&self, key: &[u8]) -> Result<usize, usize> {
+    pub(crate) fn search(&self, key: &[u8]) -> Result<usize, usize> {
         let start = half_start(key, self.skipped());
         search(&self.starts[..self.len()], u64::from(start), |at| self.entry(at).key().cmp(key))
     }
 
     /// The entry that probably has this key, without a look at any entry.
-    pub fn guess(&self, key: &[u8]) -> Option<Entry<'_>> {
+    pub(crate) fn guess(&self, key: &[u8]) -> Option<Entry<'_>> {
         let start = u64::from(half_start(key, self.skipped()));
         search(&self.starts[..self.len()], start, |_| Ordering::Equal).ok().map(|at| self.entry(at))
     }
 
-    pub fn item(&self, at: usize) -> Item {
+    pub(crate) fn item(&self, at: usize) -> Item {
         let entry = self.entries[at].get().expect("each key has an entry");
         Item { start: self.starts[at].get(), entry, is_live: self.live() >> at & 1 == 1 }
     }
 
-    pub fn items(&self) -> impl Iterator<Item = Item> {
+    pub(crate) fn items(&self) -> impl Iterator<Item = Item> {
         (0..self.len()).map(|at| self.item(at))
     }
 
@@ -130,7 +130,7 @@ impl Leaf {
     }
 
     /// Replaces all keys. They may come from this leaf itself.
-    pub fn fill(&self, skipped: usize, items: impl Iterator<Item = Item>) {
+    pub(crate) fn fill(&self, skipped: usize, items: impl Iterator<Item = Item>) {
         let (mut live, mut len) = (0, 0);
         for item in items {
             self.set(len, item);
@@ -143,14 +143,14 @@ impl Leaf {
     }
 
     /// Moves the keys from a place on to an empty leaf.
-    pub fn split(&self, middle: usize, right: &Leaf) {
+    pub(crate) fn split(&self, middle: usize, right: &Leaf) {
         right.fill(self.skipped(), (middle..self.len()).map(|at| self.item(at)));
         self.live.set(self.live() & low_bits(middle));
         self.len.set(middle as u32);
     }
 
     /// Skips more bytes, if the fences have more in common and it is worth reading all keys.
-    pub fn narrow(&self, fences: Fences) {
+    pub(crate) fn narrow(&self, fences: Fences) {
         let (first, last) = (self.starts[0].get(), self.starts[self.len() - 1].get());
         if (first ^ last).leading_zeros() < u32::BITS / 2 {
             return;
@@ -163,13 +163,13 @@ impl Leaf {
     }
 
     /// Computes the starts of all keys from the bytes after those that are skipped.
-    pub fn restart(&self) {
+    pub(crate) fn restart(&self) {
         let skipped = self.skipped();
         (0..self.len()).for_each(|at| self.starts[at].set(half_start(self.entry(at).key(), skipped)));
     }
 
     /// Adds a live key at the place that [`Leaf::search`] has returned. The leaf must not be full.
-    pub fn insert(&self, at: usize, entry: EntryRef, key: &[u8]) {
+    pub(crate) fn insert(&self, at: usize, entry: EntryRef, key: &[u8]) {
         let len = self.len();
         move_up(&self.starts[at..=len]);
         move_up(&self.entries[at..=len]);
@@ -179,7 +179,7 @@ impl Leaf {
         self.len.set(len as u32 + 1);
     }
 
-    pub fn remove(&self, at: usize) {
+    pub(crate) fn remove(&self, at: usize) {
         let len = self.len();
         move_down(&self.starts[at..len]);
         move_down(&self.entries[at..len]);
@@ -190,7 +190,7 @@ impl Leaf {
 
     /// Marks as many of these keys as live or dead as this leaf contains, beginning with the first. Returns
     /// their number.
-    pub fn mark(&self, entries: &[EntryRef], is_live: bool) -> usize {
+    pub(crate) fn mark(&self, entries: &[EntryRef], is_live: bool) -> usize {
         let first = self.search(entries[0].entry().key()).expect("the index has the key");
         let mut done = 0;
         for at in first..self.len() {
@@ -203,7 +203,7 @@ impl Leaf {
     }
 
     /// One bit for each key that was live at a revision, of the places from `from` up to `to`.
-    pub fn live_at(&self, revision: Revision, from: usize, to: usize) -> u32 {
+    pub(crate) fn live_at(&self, revision: Revision, from: usize, to: usize) -> u32 {
         let is_live = |at: usize| self.entry(at).at(revision).is_some_and(|version| version.is_live());
         (from..to).fold(0, |live, at| live | u32::from(is_live(at)) << at)
     }

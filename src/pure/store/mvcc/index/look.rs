@@ -57,11 +57,11 @@ impl<'a> Look<'a> {
     }
 
     /// The number of live keys.
-    pub fn live(self) -> u64 {
+    pub(crate) fn live(self) -> u64 {
         u64::from(self.root.totals.live)
     }
 
-    pub fn find(self, key: &[u8]) -> Option<Entry<'a>> {
+    pub(crate) fn find(self, key: &[u8]) -> Option<Entry<'a>> {
         let mut node = self.root.node;
         for _ in 0..self.root.height {
             let inner = self.inner(node);
@@ -74,7 +74,11 @@ impl<'a> Look<'a> {
     /// Begins to load the nodes that a search for each of these keys reads into the processor's cache, for at most
     /// [`LOOK_AHEAD`] keys. They go down level by level, so that the processor waits for the memory of all at once.
     /// Returns for each key the entry that is probably its own. A change copies the nodes, and therefore needs more of them.
-    pub fn prefetch(self, keys: &[&[u8]], is_for_change: bool) -> impl Iterator<Item = Option<Entry<'a>>> {
+    pub(crate) fn prefetch(
+        self,
+        keys: &[&[u8]],
+        is_for_change: bool,
+    ) -> impl Iterator<Item = Option<Entry<'a>>> {
         let mut nodes = [self.root.node; LOOK_AHEAD];
         for height in (0..self.root.height).rev() {
             for (node, key) in nodes.iter_mut().zip(keys) {
@@ -98,7 +102,7 @@ impl<'a> Look<'a> {
     ///
     /// Only leaves with keys that were created or deleted after the revision are looked at. All others are
     /// counted in O(log n).
-    pub fn count(
+    pub(crate) fn count(
         self,
         from: From<'_>,
         end: Option<&[u8]>,
@@ -156,7 +160,7 @@ impl<'a> Look<'a> {
     /// The keys from a bound on that may have been live at a revision, in order. Keys that certainly were not
     /// are left out, mostly without looking at them. At the newest revision, exactly the live keys are
     /// returned.
-    pub fn live_from(self, from: From<'_>, revision: Revision) -> Live<'a> {
+    pub(crate) fn live_from(self, from: From<'_>, revision: Revision) -> Live<'a> {
         let Root { mut node, height, mut totals } = self.root;
         let mut path = [(0, 0); HEIGHT_MAX];
         for place in path[..height].iter_mut().rev() {

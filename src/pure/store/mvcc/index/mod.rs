@@ -72,12 +72,12 @@ pub(super) struct OldNodes {
 }
 
 impl OldNodes {
-    pub fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.leaves.is_empty() && self.inners.is_empty()
     }
 
     /// Moves the nodes of another list to this one.
-    pub fn append(&mut self, other: &mut OldNodes) {
+    pub(crate) fn append(&mut self, other: &mut OldNodes) {
         self.leaves.append(&mut other.leaves);
         self.inners.append(&mut other.inners);
     }
@@ -93,13 +93,13 @@ impl Default for Index {
 
 impl Index {
     /// The number of keys, including dead ones.
-    pub fn len(&self) -> usize {
+    pub(crate) fn len(&self) -> usize {
         self.keys
     }
 
     /// A view of the present state. The caller has to note which nodes were replaced before it
     /// ([`Index::take_old`]).
-    pub fn view(&mut self) -> IndexView {
+    pub(crate) fn view(&mut self) -> IndexView {
         self.leaves.begin_generation();
         self.inners.begin_generation();
         let (leaves, inners) = (self.leaves.blocks().clone(), self.inners.blocks().clone());
@@ -107,31 +107,31 @@ impl Index {
     }
 
     /// Moves the nodes that were replaced since the last call to an empty list.
-    pub fn take_old(&mut self, into: &mut OldNodes) {
+    pub(crate) fn take_old(&mut self, into: &mut OldNodes) {
         std::mem::swap(&mut self.leaves.replaced, &mut into.leaves);
         std::mem::swap(&mut self.inners.replaced, &mut into.inners);
         assert!(self.leaves.replaced.is_empty() && self.inners.replaced.is_empty(), "the list was empty");
     }
 
     /// Takes back nodes that no view can reach any more.
-    pub fn give_back(&mut self, nodes: &mut OldNodes) {
+    pub(crate) fn give_back(&mut self, nodes: &mut OldNodes) {
         nodes.leaves.drain(..).for_each(|id| self.leaves.give_back(id));
         nodes.inners.drain(..).for_each(|id| self.inners.give_back(id));
     }
 
     /// The present state, for reading between two changes.
-    pub fn look(&self) -> Look<'_> {
+    pub(crate) fn look(&self) -> Look<'_> {
         Look::new(self.leaves.blocks(), self.inners.blocks(), self.root)
     }
 
     /// Takes the removed entries that are still used by the index, which must not be used any more.
-    pub fn take_separating(&mut self) -> impl Iterator<Item = EntryRef> {
+    pub(crate) fn take_separating(&mut self) -> impl Iterator<Item = EntryRef> {
         self.separating.drain()
     }
 }
 
 impl IndexView {
-    pub fn look(&self) -> Look<'_> {
+    pub(crate) fn look(&self) -> Look<'_> {
         Look::new(&self.leaves, &self.inners, self.root)
     }
 }

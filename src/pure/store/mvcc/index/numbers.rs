@@ -16,12 +16,12 @@ pub(super) struct Half(AtomicU32);
 
 impl Half {
     #[inline]
-    pub fn get(&self) -> u32 {
+    pub(crate) fn get(&self) -> u32 {
         self.0.load(sync::Ordering::Relaxed)
     }
 
     #[inline]
-    pub fn set(&self, value: u32) {
+    pub(crate) fn set(&self, value: u32) {
         self.0.store(value, sync::Ordering::Relaxed);
     }
 }
@@ -32,12 +32,12 @@ pub(super) struct Word(AtomicU64);
 
 impl Word {
     #[inline]
-    pub fn get(&self) -> u64 {
+    pub(crate) fn get(&self) -> u64 {
         self.0.load(sync::Ordering::Relaxed)
     }
 
     #[inline]
-    pub fn set(&self, value: u64) {
+    pub(crate) fn set(&self, value: u64) {
         self.0.store(value, sync::Ordering::Relaxed);
     }
 }

@@ -65,17 +65,17 @@ pub(super) fn node_at<N>(blocks: &[Arc<[N]>], id: Id) -> &N {
 
 impl<N: Node> Slab<N> {
     #[inline]
-    pub fn get(&self, id: Id) -> &N {
+    pub(crate) fn get(&self, id: Id) -> &N {
         node_at(&self.blocks, id)
     }
 
     #[inline]
-    pub fn blocks(&self) -> &Blocks<N> {
+    pub(crate) fn blocks(&self) -> &Blocks<N> {
         &self.blocks
     }
 
     /// Begins a generation, because a view was taken. It can reach all nodes, so none is changed any more.
-    pub fn begin_generation(&mut self) {
+    pub(crate) fn begin_generation(&mut self) {
         self.generation += 1;
     }
 
@@ -89,7 +89,7 @@ impl<N: Node> Slab<N> {
     }
 
     /// Makes an empty node.
-    pub fn make(&mut self) -> Id {
+    pub(crate) fn make(&mut self) -> Id {
         let id = self.take();
         self.get(id).clear(self.generation);
         id
@@ -97,7 +97,7 @@ impl<N: Node> Slab<N> {
 
     /// Returns a node that may be changed: the node itself, or its copy if a view may reach it.
     #[inline]
-    pub fn own(&mut self, id: Id) -> Id {
+    pub(crate) fn own(&mut self, id: Id) -> Id {
         if self.get(id).born() == self.generation { id } else { self.copy(id) }
     }
 
@@ -113,7 +113,7 @@ impl<N: Node> Slab<N> {
     }
 
     /// Takes a node out of the index.
-    pub fn remove(&mut self, id: Id) {
+    pub(crate) fn remove(&mut self, id: Id) {
         if self.get(id).born() == self.generation {
             self.give_back(id);
         } else {
@@ -122,7 +122,7 @@ impl<N: Node> Slab<N> {
     }
 
     /// Takes back a node that no view can reach any more.
-    pub fn give_back(&mut self, id: Id) {
+    pub(crate) fn give_back(&mut self, id: Id) {
         self.free.push(id);
         let block = (id >> PLACE_BITS) as usize;
         self.used[block] -= 1;
@@ -156,7 +156,7 @@ impl<N: Node> Slab<N> {
 
     /// The number of nodes that are neither free nor waiting for views.
     #[cfg(test)]
-    pub fn len(&self) -> usize {
+    pub(crate) fn len(&self) -> usize {
         self.used.iter().map(|used| *used as usize).sum::<usize>() - self.replaced.len()
     }
 }

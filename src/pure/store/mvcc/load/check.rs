@@ -74,14 +74,14 @@ pub(super) struct Checker {
 }
 
 impl Checker {
-    pub fn new(file: u64) -> Checker {
+    pub(crate) fn new(file: u64) -> Checker {
         Checker { file, offset: HEADER_BYTES, last: None, end: Position::default() }
     }
 
     /// Calls `each` with the offset and the content of every further record in `front`, which is as much of the
     /// file as was read so far. Returns why it has stopped before the end of `front`, if it has. That is no
     /// verdict, because the rest of the record may still come.
-    pub fn advance(
+    pub(crate) fn advance(
         &mut self,
         front: &[u8],
         mut each: impl FnMut(usize, &Checked<'_>),
@@ -105,7 +105,7 @@ impl Checker {
     }
 
     /// Checks the header and the remaining records. `image` is the whole file.
-    pub fn finish(
+    pub(crate) fn finish(
         mut self,
         image: Arc<AppendBuf>,
         each: impl FnMut(usize, &Checked<'_>),

@@ -73,18 +73,18 @@ impl NotesByTable {
         NotesByTable { notes, ends, made }
     }
 
-    pub fn of(&self, table: usize) -> &[Note] {
+    pub(crate) fn of(&self, table: usize) -> &[Note] {
         let begin = table.checked_sub(1).map_or(0, |before| self.ends[before]);
         &self.notes.0[begin as usize..self.ends[table] as usize]
     }
 
     /// The number of entries among the notes of a table.
-    pub fn made(&self, table: usize) -> usize {
+    pub(crate) fn made(&self, table: usize) -> usize {
         self.made[table] as usize
     }
 
     /// Drops the notes without their entries, for which the caller is responsible.
-    pub fn disown(mut self) {
+    pub(crate) fn disown(mut self) {
         self.notes.0.clear();
     }
 }
